@@ -13,7 +13,7 @@ use crate::support::{Engine, Place};
 async fn a_begin_that_is_dropped_at_any_step_leaves_no_transaction_in_the_pool() {
     let place = Place::new(Engine::MariaDb).await;
     let db = place.connect().await;
-    for polls in (1..=6).cycle().take(60) {
+    for polls in (1..=10).cycle().take(500) {
         {
             let mut beginning = pin!(database::begin(&db));
             let mut left = polls;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use fastrand::Rng;
+use futures_util::{StreamExt, stream};
 use order_service::orders::tables::sale;
 use order_service::platform::clock::Clock;
 use reqwest::{Client, Method};
@@ -23,8 +24,8 @@ const PIECES: std::ops::Range<i64> = 5..25;
 /// The limit of buyers in a sale at once.
 const CROWD: usize = 6;
 const TRY_AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// The time for buying a piece that is left over, and for paying it.
-const LAST_PURCHASE_WITHIN: Duration = Duration::from_secs(30);
+/// The limit for one attempt to sell what is left over. A sale that stays closed would hold its buyers for ever.
+const SELL_OUT_FOR: Duration = Duration::from_secs(30);
 
 /// Opens sales until `stop`, and lets a crowd into each.
 pub(super) async fn sell(at: Addresses, seed: u64, stop: &CancellationToken) {
@@ -114,18 +115,16 @@ async fn buy(visitor: &Visitor, sale: &str, quantity: i64) -> Option<String> {
     }
 }
 
-/// Lets new users buy and pay the pieces that are left over.
-pub(super) async fn sell_out(at: Addresses, sale: &str, left: i64) {
-    let http = Client::new();
-    let mut last = JoinSet::new();
-    for _ in 0..left.min(CROWD as i64) {
-        let visitor = Visitor::new(&http, at, format!("last-{}", Uuid::now_v7()));
-        let sale = sale.to_owned();
-        last.spawn(tokio::time::timeout(LAST_PURCHASE_WITHIN, async move {
-            if let Some(order) = buy(&visitor, &sale, 1).await {
-                Plan::Pay.carry_out(&visitor, &order).await;
-            }
-        }));
-    }
-    last.join_all().await;
+/// Lets a new user buy and pay each piece that is left over.
+pub(super) async fn sell_out(at: Addresses, sales: &[sale::Model]) {
+    let http = &Client::new();
+    let pieces = sales.iter().flat_map(|sale| (0..sale.left_pieces).map(|_| sale.id.clone()));
+    let purchases = stream::iter(pieces.collect::<Vec<_>>()).for_each_concurrent(CROWD, |sale| async move {
+        let visitor = Visitor::new(http, at, format!("last-{}", Uuid::now_v7()));
+        if let Some(order) = buy(&visitor, &sale, 1).await {
+            Plan::Pay.carry_out(&visitor, &order).await;
+        }
+    });
+    // The caller finds what is still left, and comes again.
+    let _ = tokio::time::timeout(SELL_OUT_FOR, purchases).await;
 }

@@ -8,7 +8,7 @@ use order_service::gateway::Plan;
 use order_service::platform::http::ADMIN_HEADER;
 use reqwest::Client;
 
-use super::books::{Books, Databases, Receipt};
+use super::books::{Databases, Receipt};
 use super::checker::{Finding, check};
 use super::crowds;
 use super::kills::plan;
@@ -44,14 +44,8 @@ pub(super) async fn settle(
         if is_settled || started.elapsed() > limit {
             return Ok((started.elapsed(), findings));
         }
-        sell_out(at, &books).await;
+        crowds::sell_out(at, &books.sales).await;
         tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
-async fn sell_out(at: Addresses, books: &Books) {
-    for sale in books.sales.iter().filter(|sale| sale.left_pieces > 0) {
-        crowds::sell_out(at, &sale.id, sale.left_pieces).await;
     }
 }
 
