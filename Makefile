@@ -34,11 +34,11 @@ help: ## This list
 all_databases := order-service/mysql,order-service/postgres
 # Always with the features of the whole workspace, so that no target compiles a dependency that another one has compiled.
 release := cargo build --release --workspace --features $(all_databases)
-programs := --bin mq --bin order-service --bin seckill-demo
+programs := mq order-service seckill-demo
 
 .PHONY: build
 build: pages-if-possible ## All programs, optimised: target/release/{mq,order-service,seckill-demo}
-	$(release) $(programs)
+	$(release) $(addprefix --bin ,$(programs))
 
 # One set of features for all tests, so that nothing is compiled twice. Crash points do nothing until a test arms them. The tests
 # themselves build programs with the same set: mq-testkit/src/process.rs.
@@ -71,7 +71,7 @@ run-tests:
 	exit $$status
 
 # The crates whose tests need no other process.
-in_process := mq-protocol|mq-filter|mq-files|mq-store|mq-net|mq-broker|mq-namesrv|mq-client|txn-coordinator
+in_process := mq-protocol|mq-filter|mq-files|mq-store|mq-net|mq-replica|mq-broker|mq-namesrv|mq-client|txn-coordinator
 
 .PHONY: check
 check: ## Format, lints and the tests that need no other process; use it after each change
@@ -181,6 +181,11 @@ bench: ## Throughput and latency of `mq up`; SCENARIO=help lists other measureme
 bench-apache: apache ## Throughput of Apache RocketMQ 5.5 and of this broker, measured in turn
 	@$(laboratory) apache $(ARGS)
 
+.PHONY: bench-cluster
+bench-cluster: apache ## A master with its slave beside their goals; BEFORE=COMMIT adds the one that compares with an older build
+	$(if $(BEFORE),@$(MAKE) before programs=mq)
+	@$(laboratory) cluster --dir target $(if $(BEFORE),--before target/before/programs/mq) $(ARGS)
+
 .PHONY: replay-apache
 replay-apache: apache target/java-clients/java-clients.jar ## Public tickets about transactions, played against Apache RocketMQ 5.5 and ours side by side
 	@$(release) --bin mq --bin replay-apache
@@ -213,10 +218,10 @@ before:
 	@grep -q recursion_limit target/before/source/seckill-demo/src/main.rs || \
 		sed -i '0,/^$$/s//#![recursion_limit = "256"]\n/' target/before/source/seckill-demo/src/main.rs
 	@# Cargo does not link a program again that it has compiled before, as long as there is one of this name.
-	@rm -f $(addprefix target/release/,mq order-service seckill-demo)
-	cd target/before/source && CARGO_TARGET_DIR=$(CURDIR)/target $(release) $(programs)
+	@rm -f $(addprefix target/release/,$(programs))
+	cd target/before/source && CARGO_TARGET_DIR=$(CURDIR)/target $(release) $(addprefix --bin ,$(programs))
 	@mkdir -p target/before/programs
-	@mv $(addprefix target/release/,mq order-service seckill-demo) target/before/programs
+	@mv $(addprefix target/release/,$(programs)) target/before/programs
 
 .PHONY: clients
 clients: $(client_programs) ## The programs that run official clients and mqadmin against our broker

@@ -5,6 +5,7 @@
 
 pub mod connection;
 pub mod frames;
+pub mod goals;
 mod latency;
 pub mod options;
 mod pacing;

@@ -24,8 +24,9 @@ mod wire;
 
 pub use broker::{Broker, ChangedSettingsError, RunError, StartError};
 pub use config::delay_levels::{DelayLevels, DelayLevelsError};
-pub use config::{BrokerConfig, ConfigError, ConfigWarning, FlushDiskType, Host, LiveConfig};
+pub use config::{BrokerConfig, BrokerRole, ConfigError, ConfigWarning, FlushDiskType, Host, LiveConfig};
 pub use operators::Refused;
 pub use peers::connection::{Closed, Connection, ConnectionId};
+pub use running::Listeners;
 pub use tables::config_file::SaveError;
 pub use upkeep::scrub::{ScrubError, rebuild_store, verify_store};

@@ -18,8 +18,8 @@ pub(crate) enum Reply {
     /// No answer now. It comes later through the connection's handle, or the client expects none.
     None,
     Now(Command),
-    /// Sends the answer once the log is durable up to `at`.
-    Durable {
+    /// Sends the answer once the log is safe up to `at`.
+    WhenSafe {
         at: LogOffset,
         answer: Command,
     },

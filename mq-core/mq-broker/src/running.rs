@@ -4,33 +4,92 @@ use std::sync::Arc;
 
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::error;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{error, warn};
 
 use crate::bell::Bell;
 use crate::broker::{Broker, RunError};
 use crate::upkeep::registration::{self, Registrant};
-use crate::upkeep::{announcing, checkback, housekeeping, retention, reviving, transactions};
+use crate::upkeep::{announcing, checkback, following, housekeeping, retention, reviving, transactions};
 use crate::wire::serve;
 
+/// The ports of a broker.
+pub struct Listeners {
+    /// The main port and, if there is one, the VIP port.
+    pub clients: Vec<TcpListener>,
+    /// A master's port for slaves.
+    pub slaves: Option<TcpListener>,
+}
+
+impl From<TcpListener> for Listeners {
+    fn from(main: TcpListener) -> Self {
+        Self { clients: vec![main], slaves: None }
+    }
+}
+
 impl Broker {
-    /// Serves the listeners (the main port and, if there is one, the VIP port) until `shutdown`. Then it stops in
-    /// order: no new connections, no new requests, send the answers, save the tables, close the store. After an error
-    /// the process should end with an error status.
-    pub async fn run(
-        self: &Arc<Self>,
-        listeners: Vec<TcpListener>,
-        shutdown: CancellationToken,
-    ) -> Result<(), RunError> {
+    /// Serves the listeners until `shutdown`. Then it stops in order: no new connections, no new requests, send the
+    /// answers, let the slaves copy the rest, save the tables, close the store. After an error the process should end with
+    /// an error status.
+    pub async fn run(self: &Arc<Self>, listeners: Listeners, shutdown: CancellationToken) -> Result<(), RunError> {
+        let shutdown = shutdown.child_token();
         let registration = self.registration(shutdown.child_token());
+        let of_master = self.loops_of_master(listeners.slaves);
         let of_every_node = self.loops_of_every_node();
-        let of_leading = self.loops_of_leading();
-        let served = serve::serve(self, listeners, &shutdown).await;
-        tokio::join!(registration.end(), of_leading.end(), of_every_node.end());
+        let serving = async {
+            let _ends_the_role = shutdown.drop_guard_ref();
+            serve::serve(self, listeners.clients, &shutdown).await
+        };
+        let acting = async {
+            let acted = shutdown.run_until_cancelled(self.take_role()).await.transpose();
+            acted.inspect_err(|_| shutdown.cancel())
+        };
+        let (served, of_leading) = tokio::join!(serving, acting);
+        let end_leading = async {
+            let Some(loops) = of_leading? else { return Ok(()) };
+            loops.end().await;
+            Ok::<_, RunError>(())
+        };
+        let ((), acted, ()) = tokio::join!(registration.end(), end_leading, of_every_node.end());
         served?;
+        if let Some(master) = self.role.master()
+            && timeout(self.config.replication.slave_timeout, master.all_copied()).await.is_err()
+        {
+            warn!("the master stops although a slave lacks the end of its log");
+        }
         let broker = self.clone();
         let closed = spawn_blocking(move || broker.close()).await;
-        closed.expect("closing does not panic")
+        of_master.end().await;
+        acted.and(closed.expect("closing does not panic"))
+    }
+
+    /// A master returns the loops with which it leads, once its log is committed. A slave follows for as long as it can.
+    async fn take_role(self: &Arc<Self>) -> Result<Loops, RunError> {
+        let broker = self.clone();
+        if let Some(slave) = self.role.slave().cloned() {
+            // In a task, it runs on a thread that also polls its socket.
+            let following = AbortOnDropHandle::new(tokio::spawn(async move { following::run(&broker, &slave).await }));
+            return Err(RunError::Following(
+                following.await.map_or_else(|panic| panic.to_string(), |end| end.to_string()),
+            ));
+        }
+        if !self.leads() {
+            let end = self.store.end();
+            warn!(committed = %self.store.safe(), %end, "the master waits until minInSyncReplicas have all of its log");
+            let _ = self.durability.safe.subscribe().wait_for(|safe| *safe >= end).await;
+            spawn_blocking(move || broker.begin_to_lead()).await.expect("reading the log does not panic")?;
+        }
+        Ok(self.loops_of_leading())
+    }
+
+    fn loops_of_master(self: &Arc<Self>, slaves: Option<TcpListener>) -> Loops {
+        let mut loops = Loops::until(CancellationToken::new(), self);
+        if let Some(master) = self.role.master().cloned() {
+            loops.task("replication", async move |_, stop| _ = stop.run_until_cancelled(master.run(slaves)).await);
+        }
+        loops
     }
 
     /// Unregisters on `leaving`, before the last connection ends, so that clients can go to other brokers.

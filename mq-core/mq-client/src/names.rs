@@ -17,9 +17,6 @@ use tokio::time::Instant;
 use crate::error::{CallError, ClientError, RouteError};
 use crate::remoting::{Connection, Inbound, OnPause, Pool, json_body};
 
-/// The master's broker id.
-pub(crate) const MASTER_ID: u64 = 0;
-
 /// For this time, a name server that did not answer is asked only after all others.
 const BACK_OFF: Duration = Duration::from_secs(30);
 

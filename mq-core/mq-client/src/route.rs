@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mq_protocol::ByteString;
-use mq_protocol::body::{MessageQueue, TopicRoute, perm};
+use mq_protocol::body::{MASTER_ID, MessageQueue, TopicRoute, perm};
 use mq_protocol::topic::AUTO_CREATE;
 use parking_lot::RwLock;
 use tokio::time::Instant;
@@ -20,7 +20,6 @@ use crate::random;
 const SEEDED_QUEUES: u32 = 4;
 /// How long an assumed route is valid. It is short, because the topic exists after the first send.
 const SEEDED_FOR: Duration = Duration::from_secs(1);
-const MASTER: u64 = 0;
 /// Limit of queues for one broker in a static order. A broker does not serve more.
 const MAX_ORDER_QUEUES: u32 = 65_536;
 
@@ -48,7 +47,7 @@ impl Route {
                 (broker.broker_name.clone(), addresses.collect())
             })
             .collect();
-        let has_master = |name: &str| brokers.get(name).is_some_and(|addresses| addresses.contains_key(&MASTER));
+        let has_master = |name: &str| brokers.get(name).is_some_and(|addresses| addresses.contains_key(&MASTER_ID));
         let queue = |broker: &str, id: u32| {
             Arc::new(MessageQueue { topic: topic.into(), broker_name: broker.into(), queue_id: id })
         };
@@ -85,14 +84,14 @@ impl Route {
     }
 
     pub(crate) fn master(&self, broker: &str) -> Option<&ByteString> {
-        self.brokers.get(broker)?.get(&MASTER)
+        self.brokers.get(broker)?.get(&MASTER_ID)
     }
 
     /// Returns the address of this member of a broker's group. If it is missing, returns the master, or else any
     /// member.
     pub(crate) fn member(&self, broker: &str, id: u64) -> Option<&ByteString> {
         let members = self.brokers.get(broker)?;
-        members.get(&id).or_else(|| members.get(&MASTER)).or_else(|| members.values().next())
+        members.get(&id).or_else(|| members.get(&MASTER_ID)).or_else(|| members.values().next())
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &ByteString> {
@@ -100,11 +99,11 @@ impl Route {
     }
 
     pub(crate) fn masters(&self) -> impl Iterator<Item = &ByteString> {
-        self.brokers.values().filter_map(|members| members.get(&MASTER))
+        self.brokers.values().filter_map(|members| members.get(&MASTER_ID))
     }
 
     pub(crate) fn named_masters(&self) -> impl Iterator<Item = (&str, &ByteString)> {
-        self.brokers.iter().filter_map(|(name, members)| Some((name.as_ref(), members.get(&MASTER)?)))
+        self.brokers.iter().filter_map(|(name, members)| Some((name.as_ref(), members.get(&MASTER_ID)?)))
     }
 
     /// Says whether a send that fails on this broker can go to another one.

@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use mq_protocol::body::{BrokerData, ClusterInfo, DataVersion, QueueData, TopicConfig, TopicRoute, perm};
+use mq_protocol::body::{BrokerData, ClusterInfo, DataVersion, MASTER_ID, QueueData, TopicConfig, TopicRoute, perm};
 
-const MASTER: u64 = 0;
 /// Queues of the retry topic that a broker creates for a new group.
 const RETRY_QUEUES: u32 = 1;
 
@@ -136,11 +135,11 @@ impl Routes {
         held.zone_name.clone_from(&registration.zone);
         held.enable_acting_master = registration.acting_master;
         let smallest = held.broker_addrs.keys().next() == Some(&broker.id);
-        if broker.id == MASTER || (registration.acting_master && smallest) {
+        if broker.id == MASTER_ID || (registration.acting_master && smallest) {
             self.take_topics(&registration, !known);
         }
         self.alive.insert(key(broker), self.live_broker(&registration, connection, now));
-        let is_slave = registration.broker.id != MASTER;
+        let is_slave = registration.broker.id != MASTER_ID;
         let learnt = if is_slave { self.master_of(&registration.broker) } else { Registered::default() };
         Ok(Registered { rival, ..learnt })
     }
@@ -244,7 +243,7 @@ impl Routes {
     }
 
     fn master_of(&self, slave: &Identity) -> Registered {
-        let addr = self.brokers.get(&slave.name).and_then(|held| held.broker_addrs.get(&MASTER));
+        let addr = self.brokers.get(&slave.name).and_then(|held| held.broker_addrs.get(&MASTER_ID));
         let alive = addr.and_then(|addr| self.alive.get(&(slave.cluster.clone(), addr.clone())));
         alive.map_or_else(Registered::default, |alive| Registered {
             master_addr: Some(alive.broker.addr.clone()),
@@ -311,7 +310,7 @@ impl Routes {
     /// A route to all masters, as they will register it for a new group's retry topic. `None` if there are several
     /// clusters, because the group's cluster is unknown.
     pub(crate) fn all_masters_as_retry_route(&self) -> Option<TopicRoute> {
-        let masters = self.brokers.values().filter(|broker| broker.broker_addrs.contains_key(&MASTER));
+        let masters = self.brokers.values().filter(|broker| broker.broker_addrs.contains_key(&MASTER_ID));
         let broker_datas: Vec<BrokerData> = masters.cloned().collect();
         let first = broker_datas.first()?;
         if self.brokers.values().any(|broker| broker.cluster != first.cluster) {

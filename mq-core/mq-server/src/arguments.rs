@@ -119,7 +119,7 @@ mod tests {
         queryMsgByUniqueKey queryMsgByOffset queryMsgTraceById checkMsgSendRT sendMsgStatus brokerStatus \
         brokerConsumeStats getBrokerConfig updateBrokerConfig cleanExpiredCQ deleteExpiredCommitLog cleanUnusedTopic \
         resetMasterFlushOffset queryCq statsAll clusterList clusterRT producer producerConnection consumerConnection \
-        getNamesrvConfig updateNamesrvConfig updateKvConfig deleteKvConfig wipeWritePerm addWritePerm";
+        getNamesrvConfig updateNamesrvConfig updateKvConfig deleteKvConfig wipeWritePerm addWritePerm haStatus";
 
     /// Finds the command that `line` names, and checks its flags. Arguments may be missing.
     fn named(line: &str) -> Result<clap::Command, String> {

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::net::SocketAddr;
 
-use mq_broker::{BrokerConfig, FlushDiskType};
+use mq_broker::{BrokerConfig, BrokerRole, FlushDiskType};
 
 /// Prints a line on stdout. A closed stdout does not stop the program.
 pub(crate) fn say(line: impl std::fmt::Display) {
@@ -21,6 +21,14 @@ pub(crate) fn broker(config: &BrokerConfig, address: &str) {
     say(format_args!("store        {}", config.store_root.display()));
     if config.name_servers.is_empty() {
         say("registered   nowhere: no name server is given (-n), so clients cannot find this broker");
+    }
+    let (id, port) = (config.replication.broker_id, config.port_for_slaves());
+    match config.replication.role {
+        BrokerRole::AsyncMaster => {}
+        BrokerRole::SyncMaster => {
+            say(format_args!("role         SYNC_MASTER: a send waits for the slaves, whose port is {port}"))
+        }
+        BrokerRole::Slave => say(format_args!("role         SLAVE {id}: it copies its master's log and serves reads")),
     }
     match config.flush_disk_type {
         FlushDiskType::Sync => say("flush        SYNC_FLUSH: a send is answered once it is on disk"),

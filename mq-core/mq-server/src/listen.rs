@@ -57,6 +57,10 @@ impl OptionalPort {
         Ok(Self { reserved: warn_without(reserved, missing), missing })
     }
 
+    pub(crate) fn of(reserved: Reserved, missing: &'static str) -> Self {
+        Self { reserved: Some(reserved), missing }
+    }
+
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.reserved.as_ref().map(|reserved| reserved.address)
     }

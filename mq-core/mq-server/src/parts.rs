@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use mq_broker::{Broker, BrokerConfig};
+use anyhow::{Context, Result, ensure};
+use mq_broker::{Broker, BrokerConfig, BrokerRole, Listeners};
 use mq_namesrv::{NameServer, NamesrvConfig};
 use mq_store::SystemClock;
 use tokio::net::TcpListener;
@@ -46,6 +46,10 @@ pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
 pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     let shutdown = signals::shutdown()?;
     let mut config = settings::load(&options.store)?;
+    ensure!(
+        config.replication.role != BrokerRole::Slave,
+        "`mq up` has a name server of its own, which knows no master: start a slave with `mq broker -n NAME_SERVER`"
+    );
     let name_server = reserve("name server", &config.bind_address, options.namesrv_port, options.exposure)?;
     let ports = Ports::reserve(&mut config, options.exposure)?;
     config.name_servers = vec![dialable(name_server.address).to_string()];
@@ -84,6 +88,8 @@ fn reachable_at(config: &BrokerConfig, address: SocketAddr) -> String {
 struct Ports {
     main: Reserved,
     vip: Option<OptionalPort>,
+    /// `None` for a slave.
+    slaves: Option<OptionalPort>,
     /// `None` if the metrics are switched off.
     metrics: Option<OptionalPort>,
 }
@@ -95,6 +101,7 @@ impl Ports {
         settings::find_own_address(config);
         let vip_port = settings::vip_port(config);
         let main = reserve("broker", &config.bind_address, config.listen_port, exposure)?;
+        let slaves = Self::for_slaves(config, exposure)?;
         config.listen_port = main.address.port();
         let vip = vip_port.map(|port| {
             let missing = "clients with vipChannelEnabled=true (the default before 4.5) cannot connect";
@@ -104,13 +111,32 @@ impl Ports {
             let host = config.metrics_host.as_ref().unwrap_or(&config.bind_address);
             OptionalPort::reserve("metrics port", host, config.metrics_port, exposure, "Prometheus gets no metrics")
         });
-        Ok(Self { main, vip: vip.transpose()?, metrics: metrics.transpose()? })
+        Ok(Self { main, vip: vip.transpose()?, slaves, metrics: metrics.transpose()? })
     }
 
-    fn listen(self) -> Result<(Vec<TcpListener>, Option<TcpListener>)> {
+    /// Only a broker whose settings tell of slaves fails without their port.
+    fn for_slaves(config: &mut BrokerConfig, exposure: Exposure) -> Result<Option<OptionalPort>> {
+        let (what, host, port) = ("port for slaves (haListenPort)", &config.bind_address, config.port_for_slaves());
+        let missing = "no slave can copy its log";
+        let replication = &mut config.replication;
+        let reserved = match (replication.role, replication.listen_port) {
+            (BrokerRole::Slave, _) => return Ok(None),
+            (BrokerRole::AsyncMaster, None) => OptionalPort::reserve(what, host, port, exposure, missing)?,
+            _ => OptionalPort::of(reserve(what, host, port, exposure)?, missing),
+        };
+        // Without a port it registers 0, so that no slave copies the log of another program.
+        replication.listen_port = Some(reserved.address().map_or(0, |address| address.port()));
+        Ok(Some(reserved))
+    }
+
+    fn listen(self) -> Result<(Listeners, Option<TcpListener>)> {
         let main = self.main.listen()?;
         let vip = self.vip.and_then(OptionalPort::listen);
-        Ok(([main].into_iter().chain(vip).collect(), self.metrics.and_then(OptionalPort::listen)))
+        let clients = [main].into_iter().chain(vip).collect();
+        Ok((
+            Listeners { clients, slaves: self.slaves.and_then(OptionalPort::listen) },
+            self.metrics.and_then(OptionalPort::listen),
+        ))
     }
 }
 

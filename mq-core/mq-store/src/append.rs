@@ -13,9 +13,11 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use crate::clock::Clock;
-use crate::error::{AppendError, DiskError};
+use crate::error::{AppendError, DiskError, ReceiveError};
+use crate::given_up::{self, Lost};
 use crate::options::{Options, RecordRules};
 use crate::queue::{ConsumeQueue, QueueEntry, Queues};
+use crate::receive::{self, Numbered};
 use crate::record_reader::HEAD_BYTES;
 use crate::segments::Segments;
 
@@ -37,6 +39,14 @@ pub(crate) struct Pending {
     pub(crate) store_timestamp: UnixMillis,
 }
 
+/// What recovery found out for the next writes.
+#[derive(Default)]
+pub(crate) struct Tail {
+    /// The messages that are not committed.
+    pub(crate) pending: Vec<Pending>,
+    pub(crate) given_up: Option<Lost>,
+}
+
 /// The end of the log. Its lock is the append lock.
 pub(crate) struct Appender {
     segments: Arc<Segments>,
@@ -52,6 +62,8 @@ struct End {
     last_timestamp: UnixMillis,
     /// A failed write may have left bytes up to here. The next write zeros them first.
     dirty: u64,
+    /// Records that the master gave up. They explain gaps in the queue offsets of received records.
+    given_up: Option<Lost>,
 }
 
 impl Appender {
@@ -61,13 +73,14 @@ impl Appender {
         clock: Arc<dyn Clock>,
         end: LogOffset,
         last_timestamp: UnixMillis,
+        tail: Tail,
     ) -> Self {
         Self {
             segments,
             rules: options.rules.clone(),
             clock,
-            end: Mutex::new(End { at: end.0, last_timestamp, dirty: end.0 }),
-            pending: Mutex::default(),
+            end: Mutex::new(End { at: end.0, last_timestamp, dirty: end.0, given_up: tail.given_up }),
+            pending: Mutex::new(tail.pending.into()),
         }
     }
 
@@ -191,6 +204,35 @@ impl Appender {
         Ok(())
     }
 
+    /// Writes `bytes` of another log, which lie in one segment and hold `records`. Calls `written` like [`Self::append`].
+    pub(crate) fn receive(
+        &self,
+        at: LogOffset,
+        bytes: &[u8],
+        records: Vec<Numbered>,
+        queues: &Queues,
+        written: impl FnOnce(LogOffset),
+    ) -> Result<(), ReceiveError> {
+        let mut end = self.end.lock();
+        if at.0 != end.at {
+            return Err(ReceiveError::Misplaced { at, end: LogOffset(end.at) });
+        }
+        self.clean(&mut end)?;
+        self.segments.prepare(at.0)?;
+        let pending = receive::assign(records, queues, &mut end.given_up)?;
+        end.dirty = at.0 + bytes.len() as u64;
+        if let Err(error) = self.segments.write(at.0, bytes) {
+            receive::unassign(&pending);
+            return Err(error.into());
+        }
+        end.at = end.dirty;
+        // Store times must not go back if this store becomes the master's.
+        end.last_timestamp = pending.iter().map(|pending| pending.store_timestamp).fold(end.last_timestamp, Ord::max);
+        self.pending.lock().extend(pending);
+        written(LogOffset(end.at));
+        Ok(())
+    }
+
     /// The number of messages that are not visible yet.
     pub(crate) fn waiting(&self) -> usize {
         self.pending.lock().len()
@@ -205,7 +247,9 @@ impl Appender {
     /// Removes the invisible messages from `end` on. The caller holds the append lock.
     pub(crate) fn truncate_pending(&self, end: LogOffset) {
         let mut pending = self.pending.lock();
-        while let Some(last) = pending.pop_back_if(|last| last.entry.log_offset >= end) {
+        while let Some(last) =
+            pending.pop_back_if(|last| last.entry.log_offset >= end || given_up::is_entry(&last.entry))
+        {
             last.queue.unassign(last.offset);
         }
     }

@@ -175,10 +175,10 @@ impl Checkpoints {
         Ok((Self { backend, checkpoint, mark: now, indexed_until, mark_file: None }, last))
     }
 
-    /// Ends recovery: everything up to `durable` is durable and has its queue entries. Creates `abort`.
-    pub(crate) fn start(&mut self, durable: LogOffset, until: UnixMillis) -> Result<(), DiskError> {
+    /// Ends recovery: everything up to `durable` is durable, and has its queue entries up to `visible`. Creates `abort`.
+    pub(crate) fn start(&mut self, durable: LogOffset, visible: LogOffset, until: UnixMillis) -> Result<(), DiskError> {
         self.mark.durable = durable.0;
-        self.settle(durable, until)?;
+        self.settle(visible, until)?;
         self.mark.abort_before = self.mark.abort_now;
         self.mark.abort_now = i64::from(std::process::id());
         self.sync_mark()?;

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::append::{Appender, Pending};
 use crate::checkpoint::Checkpoints;
 use crate::checksums::Checksums;
-use crate::error::{AppendError, DiskError, Poisoned, TruncateError};
+use crate::error::{AppendError, DiskError, Poisoned, ReceiveError, TruncateError};
 use crate::failpoints;
 use crate::index::Index;
 use crate::marks::Marks;
@@ -38,8 +38,12 @@ pub struct Arrival {
 /// Gets notified after the marks moved, on the thread that moved them: the store's own, or one that appends. Must
 /// return quickly and must not append.
 pub trait Listener: Send + Sync {
-    /// Everything below `up_to` is durable. It is also visible, unless it is not committed yet.
+    /// Everything below `up_to` is on this store's disk. It is for replication: answers wait for [`Listener::safe`].
     fn durable(&self, up_to: LogOffset) {
+        let _ = up_to;
+    }
+    /// Everything below `up_to` is durable, committed and visible.
+    fn safe(&self, up_to: LogOffset) {
         let _ = up_to;
     }
     fn visible(&self, arrivals: &[Arrival]) {
@@ -56,6 +60,7 @@ pub trait Listener: Send + Sync {
 
 pub(crate) struct Core {
     pub(crate) flush_mode: FlushMode,
+    pub(crate) is_copy: bool,
     pub(crate) rules: Arc<dyn RecordRules>,
     pub(crate) segments: Arc<Segments>,
     pub(crate) log_min_at_start: LogOffset,
@@ -80,6 +85,7 @@ pub(crate) struct Core {
 #[derive(Default)]
 struct Publishing {
     announced_durable: LogOffset,
+    announced_safe: LogOffset,
     pending: Vec<Pending>,
     arrivals: Vec<Arrival>,
 }
@@ -99,19 +105,24 @@ impl Core {
         checksums.opened(end);
         Self {
             flush_mode: options.flush,
+            is_copy: options.is_copy,
             rules: options.rules.clone(),
             log_min_at_start: segments.min(),
             segments,
             queues,
             appender,
             index,
-            marks: Marks::at(end),
+            marks: Marks::at(end, options.committed.map(|_| report.visible)),
             checkpoints: Mutex::new(checkpoints),
             checksums,
             poison: OnceLock::new(),
             closed: AtomicBool::new(false),
             listeners: RwLock::default(),
-            publishing: Mutex::new(Publishing { announced_durable: report.end, ..Publishing::default() }),
+            publishing: Mutex::new(Publishing {
+                announced_durable: end,
+                announced_safe: report.visible,
+                ..Publishing::default()
+            }),
             visible_until: AtomicI64::new(until.0),
             settling: Mutex::default(),
         }
@@ -210,13 +221,14 @@ impl Core {
     }
 
     fn publish_with(&self, publishing: &mut Publishing) {
-        let Publishing { announced_durable, pending, arrivals } = publishing;
+        let Publishing { announced_durable, announced_safe, pending, arrivals } = publishing;
         let durable = self.marks.durable();
         let reached = if matches!(self.flush_mode, FlushMode::Async { .. }) { self.marks.written() } else { durable };
-        let visible = reached.min(self.marks.committed()).max(self.marks.visible());
+        let committed = self.marks.committed();
+        let visible = reached.min(committed).max(self.marks.visible());
         {
             let mut waiting = self.appender.pending.lock();
-            let count = waiting.partition_point(|pending| pending.entry.end() <= visible);
+            let count = waiting.iter().take_while(|pending| pending.entry.end() <= visible).count();
             pending.extend(waiting.drain(..count));
         }
         let listeners = self.listeners.read();
@@ -241,6 +253,10 @@ impl Core {
         if *announced_durable != durable {
             *announced_durable = durable;
             listeners.iter().for_each(|listener| listener.durable(durable));
+        }
+        let safe = durable.min(committed);
+        if std::mem::replace(announced_safe, safe) != safe {
+            listeners.iter().for_each(|listener| listener.safe(safe));
         }
         if !arrivals.is_empty() {
             listeners.iter().for_each(|listener| listener.visible(arrivals));
@@ -289,9 +305,17 @@ impl Core {
         self.checksums.seal(self.marks.durable().min(self.marks.visible()))
     }
 
-    pub(crate) fn delete_topic(&self, topic: &str) -> Result<(), DiskError> {
+    /// Deletes the topic's messages if `is_meant` agrees. No message arrives between its answer and the deletion.
+    pub(crate) fn delete_topic(
+        &self,
+        topic: &str,
+        is_meant: impl FnOnce() -> Result<bool, DiskError>,
+    ) -> Result<(), DiskError> {
         self.appender.while_stopped(|_| {
             self.with_publish_lock(|_| {
+                if !is_meant()? {
+                    return Ok(());
+                }
                 self.appender.pending.lock().retain(|pending| pending.queue.topic != topic);
                 self.queues.of_topic(topic).iter().try_for_each(|queue| self.queues.clear(queue))
             })
@@ -325,6 +349,29 @@ impl Core {
         }
         self.publish_written();
         truncated
+    }
+
+    /// Lets an empty log begin at the segment `base`, because its master no longer has the earlier ones.
+    pub(crate) fn begin_at(&self, base: LogOffset) -> Result<(), ReceiveError> {
+        self.appender.while_stopped(|end| {
+            let mut checkpoints = self.checkpoints.lock();
+            let _steady = self.publishing.lock();
+            if *end != self.segments.min().0 {
+                return Err(ReceiveError::Misplaced { at: base, end: LogOffset(*end) });
+            }
+            if self.segments.base_of(base.0) != base.0 {
+                return Err(ReceiveError::SegmentBytes { at: base, segment_bytes: self.segments.segment_bytes });
+            }
+            checkpoints.lower(LogOffset::ZERO)?;
+            let begun = self.segments.begin_at(base.0);
+            // After an error the log may be without any file.
+            let min = self.segments.min();
+            *end = min.0;
+            self.marks.set_written(min);
+            self.marks.set_durable(min);
+            self.marks.set_visible(min);
+            Ok(begun?)
+        })
     }
 
     /// Returns true once the current segment is half full. Then the next segment is created in advance.

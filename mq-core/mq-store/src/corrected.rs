@@ -62,7 +62,7 @@ impl Core {
     }
 
     /// The last offset up to `at` where a record states that very offset. `None` if there is none close enough.
-    fn start_of_record_with(&self, at: LogOffset) -> Result<Option<LogOffset>, DiskError> {
+    pub(crate) fn start_of_record_with(&self, at: LogOffset) -> Result<Option<LogOffset>, DiskError> {
         let from = self.segments.base_of(at.0).max(at.0.saturating_sub(SEARCHED_BYTES));
         let Some(bytes) = self.segments.bytes(from, (at.0 - from) as usize + HEAD_BYTES)? else { return Ok(None) };
         let says_so = |head: &[u8], place: u64| {

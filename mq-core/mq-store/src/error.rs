@@ -88,6 +88,8 @@ pub enum OpenError {
          without one, `mq store rebuild --give-up-damaged` loses what is damaged, so that the rest can be read"
     )]
     Damaged { path: String, at: LogOffset, durable: LogOffset, reason: String },
+    #[error("the part of the log that is not committed does not continue the queues: {0}; run `mq store rebuild`")]
+    Uncommitted(#[from] ReceiveError),
     #[error("{path}: {reason}")]
     Unsupported { path: String, reason: &'static str },
 }
@@ -106,6 +108,33 @@ pub enum AppendError {
     TopicName { group: usize, topic: String },
     #[error("the store is closed")]
     Closed,
+    #[error("this broker is a slave, and only its master writes the log")]
+    IsCopy,
+}
+
+/// Why the bytes of another log were not taken. The store is unchanged.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ReceiveError {
+    /// The same bytes may be taken later.
+    #[error(transparent)]
+    Store(#[from] AppendError),
+    #[error("the bytes begin at log offset {at}, and this log ends at {end}")]
+    Misplaced { at: LogOffset, end: LogOffset },
+    #[error(
+        "the bytes at log offset {at} do not fit files of {segment_bytes} bytes; mappedFileSizeCommitLog must be the same \
+         at master and slave"
+    )]
+    SegmentBytes { at: LogOffset, segment_bytes: u64 },
+    #[error("{0}")]
+    Record(ReadError),
+    #[error("the record at log offset {at} has offset {stated} of topic {topic} queue {queue_id}, and {next} is next")]
+    QueueOffset { at: LogOffset, topic: ByteString, queue_id: QueueId, stated: QueueOffset, next: QueueOffset },
+}
+
+impl From<DiskError> for ReceiveError {
+    fn from(error: DiskError) -> Self {
+        Self::Store(error.into())
+    }
 }
 
 impl AppendError {
@@ -116,7 +145,7 @@ impl AppendError {
             Self::Encode { group, .. } | Self::GroupTooLarge { group, .. } | Self::TopicName { group, .. } => {
                 Some(*group)
             }
-            Self::Disk(_) | Self::Poisoned(_) | Self::Closed => None,
+            Self::Disk(_) | Self::Poisoned(_) | Self::Closed | Self::IsCopy => None,
         }
     }
 }
@@ -169,7 +198,7 @@ impl ReadError {
 pub enum WaitError {
     #[error(transparent)]
     Poisoned(#[from] Poisoned),
-    #[error("log offset {0} is not durable yet")]
+    #[error("log offset {0} is not yet on the disks of all replicas")]
     TimedOut(LogOffset),
 }
 

@@ -1,8 +1,10 @@
 //! The commit log, consume queues and recovery in Apache RocketMQ's disk format. Synchronous; knows no sockets.
 //!
 //! [`Store::append`] writes groups of messages to the log and returns their places. A message is acknowledged once the
-//! durable mark ([`Store::durable`], [`Listener::durable`]) has passed its end. It is readable once the visible mark
-//! has. The store knows records and queues but no rules of topics: [`RecordRules`] says what a record means for its
+//! safe mark ([`Store::safe`], [`Listener::safe`]) has passed its end. It is readable once the visible mark has. A slave's
+//! store takes its master's bytes with [`Store::receive`] instead.
+//!
+//! The store knows records and queues but no rules of topics: [`RecordRules`] says what a record means for its
 //! queue entry. `docs/FORMAT.md` draws the files.
 
 mod append;
@@ -25,8 +27,10 @@ mod pace;
 mod pull;
 mod query;
 mod queue;
+mod receive;
 mod record_reader;
 mod recovery;
+mod replication;
 mod retention;
 mod segments;
 mod store;
@@ -39,7 +43,8 @@ pub use backend::{Backend, FileBackend, MemoryBackend};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use core::{Arrival, Listener};
 pub use error::{
-    AppendError, CloseError, DiskError, DiskFull, Mismatch, OpenError, Poisoned, ReadError, TruncateError, WaitError,
+    AppendError, CloseError, DiskError, DiskFull, Mismatch, OpenError, Poisoned, ReadError, ReceiveError,
+    TruncateError, WaitError,
 };
 pub use failpoints::{arm_failpoints, failpoint};
 pub use index::{IndexOptions, TimeWindow};

@@ -16,12 +16,13 @@ pub(crate) struct Marks {
 }
 
 impl Marks {
-    pub(crate) fn at(end: LogOffset) -> Self {
+    /// `committed`: `None` if all of the log is committed, now and later.
+    pub(crate) fn at(end: LogOffset, committed: Option<LogOffset>) -> Self {
         Self {
             written: AtomicU64::new(end.0),
             durable: AtomicU64::new(end.0),
-            committed: AtomicU64::new(u64::MAX),
-            visible: AtomicU64::new(end.0),
+            committed: AtomicU64::new(committed.map_or(u64::MAX, |committed| committed.0)),
+            visible: AtomicU64::new(committed.unwrap_or(end).0),
             moved: Condvar::new(),
             moving: Mutex::new(()),
         }
@@ -47,6 +48,9 @@ impl Marks {
     }
     pub(crate) fn committed(&self) -> LogOffset {
         LogOffset(self.committed.load(Ordering::Acquire))
+    }
+    pub(crate) fn safe(&self) -> LogOffset {
+        self.durable().min(self.committed())
     }
     pub(crate) fn set_committed(&self, to: LogOffset) {
         self.committed.store(to.0, Ordering::Release);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::ids::UnixMillis;
+use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::record::{Message, StoredMessage};
 
 use crate::index::IndexOptions;
@@ -59,6 +59,11 @@ pub struct Options {
     pub rules: Arc<dyn RecordRules>,
     /// Indexes messages by key. `None`: messages cannot be found by key.
     pub index: Option<IndexOptions>,
+    /// How far the log is known to be committed. A start shows that much, and what the store's files prove to have been visible
+    /// before. The rest waits for [`crate::Store::set_committed`]. `None`: all of the log is committed, now and later.
+    pub committed: Option<LogOffset>,
+    /// The log is a copy of another one: it grows by [`crate::Store::receive`], and appends are refused.
+    pub is_copy: bool,
 }
 
 impl Default for Options {
@@ -71,6 +76,8 @@ impl Default for Options {
             checksums: true,
             rules: Arc::new(PlainRules),
             index: None,
+            committed: None,
+            is_copy: false,
         }
     }
 }

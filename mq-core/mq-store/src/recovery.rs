@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::record::StoredMessage;
 
-use crate::append::{has_entry, names_a_directory};
+use crate::append::{Tail, has_entry, names_a_directory};
 use crate::backend::Backend;
 use crate::checkpoint::{Checkpoints, LastRun};
 use crate::checksums::Checksums;
@@ -15,6 +15,7 @@ use crate::file_lengths;
 use crate::given_up::{self, Lost};
 use crate::options::{Options, RECOVERY_WAITING_ENTRIES, RecordRules};
 use crate::queue::{self, QueueEntry, QueueFiles, QueueList, Queues};
+use crate::receive::{self, Numbered};
 use crate::record_reader::{Step, lost_a_sector, step};
 use crate::segments::{self, Segments};
 
@@ -27,6 +28,8 @@ pub struct RecoveryReport {
     pub scanned_from: LogOffset,
     pub scanned_records: u64,
     pub end: LogOffset,
+    /// The log from here to its end is not committed. See [`Options::committed`].
+    pub visible: LogOffset,
     /// How far the log was known to be durable. `None` if the mark is missing or Apache ran in between.
     pub durable_mark: Option<LogOffset>,
     /// First byte of an incomplete group of records, which was cut.
@@ -41,6 +44,7 @@ pub(crate) struct Recovered {
     pub(crate) last_timestamp: UnixMillis,
     /// Index files that end before this time are complete.
     pub(crate) indexed_until: UnixMillis,
+    pub(crate) tail: Tail,
     pub(crate) report: RecoveryReport,
 }
 
@@ -64,6 +68,9 @@ pub(crate) fn recover(backend: &Arc<dyn Backend>, options: &Options) -> Result<R
         let (at, reason) = locate_damage(&segments, from, &mismatch)?;
         return Err(damaged(&**backend, &segments, at, checksums.durable_before(), reason));
     }
+    // Queue files and checksums are only written for visible messages. Without the marks, another broker ran here last.
+    let was_visible = last_run.marks.map(|(_, settled)| settled.max(checksums.durable_before()));
+    let committed = options.committed.zip(was_visible).map(|(known, was_visible)| known.max(was_visible));
     let queue_list = if last_run.marks.is_some() { QueueList::found(&**backend) } else { QueueList::Missing };
     let (queues, scan) = loop {
         let queues = Queues::new(QueueFiles::new(backend.clone(), options.queue_file_entries, !last_run.clean));
@@ -79,7 +86,7 @@ pub(crate) fn recover(backend: &Arc<dyn Backend>, options: &Options) -> Result<R
         if derives_all {
             queue_list.begin(&queues)?;
         }
-        let scan = Scan::run(&segments, &queues, &*options.rules, from, durable)?;
+        let scan = Scan::run(&segments, &queues, &*options.rules, from, Bounds { durable, committed })?;
         if let Some(lost) = scan.given_up {
             queue_list.fill(&queues, lost)?;
         }
@@ -109,17 +116,21 @@ pub(crate) fn recover(backend: &Arc<dyn Backend>, options: &Options) -> Result<R
     queues.sync()?;
     QueueList::save(&queues);
     let last_timestamp = scan.last_timestamp.max(last_run.checkpoint.flushed_until());
-    checkpoints.start(scan.end, last_timestamp)?;
+    let visible = scan.uncommitted_from.unwrap_or(scan.end);
+    checkpoints.start(scan.end, visible, last_timestamp)?;
+    let mut given_up = scan.given_up;
+    let tail = Tail { pending: receive::assign(scan.uncommitted, &queues, &mut given_up)?, given_up };
     let report = RecoveryReport {
         clean: last_run.clean,
         scanned_from: from,
         scanned_records: scan.records,
         end: scan.end,
+        visible,
         durable_mark,
         torn_group: scan.torn_group,
     };
     let indexed_until = last_run.checkpoint.indexed_until();
-    Ok(Recovered { segments, queues, checkpoints, checksums, last_timestamp, indexed_until, report })
+    Ok(Recovered { segments, queues, checkpoints, checksums, last_timestamp, indexed_until, tail, report })
 }
 
 fn damaged(backend: &dyn Backend, segments: &Segments, at: LogOffset, durable: LogOffset, reason: String) -> OpenError {
@@ -187,7 +198,19 @@ fn first_to_scan(segments: &Segments, last_run: &LastRun) -> Result<LogOffset, O
     Ok(segments.min())
 }
 
+/// How far the log is known to be durable and committed.
+#[derive(Clone, Copy)]
+struct Bounds {
+    durable: Option<LogOffset>,
+    /// `None`: all of it.
+    committed: Option<LogOffset>,
+}
+
+#[derive(Default)]
 struct Scan {
+    /// The start of the first group that is not committed, and the records from there on.
+    uncommitted_from: Option<LogOffset>,
+    uncommitted: Vec<Numbered>,
     end: LogOffset,
     records: u64,
     last_timestamp: UnixMillis,
@@ -205,17 +228,9 @@ impl Scan {
         queues: &Queues,
         rules: &dyn RecordRules,
         from: LogOffset,
-        durable: Option<LogOffset>,
+        Bounds { durable, committed }: Bounds,
     ) -> Result<Self, DiskError> {
-        let mut scan = Self {
-            end: from,
-            records: 0,
-            last_timestamp: UnixMillis(0),
-            stopped_by: String::new(),
-            torn_group: None,
-            gap: None,
-            given_up: None,
-        };
+        let mut scan = Self { end: from, ..Self::default() };
         let from_start = from == segments.min();
         // The records of the current group, and how many are still missing.
         let mut group = Vec::new();
@@ -231,7 +246,12 @@ impl Scan {
         };
         loop {
             match step(segments, scan.end, u64::MAX)? {
-                Step::Blank(next) => scan.end = next,
+                Step::Blank(next) => {
+                    if committed.is_some_and(|committed| scan.end >= committed) {
+                        scan.uncommitted_from.get_or_insert(scan.end);
+                    }
+                    scan.end = next;
+                }
                 Step::Nothing(reason) => {
                     scan.stopped_by = reason.to_string();
                     break;
@@ -252,6 +272,13 @@ impl Scan {
                     scan.last_timestamp = scan.last_timestamp.max(record.store_timestamp);
                     if missing > 0 {
                         group.push(record);
+                        continue;
+                    }
+                    let start = group.first().unwrap_or(&record).log_offset;
+                    if committed.is_some_and(|committed| start >= committed) {
+                        scan.uncommitted_from.get_or_insert(start);
+                        let records = group.drain(..).chain([record]).filter(|record| !is_deleted(queues, record));
+                        scan.uncommitted.extend(records.filter_map(|record| Numbered::of(record, queues, rules)));
                         continue;
                     }
                     for record in group.drain(..) {
@@ -278,6 +305,11 @@ impl Scan {
         }
         Ok(scan)
     }
+}
+
+/// Returns true if the record's topic was deleted after it was written.
+fn is_deleted(queues: &Queues, record: &StoredMessage) -> bool {
+    queues.get(&record.message.topic, record.message.queue_id).is_some_and(|queue| record.queue_offset < queue.next())
 }
 
 /// Describes the gap if the queue has no entry before this record's.

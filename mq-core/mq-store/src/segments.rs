@@ -227,6 +227,15 @@ impl Segments {
         self.sync(end, self.limit())
     }
 
+    /// Replaces the only file of an empty log, if it has one, by the segment at `base`.
+    pub(crate) fn begin_at(&self, base: u64) -> Result<(), DiskError> {
+        if let Some(only) = self.get(self.min().0) {
+            self.remove(&only)?;
+            self.list.write().clear();
+        }
+        self.prepare(base)
+    }
+
     pub(crate) fn disk_usage(&self) -> Result<Usage, DiskError> {
         self.backend.usage().at_path(&*self.backend, DIRECTORY)
     }

@@ -16,7 +16,7 @@ use crate::backend::{Backend, LockGuard, Usage};
 use crate::checksums::RANGE_BYTES;
 use crate::clock::Clock;
 use crate::core::{Core, Listener};
-use crate::error::{AppendError, CloseError, DiskError, OpenError, Poisoned, ReadError, TruncateError, WaitError};
+use crate::error::{AppendError, CloseError, DiskError, OpenError, Poisoned, ReadError, WaitError};
 use crate::failpoints;
 use crate::index::{Found, Index, TimeWindow};
 use crate::options::{FlushMode, Options};
@@ -33,10 +33,10 @@ use crate::threads::Threads;
 /// Dropping the last handle stops the threads and leaves the files as after a crash. [`Store::close`] ends the store
 /// cleanly.
 #[derive(Clone)]
-pub struct Store(Arc<Running>);
+pub struct Store(pub(crate) Arc<Running>);
 
-struct Running {
-    core: Arc<Core>,
+pub(crate) struct Running {
+    pub(crate) core: Arc<Core>,
     /// Woken by each append, unless flushing is asynchronous.
     flusher: Option<Thread>,
     threads: Mutex<Threads>,
@@ -44,8 +44,8 @@ struct Running {
 }
 
 impl Store {
-    /// Locks the directory, recovers and starts the threads. All recovered messages are durable and visible when this
-    /// returns.
+    /// Locks the directory, recovers and starts the threads. All recovered messages are durable when this returns, and
+    /// the committed ones are visible.
     pub fn open(
         backend: Arc<dyn Backend>,
         options: Options,
@@ -55,7 +55,7 @@ impl Store {
             std::io::ErrorKind::WouldBlock => OpenError::Locked { path: backend.locate("lock") },
             _ => DiskError::new(&*backend, "lock", error).into(),
         })?;
-        let recovered = recovery::recover(&backend, &options)?;
+        let mut recovered = recovery::recover(&backend, &options)?;
         let end = recovered.report.end;
         let until = recovered.last_timestamp;
         let found = Found {
@@ -66,7 +66,8 @@ impl Store {
         };
         let open_index = |shape| Index::open(backend.clone(), recovered.segments.clone(), clock.clone(), shape, &found);
         let index = options.index.map(open_index).transpose()?;
-        let appender = Appender::new(recovered.segments.clone(), &options, clock, end, until);
+        let tail = std::mem::take(&mut recovered.tail);
+        let appender = Appender::new(recovered.segments.clone(), &options, clock, end, until, tail);
         let report = recovered.report.clone();
         let core = Arc::new(Core::new(&options, recovered, appender, index));
         let (threads, flusher) = Threads::start(&core);
@@ -75,18 +76,16 @@ impl Store {
     }
 
     /// Writes all groups or none, under one lock and with one contiguous write (two if the segment ends). Each group is
-    /// contiguous in the log. A group is acknowledged once [`Store::durable`] reaches its [`Appended::end`].
+    /// contiguous in the log. A group is acknowledged once [`Store::safe`] reaches its [`Appended::end`].
     pub fn append<G: AsRef<[Message]>>(&self, groups: &[G]) -> Result<Vec<Appended>, AppendError> {
         let core = &self.0.core;
         core.check_open()?;
+        if core.is_copy {
+            return Err(AppendError::IsCopy);
+        }
         let appended = core.appender.append(groups, &core.queues, |end| core.marks.set_written(end))?;
         failpoints::hit("store-after-append", core);
-        match core.flush_mode {
-            FlushMode::Sync => self.0.wake_flusher(),
-            // Publish on this thread, so that waiting consumers are notified without a detour over another thread.
-            FlushMode::Async { .. } => core.publish_written(),
-            FlushMode::Manual => {}
-        }
+        self.0.written();
         Ok(appended)
     }
 
@@ -94,6 +93,12 @@ impl Store {
     #[must_use]
     pub fn durable(&self) -> LogOffset {
         self.0.core.marks.durable()
+    }
+
+    /// Everything below this offset is durable and committed, so that it may be acknowledged.
+    #[must_use]
+    pub fn safe(&self) -> LogOffset {
+        self.0.core.marks.safe()
     }
 
     /// Everything below this offset can be read. With asynchronous flushing that is all that is written and committed,
@@ -125,12 +130,13 @@ impl Store {
         self.0.core.queues.file_bytes()
     }
 
-    pub fn wait_durable(&self, up_to: LogOffset, timeout: Duration) -> Result<(), WaitError> {
+    /// Waits until [`Store::safe`] has reached `up_to`.
+    pub fn wait_safe(&self, up_to: LogOffset, timeout: Duration) -> Result<(), WaitError> {
         let core = &self.0.core;
-        let reached = || core.marks.durable() >= up_to && core.marks.visible() >= up_to.min(core.marks.committed());
+        let reached = || core.marks.safe() >= up_to && core.marks.visible() >= up_to;
         core.marks.wait_until(timeout, || reached() || core.poison.get().is_some());
         match core.poison.get() {
-            _ if core.marks.durable() >= up_to => Ok(()),
+            _ if core.marks.safe() >= up_to => Ok(()),
             Some(poisoned) => Err(poisoned.clone().into()),
             None => Err(WaitError::TimedOut(up_to)),
         }
@@ -269,7 +275,7 @@ impl Store {
 
     /// Removes the topic's messages. If the topic is used again, its queues continue their numbering.
     pub fn delete_topic(&self, topic: &str) -> Result<(), DiskError> {
-        self.0.core.delete_topic(topic)
+        self.0.core.delete_topic(topic, || Ok(true))
     }
 
     /// The topics that have queues, with or without messages.
@@ -295,17 +301,6 @@ impl Store {
 
     pub fn disk_usage(&self) -> Result<Usage, DiskError> {
         self.0.core.segments.disk_usage()
-    }
-
-    /// Hides everything at or above `up_to`, for replication. Without a call the whole log is committed.
-    pub fn set_committed(&self, up_to: LogOffset) {
-        self.0.core.marks.set_committed(up_to);
-        self.0.core.publish();
-    }
-
-    /// Removes records that were never visible, for replication. `at` is the start of a group.
-    pub fn truncate_to(&self, at: LogOffset) -> Result<(), TruncateError> {
-        self.0.core.truncate_to(at)
     }
 
     /// Makes everything appended so far durable, on the caller's thread.
@@ -393,9 +388,13 @@ impl Iterator for Records {
 }
 
 impl Running {
-    fn wake_flusher(&self) {
-        if let Some(thread) = &self.flusher {
-            thread.unpark();
+    /// Lets the marks follow a write.
+    pub(crate) fn written(&self) {
+        match self.core.flush_mode {
+            FlushMode::Sync => self.flusher.iter().for_each(Thread::unpark),
+            // Publish on this thread, so that waiting consumers are notified without a detour over another thread.
+            FlushMode::Async { .. } => self.core.publish_written(),
+            FlushMode::Manual => {}
         }
     }
 }

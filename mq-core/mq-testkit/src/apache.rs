@@ -1,7 +1,7 @@
 //! Runs Apache RocketMQ's own broker from the jars that `make apache` fetches, on free ports of loopback and with a
 //! store directory that the test chooses. Dropping it kills it with SIGKILL.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 
 use crate::child::LoggedChild;
 use crate::cluster::{Names, create_topics};
-use crate::process::workspace;
+use crate::process::{free_ports, workspace};
 
 /// A JVM starts slowly on a busy machine with two cores.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
@@ -35,12 +35,20 @@ pub struct ApacheOptions {
     /// Additional lines of its broker.conf.
     pub configuration: String,
     pub heap: &'static str,
+    /// The JVM leaves out its optimising compiler, which takes more time than it saves in a short test.
+    pub starts_fast: bool,
 }
 
 impl ApacheOptions {
     #[must_use]
     pub fn new(directory: &Path) -> Self {
-        Self { directory: directory.into(), name_server: None, configuration: String::new(), heap: "512m" }
+        Self {
+            directory: directory.into(),
+            name_server: None,
+            configuration: String::new(),
+            heap: "512m",
+            starts_fast: false,
+        }
     }
 }
 
@@ -84,6 +92,7 @@ impl ApacheBroker {
             .arg(format!("-Xms{}", self.options.heap))
             .arg(format!("-Xmx{}", self.options.heap))
             .arg("-XX:MaxDirectMemorySize=1g")
+            .args(self.options.starts_fast.then_some("-XX:TieredStopAtLevel=1"))
             .args(OPENED)
             // The broker writes its logs below the home directory.
             .arg(format!("-Duser.home={}", directory.display()))
@@ -164,16 +173,8 @@ impl ApacheCluster {
     }
 }
 
-/// Finds a port whose two lower neighbours are free as well. The broker uses one for slaves and the lower one as its
-/// VIP port.
+/// The broker also uses the two ports below this one: one for slaves, and the lower one as its VIP port.
 fn free_address_with_vip() -> Result<SocketAddr> {
-    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    for _ in 0..100 {
-        let top = bind(0)?;
-        let port = top.local_addr()?.port();
-        if port > 3 && bind(port - 1).is_ok() && bind(port - 2).is_ok() {
-            return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        }
-    }
-    bail!("no three free ports in a row")
+    let [port] = free_ports()?;
+    Ok((Ipv4Addr::LOCALHOST, port).into())
 }

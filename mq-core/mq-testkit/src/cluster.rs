@@ -164,7 +164,7 @@ impl Cluster {
         let broker = tokio::task::spawn_blocking(open).await.context("opening the broker panicked")??;
         let running = broker.clone();
         self.serving =
-            Some(Part::new(|shutdown| tokio::spawn(async move { Ok(running.run(vec![listener], shutdown).await?) })));
+            Some(Part::new(|shutdown| tokio::spawn(async move { Ok(running.run(listener.into(), shutdown).await?) })));
         tokio::time::timeout(REGISTER_WITHIN, broker.registered()).await.context("the name server does not know it")
     }
 

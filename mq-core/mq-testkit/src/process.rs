@@ -21,7 +21,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Outgoing connections use ports from 32768 on. One of them could take the port of a server that restarts.
 const PORTS: Range<u16> = 20_000..32_000;
 const TRIES: u32 = 1_000;
-/// A broker also takes the port two below its own, so only every fourth port is used.
+/// A broker also takes the ports two below and one above its own, so only every fourth port is used.
 const STEP: u16 = 4;
 /// Each claim takes a file descriptor. A test is over before this many further ports are asked for.
 const MOST_CLAIMS: usize = 256;
@@ -101,6 +101,10 @@ pub struct MqProcess {
     configuration: PathBuf,
     pub broker: SocketAddr,
     pub name_server: SocketAddr,
+    /// False: it runs as `mq broker`, and the name server is another process.
+    has_name_server: bool,
+    /// The program, if it is not [`mq_binary`].
+    pub program: Option<PathBuf>,
     child: LoggedChild,
     environment: Vec<(String, String)>,
 }
@@ -113,7 +117,22 @@ impl MqProcess {
         std::fs::write(&path, configuration).with_context(|| format!("cannot write {}", path.display()))?;
         let child = LoggedChild::new("mq", log_path(directory));
         let environment = Vec::new();
-        Ok(Self { directory: directory.into(), configuration: path, broker, name_server, child, environment })
+        Ok(Self {
+            directory: directory.into(),
+            configuration: path,
+            broker,
+            name_server,
+            has_name_server: true,
+            program: None,
+            child,
+            environment,
+        })
+    }
+
+    /// Lets it register with this name server instead of having its own.
+    #[must_use]
+    pub fn registered_at(self, name_server: SocketAddr) -> Self {
+        Self { name_server, has_name_server: false, ..self }
     }
 
     /// Sets the environment of the next starts. Replaces earlier variables.
@@ -133,16 +152,19 @@ impl MqProcess {
 
     /// Starts it and waits until its ports answer and its name server knows it.
     pub fn start(&mut self) -> Result<()> {
-        let mut command = Command::new(mq_binary()?);
+        let mut command = Command::new(self.program.as_deref().unwrap_or(mq_binary()?));
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
+        if self.has_name_server {
+            command.args(["up", "--namesrv-port", &self.name_server.port().to_string()]);
+        } else {
+            command.args(["broker", "-n", &self.name_server.to_string()]);
+        }
         command
-            .arg("up")
             .arg("-c")
             .arg(&self.configuration)
             .arg("--store")
             .arg(self.store())
-            .args(["--port", &self.broker.port().to_string()])
-            .args(["--namesrv-port", &self.name_server.port().to_string()]);
+            .args(["--port", &self.broker.port().to_string()]);
         let log = log_path(&self.directory);
         self.child.start(&mut command, START_TIMEOUT, |skipped_bytes| is_ready_in(&log, skipped_bytes))
     }

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
+use mq_bench::goals::{Row, markdown, missed};
 use tokio_util::sync::CancellationToken;
 
-use super::table::{Row, markdown};
 use super::{paying, sale};
 use crate::config::{BenchArgs, BenchPart};
 
@@ -26,11 +26,8 @@ pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCod
             "Without BEFORE=COMMIT, the flash sale is not compared with an older build, and has no goals for that."
         )?;
     }
-    let missed: Vec<_> = rows.iter().filter(|row| row.is_missed()).map(Row::to_string).collect();
-    if missed.is_empty() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    writeln!(out, "missed: {}", missed.join("; "))?;
+    let Some(missed) = missed(&rows) else { return Ok(ExitCode::SUCCESS) };
+    writeln!(out, "{missed}")?;
     Ok(ExitCode::FAILURE)
 }
 

@@ -4,4 +4,3 @@
 pub mod command;
 pub mod paying;
 pub mod sale;
-mod table;

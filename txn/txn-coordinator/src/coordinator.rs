@@ -314,7 +314,7 @@ impl Coordinator {
     pub fn progress(&self) -> Progress {
         let (now, mut state) = (self.0.clock.now(), self.0.state.lock());
         let current = state.progress(&self.0.store, now);
-        state.published.next(current, self.0.store.end(), self.0.store.durable())
+        state.published.next(current, self.0.store.end(), self.0.store.safe())
     }
 
     /// Saves the verdicts, so that the next start reads only the log after this point. It waits for the disk: call it every

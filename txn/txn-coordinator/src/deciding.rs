@@ -8,7 +8,7 @@ use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_store::{AppendError, ReadError};
 
-use crate::driver::{Inner, State, is_durable};
+use crate::driver::{Inner, State, is_safe};
 use crate::end::{Answer, EndError, EndRequest, Ended};
 use crate::engine::{Action, End, Input};
 use crate::half::{self, Real};
@@ -61,7 +61,7 @@ impl Inner {
                 Decided::Append(plan) => {
                     let answer = Answer::Now(plan.outcome);
                     batch.push(index, plan);
-                    Ended { durable_at: LogOffset::ZERO, answer }
+                    Ended { safe_at: LogOffset::ZERO, answer }
                 }
             }));
         }
@@ -85,9 +85,9 @@ impl Inner {
         let end = End { half: request.half, verdict: request.verdict, on_disk };
         let action = state.step(now, Input::End(end));
         Ok(match action.into_iter().next() {
-            None => Decided::Answer(Ended { durable_at: LogOffset::ZERO, answer: Answer::Unknown }),
+            None => Decided::Answer(Ended { safe_at: LogOffset::ZERO, answer: Answer::Unknown }),
             Some(Action::Acknowledge(outcome)) => {
-                Decided::Answer(Ended { durable_at: state.written_to, answer: Answer::Before(outcome) })
+                Decided::Answer(Ended { safe_at: state.written_to, answer: Answer::Before(outcome) })
             }
             Some(Action::Refuse(refusal)) => return Err(refusal.into()),
             Some(Action::Rollback { ends }) => {
@@ -151,7 +151,7 @@ impl Inner {
     ) {
         let Batch { plans, requests, .. } = std::mem::take(batch);
         let mut answer = |index: usize, written: Result<LogOffset, AppendError>| match (written, &mut answers[index]) {
-            (Ok(durable_at), Ok(ended)) => ended.durable_at = durable_at,
+            (Ok(safe_at), Ok(ended)) => ended.safe_at = safe_at,
             (Err(error), answer) => *answer = Err(error.into()),
             (Ok(_), Err(_)) => unreachable!("a refused verdict is not written"),
         };
@@ -162,7 +162,7 @@ impl Inner {
                 answer(
                     index,
                     match &written {
-                        Ok(durable_at) => Ok(*durable_at),
+                        Ok(safe_at) => Ok(*safe_at),
                         Err(_) => self.write(state, std::slice::from_ref(plan), now),
                     },
                 );
@@ -177,7 +177,7 @@ impl Inner {
             Some(at) if at != request.log_offset => Ok(Err(Refusal::WrongLogOffset)),
             Some(at) => Ok(match self.store.read(at)? {
                 None => Err(Refusal::NoSuchHalf),
-                Some(half) if !is_durable(&self.store, &half) => Err(Refusal::NotDurable),
+                Some(half) if !is_safe(&self.store, &half) => Err(Refusal::NotDurable),
                 Some(half) => Ok(half),
             }),
         }

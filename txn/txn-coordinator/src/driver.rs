@@ -1,7 +1,7 @@
 //! Runs the engine on the store: appends what the engine decides, and reports what is written.
 //!
 //! One lock covers deciding, appending and reporting, so two verdicts cannot both be first. Nobody waits for the disk under
-//! this lock. Callers get the log offset that has to be durable before they answer.
+//! this lock. Callers get the log offset that has to be safe before they answer.
 
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use crate::plan::{self, Plan};
 use crate::progress::{OpRecords, Progress, Published};
 use crate::quarantine::{Quarantine, QuarantinedHalf};
 use crate::recovery::{Rebuilt, half_at, place_in, place_of};
+use crate::replay::Unfinished;
 use crate::steady_time::SteadyTime;
 use crate::types::HalfOffset;
 use crate::verdict_file::{Block, Covered, VerdictFile};
@@ -48,6 +49,9 @@ pub(crate) struct State {
     /// Halves that the start has not read yet.
     pub(crate) loading: Option<Loading>,
     pub(crate) ops: OpRecords,
+    pub(crate) unfinished: Unfinished,
+    /// How far the log is replayed. `None`: this coordinator decides, so it knows all records.
+    pub(crate) followed: Option<LogOffset>,
     /// Every half below this one has ended.
     finished: HalfOffset,
     /// The end of the last record that ended a half or a copy.
@@ -57,7 +61,7 @@ pub(crate) struct State {
 }
 
 impl Inner {
-    /// Appends the plans and reports them to the engine. Returns the offset up to which the log has to be durable.
+    /// Appends the plans and reports them to the engine. Returns the offset up to which the log has to be safe.
     pub(crate) fn write(&self, state: &mut State, plans: &[Plan], now: UnixMillis) -> Result<LogOffset, AppendError> {
         if plans.is_empty() {
             return Ok(state.written_to);
@@ -104,8 +108,8 @@ impl Inner {
             (covered, blocks, copies_covered, copies_blocks, state.written_to)
         };
         // The blocks have verdicts up to this offset, and the file must not know more than the log.
-        let durable = self.store.wait_durable(end, self.options.checkpoint_patience).map_err(CheckpointError::from);
-        let saved = durable.and_then(|()| {
+        let safe = self.store.wait_safe(end, self.options.checkpoint_patience).map_err(CheckpointError::from);
+        let saved = safe.and_then(|()| {
             if !copies_blocks.is_empty() {
                 copies.save(&copies_covered, &copies_blocks)?;
             }
@@ -124,9 +128,9 @@ impl Inner {
 
 impl State {
     pub(crate) fn new(rebuilt: Rebuilt, store: &Store, time: SteadyTime, now: UnixMillis) -> Self {
-        let Rebuilt { engine, ops, finished, quarantine, loading, copies_saved, .. } = rebuilt;
+        let Rebuilt { engine, ops, finished, quarantine, loading, copies_saved, unfinished } = rebuilt;
         let (published, outcomes, history) = (Published::default(), Outcomes::default(), History::default());
-        let written_to = store.end();
+        let written_to = store.visible();
         let mut state = Self {
             engine,
             time,
@@ -135,6 +139,8 @@ impl State {
             quarantine,
             loading,
             ops,
+            unfinished,
+            followed: None,
             finished,
             published,
             written_to,
@@ -219,7 +225,7 @@ impl State {
         }
         if !self.engine.is_open(self.finished) {
             match half_at(store, self.finished) {
-                Ok(Some(record)) if !is_durable(store, &record) => return false,
+                Ok(Some(record)) if !is_safe(store, &record) => return false,
                 Ok(Some(record)) => _ = self.learn(&record, now),
                 // The half is no longer on disk, or not visible yet.
                 Ok(None) => return matches!(place_of(store, self.finished), Ok(Some(at)) if at < store.min()),
@@ -232,7 +238,8 @@ impl State {
     /// Returns what to save in the verdict file once the log is durable up to `covered.log`.
     fn cover(&mut self, store: &Store, now: UnixMillis) -> (Covered, Vec<Block>) {
         // The order matters: a half in the visible log must be below the queue's end as well.
-        let log = store.visible().min(store.durable());
+        let unsaved = self.followed.into_iter().chain(self.unfinished.first_needed(&self.engine));
+        let log = unsaved.fold(store.visible().min(store.safe()), Ord::min);
         let halves = store.queue_bounds(topic::HALF, QUEUE);
         let (first, half) = (HalfOffset::from(halves.min), HalfOffset::from(halves.max));
         while let Some(gone) = self.engine.first_open().filter(|open| *open < first) {
@@ -260,6 +267,6 @@ impl State {
     }
 }
 
-pub(crate) fn is_durable(store: &Store, record: &StoredMessage) -> bool {
-    record.log_offset.plus(u64::from(record.size)) <= store.durable()
+pub(crate) fn is_safe(store: &Store, record: &StoredMessage) -> bool {
+    record.log_offset.plus(u64::from(record.size)) <= store.safe()
 }

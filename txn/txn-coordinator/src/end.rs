@@ -54,10 +54,10 @@ impl EndRequest {
     }
 }
 
-/// The broker accepted the verdict. Answer the producer once the log is durable up to `durable_at`.
+/// The broker accepted the verdict. Answer the producer once the log is durable up to `safe_at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
-    pub durable_at: LogOffset,
+    pub safe_at: LogOffset,
     pub answer: Answer,
 }
 

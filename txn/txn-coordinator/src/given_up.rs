@@ -29,11 +29,11 @@ const NEAR: u64 = 64;
 /// message by itself, so they may be far apart.
 const FAR: u64 = 20_000;
 
-/// Half messages that were appended anew. Tell [`Coordinator::stored`] once the log is durable up to `durable_at`.
+/// Half messages that were appended anew. Tell [`Coordinator::stored`] once the log is durable up to `safe_at`.
 #[derive(Debug)]
 pub struct Reopened {
     pub halves: Vec<StoredHalf>,
-    pub durable_at: LogOffset,
+    pub safe_at: LogOffset,
 }
 
 /// Why a copy stays as it is.
@@ -101,11 +101,11 @@ impl Coordinator {
             tracing::warn!(target: "audit", operator = by, copy = copy.0, half = at.0, "an operator resumed a transaction");
             halves.push(StoredHalf::new(new, at, appended.store_timestamp, None));
         }
-        Ok(Reopened { halves, durable_at: state.written_to })
+        Ok(Reopened { halves, safe_at: state.written_to })
     }
 
     /// Commits or rolls back the transaction of this copy without asking its producer. Answer once the log is durable up to
-    /// [`Ended::durable_at`].
+    /// [`Ended::safe_at`].
     pub fn resolve_parked(&self, copy: QueueOffset, verdict: Verdict, by: &str) -> Result<Ended, ParkedError> {
         let (of, copies) = self.0.copies_with(copy)?;
         let (now, mut state) = (self.0.clock.now(), self.0.state.lock());
@@ -119,7 +119,7 @@ impl Coordinator {
         let (outcome, end) = match verdict {
             Verdict::Commit => (Outcome::Committed, CopyEnd::Committed),
             Verdict::Rollback => (Outcome::RolledBack, CopyEnd::RolledBack),
-            Verdict::Unknown => return Ok(Ended { durable_at: LogOffset::ZERO, answer: Answer::Unknown }),
+            Verdict::Unknown => return Ok(Ended { safe_at: LogOffset::ZERO, answer: Answer::Unknown }),
         };
         let host = self.0.options.store_host;
         let mut messages = match outcome {
@@ -146,7 +146,7 @@ impl Coordinator {
             target: "audit", operator = by, copy = copy.0, %verdict, transaction = ?of,
             "an operator resolved a given-up transaction"
         );
-        Ok(Ended { durable_at: appended.end, answer: Answer::Now(outcome) })
+        Ok(Ended { safe_at: appended.end, answer: Answer::Now(outcome) })
     }
 }
 

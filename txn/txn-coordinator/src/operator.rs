@@ -255,7 +255,7 @@ impl Coordinator {
     }
 
     /// Ends the transaction of a half as its producer would. The first verdict wins. Answer once the log is durable up to
-    /// [`Ended::durable_at`].
+    /// [`Ended::safe_at`].
     pub fn resolve(&self, half: HalfOffset, verdict: Verdict, by: &str) -> Result<Ended, EndError> {
         let record = half_at(&self.0.store, half)?.ok_or(Refusal::NoSuchHalf)?;
         let property = |name| record.message.property(name).map(ByteString::from);

@@ -1,25 +1,20 @@
 //! Rebuilds the engine from the log: the verdict file says where to begin, the records say what happened since.
-//!
-//! The engine gets the inputs of normal operation, in the order of the log. A real message is the verdict of a half if its
-//! PREPARED_TX_OFFSET and its transaction match. This holds even without an OP record, which is missing after a torn
-//! commit, or if an Apache broker still had it in memory. The first tick then appends the missing records.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
-use mq_protocol::record::{Message, StoredMessage};
-use mq_protocol::record_view::RecordView;
-use mq_protocol::{sys_flag, topic};
+use mq_protocol::record::StoredMessage;
+use mq_protocol::topic;
 use mq_store::{Bounds, ReadError, Store};
 
 use crate::engine::{Count, Engine, Input, Rules};
-use crate::half::{QUEUE, read_half, transaction_in};
+use crate::half::QUEUE;
 use crate::loading::Loading;
-use crate::op::ended_by;
 use crate::progress::OpRecords;
-use crate::quarantine::{Quarantine, QuarantinedHalf};
-use crate::types::{CopyEnd, HalfOffset, Outcome, TransactionKey};
+use crate::quarantine::Quarantine;
+use crate::replay::{Replay, Unfinished, says_something};
+use crate::types::{CopyEnd, HalfOffset, Outcome};
 use crate::verdict_file::{Covered, VerdictFile};
 use crate::verdicts::{CopyEnds, Verdicts};
 
@@ -37,9 +32,7 @@ pub(crate) struct Rebuilt {
     pub(crate) loading: Option<Loading>,
     /// The file of copies covers the log up to here.
     pub(crate) copies_saved: LogOffset,
-    /// Transactions whose copies before this place were resumed or published by an Apache broker, whose records do not name
-    /// the copies.
-    unnamed: HashMap<TransactionKey, LogOffset>,
+    pub(crate) unfinished: Unfinished,
 }
 
 /// The contents of the verdict file and of the file of copies.
@@ -79,7 +72,7 @@ pub(crate) fn rebuild(
         rebuilt.engine.remember(usize::MAX);
         rebuilt.recall(store, first, covered.half, now)?;
         let replayed = rebuilt.replay_from(store, covered.log, now);
-        match replayed.and_then(|()| rebuilt.end_unnamed(store, now)) {
+        match replayed.and_then(|()| rebuilt.replay().end_unnamed(store, now)) {
             Ok(()) => {
                 rebuilt.count(&counts, now);
                 rebuilt.leave_the_rest(covered.half, counts);
@@ -97,17 +90,11 @@ pub(crate) fn rebuild(
         let Some(next) = next_record(store, at)? else { break };
         from = next;
     }
-    rebuilt.end_unnamed(store, now)?;
+    rebuilt.replay().end_unnamed(store, now)?;
     rebuilt.name_the_damaged(store, now);
     rebuilt.count(&counts, now);
     rebuilt.engine.reset_counters();
     Ok(rebuilt)
-}
-
-/// Says whether [`Rebuilt::replay`] needs a record.
-fn says_something(record: &RecordView<'_>) -> bool {
-    matches!(record.topic, topic::HALF | topic::OP_HALF | topic::CHECK_MAX_TIME)
-        || sys_flag::transaction_bits(record.sys_flag) == sys_flag::TRANSACTION_COMMIT
 }
 
 /// Finds the first half or OP record after `damaged`, where reading can continue.
@@ -133,15 +120,19 @@ fn next_record(store: &Store, damaged: LogOffset) -> Result<Option<LogOffset>, R
 fn fits(store: &Store, topic: &str, covered: &Covered) -> bool {
     let last = covered.half.0.checked_sub(1).map(QueueOffset);
     let last_at = last.and_then(|last| place_in(store, topic, last).ok()?);
-    covered.log <= store.end() && last_at.is_none_or(|at| at == covered.last_half_at)
+    // After a power cut, a master may show less than it had committed.
+    let visible = store.queue_bounds(topic, QUEUE).max;
+    covered.log <= store.visible()
+        && QueueOffset::from(covered.half) <= visible
+        && last_at.is_none_or(|at| at == covered.last_half_at)
 }
 
 impl Rebuilt {
     fn new(rules: Rules, verdicts: Verdicts, copies: CopyEnds, ops: OpRecords, finished: HalfOffset) -> Self {
         let mut engine = Engine::new(rules, verdicts);
         *engine.copies_mut() = copies;
-        let (quarantine, copies_saved, unnamed) = (Quarantine::default(), LogOffset::ZERO, HashMap::new());
-        Self { engine, ops, finished, quarantine, loading: None, copies_saved, unnamed }
+        let (quarantine, copies_saved, unfinished) = (Quarantine::default(), LogOffset::ZERO, Unfinished::default());
+        Self { engine, ops, finished, quarantine, loading: None, copies_saved, unfinished }
     }
 
     /// Remembers the keys of the last halves that have a verdict in the file.
@@ -151,7 +142,7 @@ impl Rebuilt {
                 continue;
             }
             match half_at(store, half) {
-                Ok(Some(record)) => _ = self.learn(&record, now),
+                Ok(Some(record)) => _ = self.replay().learn(&record, now),
                 Ok(None) => {}
                 // The half has ended, so it matters only if its client sends it again.
                 Err(error) if error.damaged_at().is_some() => {
@@ -174,7 +165,7 @@ impl Rebuilt {
 
     fn count(&mut self, counts: &HashMap<HalfOffset, Count>, now: UnixMillis) {
         for (half, count) in counts.iter().filter(|(half, _)| self.engine.is_open(**half)).collect::<BTreeMap<_, _>>() {
-            self.tell(Input::Counted(*half, *count), now);
+            self.replay().tell(Input::Counted(*half, *count), now);
         }
     }
 
@@ -186,7 +177,7 @@ impl Rebuilt {
             if !self.engine.is_open(half)
                 && let Err(error) = half_at(store, half)
             {
-                self.put_aside(half, error.damaged_at(), error.to_string(), now);
+                self.replay().put_aside(half, error.damaged_at(), error.to_string(), now);
             }
             half = self.engine.verdicts().next_without(HalfOffset(half.0 + 1), end);
         }
@@ -194,140 +185,18 @@ impl Rebuilt {
 
     fn replay_from(&mut self, store: &Store, from: LogOffset, now: UnixMillis) -> Result<(), ReadError> {
         for record in store.scan_for(from, says_something) {
-            self.replay(store, &record?, now);
+            self.replay().record(store, &record?, now);
         }
         Ok(())
     }
 
-    fn replay(&mut self, store: &Store, record: &StoredMessage, now: UnixMillis) {
-        let message = &record.message;
-        if message.topic == topic::HALF && message.queue_id == QUEUE {
-            self.reopen(store, record, now);
-            self.learn(record, now);
-        } else if message.topic == topic::OP_HALF && message.queue_id == QUEUE {
-            self.end_copy(store, message, CopyEnd::RolledBack, now);
-            let ends = ended_by(message);
-            self.ops.note(record.queue_offset, &ends);
-            ends.iter().for_each(|half| self.know(store, *half, now));
-            self.tell(Input::Written(ends.into(), None), now);
-        } else if message.topic == topic::CHECK_MAX_TIME {
-            let half = self.half_of_copy(store, message, now).or_else(|| {
-                // Apache's copies do not say which half they are of.
-                let of = transaction_in(message)?;
-                self.engine.halves_of(&of).first().copied()
-            });
-            half.into_iter().for_each(|half| self.tell(Input::Decided(half, Outcome::Parked), now));
-        } else if sys_flag::transaction_bits(message.sys_flag) == sys_flag::TRANSACTION_COMMIT {
-            match self.half_of_copy(store, message, now) {
-                Some(half) => {
-                    self.note_if_parked(half, record);
-                    self.tell(Input::Decided(half, Outcome::Committed), now);
-                }
-                None => self.published(store, record, now),
-            }
+    fn replay(&mut self) -> Replay<'_> {
+        Replay {
+            engine: &mut self.engine,
+            ops: &mut self.ops,
+            quarantine: &mut self.quarantine,
+            unfinished: &mut self.unfinished,
         }
-    }
-
-    /// Handles a message whose half is not open. An operator published a copy, or an Apache broker published a half that it
-    /// had parked.
-    fn published(&mut self, store: &Store, record: &StoredMessage, now: UnixMillis) {
-        if self.end_copy(store, &record.message, CopyEnd::Committed, now) {
-            return;
-        }
-        let half = store.read(record.message.prepared_transaction_offset).ok().flatten();
-        let half = half.filter(|half| half.message.topic == topic::HALF);
-        half.into_iter().for_each(|half| self.note_if_parked(half.queue_offset.into(), record));
-    }
-
-    fn note_if_parked(&mut self, half: HalfOffset, record: &StoredMessage) {
-        let decided = || self.engine.pending_of(half)?.decided;
-        if self.engine.outcome(half).or_else(decided) == Some(Outcome::Parked) {
-            self.unnamed.extend(transaction_in(&record.message).map(|of| (of, record.log_offset)));
-        }
-    }
-
-    /// Handles a half that an operator made from a copy.
-    fn reopen(&mut self, store: &Store, half: &StoredMessage, now: UnixMillis) {
-        let is_named = self.end_copy(store, &half.message, CopyEnd::Resumed, now);
-        if !is_named && read_half(half).is_ok_and(|half| half.resumes) {
-            self.unnamed.extend(transaction_in(&half.message).map(|of| (of, half.log_offset)));
-        }
-    }
-
-    /// Notes the use of a copy, which a record names in PREPARED_TX_OFFSET. False: the record was not made from a copy.
-    fn end_copy(&mut self, store: &Store, made: &Message, end: CopyEnd, now: UnixMillis) -> bool {
-        let at = made.prepared_transaction_offset;
-        if at == LogOffset::ZERO {
-            return false;
-        }
-        let Ok(Some(copy)) = store.read(at) else { return false };
-        let is_copy = copy.message.topic == topic::CHECK_MAX_TIME && copy.message.queue_id == QUEUE;
-        if is_copy {
-            self.tell(Input::CopyEnded(copy.queue_offset, end), now);
-        }
-        is_copy
-    }
-
-    /// Finds the copies of [`Rebuilt::unnamed`] and notes their use.
-    fn end_unnamed(&mut self, store: &Store, now: UnixMillis) -> Result<(), ReadError> {
-        let Bounds { min, max } = store.queue_bounds(topic::CHECK_MAX_TIME, QUEUE);
-        let mut next = if self.unnamed.is_empty() { max } else { self.engine.copies().next_without(min, max) };
-        while next < max {
-            let at = place_in(store, topic::CHECK_MAX_TIME, next)?;
-            let copy = at.and_then(|at| store.read(at).ok()?);
-            let until = copy.as_ref().and_then(|copy| self.unnamed.get(&transaction_in(&copy.message)?));
-            if copy.as_ref().is_some_and(|copy| until.is_some_and(|until| copy.log_offset < *until)) {
-                self.tell(Input::CopyEnded(next, CopyEnd::Resumed), now);
-            }
-            next = self.engine.copies().next_without(next.plus(1), max);
-        }
-        self.unnamed = HashMap::new();
-        Ok(())
-    }
-
-    /// Finds the open half from which a real message or parked copy was made.
-    fn half_of_copy(&mut self, store: &Store, copy: &Message, now: UnixMillis) -> Option<HalfOffset> {
-        let of = transaction_in(copy)?;
-        let at = copy.prepared_transaction_offset;
-        let lies_there = |half: &&HalfOffset| place_of(store, **half).is_ok_and(|place| place == Some(at));
-        if let Some(half) = self.engine.halves_of(&of).iter().find(lies_there) {
-            return Some(*half);
-        }
-        // The half may not have been read yet.
-        let half = store.read(at).ok()??;
-        let is_half = half.message.topic == topic::HALF && transaction_in(&half.message)? == of;
-        let offset = HalfOffset::from(half.queue_offset);
-        (is_half && self.learn(&half, now) && self.engine.is_open(offset)).then_some(offset)
-    }
-
-    /// Reads a half that the file covers, because a record names it.
-    fn know(&mut self, store: &Store, half: HalfOffset, now: UnixMillis) {
-        if self.engine.is_open(half) || self.engine.outcome(half).is_some() {
-            return;
-        }
-        if let Ok(Some(record)) = half_at(store, half) {
-            self.learn(&record, now);
-        }
-    }
-
-    fn learn(&mut self, record: &StoredMessage, now: UnixMillis) -> bool {
-        match read_half(record) {
-            Ok(half) => self.tell(Input::Stored(half), now),
-            Err(reason) => {
-                self.put_aside(record.queue_offset.into(), Some(record.log_offset), reason.to_string(), now);
-                return false;
-            }
-        }
-        true
-    }
-
-    fn put_aside(&mut self, half: HalfOffset, log_offset: Option<LogOffset>, reason: String, at: UnixMillis) {
-        self.quarantine.add(QuarantinedHalf { half, log_offset, reason, at });
-    }
-
-    fn tell(&mut self, input: Input, now: UnixMillis) {
-        let actions = self.engine.step(now, input);
-        assert!(actions.is_empty(), "facts lead to no actions: {actions:?}");
     }
 }
 

@@ -9,7 +9,7 @@ use mq_store::ReadError;
 
 use crate::check_journal::{Anchor, Entry};
 use crate::coordinator::Check;
-use crate::driver::{Inner, State, is_durable};
+use crate::driver::{Inner, State, is_safe};
 use crate::engine::{Action, Input, Rules};
 use crate::half;
 use crate::history::{EventKind, Told, Who};
@@ -97,7 +97,7 @@ impl Inner {
 
     fn check(&self, ask: Ask, now: UnixMillis) -> Option<Check> {
         let record = self.read(ask.half).unwrap_or_else(|lost| self.state.lock().give_up(ask.half, &lost, now))?;
-        if !is_durable(&self.store, &record) {
+        if !is_safe(&self.store, &record) {
             return None;
         }
         let request = half::check_request(&record, ask.attempt, &self.options.broker_name)?;

@@ -1,4 +1,4 @@
-//! The durable end of the log, and what waits for it.
+//! The safe end of the log, and what waits for it.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use crate::config::FlushDiskType;
 use crate::failure::Failure;
 
 pub(crate) struct Durability {
-    /// The durable end of the log. The store updates it, which wakes sessions with waiting answers.
-    pub(crate) durable: watch::Sender<LogOffset>,
+    /// The end of the durable and committed log. The store updates it, which wakes sessions with waiting answers.
+    pub(crate) safe: watch::Sender<LogOffset>,
     /// Set by the store's first failed sync. After that nothing is acknowledged.
     pub(crate) failed: Arc<Failure>,
     /// True if ordinary answers wait for the disk.
@@ -25,7 +25,7 @@ pub(crate) struct Durability {
 impl Durability {
     pub(super) fn new(store: &Store, flush: FlushDiskType) -> Self {
         Self {
-            durable: watch::Sender::new(store.durable()),
+            safe: watch::Sender::new(store.safe()),
             failed: Arc::default(),
             answers_wait: flush == FlushDiskType::Sync,
             flush_bell: Arc::default(),

@@ -5,6 +5,7 @@
 //! [`Broker`](super::Broker), because a slave keeps them up to date.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use mq_protocol::{ByteString, topic};
 use mq_store::{Arrival, Listener};
@@ -17,9 +18,12 @@ use crate::delivery::timers;
 use crate::tables::locks::QueueLocks;
 
 pub(crate) struct Leading {
+    /// See [`Broker::leads`](super::Broker::leads).
+    pub(super) has_begun: AtomicBool,
     /// Notified when the coordinator gets a half, because the next check may now be earlier.
     pub(crate) half_learned: Notify,
-    /// Locked by the thread that delivers delayed messages, for as long as it runs.
+    /// Locked by the thread that delivers delayed messages, for as long as it runs. A slave passes its master's progress
+    /// to it instead.
     pub(crate) schedule: Mutex<Schedule>,
     /// Locked like `schedule`. `None`: timers are switched off.
     pub(crate) timers: Option<Mutex<timers::Driver>>,
@@ -28,8 +32,14 @@ pub(crate) struct Leading {
 }
 
 impl Leading {
-    pub(super) fn new(schedule: Schedule, timers: Option<timers::Driver>, revive_topic: ByteString) -> Self {
+    pub(super) fn new(
+        has_begun: bool,
+        schedule: Schedule,
+        timers: Option<timers::Driver>,
+        revive_topic: ByteString,
+    ) -> Self {
         Self {
+            has_begun: has_begun.into(),
             half_learned: Notify::new(),
             schedule: Mutex::new(schedule),
             timers: timers.map(Mutex::new),

@@ -1,10 +1,12 @@
 //! The broker: its tables and its store, and how they are opened.
 
 mod config_update;
+mod copied_topics;
 mod durability;
 mod error_codes;
 mod leading;
 mod live;
+pub(crate) mod role;
 pub(crate) mod settings;
 mod store_link;
 mod timed;
@@ -16,13 +18,13 @@ use std::sync::Arc;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::topic;
 use mq_store::timer::TimerError;
-use mq_store::{Backend, Clock, CloseError, FileBackend, OpenError, Poisoned, ReadError, Store};
+use mq_store::{Backend, Clock, CloseError, FileBackend, OpenError, Options, Poisoned, ReadError, Store};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tracing::{info, warn};
 use txn_coordinator::{Coordinator, StoredHalf};
 
-use crate::config::{BrokerConfig, ConfigError};
+use crate::config::{BrokerConfig, BrokerRole, ConfigError, FlushDiskType};
 use crate::delivery::incoming::Stamp;
 use crate::delivery::pop::{self, Place, Pops};
 use crate::delivery::schedule::Schedule;
@@ -44,9 +46,11 @@ use crate::tables::offsets::OffsetTable;
 use crate::tables::topics::TopicTable;
 use crate::tables::unique_key::UniqueKeys;
 pub use config_update::ChangedSettingsError;
+use copied_topics::CopiedTopics;
 use durability::Durability;
 use leading::Leading;
 use live::Settings;
+use role::Role;
 use settings::{hot_bytes, store_host, store_options, transaction_options};
 use store_link::Link;
 use timed::Timed;
@@ -68,6 +72,7 @@ pub struct Broker {
     // The log.
     pub(crate) store: Store,
     pub(crate) durability: Durability,
+    pub(crate) role: Role,
     /// The number of bytes before the end of the log that are surely still in memory.
     pub(crate) hot_bytes: u64,
     /// Allows one cleaning at a time, and keeps the file that was last logged as needed.
@@ -75,6 +80,8 @@ pub struct Broker {
 
     // Tables with files of their own.
     pub(crate) topics: Arc<TopicTable>,
+    /// `None` on a master.
+    pub(crate) copied_topics: Option<CopiedTopics>,
     pub(crate) groups: GroupTable,
     pub(crate) offsets: OffsetTable,
     pub(crate) request_modes: RequestModes,
@@ -132,6 +139,10 @@ pub enum RunError {
     Close(#[from] CloseError),
     #[error("the consumer offsets are not saved: {0}")]
     Offsets(#[from] SaveError),
+    #[error("the slave cannot follow its master, and its log is unchanged: {0}")]
+    Following(String),
+    #[error("the end of the log cannot be read: {0}")]
+    Read(#[from] ReadError),
 }
 
 impl Broker {
@@ -152,13 +163,17 @@ impl Broker {
         config: BrokerConfig,
         clock: Arc<dyn Clock>,
     ) -> Result<Arc<Self>, StartError> {
-        let (store, config) = open_store(backend.clone(), config, clock.clone())?;
+        let (store, role, config) = open_store(backend.clone(), config, clock.clone())?;
+        let leads = role.master().is_some() && store.visible() == store.end();
         let now = clock.now();
         let on_config = |error| StartError::Config { directory: config.config_directory(), error };
         let topics = TopicTable::open(&config, now).map_err(on_config)?;
+        let copied_topics =
+            CopiedTopics::open(&*backend, role.slave().is_some(), &store, &topics, now).map_err(on_config)?;
         let groups = GroupTable::open(&config, now).map_err(on_config)?;
         let offsets = OffsetTable::open(&config, backend.clone(), now).map_err(on_config)?;
-        let taken_back = offsets.take_back(|topic, queue| store.queue_bounds(topic, queue).max);
+        // A slave's queues may still grow up to its offsets.
+        let taken_back = role.master().map_or(0, |_| offsets.take_back(|topic, queue| store.queue_end(topic, queue)));
         if taken_back > 0 {
             warn!(queues = taken_back, "consumer offsets were after the end of their queues and are corrected");
         }
@@ -170,6 +185,9 @@ impl Broker {
             transaction_options(&config, store_host),
             clock.clone(),
         )?;
+        if !leads {
+            transactions.follow();
+        }
         let revive_queues =
             topics.get(&topic::revive_topic(&config.cluster_name)).map_or(1, |topic| topic.read_queue_nums);
         let pops = Pops::open(&config, store.clone(), store_host, revive_queues.max(1), &offsets, now);
@@ -186,9 +204,11 @@ impl Broker {
             started_at: now,
             store_host,
             durability: Durability::new(&store, config.flush_disk_type),
+            role,
             hot_bytes: hot_bytes(&config),
             cleaning: Mutex::default(),
             topics: Arc::new(topics),
+            copied_topics,
             groups,
             offsets,
             request_modes,
@@ -206,7 +226,7 @@ impl Broker {
             stats,
             instruments: Arc::new(Instruments::new()),
             refused_one_way: RefusedOneWay::default(),
-            leading: Leading::new(schedule, timers, pops.revive_topic().clone()),
+            leading: Leading::new(leads, schedule, timers, pops.revive_topic().clone()),
             pops,
             config,
             clock,
@@ -240,7 +260,10 @@ impl Broker {
     /// Saves the consumer offsets, together with the progress of pops.
     pub(crate) fn save_offsets(&self) -> Result<(), SaveError> {
         let now = self.clock.now();
-        self.pops.note_progress(&self.offsets);
+        // A slave copies this progress from its master.
+        if self.leads() {
+            self.pops.note_progress(&self.offsets);
+        }
         let orders = self.pops.save_orders(now, |place| {
             self.topics.get(&place.topic).is_some() && self.groups.get(&place.group).is_some()
         });
@@ -274,7 +297,7 @@ impl Broker {
         }
     }
 
-    /// Passes half messages to the coordinator once they are durable.
+    /// Passes half messages to the coordinator once they are safe.
     pub(crate) fn learn(&self, halves: Vec<StoredHalf>) {
         if !halves.is_empty() {
             self.transactions.stored(halves);
@@ -299,11 +322,17 @@ impl Broker {
 /// lengths of its files, and delay levels stay while messages wait in them.
 fn open_store(
     backend: Arc<dyn Backend>,
-    config: BrokerConfig,
+    mut config: BrokerConfig,
     clock: Arc<dyn Clock>,
-) -> Result<(Store, BrokerConfig), StartError> {
-    let disk = backend.usage().map_err(|error| StartError::Config { directory: config.store_root.clone(), error })?;
-    let (store, report) = Store::open(backend, store_options(&config), clock)?;
+) -> Result<(Store, Role, BrokerConfig), StartError> {
+    if config.replication.role != BrokerRole::AsyncMaster {
+        // Only durable bytes are sent and acknowledged, so every answer waits for these syncs.
+        config.flush_disk_type = FlushDiskType::Sync;
+    }
+    let on_disk = |error| StartError::Config { directory: config.store_root.clone(), error };
+    let disk = backend.usage().map_err(on_disk)?;
+    let (committed, file) = role::committed_at_start(&config.replication, &*backend).map_err(on_disk)?;
+    let (store, report) = Store::open(backend, Options { committed, ..store_options(&config) }, clock.clone())?;
     let config = BrokerConfig {
         commit_log_segment_bytes: store.segment_bytes(),
         consume_queue_file_bytes: store.queue_file_bytes(),
@@ -311,7 +340,8 @@ fn open_store(
     };
     config.check(disk.limit_bytes)?;
     info!(?report, "store opened");
-    let has_messages = |queue| store.queue_bounds(topic::SCHEDULE, queue).max > QueueOffset::ZERO;
+    let has_messages = |queue| store.queue_end(topic::SCHEDULE, queue) > QueueOffset::ZERO;
     let delay_levels = config.delay_levels.with_former(has_messages);
-    Ok((store, BrokerConfig { delay_levels, ..config }))
+    let role = Role::new(&config.replication, store.clone(), file, clock);
+    Ok((store, role, BrokerConfig { delay_levels, ..config }))
 }

@@ -10,7 +10,7 @@ use tracing::warn;
 use txn_coordinator::{Schedule, TransactionOptions};
 
 use super::store_link::Rules;
-use crate::config::{BrokerConfig, FlushDiskType, Host, LiveConfig};
+use crate::config::{BrokerConfig, BrokerRole, FlushDiskType, Host, LiveConfig};
 use crate::delivery::timers::{FromCommit, TimerSettings};
 
 /// Slots between the last used one and the first, so that the wheel never overwrites a used slot.
@@ -52,6 +52,8 @@ pub(crate) fn store_options(config: &BrokerConfig) -> Options {
             FlushDiskType::Sync => FlushMode::Sync,
             FlushDiskType::Async => FlushMode::Async { every: config.flush_interval },
         },
+        committed: None,
+        is_copy: config.replication.role == BrokerRole::Slave,
         checksums: config.range_checksums,
         index: config.index_messages.then_some(config.index),
         rules: Arc::new(Rules::new(config.delay_levels.clone())),

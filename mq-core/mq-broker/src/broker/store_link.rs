@@ -51,7 +51,7 @@ impl RecordRules for Rules {
 /// Passes the store's events to those who wait for them. It holds no reference to the store, because such a cycle
 /// would never be freed.
 pub(crate) struct Link {
-    durable: watch::Sender<LogOffset>,
+    safe: watch::Sender<LogOffset>,
     failed: Arc<Failure>,
     held: Arc<HeldRequests>,
     stats: Arc<Stats>,
@@ -65,14 +65,14 @@ impl Link {
         stats: Arc<Stats>,
         instruments: Arc<Instruments>,
     ) -> Self {
-        let Durability { durable, failed, .. } = durability;
-        Self { durable: durable.clone(), failed: failed.clone(), held, stats, instruments }
+        let Durability { safe, failed, .. } = durability;
+        Self { safe: safe.clone(), failed: failed.clone(), held, stats, instruments }
     }
 }
 
 impl Listener for Link {
-    fn durable(&self, up_to: LogOffset) {
-        self.durable.send_replace(up_to);
+    fn safe(&self, up_to: LogOffset) {
+        self.safe.send_replace(up_to);
     }
 
     fn synced(&self, took: Duration) {

@@ -198,7 +198,7 @@ pub(super) const ADDRESSES: Own<Vec<String>> = Own {
     show: |addresses| Some(addresses.join(";")),
 };
 
-fn has_port(address: &str) -> bool {
+pub(super) fn has_port(address: &str) -> bool {
     let host_and_port = address.rsplit_once(':');
     let by_name = host_and_port.filter(|(host, port)| host.parse::<Host>().is_ok() && port.parse::<u16>().is_ok());
     address.parse::<SocketAddr>().is_ok() || by_name.is_some_and(|(host, _)| !host.contains(':'))

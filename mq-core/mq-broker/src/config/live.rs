@@ -20,6 +20,8 @@ fields! {
         /// Bits of [`mq_protocol::body::perm`]: what clients may do on the whole broker.
         pub permission: u32,
         pub long_polling: bool,
+        /// True if a master sends readers that are far behind to a slave.
+        pub slave_reads: bool,
         /// Limits of one answer to a pull, or of one pop from a queue.
         pub transfer_in_memory: PullLimits,
         /// Limits of one answer to a pull, or of one pop, whose messages come from the disk.

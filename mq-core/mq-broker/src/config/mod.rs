@@ -33,6 +33,7 @@ mod keys;
 mod kinds;
 mod live;
 mod pop;
+mod replication;
 mod setting;
 mod table;
 
@@ -50,6 +51,7 @@ pub(crate) use keys::change_of;
 pub use live::LiveConfig;
 pub(crate) use live::UNLIMITED_SLOT;
 pub use pop::PopConfig;
+pub use replication::{BrokerRole, ReplicationConfig};
 pub use setting::{Change, Setting};
 pub use table::settings;
 
@@ -112,6 +114,7 @@ fields! {
         pub metrics_enabled: bool,
         pub metrics_host: Option<Host>,
         pub metrics_port: u16,
+        pub replication: ReplicationConfig = ReplicationConfig::empty(),
         pub pop: PopConfig = PopConfig::empty(),
     }
 }
@@ -157,6 +160,12 @@ pub enum ConfigError {
          {segment_bytes}"
     )]
     MoreThanTheDisk { asked: u64, disk_bytes: u64, segment_bytes: u64 },
+    #[error(
+        "brokerRole={role} does not go with brokerId={id}: a master has 0, and each slave has a number of its own above 0"
+    )]
+    RoleAndId { role: &'static str, id: u64 },
+    #[error("a slave cannot find its master: set namesrvAddr or haMasterAddress")]
+    NoMaster,
 }
 
 /// An ignored setting.
@@ -217,7 +226,14 @@ impl BrokerConfig {
         if asked.saturating_add(segment_bytes) > disk_bytes {
             return Err(ConfigError::MoreThanTheDisk { asked, disk_bytes, segment_bytes });
         }
-        Ok(())
+        self.replication.check(!self.name_servers.is_empty())
+    }
+
+    /// Returns the port on which a master serves its slaves. 0: the system chooses it.
+    #[must_use]
+    pub fn port_for_slaves(&self) -> u16 {
+        let above = if self.listen_port == 0 { 0 } else { self.listen_port.wrapping_add(1) };
+        self.replication.listen_port.unwrap_or(above)
     }
 
     /// Returns the directory of `topics.json` and other tables.
@@ -275,8 +291,6 @@ mod tests {
             ("defaultTopicQueueNums=0", "defaultTopicQueueNums=0: 1 to 16384 queues is expected"),
             ("accessMessageInMemoryMaxRatio=101", "accessMessageInMemoryMaxRatio=101: a percentage is expected"),
             ("brokerName=a b", "brokerName=a b: a name of letters, digits and % | _ - is expected"),
-            ("brokerRole=SLAVE", "brokerRole=SLAVE is not supported: this broker is a master without slaves"),
-            ("brokerId=1", "brokerId=1 is not supported: this broker is a master without slaves"),
             (
                 "aclEnable=true",
                 "aclEnable=true is not supported: this broker knows no users, so whoever reaches its port may do anything",

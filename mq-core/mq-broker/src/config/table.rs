@@ -13,16 +13,17 @@ use mq_protocol::body::{RequestMode, perm};
 
 use super::delay_levels::DEFAULT_LEVELS;
 use super::kinds::{
-    ADDRESSES, Flag, HOST, Kind, MILLISECONDS, NAME, Number, OneOf, Own, Parsed, Refused, SECONDS, Then, Time,
+    ADDRESSES, Flag, HOST, Kind, MILLISECONDS, NAME, Number, OneOf, Own, Parsed, Refused, SECONDS, Then, Time, has_port,
 };
 use super::setting::Change::{AtOnce, Never, NextStart};
 use super::setting::{At, Only, Setting, Value, setting};
-use super::{BrokerConfig, FlushDiskType, Host, Hours, MAX_QUEUES_PER_TOPIC};
+use super::{BrokerConfig, BrokerRole, FlushDiskType, Host, Hours, MAX_QUEUES_PER_TOPIC};
 use crate::limits::{MAX_PULL_BYTES, MAX_PULL_MESSAGES};
 
 /// The rows, by the sections of the page.
 pub(super) static SECTIONS: &[(&str, &[Setting])] = &[
     ("Name and addresses", NAME_AND_ADDRESSES),
+    ("Master and slave", REPLICATION),
     ("Files", FILES),
     ("Topics, messages and consumers", MESSAGES),
     ("Delay", DELAY),
@@ -41,7 +42,7 @@ pub(super) fn find(key: &str) -> Option<&'static Setting> {
 }
 
 const NO_USERS: &str = "this broker knows no users, so whoever reaches its port may do anything";
-const NO_SLAVES: &str = "this broker is a master without slaves";
+const NO_FAILOVER: &str = "a slave of this broker does not become the master by itself";
 /// The limit of RocketMQ, which counts in `int`.
 const MAX_JAVA_INT: u32 = i32::MAX as u32;
 const PORT: Parsed = Parsed("a port");
@@ -56,14 +57,6 @@ const NAME_AND_ADDRESSES: &[Setting] = &[
         .help("The cluster that the broker belongs to."),
     setting("brokerName", "$HOSTNAME", NextStart, &At(|c| &mut c.broker_name, NAME))
         .help("Name servers and clients know the broker by this name."),
-    setting("brokerId", "0", NextStart, &Only(&["0"], NO_SLAVES))
-        .help("0 is the master; the broker does not support slaves yet."),
-    setting("brokerRole", "ASYNC_MASTER", NextStart, &Only(&["ASYNC_MASTER", "SYNC_MASTER"], NO_SLAVES))
-        .help("Both mean the same as long as there are no slaves."),
-    setting("enableDLegerCommitLog", "false", NextStart, &Only(&["false"], NO_SLAVES))
-        .help("The broker does not support replication yet."),
-    setting("enableControllerMode", "false", NextStart, &Only(&["false"], NO_SLAVES))
-        .help("The broker does not support replication yet."),
     setting("bindAddress", "127.0.0.1", Never, &At(|c| &mut c.bind_address, HOST))
         .help("The broker listens on this address; RocketMQ listens on all addresses."),
     setting("listenPort", "10911", Never, &At(|c| &mut c.listen_port, PORT)).help(
@@ -115,6 +108,56 @@ const PERMISSION: Own<u32> = Own {
     expected: "2 (write), 4 (read) or 6 (both)",
     read: |text| text.parse().ok().filter(|bits| bits & !perm::READ_WRITE == 0),
     show: |bits| Some(bits.to_string()),
+};
+
+const REPLICATION: &[Setting] = &[
+    setting("brokerRole", "ASYNC_MASTER", NextStart, &At(|c| &mut c.replication.role, ROLE)).help(
+        "A `SYNC_MASTER` answers once every slave that is in sync has the message; an `ASYNC_MASTER` does not wait. A \
+         `SYNC_MASTER` and a `SLAVE` always flush as with `SYNC_FLUSH`.",
+    ),
+    setting("brokerId", "0", NextStart, &At(|c| &mut c.replication.broker_id, Parsed("a number from 0 on")))
+        .help("A master has 0. Each slave has the master's `brokerName` and a number of its own."),
+    setting("haListenPort", "", Never, &At(|c| &mut c.replication.listen_port, PORT_FOR_SLAVES))
+        .help("A master serves its slaves on this port. Without it, it takes the one above `listenPort`."),
+    setting("haMasterAddress", "", NextStart, &At(|c| &mut c.replication.master_address, MASTER_ADDRESS)).help(
+        "A slave copies the log from this address, and not from the one that name servers tell. Without name servers it \
+         reads the tables from the port below.",
+    ),
+    setting("inSyncReplicas", "1", NextStart, &At(|c| &mut c.replication.wanted_replicas, REPLICAS)).help(
+        "If fewer replicas have a message, a `SYNC_MASTER` publishes it and answers `FLUSH_SLAVE_TIMEOUT`. The master \
+         counts as one.",
+    ),
+    setting("minInSyncReplicas", "1", NextStart, &At(|c| &mut c.replication.min_replicas, REPLICAS))
+        .help("While fewer replicas are in sync, a master refuses sends. The master counts as one."),
+    setting("slaveTimeout", "2500", NextStart, &At(|c| &mut c.replication.slave_timeout, MILLISECONDS)).help(
+        "A `SYNC_MASTER` answers with an error once a request has waited this long. RocketMQ's default is 3000, when \
+         clients have just given up.",
+    ),
+    setting("haMaxTimeSlaveNotCatchup", "1000", NextStart, &At(|c| &mut c.replication.max_lag, MILLISECONDS))
+        .help("A slave that owes an acknowledgement for longer is not in sync, until it has caught up."),
+    setting("slaveReadEnable", "false", AtOnce, &At(|c| &mut c.live.slave_reads, Flag)).help(
+        "A master sends consumers that are far behind to a slave. A slave serves reads without this setting; \
+         RocketMQ's slave needs it.",
+    ),
+    setting("enableDLegerCommitLog", "false", NextStart, &Only(&["false"], NO_FAILOVER))
+        .help("The broker does not support DLedger."),
+    setting("enableControllerMode", "false", NextStart, &Only(&["false"], NO_FAILOVER))
+        .help("The broker does not support a controller yet."),
+];
+
+const ROLE: OneOf<BrokerRole> = OneOf(&[
+    (BrokerRole::AsyncMaster.name(), BrokerRole::AsyncMaster),
+    (BrokerRole::SyncMaster.name(), BrokerRole::SyncMaster),
+    (BrokerRole::Slave.name(), BrokerRole::Slave),
+]);
+const REPLICAS: Number<RangeInclusive<usize>> = Number(1..=16, "replicas");
+const PORT_FOR_SLAVES: Own<Option<u16>> =
+    Own { expected: PORT.0, read: |text| text.parse().ok().map(Some), show: |port| port.map(|port| port.to_string()) };
+/// RocketMQ prints an empty value if it has none.
+const MASTER_ADDRESS: Own<Option<String>> = Own {
+    expected: "host:port of the master's haListenPort",
+    read: |text| if text.is_empty() { Some(None) } else { has_port(text).then(|| Some(text.to_owned())) },
+    show: Clone::clone,
 };
 
 const FILES: &[Setting] = &[

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
+use mq_protocol::body::DelayOffsetTable;
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic;
@@ -49,12 +50,29 @@ impl Schedule {
         store: Store,
         clock: Arc<dyn Clock>,
         levels: DelayLevels,
-        mut file: ProgressFile,
+        file: ProgressFile,
     ) -> Result<Self, ReadError> {
-        let progress = file.recover(&store, &levels)?;
-        let delivered = Arc::new(Delivered::default());
-        delivered.show(&progress);
-        Ok(Self { store, clock, levels, progress, file, delivered })
+        let mut schedule =
+            Self { store, clock, levels, progress: Progress::default(), file, delivered: Arc::default() };
+        schedule.recover()?;
+        Ok(schedule)
+    }
+
+    /// Finds the progress in its file and in the visible log.
+    pub(crate) fn recover(&mut self) -> Result<(), ReadError> {
+        self.progress = self.file.recover(&self.store, &self.levels)?;
+        self.delivered.show(&self.progress);
+        Ok(())
+    }
+
+    /// Takes a master's offsets on its slave, which has the deliveries that they count. The others lie at or behind
+    /// `uncounted_from`, where a start finds them.
+    pub(crate) fn follow(&mut self, master: &DelayOffsetTable, uncounted_from: LogOffset) {
+        for (level, offset) in &master.offset_table {
+            self.progress.advance(*level, QueueOffset(*offset).max(self.progress.offset(*level)));
+        }
+        self.file.save_copy(&self.progress, uncounted_from);
+        self.delivered.show(&self.progress);
     }
 
     pub(crate) fn delivered(&self) -> Arc<Delivered> {

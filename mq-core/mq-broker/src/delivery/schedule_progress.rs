@@ -32,7 +32,7 @@ const SAVE_EVERY_BYTES: u64 = 256 << 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
     offsets: BTreeMap<u32, QueueOffset>,
-    /// The end of the last copy. The offsets may be saved once the log is durable up to here.
+    /// The end of the last copy. The offsets may be saved once the log is safe up to here.
     delivered: LogOffset,
 }
 
@@ -139,12 +139,21 @@ impl ProgressFile {
         Some(SAVE_EVERY.saturating_sub(since).max(Duration::from_millis(100)))
     }
 
-    /// Saves, unless copies are not durable yet: a lost copy must be delivered again.
+    /// Saves, unless copies are not safe yet: a lost copy must be delivered again.
     pub(crate) fn save(&mut self, progress: &Progress, store: &Store) {
-        let log_offset = store.end();
-        if store.durable() < progress.delivered {
-            return;
+        if store.safe() >= progress.delivered {
+            self.write(progress, store.end());
         }
+    }
+
+    /// Saves a master's progress on its slave. Deliveries that it does not count lie at or behind `uncounted_from`.
+    pub(crate) fn save_copy(&mut self, progress: &Progress, uncounted_from: LogOffset) {
+        if progress.offsets != self.saved || uncounted_from >= self.saved_log_offset.plus(SAVE_EVERY_BYTES) {
+            self.write(progress, uncounted_from.max(self.saved_log_offset));
+        }
+    }
+
+    fn write(&mut self, progress: &Progress, log_offset: LogOffset) {
         self.version.counter += 1;
         let saved = Saved {
             data_version: self.version,
@@ -162,10 +171,10 @@ impl ProgressFile {
     }
 }
 
-/// Returns the offsets that were saved last, for tools. Empty before the first save.
-pub(crate) fn saved(config_directory: &Path) -> DelayOffsetTable {
-    let Saved { data_version, offset_table, .. } = ProgressFile::in_directory(config_directory).read();
-    DelayOffsetTable { data_version, offset_table }
+/// Returns the offsets that were saved last, and where the deliveries begin that they do not count.
+pub(crate) fn saved(config_directory: &Path) -> (DelayOffsetTable, Option<LogOffset>) {
+    let Saved { data_version, offset_table, log_offset } = ProgressFile::in_directory(config_directory).read();
+    (DelayOffsetTable { data_version, offset_table }, log_offset)
 }
 
 /// Finds the copies in the log from `from` on, and skips the messages from which they were made. A level delivers in

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mq_protocol::codes::response;
 use mq_protocol::command::Command;
-use mq_protocol::header::ViewMessage;
+use mq_protocol::header::{ViewAsSlave, ViewMessage};
 use mq_protocol::ids::LogOffset;
 use mq_protocol::record;
 
@@ -15,9 +15,16 @@ use crate::reply::{Handled, Reply};
 
 /// Reads a message that may be on disk only, so it runs on the blocking lane.
 pub(crate) fn view(broker: &Arc<Broker>, request: &Command) -> Handled {
-    let header: ViewMessage = request.header()?;
+    let ViewMessage { offset, .. } = request.header()?;
+    let ViewAsSlave { as_slave } = request.header()?;
     let answer = request.response(response::SUCCESS);
-    Ok(on_lane(broker, move |broker| Ok(Reply::Now(answer.with_body(record(broker, header.offset)?)))))
+    Ok(on_lane(broker, move |broker| {
+        let record = match as_slave {
+            Some(true) => broker.store.durable_record(offset)?.ok_or_else(|| Refusal::no_message_at(offset))?.to_vec(),
+            _ => record(broker, offset)?,
+        };
+        Ok(Reply::Now(answer.with_body(record)))
+    }))
 }
 
 pub(super) fn record(broker: &Broker, offset: LogOffset) -> Result<Vec<u8>, Refusal> {

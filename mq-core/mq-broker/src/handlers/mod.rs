@@ -43,7 +43,7 @@ pub(crate) use admission::{Admitted, admit};
 pub(crate) use pop::woken as pop_again;
 pub(crate) use pop_ack::{gather as gather_ack, is_ack};
 pub(crate) use pull::woken as pull_again;
-pub(crate) use send::{gather as gather_send, is_send, refuse};
+pub(crate) use send::{add_region, gather as gather_send, is_send, refuse};
 pub(crate) use transaction::{Judged, Verdicts};
 
 /// Runs work that may wait for the disk on the blocking lane.
@@ -108,6 +108,7 @@ pub(crate) fn dispatch(broker: &Arc<Broker>, from: &Connection, request: Admitte
         request::UPDATE_BROKER_CONFIG => config::update(broker, command),
         request::GET_BROKER_CONFIG => config::get(broker, command),
         request::GET_BROKER_RUNTIME_INFO => runtime::info(broker, command),
+        request::GET_BROKER_HA_STATUS => runtime::replication(broker, command),
         request::VIEW_BROKER_STATS_DATA => runtime::named_stats(broker, command),
         request::GET_TOPIC_STATS_INFO => progress::topic_stats(broker, command),
         request::GET_CONSUME_STATS => progress::consume_stats(broker, command),

@@ -7,7 +7,7 @@ use mq_protocol::body::{self, CorrectionOffsets};
 use mq_protocol::codes::response;
 use mq_protocol::command::Command;
 use mq_protocol::header::{
-    CloneGroupOffset, CorrectionOffset, OffsetResponse, QueryConsumerOffset, UpdateConsumerOffset,
+    CloneGroupOffset, CorrectionOffset, OffsetResponse, QueryConsumerOffset, UncountedDeliveries, UpdateConsumerOffset,
 };
 use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::topic;
@@ -59,7 +59,7 @@ fn has_queue(broker: &Broker, topic: &str, queue: QueueId) -> bool {
 }
 
 /// Code 15. Consumers can only increase an offset. A sender outside of the group that waits for the answer is a tool,
-/// and may set any offset.
+/// and may set any offset at a master.
 pub(crate) fn update(broker: &Arc<Broker>, from: &Connection, request: &Command) -> Handled {
     let header: UpdateConsumerOffset = request.header()?;
     let UpdateConsumerOffset { consumer_group: group, topic, queue_id, commit_offset, .. } = &header;
@@ -72,7 +72,7 @@ pub(crate) fn update(broker: &Arc<Broker>, from: &Connection, request: &Command)
     broker.offsets.admit(group, topic, *queue_id)?;
     // Go's client commits -1 for a queue that it has not read yet.
     if let Ok(offset) = u64::try_from(*commit_offset) {
-        if request.is_oneway() || broker.clients.is_member(group, from.id()) {
+        if request.is_oneway() || broker.clients.is_member(group, from.id()) || broker.role.slave().is_some() {
             let end = broker.store.queue_bounds(topic, *queue_id).max;
             broker.offsets.commit(group, topic, *queue_id, QueueOffset(offset), end);
         } else {
@@ -96,7 +96,8 @@ pub(crate) fn all(broker: &Broker, request: &Command) -> Handled {
 pub(crate) fn delays(broker: &Arc<Broker>, request: &Command) -> Handled {
     let request = request.clone();
     Ok(on_lane(broker, move |broker| {
-        Reply::body(&request, body::to_json(&schedule_progress::saved(&broker.config.config_directory())))
+        let (offsets, from) = schedule_progress::saved(&broker.config.config_directory());
+        Ok(Reply::body(&request, body::to_json(&offsets))?.with_header(&UncountedDeliveries { from }))
     }))
 }
 

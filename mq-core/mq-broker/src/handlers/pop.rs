@@ -278,7 +278,7 @@ fn found(broker: &Arc<Broker>, poll: &Poll, terms: &PopTerms, taken: Taken) -> R
     let bytes = taken.bytes;
     match taken.waits_for.filter(|_| broker.durability.answers_wait) {
         None => Reply::Slices { head, slices, bytes },
-        Some(at) => Reply::Durable { at, answer: head.with_body(slices.concat()) },
+        Some(at) => Reply::WhenSafe { at, answer: head.with_body(slices.concat()) },
     }
 }
 

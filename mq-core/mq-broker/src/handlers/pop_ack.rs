@@ -146,7 +146,7 @@ pub(crate) fn change_invisible_time(broker: &Arc<Broker>, request: &Command) -> 
     let at = at.ok_or_else(|| Refusal::comes_again(&message.place.topic, message.offset))?;
     let header = ChangeInvisibleTimeResponse { pop_time, invisible_time, revive_qid: handle.revive_qid };
     let answer = answer.with_header(&header);
-    Ok(if broker.durability.answers_wait { Reply::Durable { at, answer } } else { Reply::Now(answer) })
+    Ok(if broker.durability.answers_wait { Reply::WhenSafe { at, answer } } else { Reply::Now(answer) })
 }
 
 /// The message that a request names.

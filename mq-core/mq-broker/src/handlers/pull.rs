@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ByteString;
+use mq_protocol::body::MASTER_ID;
 use mq_protocol::codes::response;
 use mq_protocol::command::Command;
 use mq_protocol::header::{PullMessage, PullMessageResponse};
@@ -15,7 +16,7 @@ use tracing::error;
 
 use super::on_lane;
 use crate::broker::Broker;
-use crate::messages::pull::{Accepted, MoveReason, accept, hold, is_at_end, load, looks_at_disk, read};
+use crate::messages::pull::{Accepted, MoveReason, accept, hold, is_at_end, load, looks_at_disk, next_broker, read};
 use crate::messages::reading::is_cold;
 use crate::peers::connection::Connection;
 use crate::peers::held_pulls::HeldPull;
@@ -118,6 +119,11 @@ fn code_of(status: PullStatus, from: QueueOffset) -> i32 {
 }
 
 fn reply(broker: &Arc<Broker>, pull: Pull, pulled: Pulled) -> Reply {
+    if let Some(slave) = broker.role.slave()
+        && code_of(pulled.status, pull.read.from) == response::PULL_OFFSET_MOVED
+    {
+        return to_master(pull, &pulled, slave.is_connected());
+    }
     // Messages that were read ahead, or recently for another reader, need no other thread.
     if is_cold(broker, &pulled) && !broker.store.is_at_hand(&pulled) {
         on_lane(broker, move |broker| {
@@ -131,6 +137,19 @@ fn reply(broker: &Arc<Broker>, pull: Pull, pulled: Pulled) -> Reply {
     }
 }
 
+/// Sends a reader to the master, which may have messages that this slave lacks. A reader that is told to move its offset would
+/// skip messages, or read them again. If it knows no master it comes back at once, so the answer takes its time.
+fn to_master(pull: Pull, pulled: &Pulled, has_master: bool) -> Reply {
+    let remark = Some(ByteString::from_static(name_of(pulled.status)));
+    let answer = Command { code: response::PULL_RETRY_IMMEDIATELY, remark, ..pull.answer };
+    let answer = answer.with_header(&position(pull.read.from, pulled.min, pulled.max));
+    let pause = if has_master { pull.hold / 10 } else { pull.hold };
+    Reply::Later(Box::pin(async move {
+        tokio::time::sleep(pause).await;
+        Ok(Reply::Now(answer))
+    }))
+}
+
 fn sent(broker: &Broker, pull: Pull, pulled: Pulled) -> Reply {
     broker.stats.gave(pull.read.reader.as_deref(), pulled.messages, pulled.bytes);
     let head = Command {
@@ -138,7 +157,9 @@ fn sent(broker: &Broker, pull: Pull, pulled: Pulled) -> Reply {
         remark: Some(ByteString::from_static(name_of(pulled.status))),
         ..pull.answer
     };
-    let head = head.with_header(&position(pulled.next, pulled.min, pulled.max));
+    let suggest_which_broker_id = next_broker(broker, &pull.read, &pulled);
+    let head = head
+        .with_header(&PullMessageResponse { suggest_which_broker_id, ..position(pulled.next, pulled.min, pulled.max) });
     Reply::Slices { head, slices: pulled.slices, bytes: pulled.bytes }
 }
 
@@ -169,7 +190,7 @@ fn moved(broker: &Broker, request: &Command, header: &PullMessage, to: QueueOffs
 
 fn position(next: QueueOffset, min: QueueOffset, max: QueueOffset) -> PullMessageResponse {
     PullMessageResponse {
-        suggest_which_broker_id: 0,
+        suggest_which_broker_id: MASTER_ID,
         next_begin_offset: next,
         min_offset: min,
         max_offset: max,

@@ -28,7 +28,7 @@ pub(crate) fn recall(broker: &Arc<Broker>, from: &Connection, request: &Command)
         let header = RecallMessageResponse { msg_id: handle.unique_key, region };
         let answer = request.response(response::SUCCESS).with_header(&header);
         let at = appended[0].end;
-        Ok(if broker.durability.answers_wait { Reply::Durable { at, answer } } else { Reply::Now(answer) })
+        Ok(if broker.durability.answers_wait { Reply::WhenSafe { at, answer } } else { Reply::Now(answer) })
     }))
 }
 

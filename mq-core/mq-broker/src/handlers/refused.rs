@@ -4,7 +4,7 @@ use mq_protocol::codes::{request, response};
 
 use crate::refusal::Refusal;
 
-const NO_SLAVES: &str = "this broker is a master without slaves, there is no replication to ask about";
+const NO_ACTING_MASTER: &str = "a slave of this broker never acts as its master (enableSlaveActingMaster)";
 const NO_CONTROLLER: &str = "this broker is not run by a controller";
 const NO_ROCKSDB: &str = "this broker keeps its queues and settings in files, not in RocksDB";
 const NO_CONTAINER: &str = "a process runs one broker; start another mq broker instead";
@@ -20,9 +20,8 @@ pub(crate) const REASONS: &[(i32, &str)] = &[
     (request::UPDATE_AND_CREATE_STATIC_TOPIC, NO_STATIC_TOPICS),
     (request::ADD_BROKER, NO_CONTAINER),
     (request::REMOVE_BROKER, NO_CONTAINER),
-    (request::NOTIFY_MIN_BROKER_ID_CHANGE, NO_SLAVES),
-    (request::EXCHANGE_BROKER_HA_INFO, NO_SLAVES),
-    (request::GET_BROKER_HA_STATUS, NO_SLAVES),
+    (request::NOTIFY_MIN_BROKER_ID_CHANGE, NO_ACTING_MASTER),
+    (request::EXCHANGE_BROKER_HA_INFO, NO_ACTING_MASTER),
     (request::CONTROLLER_ALTER_SYNC_STATE_SET, NO_CONTROLLER),
     (request::CONTROLLER_ELECT_MASTER, NO_CONTROLLER),
     (request::CONTROLLER_REGISTER_BROKER, NO_CONTROLLER),

@@ -122,7 +122,7 @@ fn outcome(
             tracing::debug!(remark = %refusal.remark, "a reply did not reach its requester");
             Reply::Now(send::refuse(&refusal, request))
         }
-        (Ok(()), Some((answer, Some(at)))) if answer.code == response::SUCCESS => Reply::Durable { at, answer },
+        (Ok(()), Some((answer, Some(at)))) if answer.code == response::SUCCESS => Reply::WhenSafe { at, answer },
         (Ok(()), Some((answer, None))) if answer.code == response::SUCCESS => Reply::Now(answer),
         (Ok(()), not_stored) => {
             if let Some((answer, _)) = not_stored {

@@ -35,6 +35,11 @@ pub(crate) fn info(broker: &Arc<Broker>, request: &Command) -> Handled {
     Ok(on_lane(broker, move |broker| Reply::body(&request, to_json(&KvTable { table: table(broker)? }))))
 }
 
+/// Code 907: returns the slaves of a master, or a slave's connection.
+pub(crate) fn replication(broker: &Broker, request: &Command) -> Handled {
+    Reply::body(request, to_json(&broker.role.status()))
+}
+
 /// Code 315.
 pub(crate) fn named_stats(broker: &Broker, request: &Command) -> Handled {
     let ViewBrokerStats { stats_name, stats_key } = request.header()?;
@@ -67,7 +72,7 @@ fn double(value: f64) -> String {
 }
 
 fn identity(broker: &Broker, table: &mut Table) {
-    put(table, "brokerActive", true);
+    put(table, "brokerActive", broker.role.master().is_some());
     put(table, "brokerVersion", OUR_VERSION);
     put(table, "brokerVersionDesc", VERSION);
     put(table, "bootTimestamp", broker.started_at);
@@ -160,7 +165,7 @@ fn space(broker: &Broker, table: &mut Table) {
 
 /// Adds `delivered,stored` of each used delay level.
 fn delays(broker: &Broker, table: &mut Table) {
-    for (level, delivered) in schedule_progress::saved(&broker.config.config_directory()).offset_table {
+    for (level, delivered) in schedule_progress::saved(&broker.config.config_directory()).0.offset_table {
         let stored = broker.store.queue_bounds(topic::SCHEDULE, queue_of(level)).max;
         if stored.0 > 0 {
             put(table, &format!("scheduleMessageOffset_{level}"), format!("{delivered},{stored}"));
@@ -190,6 +195,9 @@ fn own(broker: &Broker, table: &mut Table) {
     let transactions = broker.transactions.stats();
     put(table, "pendingHalfMessages", transactions.pending_halves);
     put(table, "parkedHalfMessages", transactions.waiting_copies);
+    put(table, "brokerRole", broker.config.replication.role.name());
+    put(table, "commitLogDurableOffset", broker.store.durable());
+    put(table, "commitLogCommittedOffset", broker.store.safe());
     put(table, "popInFlightMessages", broker.pops.in_flight_in_total());
     if let Some(warning) = broker.registration_warning() {
         put(table, "registrationWarning", warning);

@@ -60,7 +60,7 @@ pub(super) fn refused(refusal: &Refusal, request_code: i32, answer: Command) -> 
     answer
 }
 
-pub(super) fn add_region(answer: &mut Command) {
+pub(crate) fn add_region(answer: &mut Command) {
     answer.ext.push(ByteString::from_static("MSG_REGION"), ByteString::from_static(REGION));
     answer.ext.push(ByteString::from_static("TRACE_ON"), ByteString::from_static("true"));
 }

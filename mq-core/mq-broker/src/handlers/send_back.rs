@@ -90,7 +90,7 @@ fn store_again(broker: &Arc<Broker>, header: &ConsumerSendMsgBack, answer: Comma
     };
     let appended = broker.store.append(&[[copy]])?;
     let at = appended[0].end;
-    Ok(if broker.durability.answers_wait { Reply::Durable { at, answer } } else { Reply::Now(answer) })
+    Ok(if broker.durability.answers_wait { Reply::WhenSafe { at, answer } } else { Reply::Now(answer) })
 }
 
 fn set_next_try(properties: &mut Properties, at: UnixMillis) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mq_protocol::body;
 use mq_protocol::command::Command;
+use mq_protocol::header::UncountedDeliveries;
 
 use super::on_lane;
 use crate::broker::Broker;
@@ -14,8 +15,9 @@ use crate::reply::{Handled, Reply};
 pub(crate) fn checkpoint(broker: &Arc<Broker>, request: &Command) -> Handled {
     let request = request.clone();
     Ok(on_lane(broker, move |broker| {
-        let checkpoint = broker.timers()?.checkpoint();
-        Reply::body(&request, Bytes::copy_from_slice(&checkpoint.encode()))
+        let (checkpoint, from) = broker.timers()?.checkpoint();
+        let reply = Reply::body(&request, Bytes::copy_from_slice(&checkpoint.encode()))?;
+        Ok(reply.with_header(&UncountedDeliveries { from: Some(from) }))
     }))
 }
 

@@ -83,7 +83,7 @@ fn judge_on_lane(broker: &Arc<Broker>, end: EndRequest, pending: Pending, peer: 
         let Judged { answer, waits_until, .. } = pending.judged(broker, peer, ended);
         broker.hurry();
         Ok(match waits_until {
-            Some(at) => Reply::Durable { at, answer },
+            Some(at) => Reply::WhenSafe { at, answer },
             None => Reply::Now(answer),
         })
     })
@@ -100,7 +100,7 @@ impl Pending {
         let oneway = self.oneway;
         let (refusal, waits_until) = match ended {
             Ok(ended) => {
-                let waits_until = broker.durability.answers_wait.then_some(ended.durable_at);
+                let waits_until = broker.durability.answers_wait.then_some(ended.safe_at);
                 return Judged { answer: self.answer, oneway, waits_until };
             }
             Err(error @ EndError::Refused(Refused::Contrary(_))) => (error, Some(broker.store.end())),

@@ -96,9 +96,9 @@ impl<R> AsRef<[Message]> for Entry<R> {
 
 pub(crate) struct Sent<'a> {
     pub(crate) outcome: Result<Receipt<'a>, &'a Refusal>,
-    /// The answer may be sent once the log is durable up to here.
+    /// The answer may be sent once the log is safe up to here.
     pub(crate) waits_until: Option<LogOffset>,
-    /// The half message for the coordinator, once the log is durable up to `waits_until`.
+    /// The half message for the coordinator, once the log is safe up to `waits_until`.
     pub(crate) half: Option<StoredHalf>,
     pub(crate) to_new_topic: bool,
 }

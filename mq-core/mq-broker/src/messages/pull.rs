@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ByteString;
-use mq_protocol::body::{Subscription, perm};
+use mq_protocol::body::{MASTER_ID, Subscription, perm};
 use mq_protocol::header::PullMessage;
 use mq_protocol::ids::QueueOffset;
 use mq_protocol::sys_flag::pull as flag;
@@ -14,12 +14,13 @@ use mq_store::{PullLimits, PullStatus, Pulled, ReadError, Wanted};
 
 use super::reading::{is_far_behind, touch, transfer_limits};
 use crate::broker::Broker;
+use crate::broker::role::Role;
 use crate::limits::{MAX_EXPRESSION_BYTES, MAX_HOLD, MAX_PULL_BYTES, MAX_PULL_MESSAGES};
 use crate::peers::pulling::QueueRead;
 use crate::peers::selection::{self, Selection};
 use crate::refusal::Refusal;
 
-/// The hold if long polling is switched off.
+/// The hold if long polling is switched off, and at a slave, whose master may have more.
 const SHORT_HOLD: Duration = Duration::from_secs(1);
 
 /// The outcome of a pull that passed every rule.
@@ -76,7 +77,25 @@ pub(crate) fn accept(broker: &Broker, header: &PullMessage) -> Result<Accepted, 
         wanted,
         selection,
         reader: broker.stats.reader(&header.consumer_group, &header.topic, &*broker.clock),
+        broker_if_behind: broker_if_behind(broker, &header.consumer_group),
     }))
+}
+
+/// Returns the broker that should read old messages from its disk for this group.
+fn broker_if_behind(broker: &Broker, group: &str) -> u64 {
+    match &broker.role {
+        Role::Master(master) if master.replicas() > 1 && broker.live().slave_reads => {
+            broker.groups.get(group).map_or(MASTER_ID, |group| group.which_broker_when_consume_slowly)
+        }
+        Role::Master(_) => MASTER_ID,
+        Role::Slave(_) => broker.config.replication.broker_id,
+    }
+}
+
+/// Returns the broker for the reader's next pull.
+pub(crate) fn next_broker(broker: &Broker, read: &QueueRead, pulled: &Pulled) -> u64 {
+    let is_behind = pulled.next < pulled.max && pulled.starts.last().is_some_and(|at| is_far_behind(broker, *at));
+    if is_behind { read.broker_if_behind } else { MASTER_ID }
 }
 
 /// Checks the rules before the store is read. Returns the reader's filter.
@@ -175,7 +194,7 @@ pub(crate) fn hold(broker: &Broker, header: &PullMessage) -> Duration {
         return Duration::ZERO;
     }
     let asked = Duration::from_millis(u64::try_from(header.suspend_timeout_millis).unwrap_or(0));
-    let longest = if broker.live().long_polling { MAX_HOLD } else { SHORT_HOLD };
+    let longest = if broker.live().long_polling && broker.role.slave().is_none() { MAX_HOLD } else { SHORT_HOLD };
     asked.min(longest)
 }
 
@@ -189,7 +208,11 @@ fn read_up_to(broker: &Broker, read: &QueueRead, most: PullLimits) -> Result<Pul
     let wanted = Wanted { entry: &accepts, record: read.selection.reads_records().then_some(&matches) };
     let allowed = transfer_limits(broker, &read.topic, read.queue_id, read.from)?;
     let limits = PullLimits { messages: allowed.messages.min(most.messages), bytes: allowed.bytes.min(most.bytes) };
-    let pulled = broker.store.pull_wanted(&read.topic, read.queue_id, read.from, limits, wanted)?;
+    let mut pulled = broker.store.pull_wanted(&read.topic, read.queue_id, read.from, limits, wanted)?;
+    if read.from > pulled.max && read.from <= broker.store.queue_end(&read.topic, read.queue_id) {
+        // The reader comes from a slave, which shows messages a moment before its master does.
+        (pulled.status, pulled.next) = (PullStatus::OffsetOverflowOne, read.from);
+    }
     if let Some(reader) = &read.reader {
         reader.pulled(read.queue_id, pulled.next);
     }

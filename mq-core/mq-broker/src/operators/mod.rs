@@ -278,7 +278,7 @@ fn resolve(broker: &Broker, operator: &Operator<'_>) -> Result<TxnDone, Refusal>
             Named::Half(half) => broker.transactions.resolve(half, verdict, &operator.by)?,
             Named::Copy(copy) => broker.transactions.resolve_parked(copy, verdict, &operator.by)?,
         };
-        wait_durable(broker, ended.durable_at)?;
+        wait_safe(broker, ended.safe_at)?;
         Ok(ended.answer)
     };
     let id = &found.transaction_id;
@@ -320,7 +320,7 @@ fn reopen(
     let act = || {
         operator.confirmed(found)?;
         let reopened = broker.transactions.resume(copy, &operator.by)?;
-        wait_durable(broker, reopened.durable_at)?;
+        wait_safe(broker, reopened.safe_at)?;
         let halves: Vec<String> = reopened.halves.iter().map(|half| half.offset().to_string()).collect();
         broker.learn(reopened.halves);
         Ok(halves)
@@ -333,9 +333,9 @@ fn reopen(
 }
 
 /// Waits even with ASYNC_FLUSH, because no producer would repeat an operator's verdict.
-fn wait_durable(broker: &Broker, until: LogOffset) -> Result<(), Refusal> {
+fn wait_safe(broker: &Broker, until: LogOffset) -> Result<(), Refusal> {
     broker.hurry();
-    broker.store.wait_durable(until, SYNC_TIMEOUT).map_err(|error| match error {
+    broker.store.wait_safe(until, SYNC_TIMEOUT).map_err(|error| match error {
         WaitError::Poisoned(_) => Refusal::new(response::SERVICE_NOT_AVAILABLE, error.to_string()),
         WaitError::TimedOut(_) => Refusal::new(response::FLUSH_DISK_TIMEOUT, error.to_string()),
     })

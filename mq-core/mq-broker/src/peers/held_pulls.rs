@@ -141,6 +141,7 @@ mod tests {
                 wanted: PullLimits { messages: 1, bytes: 1 },
                 selection: Arc::new(Selection::new(Subscription::tags("T", "*", 0))),
                 reader: None,
+                broker_if_behind: 0,
             },
             hold: Duration::from_secs(20),
             until: None,

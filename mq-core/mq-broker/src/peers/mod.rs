@@ -2,6 +2,7 @@
 
 pub(crate) mod announcements;
 pub(crate) mod background_tasks;
+pub(crate) mod caller;
 pub(crate) mod clients;
 pub(crate) mod connection;
 pub(crate) mod held_pops;

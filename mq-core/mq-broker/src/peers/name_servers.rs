@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::peers::routes::Routes;
 
@@ -26,12 +26,45 @@ pub(crate) struct Registrations {
     known: watch::Sender<Vec<Option<u64>>>,
     /// Each name server's remark on the last registration, which warns of another broker with the same name.
     warnings: Arc<Mutex<Vec<Option<String>>>>,
+    /// The master that a name server has last told this slave.
+    master: Arc<Mutex<Option<MasterAddresses>>>,
+    master_missed: Arc<Notify>,
+}
+
+/// Where a master serves clients and slaves, each as `host:port`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MasterAddresses {
+    pub(crate) clients: String,
+    pub(crate) slaves: String,
 }
 
 impl Registrations {
     pub(crate) fn with(name_servers: &[String]) -> Self {
         let servers = name_servers.len();
-        Self { known: watch::Sender::new(vec![None; servers]), warnings: Arc::new(Mutex::new(vec![None; servers])) }
+        Self {
+            known: watch::Sender::new(vec![None; servers]),
+            warnings: Arc::new(Mutex::new(vec![None; servers])),
+            master: Arc::default(),
+            master_missed: Arc::default(),
+        }
+    }
+
+    pub(crate) fn note_master(&self, master: MasterAddresses) {
+        *self.master.lock() = Some(master);
+    }
+
+    pub(crate) fn master(&self) -> Option<MasterAddresses> {
+        self.master.lock().clone()
+    }
+
+    /// Has a slave register again, because only the answer to that tells its master's port for slaves.
+    pub(crate) fn ask_for_master(&self) {
+        self.master_missed.notify_waiters();
+    }
+
+    /// Completes at the next [`Registrations::ask_for_master`].
+    pub(crate) async fn master_missed(&self) {
+        self.master_missed.notified().await;
     }
 
     /// Completes once the broker is registered at one name server.

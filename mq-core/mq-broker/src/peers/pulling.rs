@@ -23,6 +23,8 @@ pub(crate) struct QueueRead {
     pub(crate) selection: Arc<Selection>,
     /// The counter of the group's reads.
     pub(crate) reader: Option<Arc<Reader>>,
+    /// The broker at which the reader continues if it is far behind.
+    pub(crate) broker_if_behind: u64,
 }
 
 pub(crate) struct Pull {

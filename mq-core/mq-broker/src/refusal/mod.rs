@@ -3,6 +3,7 @@
 
 mod one_way;
 mod pop;
+mod replication;
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -137,6 +137,11 @@ impl RequestModes {
         self.modes.change(|modes| modes.set(mode).map(Some)).map(drop)
     }
 
+    /// Makes a slave's modes those of its master.
+    pub(crate) fn copy(&self, master: Modes) -> Result<(), ModeError> {
+        self.modes.change(|modes| Ok((*modes != master).then(|| *modes = master))).map(drop)
+    }
+
     pub(crate) fn all(&self) -> Modes {
         Modes::clone(&self.modes.seen())
     }

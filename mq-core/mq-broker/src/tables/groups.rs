@@ -197,6 +197,20 @@ impl GroupTable {
         Ok(())
     }
 
+    /// Makes a slave's groups those of its master. Returns the names of the removed ones.
+    pub(crate) fn copy(&self, master: SubscriptionGroupTable, now: UnixMillis) -> Result<Vec<Arc<str>>, GroupError> {
+        let by_name: ByName = master.subscription_group_table.into_iter().map(named).collect();
+        let gone = self.groups.change(|groups| {
+            if groups.by_name == by_name && groups.forbidden == master.forbidden_table {
+                return Ok::<_, GroupError>(None);
+            }
+            let gone = groups.by_name.keys().filter(|name| !by_name.contains_key(*name)).cloned().collect();
+            *groups = Groups { version: next_version(groups.version, now), by_name, forbidden: master.forbidden_table };
+            Ok(Some(gone))
+        })?;
+        Ok(gone.unwrap_or_default())
+    }
+
     pub(crate) fn may_read(&self, group: &str, topic: &str) -> bool {
         let groups = self.groups.seen();
         let bits = groups.forbidden.get(group).and_then(|topics| topics.get(topic));

@@ -371,6 +371,29 @@ impl TopicTable {
         outcome
     }
 
+    /// Makes a slave's topics those of its master. System topics stay. Returns the names of the removed ones.
+    pub(crate) fn copy(&self, master: TopicConfigTable, now: UnixMillis) -> Result<Vec<Arc<str>>, TopicError> {
+        let master: ByName = master.topic_config_table.into_iter().map(named).collect();
+        let mut gone = Vec::new();
+        self.change(|topics| {
+            let changed = master.iter().filter(|(name, config)| topics.by_name.get(*name) != Some(config));
+            let put = topics.put(changed.map(|(_, config)| config.clone()).collect(), now)?;
+            gone.extend(topics.by_name.keys().filter(|name| !master.contains_key(*name) && !is_system(name)).cloned());
+            Ok(topics.remove(&gone.iter().map(Arc::as_ref).collect::<Vec<_>>(), now).or(put))
+        })?;
+        Ok(gone)
+    }
+
+    /// Gives a topic at least this many queues to read, and creates it if it is missing.
+    pub(crate) fn cover(&self, topic: &str, queues: u32, now: UnixMillis) -> Result<(), TopicError> {
+        let config = match self.get(topic) {
+            Some(known) if known.read_queue_nums >= queues => return Ok(()),
+            Some(known) => TopicConfig { read_queue_nums: queues, ..TopicConfig::clone(&known) },
+            None => TopicConfig::new(topic, queues, perm::READ_WRITE),
+        };
+        self.change(|topics| topics.put(vec![Arc::new(config)], now)).map(drop)
+    }
+
     /// Returns true if something changed.
     fn change(&self, edit: impl FnOnce(&mut Topics) -> Result<Option<()>, TopicError>) -> Result<bool, TopicError> {
         let is_changed = self.topics.change(edit)?.is_some();

@@ -3,6 +3,7 @@
 pub(crate) mod announcing;
 pub(crate) mod checkback;
 pub(crate) mod disk_space;
+pub(crate) mod following;
 pub(crate) mod housekeeping;
 mod metrics;
 pub(crate) mod registration;

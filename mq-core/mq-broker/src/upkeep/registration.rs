@@ -3,16 +3,13 @@
 //!
 //! Each name server has one task and one connection. While it is open, the name server considers the broker alive.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_net::{FramedStream, ReadError};
 use mq_protocol::body::{self, RegisterBrokerBody};
-use mq_protocol::codes::{request, response};
+use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::header::{BrokerIdentity, RegisterBroker};
-use mq_protocol::refusals;
+use mq_protocol::header::{BrokerIdentity, RegisterBroker, RegisterBrokerResponse};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -20,15 +17,12 @@ use tracing::{debug, info, warn};
 
 use crate::broker::settings::advertised_host;
 use crate::config::BrokerConfig;
-use crate::peers::name_servers::Registrations;
+use crate::peers::caller::{CallError, Caller};
+use crate::peers::name_servers::{MasterAddresses, Registrations};
 use crate::tables::topics::TopicTable;
 
-/// Timeout for a name server, which usually answers within milliseconds. It allows for a busy machine, and is long
-/// because a name server removes a broker whose connection ends.
-const PATIENCE: Duration = Duration::from_secs(20);
 /// How long a stopping broker waits for a name server: for a pending answer, and again for that to its unregistration.
 const GOODBYE_WITHIN: Duration = Duration::from_millis(900);
-const MASTER: u64 = 0;
 /// Pause between attempts to reach a name server.
 const RETRY_FIRST: Duration = Duration::from_millis(200);
 const RETRY_LAST: Duration = Duration::from_secs(5);
@@ -50,25 +44,13 @@ impl Registrant {
                 broker_name: config.broker_name.as_str().into(),
                 broker_addr: host.with_port(config.listen_port).into(),
                 cluster_name: config.cluster_name.as_str().into(),
-                broker_id: MASTER,
+                broker_id: config.replication.broker_id,
             },
-            ha_addr: host.with_port(config.listen_port.wrapping_add(1)),
+            ha_addr: host.with_port(config.port_for_slaves()),
             name_servers: config.name_servers.clone(),
             interval: config.register_interval,
         }
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum RegisterError {
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("no answer in time")]
-    Late,
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error("{}: refused with code {code}: {remark}", refusals::meaning(*.code))]
-    Refused { code: i32, remark: String },
 }
 
 /// Keeps the broker registered until `shutdown`, then unregisters.
@@ -119,18 +101,25 @@ impl Link {
     }
 
     /// Returns `Ok` only after `shutdown`.
-    async fn stay_registered(&self, known: &mut bool, shutdown: &CancellationToken) -> Result<(), RegisterError> {
+    async fn stay_registered(&self, known: &mut bool, shutdown: &CancellationToken) -> Result<(), CallError> {
         let mut changes = self.topics.changes();
         let mut wire = tokio::select! {
-            wire = Wire::connect(&self.addr) => wire?,
+            wire = Caller::connect(&self.addr) => wire?,
             () = shutdown.cancelled() => return Ok(()),
         };
         loop {
             let version = *changes.borrow_and_update();
-            let remark = tokio::select! {
+            let answer = tokio::select! {
                 registered = wire.call(self.registration()) => registered?,
                 () = async { shutdown.cancelled().await; sleep(GOODBYE_WITHIN).await } => return Ok(()),
             };
+            if let Ok(RegisterBrokerResponse { master_addr: Some(clients), ha_server_addr: Some(slaves) }) =
+                answer.header()
+            {
+                self.registrations
+                    .note_master(MasterAddresses { clients: clients.to_string(), slaves: slaves.to_string() });
+            }
+            let remark = answer.remark.filter(|remark| !remark.is_empty()).map(|remark| remark.to_string());
             if let Some(remark) = &remark {
                 warn!(name_server = self.addr, "{remark}");
             }
@@ -143,6 +132,7 @@ impl Link {
             tokio::select! {
                 () = sleep(self.registrant.interval) => {}
                 _ = changes.changed() => {}
+                () = self.registrations.master_missed() => {}
                 end = wire.ended() => return Err(end.into()),
                 () = shutdown.cancelled() => break,
             }
@@ -151,7 +141,7 @@ impl Link {
         self.registrations.note(self.index, None);
         let goodbye = Command::request_with(request::UNREGISTER_BROKER, &self.registrant.identity);
         let answered = timeout(GOODBYE_WITHIN, wire.call(goodbye)).await;
-        if let Err(error) = answered.unwrap_or(Err(RegisterError::Late)) {
+        if let Err(error) = answered.unwrap_or(Err(CallError::Late)) {
             debug!(name_server = self.addr, %error, "the broker could not unregister at the name server");
         }
         Ok(())
@@ -176,39 +166,5 @@ impl Link {
             zone_name: None,
         };
         Command::request_with(request::REGISTER_BROKER, &header).with_body(body)
-    }
-}
-
-/// A connection with one request at a time.
-struct Wire {
-    stream: FramedStream,
-    opaque: i32,
-}
-
-impl Wire {
-    async fn connect(addr: &str) -> Result<Self, RegisterError> {
-        let stream = timeout(PATIENCE, FramedStream::connect(addr)).await.map_err(|_| RegisterError::Late)??;
-        Ok(Self { stream, opaque: 0 })
-    }
-
-    /// Sends a request. Returns the remark of a successful answer.
-    async fn call(&mut self, mut request: Command) -> Result<Option<String>, RegisterError> {
-        self.opaque = self.opaque.wrapping_add(1);
-        request.opaque = self.opaque;
-        let answer = timeout(PATIENCE, self.stream.call(&request)).await.map_err(|_| RegisterError::Late)??;
-        let remark = answer.remark.filter(|remark| !remark.is_empty()).map(|remark| remark.to_string());
-        if answer.code == response::SUCCESS {
-            return Ok(remark);
-        }
-        Err(RegisterError::Refused { code: answer.code, remark: remark.unwrap_or_default() })
-    }
-
-    /// Completes when the connection ends. Ignores everything that the name server sends.
-    async fn ended(&mut self) -> ReadError {
-        loop {
-            if let Err(end) = self.stream.reader.next().await {
-                return end;
-            }
-        }
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::topic;
 use mq_store::backend::Usage;
 use mq_store::{DiskError, OldestSegment, ReadError};
@@ -57,7 +57,8 @@ struct Seen {
     asked: bool,
     /// Messages from here on are still to be delivered, or their transaction has no outcome.
     needed_from: LogOffset,
-    /// Given-up half messages from here on wait for an operator. They stay while there is space.
+    /// Given-up half messages from here on wait for an operator, or a slave has yet to copy the log. They stay
+    /// while there is space.
     waiting_from: LogOffset,
 }
 
@@ -125,8 +126,8 @@ pub(crate) fn clean(broker: &Broker, asked: bool) -> Result<usize, ReadError> {
                     warn!(
                         file = %segment.base, %needed_from, %waiting_from,
                         "a file of the log stays although its time is over: it has messages that are still to be \
-                         delivered, half messages without an outcome or given up (`mq admin txn list --parked`), or \
-                         pops that are under way"
+                         delivered, half messages without an outcome or given up (`mq admin txn list --parked`), \
+                         pops that are under way, or messages that a slave lacks"
                     );
                 }
                 break Ok(());
@@ -163,7 +164,8 @@ fn look(broker: &Broker, asked: bool) -> Result<Seen, ReadError> {
         Some(copy) => first_at(&broker.store, topic::CHECK_MAX_TIME, QueueId(0), copy)?,
         None => None,
     };
-    let waiting_from = waiting_from.unwrap_or(LogOffset(u64::MAX));
+    let uncopied_from = broker.role.master().and_then(|master| master.needed_from());
+    let waiting_from = waiting_from.into_iter().chain(uncopied_from).min().unwrap_or(LogOffset(u64::MAX));
     Ok(Seen { now, hour: local_hour(now), usage, asked, needed_from, waiting_from })
 }
 
@@ -180,12 +182,14 @@ fn name_the_lost(broker: &Broker, end: LogOffset) -> Result<(), ReadError> {
 }
 
 fn needed_from(broker: &Broker) -> Result<LogOffset, ReadError> {
+    broker.transactions.catch_up()?;
     let half = broker.transactions.first_pending().map(|half| (topic::HALF, QueueId(0), half));
     let delayed = broker.delivered.waiting(&broker.config.delay_levels);
     let delayed = delayed.into_iter().map(|(queue, offset)| (topic::SCHEDULE, queue, offset));
     let pops = topic::revive_topic(&broker.config.cluster_name);
-    let popped = broker.offsets.of(topic::REVIVE_GROUP, &pops);
-    let popped = popped.into_iter().map(|(queue, done)| (&*pops, queue, done.plus(1)));
+    let done = broker.offsets.of(topic::REVIVE_GROUP, &pops);
+    let queues = (0..).take_while(|queue| broker.pops.is_revive_queue(*queue)).map(QueueId);
+    let popped = queues.map(|queue| (&*pops, queue, done.get(&queue).map_or(QueueOffset::ZERO, |done| done.plus(1))));
     let timed = match broker.timers() {
         Ok(timers) => timers.needed_from(&broker.store)?,
         Err(_) => broker.first_resting_timer(),

@@ -67,7 +67,10 @@ fn round(broker: &Broker) -> Result<Option<Duration>, ReviveError> {
     pops.catch_up(&broker.offsets)?;
     let next = pops.next_due();
     if next.is_some_and(|due| due <= now) {
-        let Some(lapsed) = pops.lapsed(now, ROUND, &broker.offsets)? else { return Ok(Some(SOON)) };
+        let Some(lapsed) = pops.lapsed(now, ROUND, &broker.offsets)? else {
+            // Without enough replicas, the end of the log stays hidden.
+            return Ok(Some(if broker.check_replicas().is_ok() { SOON } else { LOOK_EVERY }));
+        };
         revive_all(broker, &lapsed, now);
         return Ok(Some(Duration::ZERO));
     }

@@ -53,6 +53,9 @@ async fn save_now_and_then(broker: &Arc<Broker>, stop: &CancellationToken) {
 /// Saves the verdicts for the next start. Also saves how far halves and OP records are settled, for an Apache broker
 /// that may open this directory next.
 pub(crate) fn save(broker: &Broker) {
+    if let Err(error) = broker.transactions.catch_up() {
+        warn!(%error, "the newest verdicts of the master are not read");
+    }
     mq_store::failpoint("verdicts-before-save");
     if let Err(error) = broker.transactions.checkpoint() {
         warn!(%error, "the verdicts are not saved; a restart reads more of the log");

@@ -9,13 +9,14 @@ mod unsent_answers;
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mq_net::{FrameTime, FrameWriter, FramedStream, ReadError};
 use mq_protocol::codes::request;
 use mq_protocol::ids::LogOffset;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -99,14 +100,14 @@ impl Session {
     }
 
     async fn live(&mut self) -> End {
-        let mut durable = self.broker.durability.durable.subscribe();
+        let mut safe = self.broker.durability.safe.subscribe();
         let stop = self.shutdown.clone();
         let timer = sleep_until(self.input.due());
         tokio::pin!(timer);
         let mut stopping = false;
         loop {
             // Copy the value first: a borrow blocks the store's thread, which may hold a lock that a release needs.
-            let up_to = *durable.borrow_and_update();
+            let up_to = *safe.borrow_and_update();
             if let Err(end) = self.answer(up_to) {
                 return end;
             }
@@ -120,7 +121,7 @@ impl Session {
             for _ in 0..limits::BUDGET_OF_A_TURN {
                 consume_budget().await;
             }
-            let due = self.input.due();
+            let due = self.due();
             if !stopping && timer.deadline() > due {
                 timer.as_mut().reset(due);
             }
@@ -135,7 +136,7 @@ impl Session {
                     ready.map_err(End::from).and_then(|()| self.read())
                 }
                 ready = self.writer.writable(), if self.answers.wait_for_peer() => ready.map_err(End::from),
-                _ = durable.changed(), if self.answers.wait_for_disk() => Ok(()),
+                _ = safe.changed(), if self.answers.wait_for_disk() => Ok(()),
                 () = self.connection.changed() => {
                     self.take_posted();
                     Ok(())
@@ -147,7 +148,7 @@ impl Session {
                 }
                 () = &mut timer => {
                     let over = if stopping { Err(End::Stopping) } else { self.is_overdue() };
-                    timer.as_mut().reset(self.input.due());
+                    timer.as_mut().reset(self.due());
                     over
                 }
             };
@@ -158,8 +159,8 @@ impl Session {
     }
 
     /// Writes the answers that are ready.
-    fn answer(&mut self, durable: LogOffset) -> Result<(), End> {
-        self.answers.release(durable, |halves| self.broker.learn(halves));
+    fn answer(&mut self, safe: LogOffset) -> Result<(), End> {
+        self.answers.release(safe, self.broker.role.fully_copied(), |halves| self.broker.learn(halves));
         while self.may_answer_woken()
             && let Some(woken) = self.woken.pop_front()
         {
@@ -190,8 +191,30 @@ impl Session {
         self.answers.is_empty() && self.tasks.is_empty()
     }
 
+    /// Returns when the peer has been silent for too long, or an answer has waited too long for slaves.
+    fn due(&self) -> Instant {
+        let late = self.broker.slave_timeout().and_then(|limit| Some(self.answers.waiting_since()? + limit));
+        late.into_iter().fold(self.input.due(), Ord::min)
+    }
+
+    /// Halves need checks even if their producer gets no receipt.
+    fn learn_later(&self, halves: Vec<(LogOffset, StoredHalf)>) {
+        if !halves.is_empty() && self.broker.durability.failed.get().is_none() {
+            tokio::spawn(learn_when_safe(
+                Arc::downgrade(&self.broker),
+                self.broker.durability.safe.subscribe(),
+                halves,
+            ));
+        }
+    }
+
     fn is_overdue(&mut self) -> Result<(), End> {
         let now = Instant::now();
+        if let Some(limit) = self.broker.slave_timeout() {
+            self.answer(self.broker.store.visible())?;
+            let halves = self.answers.refuse_late(limit, now);
+            self.learn_later(halves);
+        }
         if !self.may_read() {
             self.input.excuse(now);
         }
@@ -260,19 +283,19 @@ impl Drop for Session {
         self.connection.close();
         self.broker.disconnected(&self.connection);
         let halves = self.answers.take_halves();
-        if !halves.is_empty() && self.broker.durability.failed.get().is_none() {
-            // The producer has left, but its halves still need checks.
-            tokio::spawn(learn_when_durable(self.broker.clone(), halves));
-        }
+        self.learn_later(halves);
     }
 }
 
-async fn learn_when_durable(broker: Arc<Broker>, halves: Vec<(LogOffset, StoredHalf)>) {
-    let mut durable = broker.durability.durable.subscribe();
+/// The wait does not keep the broker alive, because it lasts for as long as slaves are missing.
+async fn learn_when_safe(
+    broker: Weak<Broker>,
+    mut safe: watch::Receiver<LogOffset>,
+    halves: Vec<(LogOffset, StoredHalf)>,
+) {
     for (at, half) in halves {
-        if durable.wait_for(|durable| *durable >= at).await.is_err() {
-            return;
-        }
+        let is_safe = safe.wait_for(|safe| *safe >= at).await.is_ok();
+        let Some(broker) = broker.upgrade().filter(|_| is_safe) else { return };
         broker.learn(vec![half]);
     }
 }

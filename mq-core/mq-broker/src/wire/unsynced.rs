@@ -1,16 +1,22 @@
-//! Requests of one connection whose records are not synced yet: their encoded replies, and the halves that the
-//! coordinator learns once the log is durable.
+//! Requests of one connection whose records are not on all disks yet: their encoded replies, and the halves that the
+//! coordinator learns once the log is safe.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use mq_net::Encode;
+use mq_protocol::command::Command;
+use mq_protocol::ext::ExtFields;
+use mq_protocol::frame;
+use mq_protocol::header::SendMessageResponse;
 use mq_protocol::ids::LogOffset;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use txn_coordinator::StoredHalf;
 
+use crate::handlers::{add_region, is_send};
+use crate::refusal::Refusal;
 use crate::stats::Call;
 
 /// Ordered by log offset. Offsets of one connection rarely decrease. A lower one then waits for the higher one before
@@ -33,11 +39,45 @@ struct Entry {
 
 /// Replies that may be sent now.
 pub(crate) struct Released {
+    /// The end of their records.
+    pub(crate) at: LogOffset,
     pub(crate) encoded: BytesMut,
     pub(crate) halves: Vec<StoredHalf>,
     /// The answered calls: how many of each kind, and since when they waited.
     pub(crate) calls: SmallVec<[(Call, u64); 2]>,
     pub(crate) since: Instant,
+}
+
+impl Released {
+    /// Replaces all replies by a refusal.
+    pub(crate) fn refuse(&mut self, refusal: &Refusal) {
+        self.rewrite(|answer| {
+            let mut refused = Command { body: Bytes::new(), ext: ExtFields::default(), ..recoded(answer, refusal) };
+            add_region(&mut refused);
+            refused
+        });
+        self.calls.iter_mut().for_each(|(call, _)| call.response = refusal.code);
+    }
+
+    /// Gives the receipts of sends another code. They keep their fields.
+    pub(crate) fn qualify_receipts(&mut self, with: &Refusal) {
+        self.rewrite(
+            |answer| if answer.header::<SendMessageResponse>().is_ok() { recoded(answer, with) } else { answer },
+        );
+        self.calls.iter_mut().filter(|(call, _)| is_send(call.request)).for_each(|(call, _)| call.response = with.code);
+    }
+
+    /// Decodes the replies again. They wait in encoded form, because nearly all of them leave unchanged.
+    fn rewrite(&mut self, change: impl Fn(Command) -> Command) {
+        let mut frames = std::mem::take(&mut self.encoded);
+        while let Some(frame) = frame::split(&mut frames, usize::MAX).expect("this session encoded them") {
+            change(Command::decode(frame).expect("this session encoded it")).encode(&mut self.encoded);
+        }
+    }
+}
+
+fn recoded(answer: Command, refusal: &Refusal) -> Command {
+    Command { code: refusal.code, remark: Some(refusal.remark.as_ref().into()), ..answer }
 }
 
 impl UnsyncedRequests {
@@ -56,12 +96,17 @@ impl UnsyncedRequests {
         self.bytes
     }
 
+    /// Returns when the oldest request began to wait.
+    pub(crate) fn since(&self) -> Option<Instant> {
+        self.queue.front().map(|first| first.since)
+    }
+
     /// Returns how long the oldest request has waited.
     pub(crate) fn longest(&self, now: Instant) -> Duration {
         self.queue.front().map_or(Duration::ZERO, |first| now.saturating_duration_since(first.since))
     }
 
-    /// Keeps the answer, if any, until the log is durable up to `at`.
+    /// Keeps the answer, if any, until the log is safe up to `at`.
     pub(crate) fn push(
         &mut self,
         at: LogOffset,
@@ -93,13 +138,13 @@ impl UnsyncedRequests {
         }
     }
 
-    /// Returns the oldest replies if their records are durable.
-    pub(crate) fn take_one(&mut self, durable: LogOffset) -> Option<Released> {
-        let Entry { since, encoded, requests, calls, halves, .. } =
-            self.queue.pop_front_if(|first| first.at <= durable)?;
+    /// Returns the oldest replies if their records are safe.
+    pub(crate) fn take_one(&mut self, safe: LogOffset) -> Option<Released> {
+        let Entry { at, since, encoded, requests, calls, halves } =
+            self.queue.pop_front_if(|first| first.at <= safe)?;
         self.requests -= requests;
         self.bytes -= encoded.len();
-        Some(Released { encoded, halves, calls, since })
+        Some(Released { at, encoded, halves, calls, since })
     }
 
     /// Returns the halves that the coordinator must still learn when the connection ends.
@@ -112,7 +157,6 @@ impl UnsyncedRequests {
 #[cfg(test)]
 mod tests {
     use mq_protocol::codes::{request, response};
-    use mq_protocol::command::Command;
 
     use super::*;
 
@@ -132,11 +176,11 @@ mod tests {
         assert_eq!((unsynced.requests(), unsynced.bytes()), (5, 3 * one.len()));
         assert_eq!(unsynced.longest(now + Duration::from_millis(70)), Duration::from_millis(70));
         assert!(unsynced.take_one(LogOffset(7)).is_none());
-        for (durable, left, replies) in [(8, 2, 2), (9, 0, 1)] {
-            let Released { encoded, calls, .. } = unsynced.take_one(LogOffset(durable)).expect("durable");
-            assert_eq!(calls[..], [(call, if durable == 8 { 3 } else { 2 })]);
-            assert_eq!((unsynced.requests(), encoded.len()), (left, replies * one.len()), "durable up to {durable}");
-            assert!(unsynced.take_one(LogOffset(durable)).is_none());
+        for (safe, left, replies) in [(8, 2, 2), (9, 0, 1)] {
+            let Released { encoded, calls, .. } = unsynced.take_one(LogOffset(safe)).expect("safe");
+            assert_eq!(calls[..], [(call, if safe == 8 { 3 } else { 2 })]);
+            assert_eq!((unsynced.requests(), encoded.len()), (left, replies * one.len()), "safe up to {safe}");
+            assert!(unsynced.take_one(LogOffset(safe)).is_none());
         }
         assert!(unsynced.is_empty());
     }

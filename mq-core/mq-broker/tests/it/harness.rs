@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use mq_broker::{Broker, BrokerConfig, RunError};
+use mq_broker::{Broker, BrokerConfig, Listeners, RunError};
 use mq_protocol::ByteString;
 use mq_protocol::body::{self, ConsumerData, HeartbeatData, ProducerData, Subscription};
 use mq_protocol::codes::{request, response};
@@ -95,8 +95,11 @@ impl World {
     }
 
     pub(crate) async fn start_with(&self, adjust: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
+        self.start_on(TcpListener::bind("127.0.0.1:0").await.unwrap().into(), adjust)
+    }
+
+    pub(crate) fn start_on(&self, listeners: Listeners, adjust: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
+        let address = listeners.clients[0].local_addr().unwrap();
         let mut config = BrokerConfig {
             broker_name: "broker-a".into(),
             store_root: self.directory.path().to_owned(),
@@ -111,7 +114,7 @@ impl World {
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone();
         let serving = broker.clone();
-        let running = tokio::spawn(async move { serving.run(vec![listener], stop).await });
+        let running = tokio::spawn(async move { serving.run(listeners, stop).await });
         TestBroker { address, broker, shutdown, running }
     }
 }

@@ -20,6 +20,7 @@ mod pop_simulation;
 mod pulls;
 mod queries;
 mod registration;
+mod replication;
 mod replies;
 mod retention;
 mod retries;

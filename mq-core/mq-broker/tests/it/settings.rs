@@ -95,7 +95,11 @@ async fn a_change_that_cannot_be_is_refused_as_a_whole() {
         ),
         ("brokerPermission=4\nmaxMessageSize=1", response::INVALID_PARAMETER, "maxMessageSize=1: at least 1024 bytes"),
         ("brokerPermission=4\nnamesrvAddr=a:1,b:1", response::INVALID_PARAMETER, "namesrvAddr=a:1,b:1: host:port of"),
-        ("brokerPermission=4\nbrokerRole=SLAVE", response::INVALID_PARAMETER, "brokerRole=SLAVE is not supported"),
+        (
+            "brokerPermission=4\nbrokerRole=SLAVE",
+            response::INVALID_PARAMETER,
+            "brokerRole=SLAVE does not go with brokerId=0",
+        ),
         (
             "brokerPermission=4\ntransactionChekMax=1",
             response::INVALID_PARAMETER,

@@ -18,10 +18,10 @@ const IDLE: Duration = Duration::from_secs(20);
 
 /// True while syncs are blocked.
 #[derive(Clone, Default)]
-struct Stall(Arc<(Mutex<bool>, Condvar)>);
+pub(crate) struct Stall(Arc<(Mutex<bool>, Condvar)>);
 
 impl Stall {
-    fn set(&self, stalls: bool) {
+    pub(crate) fn set(&self, stalls: bool) {
         *self.0.0.lock() = stalls;
         self.0.1.notify_all();
     }
@@ -32,9 +32,9 @@ impl Stall {
 }
 
 #[derive(Default)]
-struct StalledDisk {
+pub(crate) struct StalledDisk {
     files: MemoryBackend,
-    stall: Stall,
+    pub(crate) stall: Stall,
 }
 
 struct StalledFile {

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mq_protocol::body::{ClusterInfo, KvTable};
+use mq_protocol::body::{ClusterInfo, KvTable, ReplicationStatus};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::java_properties;
+use mq_protocol::{ByteString, java_properties};
+use serde::de::DeserializeOwned;
 
-use super::{Admin, Master};
+use super::{Admin, Master, from_json};
 use crate::error::ClientError;
 
 impl Admin {
@@ -19,8 +20,23 @@ impl Admin {
 
     /// Returns a broker's run-time figures, under Apache's names.
     pub async fn runtime(&self, broker: &Master) -> Result<BTreeMap<String, String>, ClientError> {
-        let table: KvTable = self.read(broker, Command::request(request::GET_BROKER_RUNTIME_INFO)).await?;
+        self.runtime_at(&broker.address).await
+    }
+
+    /// Returns the run-time figures of the master or slave at this address.
+    pub async fn runtime_at(&self, address: &str) -> Result<BTreeMap<String, String>, ClientError> {
+        let table: KvTable = self.read_at(address, request::GET_BROKER_RUNTIME_INFO).await?;
         Ok(table.table)
+    }
+
+    /// Returns the slaves of the master at this address, or the connection of the slave there.
+    pub async fn replication_at(&self, address: &str) -> Result<ReplicationStatus, ClientError> {
+        self.read_at(address, request::GET_BROKER_HA_STATUS).await
+    }
+
+    async fn read_at<T: DeserializeOwned>(&self, address: &str, code: i32) -> Result<T, ClientError> {
+        let address = ByteString::from(address);
+        from_json(&address, code, &self.0.0.call(&address, Command::request(code)).await?)
     }
 
     /// Returns a broker's settings, under the names of broker.conf.

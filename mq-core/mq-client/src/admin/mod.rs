@@ -16,6 +16,7 @@ mod topics;
 mod transactions;
 
 use mq_protocol::ByteString;
+use mq_protocol::body::MASTER_ID;
 use mq_protocol::body::{BrokerData, ClusterInfo};
 use mq_protocol::codes::response;
 use mq_protocol::command::Command;
@@ -23,7 +24,6 @@ use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ClientOptions};
 use crate::error::ClientError;
-use crate::names;
 use crate::remoting::json_body;
 
 pub use brokers::Leftovers;
@@ -147,7 +147,7 @@ impl Master {
     #[must_use]
     pub fn among(clusters: &ClusterInfo) -> Vec<Self> {
         let master = |broker: &BrokerData| {
-            let address = broker.broker_addrs.get(&names::MASTER_ID)?.as_str().into();
+            let address = broker.broker_addrs.get(&MASTER_ID)?.as_str().into();
             Some(Self { cluster: broker.cluster.clone(), name: broker.broker_name.clone(), address })
         };
         clusters.broker_addr_table.values().filter_map(master).collect()

@@ -87,7 +87,7 @@ pub(crate) async fn broker(port: u16, name_servers: &str, store: &Path) -> Runni
     Running::start(port, move |listener, stop| async move {
         let listen_port = listener.local_addr().expect("bound").port();
         let broker = Broker::open(BrokerConfig { listen_port, ..config }, Arc::new(SystemClock)).expect("opens");
-        broker.run(vec![listener], stop).await.expect("serves");
+        broker.run(listener.into(), stop).await.expect("serves");
     })
     .await
 }

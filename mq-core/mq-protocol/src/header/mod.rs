@@ -11,6 +11,7 @@ mod offset;
 mod pop;
 mod pull;
 mod recall;
+mod replication;
 mod send;
 mod transaction;
 
@@ -29,6 +30,7 @@ pub use offset::*;
 pub use pop::*;
 pub use pull::*;
 pub use recall::*;
+pub use replication::*;
 pub use send::*;
 pub use transaction::*;
 

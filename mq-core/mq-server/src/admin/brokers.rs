@@ -2,15 +2,18 @@
 
 use anyhow::{Context, Result};
 use clap::{Subcommand, ValueEnum};
-use mq_client::{Admin, Leftovers, Master};
+use mq_client::{Admin, Leftovers};
+use mq_protocol::body::MASTER_ID;
 use serde_json::Value;
 
-use super::{Sheet, health, pair, sending};
+use super::{Sheet, health, pair, replicas, sending};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterVerb {
     /// Lists every broker with its version, messages per second, and messages of today and yesterday.
     List,
+    /// Shows masters and slaves: their roles, how much of the log each has, and which slaves are in sync.
+    Status,
     /// Sends messages to each broker and measures how long that takes.
     Latency {
         /// Messages to each broker.
@@ -84,6 +87,7 @@ pub(super) enum CleanTarget {
 pub(super) async fn cluster(admin: &Admin, verb: &ClusterVerb) -> Result<Sheet> {
     match verb {
         ClusterVerb::List => clusters(admin).await,
+        ClusterVerb::Status => replicas::status(admin).await,
         ClusterVerb::Latency { count } => sending::latency(admin, *count).await,
     }
 }
@@ -103,12 +107,12 @@ async fn clusters(admin: &Admin) -> Result<Sheet> {
         "in yesterday",
         "out yesterday",
     ]);
-    let masters = Master::among(&clusters);
     for broker in clusters.broker_addr_table.values() {
         for (id, address) in &broker.broker_addrs {
-            let figures = match masters.iter().find(|master| *master.address == **address) {
-                Some(master) => admin.runtime(master).await?,
-                None => Default::default(),
+            let figures = match admin.runtime_at(address).await {
+                // `cluster status` says what is wrong with a slave.
+                Err(_) if *id != MASTER_ID => Default::default(),
+                figures => figures?,
             };
             let figure = |name: &str| figures.get(name).map(String::as_str);
             // The value has three rates, over 10 s, 1 min and 10 min.

@@ -17,6 +17,7 @@ mod offsets;
 mod rates;
 mod reading;
 mod repeating;
+mod replicas;
 mod sending;
 mod sheet;
 mod status;

@@ -76,7 +76,13 @@ impl TimerCheckpoint {
         bytes
     }
 
-    fn decode(sector: &[u8; SECTOR_BYTES]) -> Self {
+    /// Reads the answer to GET_TIMER_CHECK_POINT. `None`: it is too short.
+    #[must_use]
+    pub fn read(bytes: &[u8]) -> Option<Self> {
+        (bytes.len() >= SHARED_BYTES).then(|| Self::decode(bytes))
+    }
+
+    fn decode(sector: &[u8]) -> Self {
         let offset = |at| QueueOffset(number(sector, at).max(0).cast_unsigned());
         Self {
             read_time: UnixMillis(number(sector, 0)),
@@ -90,7 +96,7 @@ impl TimerCheckpoint {
     }
 }
 
-fn number(sector: &[u8; SECTOR_BYTES], at: usize) -> i64 {
+fn number(sector: &[u8], at: usize) -> i64 {
     i64::from_be_bytes(sector[at..at + 8].try_into().expect("eight bytes"))
 }
 

@@ -137,7 +137,7 @@ fn what_a_syncing_store_acknowledged_outlives_a_power_cut_and_nothing_else_comes
             let together = sent..sent + sent % 4 + 1;
             sent = together.end;
             let end = together.map(|n| append(&store, vec![message("T", 0, body(n))]).end).max().unwrap();
-            store.wait_durable(end, SOON).unwrap();
+            store.wait_safe(end, SOON).unwrap();
         }
         let after = backend.crash(mode, seed);
         let (again, report) = open(&after, Options { flush: FlushMode::Manual, ..options });
@@ -158,7 +158,7 @@ fn asynchronous_flushing_shows_messages_before_they_are_durable() {
     }
     assert_eq!(bodies(&store, "T", 0), ["x"]);
     assert_eq!(store.durable(), LogOffset(0));
-    assert!(matches!(store.wait_durable(appended.end, Duration::from_millis(1)), Err(WaitError::TimedOut(_))));
+    assert!(matches!(store.wait_safe(appended.end, Duration::from_millis(1)), Err(WaitError::TimedOut(_))));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn the_first_failed_sync_fences_the_store_and_no_sync_follows() {
     // Operation 0 is the write, 1 the sync.
     backend.plan(backend.operations() + 1, Fault::Fails(ErrorKind::Other));
     let lost = append(&store, vec![message("T", 0, "lost")]);
-    assert!(matches!(store.wait_durable(lost.end, SOON), Err(WaitError::Poisoned(_))));
+    assert!(matches!(store.wait_safe(lost.end, SOON), Err(WaitError::Poisoned(_))));
     // The store's own thread notifies the listener right after it has woken the waiting threads.
     let deadline = Instant::now() + SOON;
     while !notes.failed.load(Ordering::SeqCst) {
@@ -217,7 +217,7 @@ fn a_full_disk_is_named_and_writes_resume_when_there_is_room() {
     let full = loop {
         let body = format!("{:01000}", sent.len());
         match store.append(&[[message("T", 0, body.clone())]]) {
-            Ok(appended) => store.wait_durable(appended[0].end, SOON).unwrap(),
+            Ok(appended) => store.wait_safe(appended[0].end, SOON).unwrap(),
             Err(AppendError::Disk(DiskError::Full(full))) => break full,
             Err(other) => panic!("{other}"),
         }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use mq_protocol::record::{MAGIC_BLANK, StoredMessage};
+use mq_protocol::record::StoredMessage;
 use mq_protocol::{sys_flag, topic};
 
 use super::plan::{MessageId, Plan, TOPIC};
@@ -25,25 +25,14 @@ pub struct LogFacts {
 impl LogFacts {
     /// Reads the segment files of a store directory.
     pub fn of_directory(store: &Path) -> io::Result<Self> {
-        let mut names: Vec<_> =
-            std::fs::read_dir(store.join("commitlog"))?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-        names.sort();
         let mut facts = Self::default();
-        for path in names {
-            facts.read_segment(&std::fs::read(path)?.into());
-        }
+        segments(store)?.iter().for_each(|segment| facts.read_segment(segment));
         Ok(facts)
     }
 
-    /// Reads one segment. The caller passes the segments in order. Stops at the first bytes that are no record, which
-    /// is the end.
+    /// Reads one segment. The caller passes the segments in order.
     pub fn read_segment(&mut self, segment: &Bytes) {
-        let mut rest = segment.clone();
-        while rest.get(4..8).is_some_and(|magic| magic != MAGIC_BLANK.to_be_bytes()) {
-            let Ok(record) = StoredMessage::decode(&rest) else { return };
-            rest = rest.slice(record.size as usize..);
-            self.note(&record);
-        }
+        records(segment).for_each(|record| self.note(&record));
     }
 
     fn note(&mut self, record: &StoredMessage) {
@@ -66,6 +55,22 @@ impl LogFacts {
     pub fn open_halves(&self) -> Vec<MessageId> {
         self.halves.iter().filter(|(offset, _)| !self.ended.contains(offset)).map(|(_, id)| *id).collect()
     }
+}
+
+/// Reads the files of a store's commit log, in their order.
+pub fn segments(store: &Path) -> io::Result<Vec<Bytes>> {
+    let mut paths: Vec<_> =
+        std::fs::read_dir(store.join("commitlog"))?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+    paths.sort();
+    paths.iter().map(|path| Ok(std::fs::read(path)?.into())).collect()
+}
+
+/// Returns the records of a segment, up to the first bytes that are none.
+pub fn records(segment: &Bytes) -> impl Iterator<Item = StoredMessage> {
+    let mut rest = segment.clone();
+    std::iter::from_fn(move || {
+        StoredMessage::decode(&rest).ok().inspect(|record| rest = rest.slice(record.size as usize..))
+    })
 }
 
 fn op_offsets(body: &[u8]) -> impl Iterator<Item = u64> {

@@ -18,6 +18,7 @@ mod power;
 #[cfg(feature = "faults")]
 mod proof;
 mod replay;
+mod replication;
 mod report;
 mod request_codes;
 

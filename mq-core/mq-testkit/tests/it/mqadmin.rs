@@ -49,6 +49,7 @@ const ROWS: &[Row] = &[
     row("topicRoute -t Orders", &["\"brokerName\":\"broker-a\"", "\"readQueueNums\":4", "$BROKER"]),
     row("topicRoute -t Orders -l", &["#BrokerAddrs", "$CLUSTER", "$BROKER", "Total:"]),
     row("topicStatus -t Orders", &["#Max Offset", "broker-a", "Topic Put TPS:"]),
+    row("haStatus -b $BROKER", &["#MasterAddr\t$BROKER", "#SlaveNum\t0"]),
     row("topicClusterList -t Orders", &["$CLUSTER"]),
     row(
         "updateOrderConf -t Ordered -m put -v broker-a:2",
@@ -213,14 +214,14 @@ const ROWS: &[Row] = &[
 ];
 
 /// Runs the commands in their own JVM.
-struct Tools {
+pub(crate) struct Tools {
     jvm: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
 impl Tools {
-    fn start(home: &TempDir, name_server: &str) -> Self {
+    pub(crate) fn start(home: &TempDir, name_server: &str) -> Self {
         let jar: PathBuf = workspace().join("target/mqadmin/mqadmin.jar");
         assert!(jar.is_file(), "{} is not there: `make test` installs Java and Maven and builds it", jar.display());
         let mut jvm = Command::new("java")
@@ -254,7 +255,7 @@ impl Tools {
         }
     }
 
-    fn run(&mut self, line: &str, until: &str) -> String {
+    pub(crate) fn run(&mut self, line: &str, until: &str) -> String {
         writeln!(self.input, "{SECONDS}\t{until}\t{}", line.replace(' ', "\t")).unwrap();
         let mut length = String::new();
         self.output.read_line(&mut length).unwrap();

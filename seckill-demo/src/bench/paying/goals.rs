@@ -1,7 +1,8 @@
 //! The goals of paying.
 
+use mq_bench::goals::{Beside, Goal, Row};
+
 use super::{LIGHT_LOAD, LOAD, Measured};
-use crate::bench::table::{Beside, Goal, Row};
 use crate::load::times::Times;
 
 /// A payment takes at most this many times as long as its two updates alone.

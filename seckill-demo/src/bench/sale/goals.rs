@@ -1,7 +1,8 @@
 //! The goals of the flash sale.
 
+use mq_bench::goals::{Beside, Goal, Row, median};
+
 use super::{Measured, Queued, Reached};
-use crate::bench::table::{Beside, Goal, Row};
 
 const REFUSED_BY_SERVICE: Goal = Goal::AtLeast(2.0);
 const REFUSED_BY_NGINX: Goal = Goal::AtLeast(5.0);
@@ -62,10 +63,4 @@ fn queue(queued: &Queued) -> [Row; 3] {
             Goal::AtLeast(queued.pieces.into()),
         ),
     ]
-}
-
-fn median(figures: impl Iterator<Item = f64>) -> f64 {
-    let mut figures: Vec<_> = figures.collect();
-    figures.sort_by(f64::total_cmp);
-    figures.get(figures.len() / 2).copied().unwrap_or(f64::NAN)
 }

@@ -40,7 +40,7 @@ fn now<B: Backend + Clone + 'static>(bench: &Bench<B>) -> Vec<ParkedNow> {
 fn resume<B: Backend + Clone + 'static>(bench: &Bench<B>, copy: QueueOffset) -> Result<Vec<HalfOffset>, ParkedError> {
     let reopened = bench.coordinator.resume(copy, "eve")?;
     bench.store.flush().unwrap();
-    assert!(reopened.durable_at <= bench.store.durable());
+    assert!(reopened.safe_at <= bench.store.durable());
     let halves = reopened.halves.iter().map(|half| half.offset()).collect();
     bench.coordinator.stored(reopened.halves);
     Ok(halves)
@@ -256,13 +256,13 @@ fn what_an_operator_did_holds_or_can_be_done_again_after_a_power_cut() {
                     let named = QueueOffset(1);
                     bench.backend.plan(bench.backend.operations() + operation, Fault::PowerCut);
                     let done = match verdict {
-                        None => bench.coordinator.resume(named, "eve").map(|reopened| reopened.durable_at),
+                        None => bench.coordinator.resume(named, "eve").map(|reopened| reopened.safe_at),
                         Some(verdict) => {
-                            bench.coordinator.resolve_parked(named, verdict, "eve").map(|ended| ended.durable_at)
+                            bench.coordinator.resolve_parked(named, verdict, "eve").map(|ended| ended.safe_at)
                         }
                     };
                     let _ = bench.store.flush();
-                    let promised = done.is_ok_and(|durable_at| durable_at <= bench.store.durable());
+                    let promised = done.is_ok_and(|safe_at| safe_at <= bench.store.durable());
                     let _ = bench.coordinator.checkpoint();
                     let found = bench.backend.crash(mode, seed);
                     bench.restart_on(found);

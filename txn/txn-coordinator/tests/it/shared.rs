@@ -124,7 +124,7 @@ fn a_torn_commit_of_a_set_is_cut_back_whole() {
                 bench.backend.plan(at, Fault::PowerCut);
                 let ended = bench.end(all[0].1, &all[0].0, Verdict::Commit);
                 let _ = bench.store.flush();
-                let promised = ended.is_ok_and(|ended| ended.durable_at <= bench.store.durable());
+                let promised = ended.is_ok_and(|ended| ended.safe_at <= bench.store.durable());
                 let found = bench.backend.crash(mode, seed);
                 bench.restart_on(found);
                 torn += u32::from(bench.recovered.torn_group.is_some());

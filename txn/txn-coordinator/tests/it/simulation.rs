@@ -264,9 +264,9 @@ impl Simulation {
                 match ended.answer {
                     Answer::Now(outcome) => {
                         assert_eq!(self.transactions[id].promised, None, "{id} ended twice");
-                        self.acknowledge(id, outcome, ended.durable_at);
+                        self.acknowledge(id, outcome, ended.safe_at);
                     }
-                    Answer::Before(outcome) => self.acknowledge(id, outcome, ended.durable_at),
+                    Answer::Before(outcome) => self.acknowledge(id, outcome, ended.safe_at),
                     Answer::Unknown => assert_eq!(verdict, Verdict::Unknown),
                 }
             }
@@ -287,8 +287,8 @@ impl Simulation {
         }
     }
 
-    fn acknowledge(&mut self, id: &str, outcome: Outcome, durable_at: LogOffset) {
-        self.waiting.push((id.to_owned(), outcome, durable_at));
+    fn acknowledge(&mut self, id: &str, outcome: Outcome, safe_at: LogOffset) {
+        self.waiting.push((id.to_owned(), outcome, safe_at));
         if self.asynchronous {
             self.promise(id, outcome);
         }

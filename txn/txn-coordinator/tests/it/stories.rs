@@ -45,7 +45,7 @@ fn half_message_is_invisible_until_commit_and_then_visible_once() {
     assert!(bench.found().real.is_empty());
     let ended = bench.end(half, "a", Verdict::Commit).unwrap();
     assert_eq!(ended.answer, Answer::Now(Outcome::Committed));
-    assert_eq!(ended.durable_at, bench.store.end());
+    assert_eq!(ended.safe_at, bench.store.end());
     assert_eq!(bench.end(half, "a", Verdict::Commit).unwrap().answer, Answer::Before(Outcome::Committed));
     let found = bench.found();
     let [real] = &found.real["a"][..] else { panic!("one copy: {found:?}") };
@@ -99,8 +99,8 @@ fn verdicts_of_one_batch_are_decided_in_order_and_share_an_op_record() {
         };
         assert_eq!(text, *expected, "{verdict:?} {id}");
     }
-    let durable_at = |index: usize| answers[index].as_ref().unwrap().durable_at;
-    assert!(durable_at(0) == durable_at(4) && durable_at(6) == durable_at(4) && durable_at(7) == bench.store.end());
+    let safe_at = |index: usize| answers[index].as_ref().unwrap().safe_at;
+    assert!(safe_at(0) == safe_at(4) && safe_at(6) == safe_at(4) && safe_at(7) == bench.store.end());
     for _ in 0..2 {
         let found = bench.found();
         // The first four until the second verdict for b, then d.

@@ -15,7 +15,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use mq_protocol::body::TimerMetrics;
@@ -49,6 +49,8 @@ pub(crate) struct Timers {
     pub(crate) congestion: Congestion,
     /// Messages due after this time are stored anew in between.
     window_ms: AtomicI64,
+    /// Where the deliveries begin that the saved checkpoint does not count. It changes under the lock of `index`.
+    uncounted_from: AtomicU64,
 }
 
 /// Settings that may change while the broker runs.
@@ -86,7 +88,15 @@ impl Timers {
         let shared_progress = Mutex::new(progress);
         let congestion = Congestion::new(UNLIMITED_SLOT);
         let window_ms = AtomicI64::new(0);
-        let shared = Self { index: Mutex::new(index), counts, progress: shared_progress, stats, congestion, window_ms };
+        let shared = Self {
+            index: Mutex::new(index),
+            counts,
+            progress: shared_progress,
+            stats,
+            congestion,
+            window_ms,
+            uncounted_from: 0.into(),
+        };
         shared.adopt(settings);
         Ok((Arc::new(shared), progress, start))
     }
@@ -98,8 +108,10 @@ impl Timers {
         self.congestion.set_limit(settings.congestion);
     }
 
-    pub(crate) fn checkpoint(&self) -> TimerCheckpoint {
-        self.index.lock().checkpoint()
+    /// Returns the saved checkpoint, and the log offset at or behind which all deliveries lie that it does not count.
+    pub(crate) fn checkpoint(&self) -> (TimerCheckpoint, LogOffset) {
+        let index = self.index.lock();
+        (index.checkpoint(), LogOffset(self.uncounted_from.load(Relaxed)))
     }
 
     pub(crate) fn metrics(&self) -> TimerMetrics {

@@ -57,28 +57,34 @@ struct Saving {
     failed: bool,
 }
 
-/// The file's contents. Negative offsets and keys of other forms are ignored.
+/// The file's contents, and a master's answer to its slave. Negative offsets and keys of other forms are ignored.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
-struct Stored {
+pub(crate) struct StoredOffsets {
     data_version: DataVersion,
     offset_table: BTreeMap<String, BTreeMap<String, i64>>,
+}
+
+impl StoredOffsets {
+    /// Returns each offset with its group, topic and queue.
+    pub(crate) fn offsets(&self) -> impl Iterator<Item = (&str, &str, QueueId, QueueOffset)> {
+        self.offset_table.iter().flat_map(|(key, queues)| {
+            queues.iter().filter_map(|(queue, offset)| {
+                let (topic, group) = key.split_once('@')?;
+                Some((group, topic, queue.parse().ok()?, QueueOffset(u64::try_from(*offset).ok()?)))
+            })
+        })
+    }
 }
 
 impl OffsetTable {
     pub(crate) fn open(config: &BrokerConfig, backend: Arc<dyn Backend>, now: UnixMillis) -> io::Result<Self> {
         let file = ConfigFile::new(&config.config_directory(), "consumerOffset.json");
-        let (stored, origin): (Stored, Origin) = file.load_stamped()?.unwrap_or_default();
+        let (stored, origin): (StoredOffsets, Origin) = file.load_stamped()?.unwrap_or_default();
         let first = DataVersion { timestamp: now.0, ..DataVersion::default() };
         let version = if stored.data_version == DataVersion::default() { first } else { stored.data_version };
         let mut table = Table { version, ..Table::default() };
-        for (key, queues) in stored.offset_table {
-            let Some((topic, group)) = key.split_once('@') else { continue };
-            let read = |(queue, offset): (String, i64)| Some((queue.parse().ok()?, u64::try_from(offset).ok()?));
-            for (queue, offset) in queues.into_iter().filter_map(read) {
-                table.insert(group, topic, QueueId(queue), QueueOffset(offset));
-            }
-        }
+        stored.offsets().for_each(|(group, topic, queue, offset)| table.insert(group, topic, queue, offset));
         let mut changes = 0;
         let journal = Journal::open(backend, &changes::JOURNAL, origin, |frame| {
             changes += changes::read(frame).map(|change| table.apply(change)).count();

@@ -53,7 +53,7 @@ impl Session {
             }
             return;
         }
-        let handled = match handlers::admit(self.connection.sender(), &command) {
+        let handled = match handlers::admit(&self.broker, self.connection.sender(), &command) {
             Ok(request) => self.handle(request),
             Err(refusal) => Some(Err(refusal)),
         };
@@ -105,12 +105,12 @@ impl Session {
                 return sent.answer.iter().for_each(|answer| self.answers.put(answer));
             };
             let answer = sent.answer.as_ref().map(|answer| answer as &dyn Encode);
-            self.answers.put_when_durable(at, self.turn, Some(sent.call), answer, sent.half);
+            self.answers.put_when_safe(at, self.turn, Some(sent.call), answer, sent.half);
         });
         self.sends = sends;
     }
 
-    /// Sends a receipt once the name servers know the topic and the log is durable up to `at`. Later sends do not wait
+    /// Sends a receipt once the name servers know the topic and the log is safe up to `at`. Later sends do not wait
     /// for it.
     fn start_receipt_of_new_topic(&mut self, receipt: Command, at: Option<LogOffset>) {
         let broker = self.broker.clone();
@@ -118,7 +118,7 @@ impl Session {
         let later = async move {
             broker.routed().await;
             Ok(match at {
-                Some(at) => Reply::Durable { at, answer },
+                Some(at) => Reply::WhenSafe { at, answer },
                 None => Reply::Now(answer),
             })
         };
@@ -137,7 +137,7 @@ impl Session {
         verdicts.end(&broker, &from, |Judged { answer, oneway, waits_until }| {
             let call = Call { oneway, ..Call::new(request::END_TRANSACTION, answer.code) };
             match waits_until.filter(|_| !oneway) {
-                Some(at) => self.answers.put_when_durable(at, self.turn, Some(call), Some(&answer), None),
+                Some(at) => self.answers.put_when_safe(at, self.turn, Some(call), Some(&answer), None),
                 None => {
                     self.answers.count(Some(call), self.turn);
                     if !oneway {
@@ -174,10 +174,11 @@ impl Session {
         };
         match reply {
             Reply::None | Reply::Blocking(_) | Reply::Later(_) => {}
-            Reply::Durable { at, answer } if !oneway => {
-                self.answers.put_when_durable(at, self.turn, call(answer.code), Some(&answer), None);
+            Reply::WhenSafe { at, answer } if !oneway => {
+                // The turn may have begun long ago, if the request was held.
+                self.answers.put_when_safe(at, Instant::now(), call(answer.code), Some(&answer), None);
             }
-            Reply::Now(answer) | Reply::Durable { answer, .. } => {
+            Reply::Now(answer) | Reply::WhenSafe { answer, .. } => {
                 self.answers.count(call(answer.code), origin.since);
                 if !oneway {
                     self.answers.put(&answer);

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use txn_coordinator::StoredHalf;
 
 use crate::limits;
+use crate::refusal::Refusal;
 use crate::stats::{Call, Instruments, Tally};
 use crate::wire::unsynced::{Released, UnsyncedRequests};
 
@@ -83,8 +84,8 @@ impl UnsentAnswers {
         self.output.push_slices(head, slices, bytes);
     }
 
-    /// Keeps the answer, if any, until the log is durable up to `at`, and counts it then.
-    pub(super) fn put_when_durable(
+    /// Keeps the answer, if any, until the log is safe up to `at`, and counts it then.
+    pub(super) fn put_when_safe(
         &mut self,
         at: LogOffset,
         now: Instant,
@@ -95,15 +96,40 @@ impl UnsentAnswers {
         self.unsynced.push(at, now, call, answer, half);
     }
 
-    /// Moves answers that no longer wait for the disk to the output.
-    pub(super) fn release(&mut self, durable: LogOffset, mut learn: impl FnMut(Vec<StoredHalf>)) {
-        while let Some(Released { encoded, halves, calls, since }) = self.unsynced.take_one(durable) {
-            learn(halves);
-            self.output.push_encoded(encoded);
-            if let Some(tally) = &mut self.tally {
-                calls.into_iter().for_each(|(call, times)| tally.count(call, since, times));
+    /// Moves answers whose records are `safe` to the output. Those behind `fully_copied` say that copies are missing.
+    pub(super) fn release(&mut self, safe: LogOffset, fully_copied: LogOffset, mut learn: impl FnMut(Vec<StoredHalf>)) {
+        while let Some(mut released) = self.unsynced.take_one(safe) {
+            if released.at > fully_copied {
+                released.qualify_receipts(&Refusal::too_few_copies());
             }
+            learn(self.put_released(released));
         }
+    }
+
+    /// Returns when the oldest answer began to wait for its records.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        self.unsynced.since()
+    }
+
+    /// Refuses the requests that have waited for `limit`. Returns their halves, which may still become safe.
+    pub(super) fn refuse_late(&mut self, limit: Duration, now: Instant) -> Vec<(LogOffset, StoredHalf)> {
+        let mut halves = Vec::new();
+        while self.unsynced.longest(now) >= limit
+            && let Some(mut late) = self.unsynced.take_one(LogOffset(u64::MAX))
+        {
+            late.refuse(&Refusal::not_copied_within(limit));
+            let at = late.at;
+            halves.extend(self.put_released(late).into_iter().map(|half| (at, half)));
+        }
+        halves
+    }
+
+    fn put_released(&mut self, Released { encoded, halves, calls, since, .. }: Released) -> Vec<StoredHalf> {
+        self.output.push_encoded(encoded);
+        if let Some(tally) = &mut self.tally {
+            calls.into_iter().for_each(|(call, times)| tally.count(call, since, times));
+        }
+        halves
     }
 
     /// Updates the instruments once a turn, with one reading of the clock.

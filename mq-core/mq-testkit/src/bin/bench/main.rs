@@ -2,6 +2,7 @@
 //! broker for `apache`.
 
 mod apache;
+mod cluster;
 mod flood;
 mod floor;
 mod halves;
@@ -33,6 +34,8 @@ enum Scenario {
     Suite(suite::SuiteOptions),
     /// Measures Apache RocketMQ 5.5 and ours in turn, and prints the table of goals.
     Apache(apache::ApacheOptions),
+    /// Measures a master with its slave beside a single broker and beside Apache's pair, and prints the table of goals.
+    Cluster(cluster::ClusterOptions),
     /// Sends at a fixed rate without waiting for answers, such as more than the broker can take.
     Flood(flood::FloodOptions),
     /// Opens connections that register a producer and then stay silent, and measures the memory of each.
@@ -55,6 +58,7 @@ fn main() -> Result<()> {
             suite.check()
         }
         Scenario::Apache(options) => apache::compare(&options),
+        Scenario::Cluster(options) => cluster::compare(&options),
         Scenario::Flood(options) => {
             let report = mq_bench::block_on(flood::flood(&options))?;
             print(&report, json)?;

@@ -89,6 +89,12 @@ impl Ours {
         Ok(Self { process, _directory: directory })
     }
 
+    /// Lets it run another build of `mq`.
+    pub(crate) fn of_build(mut self, program: Option<&Path>) -> Self {
+        self.process.program = program.map(Into::into);
+        self
+    }
+
     /// Ends it with SIGKILL, so that it saves nothing.
     pub(crate) fn kill(&mut self) -> Result<()> {
         self.process.kill()
@@ -130,7 +136,7 @@ impl Server for Ours {
 }
 
 /// The name has this process's id, so that a later run can tell whose directory it was.
-fn directory(within: &Path) -> Result<TempDir> {
+pub(crate) fn directory(within: &Path) -> Result<TempDir> {
     remove_leftovers(within)?;
     let prefix = format!("{DIRECTORIES}{}-", std::process::id());
     let made = tempfile::Builder::new().prefix(&prefix).tempdir_in(within);

@@ -279,7 +279,7 @@ impl World {
             Pass::Twice => self.flush()?,
             _ => {}
         }
-        let waits_until = ended.iter().flatten().map(|ended| ended.durable_at).max();
+        let waits_until = ended.iter().flatten().map(|ended| ended.safe_at).max();
         if waits_until.unwrap_or_default() > self.running().store.durable() && !is_on("AcknowledgeEarly") {
             self.flush()?;
         }

@@ -19,7 +19,7 @@ use crate::delivery::timers::message::{self, Facts, Times};
 const BATCH: usize = 128;
 const BATCH_BYTES: usize = 1 << 20;
 /// Longer than the time from an append until the driver sees the record.
-const SOON: Duration = Duration::from_secs(10);
+pub(super) const SOON: Duration = Duration::from_secs(10);
 
 /// What happens to a due entry.
 enum Fired {
@@ -176,7 +176,7 @@ impl Driver {
             error!(at = %entry.log_offset, "the record of a timer entry is another message; the entry is dropped");
             return Ok(Fired::Nothing);
         };
-        let now = self.clock.now();
+        let now = self.now();
         let times = Times { linked_at: Some(entry.written_at), now };
         if entry.rolls {
             let copy = message::rolled(waiting, times);
@@ -200,7 +200,8 @@ impl Driver {
 
     /// Appends messages. A message that the store can never accept is dropped, so that it does not block the others.
     fn append(&mut self, mut batch: Vec<[Message; 1]>) -> Result<(), TimersError> {
-        while !batch.is_empty() {
+        // A slave has got these messages with its master's log.
+        while !batch.is_empty() && self.master.is_none() {
             match self.store.append(&batch) {
                 Ok(appended) => {
                     let end = appended.last().expect("a group each").end;

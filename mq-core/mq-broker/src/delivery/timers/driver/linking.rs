@@ -11,6 +11,7 @@ use mq_protocol::{java, topic};
 use mq_store::timer::{TimerEntry, TimerIndex};
 use tracing::{error, warn};
 
+use super::firing::SOON;
 use super::{Driver, TimersError, weight};
 use crate::config::UNLIMITED_SLOT;
 use crate::delivery::scheduled::scheduled_at;
@@ -50,7 +51,9 @@ impl Driver {
         }
         let mut links = Vec::new();
         let mut at = self.progress.queue_offset;
-        while let Some(queued) = self.store.entry(topic::TIMER, message::QUEUE, at)? {
+        while self.master.is_none_or(|master| at < master.queue_offset)
+            && let Some(queued) = self.store.entry(topic::TIMER, message::QUEUE, at)?
+        {
             match self.look_at(at, queued.log_offset)? {
                 Arrived::Link(link) => links.push(link),
                 Arrived::Late(stored) => {
@@ -87,7 +90,7 @@ impl Driver {
             return Ok(Arrived::Skip);
         }
         let index = self.timers.index.lock();
-        let now = self.clock.now();
+        let now = self.now();
         let precision_ms = index.precision_ms();
         let slot = index.slot_of(facts.due);
         let now_slot = index.slot_of(now);
@@ -105,7 +108,19 @@ impl Driver {
             }
         }
         let window_ms = self.timers.window_ms.load(Relaxed);
-        let target = slot_in_window(slot, now_slot, window_ms, precision_ms).max(self.progress.read_time);
+        // The store time decides when a message is stored anew, so that a master and its slaves choose the same slot.
+        let stored_slot = index.slot_of(stored.store_timestamp);
+        let target = slot_in_window(
+            slot,
+            self.master.map_or(stored_slot.min(now_slot), |_| stored_slot),
+            window_ms,
+            precision_ms,
+        );
+        if self.master.is_some_and(|master| target < master.read_time) && facts.due > target.plus(SOON) {
+            // The master has stored it anew already.
+            return Ok(Arrived::Skip);
+        }
+        let target = target.max(self.progress.read_time);
         if !index.fits(target, self.progress.read_time) {
             return Ok(Arrived::Blocked);
         }

@@ -6,6 +6,7 @@
 //! nothing twice.
 
 mod firing;
+mod following;
 mod linking;
 mod saving;
 
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::topic;
-use mq_store::timer::{TimerEntry, TimerError, TimerProgress, TimerStart};
+use mq_store::timer::{TimerCheckpoint, TimerEntry, TimerError, TimerProgress, TimerStart};
 use mq_store::{AppendError, Clock, DiskError, Poisoned, ReadError, Store};
 use tracing::warn;
 
@@ -55,6 +56,8 @@ pub(crate) struct Driver {
     pub(in crate::delivery::timers) timers: Arc<Timers>,
     pub(in crate::delivery::timers) progress: TimerProgress,
     copies: Copies,
+    /// On a slave: how far its master has linked and delivered.
+    master: Option<TimerCheckpoint>,
     /// The limit with which full slots were reported last.
     congestion_limit: u64,
     /// Messages that Apache's broker linked without counting them.
@@ -80,7 +83,7 @@ impl Driver {
         let linked = if let TimerStart::Apaches { linked } = start { linked } else { HashSet::new() };
         let end = store.end();
         progress.log_offset = progress.log_offset.map(|at| at.min(end));
-        let arrived = store.queue_bounds(topic::TIMER, message::QUEUE).max;
+        let arrived = store.queue_end(topic::TIMER, message::QUEUE);
         progress.queue_offset = progress.queue_offset.min(arrived);
         if arrived == QueueOffset::ZERO {
             progress.read_time = progress.read_time.max(timers.index.lock().slot_of(clock.now()));
@@ -95,6 +98,7 @@ impl Driver {
             progress,
             copies: Copies::default(),
             linked,
+            master: None,
             counted_until: LogOffset::ZERO,
             unsaved: true,
             copies_unsaved: 0,
@@ -129,7 +133,7 @@ impl Driver {
     pub(in crate::delivery::timers) fn begin(&mut self) -> Result<(), TimersError> {
         self.find_copies();
         self.turn()?;
-        self.save_if_durable();
+        self.save_if_safe();
         Ok(())
     }
 
@@ -146,7 +150,7 @@ impl Driver {
     pub(in crate::delivery::timers) fn turn(&mut self) -> Result<Option<UnixMillis>, TimersError> {
         if self.store.end().0 - self.saved_log_offset.0.min(self.store.end().0) >= SAVE_EVERY_BYTES {
             self.unsaved = true;
-            self.save_if_durable();
+            self.save_if_safe();
         }
         self.note_limit()?;
         loop {
@@ -155,7 +159,7 @@ impl Driver {
                 let index = self.timers.index.lock();
                 (index.next_slot(self.progress.read_time), index.precision_ms())
             };
-            let now = self.clock.now();
+            let now = self.now();
             match next.map(|slot| (slot, UnixMillis(slot.0 + precision_ms))) {
                 Some((slot, due)) if due <= now => self.fire(slot)?,
                 next => {

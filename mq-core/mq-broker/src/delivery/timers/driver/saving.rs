@@ -1,5 +1,6 @@
-//! Saves the wheel and its progress, but only once the log that they refer to is durable.
+//! Saves the wheel and its progress, but only once the log that they refer to is safe.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
@@ -14,7 +15,7 @@ const SAVE_EVERY_COPIES: u64 = 64 * 1024;
 impl Driver {
     pub(super) fn save_if_many(&mut self) {
         if self.copies_unsaved >= SAVE_EVERY_COPIES || self.timers.index.lock().wants_save() {
-            self.save_if_durable();
+            self.save_if_safe();
         }
     }
 
@@ -24,15 +25,15 @@ impl Driver {
             return None;
         }
         if self.saved_at.elapsed() >= SAVE_EVERY {
-            self.save_if_durable();
+            self.save_if_safe();
         }
         self.unsaved.then(|| SAVE_EVERY.saturating_sub(self.saved_at.elapsed()).max(LOOK_EVERY))
     }
 
-    /// Keeps the older state until what the new one refers to is durable, because lost deliveries must be repeated.
-    pub(super) fn save_if_durable(&mut self) {
+    /// Keeps the older state until what the new one refers to is safe, because lost deliveries must be repeated.
+    pub(super) fn save_if_safe(&mut self) {
         if self.linked.is_empty()
-            && self.store.durable() >= self.counted_until
+            && self.store.safe() >= self.counted_until
             && let Err(error) = self.save()
         {
             warn!(%error, "the progress of the timers is not saved: {error}");
@@ -41,12 +42,15 @@ impl Driver {
     }
 
     pub(in crate::delivery::timers) fn save(&mut self) -> Result<(), TimersError> {
-        if self.copies.is_empty() {
+        if self.copies.is_empty() && self.master.is_none() {
             self.progress.log_offset = Some(self.store.end());
         }
         let mut index = self.timers.index.lock();
         self.timers.counts.lock().save();
-        index.save(self.progress, self.clock.now())?;
+        // Apache's form of the checkpoint does not count a part of a slot.
+        if index.save(self.progress, self.clock.now())? && self.progress.fired == 0 {
+            self.timers.uncounted_from.store(self.progress.log_offset.unwrap_or_default().0, Relaxed);
+        }
         index.remove_below(self.store.min())?;
         self.saved_log_offset = self.store.end();
         (self.unsaved, self.copies_unsaved) = (false, 0);

@@ -3,6 +3,7 @@
 mod groups;
 mod own;
 mod pops;
+mod replication;
 mod timers;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ pub(super) fn all(broker: &Broker) -> Vec<Family> {
     families.extend(timers::timers(broker));
     families.extend(pops::pops(broker));
     families.extend(own::own(broker));
+    families.extend(replication::replication(broker));
     families
 }
 

@@ -7,9 +7,7 @@ use super::measuring::OVERLOAD;
 use super::{ApacheOptions, Figures};
 
 fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
+    mq_bench::goals::median(values.iter().copied())
 }
 
 /// One line of the table. A figure that was not measured is NaN.

@@ -41,7 +41,7 @@ const DRIVER: &str = "txn/txn-coordinator/src/driver.rs";
 const ENGINE: &str = "txn/txn-coordinator/src/engine.rs";
 const GIVEN_UP: &str = "txn/txn-coordinator/src/given_up.rs";
 const PLAN: &str = "txn/txn-coordinator/src/plan.rs";
-const RECOVERY: &str = "txn/txn-coordinator/src/recovery.rs";
+const REPLAY: &str = "txn/txn-coordinator/src/replay.rs";
 const TICKING: &str = "txn/txn-coordinator/src/ticking.rs";
 const CONSUMER: &str = "txn/txn-sdk/src/consumer/mod.rs";
 const DATABASE: &str = "txn/txn-sdk/src/database/mod.rs";
@@ -99,8 +99,8 @@ pub(super) const BUGS: &[Bug] = &[
     )]).beyond(),
     bug("FileAhead", &[edit(
         DRIVER,
-        "self.store.wait_durable(end, ",
-        "self.store.wait_durable(if PLANTED { LogOffset::ZERO } else { end }, ",
+        "self.store.wait_safe(end, ",
+        "self.store.wait_safe(if PLANTED { LogOffset::ZERO } else { end }, ",
     )]).near(Point::DecisionAppended),
     bug("SecondVerdictWins", &[edit(
         ENGINE,
@@ -130,7 +130,7 @@ pub(super) const BUGS: &[Bug] = &[
         "_ if PLANTED => return Ok(copies), CODE",
     )]).beyond(),
     bug("TornForgotten", &[edit(
-        RECOVERY,
+        REPLAY,
         "if sys_flag::transaction_bits(message.sys_flag) == sys_flag::TRANSACTION_COMMIT {",
         "if PLANTED {} else CODE",
     )]).near(Point::DecisionDurable),

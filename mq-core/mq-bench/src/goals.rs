@@ -4,31 +4,31 @@ use std::fmt;
 
 /// A measured figure.
 #[derive(Clone, Debug)]
-pub(super) struct Row {
+pub struct Row {
     /// What was measured, with its unit.
-    pub(super) what: String,
-    pub(super) measured: f64,
-    pub(super) beside: Option<Beside>,
+    pub what: String,
+    pub measured: f64,
+    pub beside: Option<Beside>,
     /// Without a goal, the row only explains the others.
-    pub(super) goal: Option<Goal>,
+    pub goal: Option<Goal>,
 }
 
 /// What a figure is compared with.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Beside {
-    pub(super) figure: f64,
-    pub(super) ratio: f64,
+pub struct Beside {
+    pub figure: f64,
+    pub ratio: f64,
 }
 
 /// The limit of the ratio, or of the figure if it is compared with nothing.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Goal {
+pub enum Goal {
     AtLeast(f64),
     AtMost(f64),
 }
 
 impl Row {
-    pub(super) fn is_missed(&self) -> bool {
+    pub fn is_missed(&self) -> bool {
         let judged = self.beside.map_or(self.measured, |beside| beside.ratio);
         match self.goal {
             Some(Goal::AtLeast(least)) => judged < least || judged.is_nan(),
@@ -38,7 +38,7 @@ impl Row {
     }
 
     fn ratio(&self) -> Option<String> {
-        self.beside.map(|beside| format!("{:.1}x", beside.ratio))
+        self.beside.map(|beside| format!("{:.*}x", if beside.ratio < 2.0 { 2 } else { 1 }, beside.ratio))
     }
 
     fn goal(&self) -> Option<String> {
@@ -59,7 +59,7 @@ impl fmt::Display for Row {
 }
 
 /// Prints the rows as a table of a Markdown page.
-pub(super) fn markdown(rows: &[Row]) -> String {
+pub fn markdown(rows: &[Row]) -> String {
     let mut table = "| | measured | beside it | ratio | goal | |\n|---|---:|---:|---:|---|---|".to_owned();
     for row in rows {
         let met = match (row.goal, row.is_missed()) {
@@ -72,6 +72,19 @@ pub(super) fn markdown(rows: &[Row]) -> String {
         table += &format!("\n| {} | {} | {beside} | {ratio} | {goal} | {met} |", row.what, number(row.measured));
     }
     table
+}
+
+/// Names the goals that are missed. `None`: all are met.
+pub fn missed(rows: &[Row]) -> Option<String> {
+    let missed: Vec<_> = rows.iter().filter(|row| row.is_missed()).map(Row::to_string).collect();
+    (!missed.is_empty()).then(|| format!("missed: {}", missed.join("; ")))
+}
+
+/// Returns the figure in the middle, the upper one of two, or NaN if there is none.
+pub fn median(figures: impl Iterator<Item = f64>) -> f64 {
+    let mut figures: Vec<_> = figures.collect();
+    figures.sort_by(f64::total_cmp);
+    figures.get(figures.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 /// Rounds large figures more than small ones.

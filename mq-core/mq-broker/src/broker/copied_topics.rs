@@ -1,0 +1,45 @@
+//! Makes every message of a slave readable once its master is gone. The master may have added topics and queues after the
+//! slave's last copy of the table. Their messages lie behind the offset in `checkback/replica/topics-copied`.
+
+use std::io;
+
+use mq_protocol::ids::UnixMillis;
+use mq_replica::OffsetFile;
+use mq_store::backend::open_if_there;
+use mq_store::{Backend, Store};
+
+use crate::tables::topics::{TopicTable, is_system};
+
+const PATH: &str = "checkback/replica/topics-copied";
+
+/// Has the end of the log before the last copy of the topics.
+pub(crate) struct CopiedTopics(pub(crate) OffsetFile);
+
+impl CopiedTopics {
+    /// Completes the topics of a directory that is or was a slave's. Returns `None` for a master.
+    pub(super) fn open(
+        backend: &dyn Backend,
+        is_slave: bool,
+        store: &Store,
+        topics: &TopicTable,
+        now: UnixMillis,
+    ) -> io::Result<Option<Self>> {
+        if !is_slave && open_if_there(backend, PATH)?.is_none() {
+            return Ok(None);
+        }
+        let copied = Self(OffsetFile::open(backend, PATH)?);
+        copied.complete(store, topics, now)?;
+        if is_slave { Ok(Some(copied)) } else { backend.remove(PATH).map(|()| None) }
+    }
+
+    /// Adds the topics and queues that have got messages since the last copy.
+    pub(crate) fn complete(&self, store: &Store, topics: &TopicTable, now: UnixMillis) -> io::Result<()> {
+        let copied_at = self.0.read();
+        for topic in store.topics().into_iter().filter(|topic| !is_system(topic)) {
+            if let Some(last) = store.last_used_queue(&topic, copied_at).map_err(io::Error::other)? {
+                topics.cover(&topic, last.0.saturating_add(1), now).map_err(io::Error::other)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,60 @@
+//! Settings of masters and slaves.
+
+use std::time::Duration;
+
+use mq_protocol::body::MASTER_ID;
+
+use super::ConfigError;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BrokerRole {
+    /// Answers without waiting for slaves. A single broker is one.
+    #[default]
+    AsyncMaster,
+    /// Answers once every slave that is in sync has the message.
+    SyncMaster,
+    Slave,
+}
+
+impl BrokerRole {
+    /// Returns its name in `broker.conf`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::AsyncMaster => "ASYNC_MASTER",
+            Self::SyncMaster => "SYNC_MASTER",
+            Self::Slave => "SLAVE",
+        }
+    }
+}
+
+fields! {
+    /// Settings of masters and slaves. The numbers of replicas include the master.
+    pub struct ReplicationConfig {
+        pub role: BrokerRole,
+        pub broker_id: u64,
+        /// The master's port for slaves. `None`: the one above the port for clients.
+        pub listen_port: Option<u16>,
+        /// `host:port` of that port, for a slave. `None`: the name servers tell it.
+        pub master_address: Option<String>,
+        pub wanted_replicas: usize,
+        pub min_replicas: usize,
+        /// How long an answer waits for slaves.
+        pub slave_timeout: Duration,
+        /// How long a slave that is in sync may owe an acknowledgement.
+        pub max_lag: Duration,
+    }
+}
+
+impl ReplicationConfig {
+    pub(super) fn check(&self, has_name_server: bool) -> Result<(), ConfigError> {
+        let is_slave = self.role == BrokerRole::Slave;
+        if is_slave == (self.broker_id == MASTER_ID) {
+            return Err(ConfigError::RoleAndId { role: self.role.name(), id: self.broker_id });
+        }
+        if is_slave && !has_name_server && self.master_address.is_none() {
+            return Err(ConfigError::NoMaster);
+        }
+        Ok(())
+    }
+}

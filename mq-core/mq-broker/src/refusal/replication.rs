@@ -1,0 +1,47 @@
+//! Refusals of masters and slaves. Clients try another broker after code 14, and take code 12 for a stored message.
+
+use std::time::Duration;
+
+use mq_protocol::codes::response;
+
+use super::Refusal;
+
+impl Refusal {
+    pub(crate) fn slave(name: &str, id: u64) -> Self {
+        let remark =
+            format!("this broker is slave {id} of {name} and only serves reads; ask its master, which has brokerId 0");
+        Self::new(response::SERVICE_NOT_AVAILABLE, remark)
+    }
+
+    pub(crate) fn too_few_replicas(replicas: usize, min: usize) -> Self {
+        let remark = format!(
+            "nothing was stored: only {replicas} of the {min} replicas that minInSyncReplicas demands is in sync; \
+             `mq admin cluster status` shows the slaves"
+        );
+        Self::new(response::SERVICE_NOT_AVAILABLE, remark)
+    }
+
+    pub(crate) fn unconfirmed_log(min: usize) -> Self {
+        let remark = format!(
+            "this master has started anew, and waits until {min} replicas have all of its log (minInSyncReplicas); \
+             `mq admin cluster status` shows the slaves"
+        );
+        Self::new(response::SERVICE_NOT_AVAILABLE, remark)
+    }
+
+    pub(crate) fn not_copied_within(limit: Duration) -> Self {
+        let remark = format!(
+            "the replicas have not confirmed the request within {} ms (slaveTimeout); it takes effect if they do so later, \
+             so a message that is sent again may arrive twice",
+            limit.as_millis()
+        );
+        Self::new(response::SERVICE_NOT_AVAILABLE, remark)
+    }
+
+    pub(crate) fn too_few_copies() -> Self {
+        Self::new(
+            response::FLUSH_SLAVE_TIMEOUT,
+            "the message is stored, but on fewer replicas than inSyncReplicas asks for",
+        )
+    }
+}

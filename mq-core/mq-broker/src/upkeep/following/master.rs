@@ -1,0 +1,62 @@
+//! A slave's requests to its master's port for clients. Apache's broker answers all of them.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use mq_protocol::body::{self, KvTable};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::header::{ViewAsSlave, ViewMessage};
+use mq_protocol::ids::LogOffset;
+use serde::de::DeserializeOwned;
+
+use super::FollowError;
+use crate::peers::caller::{CallError, Caller};
+
+pub(super) struct MasterRequests {
+    address: String,
+    caller: Caller,
+}
+
+impl MasterRequests {
+    pub(super) async fn connect(address: String) -> Result<Self, FollowError> {
+        match Caller::connect(&address).await {
+            Ok(caller) => Ok(Self { address, caller }),
+            Err(error) => Err(FollowError::Call { address, error }),
+        }
+    }
+
+    pub(super) async fn call(&mut self, request: Command) -> Result<Command, FollowError> {
+        self.caller.call(request).await.map_err(|error| FollowError::Call { address: self.address.clone(), error })
+    }
+
+    /// Returns `None` if the master refuses because it has no such thing.
+    pub(super) async fn find(&mut self, request: Command) -> Result<Option<Command>, FollowError> {
+        match self.call(request).await {
+            Err(FollowError::Call { error: CallError::Refused { code, .. }, .. }) if code != response::SYSTEM_BUSY => {
+                Ok(None)
+            }
+            answer => answer.map(Some),
+        }
+    }
+
+    pub(super) async fn table<T: DeserializeOwned>(&mut self, code: i32) -> Result<T, FollowError> {
+        Ok(body::from_json("table", &self.call(Command::request(code)).await?.body)?)
+    }
+
+    /// Returns the offsets that the master's log has.
+    pub(super) async fn log(&mut self) -> Result<Range<LogOffset>, FollowError> {
+        let figures: KvTable = self.table(request::GET_BROKER_RUNTIME_INFO).await?;
+        let offset = |name| {
+            let offset = figures.table.get(name).and_then(|text| text.parse::<i64>().ok());
+            // Apache's empty log begins at -1.
+            offset.map(|offset| LogOffset(offset.max(0).cast_unsigned())).ok_or(FollowError::Figure(name))
+        };
+        Ok(offset("commitLogMinOffset")?..offset("commitLogMaxOffset")?)
+    }
+
+    pub(super) async fn record(&mut self, offset: LogOffset) -> Result<Option<Bytes>, FollowError> {
+        let view = Command::request_with(request::VIEW_MESSAGE_BY_ID, &ViewMessage { offset, topic: None });
+        Ok(self.find(view.with_header(&ViewAsSlave { as_slave: Some(true) })).await?.map(|answer| answer.body))
+    }
+}

@@ -1,0 +1,108 @@
+//! Copies how far the master's consumers, pops, delay levels and timers have come.
+//!
+//! A copy is applied once the slave has the log that it counts. A slave that became the master before that would skip messages.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mq_protocol::body::{self, DelayOffsetTable};
+use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_protocol::header::UncountedDeliveries;
+use mq_protocol::ids::{LogOffset, QueueOffset};
+use mq_protocol::topic;
+use mq_store::timer::TimerCheckpoint;
+
+use super::master::MasterRequests;
+use super::{FollowError, TableError, on_lane, unless_refused};
+use crate::broker::Broker;
+use crate::tables::offsets::StoredOffsets;
+
+/// Apache's master does not tell where its uncounted deliveries begin. It has counted those that are older than this.
+const COUNTED_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct ProgressCopy {
+    waiting: Option<Progress>,
+    /// The offsets that were applied last. The master has not restarted since, so a lower one is an operator's reset.
+    former_offsets: Arc<StoredOffsets>,
+    /// The ends of the master's log within [`COUNTED_WITHIN`], and the last one before.
+    ends: VecDeque<(Instant, LogOffset)>,
+    old_end: LogOffset,
+}
+
+/// Delays and timers come with the offset at or behind which their uncounted deliveries lie.
+struct Progress {
+    offsets: Arc<StoredOffsets>,
+    delays: (DelayOffsetTable, LogOffset),
+    /// `None`: the master's timers are switched off.
+    timers: Option<(TimerCheckpoint, LogOffset)>,
+    /// The end of the master's log after it had told the rest.
+    end: LogOffset,
+}
+
+impl ProgressCopy {
+    pub(super) async fn advance(
+        &mut self,
+        broker: &Arc<Broker>,
+        master: &mut MasterRequests,
+    ) -> Result<(), FollowError> {
+        self.apply_if_due(broker).await;
+        if self.waiting.is_none() {
+            self.waiting = Some(self.ask(master).await?);
+            self.apply_if_due(broker).await;
+        }
+        Ok(())
+    }
+
+    async fn apply_if_due(&mut self, broker: &Arc<Broker>) {
+        if let Some(progress) = self.waiting.take_if(|progress| progress.end <= broker.store.visible()) {
+            let former = std::mem::replace(&mut self.former_offsets, progress.offsets.clone());
+            on_lane(broker, move |broker| progress.apply(broker, &former)).await;
+        }
+    }
+
+    async fn ask(&mut self, master: &mut MasterRequests) -> Result<Progress, FollowError> {
+        while let Some((_, end)) = self.ends.pop_front_if(|(at, _)| at.elapsed() > COUNTED_WITHIN) {
+            self.old_end = end;
+        }
+        let uncounted_from = |answer: &Command| {
+            answer.header::<UncountedDeliveries>().ok().and_then(|told| told.from).unwrap_or(self.old_end)
+        };
+        let offsets = Arc::new(unless_refused(master.table(request::GET_ALL_CONSUMER_OFFSET).await)?);
+        let delays = master.call(Command::request(request::GET_ALL_DELAY_OFFSET)).await?;
+        let delays = (body::from_json("table of delay offsets", &delays.body)?, uncounted_from(&delays));
+        let timers = master.find(Command::request(request::GET_TIMER_CHECK_POINT)).await?;
+        let timers = timers.and_then(|timers| Some((TimerCheckpoint::read(&timers.body)?, uncounted_from(&timers))));
+        let end = master.log().await?.end;
+        self.ends.push_back((Instant::now(), end));
+        Ok(Progress { offsets, delays, timers, end })
+    }
+}
+
+impl Progress {
+    fn apply(&self, broker: &Broker, former: &StoredOffsets) -> Result<(), TableError> {
+        let former: HashMap<_, _> =
+            former.offsets().map(|(group, topic, queue, offset)| ((group, topic, queue), offset)).collect();
+        let mut finished_halves = QueueOffset::ZERO;
+        for (group, topic, queue, offset) in self.offsets.offsets() {
+            match (group, topic) {
+                (topic::TRANSACTION_GROUP, topic::HALF) => finished_halves = offset,
+                (topic::TRANSACTION_GROUP, _) => {}
+                _ if former.get(&(group, topic, queue)) > Some(&offset) => {
+                    broker.offsets.reset(group, topic, queue, offset)
+                }
+                // Otherwise offsets only grow, because consumers commit here while the master is away.
+                _ => broker.offsets.commit(group, topic, queue, offset, QueueOffset(u64::MAX)),
+            }
+        }
+        broker.leading.schedule.lock().follow(&self.delays.0, self.delays.1);
+        if let (Some(driver), Some((checkpoint, uncounted_from))) = (&broker.leading.timers, self.timers) {
+            driver.lock().follow(checkpoint, uncounted_from)?;
+        }
+        broker.transactions.catch_up()?;
+        broker.transactions.finish_below(finished_halves);
+        Ok(())
+    }
+}

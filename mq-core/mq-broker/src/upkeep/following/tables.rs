@@ -1,0 +1,55 @@
+//! Copies the master's topics, groups and request modes.
+
+use std::sync::Arc;
+
+use mq_protocol::codes::request;
+use mq_protocol::ids::LogOffset;
+
+use super::master::MasterRequests;
+use super::{FollowError, TableError, on_lane};
+use crate::broker::Broker;
+use crate::tables::topics::is_system;
+
+pub(super) async fn copy_topics(broker: &Arc<Broker>, master: &mut MasterRequests) -> Result<(), FollowError> {
+    let end = broker.store.end();
+    let topics = master.table(request::GET_ALL_TOPIC_CONFIG).await?;
+    let change = move |broker: &Broker| {
+        for topic in broker.topics.copy(topics, broker.clock.now())? {
+            broker.offsets.forget_topic(&topic);
+            broker.stats.forget_topic(&topic);
+        }
+        broker.copied_topics.iter().for_each(|copied| copied.0.write(end));
+        delete_messages(broker, end)
+    };
+    on_lane(broker, change).await;
+    Ok(())
+}
+
+pub(super) async fn copy_groups(broker: &Arc<Broker>, master: &mut MasterRequests) -> Result<(), FollowError> {
+    let groups = master.table(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG).await?;
+    let change = move |broker: &Broker| {
+        // If the master has kept the offsets of a deleted group, they are copied again.
+        broker.groups.copy(groups, broker.clock.now())?.iter().for_each(|group| broker.offsets.forget_group(group));
+        Ok(())
+    };
+    on_lane(broker, change).await;
+    let modes = master.table(request::GET_ALL_MESSAGE_REQUEST_MODE).await?;
+    on_lane(broker, |broker| Ok(broker.request_modes.copy(modes)?)).await;
+    Ok(())
+}
+
+/// Deletes the messages of deleted topics. The log had this `end` before the master was asked. A topic with later messages may
+/// be newer than the answer.
+fn delete_messages(broker: &Broker, end: LogOffset) -> Result<(), TableError> {
+    let mut deleted =
+        broker.store.topics().into_iter().filter(|topic| !is_system(topic) && broker.topics.get(topic).is_none());
+    Ok(deleted.try_for_each(|topic| broker.store.delete_topic_below(&topic, end))?)
+}
+
+/// Makes every message readable when the master is gone.
+pub(super) fn complete_topics(broker: &Broker) -> Result<(), TableError> {
+    Ok(broker
+        .copied_topics
+        .iter()
+        .try_for_each(|copied| copied.complete(&broker.store, &broker.topics, broker.clock.now()))?)
+}

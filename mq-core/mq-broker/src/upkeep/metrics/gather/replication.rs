@@ -1,0 +1,27 @@
+//! Metrics of masters and slaves.
+
+use super::gauge;
+use crate::broker::Broker;
+use crate::upkeep::metrics::Family;
+
+pub(super) fn replication(broker: &Broker) -> Vec<Family> {
+    let is_following = broker.role.slave().is_some_and(|slave| slave.is_connected());
+    let status = broker.role.status();
+    let slaves = || status.ha_connection_info.iter();
+    let lag_bytes = slaves().map(|slave| slave.diff.cast_unsigned()).max().unwrap_or(0);
+    let lag_ms = slaves().filter_map(|slave| slave.lag_ms).max().unwrap_or(0);
+    let uncommitted = broker.store.durable().0.saturating_sub(broker.store.safe().0);
+    vec![
+        gauge("checkback_broker_id", "0 on a master, a slave's number otherwise", broker.config.replication.broker_id),
+        gauge("checkback_slave_connected", "1 on a slave that is connected to its master", is_following.into()),
+        gauge("checkback_connected_slaves", "Slaves that are connected to this master", slaves().len() as u64),
+        gauge(
+            "checkback_in_sync_replicas",
+            "This master and its slaves that are in sync",
+            u64::from(status.in_sync_slave_nums) + u64::from(status.master),
+        ),
+        gauge("checkback_slave_lag_bytes", "Bytes of the log that the slowest connected slave lacks", lag_bytes),
+        gauge("checkback_slave_lag_milliseconds", "The longest time for which a slave owes an acknowledgement", lag_ms),
+        gauge("checkback_uncommitted_bytes", "Bytes on this master's disk that wait for slaves", uncommitted),
+    ]
+}

@@ -1,0 +1,184 @@
+//! What a master answers, and when. The test speaks for the slave, so that it decides what is acknowledged.
+
+use std::time::Duration;
+
+use mq_protocol::codes::response::{FLUSH_SLAVE_TIMEOUT, PULL_NOT_FOUND, SERVICE_NOT_AVAILABLE, SUCCESS};
+use mq_protocol::header::SendMessageResponse;
+use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::*;
+use crate::harness::{Send, end};
+use crate::pop;
+
+struct Link(TcpStream);
+
+impl Link {
+    async fn open(master: &TestBroker, end: u64) -> Self {
+        let mut link = Self(TcpStream::connect(port_for_slaves(master.address)).await.unwrap());
+        link.acknowledge(end).await;
+        link
+    }
+
+    async fn in_sync(master: &TestBroker) -> Self {
+        let link = Self::open(master, 0).await;
+        in_sync(master, 1).await;
+        link
+    }
+
+    /// Returns the end of the next frame that has bytes. `None`: the master has closed the connection.
+    async fn frame(&mut self) -> Option<u64> {
+        loop {
+            let (at, size) = (self.0.read_u64().await.ok()?, self.0.read_u32().await.ok()?);
+            if self.0.read_exact(&mut vec![0; size as usize]).await.ok()? > 0 {
+                return Some(at + u64::from(size));
+            }
+        }
+    }
+
+    async fn acknowledge(&mut self, end: u64) {
+        self.0.write_u64(end).await.unwrap();
+    }
+
+    async fn acknowledge_next(&mut self) {
+        let end = self.frame().await.unwrap();
+        self.acknowledge(end).await;
+    }
+}
+
+#[tokio::test]
+async fn a_sync_master_answers_and_shows_a_message_once_its_slave_has_all_of_it() {
+    for flush in ["SYNC_FLUSH", "ASYNC_FLUSH"] {
+        let master = master(&World::new(), &format!("{SYNC}flushDiskType={flush}")).await;
+        let (mut link, mut client) = (Link::in_sync(&master).await, master.connect().await);
+        let send = client.post(Send::to("T").command()).await;
+        let end = link.frame().await.unwrap();
+        link.acknowledge(end - 1).await;
+        until(async || status(&master).await.ha_connection_info[0].diff == 1).await;
+        assert_eq!((client.max_offset("T", 0).await, client.kept(send)), (0, false));
+        let (code, next, ..) = pulled(&client.call(Pull::of("T", 0, 1).command()).await);
+        assert_eq!((code, next), (PULL_NOT_FOUND, 1), "a reader that has the message from the slave is not set back");
+        link.acknowledge(end).await;
+        assert_eq!((client.answer(send).await.code, client.max_offset("T", 0).await), (SUCCESS, 1));
+    }
+}
+
+#[tokio::test]
+async fn the_settings_decide_about_sends_once_the_slave_is_gone_or_silent() {
+    for is_gone in [true, false] {
+        for (settings, code, remarks, visible) in [
+            ("", SUCCESS, ["", ""], 2),
+            ("inSyncReplicas=2", FLUSH_SLAVE_TIMEOUT, ["inSyncReplicas"; 2], 2),
+            ("minInSyncReplicas=2\nslaveTimeout=50", SERVICE_NOT_AVAILABLE, ["slaveTimeout", "minInSyncReplicas"], 0),
+        ] {
+            let world = World::new();
+            let master = master(&world, &format!("{SYNC}{settings}")).await;
+            let (mut link, mut client) = (Link::in_sync(&master).await, master.connect().await);
+            let waiting = client.post(Send::to("T").command()).await;
+            link.frame().await.unwrap();
+            if is_gone {
+                link.0.shutdown().await.unwrap()
+            } else {
+                world.clock.advance(Duration::from_millis(1001))
+            }
+            let first = client.answer(waiting).await;
+            in_sync(&master, 0).await;
+            for (answer, remark) in [first, client.call(Send::to("T").command()).await].into_iter().zip(remarks) {
+                assert_eq!(
+                    (answer.code, answer.header::<SendMessageResponse>().is_ok()),
+                    (code, visible > 0),
+                    "{settings}"
+                );
+                assert!(answer.remark.unwrap_or_default().contains(remark), "{settings}");
+            }
+            assert_eq!(client.max_offset("T", 0).await, visible, "{settings}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_async_master_does_not_wait_and_its_metrics_tell_the_lag() {
+    let world = World::new();
+    let master = master(&world, "").await;
+    let mut link = Link::in_sync(&master).await;
+    master.connect().await.send(Send::to("T")).await;
+    let end = link.frame().await.unwrap();
+    world.clock.advance(Duration::from_millis(1500));
+    let metrics = master.metrics();
+    for (name, value) in [("slave_lag_bytes", end), ("slave_lag_milliseconds", 1500), ("in_sync_replicas", 1)] {
+        let line = metrics.lines().find(|line| line.starts_with(&format!("checkback_{name}"))).unwrap();
+        assert!(line.ends_with(&format!(" {value}")), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn a_slave_that_claims_more_than_there_is_is_disconnected() {
+    let master = master(&World::new(), SYNC).await;
+    assert_eq!(Link::open(&master, 1).await.frame().await, None);
+    let mut link = Link::in_sync(&master).await;
+    link.acknowledge(1).await;
+    assert_eq!(link.frame().await, None);
+    in_sync(&master, 0).await;
+}
+
+#[tokio::test]
+async fn a_half_whose_send_was_answered_with_an_error_is_checked_once_a_slave_has_it() {
+    let world = World::new();
+    let master = master(&world, &format!("{SYNC}minInSyncReplicas=2\nslaveTimeout=50\ntransactionTimeOut=0")).await;
+    let (mut link, mut client) = (Link::in_sync(&master).await, master.connect().await);
+    client.heartbeat("me", &["producers"], &[]).await;
+    assert_refused(&client.call(Send::to("T").half("key").command()).await, SERVICE_NOT_AVAILABLE, "slaveTimeout");
+    link.acknowledge_next().await;
+    client.request(request::CHECK_TRANSACTION_STATE).await;
+}
+
+#[tokio::test]
+async fn a_restarted_master_hides_what_no_slave_has_confirmed_and_decides_and_delivers_nothing_twice() {
+    let (world, settings) = (World::new(), format!("{SYNC}minInSyncReplicas=2\nhaMaxTimeSlaveNotCatchup=600000"));
+    let first = master(&world, &settings).await;
+    let (mut link, mut client) = (Link::in_sync(&first).await, first.connect().await);
+    let later = |body, name, value| Send::to("T").body(body).property("UNIQ_KEY", body).property(name, value);
+    tokio::join!(client.send(later("level", "DELAY", "1")), link.acknowledge_next());
+    tokio::join!(client.send(later("timer", "TIMER_DELAY_SEC", "2")), link.acknowledge_next());
+    let (half, ()) = tokio::join!(client.send(Send::to("T").half("key").body("paid")), link.acknowledge_next());
+    client.post(end(&half, "producers", TRANSACTION_COMMIT)).await;
+    link.frame().await.unwrap();
+    for _ in 0..2 {
+        world.clock.advance(Duration::from_secs(1));
+        link.frame().await.unwrap();
+    }
+    first.abandon().await;
+    world.wait_unlocked().await;
+
+    let second = master(&world, &settings).await;
+    let mut client = second.connect().await;
+    let contrary = || end(&half, "producers", TRANSACTION_ROLLBACK);
+    assert_eq!(client.max_offset("T", 0).await, 0);
+    assert_refused(&client.call(contrary()).await, SERVICE_NOT_AVAILABLE, "started anew");
+    let _slave = slave(&World::new(), &second, "").await;
+    until(async || client.call(contrary()).await.code != SERVICE_NOT_AVAILABLE).await;
+    assert!(client.call(contrary()).await.remark.unwrap().contains("committed"));
+    for (count, send) in (4..).zip([later("level 2", "DELAY", "1"), later("timer 2", "TIMER_DELAY_SEC", "1")]) {
+        client.send(send).await;
+        world.clock.advance(Duration::from_secs(1));
+        bodies(&mut client, "T", count).await;
+    }
+    assert_eq!(bodies(&mut client, "T", 5).await, ["paid", "level", "timer", "level 2", "timer 2"]);
+}
+
+#[tokio::test]
+async fn the_time_that_a_pop_was_held_does_not_count_as_a_wait_for_slaves() {
+    let limit = Duration::from_secs(3);
+    let master = master(&World::new(), &format!("{SYNC}slaveTimeout={}", limit.as_millis())).await;
+    let (mut consumer, mut producer) = (master.connect().await, master.connect().await);
+    producer.send(Send::to("T")).await;
+    consumer.heartbeat("me", &[], &[("poppers", "T", "*")]).await;
+    let held = pop::command(&pop::waiting(pop::pop("poppers", "T")));
+    assert_eq!(consumer.call(held.clone()).await.code, SUCCESS);
+    let _slave = slave(&World::new(), &master, "").await;
+    let held = consumer.post(held).await;
+    tokio::time::sleep(limit + limit / 10).await;
+    producer.send(Send::to("T")).await;
+    assert_eq!(consumer.answer(held).await.code, SUCCESS);
+}

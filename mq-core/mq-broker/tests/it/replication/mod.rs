@@ -1,0 +1,67 @@
+//! Tests of masters and slaves. `mq-testkit` has those with real processes and with Apache's broker.
+
+mod answers;
+mod promotion;
+mod slaves;
+
+use std::net::SocketAddr;
+
+use mq_broker::Listeners;
+use mq_protocol::body::{self, ReplicationStatus};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use tokio::net::TcpListener;
+
+use crate::harness::{Client, Pull, TestBroker, World, pulled, until};
+
+const SYNC: &str = "brokerRole=SYNC_MASTER\nslaveTimeout=600000\n";
+
+/// Starts a master whose port for slaves is the one above its own.
+async fn master(world: &World, settings: &str) -> TestBroker {
+    loop {
+        let clients = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        if let Ok(slaves) = TcpListener::bind(port_for_slaves(clients.local_addr().unwrap())).await {
+            let listeners = Listeners { clients: vec![clients], slaves: Some(slaves) };
+            return world.start_on(listeners, |config| assert_eq!(config.apply(settings).unwrap(), []));
+        }
+    }
+}
+
+fn port_for_slaves(master: SocketAddr) -> SocketAddr {
+    SocketAddr::new(master.ip(), master.port() + 1)
+}
+
+async fn start_slave(world: &World, master: &TestBroker, settings: &str) -> TestBroker {
+    let settings =
+        format!("{settings}\nbrokerRole=SLAVE\nbrokerId=1\nhaMasterAddress={}", port_for_slaves(master.address));
+    world.start_with(|config| assert_eq!(config.apply(&settings).unwrap(), [])).await
+}
+
+/// Starts a slave, and waits until it is in sync.
+async fn slave(world: &World, master: &TestBroker, settings: &str) -> TestBroker {
+    let slave = start_slave(world, master, settings).await;
+    in_sync(master, 1).await;
+    slave
+}
+
+async fn status(broker: &TestBroker) -> ReplicationStatus {
+    let answer = broker.connect().await.call(Command::request(request::GET_BROKER_HA_STATUS)).await;
+    body::from_json("status", &answer.body).unwrap()
+}
+
+async fn in_sync(master: &TestBroker, slaves: u32) {
+    until(async || status(master).await.in_sync_slave_nums == slaves).await;
+}
+
+/// Returns the bodies in queue 0 of a topic, once it has this many.
+async fn bodies(client: &mut Client, topic: &str, count: u64) -> Vec<String> {
+    let pull = || Pull::of(topic, 0, 0).command();
+    until(async || client.max_offset(topic, 0).await >= count && client.call(pull()).await.code == response::SUCCESS)
+        .await;
+    pulled(&client.call(pull()).await).4.iter().map(|body| String::from_utf8(body.to_vec()).unwrap()).collect()
+}
+
+#[track_caller]
+fn assert_refused(answer: &Command, code: i32, says: &str) {
+    assert!(answer.code == code && answer.remark.as_ref().is_some_and(|remark| remark.contains(says)), "{answer:?}");
+}

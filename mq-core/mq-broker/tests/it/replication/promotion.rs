@@ -1,0 +1,121 @@
+//! A slave is started as the master, and goes on where its master has died.
+
+use std::time::Duration;
+
+use mq_protocol::body::ConsumerOffsetTable;
+use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK, pull};
+use mq_store::timer::TimerCheckpoint;
+
+use super::*;
+use crate::harness::{Send, end};
+use crate::pop;
+
+/// Timers are stored anew after a minute.
+const SETTINGS: &str = "timerRollWindowSlot=60\nmessageDelayLevel=1s 200s\nhaMaxTimeSlaveNotCatchup=600000\n";
+
+/// When the slave gets the progress of its master.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Copied {
+    /// The master dies at once, so that the slave has to find most of it in the log.
+    Hardly,
+    /// The slave has followed all the time.
+    AllAlong,
+    /// The slave starts after all of it has happened.
+    Afterwards,
+}
+
+fn later(topic: &str, body: &'static str, name: &'static str, value: &'static str) -> Send {
+    Send::to(topic).body(body).property("UNIQ_KEY", body).property(name, value)
+}
+
+async fn popped(client: &mut Client) -> Vec<pop::Popped> {
+    let asked = pop::waiting(pop::pop("poppers", "Pop"));
+    pop::messages(&asked, &client.call(pop::command(&asked)).await)
+}
+
+/// Waits until the slave has saved that this many timers are linked, and that the first delayed message is delivered.
+async fn has_progress(slave: &TestBroker, linked: u64) {
+    let mut client = slave.connect().await;
+    let mut ask = async |code| client.call(Command::request(code)).await.body;
+    until(async || TimerCheckpoint::read(&ask(request::GET_TIMER_CHECK_POINT).await).unwrap().queue_offset.0 == linked)
+        .await;
+    until(async || String::from_utf8_lossy(&ask(request::GET_ALL_DELAY_OFFSET).await).contains(r#""1":1"#)).await;
+    let offsets: ConsumerOffsetTable =
+        body::from_json("offsets", &ask(request::GET_ALL_CONSUMER_OFFSET).await).unwrap();
+    assert_eq!(offsets.offset_table["Txn@readers"][&0], 1);
+}
+
+async fn promote(copied: Copied) {
+    let of_master = World::new();
+    let of_slave = World { clock: of_master.clock.clone(), ..World::new() };
+    let pass = |seconds| of_master.clock.advance(Duration::from_secs(seconds));
+    let master = master(&of_master, &format!("{SYNC}{SETTINGS}")).await;
+    let early = if copied == Copied::Afterwards { None } else { Some(slave(&of_slave, &master, SETTINGS).await) };
+    let mut client = master.connect().await;
+    let mut half = async |key| client.send(Send::to("Txn").half(key).body(key)).await;
+    let [paid, cancelled, open] = [half("paid").await, half("cancelled").await, half("open").await];
+    client.call(end(&paid, "producers", TRANSACTION_COMMIT)).await;
+    client.call(end(&cancelled, "producers", TRANSACTION_ROLLBACK)).await;
+    client.heartbeat("me", &[], &[("readers", "Txn", "*"), ("poppers", "Pop", "*")]).await;
+    let mut committing = Pull::of("Txn", 0, 1).by("readers");
+    (committing.0.sys_flag, committing.0.commit_offset) = (pull::COMMIT_OFFSET, 1);
+    client.call(committing.command()).await;
+    for send in [
+        later("Level", "soon", "DELAY", "1"),
+        later("Level", "late", "DELAY", "2"),
+        later("Timer", "soon", "TIMER_DELAY_SEC", "5"),
+        later("Timer", "late", "TIMER_DELAY_SEC", "110"),
+        Send::to("Pop").body("done"),
+        Send::to("Pop").body("left"),
+    ] {
+        client.send(send).await;
+    }
+    pass(70);
+    for (topic, count) in [("Level", 1), ("Timer", 1), (mq_protocol::topic::TIMER, 3)] {
+        until(async || client.max_offset(topic, 0).await == count).await;
+    }
+    let done = popped(&mut client).await[0].ack();
+    client.call(done).await;
+    let slave = if let Some(early) = early { early } else { slave(&of_slave, &master, SETTINGS).await };
+    if copied != Copied::Hardly {
+        has_progress(&slave, 3).await;
+    }
+    master.abandon().await;
+    slave.stop().await.unwrap();
+
+    let promoted = super::master(&of_slave, SETTINGS).await;
+    let mut client = promoted.connect().await;
+    client.heartbeat("me", &["producers"], &[("poppers", "Pop", "*")]).await;
+    for (half, verdict, is_taken) in [
+        (&paid, TRANSACTION_ROLLBACK, false),
+        (&paid, TRANSACTION_COMMIT, true),
+        (&cancelled, TRANSACTION_COMMIT, false),
+        (&open, TRANSACTION_COMMIT, true),
+    ] {
+        assert_eq!(client.call(end(half, "producers", verdict)).await.code == response::SUCCESS, is_taken, "{half:?}");
+    }
+    assert_eq!(bodies(&mut client, "Txn", 2).await, ["paid", "open"]);
+    // A message that was delivered twice would come before these.
+    client.send(later("Level", "last", "DELAY", "2")).await;
+    client.send(later("Timer", "last", "TIMER_DELAY_SEC", "55")).await;
+    pass(200);
+    for topic in ["Level", "Timer"] {
+        assert_eq!(bodies(&mut client, topic, 3).await, ["soon", "late", "last"], "{topic}");
+    }
+    assert_eq!(popped(&mut client).await.iter().map(pop::Popped::body).collect::<Vec<_>>(), ["left"]);
+}
+
+#[tokio::test]
+async fn nothing_is_lost_or_doubled_if_the_slave_lacks_the_last_progress() {
+    promote(Copied::Hardly).await;
+}
+
+#[tokio::test]
+async fn nothing_is_lost_or_doubled_if_the_slave_has_followed_the_progress() {
+    promote(Copied::AllAlong).await;
+}
+
+#[tokio::test]
+async fn nothing_is_lost_or_doubled_if_the_slave_has_joined_late() {
+    promote(Copied::Afterwards).await;
+}

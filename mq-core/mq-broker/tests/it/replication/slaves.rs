@@ -1,0 +1,135 @@
+//! What a slave serves, refuses and copies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mq_protocol::codes::response::{PULL_RETRY_IMMEDIATELY, SERVICE_NOT_AVAILABLE, TOPIC_NOT_EXIST};
+use mq_protocol::header::{PullMessageResponse, TopicName, UpdateConsumerOffset};
+use mq_protocol::ids::QueueId;
+use mq_protocol::topic::TOOLS_GROUP;
+
+use super::*;
+use crate::harness::Send;
+use crate::stalled_disk::StalledDisk;
+
+#[tokio::test]
+async fn a_slave_serves_reads_with_and_without_its_master_and_refuses_writes_by_name() {
+    let master = master(&World::new(), SYNC).await;
+    let mut producer = master.connect().await;
+    producer.send(Send::to("T").body("before")).await;
+    let slave = slave(&World::new(), &master, "").await;
+    producer.send(Send::to("T").body("after")).await;
+    let mut client = slave.connect().await;
+    assert_eq!(bodies(&mut client, "T", 2).await, ["before", "after"]);
+    producer.send(Send::to("New").body("last")).await;
+    master.abandon().await;
+    assert_eq!(bodies(&mut client, "New", 1).await, ["last"], "also of a topic that no copy of the table has");
+    let (code, next, ..) = pulled(&client.call(Pull::of("T", 0, 9).command()).await);
+    assert_eq!((code, next), (PULL_RETRY_IMMEDIATELY, 9), "only the master moves a reader's offset");
+    for code in
+        [request::SEND_MESSAGE, request::END_TRANSACTION, request::POP_MESSAGE, request::UPDATE_AND_CREATE_TOPIC]
+    {
+        assert_refused(&client.call(Command::request(code)).await, SERVICE_NOT_AVAILABLE, "slave 1 of broker-a");
+    }
+}
+
+#[tokio::test]
+async fn a_reader_that_is_far_behind_is_sent_to_the_slave_and_comes_back_once_it_has_caught_up() {
+    let all_is_old = "accessMessageInMemoryMaxRatio=0\n";
+    let suggested = async |broker: &TestBroker, from| {
+        let mut pull = Pull::of("T", 0, from);
+        pull.0.max_msg_nums = 1;
+        let mut client = broker.connect().await;
+        bodies(&mut client, "T", 2).await;
+        client.call(pull.command()).await.header::<PullMessageResponse>().unwrap().suggest_which_broker_id
+    };
+    for is_enabled in [true, false] {
+        let master = master(&World::new(), &format!("{SYNC}{all_is_old}slaveReadEnable={is_enabled}")).await;
+        for _ in 0..2 {
+            master.connect().await.send(Send::to("T")).await;
+        }
+        assert_eq!(suggested(&master, 0).await, 0, "there is no slave");
+        let slave = slave(&World::new(), &master, all_is_old).await;
+        assert_eq!(suggested(&master, 0).await, u64::from(is_enabled));
+        assert_eq!([suggested(&slave, 0).await, suggested(&slave, 1).await], [1, 0]);
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_topic_leaves_the_slave_with_its_messages_and_its_numbering_goes_on() {
+    let master = master(&World::new(), SYNC).await;
+    let slave = slave(&World::new(), &master, "").await;
+    let (mut operator, mut reader) = (master.connect().await, slave.connect().await);
+    operator.send(Send::to("T")).await;
+    bodies(&mut reader, "T", 1).await;
+    operator.call(Command::request_with(request::DELETE_TOPIC_IN_BROKER, &TopicName { topic: "T".into() })).await;
+    let pull = || Pull::of("T", 0, 1).command();
+    until(async || reader.call(pull()).await.code == TOPIC_NOT_EXIST).await;
+    // Another topic shows that this copy of the tables is over.
+    operator.send(Send::to("U")).await;
+    bodies(&mut reader, "U", 1).await;
+    operator.send(Send::to("T").body("anew")).await;
+    until(async || reader.call(pull()).await.code != TOPIC_NOT_EXIST).await;
+    assert_eq!(pulled(&reader.call(pull()).await), (response::SUCCESS, 2, 1, 2, vec!["anew".into()]));
+}
+
+#[tokio::test]
+async fn a_slave_ends_and_keeps_its_messages_if_its_master_has_another_log() {
+    let world = World::new();
+    let former = master(&World::new(), "").await;
+    let first = slave(&world, &former, "").await;
+    former.connect().await.send(Send::to("T").body("mine")).await;
+    former.stop().await.unwrap();
+    first.stop().await.unwrap();
+    let other = master(&World::new(), "").await;
+    for says in ["behind the master's end", "another record at log offset 0"] {
+        let error = start_slave(&world, &other, "").await.ended().await.unwrap_err().to_string();
+        assert!(error.contains(says), "{error}");
+        other.connect().await.send(Send::to("U").body("else")).await;
+    }
+    assert_eq!(bodies(&mut world.start().await.connect().await, "T", 1).await, ["mine"]);
+}
+
+#[tokio::test]
+async fn a_slave_follows_an_operator_who_sets_an_offset_back() {
+    let master = master(&World::new(), SYNC).await;
+    let slave = slave(&World::new(), &master, "").await;
+    let (mut operator, mut reader) = (master.connect().await, slave.connect().await);
+    operator.send(Send::to("T")).await;
+    for commit_offset in [1, 0] {
+        let header = UpdateConsumerOffset {
+            consumer_group: TOOLS_GROUP.into(),
+            topic: "T".into(),
+            queue_id: QueueId(0),
+            commit_offset,
+            bname: None,
+        };
+        operator.call(Command::request_with(request::UPDATE_CONSUMER_OFFSET, &header)).await;
+        let expected = format!(r#""T@{TOOLS_GROUP}":{{"0":{commit_offset}}}"#);
+        let mut offsets = async || reader.call(Command::request(request::GET_ALL_CONSUMER_OFFSET)).await.body;
+        until(async || String::from_utf8_lossy(&offsets().await).contains(&expected)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_slave_acknowledges_nothing_before_its_disk_has_it() {
+    let disk = Arc::new(StalledDisk::default());
+    let (world, master) = (World::on(disk.clone()), master(&World::new(), SYNC).await);
+    let slave = slave(&world, &master, "").await;
+    let mut client = master.connect().await;
+    client.send(Send::to("T")).await;
+    let following = async || status(&slave).await.ha_client_runtime_info;
+    let synced = following().await.max_offset;
+    disk.stall.set(true);
+    let send = client.post(Send::to("T").command()).await;
+    until(async || following().await.max_offset > synced).await;
+    // The master has heard the first of two heartbeats.
+    for _ in 0..2 {
+        let last = following().await.last_write_timestamp;
+        world.clock.advance(Duration::from_millis(1));
+        until(async || following().await.last_write_timestamp > last).await;
+    }
+    let acknowledged = status(&master).await.ha_connection_info[0].slave_ack_offset;
+    disk.stall.set(false);
+    assert_eq!((acknowledged, client.answer(send).await.code), (synced, response::SUCCESS));
+}

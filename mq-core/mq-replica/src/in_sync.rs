@@ -1,0 +1,124 @@
+//! Decides which slaves are in sync, and how far the log is committed. Pure: the caller passes the time.
+//!
+//! The master waits for every slave that keeps up. Such a slave is *in sync* once it has every committed byte. The master waits
+//! for it before that, because under load it would otherwise never reach the committed mark.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mq_protocol::ids::LogOffset;
+
+/// Limit of remembered ends of syncs. Beyond it, the newest syncs are committed together.
+const MAX_ENDS: usize = 4096;
+
+/// What a master waits for. The numbers of replicas include the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// True for a SYNC_MASTER. An ASYNC_MASTER commits what is on its own disk.
+    pub waits: bool,
+    /// Nothing is committed with fewer replicas in sync (`minInSyncReplicas`).
+    pub min_replicas: usize,
+    /// Producers are told if fewer replicas have their message (`inSyncReplicas`).
+    pub wanted_replicas: usize,
+    /// A slave keeps up while it acknowledges bytes within this time (`haMaxTimeSlaveNotCatchup`).
+    pub max_lag: Duration,
+}
+
+pub(crate) struct InSync {
+    rules: Rules,
+    durable: LogOffset,
+    committed: LogOffset,
+    fully_copied: LogOffset,
+    /// The durable marks above the committed one. Each is the end of an append, and Apache's slave acknowledges any byte.
+    ends: VecDeque<LogOffset>,
+    /// The slaves by their connections, because they tell no name.
+    slaves: BTreeMap<SocketAddr, Progress>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress {
+    pub(crate) acknowledged: LogOffset,
+    /// A durable mark that the slave has yet to acknowledge, and since when.
+    owed: Option<(LogOffset, Duration)>,
+    keeps_up: bool,
+}
+
+impl Progress {
+    pub(crate) fn lag(&self, now: Duration) -> Duration {
+        self.owed.map_or(Duration::ZERO, |(_, since)| now.saturating_sub(since))
+    }
+
+    fn review(&mut self, durable: LogOffset, max_lag: Duration, now: Duration) {
+        let is_late = self.lag(now) > max_lag;
+        let has_paid = self.owed.take_if(|(mark, _)| *mark <= self.acknowledged).is_some();
+        self.keeps_up = self.acknowledged >= durable || !is_late && (self.keeps_up || has_paid);
+        if self.acknowledged < durable {
+            self.owed.get_or_insert((durable, now));
+        }
+    }
+}
+
+impl InSync {
+    pub(crate) fn new(rules: Rules, committed: LogOffset) -> Self {
+        let (ends, slaves) = Default::default();
+        Self { rules, durable: committed, committed, fully_copied: committed, ends, slaves }
+    }
+
+    /// Notes how much of the log a slave has. Its first word adds it. It counts from the next [`InSync::decide`].
+    pub(crate) fn heard(&mut self, from: SocketAddr, acknowledged: LogOffset) {
+        let slave = self.slaves.entry(from).or_insert(Progress { acknowledged, owed: None, keeps_up: false });
+        slave.acknowledged = slave.acknowledged.max(acknowledged);
+    }
+
+    pub(crate) fn ended(&mut self, slave: SocketAddr) {
+        self.slaves.remove(&slave);
+    }
+
+    /// Moves the committed mark. `durable` is the mark of the master's own disk.
+    pub(crate) fn decide(&mut self, durable: LogOffset, now: Duration) {
+        if durable > self.durable {
+            self.durable = durable;
+            self.ends.truncate(MAX_ENDS - 1);
+            self.ends.push_back(durable);
+        }
+        self.slaves.values_mut().for_each(|slave| slave.review(self.durable, self.rules.max_lag, now));
+        let replicas = self.replicas();
+        if self.rules.waits && replicas < self.rules.min_replicas {
+            return;
+        }
+        let awaited = self.slaves.values().filter(|slave| self.rules.waits && slave.keeps_up);
+        let everywhere = awaited.map(|slave| slave.acknowledged).fold(self.durable, Ord::min);
+        while let Some(end) = self.ends.pop_front_if(|end| *end <= everywhere) {
+            self.committed = end;
+        }
+        if replicas >= self.rules.wanted_replicas {
+            self.fully_copied = self.committed;
+        }
+    }
+
+    pub(crate) fn committed(&self) -> LogOffset {
+        self.committed
+    }
+
+    /// How far the wanted number of replicas has had the log.
+    pub(crate) fn fully_copied(&self) -> LogOffset {
+        self.fully_copied
+    }
+
+    /// Counts the master and the slaves that are in sync.
+    pub(crate) fn replicas(&self) -> usize {
+        1 + self.slaves.values().filter(|slave| self.is_in_sync(slave)).count()
+    }
+
+    pub(crate) fn is_in_sync(&self, slave: &Progress) -> bool {
+        slave.keeps_up && (!self.rules.waits || slave.acknowledged >= self.committed)
+    }
+
+    pub(crate) fn slaves(&self) -> &BTreeMap<SocketAddr, Progress> {
+        &self.slaves
+    }
+}
+
+#[cfg(test)]
+mod tests;

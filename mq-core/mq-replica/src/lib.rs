@@ -1,0 +1,20 @@
+//! Copies a master's commit log to its slaves, and decides what is committed. It knows no topics and no requests of clients.
+//!
+//! A [`Master`] sends durable bytes to each slave, and `in_sync` turns their acknowledgements into the store's committed mark.
+//! A [`Slave`] writes these bytes to its store and acknowledges what is on its disk. Either side may be an Apache RocketMQ
+//! broker. `docs/REPLICATION.md` has the rules and their reasons.
+
+mod durable;
+mod in_sync;
+mod master;
+mod offset_file;
+mod rate;
+mod sender;
+mod slave;
+mod wire;
+
+pub use in_sync::Rules;
+pub use master::Master;
+pub use offset_file::OffsetFile;
+pub use slave::Slave;
+pub use wire::LinkError;

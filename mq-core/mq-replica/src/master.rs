@@ -1,0 +1,200 @@
+//! The master's side: it accepts slaves, and moves the store's committed mark as `in_sync` decides.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use mq_protocol::body::{ReplicationStatus, SlaveStatus};
+use mq_protocol::ids::LogOffset;
+use mq_store::{Clock, Store};
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+use tracing::{info, warn};
+
+use crate::in_sync::{InSync, Rules};
+use crate::offset_file::OffsetFile;
+use crate::rate::Rate;
+use crate::{durable, sender};
+
+/// Limit of connections from slaves. Further ones wait to be accepted.
+const MAX_SLAVES: usize = 16;
+/// How often the slaves' lag is looked at, and the committed mark is saved.
+const TICK: Duration = Duration::from_millis(100);
+
+pub struct Master {
+    pub(crate) store: Store,
+    pub(crate) durable: watch::Receiver<LogOffset>,
+    rules: Rules,
+    clock: Arc<dyn Clock>,
+    file: Option<OffsetFile>,
+    in_sync: Mutex<InSync>,
+    /// How far and how fast the log was sent to each slave.
+    sent: Mutex<HashMap<SocketAddr, (LogOffset, Rate)>>,
+    // Copies of what `in_sync` knows, because each send asks for them.
+    replicas: AtomicUsize,
+    fully_copied: AtomicU64,
+}
+
+impl Master {
+    /// If the master waits for slaves, its store must have been opened with [`mq_store::Options::committed`]. `file` keeps that
+    /// mark for the next start.
+    pub fn new(store: Store, rules: Rules, file: Option<OffsetFile>, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            durable: durable::watch(&store),
+            in_sync: Mutex::new(InSync::new(rules, store.safe())),
+            sent: Mutex::default(),
+            replicas: AtomicUsize::new(1),
+            fully_copied: AtomicU64::new(store.safe().0),
+            store,
+            rules,
+            clock,
+            file,
+        })
+    }
+
+    /// Serves slaves and commits, until it is dropped.
+    pub async fn run(self: &Arc<Self>, listener: Option<TcpListener>) {
+        let accepting = async {
+            let Some(listener) = listener else { return };
+            self.accept(listener).await;
+        };
+        tokio::join!(accepting, self.commit());
+    }
+
+    async fn accept(self: &Arc<Self>, listener: TcpListener) {
+        let mut slaves = JoinSet::new();
+        loop {
+            tokio::select! {
+                Some(_) = slaves.join_next() => {}
+                accepted = listener.accept(), if slaves.len() < MAX_SLAVES => match accepted {
+                    Ok((socket, slave)) => _ = slaves.spawn(sender::serve(self.clone(), socket, slave)),
+                    Err(error) => {
+                        warn!(%error, "cannot accept a slave");
+                        sleep(TICK).await;
+                    }
+                },
+            }
+        }
+    }
+
+    /// Decides when no slave gives a reason to: the master may be alone, or its slaves may be silent.
+    async fn commit(&self) {
+        if !self.rules.waits {
+            return;
+        }
+        let mut durable = self.durable.clone();
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut saved = None;
+        loop {
+            tokio::select! {
+                _ = durable.changed(), if self.replicas() == 1 => {}
+                _ = tick.tick() => {
+                    let safe = self.store.safe();
+                    if let Some(file) = self.file.as_ref().filter(|_| saved.replace(safe) != Some(safe)) {
+                        file.write(safe);
+                    }
+                }
+            }
+            self.decide(|_| ());
+        }
+    }
+
+    /// Tells `in_sync` the news, and carries out its decision.
+    pub(crate) fn decide(&self, news: impl FnOnce(&mut InSync)) {
+        let mut in_sync = self.in_sync.lock();
+        let before = in_sync.committed();
+        news(&mut in_sync);
+        in_sync.decide(self.store.durable(), self.clock.uptime());
+        let replicas = in_sync.replicas();
+        match self.replicas.swap(replicas, Ordering::Relaxed) {
+            former if former > replicas => {
+                warn!(replicas, "a slave is no longer in sync, so new messages have fewer copies")
+            }
+            former if former < replicas => info!(replicas, "a slave is in sync"),
+            _ => {}
+        }
+        // This comes first, because the answers that the commit releases depend on it.
+        self.fully_copied.store(in_sync.fully_copied().0, Ordering::Release);
+        if self.rules.waits && in_sync.committed() > before {
+            self.store.set_committed(in_sync.committed());
+        }
+    }
+
+    pub(crate) fn note_sent(&self, slave: SocketAddr, at: LogOffset, bytes: usize) {
+        let mut sent = self.sent.lock();
+        let (end, rate) = sent.entry(slave).or_default();
+        *end = at.plus(bytes as u64);
+        rate.add(bytes, self.clock.uptime());
+    }
+
+    pub(crate) fn sent_to(&self, slave: SocketAddr) -> LogOffset {
+        self.sent.lock().get(&slave).map_or(LogOffset::ZERO, |(end, _)| *end)
+    }
+
+    pub(crate) fn forget(&self, slave: SocketAddr) {
+        self.decide(|in_sync| in_sync.ended(slave));
+        self.sent.lock().remove(&slave);
+    }
+
+    #[must_use]
+    pub fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    /// Counts the master and the slaves that are in sync.
+    #[must_use]
+    pub fn replicas(&self) -> usize {
+        self.replicas.load(Ordering::Relaxed)
+    }
+
+    /// How far [`Rules::wanted_replicas`] have had the log. It only has a meaning if the master waits for slaves.
+    #[must_use]
+    pub fn fully_copied(&self) -> LogOffset {
+        LogOffset(self.fully_copied.load(Ordering::Acquire))
+    }
+
+    /// The first byte that a connected slave has not acknowledged. `None`: no slave is connected.
+    #[must_use]
+    pub fn needed_from(&self) -> Option<LogOffset> {
+        self.in_sync.lock().slaves().values().map(|slave| slave.acknowledged).min()
+    }
+
+    /// Completes once every connected slave has the whole log.
+    pub async fn all_copied(&self) {
+        while self.needed_from().is_some_and(|needed| needed < self.store.end()) {
+            sleep(TICK / 10).await;
+        }
+    }
+
+    #[must_use]
+    pub fn status(&self) -> ReplicationStatus {
+        self.decide(|_| ());
+        let (in_sync, sent) = (self.in_sync.lock(), self.sent.lock());
+        let (end, now) = (self.store.end(), self.clock.uptime());
+        let slaves = in_sync.slaves().iter().filter_map(|(address, slave)| {
+            let (next, rate) = sent.get(address)?;
+            Some(SlaveStatus {
+                addr: address.to_string(),
+                slave_ack_offset: slave.acknowledged.0.cast_signed(),
+                diff: end.0.saturating_sub(slave.acknowledged.0).cast_signed(),
+                in_sync: in_sync.is_in_sync(slave),
+                transferred_byte_in_second: rate.of_last_second(now),
+                transfer_from_where: next.0.cast_signed(),
+                lag_ms: Some(slave.lag(now).as_millis() as u64),
+            })
+        });
+        ReplicationStatus {
+            master: true,
+            master_commit_log_max_offset: end.0.cast_signed(),
+            in_sync_slave_nums: in_sync.replicas() as u32 - 1,
+            ha_connection_info: slaves.collect(),
+            ..ReplicationStatus::default()
+        }
+    }
+}

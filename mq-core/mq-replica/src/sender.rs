@@ -1,0 +1,100 @@
+//! The master's end of one connection: it sends the log, and hears acknowledgements.
+//!
+//! Only durable bytes are sent. A slave with bytes that its master has lost in a crash could never follow it again.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use mq_protocol::ids::LogOffset;
+use mq_store::Store;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::{debug, info, warn};
+
+use crate::master::Master;
+use crate::wire::{FRAME_BYTES, HEARTBEAT, LinkError, heard};
+
+/// The end of the log that is surely in memory, if this process has written it.
+const HOT_BYTES: u64 = 16 << 20;
+
+pub(crate) async fn serve(master: Arc<Master>, mut socket: TcpStream, slave: SocketAddr) {
+    let end = match heard(socket.read_u64()).await {
+        Ok(end) => LogOffset(end),
+        Err(error) => return debug!(%slave, %error, "a connection to the port for slaves has asked for nothing"),
+    };
+    let Err(error) = copy(&master, socket, slave, end).await;
+    warn!(%slave, "a slave is disconnected: {error}");
+    master.forget(slave);
+}
+
+async fn copy(
+    master: &Master,
+    mut socket: TcpStream,
+    slave: SocketAddr,
+    end: LogOffset,
+) -> Result<Infallible, LinkError> {
+    let min = master.store.min();
+    // Apache's master begins with its last file here, so that its new slaves lack the older messages.
+    let from = if end == LogOffset::ZERO { min } else { end };
+    LinkError::check_end(from, min, master.store.durable())?;
+    info!(%slave, %from, "a slave is connected");
+    socket.set_nodelay(true)?;
+    master.note_sent(slave, from, 0);
+    master.decide(|in_sync| in_sync.heard(slave, from));
+    let (input, output) = socket.split();
+    tokio::select! {
+        ended = send(master, output, slave, from) => ended,
+        ended = listen(master, BufReader::new(input), slave) => ended,
+    }
+}
+
+async fn send(
+    master: &Master,
+    mut output: impl AsyncWrite + Unpin,
+    slave: SocketAddr,
+    mut at: LogOffset,
+) -> Result<Infallible, LinkError> {
+    let mut durable = master.durable.clone();
+    loop {
+        // Without new bytes, the frame is a heartbeat.
+        let _ = timeout(HEARTBEAT, durable.wait_for(|durable| *durable > at)).await;
+        master.decide(|_| ());
+        let bytes = read(&master.store, at).await?;
+        master.note_sent(slave, at, bytes.len());
+        let (start, size) = (at.0.to_be_bytes(), (bytes.len() as u32).to_be_bytes());
+        output.write_all_buf(&mut Buf::chain(&start[..], &size[..]).chain(&bytes[..])).await?;
+        at = at.plus(bytes.len() as u64);
+    }
+}
+
+/// Reads the bytes of the next frame. Those that may come from the disk are read on another thread.
+async fn read(store: &Store, at: LogOffset) -> Result<Bytes, LinkError> {
+    LinkError::check_end(at, store.min(), store.durable())?;
+    if store.end() <= at.plus(HOT_BYTES) && store.is_record_compared(at) {
+        return Ok(store.durable_bytes(at, FRAME_BYTES)?);
+    }
+    let store = store.clone();
+    let loaded =
+        spawn_blocking(move || store.durable_bytes(at, FRAME_BYTES).map(|bytes| Bytes::copy_from_slice(&bytes)));
+    Ok(loaded.await.map_err(io::Error::other)??)
+}
+
+async fn listen(
+    master: &Master,
+    mut input: impl AsyncRead + Unpin,
+    slave: SocketAddr,
+) -> Result<Infallible, LinkError> {
+    loop {
+        let acknowledged = LogOffset(heard(input.read_u64()).await?);
+        let sent = master.sent_to(slave);
+        if acknowledged > sent {
+            return Err(LinkError::NeverSent { acknowledged, sent });
+        }
+        master.decide(|in_sync| in_sync.heard(slave, acknowledged));
+    }
+}

@@ -1,0 +1,85 @@
+//! The bytes between master and slave, as Apache RocketMQ's `DefaultHAService` has them. All numbers are big-endian.
+//!
+//! ```text
+//! slave → master   end of its log i64            first: where to begin, 0 if it has nothing; later: an acknowledgement
+//! master → slave   at i64, size i32, bytes       a piece of one segment, which may end within a record; size 0: a heartbeat
+//! ```
+
+use std::io;
+use std::time::Duration;
+
+use mq_protocol::ids::LogOffset;
+use mq_store::{ReadError, ReceiveError};
+use tokio::time::timeout;
+
+/// Limit of the bytes in a frame that is sent.
+pub(crate) const FRAME_BYTES: usize = 1 << 20;
+/// Limit of the bytes in a frame that is received. Apache's slave has room for this much.
+pub(crate) const MAX_FRAME_BYTES: u32 = 4 << 20;
+/// A side without news sends something after this time.
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Apache's `haHousekeepingInterval`. Its heartbeats come every 5 s.
+const MAX_SILENCE: Duration = Duration::from_secs(20);
+
+/// Why a connection between master and slave ended.
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    #[error("the connection was closed")]
+    Closed,
+    #[error(transparent)]
+    Io(io::Error),
+    #[error("nothing has arrived for {MAX_SILENCE:?}")]
+    Silent,
+    #[error("a frame has {0} bytes, the limit is {MAX_FRAME_BYTES}; is this the master's haListenPort?")]
+    FrameTooLarge(u32),
+    #[error("a frame begins at log offset {at} instead of {expected}")]
+    FrameMisplaced { at: LogOffset, expected: LogOffset },
+    #[error(
+        "the slave's log ends at {end}, and the master's files begin at {min}; start the slave with an empty store directory"
+    )]
+    TooOld { end: LogOffset, min: LogOffset },
+    #[error(
+        "the slave's log ends at {end}, behind the master's end {master_end}; if the master has lost messages, make the slave \
+         the master, otherwise start the slave with an empty store directory"
+    )]
+    Ahead { end: LogOffset, master_end: LogOffset },
+    #[error("the slave acknowledges log offset {acknowledged}, but was only sent the log below {sent}")]
+    NeverSent { acknowledged: LogOffset, sent: LogOffset },
+    #[error("the log cannot be read: {0}")]
+    Read(#[from] ReadError),
+    #[error("the master's bytes cannot be stored: {0}")]
+    Receive(#[from] ReceiveError),
+}
+
+impl LinkError {
+    /// Returns true if another connection would end in the same way, so that an operator has to act.
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        matches!(
+            self,
+            Self::TooOld { .. }
+                | Self::Ahead { .. }
+                | Self::Receive(ReceiveError::SegmentBytes { .. } | ReceiveError::QueueOffset { .. })
+        )
+    }
+
+    /// Checks whether a slave whose log ends at `end` can continue with a master that has `min..master_end`.
+    pub fn check_end(end: LogOffset, min: LogOffset, master_end: LogOffset) -> Result<(), Self> {
+        match end {
+            _ if end < min => Err(Self::TooOld { end, min }),
+            _ if end > master_end => Err(Self::Ahead { end, master_end }),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl From<io::Error> for LinkError {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::UnexpectedEof { Self::Closed } else { Self::Io(error) }
+    }
+}
+
+/// Waits for something from the other side.
+pub(crate) async fn heard<T>(read: impl Future<Output = io::Result<T>>) -> Result<T, LinkError> {
+    Ok(timeout(MAX_SILENCE, read).await.map_err(|_| LinkError::Silent)??)
+}

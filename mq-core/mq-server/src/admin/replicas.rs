@@ -1,0 +1,111 @@
+//! `mq admin cluster status`: the master and the slaves of each broker name.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use mq_client::{Admin, ClientError};
+use mq_protocol::body::{FollowingStatus, MASTER_ID, ReplicationStatus, SlaveStatus};
+use serde_json::Value;
+
+use super::Sheet;
+
+const COLUMNS: [&str; 11] =
+    ["broker", "id", "address", "role", "state", "end", "durable", "committed", "lag bytes", "lag ms", "version"];
+
+/// What a master or slave says about itself.
+struct Replica {
+    figures: BTreeMap<String, String>,
+    status: ReplicationStatus,
+}
+
+pub(super) async fn status(admin: &Admin) -> Result<Sheet> {
+    let mut sheet = Sheet::new(&COLUMNS).if_room(&["durable", "version"]);
+    let mut remarks = Vec::new();
+    for (name, broker) in admin.clusters().await?.broker_addr_table {
+        let mut replicas = BTreeMap::new();
+        for (id, address) in &broker.broker_addrs {
+            replicas.insert(*id, (address, Replica::ask(admin, address).await));
+        }
+        let master = replicas.get(&MASTER_ID).and_then(|(_, master)| master.as_ref().ok());
+        if master.is_none() {
+            remarks.push(format!(
+                "{name} has no master and takes no messages: start it, or make a slave the master (docs/OPERATIONS.md)"
+            ));
+        }
+        for (id, (address, replica)) in &replicas {
+            let mut row = vec![name.as_str().into(), (*id).into(), address.as_str().into()];
+            let problem = match replica {
+                Ok(replica) => {
+                    row.extend(replica.cells(master, replicas.len() == 2));
+                    replica.status.ha_client_runtime_info.problem.clone()
+                }
+                Err(error) => {
+                    row.extend([Value::Null, "no answer".into()]);
+                    Some(error.to_string())
+                }
+            };
+            remarks.extend(problem.map(|problem| format!("{name} {id}: {problem}")));
+            row.resize(COLUMNS.len(), Value::Null);
+            sheet.row(row);
+        }
+    }
+    Ok(if remarks.is_empty() { sheet } else { sheet.remark(remarks.join("\n")) })
+}
+
+impl Replica {
+    async fn ask(admin: &Admin, address: &str) -> Result<Self, ClientError> {
+        let (figures, status) = tokio::try_join!(admin.runtime_at(address), admin.replication_at(address))?;
+        Ok(Self { figures, status })
+    }
+
+    fn offset(&self, name: &str) -> Option<i64> {
+        self.figures.get(name)?.parse().ok()
+    }
+
+    /// Returns the cells from the role on. Apache's broker does not tell all of them.
+    fn cells(&self, master: Option<&Self>, is_only_slave: bool) -> [Value; 8] {
+        let (status, following) = (&self.status, &self.status.ha_client_runtime_info);
+        let master = master.filter(|_| !status.master).map(|master| &master.status);
+        let connection = master.and_then(|master| connection_of(following, &master.ha_connection_info, is_only_slave));
+        let state = match connection {
+            _ if status.master => format!("{} in sync", slaves(status.in_sync_slave_nums)),
+            _ if following.problem.is_some() || master.is_none_or(|master| master.ha_connection_info.is_empty()) => {
+                "not connected".into()
+            }
+            Some(connection) if connection.in_sync => "in sync".into(),
+            Some(_) => "behind".into(),
+            None => "unknown".into(),
+        };
+        let lag = master.map(|master| (master.master_commit_log_max_offset - following.max_offset).max(0));
+        let role =
+            self.figures.get("brokerRole").map_or(if status.master { "MASTER" } else { "SLAVE" }, String::as_str);
+        [
+            role.into(),
+            state.into(),
+            self.offset("commitLogMaxOffset").into(),
+            self.offset("commitLogDurableOffset").into(),
+            self.offset("commitLogCommittedOffset").filter(|_| status.master).into(),
+            connection.map(|connection| connection.diff).or(lag).into(),
+            connection.and_then(|connection| connection.lag_ms).into(),
+            self.figures.get("brokerVersionDesc").cloned().into(),
+        ]
+    }
+}
+
+/// Finds a slave among its master's connections, which have no names. Apache's master writes a slash before their addresses.
+fn connection_of<'c>(
+    slave: &FollowingStatus,
+    connections: &'c [SlaveStatus],
+    is_only_slave: bool,
+) -> Option<&'c SlaveStatus> {
+    match connections {
+        [only] if is_only_slave => Some(only),
+        _ => connections
+            .iter()
+            .find(|connection| slave.local_addr.as_deref() == Some(connection.addr.trim_start_matches('/'))),
+    }
+}
+
+fn slaves(count: u32) -> String {
+    if count == 1 { "1 slave".into() } else { format!("{count} slaves") }
+}

@@ -1,0 +1,162 @@
+//! Takes the bytes of a master's log. It finds the whole groups of records in them, and checks that each record continues
+//! its queue. The bytes are written as they came, so that both logs are equal.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mq_protocol::ids::{LogOffset, QueueOffset};
+use mq_protocol::record::{MAGIC_BLANK, MAGIC_V1, MAGIC_V2, StoredMessage};
+
+use crate::append::{Pending, has_entry, names_a_directory};
+use crate::core::Core;
+use crate::error::{DiskError, ReceiveError};
+use crate::given_up::{self, Lost};
+use crate::options::RecordRules;
+use crate::queue::{ConsumeQueue, QueueEntry, Queues};
+use crate::record_reader::{HEAD_BYTES, LogBytes, Step, step};
+
+/// A record that came with its offsets.
+pub(crate) enum Numbered {
+    Message(Pending),
+    GivenUp(Box<StoredMessage>),
+}
+
+impl Numbered {
+    /// Returns `None` for a record that concerns no queue.
+    pub(crate) fn of(record: StoredMessage, queues: &Queues, rules: &dyn RecordRules) -> Option<Self> {
+        if given_up::is_given_up(&record) {
+            return Some(Self::GivenUp(Box::new(record)));
+        }
+        let StoredMessage { message, queue_offset: offset, log_offset, store_timestamp, size } = record;
+        (has_entry(message.sys_flag) && names_a_directory(&message.topic)).then(|| {
+            let entry = QueueEntry { log_offset, size, tags_code: rules.tags_code(&message, store_timestamp) };
+            let queue = queues.get_or_create(&message.topic, message.queue_id);
+            Self::Message(Pending { queue, offset, entry, store_timestamp })
+        })
+    }
+}
+
+impl Core {
+    /// Writes the whole groups at the front of `bytes`, up to the end of their segment. Returns their length.
+    pub(crate) fn receive(&self, at: LogOffset, bytes: &Bytes) -> Result<usize, ReceiveError> {
+        self.check_open()?;
+        if at != self.marks.written() {
+            self.begin_at(at)?;
+        }
+        let (end, records) = self.whole_groups(&Piece { at, bytes, segment_bytes: self.segments.segment_bytes })?;
+        let whole = &bytes[..(end.0 - at.0) as usize];
+        if !whole.is_empty() {
+            self.appender.receive(at, whole, records, &self.queues, |end| self.marks.set_written(end))?;
+        }
+        Ok(whole.len())
+    }
+
+    /// Returns the end and the records of the whole groups. Recovery would cut a part of a group, even an acknowledged one.
+    fn whole_groups(&self, piece: &Piece<'_>) -> Result<(LogOffset, Vec<Numbered>), ReceiveError> {
+        let mut records = Vec::new();
+        let (mut at, mut missing) = (piece.at, 0);
+        let (mut end, mut count) = (at, 0);
+        while piece.has_all_of(at)? {
+            match step(piece, at, u64::MAX)? {
+                Step::Record(record) => {
+                    missing = if missing == 0 { self.rules.followers(&record) } else { missing - 1 };
+                    at = at.plus(record.size.into());
+                    records.extend(Numbered::of(record, &self.queues, &*self.rules));
+                }
+                Step::Blank(next) => return Ok((next, records)),
+                Step::Nothing(error) => return Err(ReceiveError::Record(error)),
+            }
+            if missing == 0 {
+                (end, count) = (at, records.len());
+            }
+        }
+        records.truncate(count);
+        Ok((end, records))
+    }
+}
+
+/// Bytes of a log, which may end anywhere.
+struct Piece<'b> {
+    at: LogOffset,
+    bytes: &'b Bytes,
+    segment_bytes: u64,
+}
+
+impl Piece<'_> {
+    /// Returns false if more bytes have to come before the record or blank at `at` can be read.
+    fn has_all_of(&self, at: LogOffset) -> Result<bool, ReceiveError> {
+        let rest = &self.bytes[(at.0 - self.at.0) as usize..];
+        let [size, magic, ..] = rest.as_chunks().0 else { return Ok(false) };
+        let size = u64::from(u32::from_be_bytes(*size));
+        let room = self.segment_bytes - at.0 % self.segment_bytes;
+        let fits = match u32::from_be_bytes(*magic) {
+            MAGIC_BLANK => size == room,
+            MAGIC_V1 | MAGIC_V2 => size + HEAD_BYTES <= room,
+            _ => return Ok(true),
+        };
+        if !fits {
+            return Err(ReceiveError::SegmentBytes { at, segment_bytes: self.segment_bytes });
+        }
+        Ok(size <= rest.len() as u64)
+    }
+}
+
+impl LogBytes for Piece<'_> {
+    fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    fn bytes(&self, at: u64, bytes: usize) -> Result<Option<Bytes>, DiskError> {
+        let from = (at - self.at.0) as usize;
+        Ok((from + bytes <= self.bytes.len()).then(|| self.bytes.slice(from..from + bytes)))
+    }
+}
+
+/// Takes the queue offsets of all records, or of none. The caller holds the append lock.
+pub(crate) fn assign(
+    records: Vec<Numbered>,
+    queues: &Queues,
+    given_up: &mut Option<Lost>,
+) -> Result<Vec<Pending>, ReceiveError> {
+    let mut pending = Vec::with_capacity(records.len());
+    for record in records {
+        match record {
+            Numbered::GivenUp(record) => *given_up = Some(Lost::with(*given_up, &record)),
+            Numbered::Message(message) => {
+                if message.offset != message.queue.next() {
+                    let lost = close_gap(&message, queues, *given_up).inspect_err(|_| unassign(&pending))?;
+                    pending.extend(lost);
+                }
+                message.queue.assign();
+                pending.push(message);
+            }
+        }
+    }
+    Ok(pending)
+}
+
+pub(crate) fn unassign(pending: &[Pending]) {
+    pending.iter().rev().for_each(|message| message.queue.unassign(message.offset));
+}
+
+/// Moves a queue on to the offset of `message`, if the messages in between have expired or were given up at the master.
+/// Returns the entries of the given-up ones.
+fn close_gap(message: &Pending, queues: &Queues, given_up: Option<Lost>) -> Result<Vec<Pending>, ReceiveError> {
+    let &Pending { ref queue, offset, entry, store_timestamp } = message;
+    let next = queue.next();
+    match (offset.0.checked_sub(next.0), given_up) {
+        (Some(_), _) if queue.bounds().0 == next => {
+            queues.number_from(queue.clone(), offset)?;
+            Ok(Vec::new())
+        }
+        (Some(gap), Some(lost)) if gap <= lost.most_messages() => {
+            let lost = |_| Pending { queue: queue.clone(), offset: queue.assign(), entry: lost.entry, store_timestamp };
+            Ok((0..gap).map(lost).collect())
+        }
+        _ => Err(out_of_order(queue, entry.log_offset, offset)),
+    }
+}
+
+fn out_of_order(queue: &Arc<ConsumeQueue>, at: LogOffset, stated: QueueOffset) -> ReceiveError {
+    ReceiveError::QueueOffset { at, topic: queue.topic.clone(), queue_id: queue.id, stated, next: queue.next() }
+}

@@ -1,0 +1,85 @@
+//! The part of the store's interface that masters and slaves need.
+
+use bytes::Bytes;
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
+use mq_protocol::record::MIN_RECORD_BYTES;
+
+use crate::error::{DiskError, ReadError, ReceiveError, TruncateError};
+use crate::record_reader::Step;
+use crate::store::Store;
+
+impl Store {
+    /// Says that the replicas have the log below `up_to`, which is the end of an append. Later messages stay hidden.
+    /// A [`crate::Listener`] must not call it.
+    pub fn set_committed(&self, up_to: LogOffset) {
+        let core = &self.0.core;
+        core.marks.set_committed(up_to);
+        core.publish();
+        core.marks.announce();
+    }
+
+    /// Removes records that were never visible. `at` is the start of a group.
+    pub fn truncate_to(&self, at: LogOffset) -> Result<(), TruncateError> {
+        self.0.core.truncate_to(at)
+    }
+
+    /// Takes bytes that a master's log has at `at`, which is the end of this log. An empty log may begin at any segment.
+    ///
+    /// Writes the whole groups of records at the front of `bytes`, within one segment, and returns their length. Call it
+    /// again with the rest. After 0, more bytes are needed.
+    pub fn receive(&self, at: LogOffset, bytes: &Bytes) -> Result<usize, ReceiveError> {
+        let taken = self.0.core.receive(at, bytes)?;
+        self.0.written();
+        Ok(taken)
+    }
+
+    /// Returns at most `most` durable bytes of one segment, from `at` on, with single wrong bytes corrected. They may end
+    /// within a record. Fails if the log no longer has them.
+    pub fn durable_bytes(&self, at: LogOffset, most: usize) -> Result<Bytes, ReadError> {
+        let segment_end = self.0.core.segments.base_of(at.0) + self.segment_bytes();
+        match self.durable().0.min(segment_end).saturating_sub(at.0).min(most as u64) {
+            0 => Ok(Bytes::new()),
+            bytes => self.0.core.slice(at, bytes as usize),
+        }
+    }
+
+    /// Returns the bytes of the durable record at `at`, committed or not. `None`: no record begins there.
+    pub fn durable_record(&self, at: LogOffset) -> Result<Option<Bytes>, ReadError> {
+        if !(self.min()..self.durable()).contains(&at) {
+            return Ok(None);
+        }
+        match self.0.core.step(at, self.durable())? {
+            Step::Record(record) => self.0.core.slice(at, record.size as usize).map(Some),
+            Step::Blank(_) | Step::Nothing(_) => Ok(None),
+        }
+    }
+
+    /// Returns place and bytes of the last durable record. `None`: no record begins in the last 8 MiB.
+    pub fn last_record(&self) -> Result<Option<(LogOffset, Bytes)>, ReadError> {
+        let latest = LogOffset(self.durable().0.saturating_sub(MIN_RECORD_BYTES as u64));
+        let Some(at) = self.0.core.start_of_record_with(latest)? else { return Ok(None) };
+        Ok(self.durable_record(at)?.map(|record| (at, record)))
+    }
+
+    /// The offset of a queue's next message. It is beyond [`Store::queue_bounds`] while messages are not visible yet.
+    #[must_use]
+    pub fn queue_end(&self, topic: &str, queue_id: QueueId) -> QueueOffset {
+        self.0.core.queues.get(topic, queue_id).map_or(QueueOffset::ZERO, |queue| queue.next())
+    }
+
+    /// The highest queue of the topic that has a message at or behind `from`, or one that is not visible yet.
+    pub fn last_used_queue(&self, topic: &str, from: LogOffset) -> Result<Option<QueueId>, DiskError> {
+        for queue in self.0.core.queues.of_topic(topic).iter().rev().filter(|queue| queue.bounds().0 < queue.next()) {
+            if queue.entry(QueueOffset(queue.next().0 - 1))?.is_none_or(|last| last.log_offset >= from) {
+                return Ok(Some(queue.id));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Removes the topic's messages like [`Store::delete_topic`], if it has some and all of them lie below `end`.
+    pub fn delete_topic_below(&self, topic: &str, end: LogOffset) -> Result<(), DiskError> {
+        let is_used = |from| self.last_used_queue(topic, from).map(|queue| queue.is_some());
+        self.0.core.delete_topic(topic, || Ok(is_used(LogOffset::ZERO)? && !is_used(end)?))
+    }
+}

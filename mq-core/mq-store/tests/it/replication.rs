@@ -1,0 +1,267 @@
+//! A store that takes the bytes of another one, and a store whose log is committed by others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::record::{Message, StoredMessage};
+use mq_store::backend::{CrashBackend, CrashMode, Fault};
+use mq_store::{AppendError, Backend, ManualClock, MemoryBackend, Options, RecordRules, Store};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::share::Share;
+use crate::support::{NOW, append, bodies, drain, manual, message, open};
+
+type Failure = Box<dyn std::error::Error>;
+
+/// The flag of a message is the number of its followers.
+struct Grouped;
+
+impl RecordRules for Grouped {
+    fn followers(&self, record: &StoredMessage) -> usize {
+        record.message.flag as usize
+    }
+}
+
+fn of_slave() -> Options {
+    Options { is_copy: true, rules: Arc::new(Grouped), ..manual() }
+}
+
+/// Appends random groups for each seed. Returns the store, and the end of the log after each seed.
+fn master(seeds: &[u64]) -> (Store, Vec<LogOffset>) {
+    let (store, _) = open(&MemoryBackend::new(), manual());
+    let ends = seeds.iter().map(|seed| {
+        let mut dice = StdRng::seed_from_u64(*seed);
+        for _ in 0..7 {
+            let group = (0..dice.random_range(1..4)).rev().map(|flag| Message {
+                flag,
+                ..message("T", dice.random_range(0..2), vec![dice.random_range(b'a'..=b'z'); dice.random_range(0..600)])
+            });
+            append(&store, group.collect());
+        }
+        store.flush().unwrap();
+        store.end()
+    });
+    let ends = ends.collect();
+    (store, ends)
+}
+
+fn log(store: &Store) -> Bytes {
+    let mut log = Vec::new();
+    while store.min().plus(log.len() as u64) < store.durable() {
+        log.extend(store.durable_bytes(store.min().plus(log.len() as u64), usize::MAX).unwrap());
+    }
+    log.into()
+}
+
+/// Passes the rest of the master's log to the slave, in pieces of this length. Tells `synced` of each sync.
+fn copy(master: &Store, slave: &Store, piece: usize, mut synced: impl FnMut(LogOffset)) -> Result<(), Failure> {
+    let (log, min) = (log(master), master.min());
+    let mut from = slave.end().0.saturating_sub(min.0) as usize;
+    for (number, to) in (from..log.len()).step_by(piece).skip(1).chain([log.len()]).enumerate() {
+        while let taken @ 1.. = slave.receive(min.plus(from as u64), &log.slice(from..to))? {
+            from += taken;
+        }
+        if number % 2 == 0 || to == log.len() {
+            slave.flush()?;
+            synced(slave.durable());
+        }
+    }
+    Ok(())
+}
+
+fn assert_equal(master: &Store, slave: &Store, case: &str) {
+    assert!((master.min(), log(master)) == (slave.min(), log(slave)), "{case}: the logs differ");
+    for queue in 0..2 {
+        assert_eq!(drain(slave, "T", queue), drain(master, "T", queue), "{case}");
+    }
+}
+
+fn expire_first_file(store: &Store) {
+    store.remove_segment(store.oldest_segment().unwrap().unwrap()).unwrap();
+    store.sweep().unwrap();
+}
+
+#[test]
+fn a_slave_gets_the_same_log_and_queues_however_the_bytes_are_cut_and_wherever_the_log_begins() {
+    let (master, _) = master(&[1, 2, 3]);
+    for _ in 0..2 {
+        for piece in [1, 7, 333, 4096, usize::MAX] {
+            let (slave, _) = open(&MemoryBackend::new(), of_slave());
+            copy(&master, &slave, piece, |_| ()).unwrap();
+            assert_equal(&master, &slave, &format!("pieces of {piece}"));
+            let last = master.scan(LogOffset::ZERO).last().unwrap().unwrap().log_offset;
+            assert_eq!(slave.last_record().unwrap(), Some((last, master.durable_record(last).unwrap().unwrap())));
+        }
+        expire_first_file(&master);
+    }
+}
+
+#[test]
+fn bytes_that_do_not_continue_the_log_are_refused_and_change_nothing() {
+    let (master, _) = open(&MemoryBackend::new(), manual());
+    let [first, second, _] = ["a", "b", "c"].map(|body| append(&master, vec![message("T", 0, body)]).end);
+    master.flush().unwrap();
+    let (slave, _) = open(&MemoryBackend::new(), of_slave());
+    let mut rest = log(&master);
+    slave.receive(LogOffset::ZERO, &rest.split_to(first.0 as usize)).unwrap();
+    // The last byte of size, magic, checksum, queue offset and log offset of the third record.
+    for (byte, value, says) in [
+        (2, 0xff, "mappedFileSizeCommitLog"),
+        (7, 0, "no readable record"),
+        (11, 0, "no readable record"),
+        (27, 9, "has offset 9 of topic T queue 0, and 2 is next"),
+        (27, 0, "has offset 0 of topic T queue 0, and 2 is next"),
+        (35, 0, "states log offset"),
+    ] {
+        let mut wrong = rest.to_vec();
+        wrong[(second.0 - first.0) as usize + byte] = value;
+        let error = slave.receive(first, &wrong.into()).unwrap_err().to_string();
+        assert!(error.contains(says), "{error}");
+    }
+    assert!(slave.receive(second, &rest).unwrap_err().to_string().contains("this log ends at"));
+    assert!(matches!(slave.append(&[[message("T", 0, "own")]]), Err(AppendError::IsCopy)));
+    assert_eq!(slave.end(), first);
+    copy(&master, &slave, 50, |_| ()).unwrap();
+    assert_equal(&master, &slave, "afterwards");
+}
+
+#[test]
+fn a_slave_keeps_the_offsets_of_messages_that_its_master_gave_up() {
+    let backend = MemoryBackend::new();
+    let unchecked = || Options { checksums: false, ..manual() };
+    let (master, _) = open(&backend, unchecked());
+    let [_, damaged, _] = ["a", "bbbbbbbb", "c"].map(|body| append(&master, vec![message("T", 0, body)]));
+    master.close().unwrap();
+    backend.open("commitlog/00000000000000000000").unwrap().write_at(damaged.end.0 - 10, b"xxxx").unwrap();
+    mq_store::rebuild(Arc::new(backend.clone()), &unchecked(), true).unwrap();
+    let ((master, _), (slave, _)) = (open(&backend, unchecked()), open(&MemoryBackend::new(), of_slave()));
+    copy(&master, &slave, 50, |_| ()).unwrap();
+    let entries =
+        |store: &Store| [0, 1, 2].map(|offset| store.entry("T", QueueId(0), QueueOffset(offset)).unwrap().unwrap());
+    assert_eq!(entries(&slave), entries(&master));
+    assert!(slave.read(damaged.start).is_err());
+}
+
+#[test]
+fn store_times_do_not_go_back_when_a_slave_with_a_slow_clock_becomes_the_master() {
+    let clock = Arc::new(ManualClock::at(UnixMillis(NOW.0 - 60_000)));
+    let (slave, _) = Store::open(Arc::new(MemoryBackend::new()), manual(), clock).unwrap();
+    copy(&master(&[1]).0, &slave, 500, |_| ()).unwrap();
+    assert_eq!(append(&slave, vec![message("T", 0, "own")]).store_timestamp, NOW);
+}
+
+#[test]
+fn a_start_shows_only_what_is_committed_and_keeps_the_rest() {
+    let committed_to = |end| Options { committed: Some(end), ..manual() };
+    for is_clean in [true, false] {
+        let backend = CrashBackend::new();
+        let (store, _) = open(&backend, committed_to(LogOffset::ZERO));
+        let [a, b, c] = ["a", "b", "c"].map(|body| append(&store, vec![message("T", 0, body)]).end);
+        store.set_committed(a);
+        store.settle().unwrap();
+        assert_eq!((store.safe(), store.durable()), (a, c));
+        assert!(store.wait_safe(b, Duration::ZERO).is_err());
+        if is_clean {
+            store.close().unwrap();
+        }
+        // The files prove that the first message was visible, whatever the caller still knows.
+        for (known, shown) in [(LogOffset::ZERO, &["a"][..]), (b, &["a", "b"]), (LogOffset(u64::MAX), &["a", "b", "c"])]
+        {
+            let found = backend.crash(CrashMode::Keep, 0);
+            drop(open(&found, committed_to(known)));
+            let (store, report) = open(&found, committed_to(known));
+            assert_eq!(bodies(&store, "T", 0), shown);
+            assert_eq!((report.end, store.safe()), (c, known.clamp(a, c)));
+            let next = append(&store, vec![message("T", 0, "d")]);
+            store.flush().unwrap();
+            assert_eq!(bodies(&store, "T", 0), shown);
+            store.set_committed(next.end);
+            assert_eq!(bodies(&store, "T", 0), ["a", "b", "c", "d"]);
+        }
+    }
+}
+
+/// Two masters whose logs part at `common`. A slave follows the former, cuts its log there, and follows the new one.
+struct Change {
+    former: Store,
+    new: Store,
+    common: LogOffset,
+}
+
+/// What a slave has told its masters before the power failed.
+#[derive(Default)]
+struct Told {
+    acknowledged: LogOffset,
+    has_cut: bool,
+}
+
+impl Change {
+    fn new(seed: u64) -> Self {
+        let ((former, ends), (new, _)) = (master(&[seed, !seed, 1 << 40]), master(&[seed, !seed, 1 << 41]));
+        if seed % 2 == 1 {
+            [&former, &new].into_iter().for_each(expire_first_file);
+        }
+        Self { former, new, common: ends[1] }
+    }
+
+    fn open(&self, backend: &CrashBackend) -> Result<Store, Failure> {
+        let options = Options { committed: Some(self.common), ..of_slave() };
+        let (slave, _) = Store::open(Arc::new(backend.clone()), options, Arc::new(ManualClock::at(NOW)))?;
+        slave.set_committed(self.common);
+        Ok(slave)
+    }
+
+    fn play(&self, backend: &CrashBackend, told: &mut Told) -> Result<(), Failure> {
+        let slave = self.open(backend)?;
+        copy(&self.former, &slave, 700, |durable| told.acknowledged = durable)?;
+        slave.settle()?;
+        told.acknowledged = self.common;
+        slave.truncate_to(self.common)?;
+        told.has_cut = true;
+        copy(&self.new, &slave, 700, |durable| told.acknowledged = durable)
+    }
+
+    fn check(&self, found: &CrashBackend, told: &Told, case: &str) {
+        let slave = self.open(found).unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert!(slave.end() >= told.acknowledged, "{case}: acknowledged bytes are lost");
+        assert!(log(if told.has_cut { &self.new } else { &self.former }).starts_with(&log(&slave)), "{case}");
+        assert!(slave.visible() <= self.common, "{case}: bytes that are not committed are visible");
+        if !told.has_cut {
+            slave.truncate_to(self.common.min(slave.end())).unwrap();
+        }
+        copy(&self.new, &slave, usize::MAX, |_| ()).unwrap_or_else(|error| panic!("{case}: {error}"));
+        slave.set_committed(slave.end());
+        assert_equal(&self.new, &slave, case);
+    }
+}
+
+#[test]
+fn what_a_slave_has_acknowledged_outlives_a_power_cut_at_any_operation_of_receiving_and_cutting() {
+    // REPLICA_IMAGES=2000000 is the size of a soak.
+    let wanted = std::env::var("REPLICA_IMAGES").map_or(20_000, |images| images.parse().unwrap());
+    let mut images = 0;
+    for seed in Share::present().one_in(7, 0..) {
+        let change = Change::new(seed);
+        let whole = CrashBackend::new();
+        change.play(&whole, &mut Told::default()).unwrap();
+        for operation in 0..whole.operations() {
+            let (backend, mut told) = (CrashBackend::new(), Told::default());
+            backend.plan(operation, Fault::PowerCut);
+            drop(change.play(&backend, &mut told));
+            for mode in CrashMode::ALL {
+                change.check(
+                    &backend.crash(mode, seed + operation),
+                    &told,
+                    &format!("seed {seed}, operation {operation}, {mode:?}"),
+                );
+                images += 1;
+            }
+        }
+        if images >= wanted {
+            return println!("{images} images");
+        }
+    }
+}

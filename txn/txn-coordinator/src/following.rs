@@ -1,0 +1,73 @@
+//! Keeps the transactions ready on a broker that does not decide them: it replays the records that become visible.
+
+use mq_protocol::ids::QueueOffset;
+use mq_protocol::topic;
+use mq_store::ReadError;
+
+use crate::coordinator::Coordinator;
+use crate::driver::State;
+use crate::engine::Input;
+use crate::half::QUEUE;
+use crate::replay::{Replay, says_something};
+use crate::types::{HalfOffset, Halves};
+
+/// Number of records that are replayed under one lock.
+const BATCH: usize = 512;
+
+impl Coordinator {
+    /// Says that records will become visible which this coordinator did not write. Call it right after opening. Until
+    /// [`Coordinator::lead`], nobody may end transactions or call [`Coordinator::tick`].
+    pub fn follow(&self) {
+        self.0.state.lock().followed = Some(self.0.store.visible());
+    }
+
+    /// Replays the records that have become visible, if this coordinator follows. It may wait for the disk.
+    pub fn catch_up(&self) -> Result<(), ReadError> {
+        let store = &self.0.store;
+        let until = store.visible();
+        loop {
+            let Some(from) = self.0.state.lock().followed.filter(|from| *from < until) else { return Ok(()) };
+            while self.load_some()? {}
+            let is_used =
+                [topic::HALF, topic::OP_HALF].iter().any(|name| store.queue_end(name, QUEUE) > QueueOffset::ZERO);
+            let records = store.scan_for(from, says_something).take(if is_used { BATCH } else { 0 });
+            let records = records.collect::<Result<Vec<_>, _>>()?;
+            let read_to = records.last().map_or(from, |last| last.log_offset.plus(last.size.into()));
+            let mut state = self.0.state.lock();
+            // Another thread may have replayed them meanwhile.
+            if state.followed == Some(from) {
+                let now = state.time.at(self.0.clock.now());
+                let State { engine, ops, quarantine, unfinished, followed, .. } = &mut *state;
+                // The log of a new slave may begin with any half.
+                engine.verdicts_mut().forget_below(store.queue_bounds(topic::HALF, QUEUE).min.into());
+                engine.copies_mut().forget_below(store.queue_bounds(topic::CHECK_MAX_TIME, QUEUE).min);
+                let mut replay = Replay { engine, ops, quarantine, unfinished };
+                records.iter().for_each(|record| replay.record(store, record, now));
+                *followed = Some(if records.len() < BATCH { read_to.max(until) } else { read_to });
+                replay.end_unnamed(store, now)?;
+            }
+        }
+    }
+
+    /// Ends the decided halves below `finished`, which the master is done with. Apache's broker stores a half anew for each
+    /// check, and writes no OP record for the earlier copies, nor for a half that it parks.
+    pub fn finish_below(&self, finished: QueueOffset) {
+        let (now, mut state) = (self.0.clock.now(), self.0.state.lock());
+        let end = HalfOffset::from(finished.min(self.0.store.queue_bounds(topic::HALF, QUEUE).max));
+        let mut half = state.engine.first_open().unwrap_or(end);
+        while half < end {
+            if let Some(outcome) = state.engine.pending_of(half).and_then(|pending| pending.decided) {
+                state.tell(now, Input::Written(Halves::from_slice(&[half]), Some(outcome)));
+            }
+            half = state.engine.verdicts().next_without(HalfOffset(half.0 + 1), end);
+        }
+    }
+
+    /// Stops following. The whole log must be visible.
+    pub fn lead(&self) -> Result<(), ReadError> {
+        self.catch_up()?;
+        let mut state = self.0.state.lock();
+        (state.followed, state.written_to) = (None, self.0.store.end());
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! A coordinator on a slave, which learns everything from the log.
+
+use mq_protocol::ids::{LogOffset, QueueOffset};
+use mq_protocol::record::Message;
+use mq_store::MemoryBackend;
+use txn_coordinator::{Outcome, Verdict};
+
+use crate::bench::Bench;
+
+fn bench() -> Bench<MemoryBackend> {
+    Bench::new(MemoryBackend::new(), Bench::<MemoryBackend>::options())
+}
+
+#[test]
+fn a_slave_has_its_masters_outcomes_after_whichever_record_it_saves_and_restarts() {
+    let master = bench();
+    let [paid, cancelled, _] = ["paid", "cancelled", "open"].map(|id| master.half(id));
+    master.end(paid, "paid", Verdict::Commit).unwrap();
+    master.end(cancelled, "cancelled", Verdict::Rollback).unwrap();
+    master.store.flush().unwrap();
+    let places: Vec<_> = master.store.scan(LogOffset::ZERO).map(|record| record.unwrap().log_offset).collect();
+    for (restart_after, has_caught_up) in places.iter().flat_map(|at| [(at, true), (at, false)]) {
+        let mut slave = bench();
+        slave.coordinator.follow();
+        for at in &places {
+            slave.store.receive(*at, &master.store.durable_record(*at).unwrap().unwrap()).unwrap();
+            slave.store.flush().unwrap();
+            if has_caught_up {
+                slave.coordinator.catch_up().unwrap();
+            }
+            slave.coordinator.checkpoint().unwrap();
+            if at == restart_after {
+                slave.restart_on(slave.backend.clone());
+                slave.coordinator.follow();
+            }
+        }
+        slave.coordinator.lead().unwrap();
+        assert_eq!(slave.outcomes(), [Some(Outcome::Committed), Some(Outcome::RolledBack), None], "{restart_after}");
+        slave.advance(6);
+        assert_eq!((slave.tick().len(), slave.store.end()), (1, master.store.end()), "{restart_after}");
+    }
+}
+
+#[test]
+fn halves_that_apaches_master_leaves_without_an_op_record_end_with_their_transaction() {
+    let slave = bench();
+    slave.coordinator.follow();
+    let [_, _, stored_anew] = ["open", "paid", "paid"].map(|id| slave.append_half(id).0);
+    slave.append_raw(Message {
+        sys_flag: 8,
+        prepared_transaction_offset: stored_anew.log,
+        ..slave.message("paid", &[])
+    });
+    slave.coordinator.catch_up().unwrap();
+    slave.coordinator.finish_below(QueueOffset(3));
+    assert_eq!(slave.outcomes(), [None, Some(Outcome::Committed), Some(Outcome::Committed)]);
+}
