@@ -64,6 +64,7 @@ impl CallError {
     pub fn may_have_happened(&self) -> bool {
         match self {
             Self::Request(error) => error.may_have_arrived(),
+            Self::Refused(refused) if refused.remark.starts_with(refusals::IN_DOUBT) => true,
             Self::Refused(refused) => matches!(refused.code, response::SYSTEM_ERROR | response::CONSUME_MSG_TIMEOUT),
             Self::Unreadable { .. } => true,
         }
@@ -209,6 +210,16 @@ mod tests {
             (refused(response::SYSTEM_ERROR), true),
             (refused(response::CONSUME_MSG_TIMEOUT), true),
             (refused(response::SYSTEM_BUSY), false),
+            (refused(response::SERVICE_NOT_AVAILABLE), false),
+            (
+                CallError::Refused(Refused {
+                    address: address.clone(),
+                    request: 310,
+                    code: 14,
+                    remark: refusals::IN_DOUBT.into(),
+                }),
+                true,
+            ),
             (refused(response::TOPIC_NOT_EXIST), false),
         ] {
             let error = SendError::new("T".into(), "ID".into(), 1, SendFailure::Call(error));

@@ -46,7 +46,7 @@ pub(crate) struct Registered {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "two brokers register as {name} (brokerId {id}): {addr} and {rival}; clients reach only the one that registered last; \
-     give one of them another brokerName"
+     give one of them another brokerName, or brokerRole=SLAVE and a brokerId of its own"
 )]
 pub(crate) struct Rival {
     name: String,

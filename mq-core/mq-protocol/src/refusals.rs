@@ -2,6 +2,9 @@
 
 use crate::codes::response;
 
+/// Begins the remark of a refused request that may still take effect. Its code is one after which clients try again.
+pub const IN_DOUBT: &str = "[IN_DOUBT]";
+
 /// A sentence without its full stop. The server's own remark follows it.
 #[must_use]
 pub fn meaning(code: i32) -> &'static str {
@@ -17,7 +20,7 @@ pub fn meaning(code: i32) -> &'static str {
         response::SLAVE_NOT_AVAILABLE => "the message is stored, but the broker has no replica for a copy",
         response::FLUSH_SLAVE_TIMEOUT => "the message is stored, but no replica had a copy in time",
         response::MESSAGE_ILLEGAL => "the broker rejects the message; correct it before the next attempt",
-        response::SERVICE_NOT_AVAILABLE => "the service is unavailable: the server starts, stops, or has it disabled",
+        response::SERVICE_NOT_AVAILABLE => "the server cannot do this now",
         response::VERSION_NOT_SUPPORTED => "the server rejects clients of this version",
         response::NO_PERMISSION => "a setting of the broker, the topic or the group forbids it",
         response::TOPIC_NOT_EXIST => "the topic does not exist there; check its name, or create it",

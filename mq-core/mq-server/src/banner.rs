@@ -24,6 +24,9 @@ pub(crate) fn broker(config: &BrokerConfig, address: &str) {
     }
     let (id, port) = (config.replication.broker_id, config.port_for_slaves());
     match config.replication.role {
+        BrokerRole::AsyncMaster if config.replication.wanted_replicas.max(config.replication.min_replicas) > 1 => {
+            say("role         ASYNC_MASTER: NO SEND WAITS FOR A SLAVE; that needs brokerRole=SYNC_MASTER");
+        }
         BrokerRole::AsyncMaster => {}
         BrokerRole::SyncMaster => {
             say(format_args!("role         SYNC_MASTER: a send waits for the slaves, whose port is {port}"))

@@ -27,7 +27,8 @@ impl Reserved {
 fn hint(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => {
-            "; if one is running already, choose other ports with --port and --namesrv-port"
+            "; if one is running already, choose other ports (--port, and --namesrv-port of `mq up`); a broker also takes \
+             the ports two below and one above its own"
         }
         _ => "",
     }

@@ -199,6 +199,9 @@ fn own(broker: &Broker, table: &mut Table) {
     put(table, "commitLogDurableOffset", broker.store.durable());
     put(table, "commitLogCommittedOffset", broker.store.safe());
     put(table, "popInFlightMessages", broker.pops.in_flight_in_total());
+    if let (Some(_), Err(refusal)) = (broker.role.master(), broker.check_replicas()) {
+        put(table, "replicationWarning", refusal.remark);
+    }
     if let Some(warning) = broker.registration_warning() {
         put(table, "registrationWarning", warning);
     }

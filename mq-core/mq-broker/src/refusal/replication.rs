@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mq_protocol::codes::response;
+use mq_protocol::refusals::IN_DOUBT;
 
 use super::Refusal;
 
@@ -15,7 +16,7 @@ impl Refusal {
 
     pub(crate) fn too_few_replicas(replicas: usize, min: usize) -> Self {
         let remark = format!(
-            "nothing was stored: only {replicas} of the {min} replicas that minInSyncReplicas demands is in sync; \
+            "sends are refused: minInSyncReplicas is {min}, and the replicas in sync are only {replicas}; \
              `mq admin cluster status` shows the slaves"
         );
         Self::new(response::SERVICE_NOT_AVAILABLE, remark)
@@ -31,7 +32,7 @@ impl Refusal {
 
     pub(crate) fn not_copied_within(limit: Duration) -> Self {
         let remark = format!(
-            "the replicas have not confirmed the request within {} ms (slaveTimeout); it takes effect if they do so later, \
+            "{IN_DOUBT} the replicas have not confirmed the request within {} ms (slaveTimeout); it takes effect if they do so later, \
              so a message that is sent again may arrive twice",
             limit.as_millis()
         );

@@ -63,9 +63,13 @@ impl Admin {
 
     /// Returns the masters of all clusters, by name.
     pub async fn masters(&self) -> Result<Vec<Master>, ClientError> {
-        let masters = Master::among(&self.clusters().await?);
+        let clusters = self.clusters().await?;
+        let masters = Master::among(&clusters);
         if masters.is_empty() {
-            return Err(ClientError::Invalid("no broker is registered at the name servers".into()));
+            return Err(ClientError::Invalid(match clusters.broker_addr_table.keys().next() {
+                Some(name) => format!("{name} has no master; `mq admin cluster status` shows its slaves"),
+                None => "no broker is registered at the name servers".into(),
+            }));
         }
         Ok(masters)
     }

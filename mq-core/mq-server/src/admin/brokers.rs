@@ -26,13 +26,13 @@ pub(super) enum ClusterVerb {
 pub(super) enum BrokerVerb {
     /// Shows run-time figures under Apache's names.
     Status {
-        /// A broker's name or address [default: all brokers].
+        /// A broker's name or address [default: all masters].
         #[arg(long)]
         broker: Option<String>,
     },
     /// Shows the most important figures: lag, messages in flight, timers, half messages, dead letters, disk.
     Health {
-        /// A broker's name or address [default: all brokers].
+        /// A broker's name or address [default: all masters].
         #[arg(long)]
         broker: Option<String>,
         /// Count also the brokers' own groups.
@@ -41,7 +41,7 @@ pub(super) enum BrokerVerb {
     },
     /// Shows settings under the names of broker.conf.
     Config {
-        /// A broker's name or address [default: all brokers].
+        /// A broker's name or address [default: all masters].
         #[arg(long)]
         broker: Option<String>,
         /// Only keys that contain this.
@@ -49,7 +49,7 @@ pub(super) enum BrokerVerb {
     },
     /// Changes settings of running brokers. They are kept for the next start.
     Set {
-        /// A broker's name or address [default: all brokers].
+        /// A broker's name or address [default: all masters].
         #[arg(long)]
         broker: Option<String>,
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = pair)]
@@ -58,7 +58,7 @@ pub(super) enum BrokerVerb {
     /// Removes files now that a broker would remove later.
     Clean {
         what: CleanTarget,
-        /// A broker's name or address [default: all brokers].
+        /// A broker's name or address [default: all masters].
         #[arg(long)]
         broker: Option<String>,
     },

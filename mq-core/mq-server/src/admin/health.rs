@@ -27,8 +27,10 @@ pub(super) async fn brokers(admin: &Admin, broker: Option<&str>, all: bool) -> R
         "disk used %",
         "disk free",
     ]);
+    let mut warnings = Vec::new();
     for master in admin.masters_named(broker).await? {
         let figures = admin.runtime(&master).await?;
+        warnings.extend(warning(&figures).map(|warning| format!("{}: {warning}", master.name)));
         let consumed = by_group(admin.consume_stats(&master).await?, all);
         let (lag, in_flight) = consumed
             .iter()
@@ -53,7 +55,12 @@ pub(super) async fn brokers(admin: &Admin, broker: Option<&str>, all: bool) -> R
             free.map_or(Value::Null, |free| free.trim_end_matches('.').into()),
         ]);
     }
-    Ok(sheet)
+    Ok(if warnings.is_empty() { sheet } else { sheet.remark(warnings.join("\n")) })
+}
+
+/// Returns what a broker's run-time figures say is wrong with it.
+pub(super) fn warning(figures: &BTreeMap<String, String>) -> Option<String> {
+    figures.get("registrationWarning").or(figures.get("replicationWarning")).cloned()
 }
 
 /// The lag of a group in a topic, and its messages in flight.

@@ -8,6 +8,7 @@ use mq_protocol::body::{FollowingStatus, MASTER_ID, ReplicationStatus, SlaveStat
 use serde_json::Value;
 
 use super::Sheet;
+use super::health::warning;
 
 const COLUMNS: [&str; 11] =
     ["broker", "id", "address", "role", "state", "end", "durable", "committed", "lag bytes", "lag ms", "version"];
@@ -19,7 +20,7 @@ struct Replica {
 }
 
 pub(super) async fn status(admin: &Admin) -> Result<Sheet> {
-    let mut sheet = Sheet::new(&COLUMNS).if_room(&["durable", "version"]);
+    let mut sheet = Sheet::new(&COLUMNS).if_room(&["version", "durable"]);
     let mut remarks = Vec::new();
     for (name, broker) in admin.clusters().await?.broker_addr_table {
         let mut replicas = BTreeMap::new();
@@ -37,7 +38,7 @@ pub(super) async fn status(admin: &Admin) -> Result<Sheet> {
             let problem = match replica {
                 Ok(replica) => {
                     row.extend(replica.cells(master, replicas.len() == 2));
-                    replica.status.ha_client_runtime_info.problem.clone()
+                    replica.status.ha_client_runtime_info.problem.clone().or_else(|| warning(&replica.figures))
                 }
                 Err(error) => {
                     row.extend([Value::Null, "no answer".into()]);

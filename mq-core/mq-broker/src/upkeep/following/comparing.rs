@@ -12,6 +12,10 @@ const ATTEMPTS: usize = 3;
 
 /// Compares the last record, which has its offset and its time in it. Nothing is ever cut.
 pub(super) async fn meet(store: &Store, master: &mut MasterRequests) -> Result<(), FollowError> {
+    // Otherwise this would show at the end of the first file, maybe days later.
+    if let Some(other) = master.segment_bytes().await?.filter(|bytes| *bytes != store.segment_bytes()) {
+        return Err(FollowError::SegmentBytes { own: store.segment_bytes(), master: other });
+    }
     let log = master.log().await?;
     if store.end() == store.min() {
         // Apache's master sends an empty slave only its last file. A slave that has the first record gets all of them.

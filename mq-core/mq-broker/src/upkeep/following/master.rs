@@ -8,6 +8,7 @@ use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{ViewAsSlave, ViewMessage};
 use mq_protocol::ids::LogOffset;
+use mq_protocol::java_properties;
 use serde::de::DeserializeOwned;
 
 use super::FollowError;
@@ -53,6 +54,13 @@ impl MasterRequests {
             offset.map(|offset| LogOffset(offset.max(0).cast_unsigned())).ok_or(FollowError::Figure(name))
         };
         Ok(offset("commitLogMinOffset")?..offset("commitLogMaxOffset")?)
+    }
+
+    /// Returns the length of the files of the master's log, if it tells it.
+    pub(super) async fn segment_bytes(&mut self) -> Result<Option<u64>, FollowError> {
+        let Some(answer) = self.find(Command::request(request::GET_BROKER_CONFIG)).await? else { return Ok(None) };
+        let mut settings = java_properties::parse(&String::from_utf8_lossy(&answer.body)).into_iter();
+        Ok(settings.find(|(key, _)| key == "mappedFileSizeCommitLog").and_then(|(_, bytes)| bytes.parse().ok()))
     }
 
     pub(super) async fn record(&mut self, offset: LogOffset) -> Result<Option<Bytes>, FollowError> {

@@ -33,7 +33,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_sec
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FollowError {
-    #[error("no name server knows a master of this brokerName")]
+    #[error("no name server knows a master with this brokerName and brokerClusterName")]
     NoMaster,
     #[error("the master at {address}: {error}")]
     Call { address: String, error: CallError },
@@ -46,6 +46,12 @@ pub(crate) enum FollowError {
          last messages matter, and start the slave with an empty one"
     )]
     Parted(LogOffset),
+    #[error(
+        "mappedFileSizeCommitLog is {own} here and {master} at the master; set the master's, and start with an empty store directory"
+    )]
+    SegmentBytes { own: u64, master: u64 },
+    #[error("the master's haListenPort at {address}: {error}")]
+    Copying { address: String, error: LinkError },
     #[error(transparent)]
     Link(#[from] LinkError),
 }
@@ -58,8 +64,8 @@ pub(crate) async fn run(broker: &Arc<Broker>, slave: &Slave) -> FollowError {
         let addresses = addresses(&broker.config, registrations.master());
         let Err(error) = follow(broker, slave, addresses).await;
         match &error {
-            FollowError::Parted(_) => return error,
-            FollowError::Link(link) if link.is_lasting() => return error,
+            FollowError::Parted(_) | FollowError::SegmentBytes { .. } => return error,
+            FollowError::Link(link) | FollowError::Copying { error: link, .. } if link.is_lasting() => return error,
             _ => {}
         }
         if slave.is_connected() {
@@ -99,7 +105,7 @@ async fn follow(
         ended
     };
     tokio::select! {
-        ended = slave.follow(&slaves) => Ok(ended?),
+        ended = slave.follow(&slaves) => ended.map_err(|error| FollowError::Copying { address: slaves.clone(), error }),
         ended = tables => ended,
     }
 }

@@ -70,7 +70,7 @@ async fn the_settings_decide_about_sends_once_the_slave_is_gone_or_silent() {
         for (settings, code, remarks, visible) in [
             ("", SUCCESS, ["", ""], 2),
             ("inSyncReplicas=2", FLUSH_SLAVE_TIMEOUT, ["inSyncReplicas"; 2], 2),
-            ("minInSyncReplicas=2\nslaveTimeout=50", SERVICE_NOT_AVAILABLE, ["slaveTimeout", "minInSyncReplicas"], 0),
+            ("minInSyncReplicas=2\nslaveTimeout=50", SERVICE_NOT_AVAILABLE, ["[IN_DOUBT]", "minInSyncReplicas"], 0),
         ] {
             let world = World::new();
             let master = master(&world, &format!("{SYNC}{settings}")).await;

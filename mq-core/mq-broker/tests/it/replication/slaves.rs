@@ -133,3 +133,10 @@ async fn a_slave_acknowledges_nothing_before_its_disk_has_it() {
     disk.stall.set(false);
     assert_eq!((acknowledged, client.answer(send).await.code), (synced, response::SUCCESS));
 }
+
+#[tokio::test]
+async fn a_slave_with_files_of_another_length_ends_at_once() {
+    let master = master(&World::new(), "").await;
+    let error = start_slave(&World::new(), &master, "mappedFileSizeCommitLog=1048576").await.ended().await.unwrap_err();
+    assert!(error.to_string().contains("1048576 here and 33554432 at the master"), "{error}");
+}
