@@ -121,6 +121,12 @@ pub struct UpArgs {
     /// Try every journey, print the results and stop everything. The exit status is 0 only if all succeeded.
     #[arg(long)]
     pub check: bool,
+    /// Try the journeys on the brokers of this name server, such as Apache RocketMQ's, and leave out the faults. The brokers must
+    /// have no messages of another shop.
+    #[arg(long, value_name = "IP:PORT", requires = "check")]
+    pub name_server: Option<SocketAddr>,
+    #[command(flatten)]
+    pub walk: WalkArgs,
 }
 
 #[derive(Debug, Args)]

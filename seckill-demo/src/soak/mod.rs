@@ -48,7 +48,8 @@ pub struct SoakOptions {
 pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken) -> Result<Soaked> {
     let SoakOptions { time, settle_within, seed, database } = options;
     let log = Log::file(&data.join("log"));
-    let parts = StackOptions { redis_url: None, database, time_to_pay: TimeToPay::FOR_PROGRAMS, log };
+    let parts =
+        StackOptions { redis_url: None, name_server: None, database, time_to_pay: TimeToPay::FOR_PROGRAMS, log };
     let mut stack = Stack::start(data, parts).await?;
     let at = stack.at;
     let (programs, redis) = (stack.programs.clone(), stack.redis_url.clone());

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -21,8 +22,13 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
     let temporary = tempfile::Builder::new().prefix("checkback-demo-").tempdir()?;
     let data = args.data.as_deref().unwrap_or(temporary.path());
     let time_to_pay = if args.check { TimeToPay::FOR_PROGRAMS } else { TimeToPay::FOR_PEOPLE };
-    let options =
-        StackOptions { redis_url: args.redis_url, database: DatabaseKind::Sqlite, time_to_pay, log: Log::Terminal };
+    let options = StackOptions {
+        redis_url: args.redis_url.clone(),
+        name_server: args.name_server,
+        database: DatabaseKind::Sqlite,
+        time_to_pay,
+        log: Log::Terminal,
+    };
     let starting = Stack::start(data, options);
     let mut stack = tokio::select! {
         stack = starting => stack?,
@@ -32,7 +38,8 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
     for moved in &stack.ports.moved {
         writeln!(out, "{moved}")?;
     }
-    let result = if args.check { walk_all(&mut stack, &shutdown).await } else { wait(&mut stack, &shutdown).await };
+    let result =
+        if args.check { walk_all(&mut stack, &args, &shutdown).await } else { wait(&mut stack, &shutdown).await };
     stack.stop().await?;
     if result? {
         return Ok(ExitCode::SUCCESS);
@@ -56,10 +63,13 @@ async fn wait(stack: &mut Stack, shutdown: &CancellationToken) -> Result<bool> {
     Ok(true)
 }
 
-async fn walk_all(stack: &mut Stack, shutdown: &CancellationToken) -> Result<bool> {
-    let (tour, faults) = (stack.tour(), Box::pin(Faults::of(stack)).await?);
+async fn walk_all(stack: &mut Stack, args: &UpArgs, shutdown: &CancellationToken) -> Result<bool> {
+    let walking = match args.name_server {
+        Some(_) => walk::over_http(stack.at, args.walk.buyers).boxed_local(),
+        None => walk::all(stack.tour(), Box::pin(Faults::of(stack)).await?, args.walk.buyers).boxed_local(),
+    };
     let walked = tokio::select! {
-        walked = walk::all(tour, faults) => walked?,
+        walked = walking => walked?,
         ended = stack.run_until(shutdown) => return ended.map(|()| false),
     };
     writeln!(std::io::stdout(), "{}", walk::report(&walked))?;

@@ -1,6 +1,7 @@
 //! `seckill-demo up`: runs the whole shop on this machine, each part as its own process, until Ctrl-C or the failure of
 //! a part. Restarts a part that somebody kills.
 
+use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,6 +31,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 pub struct StackOptions {
     /// The URL of a running Redis. Without one, the stack starts its own.
     pub redis_url: Option<String>,
+    /// A running name server. Without one, the stack starts its own, with a broker.
+    pub name_server: Option<SocketAddr>,
     pub database: DatabaseKind,
     pub time_to_pay: TimeToPay,
     pub log: Log,
@@ -92,15 +95,16 @@ impl Part {
 impl Stack {
     /// Starts every part and waits until it is ready.
     pub async fn start(data: &Path, options: StackOptions) -> Result<Self> {
-        let StackOptions { redis_url, database, time_to_pay, log } = options;
+        let StackOptions { redis_url, name_server, database, time_to_pay, log } = options;
         let mut ports = Ports::keeping([NAME_SERVER_PORT, 10911].into_iter().chain(8080..=8090));
         let at = Addresses::choose(|name, usual, offsets| ports.pick(name, usual, offsets))?;
+        let at = Addresses { name_server: name_server.unwrap_or(at.name_server), ..at };
         // The commands of the tour name files there and run in any directory, so the path must be absolute.
         let data = std::path::absolute(data)?;
         let mut programs = Programs::new(&data, at)?;
         let broker = programs.broker(BROKER_SETTINGS)?;
         let mq = broker.path.clone();
-        let mut first = vec![(broker, Probe::Tcp(at.broker))];
+        let mut first = Vec::from_iter(name_server.is_none().then_some((broker, Probe::Tcp(at.broker))));
         if database == DatabaseKind::Mariadb {
             let port = ports.pick("mariadb", 3306, &[])?;
             programs.mariadb = Some(loopback(port));

@@ -40,8 +40,8 @@ impl Walked {
 }
 
 /// Walks all workflows, even after one has failed.
-pub async fn all(tour: Tour, faults: Faults) -> Result<Vec<Walked>> {
-    let mut walked = over_http(tour.at, BUYERS).await?;
+pub async fn all(tour: Tour, faults: Faults, buyers: usize) -> Result<Vec<Walked>> {
+    let mut walked = over_http(tour.at, buyers).await?;
     walked.push(walk("paste the commands of the home page", pasted::pasted(Shop::new(tour.at), tour)).await?);
     // A fault disturbs everybody, so each one has the shop alone.
     for fault in Fault::ALL {
@@ -120,5 +120,6 @@ pub fn report(walked: &[Walked]) -> String {
         let seconds = Cell::new(format!("{:.1}", took.as_secs_f64())).set_alignment(CellAlignment::Right);
         table.add_row([Cell::new(workflow), Cell::new(verdict), Cell::new(seen), seconds]);
     }
-    format!("{table}{failures}")
+    let passed = walked.iter().filter(|walked| walked.holds()).count();
+    format!("{table}{failures}\n{passed} of {} workflows passed", walked.len())
 }

@@ -1,0 +1,17 @@
+//! The whole shop on Apache RocketMQ's own broker.
+
+use mq_testkit::apache::ApacheCluster;
+use mq_testkit::process::workspace_binary;
+use order_service::events;
+use tokio::process::Command;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_walk_of_the_demo_passes_on_apaches_broker_with_one_other_address() {
+    workspace_binary("order-service").unwrap();
+    let apache = ApacheCluster::start("mappedFileSizeCommitLog=67108864", &events::TOPICS).await.unwrap();
+    let mut up = Command::new(workspace_binary("seckill-demo").unwrap());
+    up.args(["up", "--check", "--buyers", "200", "--name-server", &apache.name_server.to_string()]);
+    let output = up.kill_on_drop(true).output().await.unwrap();
+    let [table, log] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(output.status.success() && table.contains("14 of 14 workflows passed"), "{log}\n{table}");
+}
