@@ -53,6 +53,8 @@ impl Broker {
             Ok::<_, RunError>(())
         };
         let ((), acted, ()) = tokio::join!(registration.end(), end_leading, of_every_node.end());
+        self.role_work.close();
+        self.role_work.wait().await;
         served?;
         if let Some(master) = self.role.master()
             && timeout(self.config.replication.slave_timeout, master.all_copied()).await.is_err()
@@ -70,7 +72,8 @@ impl Broker {
         let broker = self.clone();
         if let Some(slave) = self.role.slave().cloned() {
             // In a task, it runs on a thread that also polls its socket.
-            let following = AbortOnDropHandle::new(tokio::spawn(async move { following::run(&broker, &slave).await }));
+            let following =
+                AbortOnDropHandle::new(self.role_work.spawn(async move { following::run(&broker, &slave).await }));
             return Err(RunError::Following(
                 following.await.map_or_else(|panic| panic.to_string(), |end| end.to_string()),
             ));
@@ -79,7 +82,10 @@ impl Broker {
             let end = self.store.end();
             warn!(committed = %self.store.safe(), %end, "the master waits until minInSyncReplicas have all of its log");
             let _ = self.durability.safe.subscribe().wait_for(|safe| *safe >= end).await;
-            spawn_blocking(move || broker.begin_to_lead()).await.expect("reading the log does not panic")?;
+            self.role_work
+                .spawn_blocking(move || broker.begin_to_lead())
+                .await
+                .expect("reading the log does not panic")?;
         }
         Ok(self.loops_of_leading())
     }

@@ -21,6 +21,7 @@ use mq_store::timer::TimerError;
 use mq_store::{Backend, Clock, CloseError, FileBackend, OpenError, Options, Poisoned, ReadError, Store};
 use parking_lot::Mutex;
 use tokio::time::timeout;
+use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 use txn_coordinator::{Coordinator, StoredHalf};
 
@@ -73,6 +74,8 @@ pub struct Broker {
     pub(crate) store: Store,
     pub(crate) durability: Durability,
     pub(crate) role: Role,
+    /// The tasks and threads of the role. They write files, so the store stays open until they have ended.
+    pub(crate) role_work: TaskTracker,
     /// The number of bytes before the end of the log that are surely still in memory.
     pub(crate) hot_bytes: u64,
     /// Allows one cleaning at a time, and keeps the file that was last logged as needed.
@@ -205,6 +208,7 @@ impl Broker {
             store_host,
             durability: Durability::new(&store, config.flush_disk_type),
             role,
+            role_work: TaskTracker::new(),
             hot_bytes: hot_bytes(&config),
             cleaning: Mutex::default(),
             topics: Arc::new(topics),

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use mq_protocol::body::BodyError;
 use mq_protocol::ids::LogOffset;
 use mq_replica::{LinkError, Slave};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
@@ -137,8 +136,9 @@ type TableError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Changes tables on a thread that may wait for the disk.
 async fn on_lane(broker: &Arc<Broker>, change: impl FnOnce(&Broker) -> Result<(), TableError> + Send + 'static) {
-    let broker = broker.clone();
-    if let Err(error) = spawn_blocking(move || change(&broker)).await.unwrap_or_else(|error| Err(error.into())) {
+    let changed = broker.clone();
+    let changing = broker.role_work.spawn_blocking(move || change(&changed));
+    if let Err(error) = changing.await.unwrap_or_else(|error| Err(error.into())) {
         warn!(%error, "the slave's tables are behind those of its master");
     }
 }
