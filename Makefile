@@ -220,7 +220,7 @@ before:
 	@# Cargo does not link a program again that it has compiled before, as long as there is one of this name.
 	@rm -f $(addprefix target/release/,$(programs))
 	cd target/before/source && CARGO_TARGET_DIR=$(CURDIR)/target $(release) $(addprefix --bin ,$(programs))
-	@mkdir -p target/before/programs
+	@rm -rf target/before/programs && mkdir target/before/programs
 	@mv $(addprefix target/release/,$(programs)) target/before/programs
 
 .PHONY: clients
