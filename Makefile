@@ -63,9 +63,13 @@ compiled-tests: pages
 # The tests of the shop run after the others. Each one starts whole services, whose time limits a crowded machine would exceed.
 of_shop := '"manifest_path":"[^"]*/(order-service|seckill-demo)/Cargo.toml'
 
+# Tests keep their stores and databases in memory, if there are 4 GiB of room. On a disk that compilers and image builders write to,
+# one sync can take longer than a client waits. A killed process keeps its page cache anyway, and power cuts are simulated.
+in_memory = $(shell [ "$$(df --output=avail /dev/shm 2>/dev/null | tail -n 1)" -gt 4194304 ] 2>/dev/null && echo TMPDIR=/dev/shm)
+
 .PHONY: run-tests
 run-tests:
-	@export BUILT_PROGRAMS=$(CURDIR)/target/debug; status=0; \
+	@export $(in_memory) BUILT_PROGRAMS=$(CURDIR)/target/debug; status=0; \
 	RUST_TEST_THREADS=6 .ci/run-tests <(grep -Ev $(of_shop) target/tests.json) $(ARGS) || status=1; \
 	RUST_TEST_THREADS=4 .ci/run-tests <(grep -E $(of_shop) target/tests.json) $(ARGS) || status=1; \
 	exit $$status
@@ -80,7 +84,7 @@ check: ## Format, lints and the tests that need no other process; use it after e
 	cargo clippy $(with_faults) --all-targets -- -D warnings
 	cargo test $(with_faults) --lib --test '*' --no-run --message-format=json-render-diagnostics >target/check.json
 	@grep -E '"manifest_path":"[^"]*/($(in_process))/' target/check.json >target/in-process.json
-	@RUST_TEST_THREADS=6 .ci/run-tests target/in-process.json $(ARGS)
+	@$(in_memory) RUST_TEST_THREADS=6 .ci/run-tests target/in-process.json $(ARGS)
 
 # The first line sees the programs as they ship, without the features of the tests. With the examples, cargo gives the libraries of
 # others the features that they have in the second line, and looks at them once. Lints take what the tests leave of the processors.
@@ -152,7 +156,7 @@ test-pages: redis nginx node browser pages ## Drives Chromium through the pages;
 
 .PHONY: browser-tests
 browser-tests:
-	cd $(web) && BUILT_PROGRAMS=$(CURDIR)/target/$(PROGRAMS) npm test --silent -- $(ARGS)
+	cd $(web) && $(in_memory) BUILT_PROGRAMS=$(CURDIR)/target/$(PROGRAMS) npm test --silent -- $(ARGS)
 
 .PHONY: pictures
 pictures: ## Lets the tests make the README's pictures anew

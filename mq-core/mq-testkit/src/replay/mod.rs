@@ -37,7 +37,8 @@ impl Setting {
         let checks = self.max_checks();
         format!(
             "brokerName=broker-a\nmessageDelayLevel=1s 2s 3s 4s 5s 6s 7s 8s 9s 10s 20s 30s 1m 2m 3m 4m 5m 6m\n\
-             transactionTimeOut=1000\ntransactionCheckInterval=1000\ntransactionCheckMax={checks}\n"
+             transactionTimeOut=1000\ntransactionCheckInterval=1000\ntransactionCheckMax={checks}\n\
+             mappedFileSizeCommitLog=67108864\n"
         )
     }
 

@@ -5,6 +5,9 @@ use std::process::{Command, Stdio};
 use mq_testkit::process::mq_binary;
 use serde_json::Value;
 
+/// The laboratory's brokers have log files of 1 GiB, which take seconds to reserve in memory.
+const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
+
 /// Runs one scenario to its end and reads its figures.
 fn bench(arguments: &[&str]) -> Value {
     let output = Command::new(env!("CARGO_BIN_EXE_bench"))
@@ -24,7 +27,7 @@ fn number(report: &Value, pointer: &str) -> f64 {
 
 #[test]
 fn a_suite_measures_the_floor_and_both_flush_modes_and_leaves_nothing_behind() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
     let suite = bench(&["suite", "--count", "100", "--dir", directory.path().to_str().expect("a plain path")]);
     let rows: Vec<String> = suite
         .as_array()
@@ -42,7 +45,7 @@ fn a_suite_measures_the_floor_and_both_flush_modes_and_leaves_nothing_behind() {
 
 #[test]
 fn timers_wait_through_a_restart_and_their_cost_is_reported() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
     let dir = directory.path().to_str().expect("a plain path");
     let report = bench(&["timers", "--count", "500", "--rest", "0.1", "--dir", dir]);
     assert_eq!(number(&report, "/timers"), 500.0);

@@ -77,7 +77,8 @@ fn kill_under_load(test: &str, kills: u32, configuration: &str) {
 async fn a_kill_takes_back_no_offset_that_its_journal_has() {
     let directory = TempDir::new().unwrap();
     // The table is saved at each start, and then only after an hour.
-    let mut mq = MqProcess::new(directory.path(), "flushConsumerOffsetInterval=3600000\n").unwrap();
+    let configuration = "mappedFileSizeCommitLog=16777216\nflushConsumerOffsetInterval=3600000\n";
+    let mut mq = MqProcess::new(directory.path(), configuration).unwrap();
     mq.start().unwrap();
     let names = mq.name_server.to_string();
     let producer = Producer::builder(&names).group("writers").build().await.unwrap();
