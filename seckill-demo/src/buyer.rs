@@ -1,16 +1,24 @@
 //! Buys in a flash sale as a browser does: solves a challenge, gets a ticket for the proof, and posts the purchase. Everybody in this
 //! project who buys uses it.
 
+use std::sync::LazyLock;
+use std::thread::available_parallelism;
+
 use altcha::Challenge;
 use order_service::platform::http::Problem;
 use reqwest::{Client, RequestBuilder};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use thiserror::Error;
+use tokio::sync::Semaphore;
 
 use crate::admission::proofs;
 use crate::admission::tickets::Ticket;
 use crate::purchases::Bought;
+
+/// Limits the proofs that a process solves at once to its processors. A crowd with a thread for each buyer would leave the shop
+/// on the same machine no time to answer.
+static SOLVERS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, usize::from)));
 
 #[derive(Debug, Error)]
 pub enum BuyerError {
@@ -55,6 +63,7 @@ impl Buyer {
 
     pub async fn proof(&self) -> Result<String, BuyerError> {
         let challenge: Challenge = answer(self.http.get(format!("{}/challenge", self.sale_url))).await?;
+        let _turn = SOLVERS.acquire().await;
         let solving = tokio::task::spawn_blocking(|| proofs::solve(challenge));
         solving.await.ok().flatten().ok_or(BuyerError::Unsolved)
     }
