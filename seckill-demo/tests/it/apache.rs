@@ -7,6 +7,7 @@ use tokio::process::Command;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_walk_of_the_demo_passes_on_apaches_broker_with_one_other_address() {
+    let _alone = crate::MACHINE.lock().await;
     workspace_binary("order-service").unwrap();
     let apache = ApacheCluster::start("mappedFileSizeCommitLog=67108864", &events::TOPICS).await.unwrap();
     let mut up = Command::new(workspace_binary("seckill-demo").unwrap());

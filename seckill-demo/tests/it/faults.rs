@@ -16,6 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_shop_does_what_each_fault_switch_expects() {
+    let _alone = crate::MACHINE.lock().await;
     let [.., program] = tokio::task::spawn_blocking(programs).await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");

@@ -14,3 +14,7 @@ mod load;
 mod sale;
 mod shop;
 mod soak;
+
+/// Held by each test that runs a whole shop in processes, or lets a crowd buy at once. Two of these together leave each other so
+/// little of two processors that sends time out.
+static MACHINE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

@@ -27,6 +27,7 @@ fn soak(program: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> (Outp
 
 #[test]
 fn thirty_seconds_of_kills_lose_double_and_strand_nothing() {
+    let _alone = crate::MACHINE.blocking_lock();
     let [.., program] = programs();
     let (output, text) = soak(&program, &["--minutes", "0.5"], &[]);
     assert!(output.status.success(), "{text}");
