@@ -197,7 +197,27 @@ fn every_planted_bug_has_its_place_in_the_sources() {
 }
 
 mod proof {
+    use std::path::Path;
+
     use super::*;
+
+    /// Some bugs only do harm if a kill hits between two steps, which not every half minute has.
+    const SEEDS: u32 = 6;
+
+    /// Soaks until the checker names the harm of this bug. Returns the seed and the checker's line.
+    fn first_violation(program: &Path, bug: &Bug) -> (u32, String) {
+        let mut texts = String::new();
+        for seed in 1..=SEEDS {
+            let arguments = ["--minutes", "0.5", "--seed", &seed.to_string(), "--settle-minutes", "1"];
+            let (output, text) = soak(program, &arguments, &[(VARIABLE, bug.name)]);
+            if let Some(violation) = text.lines().find(|line| line.contains(bug.found)) {
+                assert_eq!(output.status.code(), Some(1), "{text}");
+                return (seed, violation.trim().to_owned());
+            }
+            texts += &text;
+        }
+        panic!("{} is not found:\n{texts}", bug.name);
+    }
 
     #[test]
     #[ignore = "`make proof`: it compiles a copy of the sources"]
@@ -214,12 +234,8 @@ mod proof {
         }
         let mut table = Vec::new();
         for bug in &BUGS {
-            let arguments = ["--minutes", "0.5", "--seed", "1", "--settle-minutes", "1"];
-            let (output, text) = soak(&directory.join("seckill-demo"), &arguments, &[(VARIABLE, bug.name)]);
-            let violation = text.lines().find(|line| line.contains(bug.found));
-            let violation = violation.unwrap_or_else(|| panic!("{} is not found:\n{text}", bug.name));
-            assert_eq!(output.status.code(), Some(1), "{text}");
-            table.push(format!("{:<19} {}", bug.name, violation.trim()));
+            let (seed, violation) = first_violation(&directory.join("seckill-demo"), bug);
+            table.push(format!("{:<19} seed {seed}: {violation}", bug.name));
         }
         report::show(
             "60 proof 4 soak",
