@@ -83,9 +83,10 @@ impl Broker {
             warn!(committed = %self.store.safe(), %end, "the master waits until minInSyncReplicas have all of its log");
             let _ = self.durability.safe.subscribe().wait_for(|safe| *safe >= end).await;
             self.role_work
-                .spawn_blocking(move || broker.begin_to_lead())
+                .spawn_blocking(move || broker.read_rest_of_log())
                 .await
                 .expect("reading the log does not panic")?;
+            self.note_leading();
         }
         Ok(self.loops_of_leading())
     }
@@ -99,7 +100,7 @@ impl Broker {
     }
 
     /// Unregisters on `leaving`, before the last connection ends, so that clients can go to other brokers.
-    fn registration(self: &Arc<Self>, leaving: CancellationToken) -> Loops {
+    pub(crate) fn registration(self: &Arc<Self>, leaving: CancellationToken) -> Loops {
         let mut loops = Loops::until(leaving, self);
         loops.task("registration", |broker, leaving| {
             registration::run(
@@ -112,7 +113,7 @@ impl Broker {
         loops
     }
 
-    fn loops_of_every_node(self: &Arc<Self>) -> Loops {
+    pub(crate) fn loops_of_every_node(self: &Arc<Self>) -> Loops {
         let mut loops = Loops::until(CancellationToken::new(), self);
         loops.thread("flushing", &self.durability.flush_bell, Self::flush_on_demand);
         loops.task("loading and saving of transactions", transactions::run);
@@ -126,7 +127,7 @@ impl Broker {
     }
 
     /// If two nodes ran these loops for one log, messages would be delivered twice.
-    fn loops_of_leading(self: &Arc<Self>) -> Loops {
+    pub(crate) fn loops_of_leading(self: &Arc<Self>) -> Loops {
         let mut loops = Loops::until(CancellationToken::new(), self);
         let bells = &self.leading.bells;
         loops.task("checkback", checkback::run);
@@ -143,7 +144,7 @@ impl Broker {
     }
 
     /// Writes everything in memory to disk.
-    fn close(&self) -> Result<(), RunError> {
+    pub(crate) fn close(&self) -> Result<(), RunError> {
         transactions::save(self);
         let saved = self.save_offsets();
         self.store.close()?;
@@ -152,7 +153,7 @@ impl Broker {
 }
 
 /// Loops that end together, on request or when this is dropped.
-struct Loops {
+pub(crate) struct Loops {
     broker: Arc<Broker>,
     stop: CancellationToken,
     /// Threads cannot wait for `stop`. Each ends by its bell.
@@ -185,7 +186,7 @@ impl Loops {
     }
 
     /// Completes when all loops have ended.
-    async fn end(mut self) {
+    pub(crate) async fn end(mut self) {
         self.signal();
         for (what, running) in std::mem::take(&mut self.running) {
             if let Err(error) = running.await {

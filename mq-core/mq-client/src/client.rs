@@ -3,6 +3,7 @@
 //! Producers and consumers make one for themselves, or share one. Knows nothing of how messages are sent or consumed.
 
 mod asked;
+mod failover;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::Future;
@@ -20,6 +21,7 @@ use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{HeartbeatResponse, UnregisterClient};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +36,8 @@ use crate::remoting::{Connection, Inbound, OnPause, Pool};
 use crate::route::Routes;
 use crate::trace::{Tracer, WeakTracer};
 use crate::unique_key::UniqueKeys;
+
+pub(crate) use failover::{Repeat, Sending, hold_left, pause_before_repeat};
 
 /// How often the client looks for topics that do not exist yet.
 const MISSING_ROUTE_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,6 +108,8 @@ pub(crate) struct Inner {
     /// What each broker offers beyond Apache's brokers.
     capabilities: Mutex<HashMap<ByteString, ByteString>>,
     reconnecting: Mutex<BTreeSet<ByteString>>,
+    /// Wakes the task that asks the name servers for the masters of replica groups.
+    doubts_masters: Arc<Notify>,
     me: Weak<Inner>,
     closed: CancellationToken,
 }
@@ -123,6 +129,8 @@ pub(crate) trait GroupMember: Send + Sync {
     fn heartbeat(&self) -> ConsumerData;
     /// Called when a member joined or left the group.
     fn members_changed(&self);
+    /// Called when a replica group has a new master, which may lack the newest offsets and locks.
+    fn master_changed(self: Arc<Self>) {}
     /// Moves the consumer to other offsets, because an operator reset them (code 220).
     fn reset(self: Arc<Self>, offsets: QueueOffsets);
     /// Returns the consumer's positions in a topic (code 221).
@@ -164,6 +172,7 @@ impl Client {
                 consumers: Mutex::default(),
                 capabilities: Mutex::default(),
                 reconnecting: Mutex::default(),
+                doubts_masters: Arc::default(),
                 me: me.clone(),
                 closed: CancellationToken::new(),
                 options,
@@ -173,6 +182,7 @@ impl Client {
         let route_interval = inner.options.route_interval;
         tokio::spawn(beat(Arc::downgrade(&inner), inner.closed.clone(), heartbeat_interval));
         tokio::spawn(keep_routes(Arc::downgrade(&inner), inner.closed.clone(), route_interval));
+        tokio::spawn(failover::Watch::of(&inner).run());
         Ok(Self(inner))
     }
 
@@ -265,6 +275,11 @@ impl Inner {
         let masters: Vec<_> = routes.iter().flatten().flat_map(|route| route.masters()).collect();
         let heard = self.capabilities.lock();
         !masters.is_empty() && masters.iter().all(|it| heard.contains_key(*it) && self.pool.existing(it).is_some())
+    }
+
+    /// Says whether the broker answered a heartbeat without this capability, as Apache's brokers do.
+    pub(crate) fn is_known_to_lack(&self, address: &str, capability: &str) -> bool {
+        self.capabilities.lock().get(address).is_some_and(|list| list.split(',').all(|name| name.trim() != capability))
     }
 
     pub(crate) async fn register_consumer(&self, group: ByteString, consumer: Weak<dyn GroupMember>) {
@@ -371,7 +386,8 @@ impl Inner {
     fn close_unrouted(&self) {
         let known = self.routes.addresses(true);
         for connection in self.pool.live() {
-            if !known.contains(connection.address()) {
+            // An operator's request may go to a replica that no route names.
+            if !known.contains(connection.address()) && connection.longest_wait().is_none() {
                 self.pool.forget(connection.address());
             }
         }
@@ -383,7 +399,12 @@ impl Inner {
             return;
         }
         while !self.closed.is_cancelled() && self.routes.addresses(true).contains(&address) {
-            if self.connection_by(&address, Instant::now() + RECONNECT_ROUND).await.is_ok() {
+            let leader = self.routes.leader_for(&address);
+            let is_connected = tokio::select! {
+                connected = self.connection_by(&address, Instant::now() + RECONNECT_ROUND) => connected.is_ok(),
+                _ = self.routes.next_leader(&address, leader.as_ref()) => false,
+            };
+            if is_connected {
                 tracing::info!(%address, "connected again");
                 break;
             }

@@ -70,6 +70,12 @@ impl CallError {
         }
     }
 
+    /// Says whether a change of master causes such an error, so that the next master may serve the request.
+    pub(crate) fn may_be_failover(&self) -> bool {
+        matches!(self, Self::Request(RequestError::Connect { .. } | RequestError::Lost { .. }))
+            || self.code() == Some(response::SERVICE_NOT_AVAILABLE)
+    }
+
     /// Returns the response code, if there was an answer.
     #[must_use]
     pub fn code(&self) -> Option<i32> {

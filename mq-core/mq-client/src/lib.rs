@@ -16,6 +16,7 @@ mod client;
 mod consumer;
 mod error;
 pub mod explain;
+mod masters;
 mod message;
 mod names;
 mod producer;
@@ -26,8 +27,8 @@ mod trace;
 mod unique_key;
 
 pub use admin::{
-    Admin, DeadLetters, GroupProgress, Leftovers, Master, QueueProgress, QueueReset, ResendError, Resent, ResetTo,
-    TopicSettings,
+    Admin, Controller, DeadLetters, GroupProgress, Leftovers, LogDifference, Master, QueueProgress, QueueReset,
+    ResendError, Resent, ResetTo, TopicSettings,
 };
 pub use client::{Client, ClientOptions, own_ip_facing};
 pub use consumer::{

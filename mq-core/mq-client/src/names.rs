@@ -1,5 +1,6 @@
 //! Asks the name servers one after the other until one answers, beginning with the last one that did.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,15 +11,18 @@ use mq_protocol::ByteString;
 use mq_protocol::body::{ClusterInfo, TopicRoute};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
+use mq_protocol::group::MasterEpochs;
 use mq_protocol::header::GetRouteInfo;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::error::{CallError, ClientError, RouteError};
 use crate::remoting::{Connection, Inbound, OnPause, Pool, json_body};
 
 /// For this time, a name server that did not answer is asked only after all others.
 const BACK_OFF: Duration = Duration::from_secs(30);
+/// A name server that takes longer than this is passed over, and gets its whole timeout only if no other one helps.
+const FIRST_TRY: Duration = Duration::from_millis(500);
 
 pub(crate) struct NameServers {
     addresses: Vec<ByteString>,
@@ -53,14 +57,21 @@ impl NameServers {
         &self.addresses[0]
     }
 
-    pub(crate) async fn route(&self, topic: &ByteString) -> Result<TopicRoute, RouteError> {
+    pub(crate) fn addresses(&self) -> &[ByteString] {
+        &self.addresses
+    }
+
+    pub(crate) async fn route(&self, topic: &ByteString) -> Result<(TopicRoute, MasterEpochs), RouteError> {
         let header = GetRouteInfo { topic: topic.clone(), accept_standard_json_only: Some(true) };
         let command = Command::request_with(request::GET_ROUTEINFO_BY_TOPIC, &header);
         let names = || self.addresses.join(";");
         match self.call(&command).await {
-            Ok(answer) => json_body("route", self.first(), command.code, &answer).map_err(|last| {
-                RouteError::NoNameServer { topic: topic.clone(), names: names(), last: Box::new(last) }
-            }),
+            Ok(answer) => match json_body("route", self.first(), command.code, &answer) {
+                Ok(route) => Ok((route, MasterEpochs::of(&answer))),
+                Err(last) => {
+                    Err(RouteError::NoNameServer { topic: topic.clone(), names: names(), last: Box::new(last) })
+                }
+            },
             Err(last) if last.code() == Some(response::TOPIC_NOT_EXIST) => {
                 Err(RouteError::NoTopic { topic: topic.clone(), names: names() })
             }
@@ -74,6 +85,17 @@ impl NameServers {
         json_body("cluster", self.first(), command.code, &answer)
     }
 
+    /// Asks one name server for its brokers. If it answers, other requests go to it first.
+    pub(crate) async fn cluster_at(&self, index: usize) -> Result<(ClusterInfo, MasterEpochs), CallError> {
+        let address = &self.addresses[index];
+        let code = request::GET_BROKER_CLUSTER_INFO;
+        let answer = self.ask(address, Command::request(code)).await;
+        let answer = answer.inspect_err(|_| self.failed_at.lock()[index] = Some(Instant::now()))?;
+        self.last_good.store(index, Ordering::Relaxed);
+        self.failed_at.lock()[index] = None;
+        Ok((json_body("cluster", address, code, &answer)?, MasterEpochs::of(&answer)))
+    }
+
     /// Asks the name servers in turn, beginning with the last one that answered. If one says that a topic does not
     /// exist, the others are asked as well, except those that did not answer a moment ago.
     pub(crate) async fn call(&self, command: &Command) -> Result<Command, CallError> {
@@ -82,11 +104,19 @@ impl NameServers {
         let (backing_off, ready): (Vec<usize>, Vec<usize>) = in_turn.partition(|at| self.backs_off(*at));
         let mut refused = None;
         let mut failed = None;
-        for at in ready.into_iter().chain(backing_off) {
+        let is_hurried = self.addresses.len() > 1 && self.timeout > FIRST_TRY;
+        let mut turns: VecDeque<_> = ready.into_iter().chain(backing_off).map(|at| (at, is_hurried)).collect();
+        while let Some((at, is_hurried)) = turns.pop_front() {
             if refused.is_some() && self.backs_off(at) {
                 continue;
             }
-            match self.ask(&self.addresses[at], command.clone()).await {
+            let asking = self.ask(&self.addresses[at], command.clone());
+            let answer = if is_hurried { timeout(FIRST_TRY, asking).await } else { Ok(asking.await) };
+            let Ok(answer) = answer else {
+                turns.push_back((at, false));
+                continue;
+            };
+            match answer {
                 Ok(answer) => {
                     self.last_good.store(at, Ordering::Relaxed);
                     return Ok(answer);
@@ -119,7 +149,7 @@ impl NameServers {
         self.failed_at.lock()[at].is_some_and(|since| since.elapsed() < BACK_OFF)
     }
 
-    async fn ask(&self, address: &ByteString, command: Command) -> Result<Command, CallError> {
+    pub(crate) async fn ask(&self, address: &ByteString, command: Command) -> Result<Command, CallError> {
         let connection = self.pool.get(address, OnPause::Fail).await?;
         let answer = connection.call(command, self.timeout).await;
         if matches!(answer, Err(CallError::Request(_))) {

@@ -7,12 +7,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mq_protocol::ByteString;
-use mq_protocol::body::{MASTER_ID, MessageQueue, TopicRoute, perm};
+use mq_protocol::body::{BrokerData, ClusterInfo, MASTER_ID, MessageQueue, TopicRoute, perm};
+use mq_protocol::group::MasterEpochs;
 use mq_protocol::topic::AUTO_CREATE;
 use parking_lot::RwLock;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::RouteError;
+use crate::masters::{Leader, Masters};
 use crate::names::NameServers;
 use crate::random;
 
@@ -106,6 +109,19 @@ impl Route {
         self.brokers.iter().filter_map(|(name, members)| Some((name.as_ref(), members.get(&MASTER_ID)?)))
     }
 
+    /// Says whether a broker name has slaves only. It may get a master soon.
+    pub(crate) fn lacks_a_master(&self) -> bool {
+        self.brokers.values().any(|members| !members.contains_key(&MASTER_ID))
+    }
+
+    /// Returns this route with the brokers' addresses as `correct` changes them. `None`: it changes nothing.
+    fn corrected(&self, seeded: bool, correct: impl Fn(&mut BrokerData)) -> Option<Arc<Self>> {
+        let mut broker_datas = self.source.broker_datas.clone();
+        broker_datas.iter_mut().for_each(correct);
+        (broker_datas != self.source.broker_datas)
+            .then(|| Arc::new(Self::new(&self.topic, TopicRoute { broker_datas, ..self.source.clone() }, seeded)))
+    }
+
     /// Says whether a send that fails on this broker can go to another one.
     pub(crate) fn has_other_writable(&self, broker: &str) -> bool {
         self.writable.iter().any(|queue| queue.broker_name != broker)
@@ -129,11 +145,21 @@ pub(crate) struct Routes {
     seeded: RwLock<HashMap<ByteString, (Arc<Route>, Instant)>>,
     /// Topics that the client keeps looking for, although they may not exist yet.
     wanted: RwLock<BTreeSet<ByteString>>,
+    /// Locked before `known` and `seeded`.
+    masters: RwLock<Masters>,
+    changes: watch::Sender<()>,
 }
 
 impl Routes {
     pub(crate) fn new(names: NameServers) -> Self {
-        Self { names, known: RwLock::default(), seeded: RwLock::default(), wanted: RwLock::default() }
+        Self {
+            names,
+            known: RwLock::default(),
+            seeded: RwLock::default(),
+            wanted: RwLock::default(),
+            masters: RwLock::default(),
+            changes: watch::Sender::new(()),
+        }
     }
 
     pub(crate) fn names(&self) -> &NameServers {
@@ -180,7 +206,7 @@ impl Routes {
     /// more.
     pub(crate) async fn refresh(&self, topic: &ByteString) -> Result<Arc<Route>, RouteError> {
         match self.names.route(topic).await {
-            Ok(source) => Ok(self.learn(topic, source)),
+            Ok((source, epochs)) => Ok(self.with_newest_masters(source, &epochs, |source| self.learn(topic, source))),
             Err(error) => self.known(topic).ok_or(error),
         }
     }
@@ -193,18 +219,119 @@ impl Routes {
         let route = Arc::new(Route::new(topic, source, false));
         known.insert(topic.clone(), route.clone());
         self.seeded.write().remove(topic);
+        self.changes.send_replace(());
         route
     }
 
+    /// Takes the masters of replica groups from a route that a name server sent, unless newer ones are known. `keep` gets
+    /// the route with the newest, and no master changes until it has stored the route.
+    fn with_newest_masters(
+        &self,
+        mut source: TopicRoute,
+        epochs: &MasterEpochs,
+        keep: impl FnOnce(TopicRoute) -> Arc<Route>,
+    ) -> Arc<Route> {
+        self.hear(source.broker_datas.iter(), epochs);
+        let masters = self.masters.read();
+        source.broker_datas.iter_mut().for_each(|broker| masters.correct(broker, Instant::now()));
+        keep(source)
+    }
+
+    /// Takes the masters from a name server's list of all brokers. It ignores brokers that no route has.
+    pub(crate) fn learn_masters(&self, cluster: &ClusterInfo, epochs: &MasterEpochs) {
+        let routes = self.all();
+        let is_routed =
+            |broker: &&BrokerData| routes.iter().any(|route| route.brokers.contains_key(&broker.broker_name));
+        self.hear(cluster.broker_addr_table.values().filter(is_routed), epochs);
+    }
+
+    /// Puts reported masters into every route: that of a replica group, and that of a broker name which had none.
+    fn hear<'b>(&self, reported: impl Iterator<Item = &'b BrokerData>, epochs: &MasterEpochs) {
+        let now = Instant::now();
+        let has_master = |broker: &BrokerData| broker.broker_addrs.contains_key(&MASTER_ID);
+        let reported: BTreeMap<&str, &BrokerData> =
+            reported.filter(|broker| has_master(broker)).map(|broker| (broker.broker_name.as_str(), broker)).collect();
+        let mut masters = self.masters.write();
+        let before = masters.leaders();
+        for (name, broker) in &reported {
+            masters.hear(broker, epochs.0.get(*name).copied(), now);
+        }
+        let is_changed = masters.leaders() != before;
+        if !is_changed && !self.lack_a_master() {
+            return;
+        }
+        self.correct_all(|broker| {
+            if let Some(reported) = reported.get(broker.broker_name.as_str()).filter(|_| !has_master(broker)) {
+                broker.broker_addrs.clone_from(&reported.broker_addrs);
+            }
+            masters.correct(broker, now);
+        });
+        if is_changed {
+            self.changes.send_replace(());
+        }
+    }
+
+    fn correct_all(&self, correct: impl Fn(&mut BrokerData)) {
+        let mut known = self.known.write();
+        let mut seeded = self.seeded.write();
+        let known = known.values_mut().map(|route| (route, false));
+        for (route, is_seeded) in known.chain(seeded.values_mut().map(|(route, _)| (route, true))) {
+            if let Some(corrected) = route.corrected(is_seeded, &correct) {
+                *route = corrected;
+            }
+        }
+    }
+
+    fn all(&self) -> Vec<Arc<Route>> {
+        let known = self.known.read();
+        known.values().chain(self.seeded.read().values().map(|(route, _)| route)).cloned().collect()
+    }
+
+    pub(crate) fn lack_a_master(&self) -> bool {
+        self.all().iter().any(|route| route.lacks_a_master())
+    }
+
+    /// Returns a receiver that wakes when a route is new or a replica group has another master.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    pub(crate) fn leaders(&self) -> BTreeMap<String, Leader> {
+        self.masters.read().leaders()
+    }
+
+    pub(crate) fn is_group(&self, broker: &str) -> bool {
+        self.masters.read().leader_of(broker).is_some()
+    }
+
+    /// Returns the master of the group that has a replica at this address. `None`: no group has one there.
+    pub(crate) fn leader_for(&self, address: &str) -> Option<Leader> {
+        self.masters.read().leader_for(address).cloned()
+    }
+
+    /// Waits until the group that has a replica at this address has another master than `known`.
+    pub(crate) async fn next_leader(&self, address: &str, known: Option<&Leader>) -> Leader {
+        let mut changes = self.changes();
+        loop {
+            if let Some(leader) = self.leader_for(address).filter(|leader| Some(leader) != known) {
+                return leader;
+            }
+            changes.changed().await.expect("`self` has the sender");
+        }
+    }
+
     async fn seed(&self, topic: ByteString, names: String) -> Result<Arc<Route>, RouteError> {
-        let source = match self.names.route(&ByteString::from_static(AUTO_CREATE)).await {
-            Ok(source) => source,
+        let (source, epochs) = match self.names.route(&ByteString::from_static(AUTO_CREATE)).await {
+            Ok(answered) => answered,
             Err(RouteError::NoTopic { .. }) => return Err(RouteError::NoTopic { topic, names }),
             Err(error) => return Err(error),
         };
-        let route = Arc::new(Route::new(&topic, source, true));
-        self.seeded.write().insert(topic, (route.clone(), Instant::now() + SEEDED_FOR));
-        Ok(route)
+        Ok(self.with_newest_masters(source, &epochs, |source| {
+            let route = Arc::new(Route::new(&topic, source, true));
+            self.seeded.write().insert(topic, (route.clone(), Instant::now() + SEEDED_FOR));
+            self.changes.send_replace(());
+            route
+        }))
     }
 
     /// Keeps this topic's route up to date from now on, even if the topic does not exist yet.
@@ -239,8 +366,11 @@ impl Routes {
         }
     }
 
-    /// Returns the master of a broker from any route that has it.
+    /// Returns the master of a broker from any route that has it. A replica group without one has its last master.
     pub(crate) fn master_of(&self, broker: &str) -> Option<ByteString> {
+        if let Some(leader) = self.masters.read().leader_of(broker) {
+            return Some(leader.address.clone());
+        }
         let known = self.known.read();
         let seeded = self.seeded.read();
         known.values().chain(seeded.values().map(|(route, _)| route)).find_map(|route| route.master(broker).cloned())

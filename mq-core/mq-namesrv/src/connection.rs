@@ -1,12 +1,16 @@
-//! One connection: reads requests and writes answers, in order. Does not know what the requests mean.
+//! One connection: reads requests and writes answers. Only an answer that waits for the controller is overtaken by later
+//! ones. Does not know what the requests mean.
 
 use std::io;
 
 use bytes::BytesMut;
+use mq_controller::Answer;
 use mq_net::{FrameReader, FrameTime, FramedStream, ReadError};
 use mq_protocol::codes::response;
+use mq_protocol::command::Command;
 use mq_protocol::frame::FrameError;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +20,8 @@ use crate::server::State;
 
 /// Answers are written at this size, so that pipelined requests for large routes do not fill the memory.
 const WRITE_AT_BYTES: usize = 256 * 1024;
+/// Requests of one connection that wait for the controller. Each holds its frame in memory.
+const MAX_WAITING: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectionError {
@@ -27,6 +33,9 @@ pub(crate) enum ConnectionError {
     Idle,
 }
 
+/// Yields each request that has waited for the controller, with its answer.
+type Waiting = JoinSet<(Command, Command)>;
+
 pub(crate) async fn serve(
     socket: TcpStream,
     id: ConnectionId,
@@ -36,17 +45,21 @@ pub(crate) async fn serve(
     let mut stream = FramedStream::new(socket, FrameTime::OF_CLIENTS);
     let mut output = BytesMut::new();
     let mut peer = Peer::new(id);
+    let mut waiting = Waiting::new();
     loop {
-        let filled = tokio::select! {
+        tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
-            filled = timeout(state.idle_timeout, stream.reader.fill()) => filled,
-        };
-        match filled.map_err(|_| ConnectionError::Idle)? {
-            Err(ReadError::Closed) => return Ok(()),
-            filled => filled?,
+            Some(done) = waiting.join_next() => {
+                let (request, answer) = done.map_err(io::Error::other)?;
+                put_answer(&request, &answer, &mut output, state);
+            }
+            filled = timeout(state.idle_timeout, stream.reader.fill()) => match filled.map_err(|_| ConnectionError::Idle)? {
+                Err(ReadError::Closed) => return Ok(()),
+                filled => filled?,
+            },
         }
         loop {
-            let answered = answer_some(&mut stream.reader, &mut output, &mut peer, state);
+            let answered = answer_some(&mut stream.reader, &mut output, &mut waiting, &mut peer, state);
             let written = timeout(state.idle_timeout, stream.writer.write_all(&output)).await;
             written.map_err(|_| ConnectionError::Idle)??;
             output.clear();
@@ -61,6 +74,7 @@ pub(crate) async fn serve(
 fn answer_some(
     input: &mut FrameReader,
     output: &mut BytesMut,
+    waiting: &mut Waiting,
     peer: &mut Peer,
     state: &State,
 ) -> Result<bool, FrameError> {
@@ -68,15 +82,28 @@ fn answer_some(
         if command.is_response() {
             continue;
         }
-        let answer = requests::answer(state, peer, &command);
-        if !command.is_oneway() {
-            answer.encode(output);
-        } else if answer.code != response::SUCCESS {
-            state.log_refused_one_way(&command, &answer);
+        match requests::answer(state, peer, &command) {
+            Answer::Now(answer) => put_answer(&command, &answer, output, state),
+            Answer::Later(answer) if waiting.len() < MAX_WAITING => {
+                waiting.spawn(async move { (command, answer.await) });
+            }
+            Answer::Later(_) => {
+                let remark =
+                    format!("{MAX_WAITING} requests of this connection wait for the controller, which is the limit");
+                put_answer(&command, &command.error(response::SYSTEM_BUSY, remark), output, state);
+            }
         }
         if output.len() >= WRITE_AT_BYTES {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+fn put_answer(request: &Command, answer: &Command, output: &mut BytesMut, state: &State) {
+    if !request.is_oneway() {
+        answer.encode(output);
+    } else if answer.code != response::SUCCESS {
+        state.log_refused_one_way(request, answer);
+    }
 }

@@ -1,6 +1,7 @@
 //! The name server. Brokers register their topics, and clients ask which brokers serve a topic.
 //!
 //! `routes` and `kv` are plain tables without a clock. `requests` translates the protocol. `connection` owns a socket.
+//! A name server may also be a node of the controller (`mq-controller`), whose requests arrive on the same port.
 
 mod connection;
 mod kv;
@@ -10,4 +11,5 @@ mod routes;
 mod server;
 mod settings;
 
+pub use mq_controller::ControllerConfig;
 pub use server::{NameServer, NamesrvConfig, SharedUptime};

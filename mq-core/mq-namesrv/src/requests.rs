@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use bytestring::ByteString;
+use mq_controller::Answer as Reply;
 use mq_protocol::body::{self, BodyError, DataVersion, KvTable, TopicList, TopicRoute};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -66,6 +67,10 @@ enum Refusal {
     NoNamespace(ByteString),
     #[error("a topic name must not be empty")]
     EmptyTopic,
+    #[error(
+        "this name server has no controller, which replica groups need; start it with `mq namesrv --controller DIR`"
+    )]
+    NoController,
     #[error(" request type {0} not supported")]
     Unsupported(i32),
 }
@@ -76,7 +81,7 @@ impl Refusal {
             Self::NoRoute(_) => response::TOPIC_NOT_EXIST,
             Self::NoKey { .. } | Self::NoNamespace(_) => response::QUERY_NOT_FOUND,
             Self::Settings(SettingsError::Forbidden(_)) => response::NO_PERMISSION,
-            Self::Unsupported(_) => response::REQUEST_CODE_NOT_SUPPORTED,
+            Self::NoController | Self::Unsupported(_) => response::REQUEST_CODE_NOT_SUPPORTED,
             _ => response::SYSTEM_ERROR,
         }
     }
@@ -107,8 +112,13 @@ impl Peer {
     }
 }
 
-pub(crate) fn answer(state: &State, peer: &mut Peer, command: &Command) -> Command {
-    dispatch(state, peer, command).unwrap_or_else(|refusal| command.error(refusal.code(), refusal.to_string()))
+pub(crate) fn answer(state: &State, peer: &mut Peer, command: &Command) -> Reply {
+    let answer = match (mq_controller::is_for_controller(command.code), &state.controller) {
+        (true, Some(controller)) => return controller.answer(mq_controller::ConnectionId(peer.connection.0), command),
+        (true, None) => Err(Refusal::NoController),
+        (false, _) => dispatch(state, peer, command),
+    };
+    Reply::Now(answer.unwrap_or_else(|refusal| command.error(refusal.code(), refusal.to_string())))
 }
 
 fn dispatch(state: &State, peer: &mut Peer, command: &Command) -> Answer {
@@ -120,7 +130,7 @@ fn dispatch(state: &State, peer: &mut Peer, command: &Command) -> Answer {
         request::BROKER_HEARTBEAT => heartbeat(state, command),
         request::GET_BROKER_CLUSTER_INFO => {
             peer.knows_a_broker = true;
-            ok(command, state.routes.lock().clusters().to_json())
+            clusters(state, command)
         }
         request::GET_BROKER_MEMBER_GROUP => members(state, command),
         request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => {
@@ -198,6 +208,14 @@ fn add_topic(state: &State, command: &Command) -> Answer {
     ok(command, Bytes::new())
 }
 
+fn clusters(state: &State, command: &Command) -> Answer {
+    let routes = state.routes.lock();
+    let clusters = routes.clusters();
+    let epochs = routes.epochs(clusters.broker_addr_table.values());
+    drop(routes);
+    ok(command, clusters.to_json()).map(|answer| epochs.add_to(answer))
+}
+
 fn route(state: &State, peer: &mut Peer, command: &Command) -> Answer {
     let GetRouteInfo { topic, accept_standard_json_only } = command.header()?;
     let known = state.routes.lock().route(&topic);
@@ -208,7 +226,8 @@ fn route(state: &State, peer: &mut Peer, command: &Command) -> Answer {
     let order_topic_conf = state.kv.get(ORDER_TOPICS, &topic).filter(|_| ordered);
     let route = in_zone(TopicRoute { order_topic_conf, ..route }, command);
     let version = if accept_standard_json_only == Some(true) { i32::MAX } else { command.version };
-    ok(command, route.to_json(version))
+    let epochs = state.routes.lock().epochs(&route.broker_datas);
+    ok(command, route.to_json(version)).map(|answer| epochs.add_to(answer))
 }
 
 /// The route for a consumer whose topic does not exist yet. Such a consumer knows no broker, sends no heartbeat, and

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use mq_protocol::body::{BrokerData, ClusterInfo, DataVersion, MASTER_ID, QueueData, TopicConfig, TopicRoute, perm};
+use mq_protocol::group::MasterEpochs;
+use mq_protocol::ids::Epoch;
 
 /// Queues of the retry topic that a broker creates for a new group.
 const RETRY_QUEUES: u32 = 1;
@@ -125,18 +127,18 @@ impl Routes {
         if !known && registration.topics.len() == 1 {
             return Err(RegisterError::SingleTopicFirst(broker.name.clone()));
         }
-        let rival = self.rival_of(broker);
+        let rival = self.rival_of(&registration);
         let held = self.brokers.entry(broker.name.clone()).or_default();
         // A slave that became the master keeps one entry.
         held.broker_addrs.retain(|id, addr| *id == broker.id || *addr != broker.addr);
-        held.broker_addrs.insert(broker.id, broker.addr.clone());
+        let takes_over = held.broker_addrs.insert(broker.id, broker.addr.clone()).as_ref() != Some(&broker.addr);
         held.broker_name.clone_from(&broker.name);
         held.cluster.clone_from(&broker.cluster);
         held.zone_name.clone_from(&registration.zone);
         held.enable_acting_master = registration.acting_master;
         let smallest = held.broker_addrs.keys().next() == Some(&broker.id);
         if broker.id == MASTER_ID || (registration.acting_master && smallest) {
-            self.take_topics(&registration, !known);
+            self.take_topics(&registration, takes_over);
         }
         self.alive.insert(key(broker), self.live_broker(&registration, connection, now));
         let is_slave = registration.broker.id != MASTER_ID;
@@ -145,13 +147,15 @@ impl Routes {
     }
 
     /// Finds the broker that replaced this one since its last registration. A broker that restarts at another address
-    /// replaces a dead one and keeps the place. Two live brokers replace each other again and again.
-    fn rival_of(&self, broker: &Identity) -> Option<Rival> {
+    /// replaces a dead one and keeps the place. Two live brokers replace each other again and again. The master
+    /// of a newer epoch has no rival.
+    fn rival_of(&self, registration: &Registration) -> Option<Rival> {
+        let broker = &registration.broker;
         let held = self.brokers.get(&broker.name)?;
         let rival = held.broker_addrs.get(&broker.id).filter(|holder| **holder != broker.addr)?;
         let has_registered = self.alive.get(&key(broker)).is_some_and(|before| before.broker == *broker);
-        let is_alive = self.alive.contains_key(&(held.cluster.clone(), rival.clone()));
-        (has_registered && is_alive).then(|| Rival {
+        let holder = self.alive.get(&(held.cluster.clone(), rival.clone()))?;
+        (has_registered && holder.version.state_version >= registration.version.state_version).then(|| Rival {
             name: broker.name.clone(),
             id: broker.id,
             addr: broker.addr.clone(),
@@ -267,9 +271,8 @@ impl Routes {
     pub(crate) fn unregister(&mut self, broker: &Identity) {
         self.alive.remove(&key(broker));
         let Some(held) = self.brokers.get_mut(&broker.name) else { return };
-        if held.broker_addrs.get(&broker.id) == Some(&broker.addr) {
-            held.broker_addrs.remove(&broker.id);
-        }
+        // A replica changes its id with its role. A row under its other id would never expire.
+        held.broker_addrs.retain(|_, addr| *addr != broker.addr);
         if held.broker_addrs.is_empty() {
             self.brokers.remove(&broker.name);
             let rows = &mut self.rows;
@@ -333,6 +336,16 @@ impl Routes {
             clusters.cluster_addr_table.entry(broker.cluster.clone()).or_default().push(name.clone());
         }
         clusters
+    }
+
+    /// The epochs of the replica groups among these brokers. The master of a group registers its epoch as the state version.
+    pub(crate) fn epochs<'b>(&self, brokers: impl IntoIterator<Item = &'b BrokerData>) -> MasterEpochs {
+        let epoch = |broker: &BrokerData| {
+            let master = self.alive.get(&(broker.cluster.clone(), broker.broker_addrs.get(&MASTER_ID)?.clone()))?;
+            let epoch = u64::try_from(master.version.state_version).ok().filter(|epoch| *epoch > 0)?;
+            Some((broker.broker_name.clone(), Epoch(epoch)))
+        };
+        MasterEpochs(brokers.into_iter().filter_map(epoch).collect())
     }
 
     pub(crate) fn broker(&self, name: &str) -> Option<&BrokerData> {

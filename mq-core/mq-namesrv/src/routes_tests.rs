@@ -223,3 +223,76 @@ fn brokers_and_topics_are_limited_and_make_room_when_they_go() {
     routes.unregister(&identity("b", 0, "b:1"));
     assert_eq!(routes.rows, 2);
 }
+
+/// A replica of the group `a` registers with the epoch as its state version.
+fn replica(id: u64, addr: &str, epoch: i64) -> Registration {
+    let version = DataVersion { state_version: epoch, ..DataVersion::default() };
+    Registration { version, ..registration(identity("a", id, addr), 0, &["T", "U"]) }
+}
+
+/// The master of epoch 1 is paused at `old:1` (connection 1). Its slave at `new:1` has become the master of epoch 2.
+fn after_failover() -> Routes {
+    let mut routes = Routes::new(EXPIRY, 1_000, 1_000_000);
+    routes.register(replica(0, "old:1", 1), ConnectionId(1), seconds(0)).expect("the old master");
+    routes.register(replica(2, "new:1", 1), ConnectionId(2), seconds(0)).expect("its slave");
+    routes.register(replica(0, "new:1", 2), ConnectionId(2), seconds(100)).expect("the new master");
+    routes
+}
+
+fn addresses(routes: &Routes) -> Vec<(u64, String)> {
+    routes.route("T").expect("a route").broker_datas[0].broker_addrs.clone().into_iter().collect()
+}
+
+#[test]
+fn nothing_that_an_old_master_does_late_removes_the_new_one() {
+    type Event = (&'static str, fn(&mut Routes));
+    let events: [Event; 4] = [
+        ("registration", |routes| {
+            let refused = routes.register(replica(0, "old:1", 1), ConnectionId(1), seconds(101));
+            assert!(matches!(refused, Err(RegisterError::Outdated { .. })));
+        }),
+        ("unregistration", |routes| routes.unregister(&identity("a", 0, "old:1"))),
+        ("closed connection", |routes| assert_eq!(routes.connection_closed(ConnectionId(1)).len(), 1)),
+        ("expiry", |routes| assert_eq!(routes.expire(seconds(121)).len(), 1)),
+    ];
+    for (name, event) in events {
+        let mut routes = after_failover();
+        event(&mut routes);
+        assert_eq!(addresses(&routes), [(0, "new:1".into())], "{name}");
+    }
+}
+
+#[test]
+fn a_master_that_registers_under_its_replica_id_gives_up_id_0() {
+    let mut routes = after_failover();
+    routes.register(replica(1, "old:1", 2), ConnectionId(1), seconds(101)).expect("the old master follows");
+    assert_eq!(addresses(&routes), [(0, "new:1".into()), (1, "old:1".into())]);
+    routes.register(replica(2, "new:1", 2), ConnectionId(2), seconds(102)).expect("the new master steps down");
+    assert_eq!(addresses(&routes), [(1, "old:1".into()), (2, "new:1".into())]);
+}
+
+#[test]
+fn a_replica_that_unregisters_under_its_former_id_leaves_no_row_behind() {
+    let mut routes = after_failover();
+    routes.register(replica(1, "old:1", 2), ConnectionId(1), seconds(101)).expect("the old master follows");
+    routes.unregister(&identity("a", 0, "old:1"));
+    assert_eq!(addresses(&routes), [(0, "new:1".into())]);
+}
+
+#[test]
+fn a_master_that_is_elected_again_has_no_rival() {
+    let registered = after_failover().register(replica(0, "old:1", 3), ConnectionId(1), seconds(101));
+    assert_eq!(registered, Ok(Registered::default()));
+}
+
+#[test]
+fn a_new_master_brings_its_topics_although_it_has_registered_their_version_as_a_slave() {
+    let mut routes = after_failover();
+    let read_only = |id| Registration {
+        topics: ["T", "U"].map(|topic| (topic.to_owned(), TopicConfig::new(topic, 4, perm::READ))).into(),
+        ..replica(id, "old:1", 3)
+    };
+    routes.register(read_only(1), ConnectionId(1), seconds(101)).expect("as a slave");
+    routes.register(read_only(0), ConnectionId(1), seconds(102)).expect("as the master");
+    assert_eq!(perm_of(&routes, "T"), Some(perm::READ));
+}

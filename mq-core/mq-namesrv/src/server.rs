@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use mq_controller::{Controller, ControllerConfig};
 use mq_net::{LogThrottle, max_connections};
 use mq_protocol::command::Command;
 use parking_lot::Mutex;
@@ -44,6 +45,8 @@ pub struct NamesrvConfig {
     pub max_topics: usize,
     /// The file of the key-value configuration. `None`: it is only in memory.
     pub kv_config_path: Option<PathBuf>,
+    /// Makes this name server a node of the controller, which replica groups need.
+    pub controller: Option<ControllerConfig>,
     pub uptime: SharedUptime,
 }
 
@@ -57,6 +60,7 @@ impl Default for NamesrvConfig {
             max_brokers: 1_000,
             max_topics: 1_000_000,
             kv_config_path: None,
+            controller: None,
             uptime: system_uptime(),
         }
     }
@@ -83,6 +87,7 @@ pub(crate) struct State {
     pub(crate) routes: Mutex<Routes>,
     pub(crate) kv: KvTable,
     pub(crate) settings: Settings,
+    pub(crate) controller: Option<Arc<Controller>>,
     pub(crate) uptime: SharedUptime,
     pub(crate) idle_timeout: Duration,
     scan_interval: Duration,
@@ -108,6 +113,7 @@ impl NameServer {
                 settings,
                 routes: Mutex::new(Routes::new(config.broker_expiry, config.max_brokers, config.max_topics)),
                 kv: KvTable::open(config.kv_config_path)?,
+                controller: config.controller.map(Controller::open).transpose()?,
                 uptime: config.uptime,
                 idle_timeout: config.idle_timeout,
                 scan_interval: config.scan_interval,
@@ -118,8 +124,18 @@ impl NameServer {
         })
     }
 
-    /// Serves until `shutdown`, then closes every connection.
+    /// Serves until `shutdown`, then closes every connection. It ends with an error if its controller fails.
     pub async fn run(self, listener: TcpListener, shutdown: CancellationToken) -> io::Result<()> {
+        let shutdown = shutdown.child_token();
+        let control = async {
+            let Some(controller) = self.state.controller.clone() else { return Ok(()) };
+            controller.run(shutdown.clone()).await.inspect_err(|_| shutdown.cancel())
+        };
+        let (controlled, ()) = tokio::join!(control, self.accept(listener, &shutdown));
+        controlled
+    }
+
+    async fn accept(&self, listener: TcpListener, shutdown: &CancellationToken) {
         let tasks = TaskTracker::new();
         let refused = LogThrottle::default();
         tasks.spawn(expire_brokers(Arc::clone(&self.state), shutdown.clone()));
@@ -130,7 +146,7 @@ impl NameServer {
             };
             match accepted {
                 Ok((stream, peer)) => match Arc::clone(&self.state.connections).try_acquire_owned() {
-                    Ok(permit) => self.serve(stream, permit, &tasks, &shutdown),
+                    Ok(permit) => self.serve(stream, permit, &tasks, shutdown),
                     Err(_) => {
                         if let Some(suppressed) = refused.count() {
                             tracing::warn!(%peer, suppressed, "connections are refused: the limit of connections is reached");
@@ -145,7 +161,6 @@ impl NameServer {
         }
         tasks.close();
         tasks.wait().await;
-        Ok(())
     }
 
     fn serve(
@@ -160,6 +175,9 @@ impl NameServer {
         let id = ConnectionId(state.next_connection.fetch_add(1, Ordering::Relaxed));
         tasks.spawn(async move {
             let end = connection::serve(stream, id, &state, &shutdown).await;
+            if let Some(controller) = &state.controller {
+                controller.connection_closed(mq_controller::ConnectionId(id.0));
+            }
             let gone = state.routes.lock().connection_closed(id);
             if let Err(error) = end {
                 tracing::warn!(connection = id.0, %error, "connection closed");

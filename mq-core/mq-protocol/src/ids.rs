@@ -41,6 +41,26 @@ number! {
     /// Milliseconds since the Unix epoch.
     UnixMillis(i64)
 }
+number! {
+    /// A replica's number in its group, from 1. The controller never gives one twice.
+    ReplicaId(u64)
+}
+number! {
+    /// Counts the masters that a replica group has had.
+    Epoch(u64)
+}
+number! {
+    /// Counts the changes of a replica group's state.
+    GroupVersion(u64)
+}
+number! {
+    /// Counts a replica's registrations at the controller.
+    StartNumber(u64)
+}
+number! {
+    /// A random number in a replica's store directory, by which the controller recognises the directory.
+    DirectoryToken(u64)
+}
 
 impl LogOffset {
     pub const ZERO: Self = Self(0);

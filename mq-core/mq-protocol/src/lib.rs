@@ -11,6 +11,7 @@ pub mod command;
 pub mod compression;
 pub mod ext;
 pub mod frame;
+pub mod group;
 pub mod header;
 pub mod ids;
 pub mod java;

@@ -4,6 +4,8 @@ use crate::codes::response;
 
 /// Begins the remark of a refused request that may still take effect. Its code is one after which clients try again.
 pub const IN_DOUBT: &str = "[IN_DOUBT]";
+/// Begins the remark of a name server that knows the controller's leader. A space and the leader's address follow.
+pub const ASK_THE_LEADER: &str = "this name server does not lead the controller; ask";
 
 /// A sentence without its full stop. The server's own remark follows it.
 #[must_use]
@@ -64,6 +66,23 @@ pub fn meaning(code: i32) -> &'static str {
         response::FLOW_CONTROL => "the server limits the rate of these requests; send them slower",
         response::ILLEGAL_OPERATION => "the present state does not allow it",
         response::GO_AWAY => "the server is stopping; connect to another one",
+        response::CONTROLLER_FENCED_MASTER_EPOCH => "the replica group has a newer master",
+        response::CONTROLLER_FENCED_SYNC_STATE_SET_EPOCH => "the replica group has a newer in-sync set",
+        response::CONTROLLER_INVALID_MASTER => "the sender is not the master of its replica group",
+        response::CONTROLLER_INVALID_REPLICAS => "the controller does not know one of these replicas",
+        response::CONTROLLER_MASTER_NOT_AVAILABLE => "no replica of the in-sync set can be the master now",
+        response::CONTROLLER_INVALID_REQUEST => "the controller rejects the request",
+        response::CONTROLLER_BROKER_NOT_ALIVE => "the controller gets no heartbeat from that replica; start it",
+        response::CONTROLLER_NOT_LEADER => {
+            "this name server does not lead the controller; ask another one, and check that most of them run"
+        }
+        response::CONTROLLER_BROKER_METADATA_NOT_EXIST => "the controller has no such replica group; check its name",
+        response::CONTROLLER_INVALID_CLEAN_BROKER_METADATA => "the controller cannot forget that replica",
+        response::CONTROLLER_BROKER_NEED_TO_BE_REGISTERED => "the replica has to register at the controller first",
+        response::CONTROLLER_MASTER_STILL_EXIST => "the replica group keeps the master that it has",
+        response::CONTROLLER_ELECT_MASTER_FAILED => "that replica has not become the master",
+        response::CONTROLLER_ALTER_SYNC_STATE_SET_FAILED => "the controller has not changed the in-sync set",
+        response::CONTROLLER_BROKER_ID_INVALID => "another replica of the group has this id",
         response::USER_NOT_EXIST => "there is no such user",
         response::POLICY_NOT_EXIST => "there is no such access policy",
         _ => "the response code is unknown",

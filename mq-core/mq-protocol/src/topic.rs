@@ -8,6 +8,8 @@ pub const OP_HALF: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
 /// Parked half messages: 15 checks did not settle them, or there was no client to ask.
 pub const CHECK_MAX_TIME: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
 pub const TIMER: &str = "rmq_sys_wheel_timer";
+/// The control records of a replica group: what its replicas have to know besides messages.
+pub const CONTROL: &str = "rmq_sys_checkback_state";
 pub const TRACE: &str = "RMQ_SYS_TRACE_TOPIC";
 pub const SELF_TEST: &str = "SELF_TEST_TOPIC";
 pub const BENCHMARK: &str = "BenchmarkTest";
@@ -40,7 +42,7 @@ pub const MAX_RETRY_TOPIC_BYTES: usize = 255;
 pub const MAX_GROUP_BYTES: usize = 120;
 
 /// Topics that a client must not write to directly.
-const NOT_WRITABLE: [&str; 7] = [SCHEDULE, TIMER, HALF, OP_HALF, CHECK_MAX_TIME, SELF_TEST, OFFSET_MOVED];
+const NOT_WRITABLE: [&str; 8] = [SCHEDULE, TIMER, CONTROL, HALF, OP_HALF, CHECK_MAX_TIME, SELF_TEST, OFFSET_MOVED];
 /// The cluster's name follows.
 const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
 

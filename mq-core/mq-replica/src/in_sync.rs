@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use mq_protocol::ids::LogOffset;
 
+use crate::progress::Progress;
+
 /// Limit of remembered ends of syncs. Beyond it, the newest syncs are committed together.
 const MAX_ENDS: usize = 4096;
 
@@ -36,29 +38,6 @@ pub(crate) struct InSync {
     slaves: BTreeMap<SocketAddr, Progress>,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Progress {
-    pub(crate) acknowledged: LogOffset,
-    /// A durable mark that the slave has yet to acknowledge, and since when.
-    owed: Option<(LogOffset, Duration)>,
-    keeps_up: bool,
-}
-
-impl Progress {
-    pub(crate) fn lag(&self, now: Duration) -> Duration {
-        self.owed.map_or(Duration::ZERO, |(_, since)| now.saturating_sub(since))
-    }
-
-    fn review(&mut self, durable: LogOffset, max_lag: Duration, now: Duration) {
-        let is_late = self.lag(now) > max_lag;
-        let has_paid = self.owed.take_if(|(mark, _)| *mark <= self.acknowledged).is_some();
-        self.keeps_up = self.acknowledged >= durable || !is_late && (self.keeps_up || has_paid);
-        if self.acknowledged < durable {
-            self.owed.get_or_insert((durable, now));
-        }
-    }
-}
-
 impl InSync {
     pub(crate) fn new(rules: Rules, committed: LogOffset) -> Self {
         let (ends, slaves) = Default::default();
@@ -67,7 +46,7 @@ impl InSync {
 
     /// Notes how much of the log a slave has. Its first word adds it. It counts from the next [`InSync::decide`].
     pub(crate) fn heard(&mut self, from: SocketAddr, acknowledged: LogOffset) {
-        let slave = self.slaves.entry(from).or_insert(Progress { acknowledged, owed: None, keeps_up: false });
+        let slave = self.slaves.entry(from).or_insert(Progress::at(acknowledged));
         slave.acknowledged = slave.acknowledged.max(acknowledged);
     }
 

@@ -64,7 +64,7 @@ async fn send(
         // Without new bytes, the frame is a heartbeat.
         let _ = timeout(HEARTBEAT, durable.wait_for(|durable| *durable > at)).await;
         master.decide(|_| ());
-        let bytes = read(&master.store, at).await?;
+        let bytes = read(&master.store, at, master.store.durable()).await?;
         master.note_sent(slave, at, bytes.len());
         let (start, size) = (at.0.to_be_bytes(), (bytes.len() as u32).to_be_bytes());
         output.write_all_buf(&mut Buf::chain(&start[..], &size[..]).chain(&bytes[..])).await?;
@@ -72,15 +72,15 @@ async fn send(
     }
 }
 
-/// Reads the bytes of the next frame. Those that may come from the disk are read on another thread.
-async fn read(store: &Store, at: LogOffset) -> Result<Bytes, LinkError> {
-    LinkError::check_end(at, store.min(), store.durable())?;
+/// Reads the bytes of the next frame, which ends at `end` at the latest. Those that may come from the disk are read on another thread.
+pub(crate) async fn read(store: &Store, at: LogOffset, end: LogOffset) -> Result<Bytes, LinkError> {
+    LinkError::check_end(at, store.min(), end)?;
+    let range = at..end.min(at.plus(FRAME_BYTES as u64));
     if store.end() <= at.plus(HOT_BYTES) && store.is_record_compared(at) {
-        return Ok(store.durable_bytes(at, FRAME_BYTES)?);
+        return Ok(store.log_bytes(range)?);
     }
     let store = store.clone();
-    let loaded =
-        spawn_blocking(move || store.durable_bytes(at, FRAME_BYTES).map(|bytes| Bytes::copy_from_slice(&bytes)));
+    let loaded = spawn_blocking(move || store.log_bytes(range).map(|bytes| Bytes::copy_from_slice(&bytes)));
     Ok(loaded.await.map_err(io::Error::other)??)
 }
 

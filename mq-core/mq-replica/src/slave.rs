@@ -1,32 +1,26 @@
-//! The slave's side: it joins the master's frames to whole records, stores them, and acknowledges what is on its disk.
+//! The slave's side: it stores the master's frames, and acknowledges what is on its disk.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, BytesMut};
 use mq_protocol::body::{FollowingStatus, ReplicationStatus};
 use mq_protocol::ids::LogOffset;
 use mq_store::{Clock, Store};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::info;
 
-use crate::durable;
 use crate::rate::Rate;
-use crate::wire::{FRAME_BYTES, HEARTBEAT, LinkError, MAX_FRAME_BYTES, heard};
-
-/// Limit of received bytes that wait for the disk, because each of their messages takes memory until then.
-const MAX_UNSYNCED_BYTES: u64 = 32 << 20;
-const READ_BYTES: usize = 256 << 10;
+use crate::receiver::{READ_BYTES, Receiver};
+use crate::wire::{HEARTBEAT, LinkError, heard};
 
 pub struct Slave {
     store: Store,
     clock: Arc<dyn Clock>,
-    durable: watch::Receiver<LogOffset>,
+    receiver: Receiver,
     status: Mutex<(FollowingStatus, Rate)>,
 }
 
@@ -34,7 +28,12 @@ impl Slave {
     /// The store must have been opened with [`mq_store::Options::is_copy`].
     pub fn new(store: Store, clock: Arc<dyn Clock>) -> Arc<Self> {
         let status = FollowingStatus { problem: Some("it has not found its master yet".into()), ..Default::default() };
-        Arc::new(Self { durable: durable::watch(&store), status: Mutex::new((status, Rate::default())), store, clock })
+        Arc::new(Self {
+            receiver: Receiver::new(store.clone()),
+            status: Mutex::new((status, Rate::default())),
+            store,
+            clock,
+        })
     }
 
     /// Copies the log from a master's port for slaves, until the connection ends. The caller has made sure that this log is
@@ -56,8 +55,7 @@ impl Slave {
 
     /// Completes once the log is durable up to `end`.
     pub async fn synced_to(&self, end: LogOffset) {
-        // The store has the sender, so it lives as long as this slave.
-        let _ = self.durable.clone().wait_for(|_| self.store.durable() >= end).await;
+        self.receiver.synced_to(end).await;
     }
 
     async fn acknowledge(&self, mut output: impl AsyncWrite + Unpin) -> Result<Infallible, LinkError> {
@@ -70,37 +68,13 @@ impl Slave {
     }
 
     async fn receive(&self, mut input: BufReader<impl AsyncRead + Unpin>) -> Result<Infallible, LinkError> {
-        // Bytes that are not stored yet, and their place in the log.
-        let (mut joined, mut start) = (BytesMut::new(), LogOffset::ZERO);
+        let mut joined = self.receiver.joined();
         loop {
             let (at, size) = heard(async { Ok((LogOffset(input.read_u64().await?), input.read_u32().await?)) }).await?;
-            if joined.is_empty() {
-                start = at;
-            }
-            let expected = start.plus(joined.len() as u64);
-            if at != expected {
-                return Err(LinkError::FrameMisplaced { at, expected });
-            }
-            read_body(&mut input, size, &mut joined).await?;
+            joined.read(&mut input, at, size).await?;
             self.note_read(size as usize, self.clock.uptime());
-            // Frames that arrived together are written together.
-            if input.buffer().is_empty() || joined.len() >= FRAME_BYTES {
-                (start, joined) = self.store_whole(start, joined)?;
-                self.synced_to(LogOffset(self.store.end().0.saturating_sub(MAX_UNSYNCED_BYTES))).await;
-            }
+            joined.store_if_due(&input).await?;
         }
-    }
-
-    /// Stores the whole records, and returns the rest with its place.
-    fn store_whole(&self, mut at: LogOffset, bytes: BytesMut) -> Result<(LogOffset, BytesMut), LinkError> {
-        let mut bytes = bytes.freeze();
-        while !bytes.is_empty()
-            && let taken @ 1.. = self.store.receive(at, &bytes)?
-        {
-            bytes.advance(taken);
-            at = at.plus(taken as u64);
-        }
-        Ok((at, bytes.into()))
     }
 
     fn note_read(&self, bytes: usize, now: Duration) {
@@ -131,18 +105,4 @@ impl Slave {
         };
         ReplicationStatus { ha_client_runtime_info, ..ReplicationStatus::default() }
     }
-}
-
-async fn read_body(input: &mut (impl AsyncRead + Unpin), size: u32, into: &mut BytesMut) -> Result<(), LinkError> {
-    if size > MAX_FRAME_BYTES {
-        return Err(LinkError::FrameTooLarge(size));
-    }
-    into.reserve(size as usize);
-    let mut room = into.limit(size as usize);
-    while room.has_remaining_mut() {
-        if heard(input.read_buf(&mut room)).await? == 0 {
-            return Err(LinkError::Closed);
-        }
-    }
-    Ok(())
 }

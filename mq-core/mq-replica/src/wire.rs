@@ -8,7 +8,7 @@
 use std::io;
 use std::time::Duration;
 
-use mq_protocol::ids::LogOffset;
+use mq_protocol::ids::{Epoch, LogOffset};
 use mq_store::{ReadError, ReceiveError};
 use tokio::time::timeout;
 
@@ -28,8 +28,8 @@ pub enum LinkError {
     Closed,
     #[error(transparent)]
     Io(io::Error),
-    #[error("nothing has arrived for {MAX_SILENCE:?}")]
-    Silent,
+    #[error("nothing has arrived for {0:?}")]
+    Silent(Duration),
     #[error("a frame has {0} bytes, the limit is {MAX_FRAME_BYTES}; is this the master's haListenPort?")]
     FrameTooLarge(u32),
     #[error("a frame begins at log offset {at} instead of {expected}")]
@@ -45,6 +45,19 @@ pub enum LinkError {
     Ahead { end: LogOffset, master_end: LogOffset },
     #[error("the slave acknowledges log offset {acknowledged}, but was only sent the log below {sent}")]
     NeverSent { acknowledged: LogOffset, sent: LogOffset },
+    #[error("the frame at log offset {0} does not match its checksum")]
+    FrameDamaged(LogOffset),
+    #[error("another connection of the same slave has replaced this one")]
+    Replaced,
+    #[error("it leads epoch {0}")]
+    OtherEpoch(Epoch),
+    #[error("the master refuses this replica: {0}")]
+    Refused(String),
+    #[error(
+        "the master's log differs from log offset {cut} on, and this replica has committed bytes up to {visible}: an operator has \
+         accepted their loss, or this is another group's directory; keep it if its last messages matter, and start with an empty one"
+    )]
+    Parted { cut: LogOffset, visible: LogOffset },
     #[error("the log cannot be read: {0}")]
     Read(#[from] ReadError),
     #[error("the master's bytes cannot be stored: {0}")]
@@ -59,6 +72,8 @@ impl LinkError {
             self,
             Self::TooOld { .. }
                 | Self::Ahead { .. }
+                | Self::Refused(_)
+                | Self::Parted { .. }
                 | Self::Receive(ReceiveError::SegmentBytes { .. } | ReceiveError::QueueOffset { .. })
         )
     }
@@ -81,5 +96,12 @@ impl From<io::Error> for LinkError {
 
 /// Waits for something from the other side.
 pub(crate) async fn heard<T>(read: impl Future<Output = io::Result<T>>) -> Result<T, LinkError> {
-    Ok(timeout(MAX_SILENCE, read).await.map_err(|_| LinkError::Silent)??)
+    heard_within(MAX_SILENCE, read).await
+}
+
+pub(crate) async fn heard_within<T>(
+    limit: Duration,
+    read: impl Future<Output = io::Result<T>>,
+) -> Result<T, LinkError> {
+    Ok(timeout(limit, read).await.map_err(|_| LinkError::Silent(limit))??)
 }

@@ -2,11 +2,13 @@
 
 use std::path::PathBuf;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use mq_broker::Host;
 
 use crate::admin::{AdminOptions, ExplainOptions};
 use crate::bench::BenchOptions;
+use crate::cluster::ClusterCommand;
 use crate::doctor::DoctorOptions;
 use crate::store::StoreCommand;
 
@@ -19,6 +21,9 @@ pub(crate) const NAMESRV_PORT: u16 = 9876;
 pub struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// End at once when stdin closes. `mq up --nodes` starts its children with this flag.
+    #[arg(long, hide = true)]
+    pub(crate) end_with_parent: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -27,7 +32,7 @@ pub(crate) enum Command {
     Namesrv(NamesrvOptions),
     /// Starts a broker.
     Broker(BrokerOptions),
-    /// Starts a name server and a broker in one process.
+    /// Starts a name server and a broker in one process, or a replica group with --nodes 3.
     Up(UpOptions),
     /// Shows and changes what running brokers have: topics, groups, offsets, messages, transactions, settings.
     Admin(AdminOptions),
@@ -35,6 +40,8 @@ pub(crate) enum Command {
     Explain(ExplainOptions),
     /// Checks ports, disk, limits and kernel settings of this machine, and says how to fix them.
     Doctor(DoctorOptions),
+    /// Begins a replica group on the directory of a stopped broker, or takes a directory out of its group.
+    Cluster(ClusterCommand),
     /// Verifies and repairs the store of a stopped broker.
     Store(StoreCommand),
     /// Puts load on any RocketMQ broker and measures throughput and latency.
@@ -52,6 +59,15 @@ pub(crate) struct NamesrvOptions {
     /// The file that keeps the key-value configuration [default: kept in memory only].
     #[arg(long, value_name = "FILE")]
     pub(crate) kv_config: Option<PathBuf>,
+    /// Also be a node of the controller, which elects the masters of replica groups. It keeps its file in this directory.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) controller: Option<PathBuf>,
+    /// All name servers of the controller, this one included, `host:port` each, separated by `;` [default: this one alone].
+    #[arg(long, value_name = "ADDRESSES", requires = "controller")]
+    pub(crate) peers: Option<String>,
+    /// The `host:port` at which peers and tools reach this name server [default: from --bind and --port].
+    #[arg(long, value_name = "ADDRESS", requires = "controller")]
+    pub(crate) advertise: Option<String>,
     #[command(flatten)]
     pub(crate) exposure: Exposure,
 }
@@ -74,6 +90,10 @@ pub(crate) struct UpOptions {
     /// The name server's port; 0 means any free port.
     #[arg(long, default_value_t = NAMESRV_PORT)]
     pub(crate) namesrv_port: u16,
+    /// With 3 or 5, start so many name servers and replicas as child processes. The name servers' ports count up by 1, and the
+    /// replicas' by 10.
+    #[arg(long, default_value = "1", value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|count| count.parse::<usize>()))]
+    pub(crate) nodes: usize,
     #[command(flatten)]
     pub(crate) exposure: Exposure,
 }
@@ -119,7 +139,9 @@ mod tests {
         queryMsgByUniqueKey queryMsgByOffset queryMsgTraceById checkMsgSendRT sendMsgStatus brokerStatus \
         brokerConsumeStats getBrokerConfig updateBrokerConfig cleanExpiredCQ deleteExpiredCommitLog cleanUnusedTopic \
         resetMasterFlushOffset queryCq statsAll clusterList clusterRT producer producerConnection consumerConnection \
-        getNamesrvConfig updateNamesrvConfig updateKvConfig deleteKvConfig wipeWritePerm addWritePerm haStatus";
+        getNamesrvConfig updateNamesrvConfig updateKvConfig deleteKvConfig wipeWritePerm addWritePerm haStatus \
+        getSyncStateSet getBrokerEpoch getControllerMetaData electMaster cleanBrokerMetadata getControllerConfig \
+        updateControllerConfig";
 
     /// Finds the command that `line` names, and checks its flags. Arguments may be missing.
     fn named(line: &str) -> Result<clap::Command, String> {

@@ -22,6 +22,9 @@ pub(crate) fn broker(config: &BrokerConfig, address: &str) {
     if config.name_servers.is_empty() {
         say("registered   nowhere: no name server is given (-n), so clients cannot find this broker");
     }
+    if config.replication.in_group {
+        return say("role         replica of a group: a send is answered once it is on the disks of the in-sync set");
+    }
     let (id, port) = (config.replication.broker_id, config.port_for_slaves());
     match config.replication.role {
         BrokerRole::AsyncMaster if config.replication.wanted_replicas.max(config.replication.min_replicas) > 1 => {

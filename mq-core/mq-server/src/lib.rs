@@ -4,9 +4,11 @@ mod admin;
 mod arguments;
 mod banner;
 mod bench;
+mod cluster;
 mod doctor;
 mod listen;
 mod metrics;
+mod nodes;
 mod operators;
 mod output;
 mod parts;
@@ -21,13 +23,17 @@ use arguments::Command;
 
 /// Runs until the work is done or a signal asks to stop.
 pub fn run(arguments: Arguments) -> Result<()> {
+    if arguments.end_with_parent {
+        nodes::end_with_parent();
+    }
     match arguments.command {
         Command::Namesrv(options) => block_on(parts::name_server(&options)),
         Command::Broker(options) => block_on(parts::broker(&options)),
-        Command::Up(options) => block_on(parts::up(&options)),
+        Command::Up(options) => block_on(nodes::up(&options)),
         Command::Admin(options) => block_on(admin::run(&options)),
         Command::Explain(options) => block_on(admin::explain(&options)),
         Command::Doctor(options) => doctor::run(&options),
+        Command::Cluster(command) => cluster::run(&command),
         Command::Store(command) => store::run(&command),
         Command::Bench(options) => bench::run(&options),
     }

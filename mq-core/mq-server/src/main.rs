@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use mq_server::Arguments;
 use tracing::Level;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 /// mimalloc returns memory sooner than the system's allocator and costs a third less per message.
@@ -39,7 +39,12 @@ fn log_to_stderr() {
     let wanted = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse().ok());
     let colour = std::io::stderr().is_terminal();
     let lines = tracing_subscriber::fmt().with_max_level(Level::TRACE).with_ansi(colour).with_writer(std::io::stderr);
-    lines.finish().with(wanted.unwrap_or_else(|| Targets::new().with_default(Level::INFO))).init();
+    let mut levels: Targets = wanted.unwrap_or_else(|| Targets::new().with_default(Level::INFO));
+    // openraft logs ten errors a second about a peer that is down. The controller logs what an operator needs.
+    if !levels.iter().any(|(target, _)| target.starts_with("openraft")) {
+        levels = levels.with_target("openraft", LevelFilter::OFF);
+    }
+    lines.finish().with(levels).init();
 }
 
 /// Forbids pages of 2 MiB. The allocator asks for them, and one small buffer keeps a whole page in use: a broker would take

@@ -1,4 +1,5 @@
-//! The broker's HTTP port. It serves metrics for Prometheus (`GET /metrics`) and the API of `operators`.
+//! The broker's HTTP port. It serves metrics for Prometheus (`GET /metrics`) and the API of `operators`. `GET /master`
+//! succeeds on a master only, for load balancers and addresses that move.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Back-off after an error of the listener, such as a full descriptor table.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Returns the broker of this process. `None`: a replica has closed its store for a moment.
+pub(crate) type OpenBroker = Arc<dyn Fn() -> Option<Arc<Broker>> + Send + Sync>;
+
 #[derive(Clone)]
 struct ScrapeState {
     broker: Arc<Broker>,
@@ -39,10 +43,8 @@ struct ScrapeState {
 }
 
 /// Serves until `shutdown`, which also cuts off requests in progress.
-pub(crate) async fn serve(broker: Arc<Broker>, listener: TcpListener, shutdown: CancellationToken) {
-    let state = ScrapeState { broker, scrapes: Arc::new(Semaphore::new(MAX_SCRAPES)) };
-    let operators = crate::operators::routes(Arc::clone(&state.broker));
-    let router = Router::new().route("/metrics", get(scrape)).with_state(state).merge(operators);
+pub(crate) async fn serve(broker: OpenBroker, listener: TcpListener, shutdown: CancellationToken) {
+    let scrapes = Arc::new(Semaphore::new(MAX_SCRAPES));
     let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let accepted = tokio::select! {
@@ -61,7 +63,7 @@ pub(crate) async fn serve(broker: Arc<Broker>, listener: TcpListener, shutdown: 
             debug!(%peer, limit = MAX_CONNECTIONS, "too many connections to the metrics port; this one is closed");
             continue;
         };
-        let router = router.clone().layer(Extension(peer));
+        let router = routes(broker(), scrapes.clone()).layer(Extension(peer));
         let stop = shutdown.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -71,6 +73,17 @@ pub(crate) async fn serve(broker: Arc<Broker>, listener: TcpListener, shutdown: 
             drop(place);
         });
     }
+}
+
+fn routes(broker: Option<Arc<Broker>>, scrapes: Arc<Semaphore>) -> Router {
+    let Some(broker) = broker else {
+        return Router::new().fallback(async || (StatusCode::SERVICE_UNAVAILABLE, "the store is not open; try again"));
+    };
+    let role =
+        if broker.leads() { (StatusCode::OK, "master") } else { (StatusCode::SERVICE_UNAVAILABLE, "not the master") };
+    let operators = crate::operators::routes(Arc::clone(&broker));
+    let own = Router::new().route("/metrics", get(scrape)).route("/master", get(async move || role));
+    own.with_state(ScrapeState { broker, scrapes }).merge(operators)
 }
 
 async fn answer(socket: TcpStream, router: Router) {

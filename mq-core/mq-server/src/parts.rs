@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mq_broker::{Broker, BrokerConfig, BrokerRole, Listeners};
-use mq_namesrv::{NameServer, NamesrvConfig};
+use mq_broker::{Broker, BrokerConfig, BrokerRole, Listeners, ReplicaNode};
+use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
 use mq_store::SystemClock;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -26,7 +26,19 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
     let shutdown = signals::shutdown()?;
     let port = reserve("name server", &options.bind, options.port, options.exposure)?;
     banner::name_server(&port.address.to_string());
-    let config = NamesrvConfig { kv_config_path: options.kv_config.clone(), ..NamesrvConfig::default() };
+    let controller = options.controller.clone().map(|directory| ControllerConfig {
+        directory,
+        address: options.advertise.clone().unwrap_or_else(|| options.bind.with_port(port.address.port())),
+        peers: options
+            .peers
+            .iter()
+            .flat_map(|list| list.split(';'))
+            .map(str::trim)
+            .filter(|peer| !peer.is_empty())
+            .map(String::from)
+            .collect(),
+    });
+    let config = NamesrvConfig { kv_config_path: options.kv_config.clone(), controller, ..NamesrvConfig::default() };
     let server = NameServer::new(config).context("the name server cannot start")?;
     let listener = port.listen()?;
     banner::say("ready");
@@ -40,12 +52,16 @@ pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
         config.apply(&format!("namesrvAddr={addresses}"))?;
     }
     let ports = Ports::reserve(&mut config, options.exposure)?;
+    if config.replication.in_group {
+        return serve_replica(config, ports, shutdown).await;
+    }
     serve(config, ports, REGISTRATION_PATIENCE, shutdown).await
 }
 
 pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     let shutdown = signals::shutdown()?;
     let mut config = settings::load(&options.store)?;
+    crate::nodes::refuse_directory_of_nodes(&config.store_root)?;
     ensure!(
         config.replication.role != BrokerRole::Slave,
         "`mq up` has a name server of its own, which knows no master: start a slave with `mq broker -n NAME_SERVER`"
@@ -69,7 +85,7 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
 }
 
 /// An address that this process can connect to.
-fn dialable(address: SocketAddr) -> SocketAddr {
+pub(crate) fn dialable(address: SocketAddr) -> SocketAddr {
     match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), address.port()),
         IpAddr::V6(ip) if ip.is_unspecified() => SocketAddr::new(Ipv6Addr::LOCALHOST.into(), address.port()),
@@ -120,6 +136,7 @@ impl Ports {
         let missing = "no slave can copy its log";
         let replication = &mut config.replication;
         let reserved = match (replication.role, replication.listen_port) {
+            _ if replication.in_group => OptionalPort::of(reserve(what, host, port, exposure)?, missing),
             (BrokerRole::Slave, _) => return Ok(None),
             (BrokerRole::AsyncMaster, None) => OptionalPort::reserve(what, host, port, exposure, missing)?,
             _ => OptionalPort::of(reserve(what, host, port, exposure)?, missing),
@@ -127,6 +144,13 @@ impl Ports {
         // Without a port it registers 0, so that no slave copies the log of another program.
         replication.listen_port = Some(reserved.address().map_or(0, |address| address.port()));
         Ok(Some(reserved))
+    }
+
+    fn say(&self, config: &BrokerConfig) {
+        banner::broker(config, &reachable_at(config, self.main.address));
+        if let Some(address) = self.metrics.as_ref().and_then(OptionalPort::address) {
+            banner::metrics(address);
+        }
     }
 
     fn listen(self) -> Result<(Listeners, Option<TcpListener>)> {
@@ -145,25 +169,46 @@ async fn serve(config: BrokerConfig, ports: Ports, registration: Duration, shutd
     let store = config.store_root.display().to_string();
     let opened = tokio::task::spawn_blocking(move || Broker::open(config, Arc::new(SystemClock))).await;
     let broker = opened.context("opening the store panicked")?.with_context(|| format!("cannot start on {store}"))?;
-    let config = broker.config();
-    banner::broker(config, &reachable_at(config, ports.main.address));
-    if let Some(address) = ports.metrics.as_ref().and_then(OptionalPort::address) {
-        banner::metrics(address);
-    }
+    ports.say(broker.config());
     let (listeners, metrics_listener) = ports.listen()?;
-    let announcement = tokio::spawn(announce(Arc::clone(&broker), registration));
+    let shared = Arc::clone(&broker);
+    let ready = announce(Arc::clone(&broker), registration);
+    let served =
+        beside(broker.run(listeners, shutdown), ready, metrics_listener, Arc::new(move || Some(shared.clone())));
+    served.await.with_context(|| format!("the broker on {store} ended"))
+}
+
+/// Runs a replica of a group until `shutdown`, or until it fails. It listens before its store is open, to relay its clients.
+async fn serve_replica(config: BrokerConfig, ports: Ports, shutdown: CancellationToken) -> Result<()> {
+    let store = config.store_root.display().to_string();
+    let node = ReplicaNode::new(config, Arc::new(SystemClock)).with_context(|| format!("cannot start on {store}"))?;
+    ports.say(node.config());
+    let (listeners, metrics_listener) = ports.listen()?;
+    let shared = Arc::clone(&node);
+    let ready = async {
+        node.opened().await;
+        banner::say("ready");
+    };
+    let served = beside(node.run(listeners, shutdown), ready, metrics_listener, Arc::new(move || shared.broker()));
+    Box::pin(served).await.with_context(|| format!("the replica on {store} ended"))
+}
+
+/// Runs `main`. Meanwhile it says when the broker is `ready`, and serves the metrics port.
+async fn beside<T>(
+    main: impl Future<Output = T>,
+    ready: impl Future<Output = ()>,
+    metrics_listener: Option<TcpListener>,
+    broker: metrics::OpenBroker,
+) -> T {
     let stop_metrics = CancellationToken::new();
-    let metrics_server = metrics_listener
-        .map(|listener| tokio::spawn(metrics::serve(Arc::clone(&broker), listener, stop_metrics.clone())));
-    let served = broker.run(listeners, shutdown).await;
-    announcement.abort();
-    stop_metrics.cancel();
-    if let Some(metrics_server) = metrics_server
-        && let Err(error) = metrics_server.await
-    {
-        tracing::error!(%error, "the metrics port failed while the broker was running");
+    let _ends_the_metrics = stop_metrics.drop_guard_ref();
+    if let Some(listener) = metrics_listener {
+        tokio::spawn(metrics::serve(broker, listener, stop_metrics.clone()));
     }
-    served.with_context(|| format!("the broker on {store} ended"))
+    tokio::select! {
+        ended = main => ended,
+        never = async { ready.await; std::future::pending().await } => never,
+    }
 }
 
 async fn announce(broker: Arc<Broker>, patience: Duration) {

@@ -60,7 +60,7 @@ pub trait Listener: Send + Sync {
 
 pub(crate) struct Core {
     pub(crate) flush_mode: FlushMode,
-    pub(crate) is_copy: bool,
+    pub(crate) is_copy: AtomicBool,
     pub(crate) rules: Arc<dyn RecordRules>,
     pub(crate) segments: Arc<Segments>,
     pub(crate) log_min_at_start: LogOffset,
@@ -105,7 +105,7 @@ impl Core {
         checksums.opened(end);
         Self {
             flush_mode: options.flush,
-            is_copy: options.is_copy,
+            is_copy: options.is_copy.into(),
             rules: options.rules.clone(),
             log_min_at_start: segments.min(),
             segments,

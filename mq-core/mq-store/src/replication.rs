@@ -1,5 +1,8 @@
 //! The part of the store's interface that masters and slaves need.
 
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::record::MIN_RECORD_BYTES;
@@ -33,14 +36,51 @@ impl Store {
         Ok(taken)
     }
 
-    /// Returns at most `most` durable bytes of one segment, from `at` on, with single wrong bytes corrected. They may end
+    /// Turns a copy into a log that takes appends. `appended` is called after each of them, on its thread. A store does this once.
+    pub fn begin_appends(&self, appended: impl Fn() + Send + Sync + 'static) {
+        assert!(self.0.appended.set(Box::new(appended)).is_ok(), "a store begins to take appends once");
+        self.0.core.is_copy.store(false, Ordering::Release);
+    }
+
+    /// Refuses appends from now on, and ends the waits for a commit.
+    pub fn end_appends(&self) {
+        self.0.core.is_copy.store(true, Ordering::Release);
+        self.0.core.marks.announce();
+    }
+
+    /// Returns true if the store refuses appends.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        self.0.core.is_copy.load(Ordering::Acquire)
+    }
+
+    /// Returns the written bytes of this range that lie in its first segment, with single wrong bytes corrected. They may end
     /// within a record. Fails if the log no longer has them.
-    pub fn durable_bytes(&self, at: LogOffset, most: usize) -> Result<Bytes, ReadError> {
+    pub fn log_bytes(&self, range: Range<LogOffset>) -> Result<Bytes, ReadError> {
+        let at = range.start;
         let segment_end = self.0.core.segments.base_of(at.0) + self.segment_bytes();
-        match self.durable().0.min(segment_end).saturating_sub(at.0).min(most as u64) {
+        match self.end().min(range.end).0.min(segment_end).saturating_sub(at.0) {
             0 => Ok(Bytes::new()),
             bytes => self.0.core.slice(at, bytes as usize),
         }
+    }
+
+    /// Returns the CRC-32 of a range of the log.
+    pub fn checksum_of(&self, range: Range<LogOffset>) -> Result<u32, ReadError> {
+        let (mut at, mut sum) = (range.start, crc32fast::Hasher::new());
+        while let bytes = self.log_bytes(at..range.end)?
+            && !bytes.is_empty()
+        {
+            sum.update(&bytes);
+            at = at.plus(bytes.len() as u64);
+        }
+        Ok(sum.finalize())
+    }
+
+    /// Returns false if the log is about to need a segment for which the disk has no room.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        !self.0.core.wants_spare() || self.0.core.segments.has_room().unwrap_or(true)
     }
 
     /// Returns the bytes of the durable record at `at`, committed or not. `None`: no record begins there.
@@ -81,5 +121,21 @@ impl Store {
     pub fn delete_topic_below(&self, topic: &str, end: LogOffset) -> Result<(), DiskError> {
         let is_used = |from| self.last_used_queue(topic, from).map(|queue| queue.is_some());
         self.0.core.delete_topic(topic, || Ok(is_used(LogOffset::ZERO)? && !is_used(end)?))
+    }
+
+    /// Returns an offset between the topic's removed messages and those that it still has. `None`: none was removed.
+    pub fn removed_below(&self, topic: &str) -> Result<Option<LogOffset>, DiskError> {
+        let queues = self.0.core.queues.of_topic(topic);
+        let mut first = self.visible();
+        for queue in &queues {
+            first = queue.entry(queue.bounds().0)?.map_or(first, |entry| first.min(entry.log_offset));
+        }
+        Ok(queues.iter().any(|queue| queue.bounds().0 > QueueOffset::ZERO).then_some(first))
+    }
+
+    /// Removes the topic's messages that lie below `end`. If it has later ones, the caller repeats this after each start.
+    pub fn forget_topic_below(&self, topic: &str, end: LogOffset) -> Result<(), DiskError> {
+        self.delete_topic_below(topic, end)?;
+        self.0.core.queues.of_topic(topic).iter().try_for_each(|queue| queue.forget_below(end))
     }
 }

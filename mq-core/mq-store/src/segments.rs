@@ -78,6 +78,15 @@ impl Segments {
         Ok(Self { backend, segment_bytes, min_free_bytes, list: RwLock::new(list), spare: Mutex::new(None) })
     }
 
+    /// Returns true if the disk has room for another segment.
+    pub(crate) fn has_room(&self) -> Result<bool, DiskError> {
+        Ok(self.fits(self.disk_usage()?))
+    }
+
+    fn fits(&self, Usage { used_bytes, limit_bytes }: Usage) -> bool {
+        limit_bytes.saturating_sub(used_bytes) >= self.segment_bytes.saturating_add(self.min_free_bytes)
+    }
+
     pub(crate) fn base_of(&self, at: u64) -> u64 {
         at - at % self.segment_bytes
     }
@@ -166,9 +175,8 @@ impl Segments {
     fn create(&self, base: u64) -> Result<Arc<Segment>, DiskError> {
         let path = path_of(base);
         // Checked first, because an allocation that fails halfway takes long and uses up space that others need.
-        let Usage { used_bytes, limit_bytes } = self.disk_usage()?;
-        let needed = self.segment_bytes.saturating_add(self.min_free_bytes);
-        if limit_bytes.saturating_sub(used_bytes) < needed {
+        let usage @ Usage { used_bytes, limit_bytes } = self.disk_usage()?;
+        if !self.fits(usage) {
             return Err(DiskFull { path: self.backend.locate(&path), used_bytes, limit_bytes }.into());
         }
         let make = || {

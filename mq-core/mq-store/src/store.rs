@@ -1,7 +1,7 @@
 //! The public interface of the store.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub(crate) struct Running {
     pub(crate) core: Arc<Core>,
     /// Woken by each append, unless flushing is asynchronous.
     flusher: Option<Thread>,
+    /// See [`Store::begin_appends`].
+    pub(crate) appended: OnceLock<Box<dyn Fn() + Send + Sync>>,
     threads: Mutex<Threads>,
     lock: Mutex<Option<LockGuard>>,
 }
@@ -71,7 +73,8 @@ impl Store {
         let report = recovered.report.clone();
         let core = Arc::new(Core::new(&options, recovered, appender, index));
         let (threads, flusher) = Threads::start(&core);
-        let running = Running { core, flusher, threads: Mutex::new(threads), lock: Mutex::new(Some(lock)) };
+        let (threads, lock) = (Mutex::new(threads), Mutex::new(Some(lock)));
+        let running = Running { core, flusher, appended: OnceLock::new(), threads, lock };
         Ok((Self(Arc::new(running)), report))
     }
 
@@ -80,12 +83,13 @@ impl Store {
     pub fn append<G: AsRef<[Message]>>(&self, groups: &[G]) -> Result<Vec<Appended>, AppendError> {
         let core = &self.0.core;
         core.check_open()?;
-        if core.is_copy {
+        if self.is_copy() {
             return Err(AppendError::IsCopy);
         }
         let appended = core.appender.append(groups, &core.queues, |end| core.marks.set_written(end))?;
         failpoints::hit("store-after-append", core);
         self.0.written();
+        self.0.appended.get().inspect(|appended| appended());
         Ok(appended)
     }
 
@@ -130,11 +134,11 @@ impl Store {
         self.0.core.queues.file_bytes()
     }
 
-    /// Waits until [`Store::safe`] has reached `up_to`.
+    /// Waits until [`Store::safe`] has reached `up_to`. A copy does not wait.
     pub fn wait_safe(&self, up_to: LogOffset, timeout: Duration) -> Result<(), WaitError> {
         let core = &self.0.core;
         let reached = || core.marks.safe() >= up_to && core.marks.visible() >= up_to;
-        core.marks.wait_until(timeout, || reached() || core.poison.get().is_some());
+        core.marks.wait_until(timeout, || reached() || core.poison.get().is_some() || self.is_copy());
         match core.poison.get() {
             _ if core.marks.safe() >= up_to => Ok(()),
             Some(poisoned) => Err(poisoned.clone().into()),

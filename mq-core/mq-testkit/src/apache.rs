@@ -15,7 +15,7 @@ use crate::cluster::{Names, create_topics};
 use crate::process::{free_ports, workspace};
 
 /// A JVM starts slowly on a busy machine with two cores.
-const START_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
 const START_ATTEMPTS: u32 = 3;
 /// Java's message for a busy port.
 const PORT_TAKEN: &str = "Address already in use";
@@ -79,29 +79,7 @@ impl ApacheBroker {
 
     /// Starts it again on the same port and store.
     pub fn restart(&mut self) -> Result<()> {
-        let jars = workspace().join("target/apache/lib");
-        if !jars.is_dir() {
-            bail!("Apache's broker is not there ({}): `make apache` fetches it", jars.display());
-        }
-        let directory = &self.options.directory;
-        std::fs::create_dir_all(directory.join("conf"))?;
-        let configuration = directory.join("broker.conf");
-        std::fs::write(&configuration, self.configuration())?;
-        let mut command = Command::new("java");
-        command
-            .arg(format!("-Xms{}", self.options.heap))
-            .arg(format!("-Xmx{}", self.options.heap))
-            .arg("-XX:MaxDirectMemorySize=1g")
-            .args(self.options.starts_fast.then_some("-XX:TieredStopAtLevel=1"))
-            .args(OPENED)
-            // The broker writes its logs below the home directory.
-            .arg(format!("-Duser.home={}", directory.display()))
-            .arg(format!("-Drocketmq.home.dir={}", directory.display()))
-            .arg("-cp")
-            .arg(format!("{}/*", jars.display()))
-            .arg("org.apache.rocketmq.broker.BrokerStartup")
-            .arg("-c")
-            .arg(&configuration);
+        let mut command = java(&self.options, "org.apache.rocketmq.broker.BrokerStartup", &self.configuration())?;
         let port = self.broker;
         self.child.start(&mut command, START_TIMEOUT, |_| Ok(TcpStream::connect(port).is_ok()))
     }
@@ -146,6 +124,33 @@ impl ApacheBroker {
     pub fn log(&self) -> String {
         self.child.log()
     }
+}
+
+/// Returns the command for one of Apache's servers, and writes its configuration file.
+pub(crate) fn java(options: &ApacheOptions, main_class: &str, configuration: &str) -> Result<Command> {
+    let jars = workspace().join("target/apache/lib");
+    if !jars.is_dir() {
+        bail!("Apache's broker is not there ({}): `make apache` fetches it", jars.display());
+    }
+    let directory = &options.directory;
+    std::fs::create_dir_all(directory.join("conf"))?;
+    let file = directory.join("broker.conf");
+    std::fs::write(&file, configuration)?;
+    let mut command = Command::new("java");
+    command
+        .arg(format!("-Xms{}", options.heap))
+        .arg(format!("-Xmx{}", options.heap))
+        .arg("-XX:MaxDirectMemorySize=1g")
+        .args(options.starts_fast.then_some("-XX:TieredStopAtLevel=1"))
+        .args(OPENED)
+        // The server writes its logs below the home directory.
+        .arg(format!("-Duser.home={}", directory.display()))
+        .arg(format!("-Drocketmq.home.dir={}", directory.display()))
+        .arg("-cp")
+        .arg(format!("{}/*", jars.display()))
+        .args([main_class, "-c"])
+        .arg(&file);
+    Ok(command)
 }
 
 /// Apache's broker with a name server and a directory of its own.

@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(10);
@@ -67,6 +67,17 @@ impl LoggedChild {
             self.child = None;
         }
         Ok(ended)
+    }
+
+    /// Returns true if it has ended although nobody stopped or killed it.
+    pub(crate) fn has_died(&self) -> bool {
+        let only_look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let has_exited = |child| matches!(waitid(WaitId::Pid(Pid::from_child(child)), only_look), Ok(Some(_)));
+        self.child.as_ref().is_some_and(has_exited)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(self.child.as_ref().context("it does not run")?), signal)?)
     }
 
     /// Stops it with SIGTERM and returns its exit status.

@@ -8,6 +8,7 @@ mod child;
 pub mod cluster;
 pub mod crash;
 pub mod database;
+pub mod group;
 pub mod page;
 pub mod pair;
 pub mod planting;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use cargo_metadata::Message;
+use parking_lot::Mutex;
 
 use crate::process::{TEST_FEATURES, workspace};
 
@@ -84,6 +85,10 @@ fn read(file: &str) -> String {
 /// When the copy cannot be made or does not compile.
 #[must_use]
 pub fn build(place: &str, files: Vec<(&'static str, String)>, command: &[&str], cargo_target: [&str; 2]) -> PathBuf {
+    // All copies share their compiled crates, and cargo goes by the times of files. If another copy were built between the writing
+    // and the building of this one, cargo would take its crates for these.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _turn = BUILDING.lock();
     let target = workspace().join("target");
     let copy = target.join(place).join("sources");
     let _ = fs::remove_dir_all(&copy);

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::check_journal::{Anchor, CheckJournal};
 use crate::driver::{Inner, State};
 use crate::end::{EndError, EndRequest, Ended};
-use crate::engine::{Counters, Half, Input, Rules, Schedule};
+use crate::engine::{Count, Counters, Half, Input, Rules, Schedule};
 use crate::half::{HalfError, NewHalf, QUEUE};
 use crate::history::Who;
 use crate::outcomes::TopicOutcomes;
@@ -250,10 +250,13 @@ impl Coordinator {
         self.0.checked([(half, result, Who::Broker)]);
     }
 
-    /// Takes the results of many checks, with the clients that were asked.
-    pub fn check_results(&self, results: impl IntoIterator<Item = (HalfOffset, CheckResult, Option<ClientId>)>) {
+    /// Takes the results of many checks, with the clients that were asked. Returns the counts that are worth keeping.
+    pub fn check_results(
+        &self,
+        results: impl IntoIterator<Item = (HalfOffset, CheckResult, Option<ClientId>)>,
+    ) -> Vec<(HalfOffset, Count)> {
         let who = |client: Option<ClientId>| client.map_or(Who::Broker, Who::Client);
-        self.0.checked(results.into_iter().map(|(half, result, client)| (half, result, who(client))));
+        self.0.checked(results.into_iter().map(|(half, result, client)| (half, result, who(client))))
     }
 
     /// Changes the schedule. A check that is planned already keeps its time, and the one after it follows the new schedule.

@@ -6,7 +6,7 @@ use mq_store::ReadError;
 
 use crate::coordinator::Coordinator;
 use crate::driver::State;
-use crate::engine::Input;
+use crate::engine::{Count, Input};
 use crate::half::QUEUE;
 use crate::replay::{Replay, says_something};
 use crate::types::{HalfOffset, Halves};
@@ -61,6 +61,24 @@ impl Coordinator {
             }
             half = state.engine.verdicts().next_without(HalfOffset(half.0 + 1), end);
         }
+    }
+
+    /// Returns how often each pending half was checked, if at all.
+    #[must_use]
+    pub fn counts(&self) -> Vec<(HalfOffset, Count)> {
+        self.0.state.lock().engine.counts()
+    }
+
+    /// Takes counts of checks from the master. Their halves must be visible. It may wait for the disk.
+    pub fn take_counts(&self, counts: &[(HalfOffset, Count)]) -> Result<(), ReadError> {
+        while self.load_some()? {}
+        self.catch_up()?;
+        {
+            let (now, mut state) = (self.0.clock.now(), self.0.state.lock());
+            counts.iter().for_each(|(half, count)| state.tell(now, Input::Counted(*half, *count)));
+        }
+        self.0.save_counts(counts);
+        Ok(())
     }
 
     /// Stops following. The whole log must be visible.

@@ -34,7 +34,7 @@ pub use coordinator::{
     AtOnce, Check, CheckpointError, Coordinator, OpenError, Placing, Stats, StoredHalf, TransactionOptions,
 };
 pub use end::{Answer, EndError, EndRequest, Ended};
-pub use engine::{Counters, ParkedNow, Rules, Schedule};
+pub use engine::{Count, Counters, ParkedNow, Rules, Schedule};
 pub use given_up::{ParkedError, Reopened};
 pub use half::{HalfError, NewHalf, followers, half_of};
 pub use history::Told;

@@ -143,8 +143,8 @@ impl Inner {
         }
     }
 
-    /// Notes the results of checks and who got them. Their counts go to the journal.
-    pub(crate) fn checked(&self, results: impl IntoIterator<Item = (HalfOffset, CheckResult, Who)>) {
+    /// Notes the results of checks and who got them. Their counts go to the journal, and are returned.
+    pub(crate) fn checked(&self, results: impl IntoIterator<Item = (HalfOffset, CheckResult, Who)>) -> Vec<Entry> {
         let now = self.clock.now();
         let mut counts: Vec<Entry> = Vec::new();
         {
@@ -164,8 +164,13 @@ impl Inner {
                 counts.extend(Some((half, after)).filter(|_| is_worth_it && Some(after) != before));
             }
         }
+        self.save_counts(&counts);
+        counts
+    }
+
+    pub(crate) fn save_counts(&self, counts: &[Entry]) {
         let anchor = || self.anchor(counts.first()?.0);
-        if let Err(error) = self.journal.lock().append(&counts, anchor) {
+        if let Err(error) = self.journal.lock().append(counts, anchor) {
             tracing::warn!(%error, "counts of checks are not saved; after a restart producers may be asked too often");
         }
     }

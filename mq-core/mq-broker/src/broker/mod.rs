@@ -6,8 +6,11 @@ mod durability;
 mod error_codes;
 mod leading;
 mod live;
+mod recording;
+pub(crate) mod replica;
 pub(crate) mod role;
 pub(crate) mod settings;
+mod standby;
 mod store_link;
 mod timed;
 
@@ -17,6 +20,7 @@ use std::sync::Arc;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::topic;
+use mq_replica::group::Member;
 use mq_store::timer::TimerError;
 use mq_store::{Backend, Clock, CloseError, FileBackend, OpenError, Options, Poisoned, ReadError, Store};
 use parking_lot::Mutex;
@@ -130,6 +134,8 @@ pub enum StartError {
     Config { directory: std::path::PathBuf, error: io::Error },
     #[error(transparent)]
     Settings(#[from] ConfigError),
+    #[error("the store directory cannot be used: {0}")]
+    Directory(String),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -146,6 +152,10 @@ pub enum RunError {
     Following(String),
     #[error("the end of the log cannot be read: {0}")]
     Read(#[from] ReadError),
+    #[error("the elected replica cannot take over: {0}")]
+    TakingOver(String),
+    #[error(transparent)]
+    Start(#[from] Box<StartError>),
 }
 
 impl Broker {
@@ -153,11 +163,7 @@ impl Broker {
     /// gets, because message ids contain it. To apply what tools changed earlier, call [`BrokerConfig::apply_changed`]
     /// before.
     pub fn open(config: BrokerConfig, clock: Arc<dyn Clock>) -> Result<Arc<Self>, StartError> {
-        let backend = Arc::new(
-            FileBackend::new(&config.store_root)
-                .map_err(|error| StartError::Config { directory: config.store_root.clone(), error })?,
-        );
-        Self::open_on(backend, config, clock)
+        Self::open_on(file_backend(&config)?, config, clock)
     }
 
     /// Like [`Broker::open`], with any backend. Configuration files stay in the store directory.
@@ -166,7 +172,18 @@ impl Broker {
         config: BrokerConfig,
         clock: Arc<dyn Clock>,
     ) -> Result<Arc<Self>, StartError> {
-        let (store, role, config) = open_store(backend.clone(), config, clock.clone())?;
+        role::check_is_in_no_group(&config, &*backend)?;
+        Self::open_as(None, backend, config, clock)
+    }
+
+    /// Opens the store, as a slave of its group if it has a `member`.
+    pub(crate) fn open_as(
+        member: Option<Arc<Member>>,
+        backend: Arc<dyn Backend>,
+        config: BrokerConfig,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Arc<Self>, StartError> {
+        let (store, role, config) = open_store(member, backend.clone(), config, clock.clone())?;
         let leads = role.master().is_some() && store.visible() == store.end();
         let now = clock.now();
         let on_config = |error| StartError::Config { directory: config.config_directory(), error };
@@ -224,7 +241,7 @@ impl Broker {
             announcements: Announcements::default(),
             filters: Filters::default(),
             held: Arc::new(HeldRequests::new(&config.pop)),
-            name_servers: NameServers::at(&config.name_servers),
+            name_servers: NameServers::at(&config.name_servers, role::standing_at_start(&config.replication)),
             unique_keys: UniqueKeys::new(store_host.ip()),
             stamp: Stamp::new(REGION, TRACE_ON, &config.cluster_name),
             stats,
@@ -301,6 +318,13 @@ impl Broker {
         }
     }
 
+    /// Completes once no request runs on the blocking lane. Such a request may write files although its client is gone.
+    pub(crate) async fn until_lane_is_empty(&self) {
+        while self.instruments.on_lane.load(std::sync::atomic::Ordering::Relaxed) > 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    }
+
     /// Passes half messages to the coordinator once they are safe.
     pub(crate) fn learn(&self, halves: Vec<StoredHalf>) {
         if !halves.is_empty() {
@@ -322,21 +346,27 @@ impl Broker {
     }
 }
 
+pub(crate) fn file_backend(config: &BrokerConfig) -> Result<Arc<dyn Backend>, StartError> {
+    let on_disk = |error| StartError::Config { directory: config.store_root.clone(), error };
+    Ok(Arc::new(FileBackend::new(&config.store_root).map_err(on_disk)?))
+}
+
 /// Opens the log. Returns the configuration with the values that the store decides: an existing store keeps the
 /// lengths of its files, and delay levels stay while messages wait in them.
 fn open_store(
+    member: Option<Arc<Member>>,
     backend: Arc<dyn Backend>,
     mut config: BrokerConfig,
     clock: Arc<dyn Clock>,
 ) -> Result<(Store, Role, BrokerConfig), StartError> {
-    if config.replication.role != BrokerRole::AsyncMaster {
+    if config.replication.in_group || config.replication.role != BrokerRole::AsyncMaster {
         // Only durable bytes are sent and acknowledged, so every answer waits for these syncs.
         config.flush_disk_type = FlushDiskType::Sync;
     }
     let on_disk = |error| StartError::Config { directory: config.store_root.clone(), error };
     let disk = backend.usage().map_err(on_disk)?;
     let (committed, file) = role::committed_at_start(&config.replication, &*backend).map_err(on_disk)?;
-    let (store, report) = Store::open(backend, Options { committed, ..store_options(&config) }, clock.clone())?;
+    let (store, report) = Store::open(backend.clone(), Options { committed, ..store_options(&config) }, clock.clone())?;
     let config = BrokerConfig {
         commit_log_segment_bytes: store.segment_bytes(),
         consume_queue_file_bytes: store.queue_file_bytes(),
@@ -345,7 +375,8 @@ fn open_store(
     config.check(disk.limit_bytes)?;
     info!(?report, "store opened");
     let has_messages = |queue| store.queue_end(topic::SCHEDULE, queue) > QueueOffset::ZERO;
+    let role = Role::new(&config, member, &store, &*backend, file, clock);
+    let role = role.map_err(|error| StartError::Config { directory: config.store_root.clone(), error })?;
     let delay_levels = config.delay_levels.with_former(has_messages);
-    let role = Role::new(&config.replication, store.clone(), file, clock);
     Ok((store, role, BrokerConfig { delay_levels, ..config }))
 }

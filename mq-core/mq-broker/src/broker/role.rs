@@ -1,41 +1,62 @@
-//! Whether the broker is a master or a slave, and what follows from it for requests.
+//! Whether the broker is a master, a slave or a replica of a group, and what follows from it for requests.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mq_protocol::body::ReplicationStatus;
+use mq_protocol::body::{MASTER_ID, ReplicationStatus};
 use mq_protocol::ids::LogOffset;
+use mq_replica::group::{Identity, Member};
 use mq_replica::{Master, OffsetFile, Rules, Slave};
 use mq_store::{Backend, Clock, ReadError, Store};
+use tracing::warn;
 
-use super::Broker;
-use crate::config::{BrokerRole, ReplicationConfig};
+use super::replica::Replica;
+use super::settings::store_host;
+use super::{Broker, StartError};
+use crate::config::{BrokerConfig, BrokerRole, ReplicationConfig};
+use crate::peers::name_servers::Standing;
 use crate::refusal::Refusal;
 
 /// If this file is old or lost, more messages wait until a slave confirms them again.
-const COMMITTED: &str = "checkback/replica/committed";
+pub(crate) const COMMITTED: &str = "checkback/replica/committed";
 
 pub(crate) enum Role {
     /// A single broker is a master without slaves.
     Master(Arc<Master>),
     Slave(Arc<Slave>),
+    Replica(Box<Replica>),
 }
 
 impl Role {
+    /// `file` comes from [`committed_at_start`].
     pub(super) fn new(
-        config: &ReplicationConfig,
-        store: Store,
+        config: &BrokerConfig,
+        member: Option<Arc<Member>>,
+        store: &Store,
+        backend: &dyn Backend,
         file: Option<OffsetFile>,
         clock: Arc<dyn Clock>,
-    ) -> Self {
-        let &ReplicationConfig { role, min_replicas, wanted_replicas, max_lag, .. } = config;
-        if role == BrokerRole::Slave {
-            return Self::Slave(Slave::new(store, clock));
+    ) -> io::Result<Self> {
+        let ReplicationConfig { role, min_replicas, wanted_replicas, max_lag, .. } = config.replication;
+        if config.replication.times_out_before_dropping_a_slave() {
+            warn!(
+                "haMaxTimeSlaveNotCatchup is not below slaveTimeout, so sends fail while the master waits for a silent slave"
+            );
         }
         let rules = Rules { waits: role == BrokerRole::SyncMaster, min_replicas, wanted_replicas, max_lag };
-        Self::Master(Master::new(store, rules, file, clock))
+        Ok(match (member, file) {
+            (Some(member), Some(file)) => {
+                Self::Replica(Box::new(Replica::new(member, store, backend, file, store_host(config), clock)?))
+            }
+            _ if role == BrokerRole::Slave => Self::Slave(Slave::new(store.clone(), clock)),
+            (_, file) => Self::Master(Master::new(store.clone(), rules, file, clock)),
+        })
+    }
+
+    pub(crate) fn replica(&self) -> Option<&Replica> {
+        if let Self::Replica(replica) = self { Some(replica) } else { None }
     }
 
     pub(crate) fn master(&self) -> Option<&Arc<Master>> {
@@ -46,10 +67,29 @@ impl Role {
         if let Self::Slave(slave) = self { Some(slave) } else { None }
     }
 
-    pub(crate) fn status(&self) -> ReplicationStatus {
+    pub(crate) fn status(&self, store: &Store) -> ReplicationStatus {
         match self {
             Self::Master(master) => master.status(),
             Self::Slave(slave) => slave.status(),
+            Self::Replica(replica) => replica.replication_status(store),
+        }
+    }
+
+    /// Returns true if this broker copies the log of a master now.
+    pub(crate) fn is_following(&self) -> bool {
+        match self {
+            Self::Master(_) => false,
+            Self::Slave(slave) => slave.is_connected(),
+            Self::Replica(replica) => replica.follower.is_connected(),
+        }
+    }
+
+    /// Returns the first byte that a connected slave lacks.
+    pub(crate) fn uncopied_from(&self) -> Option<LogOffset> {
+        match self {
+            Self::Master(master) => master.needed_from(),
+            Self::Slave(_) => None,
+            Self::Replica(replica) => replica.uncopied_from(),
         }
     }
 
@@ -64,52 +104,96 @@ pub(super) fn committed_at_start(
     config: &ReplicationConfig,
     backend: &dyn Backend,
 ) -> io::Result<(Option<LogOffset>, Option<OffsetFile>)> {
+    if config.in_group || config.role == BrokerRole::SyncMaster && config.min_replicas > 1 {
+        let file = OffsetFile::open(backend, COMMITTED)?;
+        return Ok((Some(file.read()), Some(file)));
+    }
     Ok(match config.role {
-        BrokerRole::SyncMaster if config.min_replicas > 1 => {
-            let file = OffsetFile::open(backend, COMMITTED)?;
-            (Some(file.read()), Some(file))
-        }
         // The master starts without slaves, and its own disk is enough then.
         BrokerRole::SyncMaster => (Some(LogOffset(u64::MAX)), None),
         BrokerRole::AsyncMaster | BrokerRole::Slave => (None, None),
     })
 }
 
+/// A replica's log must only grow through its group: other bytes would count as those of its last epoch.
+pub(super) fn check_is_in_no_group(config: &BrokerConfig, backend: &dyn Backend) -> Result<(), StartError> {
+    let on_disk = |error| StartError::Config { directory: config.store_root.clone(), error };
+    let problem = match Identity::read(backend).map_err(on_disk)? {
+        _ if config.replication.in_group => {
+            "enableControllerMode=true is for `mq broker`, with name servers that have a controller".into()
+        }
+        Some(Identity { group, .. }) => {
+            format!("it is a replica of {group}; set enableControllerMode=true, or run `mq cluster release` on it")
+        }
+        None => return Ok(()),
+    };
+    Err(StartError::Directory(problem))
+}
+
+/// A replica registers at name servers once it knows its id.
+pub(super) fn standing_at_start(config: &ReplicationConfig) -> Option<Standing> {
+    (!config.in_group).then_some(Standing { broker_id: config.broker_id, epoch: None })
+}
+
 impl Broker {
     /// Returns true if this node may append. A master leads once all of the log that it started with is committed, because it
     /// does not know the verdicts and deliveries in the rest.
-    pub(crate) fn leads(&self) -> bool {
+    #[must_use]
+    pub fn leads(&self) -> bool {
         self.leading.has_begun.load(Ordering::Acquire)
     }
 
-    /// Reads the part of the log that was not committed at the start, and leads. It may wait for the disk.
-    pub(crate) fn begin_to_lead(&self) -> Result<(), ReadError> {
+    /// Reads the part of the log that was not committed at the start. It may wait for the disk.
+    pub(crate) fn read_rest_of_log(&self) -> Result<(), ReadError> {
         self.transactions.lead()?;
         self.pops.catch_up(&self.offsets)?;
-        self.leading.schedule.lock().recover()?;
-        self.leading.has_begun.store(true, Ordering::Release);
-        Ok(())
+        self.leading.schedule.lock().recover()
     }
 
-    pub(crate) fn check_master(&self) -> Result<&Master, Refusal> {
-        let refusal = || Refusal::slave(&self.config.broker_name, self.config.replication.broker_id);
-        self.role.master().map(Arc::as_ref).ok_or_else(refusal)
+    pub(crate) fn note_leading(&self) {
+        self.leading.has_begun.store(true, Ordering::Release);
+    }
+
+    /// Returns true for a slave, and for a replica that does not lead.
+    pub(crate) fn is_slave(&self) -> bool {
+        self.role.master().is_none() && !self.leads()
+    }
+
+    /// Returns 0 on a master, and the id of a slave.
+    pub(crate) fn broker_id(&self) -> u64 {
+        match self.role.replica() {
+            Some(_) if self.leads() => MASTER_ID,
+            Some(replica) => replica.member.id().map_or(u64::MAX >> 1, |id| id.0),
+            None => self.config.replication.broker_id,
+        }
+    }
+
+    pub(crate) fn check_master(&self) -> Result<(), Refusal> {
+        if self.is_slave() { Err(Refusal::slave(&self.config.broker_name, self.broker_id())) } else { Ok(()) }
     }
 
     pub(crate) fn check_leads(&self) -> Result<(), Refusal> {
-        let min = self.check_master()?.rules().min_replicas;
-        if self.leads() { Ok(()) } else { Err(Refusal::unconfirmed_log(min)) }
+        self.check_master()?;
+        if self.leads() { Ok(()) } else { Err(Refusal::unconfirmed_log(self.config.replication.min_replicas)) }
     }
 
     pub(crate) fn check_replicas(&self) -> Result<(), Refusal> {
-        let master = self.check_master()?;
-        let (replicas, min) = (master.replicas(), master.rules().min_replicas);
-        if replicas < min { Err(Refusal::too_few_replicas(replicas, min)) } else { self.check_leads() }
+        match &self.role {
+            Role::Master(master) if master.replicas() < master.rules().min_replicas => {
+                Err(Refusal::too_few_replicas(master.replicas(), master.rules().min_replicas))
+            }
+            Role::Replica(replica) if replica.leader.get().is_some_and(|leader| !leader.has_min()) => {
+                let state = replica.member.state().unwrap_or_default();
+                Err(Refusal::too_few_replicas(state.in_sync.len(), state.min))
+            }
+            _ => self.check_leads(),
+        }
     }
 
     /// Returns how long an answer may wait for its records. `None`: it only waits for this broker's disk, without a limit.
     pub(crate) fn slave_timeout(&self) -> Option<Duration> {
         let config = &self.config.replication;
-        (config.role == BrokerRole::SyncMaster).then_some(config.slave_timeout)
+        let has_slaves = || self.role.master().is_some_and(|master| master.replicas() > 1 || config.min_replicas > 1);
+        (config.in_group || config.role == BrokerRole::SyncMaster && has_slaves()).then_some(config.slave_timeout)
     }
 }

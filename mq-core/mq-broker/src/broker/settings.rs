@@ -53,7 +53,7 @@ pub(crate) fn store_options(config: &BrokerConfig) -> Options {
             FlushDiskType::Async => FlushMode::Async { every: config.flush_interval },
         },
         committed: None,
-        is_copy: config.replication.role == BrokerRole::Slave,
+        is_copy: config.replication.in_group || config.replication.role == BrokerRole::Slave,
         checksums: config.range_checksums,
         index: config.index_messages.then_some(config.index),
         rules: Arc::new(Rules::new(config.delay_levels.clone())),

@@ -166,6 +166,8 @@ pub enum ConfigError {
     RoleAndId { role: &'static str, id: u64 },
     #[error("a slave cannot find its master: set namesrvAddr or haMasterAddress")]
     NoMaster,
+    #[error("enableControllerMode=true needs namesrvAddr: the name servers are the controller")]
+    NoController,
 }
 
 /// An ignored setting.

@@ -31,6 +31,8 @@ impl BrokerRole {
 fields! {
     /// Settings of masters and slaves. The numbers of replicas include the master.
     pub struct ReplicationConfig {
+        /// True for a replica of a group, whose controller gives it its role and its id.
+        pub in_group: bool,
         pub role: BrokerRole,
         pub broker_id: u64,
         /// The master's port for slaves. `None`: the one above the port for clients.
@@ -47,7 +49,15 @@ fields! {
 }
 
 impl ReplicationConfig {
+    /// Returns true if sends time out before the master stops waiting for a silent slave.
+    pub(crate) fn times_out_before_dropping_a_slave(&self) -> bool {
+        self.role == BrokerRole::SyncMaster && self.max_lag >= self.slave_timeout
+    }
+
     pub(super) fn check(&self, has_name_server: bool) -> Result<(), ConfigError> {
+        if self.in_group {
+            return if has_name_server { Ok(()) } else { Err(ConfigError::NoController) };
+        }
         let is_slave = self.role == BrokerRole::Slave;
         if is_slave == (self.broker_id == MASTER_ID) {
             return Err(ConfigError::RoleAndId { role: self.role.name(), id: self.broker_id });
@@ -56,5 +66,24 @@ impl ReplicationConfig {
             return Err(ConfigError::NoMaster);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::BrokerConfig;
+
+    #[test]
+    fn only_a_sync_master_whose_lag_reaches_its_timeout_is_warned() {
+        for (settings, is_warned) in [
+            ("brokerRole=SYNC_MASTER", false),
+            ("brokerRole=SYNC_MASTER\nhaMaxTimeSlaveNotCatchup=2499", false),
+            ("brokerRole=SYNC_MASTER\nhaMaxTimeSlaveNotCatchup=2500", true),
+            ("haMaxTimeSlaveNotCatchup=2500", false),
+        ] {
+            let mut config = BrokerConfig::default();
+            config.apply(settings).expect("valid settings");
+            assert_eq!(config.replication.times_out_before_dropping_a_slave(), is_warned, "{settings}");
+        }
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn find(key: &str) -> Option<&'static Setting> {
 }
 
 const NO_USERS: &str = "this broker knows no users, so whoever reaches its port may do anything";
-const NO_FAILOVER: &str = "a slave of this broker does not become the master by itself";
+const NO_DLEDGER: &str = "replicas of this broker fail over with enableControllerMode=true";
 /// The limit of RocketMQ, which counts in `int`.
 const MAX_JAVA_INT: u32 = i32::MAX as u32;
 const PORT: Parsed = Parsed("a port");
@@ -139,10 +139,13 @@ const REPLICATION: &[Setting] = &[
         "A master sends consumers that are far behind to a slave. A slave serves reads without this setting; \
          RocketMQ's slave needs it.",
     ),
-    setting("enableDLegerCommitLog", "false", NextStart, &Only(&["false"], NO_FAILOVER))
+    setting("enableDLegerCommitLog", "false", NextStart, &Only(&["false"], NO_DLEDGER))
         .help("The broker does not support DLedger."),
-    setting("enableControllerMode", "false", NextStart, &Only(&["false"], NO_FAILOVER))
-        .help("The broker does not support a controller yet."),
+    setting("enableControllerMode", "false", NextStart, &At(|c| &mut c.replication.in_group, Flag)).help(
+        "The broker is a replica of a group, which fails over by itself. Its name servers are the controller. `brokerRole`, \
+         `brokerId`, `inSyncReplicas`, `minInSyncReplicas` and `slaveReadEnable` have no effect then, and it always flushes \
+         synchronously.",
+    ),
 ];
 
 const ROLE: OneOf<BrokerRole> = OneOf(&[

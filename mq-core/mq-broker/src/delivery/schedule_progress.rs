@@ -141,8 +141,10 @@ impl ProgressFile {
 
     /// Saves, unless copies are not safe yet: a lost copy must be delivered again.
     pub(crate) fn save(&mut self, progress: &Progress, store: &Store) {
-        if store.safe() >= progress.delivered {
-            self.write(progress, store.end());
+        // The log behind this mark may be cut, and get another master's deliveries.
+        let safe = store.safe();
+        if safe >= progress.delivered {
+            self.write(progress, safe);
         }
     }
 

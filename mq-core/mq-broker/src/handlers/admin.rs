@@ -98,16 +98,10 @@ pub(crate) fn delete_topic(broker: &Arc<Broker>, request: &Command) -> Handled {
         let retries: Vec<String> = retries.filter(|retries| broker.topics.get(retries).is_some()).collect();
         let names: Vec<&str> = retries.iter().map(String::as_str).chain([&*topic]).collect();
         // An error skips no topic, because a repeated request finds only the topics that are still in the table.
-        let forget_all = || names.iter().map(|name| forget(broker, name)).fold(Ok(()), Result::and);
+        let forget_all = || names.iter().map(|name| broker.forget_topic(name)).fold(Ok(()), Result::and);
         broker.topics.delete(&names, broker.clock.now(), forget_all)?;
         Reply::ok(&request)
     }))
-}
-
-fn forget(broker: &Broker, topic: &str) -> Result<(), Refusal> {
-    broker.offsets.forget_topic(topic);
-    broker.stats.forget_topic(topic);
-    broker.store.delete_topic(topic).map_err(Refusal::from)
 }
 
 /// Code 21: returns all topics, or a page of them.
@@ -244,7 +238,7 @@ pub(crate) fn topics_of_group(broker: &Broker, request: &Command) -> Handled {
 pub(crate) fn consumer_connections(broker: &Broker, request: &Command) -> Handled {
     let ConsumerConnectionList { consumer_group } = request.header()?;
     let body = broker.clients.consumer(&consumer_group, |group| body::ConsumerConnections {
-        connection_set: connections(&group.members()),
+        connection_set: connections(broker, &group.members()),
         consume_from_where: group.from_where,
         consume_type: group.consume_type,
         message_model: group.model,
@@ -261,15 +255,18 @@ pub(crate) fn producer_connections(broker: &Broker, request: &Command) -> Handle
     if members.is_empty() {
         return Err(Refusal::nobody_of(&producer_group));
     }
-    Reply::body(request, body::to_json(&body::ProducerConnections { connection_set: connections(&members) }))
+    Reply::body(request, body::to_json(&body::ProducerConnections { connection_set: connections(broker, &members) }))
 }
 
-fn connections(members: &[Client]) -> Vec<body::Connection> {
+/// Lists each client once. In a replica group, the slaves pass its heartbeats on over further connections.
+fn connections(broker: &Broker, members: &[Client]) -> Vec<body::Connection> {
+    let mut seen = BTreeSet::new();
+    let members = members.iter().filter(|member| broker.role.replica().is_none() || seen.insert(&member.id));
     let row = |member: &Client| body::Connection {
         client_addr: member.connection.peer().to_string(),
         client_id: member.id.to_string(),
         language: member.language.name().to_owned(),
         version: member.version,
     };
-    members.iter().map(row).collect()
+    members.map(row).collect()
 }

@@ -57,7 +57,7 @@ pub(crate) fn admit<'r>(broker: &Broker, _peer: Peer, request: &'r Command) -> R
         | request::INVOKE_BROKER_TO_RESET_OFFSET
         | request::CLONE_GROUP_OFFSET
         // Two consumers could lock one queue at two brokers.
-        | request::LOCK_BATCH_MQ => _ = broker.check_master()?,
+        | request::LOCK_BATCH_MQ => broker.check_master()?,
         _ => {}
     }
     Ok(Admitted(request))

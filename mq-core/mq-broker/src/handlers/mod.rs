@@ -19,6 +19,7 @@ mod queue;
 mod recall;
 mod refused;
 mod relay;
+mod replica;
 mod reply;
 mod reset;
 mod resume;
@@ -54,7 +55,10 @@ fn on_lane(broker: &Arc<Broker>, work: impl FnOnce(&Arc<Broker>) -> Handled + Se
 
 /// Handles a request other than a send, an acknowledgement or a verdict, which a session gathers.
 pub(crate) fn dispatch(broker: &Arc<Broker>, from: &Connection, request: Admitted<'_>) -> Handled {
-    let command: &Command = &request;
+    replica::guard(broker, request.code, handle(broker, from, &request))
+}
+
+fn handle(broker: &Arc<Broker>, from: &Connection, command: &Command) -> Handled {
     match command.code {
         request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => pull::pull(broker, from, command),
         request::RESUME_CHECK_HALF_MESSAGE => resume::resume(broker, from, command),
@@ -133,6 +137,9 @@ pub(crate) fn dispatch(broker: &Arc<Broker>, from: &Connection, request: Admitte
         | request::TXN_RESOLVE
         | request::TXN_RESUME
         | request::TXN_RESUME_ALL => txn::operate(broker, from, command),
+        request::GET_REPLICA_STATUS => replica::status(broker, command),
+        request::GET_BROKER_EPOCH_CACHE => replica::epochs(broker, command),
+        request::GET_LOG_CHECKSUM => replica::log_checksum(broker, command),
         request::IS_POPPED => pop::is_popped(broker, command),
         code => Err(refused::refusal(code)),
     }

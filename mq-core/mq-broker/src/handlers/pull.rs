@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tracing::error;
 
 use super::on_lane;
+use super::replica::once_confirmed;
 use crate::broker::Broker;
 use crate::messages::pull::{Accepted, MoveReason, accept, hold, is_at_end, load, looks_at_disk, next_broker, read};
 use crate::messages::reading::is_cold;
@@ -119,10 +120,12 @@ fn code_of(status: PullStatus, from: QueueOffset) -> i32 {
 }
 
 fn reply(broker: &Arc<Broker>, pull: Pull, pulled: Pulled) -> Reply {
-    if let Some(slave) = broker.role.slave()
-        && code_of(pulled.status, pull.read.from) == response::PULL_OFFSET_MOVED
-    {
-        return to_master(pull, &pulled, slave.is_connected());
+    if code_of(pulled.status, pull.read.from) == response::PULL_OFFSET_MOVED {
+        if broker.is_slave() {
+            return to_master(pull, &pulled, broker.role.is_following());
+        }
+        // The reader may come from a successor of this master, and would read everything again.
+        return once_confirmed(broker, sent(broker, pull, pulled));
     }
     // Messages that were read ahead, or recently for another reader, need no other thread.
     if is_cold(broker, &pulled) && !broker.store.is_at_hand(&pulled) {

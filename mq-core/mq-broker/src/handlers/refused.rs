@@ -5,7 +5,7 @@ use mq_protocol::codes::{request, response};
 use crate::refusal::Refusal;
 
 const NO_ACTING_MASTER: &str = "a slave of this broker never acts as its master (enableSlaveActingMaster)";
-const NO_CONTROLLER: &str = "this broker is not run by a controller";
+const NO_CONTROLLER: &str = "the controller runs in the name servers; give the tool the address of one";
 const NO_ROCKSDB: &str = "this broker keeps its queues and settings in files, not in RocksDB";
 const NO_CONTAINER: &str = "a process runs one broker; start another mq broker instead";
 const NO_STATIC_TOPICS: &str =
@@ -28,7 +28,6 @@ pub(crate) const REASONS: &[(i32, &str)] = &[
     (request::CONTROLLER_GET_REPLICA_INFO, NO_CONTROLLER),
     (request::CONTROLLER_GET_METADATA_INFO, NO_CONTROLLER),
     (request::CONTROLLER_GET_SYNC_STATE_DATA, NO_CONTROLLER),
-    (request::GET_BROKER_EPOCH_CACHE, NO_CONTROLLER),
     (request::NOTIFY_BROKER_ROLE_CHANGED, NO_CONTROLLER),
     (request::UPDATE_CONTROLLER_CONFIG, NO_CONTROLLER),
     (request::GET_CONTROLLER_CONFIG, NO_CONTROLLER),

@@ -15,6 +15,7 @@ use mq_store::ReadError;
 
 use super::on_lane;
 use crate::broker::Broker;
+use crate::config::BrokerRole;
 use crate::config::delay_levels::queue_of;
 use crate::delivery::schedule_progress;
 use crate::delivery::timers::{self, TimersBehind};
@@ -37,7 +38,7 @@ pub(crate) fn info(broker: &Arc<Broker>, request: &Command) -> Handled {
 
 /// Code 907: returns the slaves of a master, or a slave's connection.
 pub(crate) fn replication(broker: &Broker, request: &Command) -> Handled {
-    Reply::body(request, to_json(&broker.role.status()))
+    Reply::body(request, to_json(&broker.role.status(&broker.store)))
 }
 
 /// Code 315.
@@ -72,7 +73,7 @@ fn double(value: f64) -> String {
 }
 
 fn identity(broker: &Broker, table: &mut Table) {
-    put(table, "brokerActive", broker.role.master().is_some());
+    put(table, "brokerActive", !broker.is_slave());
     put(table, "brokerVersion", OUR_VERSION);
     put(table, "brokerVersionDesc", VERSION);
     put(table, "bootTimestamp", broker.started_at);
@@ -195,11 +196,12 @@ fn own(broker: &Broker, table: &mut Table) {
     let transactions = broker.transactions.stats();
     put(table, "pendingHalfMessages", transactions.pending_halves);
     put(table, "parkedHalfMessages", transactions.waiting_copies);
-    put(table, "brokerRole", broker.config.replication.role.name());
+    let in_group = if broker.is_slave() { BrokerRole::Slave } else { BrokerRole::SyncMaster };
+    put(table, "brokerRole", broker.role.replica().map_or(broker.config.replication.role, |_| in_group).name());
     put(table, "commitLogDurableOffset", broker.store.durable());
     put(table, "commitLogCommittedOffset", broker.store.safe());
     put(table, "popInFlightMessages", broker.pops.in_flight_in_total());
-    if let (Some(_), Err(refusal)) = (broker.role.master(), broker.check_replicas()) {
+    if let (false, Err(refusal)) = (broker.is_slave(), broker.check_replicas()) {
         put(table, "replicationWarning", refusal.remark);
     }
     if let Some(warning) = broker.registration_warning() {

@@ -87,7 +87,7 @@ fn broker_if_behind(broker: &Broker, group: &str) -> u64 {
         Role::Master(master) if master.replicas() > 1 && broker.live().slave_reads => {
             broker.groups.get(group).map_or(MASTER_ID, |group| group.which_broker_when_consume_slowly)
         }
-        Role::Master(_) => MASTER_ID,
+        Role::Master(_) | Role::Replica(_) => MASTER_ID,
         Role::Slave(_) => broker.config.replication.broker_id,
     }
 }

@@ -37,7 +37,7 @@ pub(super) fn resume_all(broker: &Broker, action: &TxnResumeAll, from: SocketAdd
             transaction: "",
             outcome: &outcome,
         };
-        broker.audit.write(&line).map_err(unaudited)?;
+        broker.write_audit(&line).map_err(unaudited)?;
         return Err(Refusal::new(response::INVALID_PARAMETER, reason));
     }
     let started = Instant::now();

@@ -48,6 +48,9 @@ impl Broker {
 }
 
 fn operate(broker: &Broker, code: i32, body: &[u8], from: SocketAddr) -> Result<Bytes, Refusal> {
+    if broker.role.replica().is_some() {
+        broker.check_master()?;
+    }
     match code {
         request::TXN_LIST => Ok(body::to_json(&list(broker, read(body)?)?)),
         request::TXN_SHOW => Ok(body::to_json(&show(broker, &read(body)?)?)),
@@ -206,7 +209,7 @@ impl<'d> Operator<'d> {
             let (at, TxnAction { half, parked, .. }) = (broker.clock.now().0, self.action);
             let group = &*of.group;
             let transaction = &*of.transaction_id;
-            broker.audit.write(&Line {
+            broker.write_audit(&Line {
                 at,
                 by: &self.by,
                 action,

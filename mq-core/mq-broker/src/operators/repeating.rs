@@ -30,5 +30,5 @@ pub(crate) fn audit_repeat(
 ) -> Result<(), Refusal> {
     let at = broker.clock.now().0;
     let by = signed(by, from);
-    broker.audit.write(&Line { at, by: &by, action: "repeat", group, message }).map_err(unaudited)
+    broker.write_audit(&Line { at, by: &by, action: "repeat", group, message }).map_err(unaudited)
 }

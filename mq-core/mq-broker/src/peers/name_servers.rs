@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use mq_protocol::ids::Epoch;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -14,14 +15,16 @@ pub(crate) struct NameServers {
 }
 
 impl NameServers {
-    pub(crate) fn at(addresses: &[String]) -> Self {
-        Self { registrations: Registrations::with(addresses), routes: Routes::new(addresses) }
+    pub(crate) fn at(addresses: &[String], standing: Option<Standing>) -> Self {
+        Self { registrations: Registrations::with(addresses, standing), routes: Routes::new(addresses) }
     }
 }
 
 /// The state of each name server, in the order of the configuration.
 #[derive(Clone)]
 pub(crate) struct Registrations {
+    /// `None`: the broker does not register yet.
+    standing: watch::Sender<Option<Standing>>,
     /// The version of the topics at each name server. `None`: the broker is not registered there.
     known: watch::Sender<Vec<Option<u64>>>,
     /// Each name server's remark on the last registration, which warns of another broker with the same name.
@@ -29,6 +32,14 @@ pub(crate) struct Registrations {
     /// The master that a name server has last told this slave.
     master: Arc<Mutex<Option<MasterAddresses>>>,
     master_missed: Arc<Notify>,
+}
+
+/// What a broker registers as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub(crate) broker_id: u64,
+    /// The epoch of a group's master. Name servers keep the master with the highest one.
+    pub(crate) epoch: Option<Epoch>,
 }
 
 /// Where a master serves clients and slaves, each as `host:port`.
@@ -39,14 +50,23 @@ pub(crate) struct MasterAddresses {
 }
 
 impl Registrations {
-    pub(crate) fn with(name_servers: &[String]) -> Self {
+    pub(crate) fn with(name_servers: &[String], standing: Option<Standing>) -> Self {
         let servers = name_servers.len();
         Self {
+            standing: watch::Sender::new(standing),
             known: watch::Sender::new(vec![None; servers]),
             warnings: Arc::new(Mutex::new(vec![None; servers])),
             master: Arc::default(),
             master_missed: Arc::default(),
         }
+    }
+
+    pub(crate) fn set_standing(&self, standing: Option<Standing>) {
+        self.standing.send_if_modified(|held| std::mem::replace(held, standing) != standing);
+    }
+
+    pub(crate) fn standing(&self) -> watch::Receiver<Option<Standing>> {
+        self.standing.subscribe()
     }
 
     pub(crate) fn note_master(&self, master: MasterAddresses) {

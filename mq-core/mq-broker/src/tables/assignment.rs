@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::BrokerConfig;
 use crate::tables::config_file::{ConfigFile, SaveError};
-use crate::tables::saved::{Saved, Table};
+use crate::tables::saved::{Observable, Saved, Table};
 
 /// Limit of the modes in a broker, because every change writes the whole file.
 const MAX_MODES: usize = 100_000;
@@ -126,6 +126,10 @@ impl RequestModes {
         let file = ConfigFile::new(&config.config_directory(), "messageRequestMode.json");
         let modes = file.load()?.unwrap_or_default();
         Ok(Self { modes: Saved::new(file, modes) })
+    }
+
+    pub(crate) fn saved(&self) -> &dyn Observable {
+        &self.modes
     }
 
     pub(crate) fn get(&self, topic: &str, group: &str) -> Option<MessageRequestMode> {

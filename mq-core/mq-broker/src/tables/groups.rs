@@ -14,7 +14,7 @@ use serde::{Serialize, Serializer};
 
 use crate::config::{BrokerConfig, LiveConfig, MAX_QUEUES_PER_TOPIC};
 use crate::tables::config_file::{ConfigFile, SaveError};
-use crate::tables::saved::{Saved, Table};
+use crate::tables::saved::{Observable, Saved, Table};
 use crate::tables::topics::next_version;
 use start::AttributeError;
 pub(crate) use start::Start;
@@ -120,6 +120,10 @@ impl GroupTable {
             auto_create: AtomicBool::new(config.live.auto_create_group),
             groups: Saved::new(file, Groups { version, by_name, forbidden: stored.forbidden_table }),
         })
+    }
+
+    pub(crate) fn saved(&self) -> &dyn Observable {
+        &self.groups
     }
 
     /// Applies changed settings.

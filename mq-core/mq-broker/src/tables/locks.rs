@@ -1,7 +1,8 @@
 //! Queue locks for orderly consumption: one client of a group at a time may consume a queue. `now` is the broker's
 //! uptime, so changes of the clock do not affect locks.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mq_protocol::body::MessageQueue;
@@ -11,7 +12,14 @@ use parking_lot::Mutex;
 const LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(crate) struct QueueLocks(Mutex<HashMap<String, HashMap<MessageQueue, Lock>>>);
+pub(crate) struct QueueLocks {
+    groups: Mutex<HashMap<String, HashMap<MessageQueue, Lock>>>,
+    /// True if a queue has got another owner, or none. A renewal is no change.
+    changed: AtomicBool,
+}
+
+/// The locked queues of each group, with their clients.
+pub(crate) type Owners = BTreeMap<String, Vec<(MessageQueue, String)>>;
 
 struct Lock {
     client: String,
@@ -33,24 +41,25 @@ impl QueueLocks {
         queues: Vec<MessageQueue>,
         now: Duration,
     ) -> Vec<MessageQueue> {
-        let mut groups = self.0.lock();
+        let mut groups = self.groups.lock();
         let locks = groups.entry(group.to_owned()).or_default();
         let free =
             |queue: &MessageQueue| locks.get(queue).is_none_or(|lock| lock.client == client || !lock.is_live(now));
         let granted: Vec<_> = queues.into_iter().filter(free).collect();
         for queue in &granted {
-            locks.insert(queue.clone(), Lock { client: client.to_owned(), renewed: now });
+            let former = locks.insert(queue.clone(), Lock { client: client.to_owned(), renewed: now });
+            self.note(former.is_none_or(|former| former.client != client));
         }
         granted
     }
 
     /// Unlocks the queues that this client holds.
     pub(crate) fn unlock(&self, group: &str, client: &str, queues: &[MessageQueue]) {
-        let mut groups = self.0.lock();
+        let mut groups = self.groups.lock();
         let Some(locks) = groups.get_mut(group) else { return };
         for queue in queues {
             if locks.get(queue).is_some_and(|lock| lock.client == client) {
-                locks.remove(queue);
+                self.note(locks.remove(queue).is_some());
             }
         }
     }
@@ -58,22 +67,52 @@ impl QueueLocks {
     /// Unlocks everything that a client holds in a group when it leaves. A broken connection does not do this: the
     /// client may reconnect before its locks expire, while it still handles a batch.
     pub(crate) fn leave(&self, group: &str, client: &str) {
-        if let Some(locks) = self.0.lock().get_mut(group) {
-            locks.retain(|_, lock| lock.client != client);
+        if let Some(locks) = self.groups.lock().get_mut(group) {
+            self.note(locks.extract_if(|_, lock| lock.client == client).count() > 0);
         }
     }
 
     /// Returns true if the group consumes in order now. Then its failed messages become dead letters, because a retry
     /// would break the order.
     pub(crate) fn holds_any(&self, group: &str, now: Duration) -> bool {
-        self.0.lock().get(group).is_some_and(|locks| locks.values().any(|lock| lock.is_live(now)))
+        self.groups.lock().get(group).is_some_and(|locks| locks.values().any(|lock| lock.is_live(now)))
     }
 
     pub(crate) fn expire(&self, now: Duration) {
-        self.0.lock().retain(|_, locks| {
-            locks.retain(|_, lock| lock.is_live(now));
+        self.groups.lock().retain(|_, locks| {
+            self.note(locks.extract_if(|_, lock| !lock.is_live(now)).count() > 0);
             !locks.is_empty()
         });
+    }
+
+    fn note(&self, is_changed: bool) {
+        self.changed.fetch_or(is_changed, Ordering::AcqRel);
+    }
+
+    /// Returns true if the owners have changed since the last call.
+    pub(crate) fn take_changed(&self) -> bool {
+        self.changed.swap(false, Ordering::AcqRel)
+    }
+
+    pub(crate) fn owners(&self) -> Owners {
+        let of_group = |locks: &HashMap<MessageQueue, Lock>| {
+            let mut owners: Vec<_> = locks.iter().map(|(queue, lock)| (queue.clone(), lock.client.clone())).collect();
+            owners.sort();
+            owners
+        };
+        self.groups.lock().iter().map(|(group, locks)| (group.clone(), of_group(locks))).collect()
+    }
+
+    /// Takes a master's locks on its slave. They do not expire there, because renewals are not copied.
+    pub(crate) fn copy(&self, owners: Owners) {
+        let lock = |(queue, client)| (queue, Lock { client, renewed: Duration::MAX });
+        *self.groups.lock() =
+            owners.into_iter().map(|(group, owners)| (group, owners.into_iter().map(lock).collect())).collect();
+    }
+
+    /// Starts the time of all locks anew, because their owners may have renewed them at the last master just now.
+    pub(crate) fn renew_all(&self, now: Duration) {
+        self.groups.lock().values_mut().flat_map(HashMap::values_mut).for_each(|lock| lock.renewed = now);
     }
 }
 
@@ -123,6 +162,6 @@ mod tests {
         assert!(locks.holds_any("g", seconds(60)));
         assert!(!locks.holds_any("g", seconds(61)));
         locks.expire(seconds(61));
-        assert!(locks.0.lock().is_empty());
+        assert!(locks.groups.lock().is_empty());
     }
 }

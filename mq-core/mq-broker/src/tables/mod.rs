@@ -4,10 +4,11 @@
 pub(crate) mod assignment;
 pub(crate) mod audit;
 pub(crate) mod config_file;
+pub(crate) mod deletions;
 pub(crate) mod groups;
 mod journal;
 pub(crate) mod locks;
 pub(crate) mod offsets;
-mod saved;
+pub(crate) mod saved;
 pub(crate) mod topics;
 pub(crate) mod unique_key;

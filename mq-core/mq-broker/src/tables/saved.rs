@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Condvar, Mutex};
 use serde::Serialize;
+use serde_json::Value;
 
 use crate::tables::config_file::{ConfigFile, SaveError};
 
@@ -17,8 +18,30 @@ pub(crate) trait Table: Clone {
     fn in_file(&self) -> impl Serialize;
 }
 
+/// Gets a table in the form of its file.
+pub(crate) type Observer = Box<dyn Fn(Value) + Send + Sync>;
+
+/// A table of any kind that can be shown to an [`Observer`].
+pub(crate) trait Observable {
+    /// Shows the table as it is. If the observer `keeps_watching`, it also sees each later version before anybody else does.
+    fn show(&self, observer: Observer, keeps_watching: bool);
+}
+
+impl<T: Table> Observable for Saved<T> {
+    fn show(&self, observer: Observer, keeps_watching: bool) {
+        let _no_write = self.lead_unless(|| false);
+        observer(as_json(&**self.seen()));
+        *self.observer.lock() = keeps_watching.then_some(observer);
+    }
+}
+
+fn as_json(table: &impl Table) -> Value {
+    serde_json::to_value(table.in_file()).expect("tables have text keys and printable values")
+}
+
 pub(crate) struct Saved<T> {
     file: ConfigFile,
+    observer: Mutex<Option<Observer>>,
     /// The table that is on disk.
     seen: ArcSwap<T>,
     staged: Mutex<Staged<T>>,
@@ -40,7 +63,7 @@ impl<T: Table> Saved<T> {
     pub(crate) fn new(file: ConfigFile, table: T) -> Self {
         let table = Arc::new(table);
         let staged = Mutex::new(Staged { table: table.clone(), next: Arc::default(), is_led: false });
-        Self { file, seen: ArcSwap::new(table), staged, written: Condvar::new() }
+        Self { file, observer: Mutex::default(), seen: ArcSwap::new(table), staged, written: Condvar::new() }
     }
 
     pub(crate) fn seen(&self) -> Guard<Arc<T>> {
@@ -119,6 +142,9 @@ impl<T: Table> Lead<'_, T> {
             (staged.table.clone(), std::mem::take(&mut staged.next))
         };
         let outcome = saved.file.save(&table.in_file()).map_err(Arc::new);
+        if let (Ok(()), Some(observer)) = (&outcome, &*saved.observer.lock()) {
+            observer(as_json(&*table));
+        }
         let mut staged = saved.staged.lock();
         if outcome.is_ok() {
             saved.seen.store(table);

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::config::{BrokerConfig, LiveConfig, MAX_QUEUES_PER_TOPIC};
 use crate::tables::config_file::{ConfigFile, SaveError};
-use crate::tables::saved::{Saved, Table};
+use crate::tables::saved::{Observable, Saved, Table};
 pub(crate) use request::TopicRequest;
 use request::{Allowed, attribute_names};
 use system::system_topics;
@@ -189,6 +189,10 @@ impl TopicTable {
             topics: Saved::new(file, Topics { version, by_name, bytes }),
             changes: watch::Sender::new(0),
         })
+    }
+
+    pub(crate) fn saved(&self) -> &dyn Observable {
+        &self.topics
     }
 
     pub(crate) fn get(&self, topic: &str) -> Option<Arc<TopicConfig>> {

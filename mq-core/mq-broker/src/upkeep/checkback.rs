@@ -74,7 +74,7 @@ async fn round(broker: &Arc<Broker>) -> Duration {
             let held_back = asked.iter().any(|(_, result, _)| *result == CheckResult::HeldBack);
             let rest = if held_back { BUSY_CLIENTS_PAUSE } else { ROUND_PAUSE };
             let rest = if asked.is_empty() { PAUSE } else { rest };
-            broker.transactions.check_results(asked);
+            broker.record_checks(&broker.transactions.check_results(asked));
             rest
         }
         Err(error) => {

@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 use crate::broker::settings::advertised_host;
 use crate::config::BrokerConfig;
 use crate::peers::caller::{CallError, Caller};
-use crate::peers::name_servers::{MasterAddresses, Registrations};
+use crate::peers::name_servers::{MasterAddresses, Registrations, Standing};
 use crate::tables::topics::TopicTable;
 
 /// How long a stopping broker waits for a name server: for a pending answer, and again for that to its unregistration.
@@ -83,6 +83,7 @@ struct Link {
 impl Link {
     async fn keep(self, shutdown: CancellationToken) {
         let mut rest = RETRY_FIRST;
+        let mut standings = self.registrations.standing();
         loop {
             let mut known = false;
             let stayed = self.stay_registered(&mut known, &shutdown).await;
@@ -95,6 +96,7 @@ impl Link {
             warn!(name_server = self.addr, %error, "not registered; trying again");
             tokio::select! {
                 () = sleep(rest) => rest = (rest * 2).min(RETRY_LAST),
+                _ = standings.changed() => {}
                 () = shutdown.cancelled() => return,
             }
         }
@@ -103,14 +105,18 @@ impl Link {
     /// Returns `Ok` only after `shutdown`.
     async fn stay_registered(&self, known: &mut bool, shutdown: &CancellationToken) -> Result<(), CallError> {
         let mut changes = self.topics.changes();
-        let mut wire = tokio::select! {
-            wire = Caller::connect(&self.addr) => wire?,
-            () = shutdown.cancelled() => return Ok(()),
+        let mut standings = self.registrations.standing();
+        let connecting = async {
+            let _ = standings.wait_for(Option::is_some).await;
+            Caller::connect(&self.addr).await
         };
+        let Some(mut wire) = shutdown.run_until_cancelled(connecting).await.transpose()? else { return Ok(()) };
+        let mut standing = Standing { broker_id: self.registrant.identity.broker_id, epoch: None };
         loop {
             let version = *changes.borrow_and_update();
+            standing = standings.borrow_and_update().unwrap_or(standing);
             let answer = tokio::select! {
-                registered = wire.call(self.registration()) => registered?,
+                registered = wire.call(self.registration(standing)) => registered?,
                 () = async { shutdown.cancelled().await; sleep(GOODBYE_WITHIN).await } => return Ok(()),
             };
             if let Ok(RegisterBrokerResponse { master_addr: Some(clients), ha_server_addr: Some(slaves) }) =
@@ -132,6 +138,7 @@ impl Link {
             tokio::select! {
                 () = sleep(self.registrant.interval) => {}
                 _ = changes.changed() => {}
+                _ = standings.changed() => {}
                 () = self.registrations.master_missed() => {}
                 end = wire.ended() => return Err(end.into()),
                 () = shutdown.cancelled() => break,
@@ -139,7 +146,8 @@ impl Link {
         }
         // Stop others from waiting for this name server to learn of changes.
         self.registrations.note(self.index, None);
-        let goodbye = Command::request_with(request::UNREGISTER_BROKER, &self.registrant.identity);
+        let identity = BrokerIdentity { broker_id: standing.broker_id, ..self.registrant.identity.clone() };
+        let goodbye = Command::request_with(request::UNREGISTER_BROKER, &identity);
         let answered = timeout(GOODBYE_WITHIN, wire.call(goodbye)).await;
         if let Err(error) = answered.unwrap_or(Err(CallError::Late)) {
             debug!(name_server = self.addr, %error, "the broker could not unregister at the name server");
@@ -147,12 +155,16 @@ impl Link {
         Ok(())
     }
 
-    fn registration(&self) -> Command {
+    fn registration(&self, Standing { broker_id, epoch }: Standing) -> Command {
+        let mut topics = self.topics.registration();
+        if let Some(epoch) = epoch {
+            topics.data_version.state_version = epoch.0.cast_signed();
+        }
         let body = body::to_json(&RegisterBrokerBody {
             filter_server_list: Vec::new(),
-            topic_config_serialize_wrapper: self.topics.registration(),
+            topic_config_serialize_wrapper: topics,
         });
-        let BrokerIdentity { broker_name, broker_addr, cluster_name, broker_id } = self.registrant.identity.clone();
+        let BrokerIdentity { broker_name, broker_addr, cluster_name, .. } = self.registrant.identity.clone();
         let header = RegisterBroker {
             broker_name,
             broker_addr,

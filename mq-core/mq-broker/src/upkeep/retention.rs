@@ -7,7 +7,7 @@ use std::time::Duration;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::topic;
 use mq_store::backend::Usage;
-use mq_store::{DiskError, OldestSegment, ReadError};
+use mq_store::{OldestSegment, ReadError};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -16,6 +16,7 @@ use txn_coordinator::Subject;
 use crate::broker::Broker;
 use crate::config::{BrokerConfig, Hours, LiveConfig};
 use crate::delivery::scheduled::first_at;
+use crate::refusal::Refusal;
 
 /// Limit of given-up half messages that are logged when their file is deleted.
 const MAX_NAMED: usize = 1_000;
@@ -164,7 +165,7 @@ fn look(broker: &Broker, asked: bool) -> Result<Seen, ReadError> {
         Some(copy) => first_at(&broker.store, topic::CHECK_MAX_TIME, QueueId(0), copy)?,
         None => None,
     };
-    let uncopied_from = broker.role.master().and_then(|master| master.needed_from());
+    let uncopied_from = broker.role.uncopied_from();
     let waiting_from = waiting_from.into_iter().chain(uncopied_from).min().unwrap_or(LogOffset(u64::MAX));
     Ok(Seen { now, hour: local_hour(now), usage, asked, needed_from, waiting_from })
 }
@@ -194,7 +195,8 @@ fn needed_from(broker: &Broker) -> Result<LogOffset, ReadError> {
         Ok(timers) => timers.needed_from(&broker.store)?,
         Err(_) => broker.first_resting_timer(),
     };
-    let mut first = timed.unwrap_or(LogOffset(u64::MAX));
+    let tables = broker.role.replica().map(|replica| replica.needed_from(&broker.store));
+    let mut first = timed.into_iter().chain(tables).min().unwrap_or(LogOffset(u64::MAX));
     for (topic, queue, offset) in half.into_iter().chain(delayed).chain(popped) {
         first = first.min(first_at(&broker.store, topic, queue, offset)?.unwrap_or(first));
     }
@@ -202,13 +204,12 @@ fn needed_from(broker: &Broker) -> Result<LogOffset, ReadError> {
 }
 
 /// Deletes the messages of topics that do not exist any more. Returns the number of topics.
-pub(crate) fn forget_unused_topics(broker: &Broker) -> Result<usize, DiskError> {
+pub(crate) fn forget_unused_topics(broker: &Broker) -> Result<usize, Refusal> {
     let is_used = |name: &str| crate::tables::topics::is_system(name) || broker.topics.get(name).is_some();
     let unused: Vec<_> = broker.store.topics().into_iter().filter(|name| !is_used(name)).collect();
     for name in &unused {
         warn!(topic = %name, "the messages of a topic that does not exist any more are removed");
-        broker.offsets.forget_topic(name);
-        broker.store.delete_topic(name)?;
+        broker.forget_topic(name)?;
     }
     Ok(unused.len())
 }

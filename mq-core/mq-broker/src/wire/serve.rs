@@ -1,36 +1,54 @@
 //! Accepts connections up to the limit, and waits for all of them at the end.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use mq_net::LogThrottle;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::warn;
 
+use super::client::Client;
+use super::session::Session;
 use crate::broker::{Broker, RunError};
 use crate::limits::{ACCEPT_PAUSE, max_connections};
-use crate::peers::connection::{Connection, ConnectionId};
-use crate::wire::session::Session;
 
-static NEXT_CONNECTION: AtomicU64 = AtomicU64::new(1);
-
-/// Serves until `shutdown` or until the store fails. Returns when the last connection has ended.
+/// Serves until `shutdown`, and returns when the last connection has ended. If the store fails, it ends them at once.
 pub(crate) async fn serve(
     broker: &Arc<Broker>,
     listeners: Vec<TcpListener>,
     shutdown: &CancellationToken,
 ) -> Result<(), RunError> {
+    let (shared, stop) = (broker.clone(), shutdown.clone());
+    let session = move |socket, peer| {
+        let (broker, stop) = (shared.clone(), stop.child_token());
+        async move {
+            let mut client = Client::new(socket, peer, broker.live().max_idle);
+            Session::new(broker, &mut client, stop).run().await;
+        }
+    };
+    tokio::select! {
+        () = accept_all(listeners, shutdown, session) => {}
+        () = broker.durability.failed.happened() => {}
+    }
+    broker.durability.failed.get().map_or(Ok(()), |reason| Err(RunError::Store(reason.clone())))
+}
+
+/// Runs `serve` for each connection, until `shutdown` and the end of the last one. Dropping it ends all connections.
+pub(crate) async fn accept_all<F: Future<Output = ()> + Send + 'static>(
+    listeners: Vec<TcpListener>,
+    shutdown: &CancellationToken,
+    serve: impl Fn(TcpStream, SocketAddr) -> F + Clone + Send + 'static,
+) {
     let limit = max_connections();
     let places = Arc::new(Semaphore::new(limit));
     let mut loops = JoinSet::new();
     for listener in listeners {
-        loops.spawn(accept(broker.clone(), listener, Places { limit, free: places.clone() }, shutdown.clone()));
+        loops.spawn(accept(listener, Places { limit, free: places.clone() }, shutdown.clone(), serve.clone()));
     }
     while loops.join_next().await.is_some() {}
-    broker.durability.failed.get().map_or(Ok(()), |reason| Err(RunError::Store(reason.clone())))
 }
 
 /// The limit of open connections over all listeners.
@@ -39,7 +57,12 @@ struct Places {
     free: Arc<Semaphore>,
 }
 
-async fn accept(broker: Arc<Broker>, listener: TcpListener, places: Places, shutdown: CancellationToken) {
+async fn accept<F: Future<Output = ()> + Send + 'static>(
+    listener: TcpListener,
+    places: Places,
+    shutdown: CancellationToken,
+    serve: impl Fn(TcpStream, SocketAddr) -> F,
+) {
     let mut sessions = JoinSet::new();
     let refused = LogThrottle::default();
     loop {
@@ -47,7 +70,6 @@ async fn accept(broker: Arc<Broker>, listener: TcpListener, places: Places, shut
             accepted = listener.accept() => accepted,
             Some(_) = sessions.join_next() => continue,
             () = shutdown.cancelled() => break,
-            () = broker.durability.failed.happened() => break,
         };
         match accepted {
             Ok((socket, peer)) => {
@@ -58,9 +80,9 @@ async fn accept(broker: Arc<Broker>, listener: TcpListener, places: Places, shut
                     }
                     continue;
                 };
-                let session = open(&broker, socket, Connection::new(next_id(), peer), &shutdown);
+                let session = serve(socket, peer);
                 sessions.spawn(async move {
-                    session.run().await;
+                    session.await;
                     drop(place);
                 });
             }
@@ -73,18 +95,5 @@ async fn accept(broker: Arc<Broker>, listener: TcpListener, places: Places, shut
         }
     }
     drop(listener);
-    if broker.durability.failed.get().is_some() {
-        // From now on, nothing that waits for the disk may be acknowledged.
-        sessions.abort_all();
-    }
     while sessions.join_next().await.is_some() {}
-}
-
-fn next_id() -> ConnectionId {
-    ConnectionId(NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed))
-}
-
-fn open(broker: &Arc<Broker>, socket: TcpStream, connection: Connection, shutdown: &CancellationToken) -> Session {
-    debug!(?connection, "connected");
-    Session::new(broker.clone(), socket, connection, shutdown.child_token())
 }

@@ -7,15 +7,15 @@ mod input;
 mod requests;
 mod unsent_answers;
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mq_net::{FrameTime, FrameWriter, FramedStream, ReadError};
+use mq_net::{FrameWriter, ReadError};
 use mq_protocol::codes::request;
+use mq_protocol::command::Command;
 use mq_protocol::ids::LogOffset;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
@@ -23,21 +23,25 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 use txn_coordinator::StoredHalf;
 
+use super::client::{Client, Introduction};
 use crate::broker::Broker;
 use crate::handlers::sending::Sends;
 use crate::handlers::{self, Verdicts};
 use crate::limits;
 use crate::peers::background_tasks::BackgroundTasks;
-use crate::peers::connection::{Connection, Mail, Origin, Woken};
+use crate::peers::connection::{Connection, ConnectionId, Mail, Origin, Woken};
+use crate::refusal::Refusal;
 use input::Input;
 use unsent_answers::UnsentAnswers;
 
-pub(crate) struct Session {
+pub(super) struct Session<'c> {
     broker: Arc<Broker>,
     connection: Connection,
     shutdown: CancellationToken,
-    input: Input,
-    writer: FrameWriter,
+    input: Input<'c>,
+    writer: &'c FrameWriter,
+    /// `None` unless the broker is in a replica group.
+    for_successor: Option<ForSuccessor<'c>>,
     sends: Sends,
     verdicts: Verdicts,
     answers: UnsentAnswers,
@@ -50,6 +54,21 @@ pub(crate) struct Session {
     turn: Instant,
 }
 
+/// What the next master has to get if this one steps down.
+struct ForSuccessor<'c> {
+    introduction: &'c mut Introduction,
+    /// The held pulls and pops, by their number.
+    held: HashMap<i32, Command>,
+}
+
+/// How the service of a connection has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Served {
+    Closed,
+    /// Every request is answered or given back, so that somebody else can go on.
+    Paused,
+}
+
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
 enum End {
@@ -59,29 +78,29 @@ enum End {
     Idle(Duration),
     #[error("stopping")]
     Stopping,
+    #[error("stopping, although answers are not sent")]
+    Undrained,
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-impl Session {
-    pub(crate) fn new(
-        broker: Arc<Broker>,
-        socket: TcpStream,
-        connection: Connection,
-        shutdown: CancellationToken,
-    ) -> Self {
+impl<'c> Session<'c> {
+    pub(super) fn new(broker: Arc<Broker>, client: &'c mut Client, shutdown: CancellationToken) -> Self {
         let now = Instant::now();
         let max_idle = broker.live().max_idle;
-        let FramedStream { reader, writer } = FramedStream::new(socket, FrameTime::OF_CLIENTS.at_most(max_idle));
+        let Client { stream, address, unanswered, introduction } = client;
+        let connection = Connection::new(ConnectionId::next(), *address);
+        debug!(?connection, "connected");
         Self {
             answers: UnsentAnswers::new(broker.instruments.clone(), broker.config.metrics_enabled),
+            for_successor: broker.role.replica().map(|_| ForSuccessor { introduction, held: HashMap::new() }),
             broker,
             connection,
             shutdown,
-            input: Input::new(reader, now, max_idle),
-            writer,
+            input: Input::new(&mut stream.reader, unanswered, now, max_idle),
+            writer: &stream.writer,
             sends: Sends::default(),
             verdicts: Verdicts::default(),
             tasks: BackgroundTasks::default(),
@@ -91,12 +110,16 @@ impl Session {
         }
     }
 
-    pub(crate) async fn run(mut self) {
+    pub(super) async fn run(mut self) -> Served {
         let end = self.live().await;
         match end {
             End::Read(ReadError::Frame(_)) => info!(connection = ?self.connection, "closed: {end}"),
             _ => debug!(connection = ?self.connection, "closed: {end}"),
         }
+        if let Some(ForSuccessor { held, .. }) = self.for_successor.take() {
+            self.input.give_back(held.into_values());
+        }
+        if matches!(end, End::Stopping) { Served::Paused } else { Served::Closed }
     }
 
     async fn live(&mut self) -> End {
@@ -105,9 +128,15 @@ impl Session {
         let timer = sleep_until(self.input.due());
         tokio::pin!(timer);
         let mut stopping = false;
+        if stop.is_cancelled() {
+            return End::Stopping;
+        }
         loop {
             // Copy the value first: a borrow blocks the store's thread, which may hold a lock that a release needs.
             let up_to = *safe.borrow_and_update();
+            if stopping && self.for_successor.is_some() && self.broker.store.is_copy() {
+                self.give_up_waiting(Duration::ZERO, &Refusal::master_changed());
+            }
             if let Err(end) = self.answer(up_to) {
                 return end;
             }
@@ -147,7 +176,7 @@ impl Session {
                     Ok(())
                 }
                 () = &mut timer => {
-                    let over = if stopping { Err(End::Stopping) } else { self.is_overdue() };
+                    let over = if stopping { Err(End::Undrained) } else { self.is_overdue() };
                     timer.as_mut().reset(self.due());
                     over
                 }
@@ -168,7 +197,7 @@ impl Session {
         }
         self.answers.tell_instruments();
         let unsent = self.answers.unsent();
-        self.answers.write_to(&self.writer)?;
+        self.answers.write_to(self.writer)?;
         if (1..unsent).contains(&self.answers.unsent()) {
             // The peer is slow, but it reads.
             self.input.forgive_silence(Instant::now());
@@ -179,7 +208,7 @@ impl Session {
 
     /// Writes the answers to requests before a malformed frame, if the socket accepts them at once.
     fn broken(&mut self, end: End) -> End {
-        let _ = self.answers.write_to(&self.writer);
+        let _ = self.answers.write_to(self.writer);
         end
     }
 
@@ -208,12 +237,18 @@ impl Session {
         }
     }
 
+    /// Refuses the requests that have waited for `limit` and are not committed.
+    fn give_up_waiting(&mut self, limit: Duration, refusal: &Refusal) {
+        let (safe, fully_copied) = (self.broker.store.visible(), self.broker.role.fully_copied());
+        self.answers.release(safe, fully_copied, |halves| self.broker.learn(halves));
+        let halves = self.answers.refuse_late(limit, Instant::now(), refusal);
+        self.learn_later(halves);
+    }
+
     fn is_overdue(&mut self) -> Result<(), End> {
         let now = Instant::now();
         if let Some(limit) = self.broker.slave_timeout() {
-            self.answer(self.broker.store.visible())?;
-            let halves = self.answers.refuse_late(limit, now);
-            self.learn_later(halves);
+            self.give_up_waiting(limit, &Refusal::not_copied_within(limit));
         }
         if !self.may_read() {
             self.input.excuse(now);
@@ -278,7 +313,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for Session<'_> {
     fn drop(&mut self) {
         self.connection.close();
         self.broker.disconnected(&self.connection);

@@ -12,22 +12,24 @@ use mq_protocol::sys_flag::TRANSACTION_ROLLBACK;
 
 use crate::harness::{Client, Pull, Send, World, end, pulled, until};
 
-const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// Files hold few messages, are kept for an hour, and are deleted only on request.
+pub(crate) const BY_HAND: &str = "fileReservedTime=1\ncleanResourceInterval=86400000\nmappedFileSizeCommitLog=16384\n";
+
 fn by_hand(config: &mut BrokerConfig) {
-    config.apply("fileReservedTime=1\ncleanResourceInterval=86400000\nmappedFileSizeCommitLog=16384\n").unwrap();
+    config.apply(BY_HAND).unwrap();
 }
 
 /// Sends request 329 and returns how many files of the log it deleted.
-async fn clean(client: &mut Client) -> usize {
+pub(crate) async fn clean(client: &mut Client) -> usize {
     let answer = client.call(Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
     assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
     let remark = answer.remark.unwrap();
     remark.split(' ').next().unwrap().parse().unwrap_or_else(|_| panic!("{remark}"))
 }
 
-async fn fill(client: &mut Client, messages: u32) {
+pub(crate) async fn fill(client: &mut Client, messages: u32) {
     for number in 0..messages {
         client.send(Send::to("T").body(format!("{number:0900}"))).await;
     }

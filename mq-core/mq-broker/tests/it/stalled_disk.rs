@@ -31,9 +31,8 @@ impl Stall {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct StalledDisk {
-    files: MemoryBackend,
+pub(crate) struct StalledDisk<B = MemoryBackend> {
+    pub(crate) files: B,
     pub(crate) stall: Stall,
 }
 
@@ -42,13 +41,19 @@ struct StalledFile {
     stall: Stall,
 }
 
-impl StalledDisk {
+impl Default for StalledDisk {
+    fn default() -> Self {
+        Self { files: MemoryBackend::default(), stall: Stall::default() }
+    }
+}
+
+impl<B> StalledDisk<B> {
     fn file(&self, file: Arc<dyn File>) -> Arc<dyn File> {
         Arc::new(StalledFile { file, stall: self.stall.clone() })
     }
 }
 
-impl Backend for StalledDisk {
+impl<B: Backend> Backend for StalledDisk<B> {
     fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
         self.files.open(path).map(|file| self.file(file))
     }

@@ -30,11 +30,11 @@ pub(crate) fn create(topic: &str, queues: i32, perm: i32, attributes: &str) -> C
     Command::request_with(request::UPDATE_AND_CREATE_TOPIC, &header)
 }
 
-fn delete(topic: &str) -> Command {
+pub(crate) fn delete(topic: &str) -> Command {
     Command::request_with(request::DELETE_TOPIC_IN_BROKER, &TopicName { topic: topic.into() })
 }
 
-fn read(topic: &str) -> Command {
+pub(crate) fn read(topic: &str) -> Command {
     Command::request_with(request::GET_TOPIC_CONFIG, &GetTopicConfig { topic: topic.into(), lo: Some(true) })
 }
 

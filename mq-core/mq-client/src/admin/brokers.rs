@@ -34,7 +34,7 @@ impl Admin {
         self.read_at(address, request::GET_BROKER_HA_STATUS).await
     }
 
-    async fn read_at<T: DeserializeOwned>(&self, address: &str, code: i32) -> Result<T, ClientError> {
+    pub(super) async fn read_at<T: DeserializeOwned>(&self, address: &str, code: i32) -> Result<T, ClientError> {
         let address = ByteString::from(address);
         from_json(&address, code, &self.0.0.call(&address, Command::request(code)).await?)
     }

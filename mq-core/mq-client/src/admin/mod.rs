@@ -4,12 +4,14 @@
 //! they are shown.
 
 mod brokers;
+mod controller;
 mod dead_letters;
 mod groups;
 mod inboxes;
 mod kv;
 mod messages;
 mod name_servers;
+mod replicas;
 mod resending;
 mod statistics;
 mod topics;
@@ -27,8 +29,10 @@ use crate::error::ClientError;
 use crate::remoting::json_body;
 
 pub use brokers::Leftovers;
+pub use controller::Controller;
 pub use dead_letters::DeadLetters;
 pub use groups::{GroupProgress, QueueProgress, QueueReset, ResetTo};
+pub use replicas::LogDifference;
 pub use resending::{ResendError, Resent};
 pub use topics::TopicSettings;
 

@@ -99,7 +99,7 @@ impl Admin {
     }
 
     pub async fn route(&self, topic: &str) -> Result<TopicRoute, ClientError> {
-        Ok(self.0.0.routes.names().route(&topic.into()).await?)
+        Ok(self.0.0.routes.names().route(&topic.into()).await?.0)
     }
 
     /// Returns the readable queues of a topic, as the name servers know them now.

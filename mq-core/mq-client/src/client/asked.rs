@@ -129,6 +129,7 @@ impl Inbound for Inner {
             return;
         }
         tracing::info!(%address, "connection lost");
+        self.ask_for_masters();
         if let Some(me) = self.me.upgrade() {
             let address = address.clone();
             tokio::spawn(async move { me.reconnect(address).await });

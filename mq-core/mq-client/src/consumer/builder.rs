@@ -231,6 +231,7 @@ impl PushConsumerBuilder {
             plan_changed: Notify::new(),
             queue_done: Notify::new(),
             group_changed: AtomicBool::new(false),
+            no_plan_before: Mutex::new(tokio::time::Instant::now()),
             places: Arc::new(Semaphore::new(self.options.concurrency.max(1))),
             tasks: TaskTracker::new(),
             handling: TaskTracker::new(),

@@ -17,10 +17,10 @@ use mq_protocol::record;
 use mq_protocol::sys_flag::pull;
 use tokio::time::Instant;
 
-use crate::client::Inner;
+use crate::client::{Inner, Repeat, Sending, hold_left};
 use crate::error::{CallError, ClientError, RouteError};
 use crate::message::ReceivedMessage;
-use crate::remoting::json_body;
+use crate::remoting::{OnPause, json_body};
 
 /// How much later than the hold time the answer to a pull may come.
 const PULL_GRACE: Duration = Duration::from_secs(15);
@@ -79,7 +79,7 @@ impl Inner {
                 subscription_data: subscription.clone(),
             };
             let command = Command::request(request::CHECK_CLIENT_CONFIG).with_body(body::to_json(&body));
-            match self.call(address, command).await {
+            match self.call_master(address, command, Repeat::Always).await {
                 Err(error @ CallError::Refused(_)) if error.code() != Some(response::REQUEST_CODE_NOT_SUPPORTED) => {
                     return Err(error.into());
                 }
@@ -103,10 +103,10 @@ impl Inner {
 
     pub(super) async fn pull(&self, pull: PullRequest<'_>) -> Result<Pulled, ClientError> {
         let address = self.address_of(pull.queue, pull.broker_id).await?;
-        let deadline = Instant::now() + pull.hold + PULL_GRACE;
-        let connection = self.connection_by(&address, deadline).await?;
-        let within = deadline.saturating_duration_since(Instant::now());
-        let answer = connection.request(pull.command(), within).await?;
+        let sending = Sending::within(pull.hold + PULL_GRACE, Repeat::Always);
+        let began = Instant::now();
+        let command = || pull.command(hold_left(pull.hold, began));
+        let (connection, answer) = self.request_master(&address, command, sending).await?;
         let status = match answer.code {
             response::SUCCESS => PullStatus::Found,
             response::PULL_NOT_FOUND => PullStatus::NoNewMessage,
@@ -187,10 +187,10 @@ impl Inner {
         let command = Command::request_with(request::UPDATE_CONSUMER_OFFSET, &header);
         let address = self.address_of(queue, 0).await?;
         if wait {
-            self.call(&address, command).await?;
+            self.call_master(&address, command, Repeat::Always).await?;
         } else {
             let deadline = Instant::now() + self.options.request_timeout;
-            self.connection_by(&address, deadline).await?.oneway(command).await?;
+            self.connection_to_master(&address, OnPause::WaitUntil(deadline)).await?.oneway(command).await?;
         }
         Ok(())
     }
@@ -224,7 +224,7 @@ impl Inner {
     async fn offset(&self, queue: &MessageQueue, command: Command) -> Result<QueueOffset, ClientError> {
         let address = self.address_of(queue, 0).await?;
         let code = command.code;
-        let answer = self.call(&address, command).await?;
+        let answer = self.call_master(&address, command, Repeat::Always).await?;
         let unreadable = |error| CallError::unreadable(&address, code, error);
         Ok(answer.header::<OffsetResponse>().map_err(unreadable)?.offset)
     }
@@ -232,7 +232,8 @@ impl Inner {
     /// Returns the client ids of a group, sorted.
     pub(super) async fn members(&self, address: &ByteString, group: &ByteString) -> Result<Vec<String>, CallError> {
         let header = GetConsumerList { consumer_group: group.clone() };
-        let answer = self.call(address, Command::request_with(request::GET_CONSUMER_LIST_BY_GROUP, &header)).await?;
+        let command = Command::request_with(request::GET_CONSUMER_LIST_BY_GROUP, &header);
+        let answer = self.call_master(address, command, Repeat::Always).await?;
         let mut members =
             self.read::<ConsumerIds>(address, request::GET_CONSUMER_LIST_BY_GROUP, &answer)?.consumer_id_list;
         members.sort();
@@ -247,7 +248,7 @@ impl Inner {
         queues: Vec<MessageQueue>,
     ) -> Result<Vec<MessageQueue>, CallError> {
         let command = self.lock_command(request::LOCK_BATCH_MQ, group, queues);
-        let answer = self.call(address, command).await?;
+        let answer = self.call_master(address, command, Repeat::Always).await?;
         Ok(self.read::<LockedQueues>(address, request::LOCK_BATCH_MQ, &answer)?.locked)
     }
 
@@ -257,7 +258,8 @@ impl Inner {
         group: &ByteString,
         queues: Vec<MessageQueue>,
     ) -> Result<(), CallError> {
-        self.call(address, self.lock_command(request::UNLOCK_BATCH_MQ, group, queues)).await.map(drop)
+        let command = self.lock_command(request::UNLOCK_BATCH_MQ, group, queues);
+        self.call_master(address, command, Repeat::Always).await.map(drop)
     }
 
     fn lock_command(&self, code: i32, group: &ByteString, mq_set: Vec<MessageQueue>) -> Command {
@@ -288,7 +290,8 @@ impl Inner {
             bname: Some(message.queue.broker_name.as_str().into()),
             error: error.map(|text| Properties::one_line(text, MAX_ERROR_BYTES).into()),
         };
-        self.call(&address, Command::request_with(request::CONSUMER_SEND_MSG_BACK, &header)).await?;
+        let command = Command::request_with(request::CONSUMER_SEND_MSG_BACK, &header);
+        self.call_master(&address, command, Repeat::IfNotDone).await?;
         Ok(())
     }
 
@@ -303,15 +306,15 @@ impl Inner {
 }
 
 impl PullRequest<'_> {
-    fn command(&self) -> Command {
-        let suspend = if self.hold.is_zero() { 0 } else { pull::SUSPEND };
+    fn command(&self, hold: Duration) -> Command {
+        let suspend = if hold.is_zero() { 0 } else { pull::SUSPEND };
         let topic = self.queue.topic.as_str().into();
         let queue_id = QueueId(self.queue.queue_id);
         let header = PullMessage {
             max_msg_nums: self.max_messages as i32,
             // Each pull carries the subscription, so that a broker that has just started can serve it at once.
             sys_flag: pull::SUBSCRIPTION | suspend,
-            suspend_timeout_millis: self.hold.as_millis() as i64,
+            suspend_timeout_millis: hold.as_millis() as i64,
             subscription: Some(self.subscription.sub_string.as_str().into()),
             sub_version: self.subscription.sub_version,
             expression_type: Some(self.subscription.expression_type.as_str().into()),

@@ -40,6 +40,15 @@ impl GroupMember for Group {
         self.plan_changed.notify_one();
     }
 
+    fn master_changed(self: Arc<Self>) {
+        self.delay_plans();
+        let group = self.clone();
+        self.tasks.spawn(async move {
+            let told = async { tokio::join!(group.renew_locks(), group.commit_all(false)) };
+            group.stop.run_until_cancelled(told).await;
+        });
+    }
+
     fn reset(self: Arc<Self>, offsets: QueueOffsets) {
         let assigned = self.assigned.lock().clone();
         for (ObjectKey(queue), offset) in offsets.offset_table {

@@ -71,6 +71,8 @@ pub(super) struct Group {
     pub(super) queue_done: Notify,
     /// True after a broker reported a change of the group. Then older routes may be wrong.
     pub(super) group_changed: AtomicBool,
+    /// No plan is made before this time, because a new master does not know all members yet.
+    pub(super) no_plan_before: Mutex<Instant>,
     /// One permit for each batch that may be handled at the same time.
     pub(super) places: Arc<Semaphore>,
     pub(super) tasks: TaskTracker,
@@ -269,7 +271,7 @@ impl Group {
         commits.join_all().await;
     }
 
-    async fn commit_all(self: &Arc<Self>, wait: bool) {
+    pub(super) async fn commit_all(self: &Arc<Self>, wait: bool) {
         self.commit_where(|_| true, wait).await;
         let Some(local) = self.broadcast.clone() else { return };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || local.save()).await {

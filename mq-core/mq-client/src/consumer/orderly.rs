@@ -10,7 +10,7 @@ use tokio::time::interval;
 
 use super::assigned::Assigned;
 use super::concurrent::batches;
-use super::group::Group;
+use super::group::{Group, Mode};
 use super::handler::Action;
 use crate::message::ReceivedMessage;
 
@@ -103,19 +103,27 @@ impl Group {
                 () = self.stop.cancelled() => return,
                 _ = due.tick() => {}
             }
-            let assigned: Vec<Arc<Assigned>> = self.assigned.lock().values().cloned().collect();
-            // Keep the lock of a queue that was assigned to another member while its last batch is still being
-            // handled.
-            let leaving = self.leaving.lock().clone();
-            let queues = assigned.iter().map(|assigned| assigned.queue.clone()).chain(leaving).collect();
-            let Some(locked) = self.lock(queues).await else { continue };
-            for assigned in assigned {
-                assigned.set_locked(locked.contains(&assigned.queue));
-            }
-            if !self.unused_locks().is_empty() {
-                // The queue was assigned to another member while its lock was renewed.
-                self.plan_changed.notify_one();
-            }
+            self.renew_locks().await;
+        }
+    }
+
+    /// Locks the queues of an orderly consumer again. Other consumers have no locks.
+    pub(super) async fn renew_locks(&self) {
+        if self.mode != Mode::Orderly || self.broadcast.is_some() {
+            return;
+        }
+        let assigned: Vec<Arc<Assigned>> = self.assigned.lock().values().cloned().collect();
+        // Keep the lock of a queue that was assigned to another member while its last batch is still being
+        // handled.
+        let leaving = self.leaving.lock().clone();
+        let queues = assigned.iter().map(|assigned| assigned.queue.clone()).chain(leaving).collect();
+        let Some(locked) = self.lock(queues).await else { return };
+        for assigned in assigned {
+            assigned.set_locked(locked.contains(&assigned.queue));
+        }
+        if !self.unused_locks().is_empty() {
+            // The queue was assigned to another member while its lock was renewed.
+            self.plan_changed.notify_one();
         }
     }
 

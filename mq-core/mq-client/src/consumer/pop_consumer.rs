@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::filter::{Filter, wants};
 use super::start::ConsumeFrom;
-use crate::client::{Client, ClientChoice, ClientOptions, Consuming, GroupMember};
+use crate::client::{Client, ClientChoice, ClientOptions, Consuming, GroupMember, Repeat, Sending, hold_left};
 use crate::error::{CallError, ClientError, RouteError};
 use crate::message::ReceivedMessage;
 use crate::route::Route;
@@ -146,7 +146,6 @@ impl PopConsumer {
         let from_first = matches!(consume_from, ConsumeFrom::First);
         let header = PopMessage {
             max_msg_nums: max.clamp(1, MAX_MESSAGES) as i32,
-            poll_time: millis(wait),
             init_mode: if from_first { PopMessage::INIT_AT_FIRST } else { PopMessage::INIT_AT_LAST },
             exp_type: Some(subscription.expression_type.as_str().into()),
             exp: Some(subscription.sub_string.as_str().into()),
@@ -154,10 +153,14 @@ impl PopConsumer {
             bname: Some(broker.as_str().into()),
             ..PopMessage::new(group.clone(), topic.into(), millis(*invisible))
         };
-        let deadline = Instant::now() + wait + GRACE;
-        let connection = client.0.connection_by(&address, deadline).await?;
-        let within = deadline.saturating_duration_since(Instant::now());
-        let answer = connection.request(Command::request_with(request::POP_MESSAGE, &header), within).await?;
+        // Messages of a pop whose answer was lost are delivered again after their time.
+        let sending = Sending::within(wait + GRACE, Repeat::Always);
+        let began = Instant::now();
+        let command = || {
+            let header = PopMessage { poll_time: millis(hold_left(wait, began)), ..header.clone() };
+            Command::request_with(request::POP_MESSAGE, &header)
+        };
+        let (connection, answer) = client.0.request_master(&address, command, sending).await?;
         match answer.code {
             response::SUCCESS => {}
             response::POLLING_TIMEOUT | response::PULL_NOT_FOUND => return Ok(Vec::new()),
@@ -191,7 +194,8 @@ impl PopConsumer {
             offset: popped.message.queue_offset.0 as i64,
             bname: Some(popped.handle.broker_name.as_str().into()),
         };
-        self.0.client.0.call(&address, Command::request_with(request::ACK_MESSAGE, &header)).await?;
+        let command = Command::request_with(request::ACK_MESSAGE, &header);
+        self.0.client.0.call_master(&address, command, Repeat::Always).await?;
         Ok(())
     }
 
@@ -208,7 +212,8 @@ impl PopConsumer {
             bname: Some(popped.handle.broker_name.as_str().into()),
         };
         let code = request::CHANGE_MESSAGE_INVISIBLETIME;
-        let answer = self.0.client.0.call(&address, Command::request_with(code, &header)).await?;
+        let answer =
+            self.0.client.0.call_master(&address, Command::request_with(code, &header), Repeat::IfNotDone).await?;
         let unreadable = |reason: String| CallError::unreadable(&address, code, reason);
         let changed: ChangeInvisibleTimeResponse = answer.header().map_err(|error| unreadable(error.to_string()))?;
         let ChangeInvisibleTimeResponse { pop_time, invisible_time, revive_qid } = changed;

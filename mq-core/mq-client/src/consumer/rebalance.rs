@@ -9,6 +9,7 @@ use std::time::Duration;
 use mq_protocol::ByteString;
 use mq_protocol::body::MessageQueue;
 use mq_protocol::ids::QueueOffset;
+use tokio::time::Instant;
 
 use super::assigned::Assigned;
 use super::group::{Group, Mode};
@@ -17,6 +18,9 @@ use crate::route::Route;
 
 /// Pause before a plan is tried again that could not be carried out completely.
 const UNSETTLED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The time in which all members find a new master. A plan before that would take the queues of those that are still on their way.
+const MEMBERS_FOLLOW_WITHIN: Duration = Duration::from_secs(1);
 
 type Queue = Arc<MessageQueue>;
 
@@ -32,6 +36,12 @@ impl Group {
             }
             settled = self.rebalance().await;
         }
+    }
+
+    /// Keeps the present queues while the members move to a new master, and makes a plan after that.
+    pub(super) fn delay_plans(&self) {
+        *self.no_plan_before.lock() = Instant::now() + MEMBERS_FOLLOW_WITHIN;
+        self.plan_changed.notify_one();
     }
 
     /// Computes and applies the plan of every topic. Returns true if all are complete.
@@ -56,13 +66,16 @@ impl Group {
         settled & self.free_unused_locks().await
     }
 
-    /// Returns this member's queues of a topic. `None`: the brokers do not know it as a member yet.
+    /// Returns this member's queues of a topic. `None`: the brokers do not know it, or the others, as members yet.
     async fn share(&self, topic: &str) -> Result<Option<Vec<Queue>>, ClientError> {
         let route = self.inner().routes.get(&topic.into()).await?;
         if self.broadcast.is_some() {
             return Ok(Some(route.readable.clone()));
         }
         let members = self.members(&route).await?;
+        if Instant::now() < *self.no_plan_before.lock() {
+            return Ok(None);
+        }
         let me = &*self.inner().id;
         if !members.iter().any(|member| member == me) {
             self.inner().heartbeat_all().await;

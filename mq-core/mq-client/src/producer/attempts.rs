@@ -12,12 +12,15 @@ use tokio::time::Instant;
 
 use super::outgoing::Outgoing;
 use super::{Producer, SendReceipt, SendStatus, select};
+use crate::client::pause_before_repeat;
 use crate::error::{CallError, RequestError, RouteError, SendError, SendFailure};
 use crate::remoting::{Connection, Gather, OnPause};
 use crate::route::Route;
 
 /// Pause before a broker that was too busy is tried again, when there is no other.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
+/// During a failover no attempt begins with less time than this. It would time out, and leave in doubt what is not stored.
+const LAST_ATTEMPT: Duration = Duration::from_millis(100);
 
 /// Where a send may go.
 #[derive(Clone, Copy)]
@@ -34,6 +37,8 @@ pub(super) enum Target<'t> {
 enum Failed {
     /// Another attempt makes sense.
     Again(SendFailure),
+    /// The broker name may be between two masters. Attempts that stored nothing go on until the deadline.
+    Failover(SendFailure),
     Final(SendFailure),
 }
 
@@ -45,7 +50,7 @@ impl Producer {
             let queue = self.choose(&route, Target::Any, None)?;
             let address = address_of(&route, &queue)?;
             let deadline = Instant::now() + self.0.options.send_timeout;
-            let connection = self.inner().connection_by(address, deadline).await.map_err(CallError::from)?;
+            let connection = self.connect(address, false, deadline).await.map_err(CallError::from)?;
             Ok(connection.oneway(outgoing.command(&queue)).await.map_err(CallError::from)?)
         };
         sent.await.map_err(|reason: SendFailure| outgoing.error(1, reason))
@@ -70,6 +75,7 @@ impl Producer {
         let mut failed_broker: Option<Arc<MessageQueue>> = None;
         let mut may_be_stored = false;
         let mut attempt = 1;
+        let mut retries = 0;
         loop {
             let avoid = failed_broker.as_ref().map(|queue| queue.broker_name.as_str());
             let (queue, failed) = match self.attempt(outgoing, target, avoid, deadline).await {
@@ -79,18 +85,28 @@ impl Producer {
                 }
                 Err(failed) => failed,
             };
-            let (reason, again) = match failed {
-                Failed::Again(reason) => (reason, true),
-                Failed::Final(reason) => (reason, false),
+            let (reason, again, is_failover) = match failed {
+                Failed::Again(reason) => (reason, true, false),
+                Failed::Failover(reason) => (reason, true, true),
+                Failed::Final(reason) => (reason, false, false),
             };
-            let error = outgoing.error(attempt, reason).or_stored_before(may_be_stored);
+            let error = outgoing.error(attempt, reason);
+            retries += u32::from(!is_failover || error.may_be_stored());
+            let error = error.or_stored_before(may_be_stored);
             may_be_stored = error.may_be_stored();
-            let over = attempt > self.0.options.retries || Instant::now() >= deadline;
+            let last_start = if is_failover { deadline - LAST_ATTEMPT } else { deadline };
+            let over = retries > self.0.options.retries || Instant::now() >= last_start;
             if !again || over || (certain && may_be_stored) {
                 return Err(error);
             }
             tracing::debug!(%error, "sending again");
-            self.before_retry(&error.reason, &outgoing.header.topic).await;
+            if is_failover {
+                self.inner().ask_for_masters();
+                let next = Instant::now() + pause_before_repeat(began.elapsed());
+                tokio::time::sleep_until(next.min(last_start)).await;
+            } else {
+                self.before_retry(&error.reason, &outgoing.header.topic).await;
+            }
             failed_broker = queue.or(failed_broker);
             attempt += 1;
         }
@@ -105,7 +121,11 @@ impl Producer {
     ) -> Result<(SendReceipt, Command), (Option<Arc<MessageQueue>>, Failed)> {
         let unrouted = |error: RouteError| (None, Failed::Final(error.into()));
         let route = self.inner().routes.for_sending(&outgoing.header.topic).await.map_err(unrouted)?;
-        let queue = self.choose(&route, target, avoid).map_err(unrouted)?;
+        let no_master = |error: RouteError| match route.lacks_a_master() {
+            true => (None, Failed::Failover(error.into())),
+            false => unrouted(error),
+        };
+        let queue = self.choose(&route, target, avoid).map_err(no_master)?;
         let elsewhere = matches!(target, Target::Any) && route.has_other_writable(&queue.broker_name);
         let address = match address_of(&route, &queue) {
             Ok(address) => address,
@@ -115,13 +135,14 @@ impl Producer {
                 self.0.faults.failed(&queue.broker_name, Instant::now());
                 return Err((Some(queue), Failed::Again(error.into())));
             }
-            Err(error) => return Err(unrouted(error)),
+            Err(error) => return Err(no_master(error)),
         };
         let connection = match self.connect(address, elsewhere, deadline).await {
             Ok(connection) => connection,
             Err(error) => {
                 self.0.faults.failed(&queue.broker_name, Instant::now());
-                return Err((Some(queue), Failed::Again(SendFailure::Call(error.into()))));
+                let failed = self.worth_a_retry(&queue, error.into());
+                return Err((Some(queue), failed));
             }
         };
         match self.exchange(&connection, outgoing, &queue, deadline).await {
@@ -136,10 +157,15 @@ impl Producer {
         elsewhere: bool,
         deadline: Instant,
     ) -> Result<Arc<Connection>, RequestError> {
-        if elsewhere {
-            self.inner().connection(address, OnPause::Fail).await
+        let on_pause = if elsewhere { OnPause::Fail } else { OnPause::WaitUntil(deadline) };
+        self.inner().connection_to_master(address, on_pause).await
+    }
+
+    fn worth_a_retry(&self, queue: &MessageQueue, error: CallError) -> Failed {
+        if error.may_be_failover() && self.inner().may_fail_over(&queue.broker_name) {
+            Failed::Failover(error.into())
         } else {
-            self.inner().connection_by(address, deadline).await
+            Failed::Again(error.into())
         }
     }
 
@@ -157,14 +183,18 @@ impl Producer {
         let now = Instant::now();
         let answer = answer.map_err(|error| {
             self.0.faults.failed(&queue.broker_name, now);
-            Failed::Again(SendFailure::Call(error.into()))
+            self.worth_a_retry(queue, error.into())
         })?;
         let Some(status) = SendStatus::of(answer.code) else {
             if answer.code == response::GO_AWAY {
                 connection.close();
             }
-            let failure = SendFailure::Call(connection.refused(outgoing.code, &answer).into());
-            return Err(if is_worth_a_retry(answer.code) { Failed::Again(failure) } else { Failed::Final(failure) });
+            let error = CallError::from(connection.refused(outgoing.code, &answer));
+            return Err(if is_worth_a_retry(answer.code) {
+                self.worth_a_retry(queue, error)
+            } else {
+                Failed::Final(error.into())
+            });
         };
         self.0.faults.answered(&queue.broker_name, now - began, now);
         let header: SendMessageResponse = answer

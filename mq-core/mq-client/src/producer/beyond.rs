@@ -11,6 +11,7 @@ use super::Producer;
 use super::attempts::Target;
 use crate::error::{CallError, SendError, SendFailure};
 use crate::message::Message;
+use crate::remoting::OnPause;
 use crate::route::Route;
 
 /// Limit of messages in one transaction.
@@ -82,8 +83,8 @@ impl Producer {
         let deadline = Instant::now() + self.0.options.send_timeout;
         for address in route.masters() {
             // A connection begins with a heartbeat, and the answer has the broker's capabilities.
-            self.inner().connection_by(address, deadline).await.map_err(CallError::from)?;
-            self.refuse_what_is_not_offered(address, message)?;
+            let connection = self.inner().connection_to_master(address, OnPause::WaitUntil(deadline)).await;
+            self.refuse_what_is_not_offered(connection.map_err(CallError::from)?.address(), message)?;
         }
         Ok(())
     }

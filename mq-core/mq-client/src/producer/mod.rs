@@ -56,7 +56,8 @@ struct Shared {
 pub struct ProducerOptions {
     /// The timeout of one send with all of its retries.
     pub send_timeout: Duration,
-    /// How often a failed send is retried.
+    /// How often a failed send is retried. While a replica group changes its master, only attempts that may have been stored
+    /// count, and the others go on until the timeout.
     pub retries: u32,
     pub max_message_bytes: usize,
     /// Bodies of this size or more are compressed with zlib. `None`: never.

@@ -5,10 +5,10 @@ use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{RecallMessage, RecallMessageResponse};
 use mq_protocol::recall::RecallHandle;
-use tokio::time::Instant;
 
 use super::Producer;
-use crate::error::{ClientError, RouteError};
+use crate::client::{Repeat, Sending};
+use crate::error::{CallError, ClientError, RouteError};
 
 impl Producer {
     /// Recalls the message whose receipt has this handle, and returns its id. The broker refuses this after the
@@ -18,8 +18,6 @@ impl Producer {
         let route = self.inner().routes.for_sending(&named.topic).await?;
         let no_broker = || RouteError::NoBroker { topic: named.topic.clone(), broker: named.broker_name.clone() };
         let address = route.master(&named.broker_name).ok_or_else(no_broker)?;
-        let deadline = Instant::now() + self.0.options.send_timeout;
-        let connection = self.inner().connection_by(address, deadline).await?;
         let header = RecallMessage {
             producer_group: Some(self.0.group.clone()),
             topic: named.topic.clone(),
@@ -27,9 +25,10 @@ impl Producer {
             bname: Some(named.broker_name.clone()),
         };
         let command = Command::request_with(request::RECALL_MESSAGE, &header);
-        let answer = connection.call(command, deadline.saturating_duration_since(Instant::now())).await?;
+        let sending = Sending::within(self.0.options.send_timeout, Repeat::IfNotDone);
+        let answer = self.inner().call_master_with(address, &command, sending).await?;
         let answered: Result<RecallMessageResponse, _> = answer.header();
-        let answered = answered.map_err(|error| connection.unreadable(request::RECALL_MESSAGE, error))?;
+        let answered = answered.map_err(|error| CallError::unreadable(address, request::RECALL_MESSAGE, error))?;
         Ok(answered.msg_id)
     }
 }

@@ -8,13 +8,13 @@ use mq_protocol::header::{EndTransaction, SendMessageResponse};
 use mq_protocol::message_id::parse_offset_id;
 use mq_protocol::properties::name;
 use mq_protocol::sys_flag;
-use tokio::time::Instant;
 
 use super::attempts::Target;
 use super::{HalfReceipt, OpenTransactions, Producer, SendStatus, Verdict};
+use crate::client::{Repeat, Sending};
 use crate::error::{CallError, ClientError, RouteError, SendError, SendFailure};
 use crate::message::Message;
-use crate::remoting::Gather;
+use crate::remoting::{Gather, OnPause};
 
 /// Properties that would move the half message to the delay topic. On Apache's brokers it would lose its transaction there.
 const DELAYS: [&str; 4] = [name::DELAY, name::TIMER_DELIVER_MS, name::TIMER_DELAY_MS, name::TIMER_DELAY_SEC];
@@ -91,30 +91,24 @@ impl Producer {
 
     /// Ends a transaction and waits until the broker has it on disk. `Unknown` only tells the broker to ask later.
     ///
-    /// A retry follows only if the broker certainly did not get the request. After an error with
-    /// [`ClientError::may_have_happened`] leave the rest to the checkback.
+    /// A single broker and Apache's brokers get a retry only if they certainly did not get the request. A replica group gets
+    /// retries until the send timeout, at its present master, because a repeated verdict changes nothing there. After an error
+    /// with [`ClientError::may_have_happened`] leave the rest to the checkback.
     pub async fn end(&self, half: &HalfReceipt, verdict: Verdict) -> Result<(), ClientError> {
         let no_broker = || RouteError::NoBroker { topic: half.topic.clone(), broker: half.broker_name.clone() };
         let address = self.inner().routes.master_of(&half.broker_name).ok_or_else(no_broker)?;
-        let deadline = Instant::now() + self.0.options.send_timeout;
+        let acts_twice = self.inner().is_known_to_lack(&address, "first-verdict");
+        let repeat = if acts_twice { Repeat::IfNotDone } else { Repeat::Always };
+        let sending = Sending { gather: self.gather(), ..Sending::within(self.0.options.send_timeout, repeat) };
         let command = end_command(half, verdict, false);
-        loop {
-            let connection = self.inner().connection_by(&address, deadline).await?;
-            if verdict == Verdict::Unknown {
-                connection.oneway(command).await?;
-                self.trace_end(half, verdict);
-                return Ok(());
-            }
-            let within = deadline.saturating_duration_since(Instant::now());
-            match connection.call_with(command.clone(), within, self.gather()).await {
-                Ok(_) => {
-                    self.trace_end(half, verdict);
-                    return Ok(());
-                }
-                Err(CallError::Request(error)) if !error.may_have_arrived() && Instant::now() < deadline => {}
-                Err(error) => return Err(error.into()),
-            }
+        if verdict == Verdict::Unknown {
+            let on_pause = OnPause::WaitUntil(sending.deadline);
+            self.inner().connection_to_master(&address, on_pause).await?.oneway(command).await?;
+        } else {
+            self.inner().call_master_with(&address, &command, sending).await?;
         }
+        self.trace_end(half, verdict);
+        Ok(())
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use mq_net::{FrameReader, FrameWriter, FramedStream, ReadError};
 use mq_protocol::ByteString;
-use mq_protocol::codes::response;
+use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::frame::{FrameError, MAX_FRAME_BYTES};
 use parking_lot::Mutex;
@@ -86,10 +86,17 @@ impl Outbox {
     }
 }
 
+/// A request without an answer.
+struct Waiting {
+    answer: oneshot::Sender<Command>,
+    /// When it began. `None`: it is a long poll, which the server may hold.
+    since: Option<Instant>,
+}
+
 struct Shared {
     address: ByteString,
     next_opaque: AtomicI32,
-    pending: Mutex<HashMap<i32, oneshot::Sender<Command>>>,
+    pending: Mutex<HashMap<i32, Waiting>>,
     outbox: Mutex<Outbox>,
     /// The outbox has something for the writer.
     filled: Notify,
@@ -139,15 +146,16 @@ impl Connection {
         self.0.emptied.notify_waiters();
     }
 
+    /// Returns for how long the oldest request has waited for its answer. Long polls do not count.
+    pub(crate) fn longest_wait(&self) -> Option<Duration> {
+        self.0.pending.lock().values().filter_map(|waiting| waiting.since).min().map(|since| since.elapsed())
+    }
+
     pub(crate) fn close_on_drop(self) -> CloseOnDrop {
         CloseOnDrop(Some(self))
     }
 
     /// Sends a request and waits for the answer, whatever its code.
-    pub(crate) async fn request(&self, command: Command, within: Duration) -> Result<Command, RequestError> {
-        self.request_with(command, within, Gather::AtOnce).await
-    }
-
     pub(crate) async fn request_with(
         &self,
         mut command: Command,
@@ -156,14 +164,16 @@ impl Connection {
     ) -> Result<Command, RequestError> {
         let address = &self.0.address;
         let code = command.code;
-        let deadline = Instant::now() + within;
+        let began = Instant::now();
+        let deadline = began + within;
         let no_room = || RequestError::NoRoom { address: address.clone(), code, within };
         let lost = || RequestError::Lost { address: address.clone(), code };
         let in_flight = timeout_at(deadline, self.0.in_flight.acquire()).await.map_err(|_| no_room())?;
         let _in_flight = in_flight.expect("the semaphore is never closed");
         command.opaque = self.0.next_opaque.fetch_add(1, Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
-        self.0.pending.lock().insert(command.opaque, answer);
+        let since = (!matches!(code, request::PULL_MESSAGE | request::POP_MESSAGE)).then_some(began);
+        self.0.pending.lock().insert(command.opaque, Waiting { answer, since });
         let _pending = Pending { connection: self, opaque: command.opaque };
         timeout_at(deadline, self.enqueue(&command, gather)).await.map_err(|_| no_room())??;
         let timeout = || RequestError::Timeout { address: address.clone(), code, within };
@@ -172,17 +182,8 @@ impl Connection {
 
     /// Sends a request and waits for the answer. A refusal is an error.
     pub(crate) async fn call(&self, command: Command, within: Duration) -> Result<Command, CallError> {
-        self.call_with(command, within, Gather::AtOnce).await
-    }
-
-    pub(crate) async fn call_with(
-        &self,
-        command: Command,
-        within: Duration,
-        gather: Gather,
-    ) -> Result<Command, CallError> {
         let request = command.code;
-        let answer = self.request_with(command, within, gather).await?;
+        let answer = self.request_with(command, within, Gather::AtOnce).await?;
         if answer.code == response::SUCCESS { Ok(answer) } else { Err(self.refused(request, &answer).into()) }
     }
 
@@ -358,7 +359,7 @@ fn take_frames(
         }
         let waiting = connection.0.pending.lock().remove(&command.opaque);
         match waiting {
-            Some(waiting) => drop(waiting.send(command)),
+            Some(waiting) => drop(waiting.answer.send(command)),
             None => tracing::trace!(address = %connection.address(), opaque = command.opaque, "answer came too late"),
         }
     }

@@ -69,6 +69,13 @@ impl Pool {
         self.slots.read().values().filter_map(|slot| slot.live()).collect()
     }
 
+    /// Lets the next caller connect at once, whatever earlier attempts returned.
+    pub(crate) fn end_pause(&self, address: &ByteString) {
+        if let Some(slot) = self.slots.read().get(address) {
+            slot.pauses.lock().end();
+        }
+    }
+
     pub(crate) fn forget(&self, address: &ByteString) {
         let slot = self.slots.write().remove(address);
         if let Some(live) = slot.and_then(|slot| slot.live()) {
@@ -114,8 +121,7 @@ impl Slot {
             let mut pauses = self.pauses.lock();
             match opened {
                 Ok(connection) => {
-                    pauses.growing = growing_pauses();
-                    pauses.last = None;
+                    pauses.end();
                     self.live.store(Some(connection.clone()));
                     return Ok(connection);
                 }
@@ -150,6 +156,13 @@ impl Slot {
         inbound.greet(connection.clone()).await;
         unfinished.disarm();
         Ok(Arc::new(connection))
+    }
+}
+
+impl Pauses {
+    fn end(&mut self) {
+        self.growing = growing_pauses();
+        self.last = None;
     }
 }
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use crate::cluster::{Cluster, PATIENCE, Seen, body, eventually, unique};
 use crate::fake::Fake;
 
-fn stored(command: &Command) -> Command {
+pub(crate) fn stored(command: &Command) -> Command {
     command.response(response::SUCCESS).with_header(&SendMessageResponse {
         msg_id: "7F00000100002A9F0000000000000007".into(),
         queue_id: QueueId(0),

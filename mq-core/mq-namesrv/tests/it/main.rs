@@ -1,6 +1,7 @@
 //! Tests the name server over real sockets. The tests set its uptime.
 
 mod client;
+mod controller;
 mod settings;
 
 use std::sync::Arc;
@@ -29,6 +30,10 @@ struct Running {
 
 impl Running {
     async fn start(config: NamesrvConfig) -> Self {
+        Self::on(TcpListener::bind("127.0.0.1:0").await.expect("a port"), config)
+    }
+
+    fn on(listener: TcpListener, config: NamesrvConfig) -> Self {
         let uptime_ms = Arc::new(AtomicU64::new(0));
         let passed = Arc::clone(&uptime_ms);
         let config = NamesrvConfig {
@@ -36,7 +41,6 @@ impl Running {
             scan_interval: Duration::from_millis(5),
             ..config
         };
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let addr = listener.local_addr().expect("bound");
         let shutdown = CancellationToken::new();
         let server = NameServer::new(config).expect("opens");

@@ -5,6 +5,7 @@
 mod admin;
 mod client;
 mod control;
+mod controller;
 mod inspect;
 mod namesrv;
 mod offset;
@@ -24,6 +25,7 @@ use crate::java;
 pub use admin::*;
 pub use client::*;
 pub use control::*;
+pub use controller::*;
 pub use inspect::*;
 pub use namesrv::*;
 pub use offset::*;

@@ -1,4 +1,4 @@
-//! `mq admin cluster` and `mq admin broker`.
+//! `mq admin cluster list` and `mq admin broker`.
 
 use anyhow::{Context, Result};
 use clap::{Subcommand, ValueEnum};
@@ -6,21 +6,7 @@ use mq_client::{Admin, Leftovers};
 use mq_protocol::body::MASTER_ID;
 use serde_json::Value;
 
-use super::{Sheet, health, pair, replicas, sending};
-
-#[derive(Debug, Subcommand)]
-pub(super) enum ClusterVerb {
-    /// Lists every broker with its version, messages per second, and messages of today and yesterday.
-    List,
-    /// Shows masters and slaves: their roles, how much of the log each has, and which slaves are in sync.
-    Status,
-    /// Sends messages to each broker and measures how long that takes.
-    Latency {
-        /// Messages to each broker.
-        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-        count: u32,
-    },
-}
+use super::{Sheet, health, pair};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BrokerVerb {
@@ -84,15 +70,7 @@ pub(super) enum CleanTarget {
     Topics,
 }
 
-pub(super) async fn cluster(admin: &Admin, verb: &ClusterVerb) -> Result<Sheet> {
-    match verb {
-        ClusterVerb::List => clusters(admin).await,
-        ClusterVerb::Status => replicas::status(admin).await,
-        ClusterVerb::Latency { count } => sending::latency(admin, *count).await,
-    }
-}
-
-async fn clusters(admin: &Admin) -> Result<Sheet> {
+pub(super) async fn clusters(admin: &Admin) -> Result<Sheet> {
     let clusters = admin.clusters().await?;
     let mut sheet = Sheet::new(&[
         "cluster",

@@ -4,8 +4,10 @@
 //! The files beside this one turn each verb into calls of `mq-client`'s `Admin` and a [`Sheet`]. Only `sheet` formats output.
 
 mod brokers;
+mod cluster;
 mod dead_letters;
 mod explain;
+mod group_status;
 mod groups;
 mod health;
 mod kv;
@@ -80,9 +82,9 @@ struct CommonOptions {
 
 #[derive(Debug, Subcommand)]
 enum Noun {
-    /// Clusters and their brokers, with message rates.
+    /// Clusters and their brokers: message rates, masters and slaves, replica groups.
     #[command(subcommand)]
-    Cluster(brokers::ClusterVerb),
+    Cluster(cluster::ClusterVerb),
     /// Brokers: run-time figures, settings, clean-up.
     #[command(subcommand)]
     Broker(brokers::BrokerVerb),
@@ -144,7 +146,8 @@ impl Noun {
     /// True if the command changes or sends something. `--watch` must not repeat it.
     fn writes(&self) -> bool {
         match self {
-            Self::Cluster(_) | Self::Producer(_) => false,
+            Self::Producer(_) => false,
+            Self::Cluster(verb) => verb.writes(),
             Self::Broker(verb) => verb.writes(),
             Self::Topic(verb) => verb.writes(),
             Self::Group(verb) => verb.writes(),
@@ -177,7 +180,7 @@ pub(crate) async fn run(options: &AdminOptions) -> Result<()> {
 
 async fn answer(admin: &Admin, noun: &Noun) -> Result<Sheet> {
     match noun {
-        Noun::Cluster(verb) => brokers::cluster(admin, verb).await,
+        Noun::Cluster(verb) => cluster::cluster(admin, verb).await,
         Noun::Broker(verb) => brokers::broker(admin, verb).await,
         Noun::Topic(verb) => topics::topic(admin, verb).await,
         Noun::Group(verb) => groups::group(admin, verb).await,

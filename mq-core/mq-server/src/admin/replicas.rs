@@ -1,14 +1,14 @@
-//! `mq admin cluster status`: the master and the slaves of each broker name.
+//! `mq admin cluster status`: the master and the slaves of each broker name. `group_status` has the rows of replica groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use mq_client::{Admin, ClientError};
-use mq_protocol::body::{FollowingStatus, MASTER_ID, ReplicationStatus, SlaveStatus};
+use mq_protocol::body::{BrokerData, FollowingStatus, MASTER_ID, ReplicationStatus, SlaveStatus};
 use serde_json::Value;
 
-use super::Sheet;
 use super::health::warning;
+use super::{Sheet, group_status};
 
 const COLUMNS: [&str; 11] =
     ["broker", "id", "address", "role", "state", "end", "durable", "committed", "lag bytes", "lag ms", "version"];
@@ -19,38 +19,84 @@ struct Replica {
     status: ReplicationStatus,
 }
 
-pub(super) async fn status(admin: &Admin) -> Result<Sheet> {
-    let mut sheet = Sheet::new(&COLUMNS).if_room(&["version", "durable"]);
-    let mut remarks = Vec::new();
-    for (name, broker) in admin.clusters().await?.broker_addr_table {
-        let mut replicas = BTreeMap::new();
-        for (id, address) in &broker.broker_addrs {
-            replicas.insert(*id, (address, Replica::ask(admin, address).await));
-        }
-        let master = replicas.get(&MASTER_ID).and_then(|(_, master)| master.as_ref().ok());
-        if master.is_none() {
-            remarks.push(format!(
-                "{name} has no master and takes no messages: start it, or make a slave the master (docs/OPERATIONS.md)"
-            ));
-        }
-        for (id, (address, replica)) in &replicas {
-            let mut row = vec![name.as_str().into(), (*id).into(), address.as_str().into()];
-            let problem = match replica {
-                Ok(replica) => {
-                    row.extend(replica.cells(master, replicas.len() == 2));
-                    replica.status.ha_client_runtime_info.problem.clone().or_else(|| warning(&replica.figures))
-                }
-                Err(error) => {
-                    row.extend([Value::Null, "no answer".into()]);
-                    Some(error.to_string())
-                }
-            };
-            remarks.extend(problem.map(|problem| format!("{name} {id}: {problem}")));
-            row.resize(COLUMNS.len(), Value::Null);
-            sheet.row(row);
-        }
+/// `named` are addresses of replicas that are asked although the name servers may not know them.
+pub(super) async fn status(admin: &Admin, named: &[String]) -> Result<Sheet> {
+    let controller = admin.find_controller().await;
+    let mut brokers = match admin.clusters().await {
+        Err(_) if !named.is_empty() => BTreeMap::new(),
+        clusters => clusters?.broker_addr_table,
+    };
+    let mut addresses: BTreeSet<String> = named.iter().cloned().collect();
+    if !matches!(controller, Ok(None)) {
+        addresses.extend(brokers.values().flat_map(|broker| broker.broker_addrs.values().cloned()));
     }
-    Ok(if remarks.is_empty() { sheet } else { sheet.remark(remarks.join("\n")) })
+    let mut remarks = Vec::new();
+    let controller = controller.unwrap_or_else(|error| {
+        remarks.push(format!(
+            "the controller has no leader, so no replica can take over or leave the in-sync set: {error}"
+        ));
+        None
+    });
+    let (leader, reports) = controller.map(|controller| (controller.leader, controller.groups)).unzip();
+    remarks.extend(leader.iter().map(|leader| format!("the controller's leader is {leader}")));
+    let (groups, errors) = group_status::gather(admin, reports.unwrap_or_default(), addresses).await;
+    remarks.extend(named.iter().filter_map(|address| errors.get(address)).map(ToString::to_string));
+    brokers.retain(|name, _| !groups.contains_key(name));
+    let mut rows = Vec::new();
+    for (name, group) in &groups {
+        rows.extend(group.rows(name, leader.as_deref()));
+        remarks.extend(group.remarks(name, leader.is_some()));
+    }
+    for broker in brokers.values() {
+        rows.extend(master_and_slaves(admin, broker, &mut remarks).await);
+    }
+    Ok(sheet(rows, !groups.is_empty()).remark(remarks.join("\n")))
+}
+
+fn sheet(rows: Vec<Vec<Value>>, has_groups: bool) -> Sheet {
+    let columns = if has_groups { [&COLUMNS[..], &group_status::COLUMNS].concat() } else { COLUMNS.to_vec() };
+    let mut sheet = Sheet::new(&columns);
+    if has_groups {
+        // The remarks below a table have these.
+        sheet = sheet.json_only(&["min", "controller"]);
+    }
+    for mut row in rows {
+        row.resize(columns.len(), Value::Null);
+        sheet.row(row);
+    }
+    sheet.if_room(&["version", "durable"])
+}
+
+/// Returns the rows of a broker name without a controller, and adds what is wrong with it to `remarks`.
+async fn master_and_slaves(admin: &Admin, broker: &BrokerData, remarks: &mut Vec<String>) -> Vec<Vec<Value>> {
+    let name = &broker.broker_name;
+    let mut replicas = BTreeMap::new();
+    for (id, address) in &broker.broker_addrs {
+        replicas.insert(*id, (address, Replica::ask(admin, address).await));
+    }
+    let master = replicas.get(&MASTER_ID).and_then(|(_, master)| master.as_ref().ok());
+    if master.is_none() {
+        remarks.push(format!(
+            "{name} has no master and takes no messages: start it, or make a slave the master (docs/OPERATIONS.md)"
+        ));
+    }
+    let mut rows = Vec::new();
+    for (id, (address, replica)) in &replicas {
+        let mut row = vec![name.as_str().into(), (*id).into(), address.as_str().into()];
+        let problem = match replica {
+            Ok(replica) => {
+                row.extend(replica.cells(master, replicas.len() == 2));
+                replica.status.ha_client_runtime_info.problem.clone().or_else(|| warning(&replica.figures))
+            }
+            Err(error) => {
+                row.extend([Value::Null, "no answer".into()]);
+                Some(error.to_string())
+            }
+        };
+        remarks.extend(problem.map(|problem| format!("{name} {id}: {problem}")));
+        rows.push(row);
+    }
+    rows
 }
 
 impl Replica {

@@ -36,6 +36,8 @@ enum Format {
     Start,
     /// Left out if the terminal is too narrow for all columns.
     IfRoom,
+    /// Left out of tables.
+    JsonOnly,
 }
 
 impl Sheet {
@@ -70,6 +72,11 @@ impl Sheet {
     /// Marks columns that a table may leave out, in this order, if the terminal is too narrow. The table then names them.
     pub(super) fn if_room(self, columns: &[&'static str]) -> Self {
         self.show(columns, Format::IfRoom)
+    }
+
+    /// Marks columns that tables leave out.
+    pub(super) fn json_only(self, columns: &[&'static str]) -> Self {
+        self.show(columns, Format::JsonOnly)
     }
 
     fn show(mut self, columns: &[&'static str], how: Format) -> Self {
@@ -170,7 +177,8 @@ impl Sheet {
     /// Chooses the first layout that fits: as many columns as possible without wrapped cells, as many as possible with wrapped
     /// cells, or a list of fields for each row.
     fn table(&self, width: usize) -> String {
-        let all: Vec<Column> = (0..self.columns.len()).map(|at| self.column(at)).collect();
+        let is_shown = |at: &usize| !self.shown.contains(&(self.columns[*at], Format::JsonOnly));
+        let all: Vec<Column> = (0..self.columns.len()).filter(is_shown).map(|at| self.column(at)).collect();
         let optional = self.shown.iter().filter(|(_, how)| *how == Format::IfRoom).map(|(name, _)| *name);
         let optional: Vec<&str> = optional.collect();
         let without = |count: usize| -> Vec<Column> {

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use crate::process::{Mq, PATIENCE, printed, shown};
 
 /// An operator at a shell.
-struct Operator {
-    name_server: String,
+pub(crate) struct Operator {
+    pub(crate) name_server: String,
 }
 
 impl Operator {
@@ -21,20 +21,20 @@ impl Operator {
         serde_json::from_str(&said).unwrap_or_else(|error| panic!("mq admin {words}: {error}: {said}"))
     }
 
-    fn refused(&self, words: &str) -> String {
+    pub(crate) fn refused(&self, words: &str) -> String {
         let (success, said, error) = self.run(words);
         assert!(!success, "mq admin {words}: {said}");
         error
     }
 
-    fn run(&self, words: &str) -> (bool, String, String) {
+    pub(crate) fn run(&self, words: &str) -> (bool, String, String) {
         let mut arguments = vec!["admin", "--namesrv", &self.name_server, "--output", "json"];
         arguments.extend(words.split(' '));
         printed(&arguments)
     }
 
     /// Asks until there is an answer: an index is a moment behind.
-    fn found(&self, words: &str) -> Value {
+    pub(crate) fn found(&self, words: &str) -> Value {
         let started = Instant::now();
         while !self.run(words).0 {
             assert!(started.elapsed() < PATIENCE, "mq admin {words} finds nothing");
@@ -44,7 +44,7 @@ impl Operator {
     }
 
     /// Asks until the answer is as it should be.
-    fn until(&self, words: &str, good: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) fn until(&self, words: &str, good: impl Fn(&Value) -> bool) -> Value {
         let started = Instant::now();
         loop {
             let answer = self.json(words);

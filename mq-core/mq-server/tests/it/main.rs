@@ -11,6 +11,7 @@ mod doctor;
 mod explain;
 mod inboxes;
 mod metrics;
+mod nodes;
 mod process;
 mod refusals;
 mod slow_peers;

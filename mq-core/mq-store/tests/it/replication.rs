@@ -51,7 +51,7 @@ fn master(seeds: &[u64]) -> (Store, Vec<LogOffset>) {
 fn log(store: &Store) -> Bytes {
     let mut log = Vec::new();
     while store.min().plus(log.len() as u64) < store.durable() {
-        log.extend(store.durable_bytes(store.min().plus(log.len() as u64), usize::MAX).unwrap());
+        log.extend(store.log_bytes(store.min().plus(log.len() as u64)..store.durable()).unwrap());
     }
     log.into()
 }

@@ -5,28 +5,24 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use mq_protocol::body::{self, ConsumeType, ConsumerData, HeartbeatData, ProducerData, Subscription};
+use mq_protocol::body::{self, ConsumeType, ConsumerData, HeartbeatData, Subscription};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
-use mq_protocol::header::{
-    CheckTransactionState, EndTransaction, GetMaxOffset, OffsetResponse, PullMessage, SendMessage, SendMessageResponse,
-};
-use mq_protocol::ids::{QueueId, UnixMillis};
+use mq_protocol::header::{GetMaxOffset, OffsetResponse, PullMessage, SendMessageResponse};
+use mq_protocol::ids::QueueId;
 use mq_protocol::message_id::parse_offset_id;
-use mq_protocol::properties::{Properties, name};
 use mq_protocol::record::{StoredMessage, decode_all};
-use mq_protocol::sys_flag;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::evidence::{Seen, View};
 use super::history::{HalfReceipt, History, Place};
-use super::plan::{Fate, MessageId, Plan, QUEUES, TOPIC};
+use super::plan::{MessageId, Plan, QUEUES, TOPIC};
+use super::requests::{answer_to_check, end_request, heartbeat, send_request, verdict};
 use crate::wire::Peer;
 
-const GROUP: &str = "crash-producers";
 const READER_GROUP: &str = "crash-reader";
 /// A longer wait means that the broker hangs, not that the disk is slow.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -107,7 +103,7 @@ impl Session<'_> {
         let id = MessageId { producer: self.producer.number, sequence: self.producer.next };
         self.producer.next += 1;
         self.history.tried.insert(id);
-        let opaque = peer.write(send_request(self.producer.plan, id));
+        let opaque = peer.write(send_request(self.producer.plan, id, None));
         self.pending.insert(opaque, Pending::Message(id));
     }
 
@@ -183,80 +179,11 @@ impl Session<'_> {
 
     fn check(&mut self, peer: &mut Peer, check: &Command) {
         self.history.checks += 1;
-        let id = StoredMessage::decode(&check.body).ok().and_then(|half| Plan::id_of(&half.message.body));
-        let (Ok(header), Some(id)) = (check.header::<CheckTransactionState>(), id) else {
-            self.history.unexpected.push(format!("a check that nobody can read: {check:?}"));
-            return;
-        };
-        let receipt = HalfReceipt { half_offset: header.tran_state_table_offset, log_offset: header.commit_log_offset };
-        let end = end_request(id, receipt, verdict(self.producer.plan.fate(id)), true);
-        // One-way, as in Apache's client. The broker checks again if the verdict is lost.
-        peer.write(end.oneway());
+        match answer_to_check(self.producer.plan, check) {
+            Some(answer) => drop(peer.write(answer)),
+            None => self.history.unexpected.push(format!("a check that nobody can read: {check:?}")),
+        }
     }
-}
-
-fn heartbeat(number: u16) -> Command {
-    let producer = ProducerData { group_name: GROUP.into(), ..ProducerData::default() };
-    let data = HeartbeatData {
-        client_id: format!("127.0.0.1@producer-{number}"),
-        producer_data_set: vec![producer],
-        ..HeartbeatData::default()
-    };
-    Command::request(request::HEART_BEAT).with_body(body::to_json(&data))
-}
-
-fn now() -> UnixMillis {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
-    UnixMillis(since.as_millis() as i64)
-}
-
-fn unique_key(id: MessageId) -> String {
-    format!("C0DE{:012X}{:016X}", id.producer, id.sequence)
-}
-
-fn send_request(plan: Plan, id: MessageId) -> Command {
-    let mut properties: Properties =
-        [(name::UNIQ_KEY, unique_key(id)), (name::WAIT, "true".into())].into_iter().collect();
-    let mut sys_flag = sys_flag::TRANSACTION_NONE;
-    if plan.fate(id).is_half() {
-        properties.set(name::TRANSACTION_PREPARED, "true");
-        properties.set(name::PRODUCER_GROUP, GROUP);
-        sys_flag = sys_flag::TRANSACTION_PREPARED;
-    }
-    let header = SendMessage {
-        queue_id: plan.queue(id) as i32,
-        sys_flag,
-        born_timestamp: now(),
-        properties: Some(properties.encode()),
-        default_topic_queue_nums: Some(QUEUES as i32),
-        ..SendMessage::new(GROUP.into(), TOPIC.into())
-    };
-    let mut command = Command::request(request::SEND_MESSAGE_V2).with_body(plan.body(id));
-    header.encode_v2(&mut command.ext);
-    command
-}
-
-fn verdict(fate: Fate) -> i32 {
-    match fate {
-        Fate::Commit | Fate::CommitWhenAsked => sys_flag::TRANSACTION_COMMIT,
-        Fate::Rollback | Fate::RollbackWhenAsked => sys_flag::TRANSACTION_ROLLBACK,
-        Fate::NeverDecided | Fate::Plain => sys_flag::TRANSACTION_NONE,
-    }
-}
-
-fn end_request(id: MessageId, receipt: HalfReceipt, verdict: i32, from_check: bool) -> Command {
-    let header = EndTransaction {
-        topic: Some(TOPIC.into()),
-        producer_group: GROUP.into(),
-        tran_state_table_offset: receipt.half_offset,
-        commit_log_offset: receipt.log_offset,
-        commit_or_rollback: verdict,
-        from_transaction_check: Some(from_check),
-        msg_id: Some(unique_key(id).into()),
-        transaction_id: Some(unique_key(id).into()),
-        bname: None,
-    };
-    Command::request_with(request::END_TRANSACTION, &header)
 }
 
 /// Reads the topic's queues from its last position.

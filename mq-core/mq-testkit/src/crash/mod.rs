@@ -9,6 +9,7 @@ pub mod history;
 pub mod load;
 pub mod log_scan;
 pub mod plan;
+pub(crate) mod requests;
 mod run;
 
 pub use run::{CrashTest, Guarantee, Report, Target};

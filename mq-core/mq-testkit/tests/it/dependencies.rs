@@ -11,11 +11,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("mq-files", &[]),
     ("mq-net", &["mq-protocol"]),
     ("mq-store", &["mq-protocol"]),
-    ("mq-namesrv", &["mq-protocol", "mq-files", "mq-net"]),
+    ("mq-controller", &["mq-protocol", "mq-files", "mq-net"]),
+    ("mq-namesrv", &["mq-protocol", "mq-files", "mq-net", "mq-controller"]),
     ("mq-client", &["mq-protocol", "mq-files", "mq-net"]),
     ("mq-bench", &["mq-protocol"]),
     ("txn-coordinator", &["mq-protocol", "mq-store"]),
-    ("mq-replica", &["mq-protocol", "mq-store"]),
+    ("mq-replica", &["mq-protocol", "mq-net", "mq-store"]),
     ("mq-broker", &["mq-protocol", "mq-filter", "mq-files", "mq-net", "mq-store", "mq-replica", "txn-coordinator"]),
     ("mq-server", &["mq-protocol", "mq-store", "mq-broker", "mq-namesrv", "mq-client", "mq-bench"]),
     ("txn-sdk", &["mq-protocol", "mq-client"]),
@@ -40,8 +41,13 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// The test kit gives a service's tests a broker. Only tests may depend on it.
 const TESTKIT: &str = "mq-testkit";
 
-/// Dependencies of tests that intentionally point the other way: the client's own tests use a broker in their process.
-const TEST_EDGES: &[(&str, &[&str])] = &[("mq-client", &["mq-broker", "mq-namesrv", "mq-store"])];
+/// Dependencies of tests that intentionally point the other way: the client's own tests use a broker in their process, and
+/// the model of a replica group uses the controller's rules.
+const TEST_EDGES: &[(&str, &[&str])] = &[
+    ("mq-client", &["mq-broker", "mq-namesrv", "mq-store"]),
+    ("mq-replica", &["mq-controller"]),
+    ("mq-broker", &["mq-namesrv"]),
+];
 
 /// Third-party crates that a crate must not use: (crate, names).
 const ABSENCES: &[(&str, &[&str])] = &[

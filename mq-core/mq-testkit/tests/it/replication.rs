@@ -24,7 +24,6 @@ maxHashSlotNum=1000
 maxIndexNum=100000
 flushDiskType=SYNC_FLUSH
 inSyncReplicas=2
-slaveTimeout=500
 flushConsumerOffsetInterval=200
 haSendHeartbeatInterval=500
 messageDelayLevel=1s 5s
@@ -33,6 +32,10 @@ transactionCheckInterval=1000
 transactionCheckMax=1000
 transactionOpBatchInterval=50
 ";
+/// No stall of a slave makes our master fail a send. It notices a killed slave by the end of the connection.
+const PATIENT: &str = "slaveTimeout=100000\nhaMaxTimeSlaveNotCatchup=90000\n";
+/// Apache's master waits all of this time for a killed slave.
+const IMPATIENT: &str = "slaveTimeout=500\n";
 const SYNC: &str = "SYNC_MASTER";
 /// Messages that are acknowledged before each fault, and after it.
 const MESSAGES: usize = 400;
@@ -82,7 +85,8 @@ fn play(pair: &mut Pair, killed: Killed) -> (Sent, usize) {
 
 /// Returns the rows of the report.
 fn pairing(master: Maker, slave: Maker, role: &str) -> Vec<String> {
-    let configuration = &format!("{CONFIGURATION}brokerRole={role}");
+    let timeouts = if master == Apache { IMPATIENT } else { PATIENT };
+    let configuration = &format!("{CONFIGURATION}{timeouts}brokerRole={role}");
     let options = PairOptions { master, slave, configuration, topics: &[TOPIC, promotion::TOPIC], is_measured: false };
     // A new slave has to get all files, not only the last one.
     let fill =

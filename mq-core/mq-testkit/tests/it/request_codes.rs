@@ -6,10 +6,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 use mq_testkit::wire::Peer;
+use tokio_util::sync::CancellationToken;
 
 const PAGE: &str = include_str!("../../../../docs/PROTOCOL.md");
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
@@ -18,6 +20,8 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fate {
     Handled,
+    /// Handled by a name server with a controller, and unknown to one without.
+    Controller,
     /// Always refused, with this response code.
     Refused(i32),
 }
@@ -26,6 +30,7 @@ impl Fate {
     fn parse(cell: &str) -> Option<Self> {
         match cell.split_once(' ') {
             None if cell == "handled" => Some(Self::Handled),
+            None if cell == "controller" => Some(Self::Controller),
             Some(("refused", code)) => code.parse().ok().map(Self::Refused),
             _ => None,
         }
@@ -41,8 +46,13 @@ impl Fate {
     fn is_kept(self, answered: i32) -> bool {
         match self {
             Self::Handled => answered != response::REQUEST_CODE_NOT_SUPPORTED,
+            Self::Controller => answered == response::REQUEST_CODE_NOT_SUPPORTED,
             Self::Refused(code) => answered == code,
         }
+    }
+
+    fn with_controller(self) -> Self {
+        if self == Self::Controller { Self::Handled } else { self }
     }
 }
 
@@ -79,13 +89,22 @@ async fn every_request_code_is_served_as_the_page_says() -> Result<()> {
     let cluster = Cluster::start(ClusterOptions::default()).await?;
     let broker = cluster.broker;
     let name_server = cluster.name_server;
+    let directory = tempfile::tempdir()?;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let controller = listener.local_addr()?;
+    let config =
+        ControllerConfig { directory: directory.path().into(), address: controller.to_string(), peers: Vec::new() };
+    let server = NameServer::new(NamesrvConfig { controller: Some(config), ..NamesrvConfig::default() })?;
+    tokio::spawn(server.run(listener, CancellationToken::new()));
     let (asked, wrong) = tokio::task::spawn_blocking(move || -> Result<_> {
         let mut asked = 0;
         let mut wrong = String::new();
         for (code, row) in rows()? {
-            for (server, address, fate) in
-                [("broker", broker, row.broker), ("name server", name_server, row.name_server)]
-            {
+            for (server, address, fate) in [
+                ("broker", broker, row.broker),
+                ("name server", name_server, row.name_server),
+                ("controller", controller, row.name_server.with_controller()),
+            ] {
                 let answered = Fate::ask(address, code)?;
                 asked += 1;
                 if !fate.is_kept(answered) {

@@ -74,6 +74,23 @@ struct Journal {
     reviving: Option<Reviving>,
 }
 
+impl Journal {
+    /// Begins where the offsets say that unfinished records begin.
+    fn at(offsets: &OffsetTable, revive_topic: &str, revive_queues: u32) -> Self {
+        let queues = || (0..revive_queues).map(QueueId);
+        let saved = |group, queue| offsets.get(group, revive_topic, queue);
+        Self {
+            engine: Engine::default(),
+            // Apache stores the last processed offset, not the next one.
+            next: queues()
+                .map(|queue| saved(topic::REVIVE_GROUP, queue).map_or(QueueOffset::ZERO, |done| done.plus(1)))
+                .collect(),
+            reviving: None,
+            known_to_offsets: queues().map(|queue| saved(TAIL_GROUP, queue).unwrap_or_default()).collect(),
+        }
+    }
+}
+
 /// A round of revivals. Messages that expired by its start are revived once all records written until then are read.
 /// Later writes do not move its end, and consumers can no longer change the time of these messages.
 #[derive(Clone, Copy)]
@@ -100,17 +117,7 @@ impl Pops {
         let revive_topic = topic::revive_topic(&config.cluster_name);
         let orders_file = ConfigFile::new(&config.config_directory(), "consumerOrderInfo.json");
         let orders = Orders::load(orders_file.load::<OrdersFile>()?.unwrap_or_default());
-        let queues = || (0..revive_queues).map(QueueId);
-        let saved = |group, queue| offsets.get(group, &revive_topic, queue);
-        let journal = Journal {
-            engine: Engine::default(),
-            // Apache stores the last processed offset, not the next one.
-            next: queues()
-                .map(|queue| saved(topic::REVIVE_GROUP, queue).map_or(QueueOffset::ZERO, |done| done.plus(1)))
-                .collect(),
-            reviving: None,
-            known_to_offsets: queues().map(|queue| saved(TAIL_GROUP, queue).unwrap_or_default()).collect(),
-        };
+        let journal = Journal::at(offsets, &revive_topic, revive_queues);
         let pops = Self {
             config: config.pop.clone(),
             store,
@@ -128,6 +135,11 @@ impl Pops {
         };
         pops.catch_up(offsets)?;
         Ok(pops)
+    }
+
+    /// Forgets what was read, because the offsets have come from a master since. The next read goes on from them, like a start.
+    pub(crate) fn read_again(&self, offsets: &OffsetTable) {
+        *self.journal.lock() = Journal::at(offsets, &self.writer.topic, self.revive_queues);
     }
 
     pub(crate) fn revive_topic(&self) -> &ByteString {

@@ -101,6 +101,8 @@ pub(crate) struct Orders {
     /// When queues open because their messages expire.
     expiries: BTreeSet<(UnixMillis, Place)>,
     dirty: bool,
+    /// True if the table has changed since a group's master last recorded it.
+    unrecorded: bool,
 }
 
 /// The file `config/consumerOrderInfo.json`.
@@ -135,14 +137,26 @@ impl Orders {
             .map(|(place, _)| place.clone())
             .collect();
         gone.iter().for_each(|place| drop(self.take(place)));
-        std::mem::take(&mut self.dirty).then(|| {
-            let mut file = OrdersFile::default();
-            for (place, info) in &self.table {
-                let key = format!("{}@{}", place.topic, place.group);
-                file.table.entry(key).or_default().insert(place.queue_id.0, info.clone());
-            }
-            file
-        })
+        std::mem::take(&mut self.dirty).then(|| self.file())
+    }
+
+    pub(crate) fn file(&self) -> OrdersFile {
+        let mut file = OrdersFile::default();
+        for (place, info) in &self.table {
+            let key = format!("{}@{}", place.topic, place.group);
+            file.table.entry(key).or_default().insert(place.queue_id.0, info.clone());
+        }
+        file
+    }
+
+    /// Returns the table if it has changed since the last call.
+    pub(crate) fn take_unrecorded(&mut self) -> Option<OrdersFile> {
+        std::mem::take(&mut self.unrecorded).then(|| self.file())
+    }
+
+    /// Takes a master's table on its slave.
+    pub(crate) fn copy(&mut self, master: OrdersFile) {
+        *self = Self { dirty: true, ..Self::load(master) };
     }
 
     /// Makes [`Self::take_unsaved`] return the table again after a failed write.
@@ -243,7 +257,7 @@ impl Orders {
         if let Some(until) = info.blocked_until() {
             self.expiries.remove(&(until, place.clone()));
         }
-        self.dirty = true;
+        (self.dirty, self.unrecorded) = (true, true);
         Some(info)
     }
 
@@ -252,7 +266,7 @@ impl Orders {
             self.expiries.insert((until, place.clone()));
         }
         self.table.insert(place, info);
-        self.dirty = true;
+        (self.dirty, self.unrecorded) = (true, true);
     }
 }
 

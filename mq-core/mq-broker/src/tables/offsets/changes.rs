@@ -4,6 +4,7 @@
 //! 2 offset    offset u64, queue u32, lengths u16 u16, group, topic
 //! 3 topic     length u16, topic                                deletes all offsets of the topic
 //! 4 group     length u16, group                                deletes all offsets of the group
+//! 5 queue     queue u32, lengths u16 u16, group, topic         deletes one offset
 //! ```
 
 use bytes::{Buf, BufMut};
@@ -18,12 +19,14 @@ const MAX_WAITING_BYTES: usize = 4 << 20;
 const OFFSET: u8 = 2;
 const TOPIC: u8 = 3;
 const GROUP: u8 = 4;
+const QUEUE: u8 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change<'c> {
     Offset { group: &'c str, topic: &'c str, queue: QueueId, offset: QueueOffset },
     TopicGone(&'c str),
     GroupGone(&'c str),
+    OffsetGone { group: &'c str, topic: &'c str, queue: QueueId },
 }
 
 /// Changes that wait to be written to the journal.
@@ -69,6 +72,15 @@ impl Waiting {
             }
             Change::TopicGone(name) => put_name(buffer, TOPIC, name),
             Change::GroupGone(name) => put_name(buffer, GROUP, name),
+            Change::OffsetGone { group, topic, queue } => {
+                let (Some(group_bytes), Some(topic_bytes)) = (length(group), length(topic)) else { return };
+                buffer.put_u8(QUEUE);
+                buffer.put_u32(queue.0);
+                buffer.put_u16(group_bytes);
+                buffer.put_u16(topic_bytes);
+                buffer.put_slice(group.as_bytes());
+                buffer.put_slice(topic.as_bytes());
+            }
         }
     }
 
@@ -115,6 +127,12 @@ fn next<'r>(rest: &mut &'r [u8]) -> Option<Change<'r>> {
         GROUP => {
             let bytes = rest.try_get_u16().ok()?;
             Some(Change::GroupGone(name(rest, bytes)?))
+        }
+        QUEUE => {
+            let queue = QueueId(rest.try_get_u32().ok()?);
+            let group_bytes = rest.try_get_u16().ok()?;
+            let topic_bytes = rest.try_get_u16().ok()?;
+            Some(Change::OffsetGone { group: name(rest, group_bytes)?, topic: name(rest, topic_bytes)?, queue })
         }
         _ => None,
     }

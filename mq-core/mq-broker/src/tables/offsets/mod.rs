@@ -7,6 +7,7 @@
 //! the ones that follow.
 
 mod changes;
+mod replicated;
 mod table;
 
 use std::collections::{BTreeMap, HashMap};
@@ -220,6 +221,11 @@ impl OffsetTable {
             table.change(Change::Offset { group: target, topic, queue, offset });
         }
         Ok(())
+    }
+
+    /// Deletes one offset on a slave, whose master no longer has it.
+    pub(crate) fn forget(&self, group: &str, topic: &str, queue: QueueId) {
+        self.table.lock().change(Change::OffsetGone { group, topic, queue });
     }
 
     pub(crate) fn forget_topic(&self, topic: &str) {

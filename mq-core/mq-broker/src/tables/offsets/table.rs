@@ -22,6 +22,8 @@ pub(super) struct Table {
     pub(super) resets: HashMap<String, Topics>,
     /// Changes that wait for the journal.
     pub(super) waiting: Waiting,
+    /// On a group's master: changes that wait for a control record.
+    pub(super) unrecorded: Option<Waiting>,
     pub(super) dirty: bool,
 }
 
@@ -54,12 +56,26 @@ impl Table {
                 let topics = self.offsets.remove(group).unwrap_or_default();
                 self.count -= topics.values().map(BTreeMap::len).sum::<usize>();
             }
+            Change::OffsetGone { group, topic, queue } => self.remove(group, topic, queue),
+        }
+    }
+
+    fn remove(&mut self, group: &str, topic: &str, queue: QueueId) {
+        let Some(topics) = self.offsets.get_mut(group).map(Arc::make_mut) else { return };
+        let Some(queues) = topics.get_mut(topic) else { return };
+        self.count -= usize::from(queues.remove(&queue).is_some());
+        if queues.is_empty() {
+            topics.remove(topic);
+        }
+        if topics.is_empty() {
+            self.offsets.remove(group);
         }
     }
 
     /// Notes a change that has to be saved.
     pub(super) fn note(&mut self, change: Change<'_>) {
         self.waiting.add(change);
+        self.unrecorded.iter_mut().for_each(|unrecorded| unrecorded.add(change));
         self.dirty = true;
     }
 
@@ -84,6 +100,13 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
+    pub(super) fn changes(&self) -> impl Iterator<Item = Change<'_>> {
+        let topics = self.offsets.iter().flat_map(|(group, topics)| topics.iter().map(move |topic| (group, topic)));
+        topics.flat_map(|(group, (topic, queues))| {
+            queues.iter().map(move |(queue, offset)| Change::Offset { group, topic, queue: *queue, offset: *offset })
+        })
+    }
+
     pub(super) fn into_body(self) -> ConsumerOffsetTable {
         let entries = self.offsets.iter().flat_map(|(group, topics)| {
             topics.iter().map(move |(topic, queues)| {

@@ -113,6 +113,9 @@ fn a_killed_process_takes_back_only_what_was_not_journalled() {
     offsets.reset("g", "t", Q0, QueueOffset(4));
     offsets.forget_group("gone");
     offsets.copy("g", "h", "t").expect("there is room");
+    commit(&offsets, "single", 1);
+    offsets.forget("single", "t", Q0);
+    assert_eq!(offsets.topics_of("single"), [""; 0]);
     offsets.write_journal();
     let again = in_directory(&directory);
     assert_eq!(again.snapshot().offset_table, offsets.snapshot().offset_table, "with a table");

@@ -67,9 +67,8 @@ pub(crate) async fn run(broker: &Arc<Broker>, slave: &Slave) -> FollowError {
             FollowError::Link(link) | FollowError::Copying { error: link, .. } if link.is_lasting() => return error,
             _ => {}
         }
-        if slave.is_connected() {
-            on_lane(broker, tables::complete_topics).await;
-        }
+        // Once is not enough: a copy of the topics may still be on its way to the disk, and would undo it.
+        on_lane(broker, tables::complete_topics).await;
         if slave.note_problem(error.to_string()) {
             warn!("the slave is not connected to its master, and keeps trying: {error}");
         }
@@ -121,13 +120,13 @@ async fn copy_tables(broker: &Arc<Broker>, master: &mut MasterRequests) -> Resul
 }
 
 /// Leaves out a table that the master does not give, for example because it is too large. The log and the others are copied on.
-fn unless_refused<T: Default>(copied: Result<T, FollowError>) -> Result<T, FollowError> {
+fn unless_refused<T>(copied: Result<T, FollowError>) -> Result<Option<T>, FollowError> {
     match copied {
         Err(error @ (FollowError::Body(_) | FollowError::Call { error: CallError::Refused { .. }, .. })) => {
             warn!("a table of the master is not copied: {error}");
-            Ok(T::default())
+            Ok(None)
         }
-        copied => copied,
+        copied => copied.map(Some),
     }
 }
 

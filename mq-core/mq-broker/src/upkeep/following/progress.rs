@@ -34,7 +34,8 @@ pub(super) struct ProgressCopy {
 
 /// Delays and timers come with the offset at or behind which their uncounted deliveries lie.
 struct Progress {
-    offsets: Arc<StoredOffsets>,
+    /// `None`: the master has refused the table.
+    offsets: Option<Arc<StoredOffsets>>,
     delays: (DelayOffsetTable, LogOffset),
     /// `None`: the master's timers are switched off.
     timers: Option<(TimerCheckpoint, LogOffset)>,
@@ -58,7 +59,8 @@ impl ProgressCopy {
 
     async fn apply_if_due(&mut self, broker: &Arc<Broker>) {
         if let Some(progress) = self.waiting.take_if(|progress| progress.end <= broker.store.visible()) {
-            let former = std::mem::replace(&mut self.former_offsets, progress.offsets.clone());
+            let former = self.former_offsets.clone();
+            self.former_offsets = progress.offsets.as_ref().unwrap_or(&former).clone();
             on_lane(broker, move |broker| progress.apply(broker, &former)).await;
         }
     }
@@ -70,7 +72,7 @@ impl ProgressCopy {
         let uncounted_from = |answer: &Command| {
             answer.header::<UncountedDeliveries>().ok().and_then(|told| told.from).unwrap_or(self.old_end)
         };
-        let offsets = Arc::new(unless_refused(master.table(request::GET_ALL_CONSUMER_OFFSET).await)?);
+        let offsets = unless_refused(master.table(request::GET_ALL_CONSUMER_OFFSET).await)?.map(Arc::new);
         let delays = master.call(Command::request(request::GET_ALL_DELAY_OFFSET)).await?;
         let delays = (body::from_json("table of delay offsets", &delays.body)?, uncounted_from(&delays));
         let timers = master.find(Command::request(request::GET_TIMER_CHECK_POINT)).await?;
@@ -83,20 +85,8 @@ impl ProgressCopy {
 
 impl Progress {
     fn apply(&self, broker: &Broker, former: &StoredOffsets) -> Result<(), TableError> {
-        let former: HashMap<_, _> =
-            former.offsets().map(|(group, topic, queue, offset)| ((group, topic, queue), offset)).collect();
-        let mut finished_halves = QueueOffset::ZERO;
-        for (group, topic, queue, offset) in self.offsets.offsets() {
-            match (group, topic) {
-                (topic::TRANSACTION_GROUP, topic::HALF) => finished_halves = offset,
-                (topic::TRANSACTION_GROUP, _) => {}
-                _ if former.get(&(group, topic, queue)) > Some(&offset) => {
-                    broker.offsets.reset(group, topic, queue, offset)
-                }
-                // Otherwise offsets only grow, because consumers commit here while the master is away.
-                _ => broker.offsets.commit(group, topic, queue, offset, QueueOffset(u64::MAX)),
-            }
-        }
+        let finished_halves =
+            self.offsets.as_ref().map_or(QueueOffset::ZERO, |told| apply_offsets(broker, told, former));
         broker.leading.schedule.lock().follow(&self.delays.0, self.delays.1);
         if let (Some(driver), Some((checkpoint, uncounted_from))) = (&broker.leading.timers, self.timers) {
             driver.lock().follow(checkpoint, uncounted_from)?;
@@ -105,4 +95,26 @@ impl Progress {
         broker.transactions.finish_below(finished_halves);
         Ok(())
     }
+}
+
+/// Applies the consumers' offsets that the master has `told`. Returns the offset below which its half messages are finished.
+fn apply_offsets(broker: &Broker, told: &StoredOffsets, former: &StoredOffsets) -> QueueOffset {
+    let mut former: HashMap<_, _> =
+        former.offsets().map(|(group, topic, queue, offset)| ((group, topic, queue), offset)).collect();
+    let mut finished_halves = QueueOffset::ZERO;
+    for (group, topic, queue, offset) in told.offsets() {
+        let before = former.remove(&(group, topic, queue));
+        match (group, topic) {
+            (topic::TRANSACTION_GROUP, topic::HALF) => finished_halves = offset,
+            (topic::TRANSACTION_GROUP, _) => {}
+            _ if before > Some(offset) => broker.offsets.reset(group, topic, queue, offset),
+            // Otherwise offsets only grow, because consumers commit here while the master is away.
+            _ => broker.offsets.commit(group, topic, queue, offset, QueueOffset(u64::MAX)),
+        }
+    }
+    // The master has deleted the rest. Their group or topic may exist again, so the copies of those tables do not show it.
+    for (group, topic, queue) in former.into_keys().filter(|(group, ..)| *group != topic::TRANSACTION_GROUP) {
+        broker.offsets.forget(group, topic, queue);
+    }
+    finished_halves
 }

@@ -1,5 +1,6 @@
 //! The input of a session, and how long its peer has been silent. Knows no request.
 
+use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
@@ -10,21 +11,32 @@ use tokio::time::Instant;
 
 use super::End;
 
-pub(super) struct Input {
-    frames: FrameReader,
+pub(super) struct Input<'c> {
+    frames: &'c mut FrameReader,
+    /// Requests that were read before this session, or are left for whoever comes after it.
+    unanswered: &'c mut VecDeque<Command>,
     heard: Instant,
     /// The limit of the peer's silence.
     max_idle: Duration,
 }
 
-impl Input {
-    pub(super) fn new(frames: FrameReader, now: Instant, max_idle: Duration) -> Self {
-        Self { frames, heard: now, max_idle }
+impl<'c> Input<'c> {
+    pub(super) fn new(
+        frames: &'c mut FrameReader,
+        unanswered: &'c mut VecDeque<Command>,
+        now: Instant,
+        max_idle: Duration,
+    ) -> Self {
+        Self { frames, unanswered, heard: now, max_idle }
     }
 
     /// Returns true if complete frames may be left, because taking them was interrupted.
     pub(super) fn is_left(&self) -> bool {
-        self.frames.has_more()
+        self.frames.has_more() || !self.unanswered.is_empty()
+    }
+
+    pub(super) fn give_back(&mut self, requests: impl Iterator<Item = Command>) {
+        self.unanswered.extend(requests);
     }
 
     pub(super) async fn readable(&mut self) -> io::Result<()> {
@@ -42,7 +54,10 @@ impl Input {
 
     /// Returns the next complete frame.
     pub(super) fn take(&mut self) -> Result<Option<Command>, FrameError> {
-        self.frames.take()
+        match self.unanswered.pop_front() {
+            None => self.frames.take(),
+            carried => Ok(carried),
+        }
     }
 
     /// Ends the turn that began `now`.

@@ -19,8 +19,9 @@ use crate::peers::connection::{Mail, Origin};
 use crate::refusal::Refusal;
 use crate::reply::{Handled, Job, Later, Reply};
 use crate::stats::Call;
+use crate::wire::client::detached;
 
-impl Session {
+impl Session<'_> {
     /// Handles the frames for whose answers there is room.
     pub(super) fn work(&mut self, now: Instant) -> Result<(), End> {
         self.turn = now;
@@ -52,6 +53,9 @@ impl Session {
                 debug!(connection = ?self.connection, code, "an answer that nobody waits for");
             }
             return;
+        }
+        if let Some(for_successor) = &mut self.for_successor {
+            for_successor.introduction.note(&command);
         }
         let handled = match handlers::admit(&self.broker, self.connection.sender(), &command) {
             Ok(request) => self.handle(request),
@@ -160,10 +164,24 @@ impl Session {
             }
             Reply::Now(handlers::refuse(&refusal, &request))
         });
+        self.note_held(&request, origin, &reply);
         match reply {
             Reply::Blocking(job) => self.start_on_lane(job, request, origin),
             Reply::Later(later) => self.start_later(later, request, origin),
             reply => self.put(reply, origin, request.is_oneway()),
+        }
+    }
+
+    /// Keeps a request for as long as it is held, so that a successor can answer it.
+    fn note_held(&mut self, request: &Command, origin: Origin, reply: &Reply) {
+        let Some(for_successor) = &mut self.for_successor else { return };
+        match reply {
+            Reply::None if !origin.long_polling && !request.is_oneway() => {
+                for_successor.held.insert(request.opaque, detached(request));
+            }
+            Reply::None | Reply::Blocking(_) | Reply::Later(_) => {}
+            _ if origin.long_polling => _ = for_successor.held.remove(&request.opaque),
+            _ => {}
         }
     }
 

@@ -112,12 +112,17 @@ impl UnsentAnswers {
     }
 
     /// Refuses the requests that have waited for `limit`. Returns their halves, which may still become safe.
-    pub(super) fn refuse_late(&mut self, limit: Duration, now: Instant) -> Vec<(LogOffset, StoredHalf)> {
+    pub(super) fn refuse_late(
+        &mut self,
+        limit: Duration,
+        now: Instant,
+        refusal: &Refusal,
+    ) -> Vec<(LogOffset, StoredHalf)> {
         let mut halves = Vec::new();
         while self.unsynced.longest(now) >= limit
             && let Some(mut late) = self.unsynced.take_one(LogOffset(u64::MAX))
         {
-            late.refuse(&Refusal::not_copied_within(limit));
+            late.refuse(refusal);
             let at = late.at;
             halves.extend(self.put_released(late).into_iter().map(|half| (at, half)));
         }

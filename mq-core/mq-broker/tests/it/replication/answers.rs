@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::harness::{Send, end};
-use crate::pop;
+use crate::{pop, retention};
 
 struct Link(TcpStream);
 
@@ -93,8 +93,50 @@ async fn the_settings_decide_about_sends_once_the_slave_is_gone_or_silent() {
                 assert!(answer.remark.unwrap_or_default().contains(remark), "{settings}");
             }
             assert_eq!(client.max_offset("T", 0).await, visible, "{settings}");
+            assert_eq!(client.call(Send::to("T").half("key").command()).await.code, code, "a half, {settings}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_master_waits_for_both_of_two_slaves_and_goes_on_with_one_but_not_with_none() {
+    let master = master(&World::new(), &format!("{SYNC}inSyncReplicas=2\nminInSyncReplicas=2")).await;
+    let mut first = Link::in_sync(&master).await;
+    let mut second = Link::open(&master, 0).await;
+    in_sync(&master, 2).await;
+    let mut client = master.connect().await;
+    let send = client.post(Send::to("T").command()).await;
+    first.acknowledge_next().await;
+    until(async || status(&master).await.ha_connection_info.iter().any(|slave| slave.slave_ack_offset > 0)).await;
+    assert_eq!((client.max_offset("T", 0).await, client.kept(send)), (0, false));
+    second.acknowledge_next().await;
+    assert_eq!(client.answer(send).await.code, SUCCESS);
+
+    drop(first);
+    in_sync(&master, 1).await;
+    tokio::join!(client.send(Send::to("T")), second.acknowledge_next());
+    drop(second);
+    in_sync(&master, 0).await;
+    for code in [request::SEND_MESSAGE, request::POP_MESSAGE, request::CONSUMER_SEND_MSG_BACK] {
+        assert_refused(&client.call(Command::request(code)).await, SERVICE_NOT_AVAILABLE, "minInSyncReplicas");
+    }
+    assert_eq!(bodies(&mut client, "T", 2).await.len(), 2, "pulls go on");
+}
+
+#[tokio::test]
+async fn a_master_keeps_expired_files_until_its_connected_slave_has_them() {
+    let world = World::new();
+    let master = master(&world, retention::BY_HAND).await;
+    let mut link = Link::in_sync(&master).await;
+    let mut client = master.connect().await;
+    retention::fill(&mut client, 40).await;
+    world.clock.advance(retention::HOUR);
+    assert_eq!(retention::clean(&mut client).await, 0);
+    let end = status(&master).await.master_commit_log_max_offset.cast_unsigned();
+    while link.frame().await.unwrap() < end {}
+    link.acknowledge(end).await;
+    all_copied(&master).await;
+    assert!(retention::clean(&mut client).await > 0);
 }
 
 #[tokio::test]

@@ -53,6 +53,15 @@ async fn in_sync(master: &TestBroker, slaves: u32) {
     until(async || status(master).await.in_sync_slave_nums == slaves).await;
 }
 
+/// Waits until the first slave has acknowledged the whole log.
+async fn all_copied(master: &TestBroker) {
+    until(async || {
+        let status = status(master).await;
+        status.ha_connection_info[0].slave_ack_offset == status.master_commit_log_max_offset
+    })
+    .await;
+}
+
 /// Returns the bodies in queue 0 of a topic, once it has this many.
 async fn bodies(client: &mut Client, topic: &str, count: u64) -> Vec<String> {
     let pull = || Pull::of(topic, 0, 0).command();

@@ -119,3 +119,45 @@ async fn nothing_is_lost_or_doubled_if_the_slave_has_followed_the_progress() {
 async fn nothing_is_lost_or_doubled_if_the_slave_has_joined_late() {
     promote(Copied::Afterwards).await;
 }
+
+#[tokio::test]
+async fn a_master_that_was_stopped_comes_back_as_the_slave_of_its_successor() {
+    let (first, second) = (World::new(), World::new());
+    let former = master(&first, SYNC).await;
+    let successor = slave(&second, &former, "").await;
+    former.connect().await.send(Send::to("T").body("before")).await;
+    former.stop().await.unwrap();
+    successor.stop().await.unwrap();
+
+    let successor = master(&second, SYNC).await;
+    let mut client = successor.connect().await;
+    client.send(Send::to("T").body("alone")).await;
+    let former = slave(&first, &successor, "").await;
+    client.send(Send::to("T").body("together")).await;
+    assert_eq!(bodies(&mut former.connect().await, "T", 3).await, ["before", "alone", "together"]);
+}
+
+#[tokio::test]
+async fn the_successor_of_an_async_master_lacks_only_what_was_not_copied_and_the_former_master_cannot_follow_it() {
+    let (first, second) = (World::new(), World::new());
+    let former = master(&first, "").await;
+    let successor = slave(&second, &former, "").await;
+    let mut client = former.connect().await;
+    client.send(Send::to("T").body("copied")).await;
+    let half = client.send(Send::to("T").half("key").body("paid")).await;
+    all_copied(&former).await;
+    successor.stop().await.unwrap();
+    assert_eq!(client.call(end(&half, "producers", TRANSACTION_COMMIT)).await.code, response::SUCCESS);
+    client.send(Send::to("T").body("lost")).await;
+    former.abandon().await;
+    first.wait_unlocked().await;
+
+    let successor = master(&second, "").await;
+    let mut client = successor.connect().await;
+    client.send(Send::to("T").body("new")).await;
+    // The commit is lost, so the transaction is open again.
+    assert_eq!(client.call(end(&half, "producers", TRANSACTION_COMMIT)).await.code, response::SUCCESS);
+    assert_eq!(bodies(&mut client, "T", 3).await, ["copied", "new", "paid"]);
+    let error = start_slave(&first, &successor, "").await.ended().await.unwrap_err().to_string();
+    assert!(error.contains("start the slave with an empty"), "{error}");
+}

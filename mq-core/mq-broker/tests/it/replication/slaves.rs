@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::codes::response::{PULL_RETRY_IMMEDIATELY, SERVICE_NOT_AVAILABLE, TOPIC_NOT_EXIST};
-use mq_protocol::header::{PullMessageResponse, TopicName, UpdateConsumerOffset};
+use mq_protocol::header::{DeleteSubscriptionGroup, PullMessageResponse, TopicName, UpdateConsumerOffset};
 use mq_protocol::ids::QueueId;
 use mq_protocol::topic::TOOLS_GROUP;
 
 use super::*;
 use crate::harness::Send;
+use crate::retention;
 use crate::stalled_disk::StalledDisk;
+use crate::topics_and_groups::group;
 
 #[tokio::test]
 async fn a_slave_serves_reads_with_and_without_its_master_and_refuses_writes_by_name() {
@@ -91,23 +93,66 @@ async fn a_slave_ends_and_keeps_its_messages_if_its_master_has_another_log() {
 }
 
 #[tokio::test]
+async fn a_slave_ends_by_name_if_its_master_has_deleted_what_it_lacks() {
+    let (of_master, of_slave) = (World::new(), World::new());
+    let master = master(&of_master, &format!("{SYNC}{}", retention::BY_HAND)).await;
+    let first = slave(&of_slave, &master, retention::BY_HAND).await;
+    let mut client = master.connect().await;
+    client.send(Send::to("T")).await;
+    first.stop().await.unwrap();
+    until(async || status(&master).await.ha_connection_info.is_empty()).await;
+    retention::fill(&mut client, 40).await;
+    of_master.clock.advance(retention::HOUR);
+    assert!(retention::clean(&mut client).await > 0);
+    let error = start_slave(&of_slave, &master, retention::BY_HAND).await.ended().await.unwrap_err().to_string();
+    assert!(error.contains("the master's files begin at") && error.contains("empty store directory"), "{error}");
+}
+
+/// Commits an offset in queue 0 of topic T.
+fn commit(group: &str, commit_offset: i64) -> Command {
+    let header = UpdateConsumerOffset {
+        consumer_group: group.to_owned().into(),
+        topic: "T".into(),
+        queue_id: QueueId(0),
+        commit_offset,
+        bname: None,
+    };
+    Command::request_with(request::UPDATE_CONSUMER_OFFSET, &header)
+}
+
+async fn all_offsets(client: &mut Client) -> String {
+    String::from_utf8_lossy(&client.call(Command::request(request::GET_ALL_CONSUMER_OFFSET)).await.body).into_owned()
+}
+
+#[tokio::test]
+async fn a_slave_forgets_the_offsets_of_a_group_that_was_deleted_and_made_again_between_two_copies() {
+    let master = master(&World::new(), SYNC).await;
+    let slave = slave(&World::new(), &master, "").await;
+    let (mut operator, mut reader) = (master.connect().await, slave.connect().await);
+    operator.send(Send::to("T")).await;
+    for name in ["anew", "kept"] {
+        operator.call(group(name, 3)).await;
+        operator.call(commit(name, 1)).await;
+    }
+    until(async || all_offsets(&mut reader).await.contains("T@kept")).await;
+    assert!(all_offsets(&mut reader).await.contains("T@anew"));
+    let delete = DeleteSubscriptionGroup { group_name: "anew".into(), clean_offset: Some(true) };
+    operator.call(Command::request_with(request::DELETE_SUBSCRIPTIONGROUP, &delete)).await;
+    operator.call(group("anew", 3)).await;
+    until(async || !all_offsets(&mut reader).await.contains("T@anew")).await;
+    assert!(all_offsets(&mut reader).await.contains("T@kept"));
+}
+
+#[tokio::test]
 async fn a_slave_follows_an_operator_who_sets_an_offset_back() {
     let master = master(&World::new(), SYNC).await;
     let slave = slave(&World::new(), &master, "").await;
     let (mut operator, mut reader) = (master.connect().await, slave.connect().await);
     operator.send(Send::to("T")).await;
     for commit_offset in [1, 0] {
-        let header = UpdateConsumerOffset {
-            consumer_group: TOOLS_GROUP.into(),
-            topic: "T".into(),
-            queue_id: QueueId(0),
-            commit_offset,
-            bname: None,
-        };
-        operator.call(Command::request_with(request::UPDATE_CONSUMER_OFFSET, &header)).await;
+        operator.call(commit(TOOLS_GROUP, commit_offset)).await;
         let expected = format!(r#""T@{TOOLS_GROUP}":{{"0":{commit_offset}}}"#);
-        let mut offsets = async || reader.call(Command::request(request::GET_ALL_CONSUMER_OFFSET)).await.body;
-        until(async || String::from_utf8_lossy(&offsets().await).contains(&expected)).await;
+        until(async || all_offsets(&mut reader).await.contains(&expected)).await;
     }
 }
 

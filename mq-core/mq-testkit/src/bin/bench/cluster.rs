@@ -1,11 +1,13 @@
-//! `cluster`: what replication costs. All brokers flush with SYNC_FLUSH, and share the machine's cores and disk.
+//! `cluster`: what replication costs, and what a group's clients see of a killed master. All brokers flush with SYNC_FLUSH, and share the machine's cores and disk.
+
+mod groups;
 
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use mq_bench::goals::{Beside, Goal, Row, markdown, median, missed};
 use mq_bench::options::{Extent, Load, Scenario, SendOptions, Target};
 use mq_bench::usage;
@@ -32,12 +34,32 @@ pub(crate) struct ClusterOptions {
     /// Seconds of load before Apache's first run, in which its JVMs compile.
     #[arg(long, default_value_t = 30.0)]
     warmup: f64,
+    /// Kills of our group's master.
+    #[arg(long, default_value_t = 10)]
+    kills: usize,
+    /// Kills of the master of Apache's group. Each one takes half a minute.
+    #[arg(long, default_value_t = 2)]
+    apache_kills: usize,
+    /// Java producers during the kills. Their starts are spread over the 30 s after which each one asks for routes again.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    java_producers: u32,
+    /// Measures only this part.
+    #[arg(long)]
+    only: Option<Part>,
     /// The program `mq` of an older build, to compare a single broker with.
     #[arg(long, value_name = "PROGRAM")]
     before: Option<PathBuf>,
     /// Where the brokers keep their files while they run.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// A master with its slave.
+    Pair,
+    /// Three replicas with a controller.
+    Group,
 }
 
 /// The figures of one run.
@@ -48,7 +70,13 @@ struct Sends {
 }
 
 pub(crate) fn compare(options: &ClusterOptions) -> Result<()> {
-    let mut rows = pairs(options)?;
+    let mut rows = Vec::new();
+    if options.only != Some(Part::Group) {
+        rows.extend(pairs(options)?);
+    }
+    if options.only != Some(Part::Pair) {
+        rows.extend(groups::compare(options)?);
+    }
     let mut out = std::io::stdout();
     match &options.before {
         Some(before) => rows.extend(builds(options, before)?),

@@ -34,7 +34,7 @@ enum Scenario {
     Suite(suite::SuiteOptions),
     /// Measures Apache RocketMQ 5.5 and ours in turn, and prints the table of goals.
     Apache(apache::ApacheOptions),
-    /// Measures a master with its slave beside a single broker and beside Apache's pair, and prints the table of goals.
+    /// Measures a master with its slave and a group of three replicas beside Apache's, and prints the table of goals.
     Cluster(cluster::ClusterOptions),
     /// Sends at a fixed rate without waiting for answers, such as more than the broker can take.
     Flood(flood::FloodOptions),

@@ -9,9 +9,11 @@ use mq_client::{Admin, CheckedHalf, ClientOptions, Message, Producer, PullConsum
 use mq_protocol::body::SubscriptionGroup;
 use mq_protocol::topic;
 use mq_testkit::crash::log_scan::{records, segments};
-use mq_testkit::pair::Pair;
+use mq_testkit::pair::{Pair, Replica};
 
 pub(super) const TOPIC: &str = "orders";
+/// A send that times out is repeated, and its message would then be there twice.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Returns the sorted bodies of a topic in the slave's files.
 fn bodies(pair: &Pair, topic: &str) -> Vec<String> {
@@ -35,7 +37,18 @@ async fn producer(names: &str, commits_all: Arc<AtomicBool>) -> Producer {
         let commits = half.message.body == "checked" || commits_all.load(Ordering::Relaxed);
         ready(if commits { Verdict::Commit } else { Verdict::Unknown })
     };
-    Producer::builder(names).group("writers").topics([TOPIC]).checker(checker).build().await.unwrap()
+    let builder = Producer::builder(names).group("writers").topics([TOPIC]).checker(checker);
+    builder.client_options(be_patient).send_timeout(PATIENCE).build().await.unwrap()
+}
+
+fn be_patient(options: &mut ClientOptions) {
+    options.request_timeout = PATIENCE;
+}
+
+/// Lets Apache's master wait for a slow disk or slave. Ours does so from its start.
+async fn raise_timeouts(admin: &Admin) {
+    let settings = ["slaveTimeout", "syncFlushTimeout"].map(|key| (key.to_owned(), PATIENCE.as_millis().to_string()));
+    admin.change_settings(&admin.masters().await.unwrap()[0], &settings).await.unwrap();
 }
 
 async fn send_for_later(producer: &Producer, level: u8, seconds: u64) {
@@ -46,10 +59,15 @@ async fn send_for_later(producer: &Producer, level: u8, seconds: u64) {
 
 pub(super) fn goes_on_as_master(mut pair: Pair) {
     let (names, commits_all) = (pair.names.address.to_string(), Arc::<AtomicBool>::default());
-    let reader = async || PullConsumer::builder(&names).group("readers").build().await.unwrap();
+    let reader =
+        async || PullConsumer::builder(&names).group("readers").client_options(be_patient).build().await.unwrap();
     let (first, queue) = pair.runtime.block_on(async {
+        let admin = Admin::new(ClientOptions { request_timeout: PATIENCE, ..ClientOptions::new(&names) }).unwrap();
+        if matches!(pair.master, Replica::Apache(_)) {
+            raise_timeouts(&admin).await;
+        }
         let group = SubscriptionGroup { group_name: "readers".into(), ..SubscriptionGroup::default() };
-        Admin::new(ClientOptions::new(&names)).unwrap().put_group(&group).await.unwrap();
+        admin.put_group(&group).await.unwrap();
         let queue = reader().await.queues(super::TOPIC).await.unwrap().remove(0);
         reader().await.commit_at(&queue, QueueOffset(7)).await.unwrap();
         let producer = producer(&names, commits_all.clone()).await;

@@ -23,6 +23,11 @@ impl Driver {
         Ok(())
     }
 
+    /// Stops following. The driver goes on as after a start.
+    pub(crate) fn lead(&mut self) {
+        self.master = None;
+    }
+
     /// Returns the time by which messages are due.
     pub(super) fn now(&self) -> UnixMillis {
         self.master.map_or_else(|| self.clock.now(), |master| master.read_time)

@@ -43,7 +43,8 @@ impl Driver {
 
     pub(in crate::delivery::timers) fn save(&mut self) -> Result<(), TimersError> {
         if self.copies.is_empty() && self.master.is_none() {
-            self.progress.log_offset = Some(self.store.end());
+            // The log behind this mark may be cut, and get another master's deliveries.
+            self.progress.log_offset = Some(self.store.safe());
         }
         let mut index = self.timers.index.lock();
         self.timers.counts.lock().save();
@@ -60,7 +61,7 @@ impl Driver {
 
     pub(super) fn save_all(&mut self) -> Result<(), TimersError> {
         self.store.flush()?;
-        if self.linked.is_empty() {
+        if self.linked.is_empty() && self.store.safe() >= self.counted_until {
             self.save()?;
         }
         info!(linked = %self.progress.queue_offset, "timers stopped");

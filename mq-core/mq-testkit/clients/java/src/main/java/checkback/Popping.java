@@ -47,6 +47,10 @@ import org.apache.rocketmq.remoting.protocol.subscription.SubscriptionGroupConfi
 /** Consumers that pop instead of pulling, with queues that the broker assigns. */
 final class Popping {
     private static final int PATIENCE_MILLIS = 30_000;
+    private static final int POLL_MILLIS = 10_000;
+    private static final int POLLS = 12;
+    /** Longer than all polls for a message. So a message only comes again if a scenario has shortened this time. */
+    private static final int INVISIBLE_MILLIS = 600_000;
 
     private Popping() {
     }
@@ -203,16 +207,17 @@ final class Popping {
         var broker = new Broker(stage);
         var group = stage.group("orderly");
         broker.group(group, MessageRequestMode.POP, 16);
-        var first = pop(broker, group, true, 5_000);
-        same("the first", List.of("0"), bodies(first.getMsgFoundList()));
-        var queue = first.getMsgFoundList().get(0).getQueueId();
+        var first = next(broker, group, true);
+        same("the first", "0", body(first));
+        var queue = first.getQueueId();
         isOk(broker.producer.send(message(stage.topic(), "tag", "1"), (queues, message, argument) -> queues.stream().filter(q -> q.getQueueId() == queue).findFirst().orElseThrow(), null));
         same("the queue waits", PopStatus.POLLING_NOT_FOUND, pop(broker, group, true, 500).getPopStatus());
-        ack(broker, group, first.getMsgFoundList().get(0));
-        var second = pop(broker, group, true, 15_000);
-        same("the next", List.of("1"), bodies(second.getMsgFoundList()));
+        ack(broker, group, first);
+        var second = next(broker, group, true);
+        same("the next", "1", body(second));
         // Without an acknowledgement the message is delivered again, in order, with the number of retries.
-        var again = pop(broker, group, true, 15_000).getMsgFoundList().get(0);
+        showSoon(broker, group, second);
+        var again = next(broker, group, true);
         same("the next again", "1 1", body(again) + " " + again.getReconsumeTimes());
         ack(broker, group, again);
     }
@@ -221,7 +226,17 @@ final class Popping {
         var broker = new Broker(stage);
         var group = stage.group("change");
         broker.group(group, MessageRequestMode.POP, 16);
-        var popped = pop(broker, group, false, 5_000).getMsgFoundList().get(0);
+        var popped = next(broker, group, false);
+        var handle = showSoon(broker, group, popped);
+        holds(!handle.equals(popped.getProperty(MessageConst.PROPERTY_POP_CK)), "a new handle");
+        var again = next(broker, group, false);
+        same("the message again", "0 1", body(again) + " " + again.getReconsumeTimes());
+        ack(broker, group, again);
+        same("nothing is left", PopStatus.POLLING_NOT_FOUND, pop(broker, group, false, 1_500).getPopStatus());
+    }
+
+    /** Shortens the invisible time of a popped message to a second. Returns its new handle. */
+    private static String showSoon(Broker broker, String group, MessageExt popped) throws Exception {
         var handle = ExtraInfoUtil.split(popped.getProperty(MessageConst.PROPERTY_POP_CK));
         var header = new ChangeInvisibleTimeRequestHeader();
         header.setConsumerGroup(group);
@@ -234,11 +249,18 @@ final class Popping {
         broker.api.changeInvisibleTimeAsync(broker.name, broker.address, header, PATIENCE_MILLIS, callback(changed));
         var result = changed.get(PATIENCE_MILLIS, TimeUnit.MILLISECONDS);
         same("changed", AckStatus.OK, result.getStatus());
-        holds(!result.getExtraInfo().equals(header.getExtraInfo()), "a new handle");
-        var again = pop(broker, group, false, 15_000).getMsgFoundList().get(0);
-        same("the message again", "0 1", body(again) + " " + again.getReconsumeTimes());
-        ack(broker, group, again);
-        same("nothing is left", PopStatus.POLLING_NOT_FOUND, pop(broker, group, false, 1_500).getPopStatus());
+        return result.getExtraInfo();
+    }
+
+    /** Pops until a message comes. */
+    private static MessageExt next(Broker broker, String group, boolean order) throws Exception {
+        for (int polls = 0; polls < POLLS; polls++) {
+            var popped = pop(broker, group, order, POLL_MILLIS);
+            if (popped.getPopStatus() == PopStatus.FOUND) {
+                return popped.getMsgFoundList().get(0);
+            }
+        }
+        throw new AssertionError("no message within " + POLLS + " pops of " + POLL_MILLIS + " ms");
     }
 
     private static PopResult pop(Broker broker, String group, boolean order, long wait) throws Exception {
@@ -247,7 +269,7 @@ final class Popping {
         header.setTopic(broker.topic);
         header.setQueueId(-1);
         header.setMaxMsgNums(1);
-        header.setInvisibleTime(5_000);
+        header.setInvisibleTime(INVISIBLE_MILLIS);
         header.setPollTime(wait);
         header.setBornTime(System.currentTimeMillis());
         header.setInitMode(0);

@@ -17,6 +17,7 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.RequestCallback;
 import org.apache.rocketmq.client.utils.MessageUtil;
 import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.remoting.exception.RemotingException;
 
 /** Request and reply: a message whose sender waits for the answer of its consumer. */
 final class Requests {
@@ -79,13 +80,22 @@ final class Requests {
     private static void noReply(Stage stage) throws Exception {
         var asking = stage.asking();
         isOk(asking.send(message(stage.topic(), "warmup", "warmup")));
-        try {
-            // The timeout includes the send, which may be slow on a busy machine.
-            ask(stage, asking, "hello", 5_000).get(PATIENCE_MILLIS, TimeUnit.MILLISECONDS);
-        } catch (ExecutionException failed) {
-            holds(failed.getCause() instanceof RequestTimeoutException, "a timeout, not " + failed.getCause());
-            return;
+        // The timeout includes the send. If a busy machine uses it up for that, the request is repeated with a longer one.
+        for (long millis = 5_000; ; millis *= 2) {
+            Throwable failure;
+            try {
+                ask(stage, asking, "hello", millis).get(millis + PATIENCE_MILLIS, TimeUnit.MILLISECONDS);
+                throw new AssertionError("somebody replied");
+            } catch (ExecutionException failed) {
+                failure = failed.getCause();
+            } catch (RemotingException unsent) {
+                failure = unsent;
+            }
+            if (failure instanceof RequestTimeoutException) {
+                return;
+            }
+            boolean isUnsent = failure instanceof RemotingException || failure.getCause() instanceof RemotingException;
+            holds(isUnsent && millis < PATIENCE_MILLIS, "a timeout, not " + failure);
         }
-        throw new AssertionError("somebody replied");
     }
 }

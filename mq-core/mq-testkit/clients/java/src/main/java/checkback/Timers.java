@@ -1,6 +1,7 @@
 package checkback;
 
 import static checkback.Stage.bodies;
+import static checkback.Stage.eventually;
 import static checkback.Stage.eventuallySame;
 import static checkback.Stage.holds;
 import static checkback.Stage.isOk;
@@ -11,7 +12,10 @@ import static checkback.Stage.stays;
 import java.util.List;
 import java.util.Map;
 import java.util.function.Consumer;
+import org.apache.rocketmq.client.exception.MQBrokerException;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.remoting.protocol.ResponseCode;
 
 /** Messages with a delivery time, which can be recalled until then. */
 final class Timers {
@@ -44,11 +48,35 @@ final class Timers {
         isOk(producer.send(message(stage.topic(), "tag", "now")));
         var seen = stage.reads(stage.topic(), "*");
         eventuallySame("messages", List.of("now"), () -> bodies(seen));
-        var regretted = message(stage.topic(), "tag", "regretted");
-        regretted.setDelayTimeMs(6000);
+        for (long delay = 6_000; delay <= 96_000; delay *= 2) {
+            var body = "regretted " + delay;
+            if (isRecalledInTime(stage, producer, body, delay)) {
+                var kept = message(stage.topic(), "tag", "kept");
+                kept.setDelayTimeMs(delay);
+                isOk(producer.send(kept));
+                eventually("a message that is due after the recalled one", () -> bodies(seen).contains("kept"));
+                stays("the recalled message is delivered", false, () -> bodies(seen).contains(body), 2000);
+                return;
+            }
+        }
+        throw new AssertionError("no recall was answered before the time of its message");
+    }
+
+    /** Sends a message and recalls it. Returns false if the machine stalled until the message was nearly due. */
+    private static boolean isRecalledInTime(Stage stage, DefaultMQProducer producer, String body, long delay) throws Exception {
+        // The broker rounds the time down to a second.
+        long tooLate = System.currentTimeMillis() + delay - 2000;
+        var regretted = message(stage.topic(), "tag", body);
+        regretted.setDelayTimeMs(delay);
         var sent = producer.send(regretted);
         isOk(sent);
-        same("recalled", sent.getMsgId(), producer.recallMessage(stage.topic(), sent.getRecallHandle()));
-        stays("messages", List.of("now"), () -> bodies(seen), 8000);
+        try {
+            same("recalled", sent.getMsgId(), producer.recallMessage(stage.topic(), sent.getRecallHandle()));
+        } catch (MQBrokerException refused) {
+            if (refused.getResponseCode() != ResponseCode.ILLEGAL_OPERATION || System.currentTimeMillis() < tooLate) {
+                throw refused;
+            }
+        }
+        return System.currentTimeMillis() < tooLate;
     }
 }

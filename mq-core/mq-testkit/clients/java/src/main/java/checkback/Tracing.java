@@ -1,12 +1,16 @@
 package checkback;
 
 import static checkback.Stage.body;
-import static checkback.Stage.eventually;
+import static checkback.Stage.holds;
 import static checkback.Stage.isOk;
 import static checkback.Stage.listener;
 import static checkback.Stage.message;
 
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Map;
+import java.util.function.Predicate;
+import java.util.stream.Stream;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
@@ -37,9 +41,18 @@ final class Tracing {
         stage.atEnd(consumer::shutdown);
 
         var traces = stage.reads(TRACES, "*");
-        for (String step : new String[] {"Pub", "SubBefore", "SubAfter"}) {
-            eventually(step + " of the message", () -> traces.stream()
-                .anyMatch(trace -> body(trace).contains(sent.getMsgId()) && body(trace).contains(step)));
+        Predicate<String> isTraced = id -> Stream.of("Pub", "SubBefore", "SubAfter")
+            .allMatch(step -> traces.stream().anyMatch(trace -> body(trace).contains(id) && body(trace).contains(step)));
+        // The client drops a trace whose send takes more than a few seconds. So another message follows every ten seconds.
+        var ids = new ArrayList<>(List.of(sent.getMsgId()));
+        for (int polls = 1; ids.stream().noneMatch(isTraced); polls++) {
+            holds(polls < 1_800, "Pub, SubBefore and SubAfter of one of " + ids.size() + " messages");
+            Thread.sleep(100);
+            if (polls % 100 == 0) {
+                var another = producer.send(message(stage.topic(), "tag", "followed"));
+                isOk(another);
+                ids.add(another.getMsgId());
+            }
         }
     }
 }

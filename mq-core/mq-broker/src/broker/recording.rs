@@ -1,0 +1,163 @@
+//! Takes the changes of a group's master from its tables, and has them recorded in the log.
+
+use std::io;
+use std::sync::Arc;
+
+use mq_protocol::body::DelayOffsetTable;
+use mq_protocol::ids::{Epoch, LogOffset};
+use mq_store::{AppendError, DiskError};
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+use txn_coordinator::{Count, HalfOffset};
+
+use super::Broker;
+use super::replica::Replica;
+use crate::control::{Record, Recorder, TableName, has_snapshot};
+use crate::delivery::schedule_progress;
+use crate::refusal::Refusal;
+use crate::tables::saved::Observer;
+use crate::tables::topics::is_system;
+
+/// Limit of half messages in one record of checks.
+const CHECKS_IN_A_RECORD: usize = 16 << 10;
+
+/// The saved progress of delay levels and timers. Each comes with the offset at or behind which its uncounted deliveries lie.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Deliveries {
+    pub(super) delays: DelayOffsetTable,
+    pub(super) delays_uncounted_from: LogOffset,
+    /// The bytes of the timers' checkpoint. `None`: timers are switched off.
+    pub(super) timers: Option<(Vec<u8>, LogOffset)>,
+}
+
+impl Broker {
+    /// Appends the first records of an epoch. A group's first master adds its tables, which every replica that joins must have.
+    pub(crate) fn record_opening(&self, replica: &Replica, epoch: Epoch) -> io::Result<()> {
+        let master = replica.member.id().unwrap_or_default();
+        replica.recorder.record(&Record::Opened { epoch, master }).map_err(io::Error::other)?;
+        if !has_snapshot(&self.store, replica.start_of_group()).map_err(io::Error::other)? {
+            // The snapshot is put together apart, because the tables are only watched once this broker leads.
+            let recorder = Arc::new(Recorder::new(self.store.clone(), self.store_host, self.clock.clone()));
+            self.note_former_deletions(replica).map_err(io::Error::other)?;
+            self.show_tables(replica, &recorder, false);
+            self.record_snapshot(&recorder).map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Records all tables, and every change of them from now on. It may wait for the disk.
+    pub(super) fn begin_to_record(&self, replica: &Replica) {
+        self.show_tables(replica, &replica.recorder, true);
+        // After an error, the snapshot is due with the next changes.
+        let _ = self.record_snapshot(&replica.recorder);
+    }
+
+    /// Notes what a single broker has deleted before its group began, because other replicas get all of its log.
+    fn note_former_deletions(&self, replica: &Replica) -> Result<(), DiskError> {
+        for topic in self.store.topics().iter().filter(|topic| !is_system(topic)) {
+            if let Some(below) = self.store.removed_below(topic)? {
+                replica.deletions.add(topic, below, &self.store, |_| ());
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the messages and offsets of a topic. A group's master waits until its replicas know of that. If they take too long,
+    /// the messages go later.
+    pub(crate) fn forget_topic(&self, topic: &str) -> Result<(), Refusal> {
+        self.offsets.forget_topic(topic);
+        self.stats.forget_topic(topic);
+        let Some(Replica { deletions, recorder, .. }) = self.role.replica() else {
+            return Ok(self.store.delete_topic(topic)?);
+        };
+        deletions.add(topic, self.store.end(), &self.store, |all| recorder.table(TableName::Deletions, all));
+        let limit = self.config.replication.slave_timeout;
+        self.store.wait_safe(self.record_changes()?, limit).map_err(|_| Refusal::not_copied_within(limit))?;
+        Ok(deletions.carry_out(&self.store)?)
+    }
+
+    fn show_tables(&self, replica: &Replica, recorder: &Arc<Recorder>, keeps_watching: bool) {
+        let observer = |name| -> Observer {
+            let recorder = recorder.clone();
+            Box::new(move |table| recorder.table(name, &table))
+        };
+        self.topics.saved().show(observer(TableName::Topics), keeps_watching);
+        self.groups.saved().show(observer(TableName::Groups), keeps_watching);
+        self.request_modes.saved().show(observer(TableName::RequestModes), keeps_watching);
+        recorder.table(TableName::QueueLocks, &self.leading.queue_locks.owners());
+        recorder.table(TableName::OrderlyPops, &self.pops.orders().file());
+        recorder.table(TableName::Resets, &self.offsets.resets());
+        recorder.table(TableName::Deletions, &replica.deletions.all());
+        self.record_deliveries(recorder);
+    }
+
+    fn record_snapshot(&self, recorder: &Recorder) -> Result<(), AppendError> {
+        recorder.snapshot(self.offsets.record_all(), records_of_checks(&self.transactions.counts()))
+    }
+
+    fn record_deliveries(&self, recorder: &Recorder) {
+        let (delays, from) = schedule_progress::saved(&self.config.config_directory());
+        let timers = self.timers().ok().map(|timers| timers.checkpoint());
+        let timers = timers.map(|(checkpoint, from)| (checkpoint.encode().to_vec(), from));
+        recorder.table(
+            TableName::Deliveries,
+            &Deliveries { delays, delays_uncounted_from: from.unwrap_or_default(), timers },
+        );
+    }
+
+    /// Returns the replica if this broker is the master of a group.
+    pub(crate) fn leading_replica(&self) -> Option<&Replica> {
+        self.role.replica().filter(|_| self.leads())
+    }
+
+    /// Records how far delay levels, timers and pops have come, and finishes deletions. It may wait for the disk.
+    pub(crate) fn record_progress(&self) {
+        if let Some(replica) = self.leading_replica() {
+            self.record_deliveries(&replica.recorder);
+            self.pops.note_progress(&self.offsets);
+            if let Err(error) = replica.deletions.carry_out(&self.store) {
+                warn!(%error, "the messages of a deleted topic are not removed yet");
+            }
+        }
+    }
+
+    /// Records what has changed in memory. Returns the offset up to which the log has to be committed for all replicas to have
+    /// every table as it is now.
+    pub(crate) fn record_changes(&self) -> Result<LogOffset, AppendError> {
+        let Some(Replica { recorder, recording, .. }) = self.leading_replica() else { return Ok(LogOffset::ZERO) };
+        let _turn = recording.lock();
+        if self.leading.queue_locks.take_changed() {
+            recorder.table(TableName::QueueLocks, &self.leading.queue_locks.owners());
+        }
+        recorder.table(TableName::Resets, &self.offsets.resets());
+        let orders = self.pops.orders().take_unrecorded();
+        orders.inspect(|orders| recorder.table(TableName::OrderlyPops, orders));
+        match self.offsets.record_changes().filter(|_| !recorder.wants_snapshot()) {
+            Some(changes) if changes.is_empty() => {}
+            Some(changes) => recorder.record(&Record::OffsetChanges(changes))?,
+            None => self.record_snapshot(recorder)?,
+        }
+        Ok(self.store.end())
+    }
+
+    /// Records how often half messages were checked.
+    pub(crate) fn record_checks(&self, counts: &[(HalfOffset, Count)]) {
+        if let Some(replica) = self.leading_replica() {
+            // After an error, the next snapshot has the counts.
+            let _ = records_of_checks(counts).iter().try_for_each(|record| replica.recorder.record(record));
+        }
+    }
+
+    /// Writes a line of the audit. In a group it precedes the records of its action in the log.
+    pub(crate) fn write_audit(&self, line: &impl Serialize) -> io::Result<()> {
+        self.audit.write(line)?;
+        let Some(replica) = self.leading_replica() else { return Ok(()) };
+        let record = Record::Audit(replica.member.id().unwrap_or_default(), serde_json::to_value(line)?);
+        replica.recorder.record(&record).map_err(io::Error::other)
+    }
+}
+
+fn records_of_checks(counts: &[(HalfOffset, Count)]) -> Vec<Record> {
+    let plain = |(half, count): &(HalfOffset, Count)| (half.0, count.checks, count.unasked);
+    counts.chunks(CHECKS_IN_A_RECORD).map(|counts| Record::Checks(counts.iter().map(plain).collect())).collect()
+}

@@ -1,0 +1,136 @@
+//! What a broker has as a replica of a group, and what it tells about that.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use mq_protocol::body::{FollowingStatus, ReplicationStatus, SlaveStatus};
+use mq_protocol::group::{ReplicaRole, ReplicaStatus};
+use mq_protocol::ids::LogOffset;
+use mq_replica::OffsetFile;
+use mq_replica::group::{Follower, Leader, Member, PROTOCOL, Role};
+use mq_store::{Backend, Clock, Store};
+use parking_lot::Mutex;
+
+use super::Broker;
+use crate::control::{Recorder, Replay, last_snapshot};
+use crate::tables::deletions::Deletions;
+
+/// If this file is old or lost, the audit file gets some lines twice.
+const AUDITED: &str = "checkback/replica/audited";
+
+/// A broker opens as a slave, and may lead once. To follow again it is closed, and another one opens the store.
+pub(crate) struct Replica {
+    pub(crate) member: Arc<Member>,
+    pub(crate) follower: Follower,
+    /// Set when the replica is elected.
+    pub(crate) leader: OnceLock<Arc<Leader>>,
+    pub(crate) committed: OffsetFile,
+    /// Has the place of the last control record whose line the audit file got.
+    pub(super) audited: OffsetFile,
+    pub(super) deletions: Deletions,
+    pub(super) replay: Mutex<Replay>,
+    pub(super) recorder: Arc<Recorder>,
+    /// Held from taking changes until they are recorded, so that their records keep the order.
+    pub(super) recording: Mutex<()>,
+}
+
+impl Replica {
+    pub(super) fn new(
+        member: Arc<Member>,
+        store: &Store,
+        backend: &dyn Backend,
+        committed: OffsetFile,
+        host: SocketAddr,
+        clock: Arc<dyn Clock>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            follower: Follower::new(member.clone(), store.clone()),
+            leader: OnceLock::new(),
+            committed,
+            audited: OffsetFile::open(backend, AUDITED)?,
+            deletions: Deletions::default(),
+            replay: Mutex::default(),
+            recorder: Arc::new(Recorder::new(store.clone(), host, clock)),
+            recording: Mutex::default(),
+            member,
+        })
+    }
+
+    /// Returns where the group's control records begin. A directory that is about to begin a group has none.
+    pub(super) fn start_of_group(&self) -> LogOffset {
+        self.member.start_of_group().unwrap_or(LogOffset(u64::MAX))
+    }
+
+    /// Returns the first byte of the log that a start needs for its tables. If that is not known, it needs all.
+    pub(crate) fn needed_from(&self, store: &Store) -> LogOffset {
+        last_snapshot(store, self.start_of_group()).ok().flatten().map_or(LogOffset::ZERO, |snapshot| snapshot.at)
+    }
+
+    /// Returns the first byte that a connected slave has not acknowledged.
+    pub(crate) fn uncopied_from(&self) -> Option<LogOffset> {
+        self.leader.get()?.slaves().values().map(|slave| slave.acknowledged).min()
+    }
+
+    /// Returns the status in Apache's form.
+    pub(super) fn replication_status(&self, store: &Store) -> ReplicationStatus {
+        let state = self.member.state().unwrap_or_default();
+        let end = store.end();
+        let Some(leader) = self.leader.get() else {
+            let master = state.master.and_then(|master| state.replicas.get(&master));
+            let ha_client_runtime_info = FollowingStatus {
+                master_addr: master.map(|master| master.addresses.slaves.clone()).unwrap_or_default(),
+                max_offset: end.0.cast_signed(),
+                problem: self.member.problem(),
+                ..FollowingStatus::default()
+            };
+            return ReplicationStatus { ha_client_runtime_info, ..ReplicationStatus::default() };
+        };
+        let slaves = leader.slaves().into_iter().map(|(id, slave)| SlaveStatus {
+            addr: state.replicas.get(&id).map(|replica| replica.addresses.clients.clone()).unwrap_or_default(),
+            slave_ack_offset: slave.acknowledged.0.cast_signed(),
+            diff: end.0.saturating_sub(slave.acknowledged.0).cast_signed(),
+            in_sync: state.in_sync.contains(&id),
+            lag_ms: Some(slave.lag_ms),
+            ..SlaveStatus::default()
+        });
+        ReplicationStatus {
+            master: true,
+            master_commit_log_max_offset: end.0.cast_signed(),
+            in_sync_slave_nums: state.in_sync.len().saturating_sub(1) as u32,
+            ha_connection_info: slaves.collect(),
+            ..ReplicationStatus::default()
+        }
+    }
+}
+
+impl Broker {
+    /// Returns this broker's place in its replica group. `None`: it is in no group.
+    #[must_use]
+    pub fn replica_status(&self) -> Option<ReplicaStatus> {
+        let Replica { member, follower, leader, .. } = self.role.replica()?;
+        let role = match member.role() {
+            Role::Lead { .. } if self.leads() => ReplicaRole::Master,
+            Role::Lead { .. } => ReplicaRole::Elected,
+            Role::Follow { .. } if follower.is_connected() => ReplicaRole::Slave,
+            Role::Follow { .. } | Role::Wait => ReplicaRole::Waiting,
+        };
+        let epoch = member.membership().borrow().epoch();
+        let (committed, durable, end) = (self.store.safe(), self.store.durable(), self.store.end());
+        Some(ReplicaStatus {
+            group: self.config.broker_name.clone(),
+            id: member.id(),
+            role,
+            epoch,
+            epochs: member.epochs().all().iter().copied().filter(|epoch| epoch.start < end).collect(),
+            min: self.store.min(),
+            end,
+            durable,
+            committed,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            protocol: PROTOCOL,
+            slaves: leader.get().map(|leader| leader.slaves()).unwrap_or_default(),
+            problem: member.problem(),
+        })
+    }
+}

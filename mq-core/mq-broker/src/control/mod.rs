@@ -1,0 +1,11 @@
+//! The control records of a replica group. They carry what the master knows besides messages through the log, so that every
+//! replica has it at the same place. This folder knows the tables as JSON and bytes only.
+
+mod merge_patch;
+mod record;
+mod recorder;
+mod replay;
+
+pub(crate) use record::{Record, TableName};
+pub(crate) use recorder::Recorder;
+pub(crate) use replay::{Replay, ReplayError, Replayed, has_snapshot, last_snapshot};

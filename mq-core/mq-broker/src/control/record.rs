@@ -1,0 +1,101 @@
+//! A control record as a message of `rmq_sys_checkback_state`. Its flag is the form of its body.
+//!
+//! ```text
+//! queue 0   flag 1   JSON of a Record
+//!           flag 2   changes of consumer offsets, in the format of their journal
+//!           flag 3   a part of all consumer offsets, in that format
+//! queue 1   flag 1   JSON of Record::Ends again, so that a start finds the last whole snapshot at once
+//! queue 2   flag 1   JSON of Record::Audit; no snapshot has these lines, so a start reads all of them
+//! ```
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use mq_protocol::ids::{Epoch, LogOffset, QueueId, QueueOffset, ReplicaId, UnixMillis};
+use mq_protocol::record::Message;
+use mq_protocol::{ByteString, body, sys_flag, topic};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub(super) const RECORDS: QueueId = QueueId(0);
+pub(super) const SNAPSHOTS: QueueId = QueueId(1);
+pub(super) const AUDIT: QueueId = QueueId(2);
+
+const JSON: i32 = 1;
+const OFFSET_CHANGES: i32 = 2;
+const ALL_OFFSETS: i32 = 3;
+
+/// The tables that are recorded as JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum TableName {
+    Topics,
+    Groups,
+    RequestModes,
+    QueueLocks,
+    OrderlyPops,
+    /// Resets of offsets that their consumers have not heard of.
+    Resets,
+    /// For each deleted topic, where its deleted messages end.
+    Deletions,
+    /// How far delay levels and timers have come.
+    Deliveries,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Record {
+    /// The first record of a master. Once it is committed, so is the whole log before it.
+    Opened {
+        epoch: Epoch,
+        master: ReplicaId,
+    },
+    /// Begins a snapshot: all tables, all consumer offsets and all counts of checks.
+    Begins,
+    Table(TableName, Value),
+    /// Ends the snapshot that begins at this offset of queue 0. A snapshot without it was cut off by a change of master.
+    Ends(QueueOffset),
+    /// A JSON Merge Patch.
+    Patch(TableName, Value),
+    /// Half messages, each with its delivered checks and its attempts that found nobody to ask.
+    Checks(Vec<(u64, u16, u32)>),
+    /// A line of the audit file of this replica.
+    Audit(ReplicaId, Value),
+    #[serde(skip)]
+    OffsetChanges(Bytes),
+    #[serde(skip)]
+    AllOffsets(Bytes),
+}
+
+impl Record {
+    pub(super) fn message(&self, queue_id: QueueId, host: SocketAddr, now: UnixMillis) -> Message {
+        let (flag, body) = match self {
+            Self::OffsetChanges(bytes) => (OFFSET_CHANGES, bytes.clone()),
+            Self::AllOffsets(bytes) => (ALL_OFFSETS, bytes.clone()),
+            other => (JSON, body::to_json(other)),
+        };
+        Message {
+            topic: ByteString::from_static(topic::CONTROL),
+            queue_id,
+            flag,
+            sys_flag: sys_flag::TRANSACTION_NONE,
+            born_timestamp: now,
+            born_host: host,
+            store_host: host,
+            reconsume_times: 0,
+            prepared_transaction_offset: LogOffset::ZERO,
+            properties: ByteString::new(),
+            body,
+        }
+    }
+
+    /// An error says what this version does not know.
+    pub(super) fn read(message: &Message) -> Result<Self, String> {
+        match message.flag {
+            JSON => serde_json::from_slice(&message.body).map_err(|error| error.to_string()),
+            OFFSET_CHANGES => Ok(Self::OffsetChanges(message.body.clone())),
+            ALL_OFFSETS => Ok(Self::AllOffsets(message.body.clone())),
+            flag => Err(format!("unknown flag {flag}")),
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Appends a master's control records. If one cannot be appended, the next snapshot makes up for it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mq_protocol::ids::LogOffset;
+use mq_protocol::topic;
+use mq_store::{AppendError, Clock, Store};
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::merge_patch;
+use super::record::{AUDIT, RECORDS, Record, SNAPSHOTS, TableName};
+
+/// A snapshot follows this many records, because a start replays all since the last one.
+const SNAPSHOT_EVERY: usize = 4096;
+
+pub(crate) struct Recorder {
+    store: Store,
+    host: SocketAddr,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    tables: BTreeMap<TableName, Value>,
+    /// The end of the last snapshot. `None`: the log lacks changes, or has no snapshot of this master.
+    snapshot_end: Option<LogOffset>,
+    since_snapshot: usize,
+}
+
+impl Recorder {
+    pub(crate) fn new(store: Store, host: SocketAddr, clock: Arc<dyn Clock>) -> Self {
+        Self { store, host, clock, state: Mutex::default() }
+    }
+
+    /// Records how a table has changed. Before the first snapshot it only keeps the table.
+    pub(crate) fn table(&self, name: TableName, table: &impl Serialize) {
+        let table = serde_json::to_value(table).expect("tables have text keys and printable values");
+        let mut state = self.state.lock();
+        let patch = state.tables.get(&name).and_then(|former| merge_patch::between(former, &table));
+        state.tables.insert(name, table);
+        if let Some(patch) = patch.filter(|_| state.snapshot_end.is_some()) {
+            let _ = self.append(&mut state, &Record::Patch(name, patch));
+        }
+    }
+
+    pub(crate) fn record(&self, record: &Record) -> Result<(), AppendError> {
+        self.append(&mut self.state.lock(), record)
+    }
+
+    fn append(&self, state: &mut State, record: &Record) -> Result<(), AppendError> {
+        state.since_snapshot += 1;
+        let queue = if matches!(record, Record::Audit(..)) { AUDIT } else { RECORDS };
+        let appended = self.store.append(&[[record.message(queue, self.host, self.clock.now())]]);
+        appended.map(drop).inspect_err(|_| state.snapshot_end = None)
+    }
+
+    /// Returns true if a snapshot is due. Each file of the log gets one, because a new replica may begin with any of them.
+    pub(crate) fn wants_snapshot(&self) -> bool {
+        let file_of = |offset: LogOffset| offset.0 / self.store.segment_bytes();
+        let state = self.state.lock();
+        state.since_snapshot >= SNAPSHOT_EVERY || state.snapshot_end.map(file_of) != Some(file_of(self.store.end()))
+    }
+
+    /// Records all tables, all consumer `offsets` and the `others`.
+    pub(crate) fn snapshot(&self, offsets: Vec<Bytes>, others: Vec<Record>) -> Result<(), AppendError> {
+        let mut state = self.state.lock();
+        state.snapshot_end = None;
+        let tables = state.tables.iter().map(|(name, table)| Record::Table(*name, table.clone()));
+        let parts = tables.chain(offsets.into_iter().map(Record::AllOffsets)).chain(others);
+        let ends = Record::Ends(self.store.queue_end(topic::CONTROL, RECORDS));
+        let records = [Record::Begins].into_iter().chain(parts).chain([ends.clone()]).map(|record| (record, RECORDS));
+        let now = self.clock.now();
+        let messages =
+            records.chain([(ends, SNAPSHOTS)]).map(|(record, queue)| [record.message(queue, self.host, now)]);
+        let appended = self.store.append(&messages.collect::<Vec<_>>())?;
+        (state.snapshot_end, state.since_snapshot) = (appended.last().map(|last| last.end), 0);
+        Ok(())
+    }
+}

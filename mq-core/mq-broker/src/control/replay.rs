@@ -1,0 +1,133 @@
+//! Reads the committed control records in their order, and returns what they change. It begins at the last snapshot, so that it
+//! also undoes what this replica changed as a master and could not commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, ReplicaId};
+use mq_protocol::topic;
+use mq_store::{ReadError, Store};
+use serde_json::Value;
+
+use super::merge_patch;
+use super::record::{AUDIT, RECORDS, Record, SNAPSHOTS, TableName};
+
+/// Limit of records whose changes are returned together.
+const BATCH: usize = 4096;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplayError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(
+        "the control record at log offset {at} is of a newer version of Checkback than {}; upgrade this replica ({reason})",
+        env!("CARGO_PKG_VERSION")
+    )]
+    Unknown { at: LogOffset, reason: String },
+}
+
+/// What a batch of records changes.
+#[derive(Default)]
+pub(crate) struct Replayed {
+    /// The changed tables, each as a whole.
+    pub(crate) tables: Vec<(TableName, Value)>,
+    /// True if `offsets` replace all consumer offsets.
+    pub(crate) has_all_offsets: bool,
+    pub(crate) offsets: Vec<Bytes>,
+    pub(crate) checks: Vec<(u64, u16, u32)>,
+    pub(crate) audit: Vec<(LogOffset, ReplicaId, Value)>,
+}
+
+#[derive(Default)]
+pub(crate) struct Replay {
+    /// `None` before the first batch.
+    next: Option<QueueOffset>,
+    next_audit: QueueOffset,
+    tables: BTreeMap<TableName, Value>,
+    changed: BTreeSet<TableName>,
+    /// The consumer offsets of a snapshot that has not ended.
+    all_offsets: Option<Vec<Bytes>>,
+}
+
+impl Replay {
+    /// Reads the next batch. `None`: there is no new record. Records before `start_of_group` are skipped. After an error, the
+    /// caller begins with another [`Replay`].
+    pub(crate) fn next(&mut self, store: &Store, start_of_group: LogOffset) -> Result<Option<Replayed>, ReplayError> {
+        let next = match self.next {
+            Some(next) => next,
+            None => last_snapshot(store, start_of_group)?.map_or(QueueOffset::ZERO, |snapshot| snapshot.first),
+        };
+        let mut replayed = None;
+        for (queue, next) in [(RECORDS, next), (AUDIT, self.next_audit)] {
+            let first = next.max(store.queue_bounds(topic::CONTROL, queue).min);
+            for offset in (first.0..).take(BATCH).map(QueueOffset) {
+                let Some((at, record)) = read(store, queue, offset)? else { break };
+                let replayed = replayed.get_or_insert_default();
+                if at >= start_of_group {
+                    self.take(at, record, replayed);
+                }
+                match queue {
+                    AUDIT => self.next_audit = offset.plus(1),
+                    _ => self.next = Some(offset.plus(1)),
+                }
+            }
+        }
+        let changed = std::mem::take(&mut self.changed);
+        let tables = changed.into_iter().filter_map(|name| Some((name, self.tables.get(&name)?.clone()))).collect();
+        Ok(replayed.map(|replayed| Replayed { tables, ..replayed }))
+    }
+
+    fn take(&mut self, at: LogOffset, record: Record, replayed: &mut Replayed) {
+        match record {
+            Record::Opened { .. } => {}
+            Record::Begins => self.all_offsets = Some(Vec::new()),
+            Record::AllOffsets(part) => self.all_offsets.iter_mut().for_each(|parts| parts.push(part.clone())),
+            Record::Ends(_) => {
+                if let Some(all) = self.all_offsets.take() {
+                    (replayed.has_all_offsets, replayed.offsets) = (true, all);
+                }
+            }
+            Record::OffsetChanges(changes) => replayed.offsets.push(changes),
+            Record::Table(name, table) => {
+                self.tables.insert(name, table);
+                self.changed.insert(name);
+            }
+            Record::Patch(name, patch) => {
+                // A new replica may see patches before its first snapshot, which includes them.
+                if let Some(table) = self.tables.get_mut(&name) {
+                    merge_patch::apply(table, patch);
+                    self.changed.insert(name);
+                }
+            }
+            Record::Checks(counts) => replayed.checks.extend(counts),
+            Record::Audit(writer, line) => replayed.audit.push((at, writer, line)),
+        }
+    }
+}
+
+/// Where a snapshot begins.
+pub(crate) struct Snapshot {
+    first: QueueOffset,
+    pub(crate) at: LogOffset,
+}
+
+/// Finds the group's last committed snapshot of which this log has all.
+pub(crate) fn last_snapshot(store: &Store, start_of_group: LogOffset) -> Result<Option<Snapshot>, ReplayError> {
+    let Some(last) = store.queue_bounds(topic::CONTROL, SNAPSHOTS).max.0.checked_sub(1) else { return Ok(None) };
+    let Some((_, Record::Ends(first))) = read(store, SNAPSHOTS, QueueOffset(last))? else { return Ok(None) };
+    let at = store.place(topic::CONTROL, RECORDS, first)?.filter(|at| *at >= start_of_group);
+    Ok(at.map(|at| Snapshot { first, at }))
+}
+
+/// Returns true if the log has a snapshot of the group, committed or not.
+pub(crate) fn has_snapshot(store: &Store, start_of_group: LogOffset) -> Result<bool, ReplayError> {
+    let is_pending = store.queue_end(topic::CONTROL, SNAPSHOTS) > store.queue_bounds(topic::CONTROL, SNAPSHOTS).max;
+    Ok(is_pending || last_snapshot(store, start_of_group)?.is_some())
+}
+
+fn read(store: &Store, queue: QueueId, offset: QueueOffset) -> Result<Option<(LogOffset, Record)>, ReplayError> {
+    let Some(entry) = store.entry(topic::CONTROL, queue, offset)? else { return Ok(None) };
+    let Some(stored) = store.read(entry.log_offset)? else { return Ok(None) };
+    let at = stored.log_offset;
+    Ok(Some((at, Record::read(&stored.message).map_err(|reason| ReplayError::Unknown { at, reason })?)))
+}

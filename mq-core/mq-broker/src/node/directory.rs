@@ -1,0 +1,82 @@
+//! Makes a store directory a replica, and a single broker's again.
+
+use std::io;
+use std::sync::Arc;
+
+use mq_protocol::group::EpochStart;
+use mq_protocol::ids::LogOffset;
+use mq_replica::OffsetFile;
+use mq_replica::group::Identity;
+use mq_store::{Backend, CloseError, OpenError, Options, Store, SystemClock};
+
+use crate::broker::role::COMMITTED;
+use crate::broker::settings::store_options;
+use crate::broker::{StartError, file_backend};
+use crate::config::BrokerConfig;
+
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryError {
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error("the store cannot be opened: {0}")]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Close(#[from] CloseError),
+    #[error("a file in checkback/replica cannot be used: {0}")]
+    Io(#[from] io::Error),
+    #[error("the directory is no replica of a group")]
+    NoReplica,
+}
+
+/// Returns the identity of the directory that a replica starts on. An empty one gets a new identity.
+pub(super) fn identity(backend: &dyn Backend, config: &BrokerConfig) -> Result<Identity, StartError> {
+    let on_disk = |error| StartError::Config { directory: config.store_root.clone(), error };
+    let name = &config.broker_name;
+    match Identity::read(backend).map_err(on_disk)? {
+        Some(identity) if identity.group == *name => Ok(identity),
+        Some(Identity { group, .. }) => Err(StartError::Directory(format!("it is a replica of {group}, and brokerName is {name}"))),
+        None if backend.list("commitlog").map_err(on_disk)?.is_empty() => {
+            let identity = Identity::joining(name);
+            identity.write(backend).map_err(on_disk)?;
+            Ok(identity)
+        }
+        None => Err(StartError::Directory(
+            "it has a log and is no replica; run `mq cluster init` on it to begin a group, or join one with an empty directory".into(),
+        )),
+    }
+}
+
+/// Chooses the directory of a stopped broker to begin a group at its next start. It may be empty, a single broker's, or a replica
+/// whose controller has lost its disks. Returns the last epoch of its log, and the log's end.
+pub fn found_group(config: &BrokerConfig) -> Result<(EpochStart, LogOffset), DirectoryError> {
+    found_group_on(file_backend(config)?, config)
+}
+
+/// Like [`found_group`], with any backend.
+pub fn found_group_on(
+    backend: Arc<dyn Backend>,
+    config: &BrokerConfig,
+) -> Result<(EpochStart, LogOffset), DirectoryError> {
+    // The operator's choice commits all of this log.
+    let store = open(&backend, config)?;
+    let identity = Identity::founding(&config.broker_name, Identity::read(&*backend)?);
+    OffsetFile::open(&*backend, COMMITTED)?.write(store.end());
+    identity.write(&*backend)?;
+    store.close()?;
+    Ok((identity.epochs.all().last().copied().unwrap_or_default(), store.end()))
+}
+
+/// Makes the directory of a stopped replica a single broker's. All of its log counts from then on.
+pub fn release_replica(config: &BrokerConfig) -> Result<(), DirectoryError> {
+    let backend = file_backend(config)?;
+    Identity::read(&*backend)?.ok_or(DirectoryError::NoReplica)?;
+    let store = open(&backend, config)?;
+    Identity::remove(&*backend)?;
+    Ok(store.close()?)
+}
+
+/// Opens the store, which also makes sure that no broker runs on it.
+fn open(backend: &Arc<dyn Backend>, config: &BrokerConfig) -> Result<Store, OpenError> {
+    let options = Options { is_copy: true, ..store_options(config) };
+    Store::open(backend.clone(), options, Arc::new(SystemClock)).map(|(store, _)| store)
+}

@@ -1,0 +1,174 @@
+//! One epoch of a replica as the master: it commits the log that it has, serves clients, and steps down in order.
+
+use std::sync::Arc;
+
+use mq_protocol::ids::Epoch;
+use mq_replica::group::{Leader, StepDown};
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use super::{ReplicaNode, TICK, on_lane};
+use crate::broker::replica::Replica;
+use crate::broker::{Broker, RunError};
+use crate::wire::front::Sessions;
+
+/// The progress of delay levels, timers and pops is recorded every this many ticks.
+const PROGRESS_EVERY: u32 = 10;
+
+/// An elected replica gives up if it needs longer than so many times `haMaxTimeSlaveNotCatchup` to note its epoch on disk.
+const OPEN_WITHIN_LAGS: u32 = 2;
+/// The limit for taking over is long, because the next replica would have to read as much of the log.
+const TAKE_OVER_WITHIN_LAGS: u32 = 60;
+
+/// Why a master stops leading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum Reason {
+    #[error(transparent)]
+    Group(StepDown),
+    #[error("the process stops")]
+    Shutdown,
+    #[error("its disk is full, and another replica has room")]
+    DiskFull,
+}
+
+impl Reason {
+    /// Returns true if the master can still commit what it has begun.
+    fn is_orderly(self) -> bool {
+        !matches!(self, Self::Group(StepDown::Deposed | StepDown::Stalled))
+    }
+}
+
+impl ReplicaNode {
+    /// Leads this epoch until the master has stepped down.
+    pub(super) async fn lead(
+        &self,
+        broker: &Arc<Broker>,
+        replica: &Replica,
+        epoch: Epoch,
+        slaves: &TcpListener,
+        shutdown: &CancellationToken,
+    ) -> Result<(), RunError> {
+        let member = self.member.clone();
+        let opening = on_lane(broker, move |broker, replica| {
+            Leader::open(member, broker.store.clone(), epoch, || broker.record_opening(replica, epoch))
+        });
+        let leader = match self.resign_after(OPEN_WITHIN_LAGS, opening).await {
+            Ok(Some(leader)) => replica.leader.get_or_init(|| leader),
+            Ok(None) => return Ok(()),
+            Err(error) => {
+                warn!(%error, %epoch, "this replica cannot begin its epoch, and gives it up");
+                sleep(10 * TICK).await;
+                return Ok(());
+            }
+        };
+        tokio::select! {
+            () = leader.run(slaves) => Ok(()),
+            ended = self.serve_epoch(broker, leader, shutdown) => ended,
+        }
+    }
+
+    async fn serve_epoch(
+        &self,
+        broker: &Arc<Broker>,
+        leader: &Leader,
+        shutdown: &CancellationToken,
+    ) -> Result<(), RunError> {
+        let reason = self.reason_to_step_down(leader, shutdown);
+        tokio::pin!(reason);
+        tokio::select! {
+            () = all_committed(broker) => {}
+            reason = &mut reason => {
+                warn!("the elected replica steps down before it has led: {reason}");
+                return Ok(());
+            }
+        }
+        let taking_over = self.resign_after(TAKE_OVER_WITHIN_LAGS, on_lane(broker, Broker::take_over));
+        taking_over.await.map_err(|error| RunError::TakingOver(error.to_string()))?;
+        let loops = broker.loops_of_leading();
+        let sessions = Sessions::default();
+        self.front.local().send_modify(|local| local.sessions = Some(sessions.clone()));
+        info!(epoch = %leader.epoch(), "this replica is the master");
+        let reason = tokio::select! {
+            reason = reason => reason,
+            never = record_changes(broker) => match never {},
+        };
+        warn!(epoch = %leader.epoch(), "the master steps down: {reason}");
+        self.front.local().send_modify(|local| local.sessions = None);
+        sessions.stop.cancel();
+        sessions.running.close();
+        // On a disk that hangs the loops do not end, and the replica has to resign nevertheless.
+        let loops_ended = broker.role_work.spawn(loops.end());
+        if reason.is_orderly() {
+            let finishing = async {
+                let _ = loops_ended.await;
+                sessions.running.wait().await;
+                record_once(broker, true).await;
+                all_committed(broker).await;
+            };
+            tokio::select! {
+                _ = timeout(broker.config.replication.slave_timeout, finishing) => {}
+                () = leader.is_deposed() => {}
+            }
+        }
+        // Sessions that still wait tell their clients that the outcome is in doubt.
+        broker.store.end_appends();
+        broker.durability.safe.send_modify(|_| ());
+        Ok(())
+    }
+
+    /// Waits for work on the disk. If it takes longer than so many times `haMaxTimeSlaveNotCatchup`, another replica may lead.
+    async fn resign_after<T>(&self, lags: u32, work: impl Future<Output = T>) -> T {
+        tokio::pin!(work);
+        loop {
+            match timeout(lags * self.config.replication.max_lag, &mut work).await {
+                Ok(done) => return done,
+                Err(_) if self.member.has_successor() => break,
+                Err(_) => {}
+            }
+        }
+        warn!("the elected replica gives up, because its disk takes too long");
+        self.member.resign(false);
+        work.await
+    }
+
+    async fn reason_to_step_down(&self, leader: &Leader, shutdown: &CancellationToken) -> Reason {
+        let disk_full = async {
+            while !self.member.is_full() || !self.member.has_successor() {
+                sleep(10 * TICK).await;
+            }
+        };
+        tokio::select! {
+            reason = leader.must_step_down() => Reason::Group(reason),
+            () = shutdown.cancelled() => Reason::Shutdown,
+            () = disk_full => Reason::DiskFull,
+        }
+    }
+}
+
+async fn all_committed(broker: &Broker) {
+    let end = broker.store.end();
+    let _ = broker.durability.safe.subscribe().wait_for(|safe| *safe >= end).await;
+}
+
+async fn record_changes(broker: &Arc<Broker>) -> std::convert::Infallible {
+    let mut ticks = 0u32;
+    loop {
+        sleep(TICK).await;
+        ticks = ticks.wrapping_add(1);
+        record_once(broker, ticks.is_multiple_of(PROGRESS_EVERY)).await;
+    }
+}
+
+async fn record_once(broker: &Arc<Broker>, with_progress: bool) {
+    let recording = on_lane(broker, move |broker, _| {
+        if with_progress {
+            broker.record_progress();
+        }
+        broker.record_changes()
+    });
+    if let Err(error) = recording.await {
+        debug!(%error, "the master's changes are not recorded yet");
+    }
+}

@@ -1,0 +1,265 @@
+//! Runs a replica of a group through all its roles.
+//!
+//! A [`Broker`] opens as a slave, and becomes the master in place, which is quick. To step down it is closed, and another one opens
+//! the store. So nothing that a master had in memory outlives its epoch. The connections of clients stay open all the time.
+
+mod directory;
+mod leading;
+mod standing;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mq_protocol::group::Addresses;
+use mq_protocol::ids::Epoch;
+use mq_replica::group::{Member, MemberOptions};
+use mq_store::{Backend, Clock};
+use tokio::net::TcpListener;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+pub use self::directory::{DirectoryError, found_group, found_group_on, release_replica};
+use crate::broker::replica::Replica;
+use crate::broker::settings::advertised_host;
+use crate::broker::{Broker, RunError, StartError, file_backend};
+use crate::config::BrokerConfig;
+use crate::running::{Listeners, Loops};
+use crate::wire::front::{Front, Local};
+use crate::wire::serve::accept_all;
+
+/// How often a slave applies control records, and a master records its changes.
+const TICK: Duration = Duration::from_millis(100);
+/// A stopping replica relays until no client has relied on it for this long.
+const UNUSED_FOR: Duration = Duration::from_secs(2);
+/// The longest time for that. Apache's clients ask for routes every 30 s.
+const RELAY_AT_MOST: Duration = Duration::from_secs(35);
+
+/// One per process and store directory.
+pub struct ReplicaNode {
+    config: BrokerConfig,
+    backend: Arc<dyn Backend>,
+    clock: Arc<dyn Clock>,
+    member: Arc<Member>,
+    front: Arc<Front>,
+}
+
+impl ReplicaNode {
+    /// Reads the directory's identity, or gives an empty directory one. The store opens in [`ReplicaNode::run`], while clients are
+    /// relayed already. The ports in `config` must be those of its listeners.
+    pub fn new(config: BrokerConfig, clock: Arc<dyn Clock>) -> Result<Arc<Self>, StartError> {
+        Self::on(file_backend(&config)?, config, clock)
+    }
+
+    /// Like [`ReplicaNode::new`], with any backend.
+    pub fn on(backend: Arc<dyn Backend>, config: BrokerConfig, clock: Arc<dyn Clock>) -> Result<Arc<Self>, StartError> {
+        let identity = directory::identity(&*backend, &config)?;
+        let host = advertised_host(&config);
+        let options = MemberOptions {
+            cluster: config.cluster_name.clone(),
+            addresses: Addresses {
+                clients: host.with_port(config.listen_port),
+                slaves: host.with_port(config.port_for_slaves()),
+            },
+            name_servers: config.name_servers.clone(),
+            shared_settings: vec![
+                format!("brokerClusterName={}", config.cluster_name),
+                format!("timerPrecisionMs={}", config.timer_precision.as_millis()),
+            ],
+            max_lag: config.replication.max_lag,
+        };
+        let member = Member::new(options, backend.clone(), identity);
+        let front = Front::new(member.clone(), config.replication.slave_timeout, config.live.max_idle);
+        Ok(Arc::new(Self { config, backend, clock, member, front }))
+    }
+
+    #[must_use]
+    pub fn config(&self) -> &BrokerConfig {
+        &self.config
+    }
+
+    /// Returns the broker that has the store open now.
+    #[must_use]
+    pub fn broker(&self) -> Option<Arc<Broker>> {
+        self.front.local().borrow().broker.clone()
+    }
+
+    /// Waits until the store is open, and returns its broker.
+    pub async fn opened(&self) -> Arc<Broker> {
+        let mut local = self.front.local().subscribe();
+        loop {
+            if let Some(broker) = local.borrow_and_update().broker.clone() {
+                return broker;
+            }
+            let _ = local.changed().await;
+        }
+    }
+
+    /// Serves the listeners until `shutdown`. Then a master hands over, and the replica relays for as long as clients rely on it.
+    /// After an error the process should end with an error status.
+    pub async fn run(self: &Arc<Self>, listeners: Listeners, shutdown: CancellationToken) -> Result<(), RunError> {
+        let slaves = listeners.slaves.ok_or_else(|| std::io::Error::other("a replica needs its port for slaves"))?;
+        let ended = CancellationToken::new();
+        let _ends_the_heartbeats = ended.drop_guard_ref();
+        let (member, stop) = (self.member.clone(), ended.clone());
+        let heartbeats = spawn_blocking(move || member.stay_in_touch(&stop));
+        let front = self.front.clone();
+        let clients = accept_all(listeners.clients, &ended, move |socket, peer| front.clone().serve(socket, peer));
+        tokio::select! {
+            () = clients => Ok(()),
+            ended = heartbeats => Ok(ended.expect("heartbeats do not panic")?),
+            ended = self.keep_store(&slaves, &shutdown) => ended,
+        }
+    }
+
+    async fn keep_store(self: &Arc<Self>, slaves: &TcpListener, shutdown: &CancellationToken) -> Result<(), RunError> {
+        let mut as_master = None;
+        while !shutdown.is_cancelled() {
+            let node = self.clone();
+            let broker = spawn_blocking(move || node.open()).await.expect("opening does not panic")?;
+            as_master = self.run_broker(&broker, as_master, slaves, shutdown).await?;
+        }
+        if let Some(registration) = as_master {
+            if self.member.has_successor() {
+                sleep(standing::STAYS_FOR).await;
+            }
+            registration.end().await;
+        }
+        let began = Instant::now();
+        while self.front.unused_for() < UNUSED_FOR && self.front.has_other_master() && began.elapsed() < RELAY_AT_MOST {
+            sleep(TICK).await;
+        }
+        Ok(())
+    }
+
+    fn open(&self) -> Result<Arc<Broker>, Box<StartError>> {
+        let mut config = self.config.clone();
+        let listen_port = config.listen_port;
+        // A tool may have changed settings since the start.
+        config.apply_changed().map_err(|error| StartError::Directory(error.to_string()))?;
+        let config = BrokerConfig { listen_port, ..config };
+        Ok(Broker::open_as(Some(self.member.clone()), self.backend.clone(), config, self.clock.clone())?)
+    }
+
+    /// Runs a broker until it is closed. If it has led, its registration at the name servers is returned and still runs: routes
+    /// must not be without a master until its successor has registered. `former` is that of the broker before.
+    async fn run_broker(
+        &self,
+        broker: &Arc<Broker>,
+        former: Option<Loops>,
+        slaves: &TcpListener,
+        shutdown: &CancellationToken,
+    ) -> Result<Option<Loops>, RunError> {
+        let replica = broker.as_replica();
+        let registration = broker.registration(CancellationToken::new());
+        let of_every_node = broker.loops_of_every_node();
+        self.front.local().send_replace(Local { broker: Some(broker.clone()), sessions: None });
+        self.member.store_opened(broker.store.clone());
+        let acting = async {
+            match self.stand_by(broker, replica, shutdown).await? {
+                Some(epoch) => self.lead(broker, replica, epoch, slaves, shutdown).await,
+                None => Ok(()),
+            }
+        };
+        let acted = tokio::select! {
+            acted = acting => acted,
+            () = broker.durability.failed.happened() => Ok(()),
+            never = standing::keep(broker, replica, &self.front, former) => match never {},
+            never = watch_disk(broker) => match never {},
+        };
+        if let Some(failed) = broker.durability.failed.get() {
+            return Err(RunError::Store(failed.clone()));
+        }
+        self.front.local().send_replace(Local::default());
+        broker.store.end_appends();
+        self.member.resign(shutdown.is_cancelled());
+        of_every_node.end().await;
+        broker.role_work.close();
+        broker.role_work.wait().await;
+        broker.until_lane_is_empty().await;
+        replica.committed.write(broker.store.safe());
+        let closing = broker.clone();
+        acted.and(spawn_blocking(move || closing.close()).await.expect("closing does not panic"))?;
+        if broker.leads() {
+            return Ok(Some(registration));
+        }
+        registration.end().await;
+        Ok(None)
+    }
+
+    /// Follows the masters. Returns the epoch for which this replica is elected, or `None` after `shutdown`.
+    async fn stand_by(
+        &self,
+        broker: &Arc<Broker>,
+        replica: &Replica,
+        shutdown: &CancellationToken,
+    ) -> Result<Option<Epoch>, RunError> {
+        let following = broker.clone();
+        // In a task, it runs on a thread that also polls its socket.
+        let stop = shutdown.child_token();
+        let _ends_the_task = stop.drop_guard_ref();
+        let until = stop.clone();
+        let following = broker.role_work.spawn(async move { following.as_replica().follower.run(&until).await });
+        let ended = tokio::select! {
+            ended = following => ended.expect("following does not panic").map_err(|error| error.to_string()),
+            error = apply_records(broker) => Err(error),
+        };
+        if let Ok(Some(epoch)) = ended {
+            info!(%epoch, id = %replica.member.id().unwrap_or_default(), "this replica is elected");
+        }
+        ended.map_err(RunError::Following)
+    }
+}
+
+/// Saves the committed mark, and tells the controller whether the disk has room.
+async fn watch_disk(broker: &Arc<Broker>) -> Infallible {
+    let mut saved = None;
+    loop {
+        let safe = broker.store.safe();
+        if saved.replace(safe) != Some(safe) || broker.as_replica().member.is_full() {
+            let looking = on_lane(broker, move |broker, replica| {
+                replica.committed.write(safe);
+                replica.member.set_full(!broker.store.has_room());
+            });
+            looking.await;
+        }
+        sleep(TICK).await;
+    }
+}
+
+/// Applies control records as they are committed. Returns why it cannot go on.
+async fn apply_records(broker: &Arc<Broker>) -> String {
+    let mut applied = None;
+    loop {
+        let visible = broker.store.visible();
+        if applied != Some(visible) {
+            match on_lane(broker, Broker::stand_by).await {
+                Ok(()) => applied = Some(visible),
+                Err(error) if error.is_lasting() => return error.to_string(),
+                Err(error) => {
+                    warn!(%error, "the slave's tables are behind those of its master");
+                    sleep(10 * TICK).await;
+                }
+            }
+        }
+        sleep(TICK).await;
+    }
+}
+
+/// Runs work that may wait for the disk. The store stays open until it has ended.
+async fn on_lane<R: Send + 'static>(
+    broker: &Arc<Broker>,
+    work: impl FnOnce(&Broker, &Replica) -> R + Send + 'static,
+) -> R {
+    let shared = broker.clone();
+    let working = move || work(&shared, shared.as_replica());
+    broker.role_work.spawn_blocking(working).await.expect("the work of a role does not panic")
+}
+
+impl Broker {
+    fn as_replica(&self) -> &Replica {
+        self.role.replica().expect("a node opens its brokers as replicas")
+    }
+}

@@ -1,0 +1,36 @@
+//! Says under which broker id a replica registers at the name servers: 0 while it leads, and its own id otherwise.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use mq_protocol::body::MASTER_ID;
+use tokio::time::timeout;
+
+use crate::broker::Broker;
+use crate::broker::replica::Replica;
+use crate::peers::name_servers::Standing;
+use crate::running::Loops;
+use crate::wire::front::Front;
+
+/// How long a former master stays registered as one. Its successor replaces it well within this time, and until then it relays.
+pub(super) const STAYS_FOR: Duration = Duration::from_secs(2);
+
+/// Keeps the broker's standing up to date. It begins when the `former` registration of this address has ended.
+pub(super) async fn keep(broker: &Broker, replica: &Replica, front: &Front, former: Option<Loops>) -> Infallible {
+    let (mut local, mut membership) = (front.local().subscribe(), replica.member.membership());
+    if let Some(former) = former {
+        let _ = timeout(STAYS_FOR, local.wait_for(|local| local.sessions.is_some())).await.map(drop);
+        former.end().await;
+    }
+    loop {
+        let standing = match replica.leader.get().filter(|_| broker.leads()) {
+            Some(leader) => Some(Standing { broker_id: MASTER_ID, epoch: Some(leader.epoch()) }),
+            None => replica.member.id().map(|id| Standing { broker_id: id.0, epoch: None }),
+        };
+        broker.name_servers.registrations.set_standing(standing);
+        tokio::select! {
+            _ = local.changed() => {}
+            _ = membership.changed() => {}
+        }
+    }
+}

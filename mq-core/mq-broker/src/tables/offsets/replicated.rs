@@ -1,0 +1,65 @@
+//! Gives the offsets of a group's master to its control records, and takes them from there on a slave. They have the format of the
+//! journal.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+
+use super::OffsetTable;
+use super::changes::{self, Change, Waiting};
+use super::table::Queues;
+
+/// Offsets by group and topic.
+type Resets = HashMap<String, HashMap<String, Queues>>;
+
+/// Limit of offsets in one record. They take less than a MiB, even with the longest names.
+const OFFSETS_IN_A_RECORD: usize = 2048;
+
+impl OffsetTable {
+    /// Returns all offsets in parts, and keeps their changes from now on.
+    pub(crate) fn record_all(&self) -> Vec<Bytes> {
+        let snapshot = {
+            let mut table = self.table.lock();
+            table.unrecorded = Some(Waiting::default());
+            table.as_it_is()
+        };
+        let part = |changes: &[Change<'_>]| {
+            let mut part = Waiting::default();
+            changes.iter().for_each(|change| part.add(*change));
+            take(&mut part)
+        };
+        snapshot.changes().collect::<Vec<_>>().chunks(OFFSETS_IN_A_RECORD).map(part).collect()
+    }
+
+    /// Returns the changes since the last call, or since [`Self::record_all`]. `None`: they were too many to keep.
+    pub(crate) fn record_changes(&self) -> Option<Bytes> {
+        self.table.lock().unrecorded.as_mut().filter(|unrecorded| !unrecorded.overflowed()).map(take)
+    }
+
+    /// Returns the resets that their consumers have not heard of.
+    pub(crate) fn resets(&self) -> Resets {
+        self.table.lock().resets.clone()
+    }
+
+    pub(crate) fn copy_resets(&self, master: Resets) {
+        let mut table = self.table.lock();
+        table.resets = master;
+        self.recount(&table);
+    }
+
+    /// Applies recorded changes. If they `have_all` offsets, the others are removed.
+    pub(crate) fn replay(&self, have_all: bool, recorded: &[Bytes]) {
+        let mut table = self.table.lock();
+        if have_all {
+            let groups: Vec<String> = table.offsets.keys().cloned().collect();
+            groups.iter().for_each(|group| table.change(Change::GroupGone(group)));
+        }
+        recorded.iter().flat_map(|bytes| changes::read(bytes)).for_each(|change| table.change(change));
+    }
+}
+
+fn take(waiting: &mut Waiting) -> Bytes {
+    let mut bytes = Vec::new();
+    waiting.swap(&mut bytes);
+    bytes.into()
+}

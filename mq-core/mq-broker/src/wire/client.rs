@@ -1,0 +1,61 @@
+//! A client's connection, apart from whoever serves it. In a replica group it passes between a session and the relay when the
+//! master changes, and the client notices nothing.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use mq_net::{FrameTime, FramedStream};
+use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_protocol::frame;
+use tokio::net::TcpStream;
+
+/// Limit of kept requests of one connection: a heartbeat, and the groups that the client has left since.
+const MAX_KEPT: usize = 64;
+
+pub(super) struct Client {
+    pub(super) stream: FramedStream,
+    pub(super) address: SocketAddr,
+    /// Requests that were read and have no answer yet. They come before those in the stream.
+    pub(super) unanswered: VecDeque<Command>,
+    pub(super) introduction: Introduction,
+}
+
+impl Client {
+    pub(super) fn new(socket: TcpStream, address: SocketAddr, max_idle: Duration) -> Self {
+        let stream = FramedStream::new(socket, FrameTime::OF_CLIENTS.at_most(max_idle));
+        Self { stream, address, unanswered: VecDeque::new(), introduction: Introduction::default() }
+    }
+}
+
+/// What a client has said about its groups. A new master gets it at once, because the next heartbeat may be 30 s away.
+#[derive(Default)]
+pub(super) struct Introduction(Vec<Command>);
+
+impl Introduction {
+    pub(super) fn note(&mut self, request: &Command) {
+        match request.code {
+            request::HEART_BEAT => self.0 = vec![detached(request).oneway()],
+            request::UNREGISTER_CLIENT if (1..MAX_KEPT).contains(&self.0.len()) => {
+                self.0.push(detached(request).oneway())
+            }
+            request::UNREGISTER_CLIENT => self.0.clear(),
+            _ => {}
+        }
+    }
+
+    /// Returns one-way requests that say it all again.
+    pub(super) fn requests(&self) -> &[Command] {
+        &self.0
+    }
+}
+
+/// Returns a copy that does not keep the request's receive buffer in memory.
+pub(super) fn detached(request: &Command) -> Command {
+    let mut bytes = BytesMut::new();
+    request.encode(&mut bytes);
+    let frame = frame::split(&mut bytes, usize::MAX).ok().flatten();
+    frame.and_then(|frame| Command::decode(frame).ok()).unwrap_or_else(|| request.clone())
+}

@@ -1,0 +1,83 @@
+//! The requests that a replica answers although it does not lead: those about itself, and pulls while it has no master.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::ext::ExtFields;
+use mq_protocol::header::PullMessage;
+use mq_protocol::sys_flag::pull;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::broker::Broker;
+use crate::handlers;
+use crate::peers::connection::{Connection, ConnectionId};
+use crate::refusal::Refusal;
+use crate::reply::Reply;
+use crate::wire::front::Local;
+
+/// A consumer pulls again at once after an answer without messages, so such an answer takes its time.
+const EMPTY_PULL_TAKES: Duration = Duration::from_millis(500);
+
+pub(super) fn is_about_this_replica(code: i32) -> bool {
+    matches!(
+        code,
+        request::GET_REPLICA_STATUS
+            | request::GET_LOG_CHECKSUM
+            | request::GET_BROKER_RUNTIME_INFO
+            | request::GET_BROKER_CONFIG
+            | request::UPDATE_BROKER_CONFIG
+            | request::GET_BROKER_HA_STATUS
+            | request::GET_BROKER_EPOCH_CACHE
+            | request::DELETE_EXPIRED_COMMITLOG
+            | request::CLEAN_EXPIRED_CONSUMEQUEUE
+    )
+}
+
+pub(super) fn is_pull(code: i32) -> bool {
+    matches!(code, request::PULL_MESSAGE | request::LITE_PULL_MESSAGE)
+}
+
+/// Returns the answer, or `None` for a one-way request. It waits for `patience` if the store is closed.
+pub(super) async fn answer(
+    mut local: watch::Receiver<Local>,
+    client: SocketAddr,
+    request: Command,
+    patience: Duration,
+) -> Option<Command> {
+    let opened = async { local.wait_for(|local| local.broker.is_some()).await.ok()?.broker.clone() };
+    let answer = match timeout(patience, opened).await {
+        Ok(Some(broker)) => handle(&broker, client, &request).await,
+        _ => Err(Refusal::store_closed()),
+    };
+    let answer = answer.unwrap_or_else(|refusal| handlers::refuse(&refusal, &request));
+    if is_pull(request.code) && answer.code != response::SUCCESS {
+        sleep(EMPTY_PULL_TAKES).await;
+    }
+    (!request.is_oneway()).then_some(answer)
+}
+
+async fn handle(broker: &Arc<Broker>, client: SocketAddr, request: &Command) -> Result<Command, Refusal> {
+    let request = if is_pull(request.code) { only_reading(request)? } else { request.clone() };
+    let from = Connection::new(ConnectionId::next(), client);
+    let mut reply = handlers::dispatch(broker, &from, handlers::admit(broker, from.sender(), &request)?)?;
+    loop {
+        reply = match reply {
+            Reply::Now(answer) => return Ok(answer),
+            Reply::Slices { head, slices, .. } => return Ok(head.with_body(slices.concat())),
+            Reply::Blocking(job) => broker.role_work.spawn_blocking(job).await.map_err(|_| Refusal::broken())??,
+            Reply::Later(later) => later.await?,
+            Reply::None | Reply::WhenSafe { .. } => return Err(Refusal::broken()),
+        };
+    }
+}
+
+/// Returns a pull that is not held and commits no offset.
+fn only_reading(request: &Command) -> Result<Command, Refusal> {
+    let mut header: PullMessage = request.header()?;
+    header.sys_flag &= !(pull::SUSPEND | pull::COMMIT_OFFSET);
+    Ok(Command { ext: ExtFields::default(), ..request.clone() }.with_header(&header))
+}

@@ -1,0 +1,310 @@
+//! Tests of a replica group in one process: real brokers and a real controller, on disks that can lose power and cables that can be
+//! cut. `mq-testkit` has those with real processes. A busy machine may add an election to any test, so requests are repeated as
+//! clients do it.
+
+mod directories;
+mod faults;
+mod network;
+mod relay;
+mod roles;
+mod tables;
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mq_broker::{BrokerConfig, Listeners, ReplicaNode, RunError, found_group_on};
+use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
+use mq_protocol::body::to_json;
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::group::{self, GroupCommand, GroupState, Groups, Proposal, ReplicaRole, ReplicaStatus};
+use mq_store::ManualClock;
+use mq_store::backend::{CrashBackend, CrashMode, Fault};
+use tokio::sync::oneshot;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use self::network::Network;
+use crate::harness::{Client, Pull, World, pulled, until};
+use crate::stalled_disk::{Stall, StalledDisk};
+
+const NAME: &str = "broker-a";
+const SETTINGS: &str = "brokerName=broker-a\nenableControllerMode=true\nmappedFileSizeCommitLog=262144\nminFreeDiskBytes=0\n\
+    mappedFileSizeConsumeQueue=20000\nmappedFileSizeTimerLog=65536\nmessageIndexEnable=false\n";
+
+struct Group {
+    machines: Vec<Machine>,
+    network: Network,
+    name_server: SocketAddr,
+    clock: Arc<ManualClock>,
+    _runs: DropGuard,
+}
+
+struct Machine {
+    config: BrokerConfig,
+    disk: CrashBackend,
+    stall: Stall,
+    /// For clients and for slaves. They outlive a process, so that nobody else takes their ports.
+    ports: [TcpListener; 2],
+    process: Option<Process>,
+    world: World,
+}
+
+/// A replica on a runtime of its own, which ends when this is dropped.
+struct Process {
+    node: Arc<ReplicaNode>,
+    shutdown: CancellationToken,
+    alive: DropGuard,
+    ended: oneshot::Receiver<Option<Result<(), RunError>>>,
+}
+
+impl Group {
+    /// Starts three replicas, and waits until all are in sync.
+    async fn start(settings: &str) -> Self {
+        let mut group = Self::prepare(settings).await;
+        let founder = &group.machines[0];
+        found_group_on(Arc::new(founder.disk.clone()), &founder.config).unwrap();
+        (0..3).for_each(|machine| group.switch_on(machine));
+        group.in_sync(3).await;
+        group
+    }
+
+    /// Starts the controller, and no replica.
+    async fn prepare(settings: &str) -> Self {
+        let world = World::new();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let name_server = listener.local_addr().unwrap();
+        let directory = world.directory.path().into();
+        let controller = Some(ControllerConfig { directory, address: name_server.to_string(), peers: Vec::new() });
+        let stop = CancellationToken::new();
+        tokio::spawn(
+            NameServer::new(NamesrvConfig { controller, ..NamesrvConfig::default() })
+                .unwrap()
+                .run(listener, stop.clone()),
+        );
+        let (mut network, mut machines) = (Network::default(), Vec::new());
+        for machine in 0..3 {
+            let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+            let [clients, slaves] = ports.each_ref().map(|port| port.local_addr().unwrap());
+            let world = World::new();
+            let mut config = BrokerConfig {
+                store_root: world.directory.path().into(),
+                listen_port: clients.port(),
+                ..Default::default()
+            };
+            assert_eq!(config.apply(&format!("{SETTINGS}{settings}")).unwrap(), []);
+            config.name_servers = vec![network.cable(machine, name_server, false).await.to_string()];
+            config.replication.listen_port = Some(network.cable(machine, slaves, true).await.port());
+            machines.push(Machine {
+                config,
+                disk: CrashBackend::new(),
+                stall: Stall::default(),
+                ports,
+                process: None,
+                world,
+            });
+        }
+        Self { machines, network, name_server, clock: world.clock, _runs: stop.drop_guard() }
+    }
+
+    fn switch_on(&mut self, machine: usize) {
+        let Machine { config, disk, stall, ports, process, .. } = &mut self.machines[machine];
+        let disk = StalledDisk { files: disk.clone(), stall: stall.clone() };
+        let node = ReplicaNode::on(Arc::new(disk), config.clone(), self.clock.clone()).unwrap();
+        let ports = ports.each_ref().map(|port| port.try_clone().unwrap());
+        let (shutdown, killed, (end, ended)) = (CancellationToken::new(), CancellationToken::new(), oneshot::channel());
+        *process =
+            Some(Process { node: node.clone(), shutdown: shutdown.clone(), alive: killed.clone().drop_guard(), ended });
+        std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let outcome = runtime.block_on(Box::pin(async {
+                let [clients, slaves] = ports.map(|port| {
+                    port.set_nonblocking(true).unwrap();
+                    tokio::net::TcpListener::from_std(port).unwrap()
+                });
+                killed
+                    .run_until_cancelled(node.run(Listeners { clients: vec![clients], slaves: Some(slaves) }, shutdown))
+                    .await
+            }));
+            drop((runtime, node));
+            let _ = end.send(outcome);
+        });
+    }
+
+    /// Ends these machines at the same moment. `mode` says what their disks keep of the bytes that were not synced.
+    async fn cut_power(&mut self, machines: &[usize], mode: CrashMode, seed: u64) {
+        for machine in machines {
+            let disk = &self.machines[*machine].disk;
+            // The replica goes on writing while this is planned.
+            (0..1000).for_each(|later| disk.plan(disk.operations() + later, Fault::PowerCut));
+        }
+        for machine in machines {
+            let Machine { disk, process, .. } = &mut self.machines[*machine];
+            let Process { alive, ended, .. } = process.take().unwrap();
+            drop(alive);
+            ended.await.unwrap();
+            *disk = disk.crash(mode, seed);
+        }
+    }
+
+    async fn kill(&mut self, machine: usize) {
+        self.cut_power(&[machine], CrashMode::Drop, 0).await;
+    }
+
+    /// Stops a replica as a signal does.
+    async fn stop(&mut self, machine: usize) {
+        self.machines[machine].process.as_ref().unwrap().shutdown.cancel();
+        self.ended(machine).await.unwrap();
+    }
+
+    /// Waits until a replica ends by itself.
+    async fn ended(&mut self, machine: usize) -> Result<(), RunError> {
+        let Process { alive: _alive, ended, .. } = self.machines[machine].process.take().unwrap();
+        ended.await.unwrap().unwrap()
+    }
+
+    /// Gives a machine that is switched off an empty disk.
+    fn wipe(&mut self, machine: usize) {
+        let Machine { config, disk, .. } = &mut self.machines[machine];
+        *disk = CrashBackend::new();
+        std::fs::remove_dir_all(config.config_directory()).unwrap();
+    }
+
+    fn cut_off(&self, machine: usize) {
+        self.network.cut_off(machine, self.status(machine).and_then(|status| status.id));
+    }
+
+    fn status(&self, machine: usize) -> Option<ReplicaStatus> {
+        self.machines[machine].process.as_ref()?.node.broker()?.replica_status()
+    }
+
+    fn address(&self, machine: usize) -> SocketAddr {
+        self.machines[machine].ports[0].local_addr().unwrap()
+    }
+
+    async fn connect(&self, machine: usize) -> Client {
+        Client::connect(self.address(machine)).await
+    }
+
+    async fn state(&self) -> GroupState {
+        let answer = Client::connect(self.name_server).await.call(Command::request(request::GET_GROUPS)).await;
+        group::decode::<Groups>(&answer.body).unwrap_or_default().remove(NAME).unwrap_or_default().state
+    }
+
+    async fn command(&self, command: GroupCommand) {
+        let proposal = to_json(&Proposal { group: NAME.into(), command });
+        Client::connect(self.name_server)
+            .await
+            .call(Command::request(request::GROUP_COMMAND).with_body(proposal))
+            .await;
+    }
+
+    /// Returns the machine that leads the controller's epoch.
+    async fn master_now(&self) -> Option<usize> {
+        let state = self.state().await;
+        let leads = |status: ReplicaStatus| {
+            (status.role, status.epoch, status.id) == (ReplicaRole::Master, state.epoch, state.master)
+        };
+        (0..3).find(|machine| self.status(*machine).is_some_and(leads))
+    }
+
+    async fn master_where(&self, wanted: impl Fn(usize) -> bool) -> usize {
+        let mut master = None;
+        until(async || {
+            master = self.master_now().await;
+            master.is_some_and(&wanted)
+        })
+        .await;
+        master.unwrap()
+    }
+
+    /// Waits until this many running replicas are in sync, and returns the master.
+    async fn in_sync(&self, replicas: usize) -> usize {
+        until(async || {
+            let in_sync = self.state().await.in_sync;
+            let works = |status: &ReplicaStatus| matches!(status.role, ReplicaRole::Master | ReplicaRole::Slave);
+            let working = (0..3).filter_map(|machine| self.status(machine).filter(works)?.id);
+            in_sync.len() == replicas && working.filter(|id| in_sync.contains(id)).count() == replicas
+        })
+        .await;
+        self.master_where(|_| true).await
+    }
+
+    /// Makes this machine the master, as an operator does.
+    async fn transfer(&self, to: usize) {
+        until(async || {
+            let state = self.state().await;
+            let id = self
+                .status(to)
+                .and_then(|status| status.id)
+                .filter(|id| state.master.is_some_and(|master| master != *id));
+            if id.is_some() && state.successor.is_none() {
+                self.command(GroupCommand::Transfer { to: id }).await;
+            }
+            self.master_now().await == Some(to)
+        })
+        .await;
+    }
+
+    /// Waits until all replicas have committed equally long logs, and compares these.
+    async fn assert_equal_logs(&self) {
+        let master = self.in_sync(3).await;
+        let mut range = group::LogRange::default();
+        until(async || {
+            let all: Vec<_> = (0..3).filter_map(|machine| self.status(machine)).collect();
+            range.from = all.iter().map(|status| status.min).max().unwrap_or_default();
+            range.to = self.status(master).unwrap_or_default().end;
+            all.len() == 3 && all.iter().all(|status| status.committed == range.to)
+        })
+        .await;
+        let mut sums = Vec::new();
+        for machine in 0..3 {
+            let request = Command::request(request::GET_LOG_CHECKSUM).with_body(to_json(&range));
+            sums.push(done(&mut self.connect(machine).await, request).await.body);
+        }
+        assert!(sums.iter().all(|sum| *sum == sums[0]), "{sums:?}");
+    }
+}
+
+/// Returns the first answer that does not ask the client to try again.
+async fn answer(client: &mut Client, request: Command) -> Command {
+    let mut answer = Command::request(0);
+    until(async || {
+        answer = client.call(request.clone()).await;
+        answer.code != response::SERVICE_NOT_AVAILABLE
+    })
+    .await;
+    answer
+}
+
+async fn done(client: &mut Client, request: Command) -> Command {
+    let answer = answer(client, request).await;
+    assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
+    answer
+}
+
+/// Returns the bodies in queue 0 of a topic.
+async fn bodies(client: &mut Client, topic: &str) -> Vec<String> {
+    let (mut from, mut all) = (0, Vec::new());
+    loop {
+        let (code, next, _, _, bodies) = pulled(&answer(client, Pull::of(topic, 0, from).command()).await);
+        if code == response::PULL_NOT_FOUND {
+            return all;
+        }
+        all.extend(bodies.iter().map(|body| String::from_utf8_lossy(body).into_owned()));
+        from = next.cast_signed();
+    }
+}
+
+/// Returns the bodies without the copies that a repeated send has made.
+async fn distinct_bodies(client: &mut Client, topic: &str) -> Vec<String> {
+    let mut bodies = bodies(client, topic).await;
+    bodies.dedup();
+    bodies
+}
+
+fn others(machine: usize) -> [usize; 2] {
+    [(machine + 1) % 3, (machine + 2) % 3]
+}
+
+const HOLD: Duration = Duration::from_secs(20);

@@ -1,0 +1,109 @@
+//! A client keeps its one address and its one connection, whoever leads.
+
+use mq_protocol::body::{self, ConsumerData, ConsumerIds, HeartbeatData, ProducerData};
+use mq_protocol::header::GetConsumerList;
+use mq_protocol::record;
+use mq_protocol::refusals::IN_DOUBT;
+use mq_protocol::sys_flag::TRANSACTION_COMMIT;
+
+use super::*;
+use crate::harness::{Send, end};
+
+fn heartbeat() -> Command {
+    let data = HeartbeatData {
+        client_id: "me".into(),
+        producer_data_set: vec![ProducerData { group_name: "producers".into(), ..ProducerData::default() }],
+        consumer_data_set: vec![ConsumerData { group_name: "readers".into(), ..ConsumerData::default() }],
+        ..HeartbeatData::default()
+    };
+    Command::request(request::HEART_BEAT).with_body(to_json(&data))
+}
+
+#[tokio::test]
+async fn a_slave_passes_on_sends_verdicts_and_checkbacks_under_the_address_of_the_client() {
+    let group = Group::start("").await;
+    let [slave, _] = others(group.in_sync(3).await);
+    let mut client = group.connect(slave).await;
+    done(&mut client, heartbeat()).await;
+    let half = done(&mut client, Send::to("T").half("key").body("paid").command()).await.header().unwrap();
+    let checked = client.request(request::CHECK_TRANSACTION_STATE);
+    let passing = until(async || {
+        group.clock.advance(Duration::from_secs(1));
+        false
+    });
+    tokio::select! {
+        check = checked => assert_eq!(record::decode_all(&check.body).unwrap()[0].message.body, "paid"),
+        () = passing => {}
+    }
+    done(&mut client, end(&half, "producers", TRANSACTION_COMMIT)).await;
+    let stored =
+        record::decode_all(&done(&mut client, Pull::of("T", 0, 0).waiting(HOLD).command()).await.body).unwrap();
+    assert_eq!(stored.iter().map(|stored| stored.message.born_host).collect::<Vec<_>>(), [client.address()]);
+}
+
+#[tokio::test]
+async fn held_pulls_and_memberships_pass_from_master_to_master_on_connections_to_any_replica() {
+    let group = Group::start("").await;
+    let first = group.in_sync(3).await;
+    done(&mut group.connect(first).await, Send::to("T").command()).await;
+    for (machine, to) in [(first, others(first)[0]), (first, first), (others(first)[0], others(first)[1])] {
+        let mut client = group.connect(machine).await;
+        done(&mut client, heartbeat()).await;
+        let end = bodies(&mut client, "T").await.len() as i64;
+        let held = client.post(Pull::of("T", 0, end).waiting(HOLD).command()).await;
+        // This answer shows that the master has read the pull.
+        done(&mut client, Pull::of("T", 0, 0).command()).await;
+        group.transfer(to).await;
+        let list = Command::request_with(
+            request::GET_CONSUMER_LIST_BY_GROUP,
+            &GetConsumerList { consumer_group: "readers".into() },
+        );
+        let members: ConsumerIds = body::from_json("members", &done(&mut client, list).await.body).unwrap();
+        assert_eq!(members.consumer_id_list, ["me"], "without another heartbeat");
+        done(&mut client, Send::to("T").body("after").command()).await;
+        // On a machine that stalls for the whole hold, the pull has ended without the message.
+        let (code, .., found) = pulled(&client.answer(held).await);
+        assert!(code == response::PULL_NOT_FOUND || found[0] == "after", "{code}");
+    }
+}
+
+#[tokio::test]
+async fn a_send_that_was_open_at_a_master_that_died_is_in_doubt_and_is_not_repeated() {
+    let mut group = Group::start("slaveTimeout=600000\nhaMaxTimeSlaveNotCatchup=600000\n").await;
+    let master = group.in_sync(3).await;
+    let [near, far] = others(master);
+    let mut client = group.connect(near).await;
+    done(&mut client, Send::to("T").body("before").command()).await;
+    group.cut_off(far);
+    let end = group.status(master).unwrap().end;
+    let open = client.post(Send::to("T").body("open".repeat(4096)).command()).await;
+    until(async || group.status(near).unwrap().durable > end.plus(16_000)).await;
+    group.kill(master).await;
+    group.switch_on(master);
+    group.network.heal();
+    let refusal = client.answer(open).await;
+    assert_eq!(refusal.code, response::SERVICE_NOT_AVAILABLE);
+    assert!(refusal.remark.unwrap().starts_with(IN_DOUBT));
+    done(&mut client, Send::to("T").body("after").command()).await;
+    assert!(bodies(&mut client, "T").await.iter().filter(|body| body.starts_with("open")).count() <= 1);
+}
+
+#[tokio::test]
+async fn the_last_replica_serves_committed_messages_and_refuses_sends_by_name() {
+    let mut group = Group::start("").await;
+    let master = group.in_sync(3).await;
+    let [last, other] = others(master);
+    let mut client = group.connect(last).await;
+    done(&mut client, Send::to("T").body("kept").command()).await;
+    group.assert_equal_logs().await;
+    let master_and_other = [master, other];
+    group.cut_power(&master_and_other, CrashMode::Drop, 0).await;
+    let refusal = client.call(Send::to("T").body("refused").command()).await;
+    assert_eq!(refusal.code, response::SERVICE_NOT_AVAILABLE);
+    assert_eq!(distinct_bodies(&mut client, "T").await, ["kept"]);
+    let refusal = client.call(Send::to("T").body("refused").command()).await;
+    assert!(refusal.remark.as_ref().unwrap().contains("has reached no master"), "{refusal:?}");
+    master_and_other.into_iter().for_each(|machine| group.switch_on(machine));
+    done(&mut client, Send::to("T").body("again").command()).await;
+    assert_eq!(distinct_bodies(&mut client, "T").await, ["kept", "again"]);
+}

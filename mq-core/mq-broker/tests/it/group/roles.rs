@@ -1,0 +1,133 @@
+//! Masters step down, and do no harm if they do not know that they have to.
+
+use mq_protocol::body::{self, ClusterInfo, MASTER_ID};
+use mq_protocol::header::GetMaxOffset;
+use mq_protocol::ids::QueueId;
+use mq_protocol::refusals::IN_DOUBT;
+use mq_store::Backend;
+
+use super::*;
+use crate::harness::Send;
+use crate::topics_and_groups::{create, delete, read};
+
+#[tokio::test]
+async fn a_master_that_is_cut_off_acknowledges_and_claims_nothing_and_undoes_what_it_did() {
+    // With this limit the old master does not give up by itself, so it still leads when it is asked.
+    let group = Group::start("haMaxTimeSlaveNotCatchup=600000\n").await;
+    let mut client = group.connect(0).await;
+    done(&mut client, Send::to("T").body("before").command()).await;
+    done(&mut client, Send::to("Kept").body("kept").command()).await;
+    let old = group.in_sync(3).await;
+    let mut stale = group.connect(old).await;
+    group.cut_off(old);
+    let lost = stale.post(Send::to("T").body("lost").command()).await;
+    let changes = [stale.post(create("Undone", 1, 6, "")).await, stale.post(delete("Kept")).await];
+    let mut client = group.connect(group.master_where(|master| master != old).await).await;
+    for body in ["one", "two"] {
+        done(&mut client, Send::to("T").body(body).command()).await;
+    }
+    let max = GetMaxOffset { topic: "T".into(), queue_id: QueueId(0), committed: None, bname: None };
+    let claims = [
+        stale.post(Command::request_with(request::GET_MAX_OFFSET, &max)).await,
+        stale.post(Pull::of("T", 0, 99).command()).await,
+    ];
+    assert!(stale.answer(lost).await.remark.unwrap().starts_with(IN_DOUBT));
+    for opaque in changes.into_iter().chain(claims) {
+        let answer = stale.answer(opaque).await;
+        assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE, "{answer:?}");
+    }
+    group.network.heal();
+    group.assert_equal_logs().await;
+    group.transfer(old).await;
+    assert_eq!(distinct_bodies(&mut stale, "T").await, ["before", "one", "two"]);
+    assert_eq!(distinct_bodies(&mut stale, "Kept").await, ["kept"]);
+    assert_eq!(answer(&mut stale, read("Undone")).await.code, response::TOPIC_NOT_EXIST);
+}
+
+#[tokio::test]
+async fn a_send_is_not_acknowledged_before_a_slave_has_synced_it() {
+    let group = Group::start("").await;
+    let mut client = group.connect(0).await;
+    done(&mut client, Send::to("T").command()).await;
+    let slaves = others(group.in_sync(3).await).map(|slave| &group.machines[slave].stall);
+    slaves.iter().for_each(|stall| stall.set(true));
+    let unsynced = client.call(Send::to("T").command()).await;
+    slaves.iter().for_each(|stall| stall.set(false));
+    assert_eq!(unsynced.code, response::SERVICE_NOT_AVAILABLE, "a send is acknowledged with one copy");
+    done(&mut client, Send::to("T").command()).await;
+}
+
+#[tokio::test]
+async fn a_master_that_stops_hands_over_and_name_servers_follow() {
+    let mut group = Group::start("").await;
+    let old = group.in_sync(3).await;
+    done(&mut group.connect(old).await, Send::to("T").body("before").command()).await;
+    group.stop(old).await;
+    let mut names = Client::connect(group.name_server).await;
+    until(async || {
+        let answer = names.call(Command::request(request::GET_BROKER_CLUSTER_INFO)).await;
+        let brokers = body::from_json::<ClusterInfo>("cluster", &answer.body).unwrap().broker_addr_table.remove(NAME);
+        let brokers = brokers.unwrap_or_default().broker_addrs;
+        let master = group.master_now().await.map(|master| group.address(master).to_string());
+        master.is_some() && brokers.len() == 2 && brokers.get(&MASTER_ID) == master.as_ref()
+    })
+    .await;
+    let mut client = group.connect(group.in_sync(2).await).await;
+    done(&mut client, Send::to("T").body("after").command()).await;
+    assert_eq!(distinct_bodies(&mut client, "T").await, ["before", "after"]);
+}
+
+#[tokio::test]
+async fn a_master_whose_disk_is_full_hands_over_to_a_replica_with_room() {
+    let group = Group::start("").await;
+    let full = group.in_sync(3).await;
+    let disk = &group.machines[full].disk;
+    let mut client = group.connect(full).await;
+    done(&mut client, Send::to("T").command()).await;
+    disk.set_capacity(disk.usage().unwrap().used_bytes + 200_000);
+    for _ in 0..40 {
+        done(&mut client, Send::to("T").body(vec![7; 16 << 10]).command()).await;
+    }
+    assert_ne!(group.master_where(|_| true).await, full);
+    disk.set_capacity(u64::MAX);
+    group.assert_equal_logs().await;
+}
+
+#[tokio::test]
+async fn a_replica_whose_disk_hangs_gives_way_as_the_master_and_when_it_is_elected() {
+    let group = Group::start("").await;
+    done(&mut group.connect(0).await, Send::to("T").command()).await;
+    for is_master in [true, false] {
+        let master = group.in_sync(3).await;
+        let [slave, healthy] = others(master);
+        let hanging = if is_master { master } else { slave };
+        let (epoch, id) = (group.state().await.epoch, group.status(hanging).unwrap().id);
+        group.machines[hanging].stall.set(true);
+        if !is_master {
+            group
+                .command(GroupCommand::Elect { version: group.state().await.version, to: id.unwrap(), gone: None })
+                .await;
+        }
+        done(&mut group.connect(healthy).await, Send::to("T").command()).await;
+        let state = group.state().await;
+        assert!(state.master != id && (state.epoch > epoch || !is_master), "{state:?}");
+        group.machines[hanging].stall.set(false);
+    }
+    group.assert_equal_logs().await;
+}
+
+#[tokio::test]
+async fn a_group_whose_disks_are_all_nearly_full_still_elects_a_master() {
+    let mut group = Group::start("").await;
+    let mut client = group.connect(0).await;
+    done(&mut client, Send::to("T").command()).await;
+    group
+        .machines
+        .iter()
+        .for_each(|machine| machine.disk.set_capacity(machine.disk.usage().unwrap().used_bytes + 200_000));
+    done(&mut client, Send::to("T").body(vec![7; 128 << 10]).command()).await;
+    group.assert_equal_logs().await;
+    let master = group.in_sync(3).await;
+    group.kill(master).await;
+    done(&mut group.connect(others(master)[0]).await, Send::to("T").command()).await;
+}

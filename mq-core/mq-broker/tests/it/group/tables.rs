@@ -1,0 +1,167 @@
+//! What a master knows besides messages reaches its successors through the log.
+
+use mq_protocol::body::{self, LockBatch, LockedQueues, MessageQueue};
+use mq_protocol::header::{OffsetResponse, QueryConsumerOffset, UpdateConsumerOffset};
+use mq_protocol::ids::QueueId;
+
+use super::*;
+use crate::harness::Send;
+use crate::pop;
+use crate::retention::HOUR;
+use crate::topics_and_groups::{create, delete, group as put_group, read};
+
+fn reset(to: i64) -> Command {
+    let header = UpdateConsumerOffset {
+        consumer_group: "g".into(),
+        topic: "T".into(),
+        queue_id: QueueId(0),
+        commit_offset: to,
+        bname: None,
+    };
+    Command::request_with(request::UPDATE_CONSUMER_OFFSET, &header)
+}
+
+async fn offset(client: &mut Client) -> u64 {
+    let header = QueryConsumerOffset {
+        consumer_group: "g".into(),
+        topic: "T".into(),
+        queue_id: QueueId(0),
+        set_zero_if_not_found: Some(false),
+        bname: None,
+    };
+    done(client, Command::request_with(request::QUERY_CONSUMER_OFFSET, &header))
+        .await
+        .header::<OffsetResponse>()
+        .unwrap()
+        .offset
+        .0
+}
+
+async fn locks(client: &mut Client, client_id: &str) -> bool {
+    let mq_set = vec![MessageQueue { topic: "T".into(), broker_name: NAME.into(), queue_id: 0 }];
+    let batch = LockBatch { client_id: client_id.into(), consumer_group: "g".into(), mq_set, only_this_broker: false };
+    let answer = done(client, Command::request(request::LOCK_BATCH_MQ).with_body(to_json(&batch))).await;
+    !body::from_json::<LockedQueues>("locks", &answer.body).unwrap().locked.is_empty()
+}
+
+#[tokio::test]
+async fn each_answered_change_survives_the_death_of_the_master_right_after_it() {
+    let mut group = Group::start("").await;
+    let mut client = group.connect(0).await;
+    for request in
+        [put_group("g", 3), Send::to("T").command(), Send::to("T").command(), Send::to("Again").body("old").command()]
+    {
+        done(&mut client, request).await;
+    }
+    let mut then_die = async |requests: Vec<Command>, owner: Option<&str>| {
+        let master = group.in_sync(3).await;
+        let mut client = group.connect(master).await;
+        for request in requests {
+            done(&mut client, request).await;
+        }
+        if let Some(owner) = owner {
+            assert!(locks(&mut client, owner).await);
+        }
+        group.kill(master).await;
+        group.switch_on(master);
+        group.connect(others(master)[0]).await
+    };
+    let mut client = then_die(vec![reset(2), reset(1)], None).await;
+    assert_eq!(offset(&mut client).await, 1);
+    let mut client =
+        then_die(vec![delete("Again"), Send::to("Again").body("new").command(), create("Made", 3, 6, "")], None).await;
+    done(&mut client, read("Made")).await;
+    assert_eq!(distinct_bodies(&mut client, "Again").await, ["new"]);
+    let mut client = then_die(vec![delete("Made")], Some("one")).await;
+    assert_eq!(answer(&mut client, read("Made")).await.code, response::TOPIC_NOT_EXIST, "a deleted topic is back");
+    assert_eq!(distinct_bodies(&mut client, "Again").await, ["new"], "also after a start");
+    assert_eq!([locks(&mut client, "two").await, locks(&mut client, "one").await], [false, true]);
+}
+
+#[tokio::test]
+async fn delays_timers_and_pops_come_once_through_changes_of_master() {
+    let mut group = Group::start("messageDelayLevel=10s 100s\n").await;
+    let mut client = group.connect(0).await;
+    let later = |topic, body: &'static str, name, value: &'static str| {
+        Send::to(topic).body(body).property("UNIQ_KEY", body).property(name, value)
+    };
+    for send in [
+        later("Level", "soon", "DELAY", "1"),
+        later("Level", "late", "DELAY", "2"),
+        later("Timer", "soon", "TIMER_DELAY_SEC", "10"),
+        later("Timer", "late", "TIMER_DELAY_SEC", "100"),
+        Send::to("Pop").body("done"),
+    ] {
+        done(&mut client, send.command()).await;
+    }
+    done(&mut client, put_group("poppers", 16)).await;
+    let asked = pop::waiting(pop::pop("poppers", "Pop"));
+    for popped in pop::messages(&asked, &done(&mut client, pop::command(&asked)).await) {
+        done(&mut client, popped.ack()).await;
+    }
+    // A repeated send may have stored a message twice, and then both copies are delivered.
+    let stored = [
+        client.max_offset("SCHEDULE_TOPIC_XXXX", 0).await + client.max_offset("SCHEDULE_TOPIC_XXXX", 1).await,
+        client.max_offset("rmq_sys_wheel_timer", 0).await,
+    ];
+    for (seconds, delivered) in [(20, &["soon"][..]), (100, &["soon", "late"])] {
+        let master = group.in_sync(3).await;
+        let mut client = group.connect(others(master)[0]).await;
+        group.clock.advance(Duration::from_secs(seconds));
+        for topic in ["Level", "Timer"] {
+            until(async || distinct_bodies(&mut client, topic).await == delivered).await;
+        }
+        group.kill(master).await;
+        group.switch_on(master);
+    }
+    let mut client = group.connect(group.in_sync(3).await).await;
+    // What was delivered twice would come before these.
+    for send in [
+        later("Level", "last", "DELAY", "2"),
+        later("Timer", "last", "TIMER_DELAY_SEC", "10"),
+        Send::to("Pop").body("last"),
+    ] {
+        done(&mut client, send.command()).await;
+    }
+    group.clock.advance(Duration::from_secs(120));
+    for (topic, stored) in ["Level", "Timer"].into_iter().zip(stored) {
+        until(async || bodies(&mut client, topic).await.last().unwrap() == "last").await;
+        assert_eq!(
+            bodies(&mut client, topic).await.iter().filter(|body| *body != "last").count() as u64,
+            stored,
+            "{topic}"
+        );
+    }
+    let asked = pop::waiting(pop::pop("poppers", "Pop"));
+    let popped = pop::messages(&asked, &done(&mut client, pop::command(&asked)).await);
+    assert!(popped.iter().all(|popped| popped.body() == "last"), "an acknowledged message has come again");
+}
+
+#[tokio::test]
+async fn a_new_replica_gets_the_tables_although_the_files_that_made_them_are_gone() {
+    let mut group = Group::start("fileReservedTime=1\ncleanResourceInterval=86400000\n").await;
+    let mut client = group.connect(0).await;
+    for request in [create("Early", 3, 6, ""), put_group("g", 3), Send::to("T").command(), reset(1)] {
+        done(&mut client, request).await;
+    }
+    let [new, _] = others(group.in_sync(3).await);
+    group.kill(new).await;
+    group.wipe(new);
+    for machine in others(new) {
+        let mut client = group.connect(machine).await;
+        until(async || {
+            done(&mut client, Send::to("Fill").body(vec![7; 32 << 10]).command()).await;
+            group.clock.advance(HOUR);
+            done(&mut client, Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
+            group.status(machine).is_some_and(|status| status.min.0 > 0)
+        })
+        .await;
+    }
+    group.switch_on(new);
+    group.in_sync(3).await;
+    group.transfer(new).await;
+    let mut client = group.connect(new).await;
+    assert!(group.status(new).unwrap().min.0 > 0);
+    done(&mut client, read("Early")).await;
+    assert_eq!(offset(&mut client).await, 1);
+}

@@ -1,0 +1,162 @@
+//! Replica groups as their controller has them, and operators' commands to it. The controller runs inside the name servers,
+//! and only its leader answers.
+
+use std::time::Duration;
+
+use mq_protocol::ByteString;
+use mq_protocol::body::{self, MASTER_ID};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::group::{Decision, GroupCommand, GroupReport, GroupState, Groups, Proposal, ReplicaRole};
+use mq_protocol::ids::ReplicaId;
+use mq_protocol::refusals::ASK_THE_LEADER;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::{Admin, from_json};
+use crate::error::{CallError, ClientError};
+
+/// Pause before a question is repeated whose answer is about to change.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// How often a command is sent if the controller's leader changes each time.
+const COMMAND_ATTEMPTS: u32 = 3;
+
+/// What the controller's leader knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Controller {
+    /// The name server that leads.
+    pub leader: ByteString,
+    pub groups: Groups,
+}
+
+impl Controller {
+    /// Returns the group with this broker name. Without a name it returns the only group.
+    pub fn group(&self, wanted: Option<&str>) -> Result<(&str, &GroupReport), ClientError> {
+        let mut found = self.groups.iter().filter(|(name, _)| wanted.is_none_or(|wanted| *name == wanted));
+        if let (Some((name, group)), None) = (found.next(), found.next()) {
+            return Ok((name, group));
+        }
+        let names = self.groups.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        Err(ClientError::Invalid(match wanted {
+            _ if self.groups.is_empty() => "the controller has no replica group; `mq cluster init` begins one".into(),
+            Some(wanted) => format!("there is no replica group {wanted}; there are {names}"),
+            None => format!("there are several replica groups; name one of {names}"),
+        }))
+    }
+}
+
+impl Admin {
+    /// Finds the controller's leader, and waits for it during an election. All name servers are asked at once, so that a
+    /// silent one costs no time. `None`: the name servers have no controller.
+    pub async fn find_controller(&self) -> Result<Option<Controller>, ClientError> {
+        let mut questions = JoinSet::new();
+        for address in self.0.0.routes.names().addresses() {
+            questions.spawn(self.clone().groups_at(address.clone()));
+        }
+        let mut errors = Vec::new();
+        while let Some(answer) = questions.join_next().await {
+            match answer.expect("the task neither panics nor is aborted") {
+                Ok((leader, answer)) => {
+                    let groups = from_json(&leader, request::GET_GROUPS, &answer)?;
+                    return Ok(Some(Controller { leader, groups }));
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        let error = errors.into_iter().max_by_key(|error| (is_not_leader(error), error.code().is_some()));
+        match error.expect("there is at least one name server") {
+            error if error.code() == Some(response::REQUEST_CODE_NOT_SUPPORTED) => Ok(None),
+            error => Err(error.into()),
+        }
+    }
+
+    /// Finds the controller's leader. Name servers without a controller are an error.
+    pub async fn controller(&self) -> Result<Controller, ClientError> {
+        let none = "the name servers have no controller, so there is no replica group; see `mq namesrv --controller`";
+        self.find_controller().await?.ok_or_else(|| ClientError::Invalid(none.into()))
+    }
+
+    /// Asks one name server until it answers as the leader, or names a leader that does.
+    async fn groups_at(self, address: ByteString) -> Result<(ByteString, Command), CallError> {
+        let deadline = Instant::now() + self.0.0.options.request_timeout;
+        let names = self.0.0.routes.names();
+        loop {
+            let answer = names.ask(&address, Command::request(request::GET_GROUPS)).await;
+            // A leader among the client's own name servers is being asked already.
+            if let Some(leader) = answer.as_ref().err().and_then(named_leader)
+                && !names.addresses().contains(&leader)
+                && let Ok(answer) = names.ask(&leader, Command::request(request::GET_GROUPS)).await
+            {
+                return Ok((leader, answer));
+            }
+            match answer {
+                Err(error) if is_not_leader(&error) && Instant::now() < deadline => sleep(ASK_AGAIN_AFTER).await,
+                answer => return Ok((address, answer?)),
+            }
+        }
+    }
+
+    /// Has the controller change a group, and returns the group after that. A refusal is an error with the controller's reason.
+    pub async fn change_group(&self, group: &str, command: GroupCommand) -> Result<GroupState, ClientError> {
+        let proposal = body::to_json(&Proposal { group: group.into(), command });
+        let command = Command::request(request::GROUP_COMMAND).with_body(proposal);
+        let mut attempt = 1;
+        let decision: Decision = loop {
+            let leader = self.controller().await?.leader;
+            match self.0.0.routes.names().ask(&leader, command.clone()).await {
+                Err(error) if is_not_leader(&error) && attempt < COMMAND_ATTEMPTS => attempt += 1,
+                answer => break from_json(&leader, command.code, &answer?)?,
+            }
+        };
+        match decision.refused {
+            Some(reason) => Err(ClientError::Invalid(format!("{group} stays as it is: {reason}"))),
+            None => Ok(decision.state.unwrap_or_default()),
+        }
+    }
+
+    /// Has the master of a group hand over to a replica of the in-sync set, and waits until that one leads. If it does not
+    /// lead in time, the request is withdrawn.
+    pub async fn transfer(&self, group: &str, to: ReplicaId, within: Duration) -> Result<GroupState, ClientError> {
+        let deadline = Instant::now() + within;
+        self.change_group(group, GroupCommand::Transfer { to: Some(to) }).await?;
+        while Instant::now() < deadline {
+            // The controller may be between two leaders.
+            if let Some(GroupReport { state, .. }) =
+                self.controller().await.ok().and_then(|mut it| it.groups.remove(group))
+            {
+                if state.master == Some(to) && self.is_served(group, &state).await {
+                    return Ok(state);
+                }
+                if let Some(other) = state.master.filter(|master| *master != to && state.successor != Some(to)) {
+                    let reason =
+                        format!("replica {other} is the master of {group}, because replica {to} could not take over");
+                    return Err(ClientError::Invalid(format!("{reason}; see `mq admin cluster status`")));
+                }
+            }
+            sleep(ASK_AGAIN_AFTER).await;
+        }
+        self.change_group(group, GroupCommand::Transfer { to: None }).await?;
+        Err(ClientError::Invalid(format!(
+            "replica {to} of {group} does not lead after {within:?}, and the request is withdrawn; see `mq admin cluster status`"
+        )))
+    }
+
+    /// Says whether the master that the controller has named takes messages, and clients find it.
+    pub async fn is_served(&self, group: &str, state: &GroupState) -> bool {
+        let Some(master) = state.master.and_then(|id| state.replicas.get(&id)) else { return false };
+        let address = &master.addresses.clients;
+        let (status, clusters) = tokio::join!(self.replica_status(address), self.clusters());
+        let brokers = clusters.unwrap_or_default().broker_addr_table;
+        status.is_ok_and(|status| status.role == ReplicaRole::Master)
+            && brokers.get(group).and_then(|broker| broker.broker_addrs.get(&MASTER_ID)) == Some(address)
+    }
+}
+
+fn named_leader(error: &CallError) -> Option<ByteString> {
+    let CallError::Refused(refused) = error else { return None };
+    refused.remark.strip_prefix(ASK_THE_LEADER).map(|address| address.trim().into())
+}
+
+fn is_not_leader(error: &CallError) -> bool {
+    error.code() == Some(response::CONTROLLER_NOT_LEADER)
+}

@@ -1,0 +1,95 @@
+//! What the replicas of a group say about themselves, and the comparison of their logs. It needs no controller.
+
+use std::time::Duration;
+
+use mq_protocol::ByteString;
+use mq_protocol::body;
+use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_protocol::group::{LogChecksum, LogRange, ReplicaStatus};
+use mq_protocol::ids::LogOffset;
+
+use super::{Admin, from_json};
+use crate::error::ClientError;
+
+/// A replica may have to read [`LogRange::MAX_BYTES`] from a busy disk.
+const CHECKSUM_WITHIN: Duration = Duration::from_secs(60);
+/// A difference is narrowed down to a range of at most this length.
+const NARROWEST_BYTES: u64 = 4096;
+
+/// A range of the log in which replicas have different bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogDifference {
+    pub range: LogRange,
+    /// Each replica's checksum of the range, in the order of the addresses.
+    pub checksums: Vec<LogChecksum>,
+}
+
+impl Admin {
+    /// Returns the role and the log's marks of the replica at this address.
+    pub async fn replica_status(&self, address: &str) -> Result<ReplicaStatus, ClientError> {
+        self.read_at(address, request::GET_REPLICA_STATUS).await
+    }
+
+    /// Asks these replicas for their status at the same time. The answers have the order of the addresses.
+    pub async fn replica_statuses(&self, addresses: &[String]) -> Vec<Result<ReplicaStatus, ClientError>> {
+        self.ask_each(addresses, |admin, address| async move { admin.replica_status(&address).await }).await
+    }
+
+    /// Compares a committed range of the log at these replicas, and returns the first difference.
+    pub async fn compare_logs(
+        &self,
+        addresses: &[String],
+        range: LogRange,
+    ) -> Result<Option<LogDifference>, ClientError> {
+        let mut from = range.from;
+        while from < range.to {
+            let to = range.to.min(LogOffset(from.0 + LogRange::MAX_BYTES));
+            if let Some(difference) = self.difference_in(addresses, LogRange { from, to }).await? {
+                return self.narrow(addresses, difference).await.map(Some);
+            }
+            from = to;
+        }
+        Ok(None)
+    }
+
+    /// Halves the range of a difference until it is short, and keeps the first half that differs.
+    async fn narrow(&self, addresses: &[String], mut found: LogDifference) -> Result<LogDifference, ClientError> {
+        while found.range.to.0 - found.range.from.0 > NARROWEST_BYTES {
+            let LogRange { from, to } = found.range;
+            let middle = LogOffset(from.0.midpoint(to.0));
+            let half = match self.difference_in(addresses, LogRange { from, to: middle }).await? {
+                None => self.difference_in(addresses, LogRange { from: middle, to }).await?,
+                first => first,
+            };
+            let Some(half) = half else { break };
+            found = half;
+        }
+        Ok(found)
+    }
+
+    async fn difference_in(&self, addresses: &[String], range: LogRange) -> Result<Option<LogDifference>, ClientError> {
+        let answers = self.ask_each(addresses, |admin, address| admin.log_checksum(address.into(), range)).await;
+        let checksums: Vec<LogChecksum> = answers.into_iter().collect::<Result<_, _>>()?;
+        let differs = checksums.windows(2).any(|pair| pair[0] != pair[1]);
+        Ok(differs.then_some(LogDifference { range, checksums }))
+    }
+
+    async fn log_checksum(self, address: ByteString, range: LogRange) -> Result<LogChecksum, ClientError> {
+        let command = Command::request(request::GET_LOG_CHECKSUM).with_body(body::to_json(&range));
+        let answer = self.0.0.call_within(&address, command, CHECKSUM_WITHIN).await?;
+        from_json(&address, request::GET_LOG_CHECKSUM, &answer)
+    }
+
+    async fn ask_each<Asking>(&self, addresses: &[String], ask: impl Fn(Self, String) -> Asking) -> Vec<Asking::Output>
+    where
+        Asking: Future<Output: Send> + Send + 'static,
+    {
+        let tasks: Vec<_> = addresses.iter().map(|address| tokio::spawn(ask(self.clone(), address.clone()))).collect();
+        let mut answers = Vec::new();
+        for task in tasks {
+            answers.push(task.await.expect("the task neither panics nor is aborted"));
+        }
+        answers
+    }
+}

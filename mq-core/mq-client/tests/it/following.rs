@@ -1,0 +1,307 @@
+//! Clients follow the master of a replica group. Routes, heartbeats, locks and commits are renewed once an hour here, and
+//! requests time out after an hour. So only the following can make these tests pass.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use mq_client::{
+    Action, Admin, ClientOptions, Filter, Message, PopConsumer, Producer, PullConsumer, PushConsumer, ReceivedMessage,
+    Verdict,
+};
+use mq_protocol::body::{
+    self, BrokerData, ClusterInfo, ConsumerIds, HeartbeatData, LockBatch, LockedQueues, QueueData, TopicRoute,
+};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::group::{self, LogChecksum, LogRange, MasterEpochs};
+use mq_protocol::header::OffsetResponse;
+use mq_protocol::ids::{Epoch, LogOffset, QueueOffset};
+use parking_lot::Mutex;
+
+use crate::cluster::{PATIENCE, eventually};
+use crate::failures::stored;
+use crate::fake::Fake;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn hourly(options: &mut ClientOptions) {
+    options.request_timeout = HOUR;
+    options.route_interval = HOUR;
+    options.heartbeat_interval = HOUR;
+}
+
+/// The one replica that a name server knows: its broker id, its address, and its epoch if it leads.
+type Registered = Arc<Mutex<(u64, String, Option<Epoch>)>>;
+
+async fn name_server(registered: Registered, is_gone: Arc<AtomicBool>) -> Fake {
+    Fake::start(move |command| {
+        let (id, address, epoch) = registered.lock().clone();
+        let broker = BrokerData { broker_name: "b".into(), broker_addrs: [(id, address)].into(), ..Default::default() };
+        let queues =
+            QueueData { broker_name: "b".into(), perm: 6, read_queue_nums: 1, write_queue_nums: 1, topic_sys_flag: 0 };
+        let body = match command.code {
+            request::GET_BROKER_CLUSTER_INFO => {
+                ClusterInfo { broker_addr_table: [("b".into(), broker)].into(), ..Default::default() }.to_json()
+            }
+            _ => TopicRoute { broker_datas: vec![broker], queue_datas: vec![queues], ..Default::default() }
+                .to_json(i32::MAX),
+        };
+        let epochs = MasterEpochs(epoch.map(|epoch| ("b".into(), epoch)).into_iter().collect());
+        (!is_gone.load(Ordering::Relaxed)).then(|| epochs.add_to(command.response(0).with_body(body)))
+    })
+    .await
+}
+
+/// Starts a broker with one consumer and no messages. Once it has failed, `failure` answers instead.
+async fn replica(has_failed: Arc<AtomicBool>, failure: fn(&Command) -> Option<Command>) -> Fake {
+    let member = Mutex::new(String::new());
+    Fake::start(move |command| match command.code {
+        _ if has_failed.load(Ordering::Relaxed) => failure(command),
+        request::SEND_MESSAGE_V2 => Some(stored(command)),
+        request::PULL_MESSAGE | request::POP_MESSAGE => None,
+        request::HEART_BEAT => {
+            let data: HeartbeatData = body::from_json("heartbeat", &command.body).expect("a heartbeat");
+            *member.lock() = data.client_id;
+            Some(command.response(0))
+        }
+        request::GET_CONSUMER_LIST_BY_GROUP => {
+            let ids = ConsumerIds { consumer_id_list: vec![member.lock().clone()] };
+            Some(command.response(0).with_body(body::to_json(&ids)))
+        }
+        request::LOCK_BATCH_MQ => {
+            let wanted: LockBatch = body::from_json("locks", &command.body).expect("locks");
+            Some(command.response(0).with_body(body::to_json(&LockedQueues { locked: wanted.mq_set })))
+        }
+        _ => Some(command.response(0).with_header(&OffsetResponse { offset: QueueOffset(0) })),
+    })
+    .await
+}
+
+fn silence(_: &Command) -> Option<Command> {
+    None
+}
+
+fn no_master(command: &Command) -> Option<Command> {
+    Some(command.error(response::SERVICE_NOT_AVAILABLE, "no master"))
+}
+
+/// A master, its successor, and three name servers. The first name server falls silent when the master fails, and the second
+/// never hears of the successor.
+struct Group {
+    first: Fake,
+    second: Fake,
+    name_servers: String,
+    has_failed: Arc<AtomicBool>,
+    at_third: Registered,
+}
+
+impl Group {
+    async fn whose_master_fails_with(failure: fn(&Command) -> Option<Command>) -> Self {
+        let has_failed = Arc::<AtomicBool>::default();
+        let first = replica(has_failed.clone(), failure).await;
+        let second = replica(Arc::default(), silence).await;
+        let registered = || Arc::new(Mutex::new((0, first.address.clone(), Some(Epoch(1)))));
+        let at_third = registered();
+        let name_servers = [
+            name_server(registered(), has_failed.clone()).await,
+            name_server(registered(), Arc::default()).await,
+            name_server(at_third.clone(), Arc::default()).await,
+        ];
+        let name_servers = name_servers.map(|server| server.address).join(";");
+        Self { first, second, name_servers, has_failed, at_third }
+    }
+
+    async fn producer(&self, send_timeout: Duration) -> Producer {
+        let builder = Producer::builder(&self.name_servers).group("p").topics(["T"]).client_options(hourly);
+        builder.send_timeout(send_timeout).build().await.expect("valid")
+    }
+
+    fn fail(&self) {
+        self.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    fn elect(&self) {
+        *self.at_third.lock() = (0, self.second.address.clone(), Some(Epoch(2)));
+    }
+
+    /// Elects the successor once the failed master has got so many requests with this code.
+    async fn elect_after(&self, count: usize, code: i32) {
+        until_asked(&self.first, count, code).await;
+        self.elect();
+    }
+}
+
+async fn until_asked(server: &Fake, count: usize, code: i32) {
+    let what = format!("{count} times {:?}", request::name(code));
+    eventually(&what, || async { (server.asked(code) >= count).then_some(()) }).await;
+}
+
+#[tokio::test]
+async fn a_send_moves_to_the_new_master_and_a_stale_name_server_does_not_take_it_back() {
+    // Five refusals are more than the two retries that a single broker gets.
+    for (failure, attempts) in [(silence as fn(&Command) -> _, 1), (no_master, 5)] {
+        let group = Group::whose_master_fails_with(failure).await;
+        let producer = group.producer(PATIENCE).await;
+        group.fail();
+        let elected = group.elect_after(attempts, request::SEND_MESSAGE_V2);
+        let (sent, ()) = tokio::join!(producer.send(Message::new("T", "x")), elected);
+        sent.expect("the new master takes it");
+        producer.send(Message::new("unseen", "x")).await.expect("a new topic has the new master, too");
+        assert_eq!(group.second.asked(request::SEND_MESSAGE_V2), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_half_at_a_paused_master_stays_in_doubt_and_a_verdict_goes_to_the_new_master() {
+    let group = Group::whose_master_fails_with(silence).await;
+    let producer = group.producer(PATIENCE).await;
+    let stored = producer.send_half(Message::new("T", "x")).await.expect("stored");
+    group.fail();
+    let elected = async {
+        until_asked(&group.first, 2, request::SEND_MESSAGE_V2).await;
+        group.elect_after(1, request::END_TRANSACTION).await;
+    };
+    let (half, ended, ()) =
+        tokio::join!(producer.send_half(Message::new("T", "y")), producer.end(&stored, Verdict::Commit), elected);
+    assert!(half.expect_err("no answer").may_be_stored());
+    assert_eq!(ended, Ok(()));
+    assert_eq!([request::SEND_MESSAGE_V2, request::END_TRANSACTION].map(|code| group.second.asked(code)), [0, 1]);
+}
+
+#[tokio::test]
+async fn a_half_that_no_master_took_is_sent_to_the_next_one() {
+    let group = Group::whose_master_fails_with(no_master).await;
+    let producer = group.producer(PATIENCE).await;
+    group.fail();
+    let (half, ()) =
+        tokio::join!(producer.send_half(Message::new("T", "x")), group.elect_after(5, request::SEND_MESSAGE_V2));
+    half.expect("the new master takes it");
+}
+
+#[tokio::test]
+async fn a_send_that_finds_no_master_until_its_deadline_is_not_in_doubt() {
+    let registered = Arc::new(Mutex::new((0, "127.0.0.1:1".to_owned(), Some(Epoch(1)))));
+    let names = name_server(registered, Arc::default()).await;
+    let producer = Producer::builder(&names.address).send_timeout(Duration::from_secs(1)).build().await.expect("valid");
+    let error = producer.send(Message::new("T", "x")).await.expect_err("nobody there");
+    assert!(!error.may_be_stored() && error.to_string().contains("127.0.0.1:1"), "{error}");
+}
+
+#[tokio::test]
+async fn a_single_broker_that_refuses_gets_only_the_usual_retries() {
+    let broker = Fake::broker(no_master).await;
+    let names = Fake::name_server(&[("b", &broker)]).await;
+    let producer = Producer::builder(&names.address).send_timeout(PATIENCE).build().await.expect("valid");
+    let error = producer.send(Message::new("T", "x")).await.expect_err("refused");
+    assert_eq!((error.attempts, names.asked(request::GET_BROKER_CLUSTER_INFO)), (3, 0));
+}
+
+#[tokio::test]
+async fn a_producer_that_starts_between_two_masters_waits_for_the_next() {
+    let master = replica(Arc::default(), silence).await;
+    let registered = Arc::new(Mutex::new((2, master.address.clone(), None)));
+    let names = name_server(registered.clone(), Arc::default()).await;
+    let builder = Producer::builder(&names.address).client_options(hourly).send_timeout(PATIENCE);
+    let producer = builder.build().await.expect("valid");
+    let elected = async {
+        until_asked(&names, 1, request::GET_BROKER_CLUSTER_INFO).await;
+        *registered.lock() = (0, master.address.clone(), Some(Epoch(2)));
+    };
+    let (sent, ()) = tokio::join!(producer.send(Message::new("T", "x")), elected);
+    sent.expect("stored");
+}
+
+#[tokio::test]
+async fn a_producer_that_starts_after_the_failover_does_not_wait_for_the_silent_name_server() {
+    let group = Group::whose_master_fails_with(no_master).await;
+    group.fail();
+    group.elect();
+    let sent = async { group.producer(PATIENCE).await.send(Message::new("T", "x")).await };
+    tokio::time::timeout(PATIENCE, sent).await.expect("the route comes from another name server").expect("stored");
+}
+
+#[tokio::test]
+async fn an_idle_producer_tells_the_new_master_where_to_send_checkbacks() {
+    let group = Group::whose_master_fails_with(silence).await;
+    let _producer = group.producer(PATIENCE).await;
+    group.fail();
+    group.elect();
+    until_asked(&group.second, 1, request::HEART_BEAT).await;
+}
+
+#[tokio::test]
+async fn an_orderly_consumer_takes_its_locks_offsets_and_pulls_to_the_new_master() {
+    let group = Group::whose_master_fails_with(silence).await;
+    let builder = PushConsumer::builder(&group.name_servers).group("g").subscribe("T", Filter::all());
+    let builder = builder.client_options(hourly).options(|options| {
+        options.lock_interval = HOUR;
+        options.commit_interval = HOUR;
+        options.hold = HOUR;
+    });
+    let consumer =
+        builder.orderly(|_: Vec<ReceivedMessage>| std::future::ready(Action::Ack)).start().await.expect("valid");
+    until_asked(&group.first, 2, request::PULL_MESSAGE).await;
+    group.fail();
+    group.elect();
+    for code in [request::HEART_BEAT, request::LOCK_BATCH_MQ, request::UPDATE_CONSUMER_OFFSET, request::PULL_MESSAGE] {
+        until_asked(&group.second, 1, code).await;
+    }
+    consumer.shut_down().await;
+}
+
+#[tokio::test]
+async fn held_pulls_and_pops_move_to_the_new_master_without_an_error() {
+    let group = Group::whose_master_fails_with(silence).await;
+    let pulls = PullConsumer::builder(&group.name_servers).group("pulls").client_options(hourly);
+    let pulls = pulls.build().await.expect("valid");
+    let queue = pulls.queues("T").await.expect("a route").remove(0);
+    let pops = PopConsumer::builder(&group.name_servers).group("pops").client_options(hourly);
+    let pops = pops.build().await.expect("valid");
+    let moved = async {
+        until_asked(&group.first, 1, request::PULL_MESSAGE).await;
+        until_asked(&group.first, 1, request::POP_MESSAGE).await;
+        group.fail();
+        group.elect();
+        until_asked(&group.second, 1, request::PULL_MESSAGE).await;
+        until_asked(&group.second, 1, request::POP_MESSAGE).await;
+    };
+    tokio::select! {
+        pulled = pulls.pull(&queue, QueueOffset(0), 1, HOUR) => panic!("the pull ended: {pulled:?}"),
+        popped = pops.receive("T", 1, HOUR) => panic!("the pop ended: {popped:?}"),
+        () = moved => {}
+    }
+}
+
+/// Starts a replica whose log differs from the others' at these offsets.
+async fn replica_damaged_at(offsets: &'static [u64]) -> String {
+    let replica = Fake::start(move |command| {
+        let LogRange { from, to } = group::decode(&command.body).expect("a range");
+        assert!(to.0 - from.0 <= LogRange::MAX_BYTES);
+        let crc32 = offsets.iter().filter(|offset| (from.0..to.0).contains(*offset)).count() as u32;
+        Some(command.response(0).with_body(body::to_json(&LogChecksum { crc32 })))
+    });
+    replica.await.address
+}
+
+#[tokio::test]
+async fn a_comparison_of_logs_names_the_first_short_range_that_differs() {
+    let admin = Admin::new(ClientOptions::new("127.0.0.1:1")).expect("valid");
+    let range = LogRange { from: LogOffset(1_000), to: LogOffset(200_000_000) };
+    for (damage, first) in [
+        (&[][..], None),
+        (&[999, 200_000_000], None),
+        (&[1_000], Some(1_000)),
+        (&[199_999_999], Some(199_999_999)),
+        (&[70_000_000, 90_000_000, 150_000_000], Some(70_000_000)),
+    ] {
+        let replicas = [replica_damaged_at(&[]).await, replica_damaged_at(&[]).await, replica_damaged_at(damage).await];
+        let found = admin.compare_logs(&replicas, range).await.expect("all answer");
+        assert_eq!(found.is_some(), first.is_some(), "{damage:?}");
+        if let Some((found, first)) = found.zip(first) {
+            let bytes = found.range.from.0..found.range.to.0;
+            assert!(bytes.contains(&first) && bytes.end - bytes.start <= 4096, "{damage:?}: {found:?}");
+            assert_eq!(found.checksums.iter().map(|sum| sum.crc32).collect::<Vec<_>>(), [0, 0, 1]);
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! Turns heartbeats into knowledge of who lives. The time is a parameter, and nothing here sends or stores anything.
+//!
+//! Every name server keeps this table, so that a new leader of the controller need not begin to listen first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use mq_protocol::group::{GroupState, Heartbeat, Replica};
+use mq_protocol::ids::{LogOffset, ReplicaId, StartNumber};
+
+use crate::state::State;
+
+/// A replica is dead after this long without a heartbeat.
+pub const SILENCE: Duration = Duration::from_secs(1);
+/// A replica is dead this long after its connection has ended, unless it is back on another one.
+pub const RECONNECT: Duration = Duration::from_millis(100);
+/// How long the controller waits for the first heartbeat of a replica, and for the replicas of a group without a master.
+pub const PATIENCE: Duration = Duration::from_secs(3);
+/// The caller has to pass the time at least this often.
+pub const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A longer gap shows that this process did not run. Heartbeats may wait unread in its sockets.
+const STALL: Duration = Duration::from_millis(300);
+/// A stall counts as this much time, so that a name server which stalls all the time still notices a death in the end.
+const STALL_COUNTS: Duration = Duration::from_millis(50);
+
+/// Numbers a name server's connections in the order in which it accepted them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ConnectionId(pub u64);
+
+/// What the heartbeats say about one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Liveness {
+    /// The replica or this name server has just started, and no heartbeat has come yet.
+    Expected,
+    Alive(Vitals),
+    /// The registered process is dead. Another one sends heartbeats and has not registered yet.
+    Starting,
+    Dead,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Vitals {
+    pub up_for: Duration,
+    pub end: LogOffset,
+    pub can_lead: bool,
+    pub is_full: bool,
+    /// Its connection has ended, or half of [`SILENCE`] has passed.
+    pub is_fading: bool,
+}
+
+/// One group as the heartbeats show it now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observed {
+    pub replicas: BTreeMap<ReplicaId, Liveness>,
+    /// The last master that this name server has seen.
+    pub last_master: Option<ReplicaId>,
+    /// For how long the group has had no master.
+    pub vacant_for: Duration,
+    /// For how long the group has had its present successor.
+    pub successor_for: Duration,
+}
+
+impl Observed {
+    #[must_use]
+    pub fn of(&self, id: ReplicaId) -> Liveness {
+        self.replicas.get(&id).copied().unwrap_or(Liveness::Dead)
+    }
+
+    #[must_use]
+    pub fn vitals(&self, id: ReplicaId) -> Option<Vitals> {
+        if let Liveness::Alive(vitals) = self.of(id) { Some(vitals) } else { None }
+    }
+
+    /// A fading replica is no candidate: a name server that is cut off loses all heartbeats at nearly the same time.
+    #[must_use]
+    pub fn is_candidate(&self, id: ReplicaId) -> bool {
+        self.vitals(id).is_some_and(|vitals| vitals.can_lead && !vitals.is_fading)
+    }
+
+    #[must_use]
+    pub fn has_room(&self, id: ReplicaId) -> bool {
+        self.vitals(id).is_some_and(|vitals| !vitals.is_full)
+    }
+
+    /// Returns the candidates for which a master would step down.
+    #[must_use]
+    pub fn candidates(&self) -> BTreeSet<ReplicaId> {
+        self.replicas.keys().copied().filter(|id| self.is_candidate(*id) && self.has_room(*id)).collect()
+    }
+
+    #[must_use]
+    pub fn alive(&self) -> BTreeSet<ReplicaId> {
+        self.replicas.keys().copied().filter(|id| self.vitals(*id).is_some()).collect()
+    }
+}
+
+/// The heartbeats of all groups. It has rows only for the replicas of the controller's state, which bounds it.
+#[derive(Clone, Debug, Default)]
+pub struct Alive {
+    /// The caller's time at the last call.
+    last_call: Duration,
+    /// The time for which this process has run, without its stalls. All times in the rows are on this clock.
+    awake: Duration,
+    groups: BTreeMap<String, GroupRow>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct GroupRow {
+    replicas: BTreeMap<ReplicaId, ReplicaRow>,
+    last_master: Option<ReplicaId>,
+    vacant_since: Option<Duration>,
+    successor_since: Option<(ReplicaId, Duration)>,
+}
+
+#[derive(Clone, Debug)]
+struct ReplicaRow {
+    start: StartNumber,
+    expected_since: Duration,
+    last: Option<Beat>,
+    /// The last heartbeat with another start number, or with none.
+    unregistered_at: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Beat {
+    at: Duration,
+    up_since: Duration,
+    connection: ConnectionId,
+    closed_at: Option<Duration>,
+    end: LogOffset,
+    can_lead: bool,
+    is_full: bool,
+}
+
+impl Beat {
+    fn is_alive(&self, now: Duration) -> bool {
+        now - self.at < SILENCE && self.closed_at.is_none_or(|closed| now - closed < RECONNECT)
+    }
+}
+
+impl Alive {
+    /// Notes a heartbeat. One from a group or a directory that `state` lacks is ignored.
+    pub fn heard(&mut self, state: &State, heartbeat: &Heartbeat, connection: ConnectionId, now: Duration) {
+        let now = self.advance(now);
+        let Some(group) = state.group(&heartbeat.group) else { return };
+        let Some((id, _)) = group.replica_with(heartbeat.token) else { return };
+        if let Some(row) = self.follow(&heartbeat.group, group).replicas.get_mut(&id) {
+            row.heard(heartbeat, connection, now);
+        }
+    }
+
+    /// Returns true if a replica has sent its heartbeats over this connection.
+    pub fn closed(&mut self, connection: ConnectionId, now: Duration) -> bool {
+        let now = self.advance(now);
+        let rows = self.groups.values_mut().flat_map(|group| group.replicas.values_mut());
+        let mut has_carried_one = false;
+        for beat in rows.filter_map(|row| row.last.as_mut()).filter(|beat| beat.connection == connection) {
+            beat.closed_at = Some(now);
+            has_carried_one = true;
+        }
+        has_carried_one
+    }
+
+    pub fn observe(&mut self, name: &str, group: &GroupState, now: Duration) -> Observed {
+        let now = self.advance(now);
+        let row = self.follow(name, group);
+        Observed {
+            replicas: row.replicas.iter().map(|(id, replica)| (*id, replica.liveness(now))).collect(),
+            last_master: row.last_master,
+            vacant_for: row.vacant_since.map_or(Duration::ZERO, |since| now - since),
+            successor_for: row.successor_since.map_or(Duration::ZERO, |(_, since)| now - since),
+        }
+    }
+
+    fn advance(&mut self, now: Duration) -> Duration {
+        let gap = now.saturating_sub(self.last_call);
+        self.last_call = self.last_call.max(now);
+        self.awake += if gap > STALL { STALL_COUNTS } else { gap };
+        self.awake
+    }
+
+    /// Brings a group's rows up to its state.
+    fn follow(&mut self, name: &str, group: &GroupState) -> &mut GroupRow {
+        let now = self.awake;
+        let row = self.groups.entry(name.to_owned()).or_default();
+        row.replicas.retain(|id, row| group.replicas.get(id).is_some_and(|replica| replica.start == row.start));
+        for (id, replica) in &group.replicas {
+            row.replicas.entry(*id).or_insert_with(|| ReplicaRow::expected(replica, now));
+        }
+        row.last_master = group.master.or(row.last_master);
+        row.vacant_since = group.master.is_none().then(|| row.vacant_since.unwrap_or(now));
+        let before = row.successor_since;
+        row.successor_since = group.successor.map(|id| before.filter(|(held, _)| *held == id).unwrap_or((id, now)));
+        row
+    }
+}
+
+impl ReplicaRow {
+    fn expected(replica: &Replica, now: Duration) -> Self {
+        Self { start: replica.start, expected_since: now, last: None, unregistered_at: None }
+    }
+
+    fn heard(&mut self, heartbeat: &Heartbeat, connection: ConnectionId, now: Duration) {
+        if heartbeat.start != Some(self.start) {
+            self.unregistered_at = Some(now);
+            return;
+        }
+        let before = self.last.filter(|beat| beat.is_alive(now));
+        // The replica has given up the older connection, whose end must not count against it.
+        if before.is_some_and(|beat| beat.connection > connection && beat.closed_at.is_none()) {
+            return;
+        }
+        let up_since = before.map_or(now, |beat| beat.up_since);
+        let Heartbeat { end, can_lead, is_full, .. } = *heartbeat;
+        self.last = Some(Beat { at: now, up_since, connection, closed_at: None, end, can_lead, is_full });
+        self.unregistered_at = None;
+    }
+
+    fn liveness(&self, now: Duration) -> Liveness {
+        match self.last {
+            Some(beat) if beat.is_alive(now) => Liveness::Alive(Vitals {
+                up_for: now - beat.up_since,
+                end: beat.end,
+                can_lead: beat.can_lead,
+                is_full: beat.is_full,
+                is_fading: beat.closed_at.is_some() || now - beat.at >= SILENCE / 2,
+            }),
+            None if now - self.expected_since < PATIENCE => Liveness::Expected,
+            _ if self.unregistered_at.is_some_and(|at| now - at < SILENCE) => Liveness::Starting,
+            _ => Liveness::Dead,
+        }
+    }
+}

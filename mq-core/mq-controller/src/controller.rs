@@ -1,0 +1,168 @@
+//! The controller as a component of a name server: it joins the heartbeats with the openraft node, and proposes the
+//! elections that follow from them. Knows no request code.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mq_protocol::group::{Decision, GroupCommand, GroupReport, GroupState, Groups, Heartbeat, News, Proposal};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::alive::{Alive, ConnectionId, LOOK_EVERY, Observed};
+use crate::config::ControllerConfig;
+use crate::failover;
+use crate::node::Node;
+use crate::refusal::Refusal;
+
+/// The time between two looks while an election may be due.
+const URGENT_LOOK_EVERY: Duration = Duration::from_millis(20);
+
+pub struct Controller {
+    pub(crate) config: ControllerConfig,
+    pub(crate) node: Node,
+    /// Whoever follows the node's state in this table reads the state under this lock, so that the table never goes back.
+    alive: Mutex<Alive>,
+    started: Instant,
+    /// Wakes the watch when the connection of a replica ends.
+    closed: Notify,
+}
+
+impl Controller {
+    /// Opens the directory and starts the thread of openraft.
+    pub fn open(config: ControllerConfig) -> io::Result<Arc<Self>> {
+        let node = Node::start(&config)?;
+        Ok(Arc::new(Self { config, node, alive: Mutex::default(), started: Instant::now(), closed: Notify::new() }))
+    }
+
+    /// Elects masters until `shutdown`, or until the controller's file cannot be written. It has to run on the runtime that
+    /// reads the heartbeats, because it takes its own delays for theirs.
+    pub async fn run(self: Arc<Self>, shutdown: CancellationToken) -> io::Result<()> {
+        let outcome = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => Ok(()),
+            error = self.node.failure() => Err(error),
+            () = self.watch() => Ok(()),
+        };
+        self.node.stop().await;
+        outcome
+    }
+
+    pub fn connection_closed(&self, connection: ConnectionId) {
+        if self.alive.lock().closed(connection, self.started.elapsed()) {
+            self.closed.notify_one();
+        }
+    }
+
+    /// Waits neither for openraft nor for the disk.
+    pub(crate) fn heartbeat(&self, heartbeat: &Heartbeat, connection: ConnectionId) -> News {
+        self.alive.lock().heard(&self.node.state(), heartbeat, connection, self.started.elapsed());
+        let (state, observed) = self.observe(&heartbeat.group).unzip();
+        let candidates = observed.unwrap_or_default().candidates();
+        News { state, candidates, is_leader: self.node.require_leading().is_ok() }
+    }
+
+    fn observe(&self, name: &str) -> Option<(GroupState, Observed)> {
+        let mut alive = self.alive.lock();
+        let group = self.node.state().group(name)?.clone();
+        let observed = alive.observe(name, &group, self.started.elapsed());
+        Some((group, observed))
+    }
+
+    /// Decides the command of a replica or an operator.
+    pub(crate) async fn decide(&self, mut proposal: Proposal) -> Result<Decision, Refusal> {
+        self.node.require_leading()?;
+        // A refused replica tries again ten times a second, and each entry of the log costs a sync on every name server.
+        if matches!(proposal.command, GroupCommand::Register(_))
+            && self.node.state().refusal(&proposal).is_some()
+            && let Some(refusal) = self.node.confirmed_state().await?.refusal(&proposal)
+        {
+            return Ok(refusal);
+        }
+        match self.observe(&proposal.group) {
+            Some((group, observed)) => match failover::vet(proposal.command, &group, &observed) {
+                Ok(command) => proposal.command = command,
+                Err(reason) => return Ok(Decision { state: Some(group), refused: Some(reason) }),
+            },
+            // A leader that has just started may not have applied the group yet, and knows nobody who has been up.
+            None => {
+                if let GroupCommand::Register(register) = &mut proposal.command {
+                    register.leaves = false;
+                }
+            }
+        }
+        self.propose(proposal).await
+    }
+
+    async fn propose(&self, proposal: Proposal) -> Result<Decision, Refusal> {
+        let decision = self.node.propose(proposal.clone()).await?;
+        let Proposal { group, command } = proposal;
+        match (&decision.refused, &decision.state) {
+            (None, Some(GroupState { epoch, master, in_sync, .. })) => {
+                let master = master.map(|id| id.0);
+                let in_sync: Vec<u64> = in_sync.iter().map(|id| id.0).collect();
+                tracing::info!(group, %epoch, master, ?in_sync, ?command, "the controller has changed a group");
+            }
+            (reason, _) => tracing::debug!(group, ?command, reason, "the controller has refused a command"),
+        }
+        Ok(decision)
+    }
+
+    pub(crate) async fn groups(&self) -> Result<Groups, Refusal> {
+        let confirmed = self.node.confirmed_state().await?;
+        let reports = confirmed.groups().filter_map(|(name, cluster, _)| {
+            let (state, observed) = self.observe(name)?;
+            Some((name.to_owned(), GroupReport { cluster: cluster.to_owned(), state, alive: observed.alive() }))
+        });
+        Ok(reports.collect())
+    }
+
+    /// Looks at every group again and again. Proposals run beside it, one for each group at most.
+    async fn watch(self: &Arc<Self>) {
+        let mut changes = self.node.groups.clone();
+        let mut proposals = JoinSet::new();
+        let mut proposing = BTreeSet::new();
+        loop {
+            while let Some(done) = proposals.try_join_next() {
+                proposing.remove(&done.expect("a proposal does not panic"));
+            }
+            let (due, pause) = self.look();
+            for proposal in due.into_iter().filter(|proposal| proposing.insert(proposal.group.clone())) {
+                proposals.spawn(Arc::clone(self).propose_own(proposal));
+            }
+            tokio::select! {
+                () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                () = self.closed.notified() => {}
+                Ok(()) = changes.changed() => {}
+            }
+        }
+    }
+
+    /// Returns the name of the group. The next look proposes a failed command again, if it is still due.
+    async fn propose_own(self: Arc<Self>, proposal: Proposal) -> String {
+        let group = proposal.group.clone();
+        if let Err(refusal) = self.propose(proposal).await {
+            tracing::debug!(group, %refusal, "an election is not decided");
+        }
+        group
+    }
+
+    /// Returns the commands that are due, and the time until the next look. Without a group there is no such time.
+    fn look(&self) -> (Vec<Proposal>, Option<Duration>) {
+        let leads = self.node.require_leading().is_ok();
+        let mut alive = self.alive.lock();
+        let mut due = Vec::new();
+        let mut pause = None;
+        for (name, _, group) in self.node.state().groups() {
+            let observed = alive.observe(name, group, self.started.elapsed());
+            let command = failover::next_command(group, &observed);
+            let is_urgent = leads && (command.is_some() || failover::is_urgent(group, &observed));
+            pause = Some(if is_urgent { URGENT_LOOK_EVERY } else { pause.unwrap_or(LOOK_EVERY) });
+            due.extend(command.filter(|_| leads).map(|command| Proposal { group: name.to_owned(), command }));
+        }
+        (due, pause)
+    }
+}

@@ -1,0 +1,24 @@
+//! The controller decides which replica of a broker name is the master. The name servers agree on it through openraft. No
+//! message passes through it, and it knows no routes.
+//!
+//! [`state`], [`alive`] and [`failover`] are pure and hold the rules. `node`, `members`, `raft_store` and `raft_net` run
+//! openraft. `controller` joins the two, and `requests` and `tools` translate the protocol.
+
+pub mod alive;
+mod config;
+mod controller;
+pub mod failover;
+mod members;
+mod node;
+mod raft_net;
+mod raft_store;
+mod refusal;
+mod requests;
+pub mod state;
+mod tools;
+
+pub use alive::ConnectionId;
+pub use config::ControllerConfig;
+pub use controller::Controller;
+pub use requests::{Answer, is_for_controller};
+pub use state::State;

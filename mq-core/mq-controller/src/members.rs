@@ -1,0 +1,158 @@
+//! Keeps openraft's voters equal to the directories that the peers have.
+//!
+//! The first peer of the list forms the controller, once all peers have said that they are blank. A majority would not do:
+//! a peer with a lost disk and a peer that has never run could form a second controller. Later the leader replaces the voter
+//! of a peer that answers with a new id. That needs a majority of the former voters, so no decision is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::time::Duration;
+
+use mq_protocol::codes::request;
+use openraft::{BasicNode, ChangeMembers, Membership, Raft};
+use tokio::time::{sleep, timeout};
+
+use crate::config::Peers;
+use crate::raft_net::{Endpoint, Identity, Link};
+use crate::raft_store::{NodeId, Types};
+
+const ASK_EVERY: Duration = Duration::from_secs(1);
+/// Nobody can register before the controller is formed, so the peers are asked more often until then.
+const ASK_EVERY_WHILE_BLANK: Duration = Duration::from_millis(100);
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// A change that takes longer is continued in the next round.
+const CHANGE_WITHIN: Duration = Duration::from_secs(10);
+
+type Voters = BTreeMap<NodeId, BasicNode>;
+
+struct Peer {
+    address: String,
+    link: Link,
+    /// Why its last answer is missing. The log gets a line when this changes.
+    problem: Option<String>,
+}
+
+impl Peer {
+    async fn identify(&mut self) -> Option<Identity> {
+        let answer = timeout(ANSWER_WITHIN, self.link.call(request::RAFT_IDENTIFY, ())).await;
+        let answer = answer.unwrap_or_else(|late| Err(late.into()));
+        let problem = answer.as_ref().err().map(ToString::to_string);
+        if problem != self.problem {
+            match &problem {
+                Some(problem) => tracing::warn!(peer = self.address, "a peer of the controller is missing: {problem}"),
+                None => tracing::info!(peer = self.address, "a peer of the controller answers"),
+            }
+        }
+        self.problem = problem;
+        answer.ok()
+    }
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn keep(raft: &Raft<Types>, endpoint: Endpoint, peers: &Peers) {
+    let peer = |address: &String| Peer { address: address.clone(), link: endpoint.link(address, None), problem: None };
+    let mut others: Vec<Peer> = peers.others().map(peer).collect();
+    if !others.is_empty() && is_blank(raft).await {
+        tracing::info!("this name server has no data of the controller yet; a new controller forms once all peers run");
+    }
+    loop {
+        let is_blank = is_blank(raft).await;
+        let mut answers = BTreeMap::from([(peers.own.clone(), Identity { id: endpoint.id, is_blank })]);
+        for peer in &mut others {
+            answers.extend(peer.identify().await.map(|identity| (peer.address.clone(), identity)));
+        }
+        match timeout(CHANGE_WITHIN, adjust(raft, peers, &answers)).await.unwrap_or_else(|late| Err(late.into())) {
+            Ok(()) if others.is_empty() => return std::future::pending().await,
+            Ok(()) => {}
+            Err(error) => tracing::warn!(%error, "the voters of the controller are not changed yet"),
+        }
+        sleep(if is_blank { ASK_EVERY_WHILE_BLANK } else { ASK_EVERY }).await;
+    }
+}
+
+async fn is_blank(raft: &Raft<Types>) -> bool {
+    raft.is_initialized().await.is_ok_and(|is_initialized| !is_initialized)
+}
+
+async fn adjust(
+    raft: &Raft<Types>,
+    peers: &Peers,
+    answers: &BTreeMap<String, Identity>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    if let Some(voters) = first_voters(peers, answers) {
+        return Ok(raft.initialize(voters).await?);
+    }
+    let metrics = raft.server_metrics().borrow().clone();
+    let membership = metrics.membership_config.membership();
+    if !metrics.state.is_leader() || peers.all.is_empty() {
+        return Ok(());
+    }
+    let wanted = wanted_voters(membership, answers);
+    let ids: BTreeSet<NodeId> = wanted.keys().copied().collect();
+    if *membership.get_joint_config() != [ids.clone()] {
+        for (id, node) in wanted.into_iter().filter(|(id, _)| membership.get_node(id).is_none()) {
+            tracing::warn!(
+                peer = node.addr,
+                id,
+                "a peer has a new directory; it gets a copy and replaces its former voter"
+            );
+            raft.add_learner(id, node, true).await?;
+        }
+        raft.change_membership(ChangeMembers::ReplaceAllVoters(ids), false).await?;
+        tracing::info!("the controller has all its voters again");
+    } else if membership.learner_ids().next().is_some() {
+        // The directory of such a learner was lost before it became a voter.
+        raft.change_membership(ChangeMembers::RemoveNodes(membership.learner_ids().collect()), false).await?;
+    }
+    Ok(())
+}
+
+/// Returns the voters of a new controller, if this name server is to form one now.
+fn first_voters(peers: &Peers, answers: &BTreeMap<String, Identity>) -> Option<Voters> {
+    let voters: Voters = answers.iter().map(|(address, peer)| (peer.id, BasicNode::new(address))).collect();
+    let are_all_blank = voters.len() >= peers.all.len() && answers.values().all(|peer| peer.is_blank);
+    (peers.rank() == 0 && are_all_blank).then_some(voters)
+}
+
+/// Gives each address the id that its name server has told. A silent one keeps its newest voter.
+fn wanted_voters(membership: &Membership<NodeId, BasicNode>, answers: &BTreeMap<String, Identity>) -> Voters {
+    let newest = membership.get_joint_config().last().into_iter().flatten();
+    let nodes = newest.filter_map(|id| Some((*id, membership.get_node(id)?)));
+    nodes.map(|(id, node)| (answers.get(&node.addr).map_or(id, |peer| peer.id), node.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ControllerConfig;
+
+    /// Peer N has the address `host:N`. Each answer is a peer's number, its id, and whether it is blank.
+    fn answers(answers: &[(u16, NodeId, bool)]) -> BTreeMap<String, Identity> {
+        answers.iter().map(|&(peer, id, is_blank)| (format!("host:{peer}"), Identity { id, is_blank })).collect()
+    }
+
+    #[test]
+    fn only_the_first_peer_forms_a_controller_and_only_when_all_are_blank() {
+        let all_blank = [(1, 10, true), (2, 20, true), (3, 30, true)];
+        for (case, own, heard, forms) in [
+            ("all are blank", 1, &all_blank[..], true),
+            ("it is not the first", 2, &all_blank, false),
+            ("a blank majority", 1, &all_blank[..2], false),
+            ("two lost disks", 1, &[(1, 10, true), (2, 20, true), (3, 30, false)], false),
+            ("one directory under two addresses", 1, &[(1, 10, true), (2, 10, true), (3, 30, true)], false),
+        ] {
+            let peers = ["host:3", "host:1", "host:2"].map(String::from).into();
+            let config = ControllerConfig { address: format!("host:{own}"), peers, ..ControllerConfig::default() };
+            assert_eq!(first_voters(&Peers::of(&config).unwrap(), &answers(heard)).is_some(), forms, "{case}");
+        }
+    }
+
+    #[test]
+    fn an_interrupted_replacement_is_finished_or_begun_again_with_the_newest_directory() {
+        let nodes = [10, 20, 30, 31].map(|id| (id, BasicNode::new(format!("host:{}", id / 10))));
+        let joint = Membership::new(vec![[10, 20, 30].into(), [10, 20, 31].into()], Voters::from(nodes));
+        let wanted = |heard| wanted_voters(&joint, &answers(heard)).into_keys().collect::<Vec<_>>();
+        assert_eq!(wanted(&[]), [10, 20, 31]);
+        assert_eq!(wanted(&[(3, 32, true)]), [10, 20, 32]);
+    }
+}

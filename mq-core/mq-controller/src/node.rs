@@ -1,0 +1,243 @@
+//! This name server's openraft node. It runs on a thread of its own, and every call to it has a time limit. Knows nothing
+//! of heartbeats.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mq_protocol::command::Command;
+use mq_protocol::group::{Decision, Proposal};
+use openraft::{Config, Raft, SnapshotPolicy};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::config::{ControllerConfig, Peers};
+use crate::members;
+use crate::raft_net::Endpoint;
+use crate::raft_store::{FILE_NAME, NodeId, RaftStore, Types};
+use crate::refusal::Refusal;
+use crate::state::State;
+
+/// A leader without a majority goes on calling itself the leader, so no caller waits longer. mqadmin waits for 3 s.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// Bounds the log of a leader that has just lost its majority.
+const MAX_UNDECIDED: u64 = 64;
+/// The log is purged after this many entries. A peer that lags by more than `KEPT_ENTRIES` then gets the whole state.
+const PURGE_EVERY: u64 = 32;
+const KEPT_ENTRIES: u64 = 8;
+
+/// A name server that leads the controller, or is believed to.
+pub(crate) struct Leader {
+    pub(crate) id: NodeId,
+    pub(crate) address: String,
+}
+
+pub(crate) struct Node {
+    raft: Raft<Types>,
+    store: RaftStore,
+    endpoint: Endpoint,
+    pub(crate) peers: Peers,
+    pub(crate) groups: watch::Receiver<Arc<State>>,
+    stop: CancellationToken,
+    /// Cancelled once the thread has released the directory.
+    ended: CancellationToken,
+    _stop_on_drop: DropGuard,
+}
+
+impl Node {
+    pub(crate) fn start(config: &ControllerConfig) -> io::Result<Self> {
+        let peers = Peers::of(config)?;
+        let in_directory =
+            |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", config.directory.display()));
+        let lock = take_directory(&config.directory).map_err(in_directory)?;
+        let store = RaftStore::open(&config.directory, &peers.all)?;
+        let endpoint = Endpoint { id: store.id(), peers: peers.hash() };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let stop = CancellationToken::new();
+        let ended = CancellationToken::new();
+        let (started, raft) = mpsc::channel();
+        let work = run(store.clone(), endpoint, peers.clone(), started, stop.clone());
+        let end = ended.clone().drop_guard();
+        std::thread::Builder::new().name("controller".into()).spawn(move || {
+            runtime.block_on(work);
+            runtime.shutdown_background();
+            drop((lock, end));
+        })?;
+        let raft = raft.recv().map_err(io::Error::other).flatten().map_err(in_directory)?;
+        let _stop_on_drop = stop.clone().drop_guard();
+        Ok(Self { raft, groups: store.groups(), store, endpoint, peers, stop, ended, _stop_on_drop })
+    }
+
+    pub(crate) async fn stop(&self) {
+        self.stop.cancel();
+        self.ended.cancelled().await;
+    }
+
+    /// Logs each change of the leader. Returns when openraft has failed, for example because the disk is full.
+    pub(crate) async fn failure(&self) -> io::Error {
+        let mut metrics = self.raft.metrics();
+        let mut logged = None;
+        loop {
+            let is_closed = metrics.changed().await.is_err();
+            if let Err(fatal) = &metrics.borrow().running_state {
+                return io::Error::other(format!("the controller has failed: {fatal}"));
+            }
+            if is_closed {
+                return io::Error::other("the thread of the controller has panicked");
+            }
+            if let Some(leader) = self.leader().filter(|leader| logged != Some(leader.id)) {
+                tracing::info!(leader = leader.address, "the controller has a leader");
+                logged = Some(leader.id);
+            }
+        }
+    }
+
+    /// The groups as this name server knows them. They may be old.
+    pub(crate) fn state(&self) -> Arc<State> {
+        Arc::clone(&self.groups.borrow())
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        self.endpoint.id
+    }
+
+    /// Names this node only while a majority answers it.
+    pub(crate) fn leader(&self) -> Option<Leader> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let id = metrics.current_leader?;
+        if id == self.id() {
+            let has_majority =
+                metrics.millis_since_quorum_ack.is_some_and(|ms| Duration::from_millis(ms) < ANSWER_WITHIN);
+            return has_majority.then(|| Leader { id, address: self.peers.own.clone() });
+        }
+        Some(Leader { id, address: metrics.membership_config.membership().get_node(&id)?.addr.clone() })
+    }
+
+    /// Lists the voters by id and address.
+    pub(crate) fn voters(&self) -> Vec<(NodeId, String)> {
+        let config = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let address = |id, stored: &str| if id == self.id() { self.peers.own.clone() } else { stored.to_owned() };
+        let voters = config.nodes().filter(|(id, _)| config.voter_ids().any(|voter| voter == **id));
+        voters.map(|(id, node)| (*id, address(*id, &node.addr))).collect()
+    }
+
+    pub(crate) fn require_leading(&self) -> Result<(), Refusal> {
+        self.require_disk()?;
+        match self.leader() {
+            Some(leader) if leader.id == self.id() => Ok(()),
+            Some(leader) => Err(Refusal::NotLeader(leader.address)),
+            None => Err(Refusal::NoLeader),
+        }
+    }
+
+    /// Requests would pile up in openraft's unbounded channel while its thread is blocked.
+    fn require_disk(&self) -> Result<(), Refusal> {
+        if self.store.writing_for() < ANSWER_WITHIN { Ok(()) } else { Err(Refusal::DiskHangs) }
+    }
+
+    pub(crate) async fn propose(&self, proposal: Proposal) -> Result<Decision, Refusal> {
+        self.require_leading()?;
+        if self.undecided() >= MAX_UNDECIDED {
+            return Err(Refusal::Backlog(MAX_UNDECIDED));
+        }
+        match timeout(ANSWER_WITHIN, self.raft.client_write(proposal)).await {
+            Ok(Ok(written)) => Ok(written.data),
+            // A leader that was replaced may have sent the entry to a peer, which can still commit it.
+            Ok(Err(_)) | Err(_) => Err(Refusal::Undecided),
+        }
+    }
+
+    fn undecided(&self) -> u64 {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        metrics.last_log_index.unwrap_or(0).saturating_sub(metrics.last_applied.map_or(0, |applied| applied.index))
+    }
+
+    /// Returns the groups after a majority has confirmed that this node leads.
+    pub(crate) async fn confirmed_state(&self) -> Result<Arc<State>, Refusal> {
+        // A leader that has restarted keeps its term, and does not know yet how much of its log was committed.
+        let logged = self.raft.metrics().borrow().last_log_index;
+        let confirm = async {
+            loop {
+                self.require_leading()?;
+                // One attempt gives the peers only one heartbeat interval to answer.
+                if self.raft.ensure_linearizable().await.is_ok() {
+                    self.raft.wait(None).applied_index_at_least(logged, "").await.map_err(|_| Refusal::NoLeader)?;
+                    return Ok(self.state());
+                }
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(ANSWER_WITHIN, confirm).await.unwrap_or(Err(Refusal::NoLeader))
+    }
+
+    pub(crate) async fn serve_peer(&self, command: &Command) -> Result<Bytes, Refusal> {
+        self.require_disk()?;
+        timeout(ANSWER_WITHIN, self.endpoint.serve(&self.raft, command)).await.unwrap_or(Err(Refusal::DiskHangs))
+    }
+}
+
+/// Locks the directory, and removes the temporary files of writes that a crash has interrupted.
+fn take_directory(directory: &Path) -> io::Result<File> {
+    fs::create_dir_all(directory)?;
+    let lock = File::create(directory.join("controller.lock"))?;
+    lock.try_lock().map_err(|error| match error {
+        fs::TryLockError::WouldBlock => io::Error::other("another name server uses the directory; give each its own"),
+        fs::TryLockError::Error(error) => error,
+    })?;
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(|name| name.starts_with(FILE_NAME) && name.ends_with(".tmp")) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(lock)
+}
+
+fn raft_config(rank: u64) -> io::Result<Config> {
+    // openraft draws its timeout once per process, and two nodes with equal draws can tie for ever (its issue 1838).
+    let election_timeout_ms = 300 + 200 * rank;
+    let config = Config {
+        heartbeat_interval: 100,
+        election_timeout_min: election_timeout_ms,
+        election_timeout_max: election_timeout_ms + 1,
+        install_snapshot_timeout: 5_000,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(PURGE_EVERY),
+        max_in_snapshot_log_to_keep: KEPT_ENTRIES,
+        replication_lag_threshold: PURGE_EVERY,
+        ..Config::default()
+    };
+    config.validate().map_err(io::Error::other)
+}
+
+async fn open(store: RaftStore, endpoint: Endpoint, rank: u64) -> io::Result<Raft<Types>> {
+    let config = Arc::new(raft_config(rank)?);
+    let raft = Raft::new(endpoint.id, config, endpoint, store.clone(), store).await.map_err(io::Error::other)?;
+    // openraft counts toward the next purge from each start, so frequent restarts would let the log grow.
+    let applied = raft.with_raft_state(|state| state.committed).await.map_err(io::Error::other)?;
+    if let Some(up_to) = applied.and_then(|applied| applied.index.checked_sub(KEPT_ENTRIES)) {
+        raft.trigger().purge_log(up_to).await.map_err(io::Error::other)?;
+    }
+    Ok(raft)
+}
+
+async fn run(
+    store: RaftStore,
+    endpoint: Endpoint,
+    peers: Peers,
+    started: mpsc::Sender<io::Result<Raft<Types>>>,
+    stop: CancellationToken,
+) {
+    let opened = open(store, endpoint, peers.rank()).await;
+    let raft = opened.as_ref().ok().cloned();
+    if let (Ok(()), Some(raft)) = (started.send(opened), raft) {
+        stop.run_until_cancelled(members::keep(&raft, endpoint, &peers)).await;
+        // `Node::failure` has reported an error of openraft's task already.
+        let _ = raft.shutdown().await;
+    }
+}

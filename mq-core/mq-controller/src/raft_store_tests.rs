@@ -1,0 +1,124 @@
+//! Runs openraft's own suite on the store, and cuts the power after every call that changes it.
+//!
+//! `mq-files` replaces the file whole and syncs it before a call returns. So opening the directory again shows what a power
+//! cut would leave.
+
+use mq_protocol::group::{GroupCommand, Register};
+use mq_protocol::ids::Epoch;
+use openraft::StorageHelper;
+use openraft::storage::RaftLogStorageExt;
+use openraft::testing::{StoreBuilder, Suite, log_id};
+use tempfile::TempDir;
+
+use super::*;
+
+struct InNewDirectory;
+
+impl StoreBuilder<Types, RaftStore, RaftStore, TempDir> for InNewDirectory {
+    async fn build(&self) -> Stored<(TempDir, RaftStore, RaftStore)> {
+        let directory = TempDir::new().unwrap();
+        let store = RaftStore::open(directory.path(), &[]).unwrap();
+        Ok((directory, store.clone(), store))
+    }
+}
+
+#[test]
+fn the_store_passes_the_suite_of_openraft() {
+    Suite::test_all(InNewDirectory).unwrap();
+}
+
+/// Every entry changes the state, so a lost or repeated one shows.
+fn entry(term: u64, index: u64) -> Entry<Types> {
+    let register = Register { founds: Some(Epoch(0)), ..Register::default() };
+    let proposal = Proposal { group: "a".into(), command: GroupCommand::Register(register) };
+    Entry { log_id: log_id(term, 1, index), payload: EntryPayload::Normal(proposal) }
+}
+
+/// What a store has promised to keep. Entries are only ever appended after the applied ones.
+#[derive(Default)]
+struct Promised {
+    vote: Option<Vote<NodeId>>,
+    /// The term of each entry, by index. Purged entries stay here.
+    terms: Vec<u64>,
+    applied: u64,
+}
+
+impl Promised {
+    fn entries(&self, range: std::ops::Range<u64>) -> Vec<Entry<Types>> {
+        range.map(|index| entry(self.terms[index as usize], index)).collect()
+    }
+
+    fn end(&self) -> u64 {
+        self.terms.len() as u64
+    }
+
+    fn outcome(&self) -> Applied {
+        let mut applied = Applied::default();
+        self.entries(0..self.end()).into_iter().for_each(|entry| drop(applied.apply(entry)));
+        applied
+    }
+
+    /// Opens a copy of the file as a start does. Its state and its log together have to give every promised entry.
+    async fn check_after_power_cut(&self, store: &RaftStore, case: &str) {
+        let copy = TempDir::new().unwrap();
+        fs::copy(&store.0.path, copy.path().join(FILE_NAME)).unwrap();
+        let mut opened = RaftStore::open(copy.path(), &[]).unwrap();
+        StorageHelper::new(&mut opened.clone(), &mut opened.clone()).get_initial_state().await.unwrap();
+        assert_eq!((opened.id(), opened.read_vote().await.unwrap()), (store.id(), self.vote), "{case}");
+        let next = opened.applied().last.map_or(0, |last| last.index + 1);
+        let rest = opened.try_get_log_entries(next..).await.unwrap();
+        opened.apply(rest).await.unwrap();
+        assert_eq!(opened.applied(), self.outcome(), "{case}");
+    }
+}
+
+async fn call_at_random(store: &mut RaftStore, promised: &mut Promised, random: &mut fastrand::Rng, case: &str) {
+    let term = promised.vote.map_or(0, |vote| vote.leader_id.term);
+    let end = promised.end();
+    let purged = store.get_log_state().await.unwrap().last_purged_log_id.map_or(0, |purged| purged.index + 1);
+    match random.u8(0..7) {
+        0 => store.save_vote(promised.vote.insert(Vote::new(term + 1, 1))).await.unwrap(),
+        1 | 2 => {
+            promised.terms.extend(std::iter::repeat_n(term, random.usize(1..4)));
+            store.blocking_append(promised.entries(end..promised.end())).await.unwrap();
+        }
+        3 if promised.applied < end => {
+            let from = random.u64(promised.applied..end);
+            store.truncate(promised.entries(from..end)[0].log_id).await.unwrap();
+            promised.terms.truncate(from as usize);
+        }
+        4 => {
+            let up_to = random.u64(promised.applied..=end);
+            store.apply(promised.entries(promised.applied..up_to)).await.unwrap();
+            promised.applied = up_to;
+        }
+        5 if purged < promised.applied => {
+            let up_to = random.u64(purged..promised.applied);
+            store.purge(promised.entries(up_to..end)[0].log_id).await.unwrap();
+        }
+        // A leader sends its state. openraft purges first, and installs the state after that.
+        6 => {
+            store.purge(log_id(term, 1, end + 1)).await.unwrap();
+            promised.check_after_power_cut(store, case).await;
+            promised.terms.extend([term, term]);
+            promised.applied = promised.end();
+            let snapshot = promised.outcome().into_snapshot();
+            store.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
+        }
+        _ => {}
+    }
+}
+
+#[tokio::test]
+async fn a_power_cut_after_any_call_keeps_the_vote_and_every_acknowledged_entry() {
+    for seed in 0..10 {
+        let (_directory, mut store, _) = InNewDirectory.build().await.unwrap();
+        let mut promised = Promised::default();
+        let mut random = fastrand::Rng::with_seed(seed);
+        for call in 0..50 {
+            let case = format!("seed {seed}, call {call}");
+            call_at_random(&mut store, &mut promised, &mut random, &case).await;
+            promised.check_after_power_cut(&store, &case).await;
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! What the controller has decided about each group, and the commands that change it (rules 1 to 3 of
+//! `docs/REPLICATION.md`). Every name server applies the same commands in the same order, so this file knows no clock and
+//! nothing about who is alive.
+
+use std::collections::BTreeMap;
+
+use mq_protocol::group::{Decision, GroupCommand, GroupState, Proposal, Register, Replica};
+use mq_protocol::ids::{Epoch, GroupVersion, ReplicaId, StartNumber};
+use serde::{Deserialize, Serialize};
+
+/// Each command writes the whole state to the disk, and the state has to fit into one frame.
+pub const MAX_GROUPS: usize = 256;
+/// A master waits for every replica of the in-sync set, so a larger group is a mistake.
+pub const MAX_REPLICAS: usize = 16;
+/// The limit for a broker name, a cluster name and an address.
+pub const MAX_NAME_BYTES: usize = 255;
+/// Leaves room to count on within the Java `long` that carries an epoch.
+const MAX_FOUNDING_EPOCH: Epoch = Epoch(1 << 62);
+
+/// Why a command changes nothing.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(
+        "the controller has no group of this broker name; run `mq cluster init` on the directory of its first replica"
+    )]
+    NoGroup,
+    #[error(
+        "the group exists already, and `mq cluster init` has prepared this directory to begin another one; start this \
+         replica with an empty directory, or give it another brokerName"
+    )]
+    GroupExists,
+    #[error("the group belongs to the cluster {0}; correct brokerClusterName or brokerName")]
+    OtherCluster(String),
+    #[error("the controller has {MAX_GROUPS} groups, which is the limit; use other name servers")]
+    TooManyGroups,
+    #[error(
+        "the group has {MAX_REPLICAS} replicas, which is the limit; remove a dead one with `mq admin cluster forget`"
+    )]
+    TooManyReplicas,
+    #[error("the {what} takes {bytes} bytes, and the limit is {MAX_NAME_BYTES}; use a shorter one")]
+    NameTooLong { what: &'static str, bytes: usize },
+    #[error("the log ends in epoch {0}, and the limit is {MAX_FOUNDING_EPOCH}; check the store directory")]
+    EpochTooHigh(Epoch),
+    #[error("the command was made for version {asked} of the group, which is now in version {present}; try again")]
+    Stale { asked: GroupVersion, present: GroupVersion },
+    #[error("the group has no replica {0}")]
+    NoReplica(ReplicaId),
+    #[error("replica {0} is not in the in-sync set, so it may lack acknowledged messages; wait until it has caught up")]
+    NotInSync(ReplicaId),
+    #[error("replica {0} is in the in-sync set, so nothing has to be given up; the controller elects it when it runs")]
+    InSync(ReplicaId),
+    #[error("replica {0} is not the master")]
+    NotMaster(ReplicaId),
+    #[error("replica {0} is the master")]
+    IsMaster(ReplicaId),
+    #[error("the master has to stay in the in-sync set")]
+    MasterLeaves,
+    #[error("replica {0} has registered again since the master met it")]
+    Restarted(ReplicaId),
+    #[error(
+        "replica {0} is the last one in the in-sync set, so nobody could lead without it; start it, or use `accept-loss`"
+    )]
+    LastInSync(ReplicaId),
+    #[error(
+        "the in-sync set would hold {size} and min would be {min}, so nothing could be committed; let another replica \
+         catch up first, or choose a lower min"
+    )]
+    BelowMin { size: usize, min: usize },
+    #[error("min has to be at least 1")]
+    ZeroMin,
+}
+
+/// All groups, by broker name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct State {
+    groups: BTreeMap<String, Group>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Group {
+    cluster: String,
+    state: GroupState,
+    /// The highest id that a replica has ever had.
+    last_id: ReplicaId,
+    /// An operator has set `min`, so the controller leaves it alone.
+    is_min_fixed: bool,
+}
+
+impl State {
+    /// Takes the command whole and raises the group's version, or refuses it and changes nothing.
+    pub fn apply(&mut self, proposal: &Proposal) -> Decision {
+        let refused = match self.group_after(proposal) {
+            Ok(group) => {
+                self.groups.insert(proposal.group.clone(), group);
+                None
+            }
+            Err(refusal) => Some(refusal.to_string()),
+        };
+        Decision { state: self.group(&proposal.group).cloned(), refused }
+    }
+
+    /// Returns the decision on a command that [`Self::apply`] would refuse.
+    #[must_use]
+    pub fn refusal(&self, proposal: &Proposal) -> Option<Decision> {
+        let refusal = self.group_after(proposal).err()?;
+        Some(Decision { state: self.group(&proposal.group).cloned(), refused: Some(refusal.to_string()) })
+    }
+
+    #[must_use]
+    pub fn group(&self, name: &str) -> Option<&GroupState> {
+        self.groups.get(name).map(|group| &group.state)
+    }
+
+    /// Lists each group as its broker name, its cluster name and its state.
+    pub fn groups(&self) -> impl Iterator<Item = (&str, &str, &GroupState)> {
+        self.groups.iter().map(|(name, group)| (name.as_str(), group.cluster.as_str(), &group.state))
+    }
+
+    fn group_after(&self, proposal: &Proposal) -> Result<Group, Refusal> {
+        if let GroupCommand::Register(register) = &proposal.command {
+            check_names(&proposal.group, register)?;
+        }
+        let mut group = match (self.groups.get(&proposal.group), &proposal.command) {
+            (Some(group), command) => {
+                let mut group = group.clone();
+                group.take(command)?;
+                group
+            }
+            (None, GroupCommand::Register(register)) => self.found(register)?,
+            (None, _) => return Err(Refusal::NoGroup),
+        };
+        let state = &mut group.state;
+        state.version.0 += 1;
+        state.successor = state.successor.filter(|id| state.in_sync.contains(id));
+        Ok(group)
+    }
+
+    fn found(&self, register: &Register) -> Result<Group, Refusal> {
+        let epoch = register.founds.ok_or(Refusal::NoGroup)?;
+        if epoch > MAX_FOUNDING_EPOCH {
+            return Err(Refusal::EpochTooHigh(epoch));
+        }
+        if self.groups.len() >= MAX_GROUPS {
+            return Err(Refusal::TooManyGroups);
+        }
+        let state = GroupState { epoch, min: 1, ..GroupState::default() };
+        let mut group = Group { cluster: register.cluster.clone(), state, ..Group::default() };
+        let founder = group.add(register);
+        group.state.in_sync.insert(founder);
+        Ok(group)
+    }
+}
+
+fn check_names(group: &str, register: &Register) -> Result<(), Refusal> {
+    let names = [
+        ("broker name", group),
+        ("cluster name", &register.cluster),
+        ("address for clients", &register.addresses.clients),
+        ("address for slaves", &register.addresses.slaves),
+    ];
+    match names.into_iter().find(|(_, name)| name.len() > MAX_NAME_BYTES) {
+        Some((what, name)) => Err(Refusal::NameTooLong { what, bytes: name.len() }),
+        None => Ok(()),
+    }
+}
+
+fn require(holds: bool, otherwise: Refusal) -> Result<(), Refusal> {
+    if holds { Ok(()) } else { Err(otherwise) }
+}
+
+impl Group {
+    fn take(&mut self, command: &GroupCommand) -> Result<(), Refusal> {
+        match command {
+            GroupCommand::Register(register) => match self.state.replica_with(register.token) {
+                Some((id, _)) => {
+                    self.restart(id, register);
+                    Ok(())
+                }
+                None => self.admit(register),
+            },
+            GroupCommand::Elect { version, to, gone } => self.elect(*version, *to, *gone),
+            GroupCommand::Change { version, master, in_sync } => self.change(*version, *master, in_sync),
+            GroupCommand::Transfer { to } => self.transfer(*to),
+            GroupCommand::SetMin { min } => self.set_min(*min),
+            GroupCommand::Forget { id } => self.forget(*id),
+            GroupCommand::AcceptLoss { version, to } => self.accept_loss(*version, *to),
+        }
+    }
+
+    fn restart(&mut self, id: ReplicaId, register: &Register) {
+        self.cluster.clone_from(&register.cluster);
+        let state = &mut self.state;
+        state.replicas.entry(id).and_modify(|replica| {
+            replica.start.0 += 1;
+            replica.addresses = register.addresses.clone();
+        });
+        state.master.take_if(|master| *master == id);
+        let others = state.in_sync.iter().filter(|other| **other != id).count();
+        // A founder sends `founds` until its first record is committed, so its empty log lacks nothing.
+        let is_only_founder = register.founds.is_some() && others == 0;
+        if (register.is_empty && !is_only_founder) || (register.leaves && others >= state.min) {
+            state.in_sync.remove(&id);
+        }
+    }
+
+    /// Adds a directory that the controller does not know. A replica that had its address has lost its disk.
+    fn admit(&mut self, register: &Register) -> Result<(), Refusal> {
+        require(register.founds.is_none(), Refusal::GroupExists)?;
+        require(register.cluster == self.cluster, Refusal::OtherCluster(self.cluster.clone()))?;
+        let has_address = |replica: &Replica| replica.addresses.clients == register.addresses.clients;
+        if let Some((replaced, _)) = self.state.replicas.iter().find(|(_, replica)| has_address(replica)) {
+            self.remove(*replaced);
+        }
+        require(self.state.replicas.len() < MAX_REPLICAS, Refusal::TooManyReplicas)?;
+        self.add(register);
+        Ok(())
+    }
+
+    fn add(&mut self, register: &Register) -> ReplicaId {
+        self.last_id.0 += 1;
+        let replica = Replica { token: register.token, start: StartNumber(1), addresses: register.addresses.clone() };
+        self.state.replicas.insert(self.last_id, replica);
+        self.last_id
+    }
+
+    fn remove(&mut self, id: ReplicaId) {
+        self.state.replicas.remove(&id);
+        self.state.in_sync.remove(&id);
+        self.state.master.take_if(|master| *master == id);
+    }
+
+    fn elect(&mut self, version: GroupVersion, to: ReplicaId, gone: Option<ReplicaId>) -> Result<(), Refusal> {
+        self.require_version(version)?;
+        self.require_in_sync(to)?;
+        if let Some(gone) = gone.filter(|gone| *gone != to && self.state.in_sync.len() > self.state.min) {
+            self.state.in_sync.remove(&gone);
+        }
+        self.begin_epoch(to);
+        Ok(())
+    }
+
+    fn begin_epoch(&mut self, master: ReplicaId) {
+        self.state.epoch.0 += 1;
+        self.state.master = Some(master);
+        self.state.successor = None;
+    }
+
+    fn change(
+        &mut self,
+        version: GroupVersion,
+        master: ReplicaId,
+        in_sync: &BTreeMap<ReplicaId, StartNumber>,
+    ) -> Result<(), Refusal> {
+        self.require_version(version)?;
+        require(self.state.master == Some(master), Refusal::NotMaster(master))?;
+        require(in_sync.contains_key(&master), Refusal::MasterLeaves)?;
+        for (id, start) in in_sync.iter().filter(|(id, _)| !self.state.in_sync.contains(id)) {
+            require(self.replica(*id)?.start == *start, Refusal::Restarted(*id))?;
+        }
+        let size = in_sync.len();
+        let min = self.state.min;
+        // An empty disk can take the set below `min`. From there the set may grow step by step.
+        require(size >= min.min(self.state.in_sync.len()), Refusal::BelowMin { size, min })?;
+        self.state.in_sync = in_sync.keys().copied().collect();
+        if size >= 3 && !self.is_min_fixed {
+            self.state.min = 2;
+        }
+        Ok(())
+    }
+
+    fn transfer(&mut self, to: Option<ReplicaId>) -> Result<(), Refusal> {
+        if let Some(to) = to {
+            self.require_in_sync(to)?;
+            require(self.state.master != Some(to), Refusal::IsMaster(to))?;
+        }
+        self.state.successor = to;
+        Ok(())
+    }
+
+    fn set_min(&mut self, min: usize) -> Result<(), Refusal> {
+        let size = self.state.in_sync.len();
+        require(min > 0, Refusal::ZeroMin)?;
+        require(min <= size.max(self.state.min), Refusal::BelowMin { size, min })?;
+        self.state.min = min;
+        self.is_min_fixed = true;
+        Ok(())
+    }
+
+    fn forget(&mut self, id: ReplicaId) -> Result<(), Refusal> {
+        self.replica(id)?;
+        if self.state.in_sync.contains(&id) {
+            let size = self.state.in_sync.len() - 1;
+            let min = self.state.min;
+            require(size > 0, Refusal::LastInSync(id))?;
+            require(self.state.master != Some(id), Refusal::IsMaster(id))?;
+            require(size >= min, Refusal::BelowMin { size, min })?;
+        }
+        self.remove(id);
+        Ok(())
+    }
+
+    fn accept_loss(&mut self, version: GroupVersion, to: ReplicaId) -> Result<(), Refusal> {
+        self.require_version(version)?;
+        self.replica(to)?;
+        require(!self.state.in_sync.contains(&to), Refusal::InSync(to))?;
+        self.state.in_sync = [to].into();
+        self.begin_epoch(to);
+        Ok(())
+    }
+
+    fn replica(&self, id: ReplicaId) -> Result<&Replica, Refusal> {
+        self.state.replicas.get(&id).ok_or(Refusal::NoReplica(id))
+    }
+
+    fn require_in_sync(&self, id: ReplicaId) -> Result<(), Refusal> {
+        self.replica(id)?;
+        require(self.state.in_sync.contains(&id), Refusal::NotInSync(id))
+    }
+
+    fn require_version(&self, asked: GroupVersion) -> Result<(), Refusal> {
+        require(asked == self.state.version, Refusal::Stale { asked, present: self.state.version })
+    }
+}

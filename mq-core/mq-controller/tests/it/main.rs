@@ -1,0 +1,51 @@
+//! Tests the controller's rules. `mq-namesrv` has the tests of whole name servers with a controller.
+
+mod script;
+
+use mq_controller::State;
+use mq_controller::state::{MAX_GROUPS, MAX_NAME_BYTES, MAX_REPLICAS};
+use mq_protocol::group::{Addresses, GroupCommand, Proposal, Register};
+use mq_protocol::ids::{DirectoryToken, Epoch};
+
+#[test]
+fn commands_change_a_group_as_the_table_says() {
+    script::play(include_str!("../../src/state_cases.txt"));
+}
+
+#[test]
+fn heartbeats_lead_to_the_commands_that_the_table_says() {
+    script::play(include_str!("../../src/failover_cases.txt"));
+}
+
+#[test]
+#[should_panic(expected = "the outcome is: nothing")]
+fn a_wrong_case_is_noticed() {
+    script::play("A living master is replaced\ngiven 2\nwait 2000 1 2 => elect 2 gone 1");
+}
+
+/// Returns the reason of a refusal, or nothing.
+fn register(state: &mut State, group: &str, token: usize, address: usize, founds: Option<Epoch>) -> String {
+    let addresses = Addresses { clients: address.to_string(), slaves: String::new() };
+    let register = Register { token: DirectoryToken(token as u64), addresses, founds, ..Register::default() };
+    state
+        .apply(&Proposal { group: group.into(), command: GroupCommand::Register(register) })
+        .refused
+        .unwrap_or_default()
+}
+
+#[test]
+fn groups_replicas_names_and_epochs_are_limited() {
+    let state = &mut State::default();
+    let first = Some(Epoch(0));
+    assert!(register(state, &"x".repeat(MAX_NAME_BYTES + 1), 0, 0, first).contains("use a shorter one"));
+    assert!(register(state, "late", 0, 0, Some(Epoch(u64::MAX))).contains("the limit is"));
+    for group in 0..MAX_GROUPS {
+        assert_eq!(register(state, &group.to_string(), 0, 0, first), "");
+    }
+    assert!(register(state, "one more", 0, 0, first).contains("groups, which is the limit"));
+    for token in 1..MAX_REPLICAS {
+        assert_eq!(register(state, "0", token, token, None), "");
+    }
+    assert!(register(state, "0", 100, 100, None).contains("replicas, which is the limit"));
+    assert_eq!(register(state, "0", 100, 1, None), "", "a full group still replaces a lost disk");
+}

@@ -1,0 +1,191 @@
+//! Plays the cases of `state_cases.txt` and `failover_cases.txt` on the real state and the real table of heartbeats.
+//!
+//! A case begins with its claim. Each further line is a step, with its outcome after `=>`. A command without one has to be
+//! taken.
+//!
+//! | step | meaning |
+//! |---|---|
+//! | `given N` | replicas 1 to N are in the set, and 1 is the master |
+//! | `register TOKEN`, `elect ID`, `change MASTER`, `transfer ID`, `min N`, `forget ID`, `accept-loss ID` | a command |
+//! | `stale`, `old=ID` | the command has the version before, or the start number before for that replica |
+//! | `ask COMMAND` | the leader vets the command first |
+//! | `wait MS 1 2! 3@7 4?` | time passes, and these send heartbeats: 2 cannot lead, 3 ends at 7, 4 has no start number |
+//! | `close ID`, `reconnect ID` | a replica's connection ends, or it opens another one; `ID<older` uses the one before |
+//! | `stall MS` | the name server does not run |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mq_controller::alive::{Alive, Observed};
+use mq_controller::{ConnectionId, State, failover};
+use mq_protocol::group::{Addresses, GroupCommand, GroupState, Heartbeat, Proposal, Register};
+use mq_protocol::ids::{DirectoryToken, Epoch, GroupVersion, LogOffset, ReplicaId, StartNumber};
+
+const GROUP: &str = "broker-a";
+const STEP_MS: u64 = 10;
+
+/// Plays every case, and panics at the first step with another outcome.
+pub(crate) fn play(cases: &str) {
+    for case in cases.split("\n\n").filter(|case| !case.starts_with('#')) {
+        let mut lines = case.lines();
+        let claim = lines.next().expect("a claim");
+        let mut scene = Scene::default();
+        for line in lines {
+            let (step, expected) = line.split_once("=>").unwrap_or((line, ""));
+            let outcome = scene.step(step);
+            let is_right = match expected.trim().strip_prefix("refused: ") {
+                Some(words) => outcome.starts_with("refused") && outcome.contains(words),
+                None if expected.is_empty() => !outcome.starts_with("refused"),
+                None => outcome == expected.trim(),
+            };
+            assert!(is_right, "{claim}\n  {line}\n  the outcome is: {outcome}");
+        }
+    }
+}
+
+#[derive(Default)]
+struct Scene {
+    state: State,
+    alive: Alive,
+    now: Duration,
+    /// How many connections each replica has left behind.
+    reconnects: BTreeMap<u64, u64>,
+}
+
+impl Scene {
+    fn step(&mut self, step: &str) -> String {
+        let words: Vec<&str> = step.split_whitespace().collect();
+        match words[0] {
+            "given" => self.given(number(words[1])),
+            "wait" => return self.wait(number(words[1]), &words[2..]),
+            "stall" => self.now += Duration::from_millis(number(words[1])),
+            "close" | "reconnect" => {
+                if words[0] == "close" {
+                    assert_eq!(self.alive.closed(self.connection(words[1]), self.now), !words[1].contains("<older"));
+                }
+                *self.reconnects.entry(number(words[1])).or_default() += 1;
+            }
+            "ask" => {
+                return match failover::vet(self.command(&words[1..]), &self.group(), &self.observe()) {
+                    Ok(command) => self.apply(command),
+                    Err(reason) => format!("refused: {reason}"),
+                };
+            }
+            _ => return self.apply(self.command(&words)),
+        }
+        String::new()
+    }
+
+    fn given(&mut self, replicas: u64) {
+        self.step("register 1 founds=0");
+        self.step("elect 1");
+        for token in 2..=replicas {
+            self.step(&format!("register {token} empty"));
+        }
+        self.step(&format!("change 1 set={}", list((1..=replicas).map(ReplicaId))));
+    }
+
+    fn group(&self) -> GroupState {
+        self.state.group(GROUP).cloned().unwrap_or_default()
+    }
+
+    fn observe(&mut self) -> Observed {
+        self.alive.observe(GROUP, &self.group(), self.now)
+    }
+
+    fn command(&self, words: &[&str]) -> GroupCommand {
+        let group = self.group();
+        let value = |key: &str| words.iter().find_map(|word| word.strip_prefix(key)?.strip_prefix('='));
+        let version = GroupVersion(group.version.0 - u64::from(words.contains(&"stale")));
+        let id = || ReplicaId(number(words[1]));
+        let with_start = |word| {
+            let start = group.replicas.get(&ReplicaId(number(word))).map_or(1, |replica| replica.start.0);
+            (ReplicaId(number(word)), StartNumber(start - u64::from(value("old") == Some(word))))
+        };
+        match words[0] {
+            "register" => GroupCommand::Register(Register {
+                cluster: value("cluster").unwrap_or("C").into(),
+                token: DirectoryToken(number(words[1])),
+                addresses: Addresses { clients: value("at").unwrap_or(words[1]).into(), slaves: String::new() },
+                is_empty: words.contains(&"empty"),
+                leaves: words.contains(&"leaves"),
+                founds: value("founds").map(number).map(Epoch),
+            }),
+            "elect" => GroupCommand::Elect { version, to: id(), gone: value("gone").map(number).map(ReplicaId) },
+            "change" => {
+                let in_sync = value("set").expect("a set").split(',').map(with_start).collect();
+                GroupCommand::Change { version, master: id(), in_sync }
+            }
+            "transfer" => GroupCommand::Transfer { to: words[1].parse().ok() },
+            "min" => GroupCommand::SetMin { min: words[1].parse().expect("a number") },
+            "forget" => GroupCommand::Forget { id: id() },
+            "accept-loss" => GroupCommand::AcceptLoss { version, to: id() },
+            other => panic!("{other} is no step"),
+        }
+    }
+
+    /// Also checks what holds for every command.
+    fn apply(&mut self, command: GroupCommand) -> String {
+        let before = self.state.clone();
+        let version = self.group().version;
+        let decision = self.state.apply(&Proposal { group: GROUP.into(), command });
+        assert_eq!(decision.state.as_ref(), self.state.group(GROUP));
+        if let Some(reason) = decision.refused {
+            assert_eq!(self.state, before, "a refused command changes nothing");
+            return format!("refused: {reason}");
+        }
+        let GroupState { epoch, master, in_sync, min, successor, replicas, version: after } = self.group();
+        assert_eq!(after.0, version.0 + 1);
+        self.observe();
+        let successor = successor.map(|id| format!(" successor {id}")).unwrap_or_default();
+        let all = list(replicas.into_keys());
+        format!("epoch {epoch} master {} set {} of {all} min {min}{successor}", list(master), list(in_sync))
+    }
+
+    /// Returns what the leader proposes at the end of the time.
+    fn wait(&mut self, millis: u64, senders: &[&str]) -> String {
+        for _ in 0..millis / STEP_MS {
+            self.now += Duration::from_millis(STEP_MS);
+            for sender in senders {
+                let heartbeat = self.heartbeat(sender);
+                self.alive.heard(&self.state, &heartbeat, self.connection(sender), self.now);
+            }
+            self.observe();
+        }
+        match failover::next_command(&self.group(), &self.observe()) {
+            None => "nothing".into(),
+            Some(GroupCommand::Elect { to, gone: None, .. }) => format!("elect {to}"),
+            Some(GroupCommand::Elect { to, gone: Some(gone), .. }) => format!("elect {to} gone {gone}"),
+            Some(GroupCommand::Transfer { to: None }) => "withdraw".into(),
+            Some(other) => format!("{other:?}"),
+        }
+    }
+
+    fn heartbeat(&self, sender: &str) -> Heartbeat {
+        let token = DirectoryToken(number(sender));
+        let start = self.group().replica_with(token).map(|(_, replica)| replica.start);
+        Heartbeat {
+            group: GROUP.into(),
+            token,
+            start: start.filter(|_| !sender.contains('?')),
+            end: LogOffset(sender.split_once('@').map_or(0, |(_, end)| number(end))),
+            can_lead: !sender.contains('!'),
+            is_full: false,
+        }
+    }
+
+    fn connection(&self, sender: &str) -> ConnectionId {
+        let nth = self.reconnects.get(&number(sender)).copied().unwrap_or(0) - u64::from(sender.contains("<older"));
+        ConnectionId(nth * 100 + number(sender))
+    }
+}
+
+/// Reads the digits at the beginning of a word.
+fn number(word: &str) -> u64 {
+    word.split(|letter: char| !letter.is_ascii_digit()).next().and_then(|digits| digits.parse().ok()).expect(word)
+}
+
+fn list(ids: impl IntoIterator<Item = ReplicaId>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    if ids.is_empty() { "-".into() } else { ids.join(",") }
+}

@@ -1,0 +1,352 @@
+//! Tests name servers with a controller over real sockets and files. The tests play the replicas.
+
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
+use mq_protocol::body::to_json;
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::group::{
+    self, Addresses, Decision, GroupCommand, GroupState, Groups, HEARTBEAT_EVERY, Heartbeat, News, Proposal, Register,
+};
+use mq_protocol::header::{ControllerMetadata, GetReplicaInfo, MasterOfGroup};
+use mq_protocol::ids::{DirectoryToken, Epoch, LogOffset, ReplicaId, StartNumber};
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+
+use crate::Running;
+
+const GROUP: &str = "broker-a";
+/// The time limit of a failing test.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The name servers of one controller. A stopped one keeps its port, so it looks like a paused process.
+struct Nodes {
+    ports: Vec<TcpListener>,
+    directories: Vec<TempDir>,
+    running: Vec<Option<Running>>,
+}
+
+impl Nodes {
+    fn stopped(count: usize) -> Self {
+        Self {
+            ports: (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a port")).collect(),
+            directories: (0..count).map(|_| TempDir::new().expect("a directory")).collect(),
+            running: (0..count).map(|_| None).collect(),
+        }
+    }
+
+    fn started(count: usize) -> Self {
+        let mut nodes = Self::stopped(count);
+        (0..count).for_each(|node| nodes.start(node));
+        nodes
+    }
+
+    fn address(&self, node: usize) -> String {
+        self.ports[node].local_addr().expect("bound").to_string()
+    }
+
+    fn config(&self, node: usize) -> ControllerConfig {
+        let peers = (0..self.ports.len()).map(|peer| self.address(peer)).collect();
+        ControllerConfig { directory: self.directories[node].path().into(), address: self.address(node), peers }
+    }
+
+    fn start(&mut self, node: usize) {
+        let port = self.ports[node].try_clone().expect("a descriptor");
+        port.set_nonblocking(true).expect("a socket");
+        let port = tokio::net::TcpListener::from_std(port).expect("a runtime");
+        self.running[node] = Some(Running::on(port, with(self.config(node))));
+    }
+
+    fn file(&self, node: usize) -> serde_json::Value {
+        let bytes = std::fs::read(self.directories[node].path().join("controller.json")).expect("the file");
+        serde_json::from_slice(&bytes).expect("JSON")
+    }
+
+    async fn stop(&mut self, node: usize) {
+        self.running[node].take().expect("it runs").stop().await;
+    }
+
+    async fn call(&self, node: usize, request: Command) -> Command {
+        self.running[node].as_ref().expect("it runs").client().await.call(request).await
+    }
+
+    /// Asks the running name servers in turn until one takes the request. Returns that one and its answer.
+    async fn ask_leader(&self, request: Command) -> (usize, Command) {
+        until("a leader answers", async || {
+            for node in (0..self.ports.len()).filter(|node| self.running[*node].is_some()) {
+                let answer = self.call(node, request.clone()).await;
+                if answer.code != response::CONTROLLER_NOT_LEADER {
+                    assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
+                    return Some((node, answer));
+                }
+            }
+            None
+        })
+        .await
+    }
+
+    async fn decide(&self, command: GroupCommand) -> Decision {
+        group::decode(&self.ask_leader(proposal(command)).await.1.body).expect("a decision")
+    }
+
+    async fn take(&self, command: GroupCommand) -> GroupState {
+        let decision = self.decide(command).await;
+        assert_eq!(decision.refused, None);
+        decision.state.expect("a group")
+    }
+
+    async fn leader_and_state(&self) -> (usize, GroupState) {
+        let (leader, answer) = self.ask_leader(Command::request(request::GET_GROUPS)).await;
+        let mut groups: Groups = group::decode(&answer.body).expect("groups");
+        (leader, groups.remove(GROUP).expect("the group").state)
+    }
+
+    async fn until_master_is(&self, id: u64) -> GroupState {
+        let is_elected = |state: &GroupState| state.master == Some(ReplicaId(id));
+        until("the master is elected", async || Some(self.leader_and_state().await.1).filter(is_elected)).await
+    }
+
+    async fn news(&self, node: usize) -> News {
+        group::decode(&self.call(node, heartbeat(0, None)).await.body).expect("news")
+    }
+
+    async fn until_known_at(&self, node: usize, state: &GroupState) {
+        let is_known = |known: &GroupState| known.age() >= state.age();
+        until("the news arrive", async || self.news(node).await.state.filter(is_known)).await;
+    }
+
+    /// Registers a replica, which then sends heartbeats to the running name servers until the tasks are dropped.
+    async fn replica(&self, token: u64) -> JoinSet<()> {
+        let start = self.take(register(token)).await.replica_with(DirectoryToken(token)).expect("registered").1.start;
+        let mut tasks = JoinSet::new();
+        for server in self.running.iter().flatten() {
+            let mut stream = mq_net::FramedStream::connect(server.addr).await.expect("it listens");
+            tasks.spawn(async move {
+                while stream.call(&heartbeat(token, Some(start))).await.is_ok() {
+                    tokio::time::sleep(HEARTBEAT_EVERY).await;
+                }
+            });
+        }
+        tasks
+    }
+
+    /// Makes replica 1 the master of an in-sync set of two. Returns the heartbeats of both.
+    async fn group_of_two(&self) -> (JoinSet<()>, JoinSet<()>) {
+        let replicas = (self.replica(1).await, self.replica(2).await);
+        until("the set holds both", async || {
+            let state = self.until_master_is(1).await;
+            let in_sync = state.replicas.iter().map(|(id, replica)| (*id, replica.start)).collect();
+            let change = GroupCommand::Change { version: state.version, master: ReplicaId(1), in_sync };
+            self.decide(change).await.state.filter(|state| state.in_sync.len() == 2)
+        })
+        .await;
+        replicas
+    }
+
+    /// The voters as one name server knows them, each as `id:address`.
+    async fn voters(&self, node: usize) -> Vec<String> {
+        let ask = async || self.call(node, Command::request(request::CONTROLLER_GET_METADATA_INFO)).await.header().ok();
+        let metadata: ControllerMetadata = until("it knows a leader", ask).await;
+        metadata.peers.split(';').map(String::from).collect()
+    }
+}
+
+async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(found) = probe().await {
+            return found;
+        }
+        assert!(began.elapsed() < PATIENCE, "waited in vain until {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn with(controller: ControllerConfig) -> NamesrvConfig {
+    NamesrvConfig { controller: Some(controller), ..NamesrvConfig::default() }
+}
+
+/// Token 1 founds the group.
+fn register(token: u64) -> GroupCommand {
+    GroupCommand::Register(Register {
+        token: DirectoryToken(token),
+        addresses: Addresses { clients: format!("host-{token}:1"), slaves: format!("host-{token}:2") },
+        founds: (token == 1).then_some(Epoch(0)),
+        ..Register::default()
+    })
+}
+
+fn proposal(command: GroupCommand) -> Command {
+    Command::request(request::GROUP_COMMAND).with_body(to_json(&Proposal { group: GROUP.into(), command }))
+}
+
+fn heartbeat(token: u64, start: Option<StartNumber>) -> Command {
+    let token = DirectoryToken(token);
+    let heartbeat =
+        Heartbeat { group: GROUP.into(), token, start, end: LogOffset::ZERO, can_lead: true, is_full: false };
+    Command::request(request::REPLICA_HEARTBEAT).with_body(to_json(&heartbeat))
+}
+
+fn remark(answer: &Command) -> &str {
+    answer.remark.as_deref().unwrap_or_default()
+}
+
+#[tokio::test]
+async fn a_controller_of_one_replaces_a_dead_master_and_remembers_it_after_a_restart() {
+    let mut nodes = Nodes::started(1);
+    let (first, _second) = nodes.group_of_two().await;
+    let died = Instant::now();
+    drop(first);
+    let state = nodes.until_master_is(2).await;
+    println!("the successor was elected after {:?}", died.elapsed());
+    assert_eq!(state.in_sync, [ReplicaId(2)].into());
+    let info =
+        Command::request_with(request::CONTROLLER_GET_REPLICA_INFO, &GetReplicaInfo { broker_name: GROUP.into() });
+    let master: MasterOfGroup = nodes.ask_leader(info).await.1.header().expect("Apache's header");
+    assert_eq!((master.master_broker_id, master.master_address), (Some(2), Some("host-2:1".into())));
+    nodes.stop(0).await;
+    nodes.start(0);
+    assert_eq!(nodes.leader_and_state().await.1, state);
+}
+
+#[tokio::test]
+async fn three_name_servers_replace_a_master_that_dies_with_their_leader_and_survive_a_restart_of_all() {
+    let mut nodes = Nodes::started(3);
+    let (first, _second) = nodes.group_of_two().await;
+    let leader = nodes.leader_and_state().await.0;
+    let died = Instant::now();
+    drop(first);
+    nodes.stop(leader).await;
+    let state = nodes.until_master_is(2).await;
+    println!("the successor was elected after {:?}", died.elapsed());
+    nodes.start(leader);
+    nodes.until_known_at(leader, &state).await;
+    for node in 0..3 {
+        nodes.stop(node).await;
+    }
+    (0..3).for_each(|node| nodes.start(node));
+    let after = nodes.take(GroupCommand::SetMin { min: 1 }).await;
+    assert_eq!(GroupState { version: state.version, ..after }, state);
+}
+
+#[tokio::test]
+async fn a_name_server_that_has_missed_more_than_the_log_keeps_gets_the_whole_state() {
+    let mut nodes = Nodes::started(3);
+    nodes.take(register(1)).await;
+    let absent = (nodes.leader_and_state().await.0 + 1) % 3;
+    nodes.stop(absent).await;
+    for _ in 0..100 {
+        nodes.take(register(2)).await;
+    }
+    let (leader, state) = nodes.leader_and_state().await;
+    nodes.start(absent);
+    nodes.until_known_at(absent, &state).await;
+    let entries = nodes.file(leader)["log"].as_object().expect("a log").len();
+    assert!(entries < 80, "the log has {entries} entries");
+}
+
+#[tokio::test]
+async fn a_name_server_with_an_empty_directory_replaces_its_former_voter() {
+    let mut nodes = Nodes::started(3);
+    let state = nodes.take(register(1)).await;
+    let lost = nodes.leader_and_state().await.0;
+    let before = nodes.voters(lost).await;
+    let former = before.iter().find(|voter| voter.ends_with(&nodes.address(lost))).expect("a voter");
+    nodes.stop(lost).await;
+    nodes.directories[lost] = TempDir::new().expect("a directory");
+    nodes.start(lost);
+    let is_replaced = |voters: &Vec<String>| voters.len() == 3 && !voters.contains(former);
+    until("the voter is replaced", async || Some(nodes.voters(lost).await).filter(is_replaced)).await;
+    nodes.stop((lost + 1) % 3).await;
+    let after = nodes.take(GroupCommand::SetMin { min: 1 }).await;
+    assert_eq!(after.replicas, state.replicas);
+}
+
+#[tokio::test]
+async fn a_replica_that_registers_in_vain_is_told_why_and_causes_no_write() {
+    let nodes = Nodes::started(1);
+    let reason = nodes.decide(register(2)).await.refused.expect("there is no group");
+    assert!(reason.contains("mq cluster init"), "{reason}");
+    let before = nodes.file(0);
+    nodes.decide(register(2)).await;
+    assert_eq!(nodes.file(0), before);
+}
+
+#[tokio::test]
+async fn a_name_server_without_a_majority_takes_no_command_and_still_answers_heartbeats() {
+    let mut nodes = Nodes::started(3);
+    let state = nodes.take(register(1)).await;
+    let left = nodes.leader_and_state().await.0;
+    nodes.stop((left + 1) % 3).await;
+    nodes.stop((left + 2) % 3).await;
+    let answer = nodes.call(left, proposal(register(2))).await;
+    assert_eq!(answer.code, response::CONTROLLER_NOT_LEADER, "{}", remark(&answer));
+    assert_eq!(nodes.call(left, Command::request(request::GET_GROUPS)).await.code, response::CONTROLLER_NOT_LEADER);
+    let news = until("it gives up leading", async || Some(nodes.news(left).await).filter(|news| !news.is_leader)).await;
+    assert_eq!(news.state, Some(state));
+}
+
+#[tokio::test]
+async fn a_request_of_a_peer_with_another_list_or_for_another_node_is_refused() {
+    let mut nodes = Nodes::stopped(3);
+    nodes.start(0);
+    let mut peers = nodes.config(0).peers;
+    peers.sort();
+    let hash = crc32fast::hash(peers.join(";").as_bytes());
+    let vote = serde_json::json!({ "vote": { "leader_id": { "term": 1, "node_id": 1 }, "committed": false } });
+    for (peers, words) in [(hash ^ 1, "different lists of peers"), (hash, "another node")] {
+        let body = to_json(&serde_json::json!({ "peers": peers, "to": 0, "request": vote }));
+        let answer = nodes.call(0, Command::request(request::RAFT_VOTE).with_body(body)).await;
+        assert!(remark(&answer).contains(words), "{}", remark(&answer));
+    }
+}
+
+#[tokio::test]
+async fn a_name_server_does_not_start_on_a_used_directory_or_with_wrong_peers() {
+    let mut nodes = Nodes::stopped(3);
+    let config = nodes.config(0);
+    let error = |config| NameServer::new(with(config)).err().expect("refused").to_string();
+    nodes.start(0);
+    assert!(error(config.clone()).contains("another name server uses the directory"));
+    nodes.stop(0).await;
+    let own = config.address.as_str();
+    for (peers, words) in [
+        (&[own, "other:1", "other:2"][..], "was formed with the peers"),
+        (&[], "was formed with the peers"),
+        (&["other:1", "other:2"], "lacks this name server"),
+        (&[own, own], "twice"),
+        (&[own, "other"], "host:port"),
+    ] {
+        let peers = peers.iter().map(ToString::to_string).collect();
+        let error = error(ControllerConfig { peers, ..config.clone() });
+        assert!(error.contains(words), "{error}");
+    }
+    std::fs::write(config.directory.join("controller.json"), "{").expect("written");
+    assert!(error(config).contains("damaged"));
+}
+
+#[tokio::test]
+async fn a_name_server_whose_controller_cannot_write_ends_with_the_reason() {
+    let mut nodes = Nodes::started(1);
+    nodes.take(register(1)).await;
+    let file = nodes.directories[0].path().join("controller.json");
+    std::fs::remove_file(&file).expect("removed");
+    std::fs::create_dir(&file).expect("created");
+    let running = nodes.running[0].take().expect("it runs");
+    let mut client = running.client().await;
+    client.send(proposal(register(2))).await;
+    let ended = tokio::time::timeout(PATIENCE, running.task).await.expect("it ends").expect("no panic");
+    let error = ended.expect_err("a failure").to_string();
+    assert!(error.contains("controller.json"), "{error}");
+}
+
+#[tokio::test]
+async fn a_name_server_without_a_controller_says_how_to_get_one() {
+    let server = Running::start(NamesrvConfig::default()).await;
+    let answer = server.client().await.call(heartbeat(1, None)).await;
+    assert_eq!(answer.code, response::REQUEST_CODE_NOT_SUPPORTED);
+    assert!(remark(&answer).contains("--controller"));
+    server.stop().await;
+}

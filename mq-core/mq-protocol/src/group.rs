@@ -1,0 +1,284 @@
+//! What the replicas of one broker name, their controller and operators' tools tell each other. Only Checkback has these
+//! bodies, so they are strict JSON. `docs/REPLICATION.md` has the rules behind them.
+//!
+//! | request | to | body | answer |
+//! |---|---|---|---|
+//! | REPLICA_HEARTBEAT | every name server | [`Heartbeat`] | [`News`] |
+//! | GROUP_COMMAND | the controller's leader | [`Proposal`] | [`Decision`] |
+//! | GET_GROUPS | the controller's leader | none | [`Groups`] |
+//! | GET_REPLICA_STATUS | a replica | none | [`ReplicaStatus`] |
+//! | GET_LOG_CHECKSUM | a replica | [`LogRange`] | [`LogChecksum`] |
+//! | RELAYED_FOR | a replica, one-way, first on its connection | [`RelayedFor`] | none |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::command::Command;
+use crate::ids::{DirectoryToken, Epoch, GroupVersion, LogOffset, ReplicaId, StartNumber};
+
+/// How often a replica sends a [`Heartbeat`] to each name server.
+pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(100);
+
+/// Reads one of these bodies. [`crate::body::to_json`] writes them.
+pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
+    serde_json::from_slice(body)
+}
+
+/// What the controller has decided about the replicas of one broker name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupState {
+    pub epoch: Epoch,
+    pub version: GroupVersion,
+    pub master: Option<ReplicaId>,
+    /// The replicas that have every committed byte. Only they can become the master.
+    pub in_sync: BTreeSet<ReplicaId>,
+    /// Nothing is committed while `in_sync` is smaller.
+    pub min: usize,
+    /// The replica to which an operator wants the master to hand over.
+    pub successor: Option<ReplicaId>,
+    pub replicas: BTreeMap<ReplicaId, Replica>,
+}
+
+impl GroupState {
+    /// Orders the states of a group. The epoch comes first, because a controller that lost its disks counts versions anew.
+    #[must_use]
+    pub fn age(&self) -> (Epoch, GroupVersion) {
+        (self.epoch, self.version)
+    }
+
+    #[must_use]
+    pub fn replica_with(&self, token: DirectoryToken) -> Option<(ReplicaId, &Replica)> {
+        self.replicas.iter().find(|(_, replica)| replica.token == token).map(|(id, replica)| (*id, replica))
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Replica {
+    pub token: DirectoryToken,
+    pub start: StartNumber,
+    pub addresses: Addresses,
+}
+
+/// Where a replica listens, each as `host:port`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Addresses {
+    pub clients: String,
+    pub slaves: String,
+}
+
+/// A replica has started, or has given up being the master.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Register {
+    pub cluster: String,
+    /// An unknown token gets a new id, and replaces a replica that had the same address for clients.
+    pub token: DirectoryToken,
+    pub addresses: Addresses,
+    /// The replica's log has no byte.
+    pub is_empty: bool,
+    /// This is the first registration of its process, so its disk may be an older one. The controller's leader clears the
+    /// flag unless another replica of the in-sync set has been up for a while.
+    pub leaves: bool,
+    /// `mq cluster init` has chosen this replica to begin the group. The value is the last epoch in its log.
+    pub founds: Option<Epoch>,
+}
+
+/// A change of a group. One with a `version` is refused in any other version, so that a late or repeated one does nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum GroupCommand {
+    Register(Register),
+    /// The controller names a master from the in-sync set. `gone` is a dead master.
+    Elect {
+        version: GroupVersion,
+        to: ReplicaId,
+        gone: Option<ReplicaId>,
+    },
+    /// The master sets the in-sync set. A replica that joins has to have this start number.
+    Change {
+        version: GroupVersion,
+        master: ReplicaId,
+        in_sync: BTreeMap<ReplicaId, StartNumber>,
+    },
+    /// An operator asks the master to hand over to a replica of the in-sync set. `None` withdraws the request.
+    Transfer {
+        to: Option<ReplicaId>,
+    },
+    SetMin {
+        min: usize,
+    },
+    /// An operator removes a replica that is not alive.
+    Forget {
+        id: ReplicaId,
+    },
+    /// An operator makes a replica outside of the in-sync set the master, and gives up what only the set has.
+    AcceptLoss {
+        version: GroupVersion,
+        to: ReplicaId,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Proposal {
+    /// The broker name.
+    pub group: String,
+    pub command: GroupCommand,
+}
+
+/// The leader's answer to a [`Proposal`]. Other name servers refuse it with CONTROLLER_NOT_LEADER.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Decision {
+    /// The group right after the command. `None`: there is no such group.
+    pub state: Option<GroupState>,
+    /// Why the command changed nothing, and what to do.
+    pub refused: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Heartbeat {
+    pub group: String,
+    pub token: DirectoryToken,
+    /// `None` until the replica's registration is answered. Only a heartbeat with the controller's number shows that it lives.
+    pub start: Option<StartNumber>,
+    /// The end of its log.
+    pub end: LogOffset,
+    /// False while its store is not open, and while it stops.
+    pub can_lead: bool,
+    /// True if its disk has no room for the next file of the log. It is elected only if nobody else can be.
+    pub is_full: bool,
+}
+
+/// What one name server knows. It may be old.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct News {
+    pub state: Option<GroupState>,
+    /// The replicas whose heartbeats arrive here and say that they can lead and have room.
+    pub candidates: BTreeSet<ReplicaId>,
+    /// This name server believes that it leads the controller.
+    pub is_leader: bool,
+}
+
+/// All groups of a controller, by broker name.
+pub type Groups = BTreeMap<String, GroupReport>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupReport {
+    pub cluster: String,
+    pub state: GroupState,
+    /// The replicas whose heartbeats reach the controller's leader.
+    pub alive: BTreeSet<ReplicaId>,
+}
+
+/// A stretch of a log that one master wrote. It ends where the next one begins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct EpochStart {
+    pub epoch: Epoch,
+    pub start: LogOffset,
+    /// A random number of that master. It tells this epoch from the one with the same number in another group's log.
+    pub nonce: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ReplicaRole {
+    /// It is not registered, or its group has no master.
+    #[default]
+    Waiting,
+    Slave,
+    /// It is elected, and its epoch's first record is not committed yet.
+    Elected,
+    Master,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplicaStatus {
+    pub group: String,
+    pub id: Option<ReplicaId>,
+    pub role: ReplicaRole,
+    /// The highest epoch that it has heard of.
+    pub epoch: Epoch,
+    pub epochs: Vec<EpochStart>,
+    pub min: LogOffset,
+    pub end: LogOffset,
+    pub durable: LogOffset,
+    pub committed: LogOffset,
+    /// The version of the program.
+    pub release: String,
+    /// The newest version of frames and control records that it speaks.
+    pub protocol: u32,
+    /// On a master: its connected slaves.
+    pub slaves: BTreeMap<ReplicaId, SlaveProgress>,
+    /// Why it neither leads nor follows.
+    pub problem: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SlaveProgress {
+    pub acknowledged: LogOffset,
+    /// For how long the slave has owed an acknowledgement.
+    pub lag_ms: u64,
+}
+
+/// Committed bytes of the log, at most [`LogRange::MAX_BYTES`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogRange {
+    pub from: LogOffset,
+    pub to: LogOffset,
+}
+
+impl LogRange {
+    pub const MAX_BYTES: u64 = 64 << 20;
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogChecksum {
+    pub crc32: u32,
+}
+
+/// Says that another replica passes on the requests of this client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayedFor {
+    pub client: SocketAddr,
+    /// The epoch in which the sender takes the receiver for the master. The receiver passes the requests on only to the master of
+    /// a later epoch, so that they never go round in a circle.
+    pub epoch: Epoch,
+}
+
+/// The epoch of each replica group's master, by broker name. A name server adds it to its answers with routes and with clusters.
+/// So a client knows which brokers may fail over, and which of two name servers is right.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MasterEpochs(pub BTreeMap<String, Epoch>);
+
+impl MasterEpochs {
+    const FIELD: &str = "CHECKBACK_EPOCHS";
+
+    /// Reads the epochs of an answer. Apache's name servers send none.
+    #[must_use]
+    pub fn of(answer: &Command) -> Self {
+        Self(answer.ext.get(Self::FIELD).and_then(|json| decode(json.as_bytes()).ok()).unwrap_or_default())
+    }
+
+    /// Adds the epochs to an answer. An answer about single brokers stays as it is.
+    #[must_use]
+    pub fn add_to(&self, mut answer: Command) -> Command {
+        if !self.0.is_empty() {
+            answer.ext.push(Self::FIELD, serde_json::to_string(&self.0).expect("a map of strings to numbers is JSON"));
+        }
+        answer
+    }
+}

@@ -1,0 +1,117 @@
+//! A replica's requests to the name servers that are its controller: heartbeats, registration and commands.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mq_net::FramedStream;
+use mq_protocol::body::to_json;
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::group::{self, Decision, GroupCommand, HEARTBEAT_EVERY, Proposal};
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+use super::Member;
+
+/// A name server that is silent for this long is asked anew, over another connection.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// A lost packet of a new connection is sent again after a second. Another attempt is quicker once a network heals.
+pub(super) const CONNECT_WITHIN: Duration = Duration::from_millis(900);
+/// Pause before a command is repeated.
+pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+impl Member {
+    /// Sends heartbeats and keeps the replica registered until `stop`. It blocks its thread, which should be one of its own: a
+    /// busy broker must not look dead.
+    pub fn stay_in_touch(self: Arc<Self>, stop: &CancellationToken) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        for name_server in &self.options.name_servers {
+            runtime.spawn(self.clone().send_heartbeats(name_server.clone()));
+        }
+        runtime.block_on(stop.run_until_cancelled(self.stay_registered()));
+        // A lookup of a host name may still run.
+        runtime.shutdown_background();
+        Ok(())
+    }
+
+    async fn send_heartbeats(self: Arc<Self>, name_server: String) {
+        loop {
+            if let Err(error) = self.send_heartbeats_on_one_connection(&name_server).await {
+                debug!(name_server, %error, "a heartbeat got no answer");
+            }
+            sleep(HEARTBEAT_EVERY).await;
+        }
+    }
+
+    async fn send_heartbeats_on_one_connection(&self, name_server: &str) -> io::Result<()> {
+        let mut stream = connect(name_server).await?;
+        let mut membership = self.membership();
+        loop {
+            let heartbeat = Command::request(request::REPLICA_HEARTBEAT).with_body(to_json(&self.heartbeat()));
+            self.heard(call(&mut stream, &heartbeat).await?);
+            let _ = timeout(HEARTBEAT_EVERY, membership.changed()).await;
+        }
+    }
+
+    async fn stay_registered(&self) {
+        let mut membership = self.membership();
+        loop {
+            let is_registered = membership.borrow_and_update().registration().is_some();
+            let Some(register) = self.register_command().filter(|_| !is_registered) else {
+                let _ = membership.changed().await;
+                continue;
+            };
+            let problem = match self.propose(GroupCommand::Register(register)).await {
+                Ok(Decision { state: Some(state), refused: None }) => {
+                    info!(epoch = %state.epoch, "registered at the controller");
+                    self.registered(state);
+                    self.set_problem(None);
+                    continue;
+                }
+                Ok(Decision { refused, .. }) => format!("the controller refuses it: {}", refused.unwrap_or_default()),
+                Err(errors) => format!("no name server leads the controller ({errors})"),
+            };
+            self.set_problem(Some(format!("the replica is not registered, and keeps trying: {problem}")));
+            sleep(2 * RETRY_AFTER).await;
+        }
+    }
+
+    /// Sends a command to all name servers, and returns the answer of the one that leads. An error has what each of them said.
+    pub(super) async fn propose(&self, command: GroupCommand) -> Result<Decision, String> {
+        let proposal = to_json(&Proposal { group: self.group(), command });
+        let mut calls = JoinSet::new();
+        for name_server in self.options.name_servers.clone() {
+            let request = Command::request(request::GROUP_COMMAND).with_body(proposal.clone());
+            calls.spawn(async move {
+                let decision = async { call::<Decision>(&mut connect(&name_server).await?, &request).await };
+                decision.await.map_err(|error| format!("{name_server}: {error}"))
+            });
+        }
+        let mut errors = Vec::new();
+        while let Some(answer) = calls.join_next().await {
+            match answer {
+                Ok(Ok(decision)) => return Ok(decision),
+                Ok(Err(error)) => errors.push(error),
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        errors.sort();
+        Err(errors.join("; "))
+    }
+}
+
+async fn connect(name_server: &str) -> io::Result<FramedStream> {
+    timeout(CONNECT_WITHIN, FramedStream::connect(name_server)).await?
+}
+
+async fn call<T: DeserializeOwned>(stream: &mut FramedStream, request: &Command) -> io::Result<T> {
+    let answer = timeout(ANSWER_WITHIN, stream.call(request)).await?.map_err(io::Error::other)?;
+    match answer.code {
+        response::SUCCESS => Ok(group::decode(&answer.body)?),
+        code => Err(io::Error::other(format!("code {code}, {}", answer.remark.unwrap_or_default()))),
+    }
+}

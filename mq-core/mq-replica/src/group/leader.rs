@@ -1,0 +1,244 @@
+//! A replica's side as the master of one epoch: it accepts slaves, moves the store's committed mark as [`SyncSet`] decides, and
+//! asks the controller to change the in-sync set.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use mq_protocol::group::{EpochStart, SlaveProgress};
+use mq_protocol::ids::{Epoch, LogOffset, ReplicaId};
+use mq_store::Store;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::{debug, info, warn};
+
+use super::controller::RETRY_AFTER;
+use super::{Member, OwnLog, Role, Round, SyncSet, sender};
+use crate::durable;
+
+/// Limit of connections from slaves. Further ones wait to be accepted.
+const MAX_SLAVES: usize = 32;
+/// How often the slaves' lag is looked at.
+pub(super) const TICK: Duration = Duration::from_millis(50);
+
+/// Why a master has to stop leading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StepDown {
+    #[error("the controller no longer names it")]
+    Deposed,
+    #[error("it cannot commit, and another replica may be able to")]
+    Stalled,
+    #[error("an operator wants replica {0} to lead")]
+    Transfer(ReplicaId),
+}
+
+pub struct Leader {
+    pub(super) member: Arc<Member>,
+    pub(super) store: Store,
+    pub(super) epoch: Epoch,
+    /// Wakes the senders: the log has grown, or a round has begun.
+    pub(super) news: watch::Sender<()>,
+    durable: watch::Receiver<LogOffset>,
+    set: Mutex<SyncSet>,
+    confirmed: watch::Sender<Round>,
+    command_due: Notify,
+    /// The master's clock. It stands still with this process, so that slaves are not blamed for such a pause.
+    ticks: AtomicU64,
+    /// A copy of [`SyncSet::has_min`], because each send asks for it.
+    has_min: AtomicBool,
+}
+
+impl Leader {
+    /// Begins an epoch: notes it on disk, and lets the store take appends. `append_first` writes the epoch's first records.
+    /// `None`: the epoch is over already. It waits for the disk.
+    pub fn open(
+        member: Arc<Member>,
+        store: Store,
+        epoch: Epoch,
+        append_first: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<Option<Arc<Self>>> {
+        let membership = member.membership.borrow().clone();
+        let (Some(own), Some(state)) = (membership.registration(), membership.state()) else { return Ok(None) };
+        if membership.role() != (Role::Lead { epoch }) {
+            return Ok(None);
+        }
+        // After a crash, the log must not end before its last epoch begins.
+        store.flush().map_err(io::Error::other)?;
+        let opened = EpochStart { epoch, start: store.end(), nonce: fastrand::u64(..) };
+        member.identity.change(|identity| identity.epochs.open(opened))?;
+        member.set_problem(None);
+        let (durable, news) = (durable::watch(&store), watch::Sender::new(()));
+        let wakes = news.clone();
+        store.begin_appends(move || wakes.send_replace(()));
+        append_first()?;
+        let set =
+            SyncSet::new(own.id, state.clone(), store.safe(), store.end(), member.options.max_lag, Duration::ZERO);
+        Ok(Some(Arc::new(Self {
+            has_min: set.has_min().into(),
+            set: Mutex::new(set),
+            confirmed: watch::Sender::default(),
+            command_due: Notify::new(),
+            ticks: AtomicU64::new(0),
+            member,
+            store,
+            epoch,
+            news,
+            durable,
+        })))
+    }
+
+    /// Serves slaves and commits, until it is dropped.
+    pub async fn run(self: &Arc<Self>, slaves: &TcpListener) {
+        tokio::join!(self.accept(slaves), self.commit(), self.tick(), self.change_set());
+    }
+
+    /// Completes when this master has to stop leading.
+    pub async fn must_step_down(&self) -> StepDown {
+        let mut membership = self.member.membership();
+        loop {
+            let (role, successor) = {
+                let known = membership.borrow_and_update();
+                (known.role(), known.state().and_then(|state| state.successor))
+            };
+            if role != (Role::Lead { epoch: self.epoch }) {
+                return StepDown::Deposed;
+            }
+            if let Some(successor) = successor {
+                return StepDown::Transfer(successor);
+            }
+            let candidates = self.member.candidates();
+            if self.set.lock().should_resign(&candidates, self.now()) {
+                return StepDown::Stalled;
+            }
+            let _ = tokio::time::timeout(2 * TICK, membership.changed()).await;
+        }
+    }
+
+    /// Completes when the controller no longer names this master.
+    pub async fn is_deposed(&self) {
+        let _ = self.member.membership().wait_for(|known| known.role() != Role::Lead { epoch: self.epoch }).await;
+    }
+
+    async fn accept(self: &Arc<Self>, listener: &TcpListener) {
+        let mut slaves = JoinSet::new();
+        loop {
+            tokio::select! {
+                Some(_) = slaves.join_next() => {}
+                accepted = listener.accept(), if slaves.len() < MAX_SLAVES => match accepted {
+                    Ok((socket, peer)) => _ = slaves.spawn(sender::serve(self.clone(), socket, peer)),
+                    Err(error) => {
+                        warn!(%error, "cannot accept a slave");
+                        sleep(TICK).await;
+                    }
+                },
+            }
+        }
+    }
+
+    async fn commit(&self) {
+        let mut durable = self.durable.clone();
+        let mut membership = self.member.membership();
+        membership.mark_changed();
+        loop {
+            tokio::select! {
+                _ = durable.changed() => self.decide(|_| ()),
+                _ = membership.changed() => {
+                    let state = self.member.state();
+                    self.decide(|set| state.iter().for_each(|state| set.confirmed(state)));
+                }
+            }
+        }
+    }
+
+    async fn tick(&self) {
+        loop {
+            sleep(TICK).await;
+            self.ticks.fetch_add(1, Ordering::Relaxed);
+            self.decide(|_| ());
+            self.command_due.notify_one();
+        }
+    }
+
+    async fn change_set(&self) {
+        loop {
+            self.command_due.notified().await;
+            let Some(command) = self.set.lock().next_command(self.now()) else { continue };
+            match self.member.propose(command).await {
+                Ok(decision) => {
+                    let Some(state) = decision.state else { continue };
+                    if decision.refused.is_none() {
+                        info!(in_sync = ?state.in_sync, min = state.min, "the in-sync set has changed");
+                        if state.in_sync.len() == 1 {
+                            warn!("the master is alone in the in-sync set, so new messages have one copy");
+                        }
+                    }
+                    self.decide(|set| set.confirmed(&state));
+                    self.member.update(|membership| membership.news(state));
+                }
+                Err(errors) => {
+                    debug!(errors, "the controller has not answered a change of the in-sync set");
+                    sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        Duration::from_millis(self.ticks.load(Ordering::Relaxed) * TICK.as_millis() as u64)
+    }
+
+    /// Tells the set the news, and carries out its decision.
+    pub(super) fn decide<R>(&self, news: impl FnOnce(&mut SyncSet) -> R) -> R {
+        let mut set = self.set.lock();
+        let before = set.committed();
+        let result = news(&mut set);
+        set.decide(OwnLog { durable: self.store.durable(), end: self.store.end() }, self.now());
+        self.has_min.store(set.has_min(), Ordering::Relaxed);
+        if set.committed() > before {
+            self.store.set_committed(set.committed());
+        }
+        let confirmed = set.confirmed_round();
+        self.confirmed.send_if_modified(|known| {
+            let is_newer = confirmed > *known;
+            *known = confirmed.max(*known);
+            is_newer
+        });
+        result
+    }
+
+    /// Returns what the next frame tells a slave.
+    pub(super) fn marks(&self) -> (LogOffset, Round) {
+        let set = self.set.lock();
+        (set.committed(), set.round())
+    }
+
+    /// Completes once all replicas that could succeed this master have answered a frame that left after this call. No other
+    /// master had committed anything by then that this one does not show. It never completes on a deposed master.
+    pub async fn confirm(&self) {
+        let round = self.decide(SyncSet::begin_round);
+        self.news.send_replace(());
+        let _ = self.confirmed.subscribe().wait_for(|confirmed| *confirmed >= round).await;
+    }
+
+    /// Returns false while the in-sync set is too small to commit.
+    #[must_use]
+    pub fn has_min(&self) -> bool {
+        self.has_min.load(Ordering::Relaxed)
+    }
+
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Returns the connected slaves.
+    #[must_use]
+    pub fn slaves(&self) -> BTreeMap<ReplicaId, SlaveProgress> {
+        self.set.lock().slaves(self.now())
+    }
+}

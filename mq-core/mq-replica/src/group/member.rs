@@ -1,0 +1,202 @@
+//! A process's place in its group. It lasts through all roles, also while the store is closed.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mq_protocol::group::{Addresses, GroupState, Heartbeat, News, Register};
+use mq_protocol::ids::{LogOffset, ReplicaId};
+use mq_store::{Backend, Store};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::identity::IdentityFile;
+use super::{Epochs, Identity, Membership, Role};
+
+#[derive(Clone, Debug)]
+pub struct MemberOptions {
+    pub cluster: String,
+    pub addresses: Addresses,
+    /// The name servers, which are the controller.
+    pub name_servers: Vec<String>,
+    /// The settings that all replicas of the group have to share, as `key=value`.
+    pub shared_settings: Vec<String>,
+    /// A slave leaves the in-sync set once it has owed an answer for this long.
+    pub max_lag: Duration,
+}
+
+pub struct Member {
+    pub(super) options: MemberOptions,
+    pub(super) identity: IdentityFile,
+    pub(super) membership: watch::Sender<Membership>,
+    own: Mutex<Own>,
+}
+
+#[derive(Default)]
+struct Own {
+    /// `None` while the store is closed.
+    store: Option<Store>,
+    is_full: bool,
+    /// `None` until the store was open once.
+    is_empty: Option<bool>,
+    /// True if the next registration asks to leave the in-sync set.
+    leaves: bool,
+    candidates: BTreeSet<ReplicaId>,
+    problem: Option<String>,
+}
+
+impl Member {
+    /// `identity` is what the directory of `backend` has on disk.
+    pub fn new(options: MemberOptions, backend: Arc<dyn Backend>, identity: Identity) -> Arc<Self> {
+        Arc::new(Self {
+            options,
+            membership: watch::Sender::new(Membership::new(identity.token, identity.epochs.last())),
+            identity: IdentityFile::new(backend, identity),
+            own: Mutex::new(Own { leaves: true, ..Own::default() }),
+        })
+    }
+
+    /// Notes that the store is open. The first registration waits for it, because it tells whether the log is empty.
+    pub fn store_opened(&self, store: Store) {
+        let mut own = self.own.lock();
+        own.is_empty = Some(store.end() == store.min());
+        own.store = Some(store);
+        drop(own);
+        self.membership.send_modify(|_| ());
+    }
+
+    /// Says whether the disk lacks room for the next file of the log.
+    pub fn set_full(&self, is_full: bool) {
+        self.own.lock().is_full = is_full;
+    }
+
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.own.lock().is_full
+    }
+
+    /// Gives up the present role before the store closes. A replica that `leaves` is not coming back soon.
+    pub fn resign(&self, leaves: bool) {
+        let mut own = self.own.lock();
+        own.is_empty = own.store.take().map(|store| store.end() == store.min()).or(own.is_empty);
+        own.leaves = leaves;
+        drop(own);
+        self.membership.send_modify(Membership::resign);
+    }
+
+    /// Returns a channel that wakes when the role, the epoch or the group changes.
+    #[must_use]
+    pub fn membership(&self) -> watch::Receiver<Membership> {
+        self.membership.subscribe()
+    }
+
+    #[must_use]
+    pub fn role(&self) -> Role {
+        self.membership.borrow().role()
+    }
+
+    /// Returns the newest state of the group that this replica has heard of.
+    #[must_use]
+    pub fn state(&self) -> Option<GroupState> {
+        self.membership.borrow().state().cloned()
+    }
+
+    /// Returns the replica's id, once it has heard of it.
+    #[must_use]
+    pub fn id(&self) -> Option<ReplicaId> {
+        let token = self.identity.read(|identity| identity.token);
+        Some(self.membership.borrow().state()?.replica_with(token)?.0)
+    }
+
+    #[must_use]
+    pub fn epochs(&self) -> Epochs {
+        self.identity.read(|identity| identity.epochs.clone())
+    }
+
+    /// Returns where the first master of the group began. Control records before it belong to a former group.
+    #[must_use]
+    pub fn start_of_group(&self) -> Option<LogOffset> {
+        self.identity.read(|identity| identity.epochs.start_of_group())
+    }
+
+    /// Notes on disk that the group exists, so that this replica never begins it again by itself.
+    pub fn note_founded(&self) -> io::Result<()> {
+        self.identity.change(|identity| identity.founds = false)
+    }
+
+    /// Returns the replicas that a name server last took for able to lead.
+    #[must_use]
+    pub fn candidates(&self) -> BTreeSet<ReplicaId> {
+        self.own.lock().candidates.clone()
+    }
+
+    /// Returns true if another replica of the in-sync set can lead, and has room.
+    #[must_use]
+    pub fn has_successor(&self) -> bool {
+        let (own, state) = (self.id(), self.state().unwrap_or_default());
+        state.in_sync.intersection(&self.candidates()).any(|id| Some(*id) != own)
+    }
+
+    /// Returns why the replica neither leads nor follows.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        self.own.lock().problem.clone()
+    }
+
+    /// Keeps a problem for operators, and logs it if it is a new one.
+    pub(super) fn set_problem(&self, problem: Option<String>) {
+        let former = std::mem::replace(&mut self.own.lock().problem, problem.clone());
+        if let Some(problem) = problem.filter(|problem| former.as_ref() != Some(problem)) {
+            tracing::warn!("{problem}");
+        }
+    }
+
+    pub(super) fn group(&self) -> String {
+        self.identity.read(|identity| identity.group.clone())
+    }
+
+    /// Changes the membership, and wakes those who watch it if that has made a difference.
+    pub(super) fn update(&self, change: impl FnOnce(&mut Membership)) {
+        self.membership.send_if_modified(|membership| {
+            let before = membership.clone();
+            change(membership);
+            if membership.is_named_in_vain() {
+                membership.resign();
+            }
+            *membership != before
+        });
+    }
+
+    pub(super) fn heard(&self, news: News) {
+        if news.is_leader {
+            self.own.lock().candidates = news.candidates;
+        }
+        if let Some(state) = news.state {
+            self.update(|membership| membership.news(state));
+        }
+    }
+
+    pub(super) fn heartbeat(&self) -> Heartbeat {
+        let (group, token) = self.identity.read(|identity| (identity.group.clone(), identity.token));
+        let start = self.membership.borrow().registration().map(|own| own.start);
+        let own = self.own.lock();
+        let end = own.store.as_ref().map(Store::end);
+        Heartbeat { group, token, start, end: end.unwrap_or_default(), can_lead: end.is_some(), is_full: own.is_full }
+    }
+
+    /// Returns `None` until the store was open once.
+    pub(super) fn register_command(&self) -> Option<Register> {
+        let (token, founds) =
+            self.identity.read(|identity| (identity.token, identity.founds.then(|| identity.epochs.last())));
+        let own = self.own.lock();
+        let is_empty = own.store.as_ref().map(|store| store.end() == store.min()).or(own.is_empty)?;
+        let MemberOptions { cluster, addresses, .. } = self.options.clone();
+        Some(Register { cluster, token, addresses, is_empty, leaves: own.leaves, founds })
+    }
+
+    pub(super) fn registered(&self, state: GroupState) {
+        self.own.lock().leaves = false;
+        self.update(|membership| membership.registered(state));
+    }
+}

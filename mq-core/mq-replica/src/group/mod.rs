@@ -1,0 +1,30 @@
+//! A replica group: the controller names the master, and the log follows the master.
+//!
+//! [`Membership`], [`SyncSet`] and [`Epochs`] decide, and do no IO. A [`Member`] stays in touch with the controller. Its store
+//! is kept by a [`Follower`] until the replica is elected, and by a [`Leader`] from then on.
+
+mod controller;
+mod epochs;
+mod follower;
+mod identity;
+mod leader;
+mod member;
+mod membership;
+mod sender;
+mod sync_set;
+mod wire;
+
+pub use epochs::{Epochs, common_point};
+pub use follower::Follower;
+pub use identity::Identity;
+pub use leader::{Leader, StepDown};
+pub use member::{Member, MemberOptions};
+pub use membership::{Membership, Registration, Role};
+pub use sync_set::{Link, OwnLog, Round, SyncSet};
+pub use wire::PROTOCOL;
+
+/// Returns what master and slave compare when they meet. A store keeps the length of its files whatever the settings say.
+fn settings(member: &Member, store: &mq_store::Store) -> Vec<String> {
+    let segments = format!("mappedFileSizeCommitLog={}", store.segment_bytes());
+    member.options.shared_settings.iter().cloned().chain([segments]).collect()
+}

@@ -1,0 +1,122 @@
+//! The bytes between the replicas of a group, on the master's `haListenPort`. All numbers are big-endian.
+//!
+//! ```text
+//! slave → master   −1 i64, length u32, JSON of Hello           the −1 tells it from a plain slave
+//! master → slave   length u32, JSON of Meeting
+//! master → slave   at u64, size u32, committed u64, round u64, CRC-32 of the bytes u32, bytes
+//! slave → master   durable u64, round u64
+//! ```
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut};
+use mq_protocol::ids::{Epoch, LogOffset, ReplicaId, StartNumber};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::{Epochs, Round};
+
+/// The version of these frames and of the control records. A master refuses a slave that could not read its own.
+pub const PROTOCOL: u32 = 1;
+pub(super) const OF_A_GROUP: i64 = -1;
+/// A side without news sends something after this time.
+pub(super) const HEARTBEAT: Duration = Duration::from_millis(200);
+/// Limit of a [`Hello`] or [`Meeting`]. It leaves room for all epochs that a replica remembers.
+const MAX_JSON_BYTES: u32 = 1 << 20;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Hello {
+    pub(super) protocol: u32,
+    pub(super) group: String,
+    pub(super) id: ReplicaId,
+    pub(super) start: StartNumber,
+    /// The epoch whose master the slave wants to follow.
+    pub(super) epoch: Epoch,
+    pub(super) epochs: Epochs,
+    pub(super) min: LogOffset,
+    pub(super) end: LogOffset,
+    pub(super) settings: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(super) enum Meeting {
+    /// The slave cuts its log at `cut`, and then takes these epochs.
+    Follow { cut: LogOffset, epochs: Epochs },
+    /// The other side leads another epoch.
+    OtherEpoch(Epoch),
+    /// An operator has to act.
+    Refused(String),
+}
+
+pub(super) async fn write_json(output: &mut (impl AsyncWrite + Unpin), value: &impl Serialize) -> io::Result<()> {
+    let json = serde_json::to_vec(value)?;
+    output.write_all(&[&(json.len() as u32).to_be_bytes()[..], &json].concat()).await
+}
+
+pub(super) async fn read_json<T: DeserializeOwned>(input: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+    let length = input.read_u32().await?;
+    if length > MAX_JSON_BYTES {
+        return Err(io::Error::other(format!("a greeting has {length} bytes, the limit is {MAX_JSON_BYTES}")));
+    }
+    let mut json = vec![0; length as usize];
+    input.read_exact(&mut json).await?;
+    Ok(serde_json::from_slice(&json)?)
+}
+
+/// What stands before the bytes of a frame.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FrameHead {
+    pub(super) at: LogOffset,
+    pub(super) size: u32,
+    pub(super) committed: LogOffset,
+    pub(super) round: Round,
+    pub(super) crc: u32,
+}
+
+impl FrameHead {
+    const BYTES: usize = 32;
+
+    pub(super) fn encode(self) -> [u8; Self::BYTES] {
+        let mut bytes = [0; Self::BYTES];
+        let mut room = &mut bytes[..];
+        room.put_u64(self.at.0);
+        room.put_u32(self.size);
+        room.put_u64(self.committed.0);
+        room.put_u64(self.round.0);
+        room.put_u32(self.crc);
+        bytes
+    }
+
+    pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+        let mut bytes = [0; Self::BYTES];
+        input.read_exact(&mut bytes).await?;
+        let mut rest = &bytes[..];
+        Ok(Self {
+            at: LogOffset(rest.get_u64()),
+            size: rest.get_u32(),
+            committed: LogOffset(rest.get_u64()),
+            round: Round(rest.get_u64()),
+            crc: rest.get_u32(),
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Acknowledgement {
+    pub(super) durable: LogOffset,
+    pub(super) round: Round,
+}
+
+impl Acknowledgement {
+    pub(super) async fn write(self, output: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        output.write_u128(u128::from(self.durable.0) << 64 | u128::from(self.round.0)).await
+    }
+
+    pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+        Ok(Self { durable: LogOffset(input.read_u64().await?), round: Round(input.read_u64().await?) })
+    }
+}

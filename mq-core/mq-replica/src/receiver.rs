@@ -1,0 +1,93 @@
+//! Joins a master's frames to whole records, and stores them. Plain slaves and the slaves of a group share it.
+
+use bytes::{Buf, BufMut, BytesMut};
+use mq_protocol::ids::LogOffset;
+use mq_store::Store;
+use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
+use tokio::sync::watch;
+
+use crate::durable;
+use crate::wire::{FRAME_BYTES, LinkError, MAX_FRAME_BYTES, heard};
+
+/// Limit of received bytes that wait for the disk, because each of their messages takes memory until then.
+const MAX_UNSYNCED_BYTES: u64 = 32 << 20;
+pub(crate) const READ_BYTES: usize = 256 << 10;
+
+pub(crate) struct Receiver {
+    store: Store,
+    durable: watch::Receiver<LogOffset>,
+}
+
+impl Receiver {
+    /// Nothing may be written to the store during this call.
+    pub(crate) fn new(store: Store) -> Self {
+        Self { durable: durable::watch(&store), store }
+    }
+
+    /// Completes once the log is durable up to `end`.
+    pub(crate) async fn synced_to(&self, end: LogOffset) {
+        // The store has the sender, so it lives as long as this receiver.
+        let _ = self.durable.clone().wait_for(|_| self.store.durable() >= end).await;
+    }
+
+    /// Begins the frames of one connection.
+    pub(crate) fn joined(&self) -> Joined<'_> {
+        Joined { receiver: self, bytes: BytesMut::new(), start: LogOffset::ZERO }
+    }
+}
+
+/// Bytes that are not stored yet.
+pub(crate) struct Joined<'r> {
+    receiver: &'r Receiver,
+    bytes: BytesMut,
+    /// Their place in the log.
+    start: LogOffset,
+}
+
+impl Joined<'_> {
+    /// Reads the bytes of a frame, which belong at `at`, and returns them.
+    pub(crate) async fn read(
+        &mut self,
+        input: &mut (impl AsyncRead + Unpin),
+        at: LogOffset,
+        size: u32,
+    ) -> Result<&[u8], LinkError> {
+        let before = self.bytes.len();
+        if before == 0 {
+            self.start = at;
+        }
+        let expected = self.start.plus(before as u64);
+        if at != expected {
+            return Err(LinkError::FrameMisplaced { at, expected });
+        }
+        if size > MAX_FRAME_BYTES {
+            return Err(LinkError::FrameTooLarge(size));
+        }
+        self.bytes.reserve(size as usize);
+        let mut room = (&mut self.bytes).limit(size as usize);
+        while room.has_remaining_mut() {
+            if heard(input.read_buf(&mut room)).await? == 0 {
+                return Err(LinkError::Closed);
+            }
+        }
+        Ok(&self.bytes[before..])
+    }
+
+    /// Stores the whole records, unless more frames have arrived with which they are written together. Returns true if it did.
+    pub(crate) async fn store_if_due(&mut self, input: &BufReader<impl AsyncRead>) -> Result<bool, LinkError> {
+        if !input.buffer().is_empty() && self.bytes.len() < FRAME_BYTES {
+            return Ok(false);
+        }
+        let store = &self.receiver.store;
+        let mut bytes = std::mem::take(&mut self.bytes).freeze();
+        while !bytes.is_empty()
+            && let taken @ 1.. = store.receive(self.start, &bytes)?
+        {
+            bytes.advance(taken);
+            self.start = self.start.plus(taken as u64);
+        }
+        self.bytes = bytes.into();
+        self.receiver.synced_to(LogOffset(store.end().0.saturating_sub(MAX_UNSYNCED_BYTES))).await;
+        Ok(true)
+    }
+}

@@ -1,0 +1,67 @@
+//! The role that a replica takes from what it hears.
+
+use mq_protocol::group::{GroupState, Replica};
+use mq_protocol::ids::{DirectoryToken, Epoch, GroupVersion, ReplicaId, StartNumber};
+use mq_replica::group::{Membership, Role};
+
+const TOKEN: DirectoryToken = DirectoryToken(7);
+
+/// Reads a state such as `e2 v5 m1 s3`: epoch 2, version 5, replica 1 is the master, and its start number is 3. Without `m`
+/// there is no master. Without `s` the start number is 1. With `s0` the controller has forgotten replica 1.
+fn state(words: &str) -> GroupState {
+    let number = |letter| words.split(' ').find_map(|word| word.strip_prefix(letter)?.parse().ok());
+    let own = Replica { token: TOKEN, start: StartNumber(number('s').unwrap_or(1)), ..Replica::default() };
+    GroupState {
+        epoch: Epoch(number('e').unwrap()),
+        version: GroupVersion(number('v').unwrap()),
+        master: number('m').map(ReplicaId),
+        replicas: (own.start > StartNumber(0)).then_some((ReplicaId(1), own)).into_iter().collect(),
+        ..GroupState::default()
+    }
+}
+
+/// Plays steps to replica 1, whose directory knows epoch 1, and returns what the replica has to do.
+fn play(steps: &str) -> String {
+    let mut membership = Membership::new(TOKEN, Epoch(1));
+    for step in steps.split(", ") {
+        match step.split_once(' ').unwrap_or((step, "")) {
+            ("answer", words) => membership.registered(state(words)),
+            ("news", words) => membership.news(state(words)),
+            ("hears", epoch) => membership.heard_of(epoch.parse().unwrap()),
+            ("resigns", _) => membership.resign(),
+            _ => panic!("no step: {step}"),
+        }
+    }
+    match membership.role() {
+        Role::Lead { epoch } => format!("lead {epoch}"),
+        Role::Follow { epoch, master } => format!("follow {master} in {epoch}"),
+        Role::Wait if membership.registration().is_none() => "register".into(),
+        Role::Wait if membership.is_named_in_vain() => "resign".into(),
+        Role::Wait => "wait".into(),
+    }
+}
+
+#[test]
+fn a_replica_leads_only_an_epoch_that_began_after_its_registration_and_is_not_over() {
+    for (claim, steps, expected) in [
+        ("news does not replace a registration", "news e2 v2 m1", "register"),
+        ("a group without a master waits", "answer e1 v1", "wait"),
+        ("a replica follows the named master", "answer e1 v1 m2", "follow 2 in 1"),
+        ("it leads a new epoch", "answer e1 v1, news e2 v2 m1", "lead 2"),
+        ("also if the news overtakes the answer", "news e2 v2 m1, answer e1 v1", "lead 2"),
+        ("also if a slave has told it of that epoch first", "answer e1 v1, hears 2, news e2 v2 m1", "lead 2"),
+        ("an earlier process may have led the epoch of the answer", "answer e2 v2 m1", "resign"),
+        ("a higher epoch stops a master", "answer e1 v1, news e2 v2 m1, hears 3", "resign"),
+        ("a higher epoch stops a slave", "answer e1 v1 m2, hears 2", "wait"),
+        ("the directory's epoch counts as heard", "answer e0 v1 m2", "wait"),
+        ("a slave turns to the next master", "answer e1 v1 m2, news e2 v2 m3", "follow 3 in 2"),
+        ("old news changes nothing", "answer e1 v1 m2, news e2 v2 m1, news e1 v1 m2", "lead 2"),
+        ("a higher epoch is newer than a higher version", "answer e1 v9 m2, news e2 v1 m3", "follow 3 in 2"),
+        ("a master that resigns registers", "answer e1 v1, news e2 v2 m1, resigns, news e2 v3 m1", "register"),
+        ("another start number ends a registration", "answer e1 v1 m2, news e1 v2 m2 s2", "register"),
+        ("so does an answer that newer news has outdated", "news e1 v2 m2 s2, answer e1 v1 m2", "register"),
+        ("a forgotten replica registers", "answer e1 v1 m2, news e1 v2 m2 s0", "register"),
+    ] {
+        assert_eq!(play(steps), expected, "{claim}");
+    }
+}

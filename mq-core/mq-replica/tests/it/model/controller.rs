@@ -1,0 +1,75 @@
+//! The controller as one real `State`; openraft is trusted to give every name server the same one. Its elections here are
+//! random, because the promises must not depend on whom it takes for alive.
+
+use mq_controller::State;
+use mq_protocol::group::{Decision, GroupCommand, GroupState, Proposal};
+use mq_protocol::ids::ReplicaId;
+
+use super::network::{CONTROLLER, Message, Network, Place, Ticket};
+
+const GROUP: &str = "a";
+
+pub(super) fn place_of(group: &GroupState, id: ReplicaId) -> Place {
+    group.replicas[&id].addresses.clients.parse().unwrap()
+}
+
+#[derive(Default)]
+pub(super) struct Controller {
+    state: State,
+    /// Every state that the group has had.
+    history: Vec<GroupState>,
+    in_sync: Vec<Place>,
+}
+
+impl Controller {
+    /// `None` until the founder has registered.
+    pub(super) fn group(&self) -> Option<&GroupState> {
+        self.history.last()
+    }
+
+    pub(super) fn in_sync(&self) -> &[Place] {
+        &self.in_sync
+    }
+
+    pub(super) fn master(&self) -> Option<Place> {
+        let group = self.group()?;
+        Some(place_of(group, group.master?))
+    }
+
+    pub(super) fn apply(&mut self, command: GroupCommand) -> Decision {
+        let decision = self.state.apply(&Proposal { group: GROUP.into(), command });
+        if let Decision { state: Some(group), refused: None } = &decision {
+            self.in_sync = group.in_sync.iter().map(|id| place_of(group, *id)).collect();
+            self.history.push(group.clone());
+        }
+        decision
+    }
+
+    /// Answers a heartbeat. The name server that answers may be some states behind.
+    pub(super) fn send_news(&self, to: Place, network: &mut Network) {
+        let behind = if network.fails(5) { network.random.usize(1..8) } else { 0 };
+        if let Some(group) = self.history.iter().nth_back(behind) {
+            network.send(CONTROLLER, to, Message::News(group.clone()));
+        }
+    }
+
+    /// Proposes any replica as the master, also one that `State` has to refuse.
+    pub(super) fn propose_election(&self, network: &mut Network) {
+        let Some(group) = self.group() else { return };
+        let to = *network.random.choice(group.replicas.keys()).unwrap();
+        let gone = group.master.filter(|_| network.random.bool());
+        propose(GroupCommand::Elect { version: group.version, to, gone }, network);
+    }
+
+    /// Plays the operator who sets `min` as soon as the in-sync set is large enough.
+    pub(super) fn propose_min(&self, min: usize, network: &mut Network) {
+        if self.group().is_some_and(|group| group.min != min && group.in_sync.len() >= min) {
+            propose(GroupCommand::SetMin { min }, network);
+        }
+    }
+}
+
+fn propose(command: GroupCommand, network: &mut Network) {
+    let ticket = Ticket(network.number());
+    network.send(CONTROLLER, CONTROLLER, Message::Command(ticket, command));
+}

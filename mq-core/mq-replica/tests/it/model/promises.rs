@@ -1,0 +1,107 @@
+//! The promises of a replica group. This file watches the replicas and panics when one breaks a promise. It knows none of the
+//! rules by which they keep them.
+
+use std::collections::BTreeSet;
+use std::ops::AddAssign;
+
+use mq_protocol::ids::{Epoch, LogOffset};
+
+use super::controller::Controller;
+use super::disk::{Disk, Record};
+use super::replica::Replica;
+
+/// What the runs have done. A model in which nothing happens would keep every promise.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    /// Committed records.
+    pub records: u64,
+    pub masters: u64,
+    /// Logs that lost a tail when they met a master.
+    pub cuts: u64,
+    /// Answers of "nothing there".
+    pub answers: u64,
+}
+
+impl AddAssign for Counts {
+    fn add_assign(&mut self, other: Self) {
+        self.records += other.records;
+        self.masters += other.masters;
+        self.cuts += other.cuts;
+        self.answers += other.answers;
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Promises {
+    /// Everything that any replica has ever taken for committed.
+    committed: Vec<Record>,
+    opened: BTreeSet<Epoch>,
+    pub counts: Counts,
+}
+
+impl Promises {
+    pub(super) fn committed(&self) -> LogOffset {
+        LogOffset(self.committed.len() as u64)
+    }
+
+    /// Checks the disks after an event.
+    pub(super) fn check(&mut self, replicas: &[Replica], controller: &Controller) {
+        let before = self.committed.len();
+        for replica in replicas {
+            self.committed_records_never_change(replica);
+        }
+        for place in controller.in_sync() {
+            self.an_in_sync_replica_has_all_committed_records(&replicas[*place]);
+        }
+        if self.committed.len() > before {
+            self.counts.records = self.committed.len() as u64;
+            self.a_commit_has_min_copies(replicas, controller.group().unwrap().min);
+        }
+    }
+
+    fn committed_records_never_change(&mut self, replica: &Replica) {
+        let shown = replica.disk.committed_records();
+        let (known, new) = shown.split_at(shown.len().min(self.committed.len()));
+        assert!(self.committed.starts_with(known), "broken promise: replica {} commits other records", replica.place);
+        self.committed.extend_from_slice(new);
+    }
+
+    /// The controller cannot know of a replaced disk before the replica has registered.
+    fn an_in_sync_replica_has_all_committed_records(&self, replica: &Replica) {
+        let is_kept = self.is_on(&replica.disk) || replica.has_unreported_disk();
+        assert!(is_kept, "broken promise: replica {} is in the in-sync set and lacks committed records", replica.place);
+    }
+
+    /// An acknowledgement may arrive after its disk was replaced.
+    fn a_commit_has_min_copies(&self, replicas: &[Replica], min: usize) {
+        let copies = replicas.iter().filter(|replica| self.is_on(&replica.disk) || replica.has_lost_a_disk()).count();
+        assert!(copies >= min, "broken promise: a record is committed with {copies}, and min is {min}");
+    }
+
+    fn is_on(&self, disk: &Disk) -> bool {
+        disk.durable_records().starts_with(&self.committed)
+    }
+
+    pub(super) fn an_epoch_is_led_once(&mut self, epoch: Epoch) {
+        assert!(self.opened.insert(epoch), "broken promise: a master opens epoch {epoch} again");
+        self.counts.masters += 1;
+    }
+
+    pub(super) fn a_cut_spares_committed_records(&mut self, disk: &Disk, at: LogOffset) {
+        assert!(
+            at >= disk.committed,
+            "broken promise: a slave cuts at {at}, below its committed mark {}",
+            disk.committed
+        );
+        self.counts.cuts += u64::from(at < disk.end());
+    }
+
+    /// A master that answers "nothing there" has to show all that was `committed_before` the question.
+    pub(super) fn an_answer_is_not_stale(&mut self, shown: LogOffset, committed_before: LogOffset) {
+        assert!(
+            shown >= committed_before,
+            "broken promise: a master finds nothing after {shown} of {committed_before} records"
+        );
+        self.counts.answers += 1;
+    }
+}

@@ -1,0 +1,160 @@
+//! A replica's machine: its disk, the process that may run on it, and what events and packets do to the two.
+
+use std::time::Duration;
+
+use mq_protocol::ids::{DirectoryToken, LogOffset};
+
+use super::disk::Disk;
+use super::master::Master;
+use super::network::{Frame, Message, Network, Packet, Place, Socket, Ticket};
+use super::process::Process;
+use super::promises::Promises;
+
+pub(super) struct Replica {
+    pub place: Place,
+    pub disk: Disk,
+    pub process: Option<Process>,
+    /// The disk does not sync before this time.
+    pub hangs_until: Duration,
+    /// The disk as it was at an earlier crash.
+    image: Option<Disk>,
+    /// A registration with a higher ticket comes from the present disk. `None`: that disk is the first one.
+    replaced: Option<Ticket>,
+    /// The controller has taken a registration from the present disk.
+    is_reported: bool,
+}
+
+impl Replica {
+    pub(super) fn new(place: Place, disk: Disk) -> Self {
+        Self { place, disk, process: None, hangs_until: Duration::ZERO, image: None, replaced: None, is_reported: true }
+    }
+
+    pub(super) fn start(&mut self) {
+        self.process.get_or_insert_with(|| Process::start(self.place, &self.disk));
+    }
+
+    pub(super) fn advance(&mut self, network: &mut Network, promises: &mut Promises) {
+        if let Some(process) = &mut self.process {
+            process.advance(&mut self.disk, network, promises);
+        }
+    }
+
+    pub(super) fn tick(&mut self, network: &mut Network) {
+        if let Some(process) = &mut self.process {
+            process.tick(&self.disk, network);
+        }
+    }
+
+    fn master(&mut self) -> Option<&mut Master> {
+        self.process.as_mut()?.master.as_mut()
+    }
+
+    pub(super) fn append(&mut self, network: &mut Network) {
+        if self.master().is_some() {
+            self.disk.append(&[network.number()]);
+        }
+    }
+
+    pub(super) fn ask(&mut self, committed_before: LogOffset) {
+        if let Some(master) = self.master() {
+            master.ask(committed_before);
+        }
+    }
+
+    pub(super) fn step_down(&mut self, network: &mut Network) {
+        if let Some(process) = self.process.as_mut().filter(|process| process.master.is_some()) {
+            process.step_down(network);
+        }
+    }
+
+    pub(super) fn sync(&mut self, network: &mut Network) {
+        if self.hangs_until <= network.now && self.disk.durable < self.disk.end() {
+            self.disk.sync();
+            if let Some(slave) = self.process.as_ref().and_then(|process| process.slave.as_ref()) {
+                slave.acknowledge(&self.disk, network);
+            }
+        }
+    }
+
+    pub(super) fn receive(&mut self, packet: Packet, network: &mut Network, promises: &mut Promises) {
+        let Some(process) = &mut self.process else { return };
+        match packet.message {
+            Message::Command(..) => unreachable!("commands go to the controller"),
+            Message::Answer(ticket, decision) => process.answered(ticket, decision),
+            Message::News(group) => process.news(group),
+            Message::Frame { connection, frame } => {
+                let socket = Socket { own: self.place, peer: packet.from, connection };
+                match (frame, &mut process.master, &mut process.slave) {
+                    (Frame::Hello(hello), ..) => process.greeted(socket, &hello, &self.disk, network),
+                    (Frame::OtherEpoch(epoch), ..) => process.heard_of(epoch),
+                    (Frame::Closed, ..) => process.closed(socket, network.now),
+                    (Frame::Acknowledged { durable, round }, Some(master), _) => {
+                        master.heard(socket, durable, round, network)
+                    }
+                    (frame, _, Some(slave)) if slave.socket == socket => {
+                        slave.receive(frame, &mut self.disk, network, promises);
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Ends one connection. The other side learns of it after all that is on its way.
+    pub(super) fn disconnect(&mut self, network: &mut Network) {
+        let Some(process) = &mut self.process else { return };
+        if let Some(socket) = network.random.choice(process.sockets()) {
+            process.closed(socket, network.now);
+            network.write(socket, Frame::Closed);
+        }
+    }
+
+    /// The other replicas may see the connections end, or only hear nothing more.
+    pub(super) fn crash(&mut self, network: &mut Network) {
+        if let Some(mut process) = self.process.take().filter(|_| network.random.bool()) {
+            process.close_all(network);
+        }
+        self.disk.lose_power(&mut network.random);
+        if self.image.is_none() && !self.disk.founds {
+            self.image = Some(self.disk.clone());
+        }
+    }
+
+    /// Empties the whole directory, or only the log.
+    pub(super) fn empty_disk(&mut self, network: &mut Network) {
+        let mut disk = Disk::empty(DirectoryToken(network.number()));
+        if network.random.bool() {
+            disk.token = self.disk.token;
+            disk.epochs = self.disk.epochs.clone();
+        }
+        self.replace_disk(disk, network);
+    }
+
+    pub(super) fn restore_image(&mut self, network: &mut Network) {
+        if let Some(image) = self.image.take() {
+            self.replace_disk(image, network);
+        }
+    }
+
+    fn replace_disk(&mut self, disk: Disk, network: &mut Network) {
+        self.crash(network);
+        self.disk = disk;
+        self.replaced = Some(Ticket(network.number()));
+        self.is_reported = false;
+    }
+
+    pub(super) fn has_lost_a_disk(&self) -> bool {
+        self.replaced.is_some()
+    }
+
+    pub(super) fn has_unreported_disk(&self) -> bool {
+        !self.is_reported
+    }
+
+    /// Notes that the controller takes a registration. Returns true if that is the first one from a replaced disk.
+    pub(super) fn reports_disk(&mut self, registration: Ticket) -> bool {
+        let is_first = !self.is_reported && Some(registration) > self.replaced;
+        self.is_reported |= is_first;
+        is_first
+    }
+}

@@ -1,0 +1,220 @@
+//! `mq admin cluster`: its verbs, and those that change or verify a replica group.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::{Args, Subcommand};
+use mq_client::{Admin, LogDifference};
+use mq_protocol::group::{GroupCommand, GroupReport, GroupState, LogRange, ReplicaStatus};
+use mq_protocol::ids::ReplicaId;
+
+use super::group_status::listed;
+use super::{Confirmation, Sheet, brokers, replicas, sending};
+
+/// How long `transfer` waits. A hand-over takes less than a second, unless the disks are very slow.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ClusterVerb {
+    /// Lists every broker with its version, messages per second, and messages of today and yesterday.
+    List,
+    /// Shows masters and slaves: their roles, how much of the log each has, and which are in sync.
+    Status {
+        /// Ask also the replica at this address, which the name servers may not know. Can be repeated.
+        #[arg(long, value_name = "ADDRESS")]
+        replica: Vec<String>,
+    },
+    /// Sends messages to each broker and measures how long that takes.
+    Latency {
+        /// Messages to each broker.
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+        count: u32,
+    },
+    /// Has the master of a replica group hand over, and waits until the new master leads.
+    Transfer {
+        /// The new master's id [default: any other replica that is in sync].
+        id: Option<ReplicaId>,
+        #[command(flatten)]
+        group: WhichGroup,
+    },
+    /// Changes what the controller demands of a replica group.
+    #[command(subcommand)]
+    Set(GroupSetting),
+    /// Removes a replica that does not run from its group.
+    Forget {
+        id: ReplicaId,
+        #[command(flatten)]
+        group: WhichGroup,
+    },
+    /// Makes a replica the master that is not in sync, and gives up the messages that it lacks.
+    AcceptLoss {
+        id: ReplicaId,
+        #[command(flatten)]
+        group: WhichGroup,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Compares the logs of a group's replicas by their checksums. Fails if they differ, or if a replica does not answer.
+    Verify {
+        #[command(flatten)]
+        group: WhichGroup,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum GroupSetting {
+    /// Sets how many replicas must have a message before it is acknowledged.
+    Min {
+        count: usize,
+        #[command(flatten)]
+        group: WhichGroup,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct WhichGroup {
+    /// The broker name of the replica group [default: the only one].
+    #[arg(long)]
+    broker: Option<String>,
+}
+
+impl WhichGroup {
+    async fn find(&self, admin: &Admin) -> Result<(String, GroupReport)> {
+        let controller = admin.controller().await?;
+        let (name, group) = controller.group(self.broker.as_deref())?;
+        Ok((name.to_owned(), group.clone()))
+    }
+}
+
+impl ClusterVerb {
+    pub(super) fn writes(&self) -> bool {
+        matches!(self, Self::Transfer { .. } | Self::Set(_) | Self::Forget { .. } | Self::AcceptLoss { .. })
+    }
+}
+
+pub(super) async fn cluster(admin: &Admin, verb: &ClusterVerb) -> Result<Sheet> {
+    match verb {
+        ClusterVerb::List => brokers::clusters(admin).await,
+        ClusterVerb::Status { replica } => replicas::status(admin, replica).await,
+        ClusterVerb::Latency { count } => sending::latency(admin, *count).await,
+        ClusterVerb::Transfer { id, group } => transfer(admin, group, *id).await,
+        ClusterVerb::Set(GroupSetting::Min { count, group }) => set_min(admin, group, *count).await,
+        ClusterVerb::Forget { id, group } => forget(admin, group, *id).await,
+        ClusterVerb::AcceptLoss { id, group, confirmation } => accept_loss(admin, group, *id, confirmation).await,
+        ClusterVerb::Verify { group } => verify(admin, group).await,
+    }
+}
+
+async fn transfer(admin: &Admin, which: &WhichGroup, to: Option<ReplicaId>) -> Result<Sheet> {
+    let (name, GroupReport { state, alive, .. }) = which.find(admin).await?;
+    let other = state.in_sync.intersection(&alive).copied().find(|id| state.master != Some(*id));
+    let to = to
+        .or(other)
+        .with_context(|| format!("no other replica of {name} runs and is in sync, so none can take over"))?;
+    address_of(&name, &state, to)?;
+    ensure!(alive.contains(&to), "replica {to} of {name} does not run, so it cannot take over; start it");
+    if state.master == Some(to) {
+        return Ok(Sheet::done(format!("replica {to} is the master of {name} already")));
+    }
+    let state = admin.transfer(&name, to, TRANSFER_WITHIN).await?;
+    Ok(Sheet::done(format!("replica {to} is the master of {name} in epoch {}", state.epoch)))
+}
+
+async fn set_min(admin: &Admin, which: &WhichGroup, min: usize) -> Result<Sheet> {
+    let (name, _) = which.find(admin).await?;
+    let state = admin.change_group(&name, GroupCommand::SetMin { min }).await?;
+    let consequence = match min {
+        1 => "a master that is left alone acknowledges messages that have one copy",
+        _ if min >= state.replicas.len() => "sends stop while any replica is away",
+        _ => "sends stop while fewer replicas are in sync",
+    };
+    Ok(Sheet::done(format!("min of {name} is {min}: {consequence}")))
+}
+
+async fn forget(admin: &Admin, which: &WhichGroup, id: ReplicaId) -> Result<Sheet> {
+    let (name, _) = which.find(admin).await?;
+    let state = admin.change_group(&name, GroupCommand::Forget { id }).await?;
+    Ok(Sheet::done(format!("replica {id} is forgotten; the replicas of {name} are {}", listed(state.replicas.keys()))))
+}
+
+async fn accept_loss(admin: &Admin, which: &WhichGroup, to: ReplicaId, confirmation: &Confirmation) -> Result<Sheet> {
+    let (name, GroupReport { state, alive, .. }) = which.find(admin).await?;
+    let address = address_of(&name, &state, to)?;
+    ensure!(
+        !state.in_sync.contains(&to),
+        "replica {to} of {name} is in sync, so it can lead without a loss; nothing was done"
+    );
+    if let Some(complete) = state.in_sync.intersection(&alive).next() {
+        bail!(
+            "replica {complete} of {name} runs and has every acknowledged message, so no loss is needed; nothing was done"
+        );
+    }
+    let status =
+        admin.replica_status(address).await.with_context(|| format!("replica {to} has to run to become the master"))?;
+    let loss = loss(&state, &status);
+    confirmation.wait_for(&format!("Replica {to} becomes the master of {name}. {loss}"), &name)?;
+    let state = admin.change_group(&name, GroupCommand::AcceptLoss { version: state.version, to }).await?;
+    let mut text = format!("replica {to} is elected as the master of {name} in epoch {}. {loss}", state.epoch);
+    if state.min > 1 {
+        text += &format!(". Sends wait until {} replicas are in sync, or for `mq admin cluster set min 1`", state.min);
+    }
+    Ok(Sheet::done(text))
+}
+
+/// Says what is given up if the replica with this status leads.
+fn loss(state: &GroupState, status: &ReplicaStatus) -> String {
+    let mut text = format!(
+        "Its log ends at {}. All that was acknowledged after that is lost for good: messages, half messages of committed \
+         transactions, verdicts and consumer offsets. New messages get the queue offsets of the lost ones, so restart the consumers",
+        status.end
+    );
+    if !state.in_sync.is_empty() {
+        text += &format!(
+            ". Empty the directory of each replica that was in sync ({}) before it starts again",
+            listed(&state.in_sync)
+        );
+    }
+    text
+}
+
+fn address_of<'s>(name: &str, state: &'s GroupState, id: ReplicaId) -> Result<&'s str> {
+    let missing = || format!("{name} has no replica {id}; its replicas are {}", listed(state.replicas.keys()));
+    Ok(&state.replicas.get(&id).with_context(missing)?.addresses.clients)
+}
+
+async fn verify(admin: &Admin, which: &WhichGroup) -> Result<Sheet> {
+    let (name, GroupReport { state, .. }) = which.find(admin).await?;
+    let addresses: Vec<String> = state.replicas.values().map(|replica| replica.addresses.clients.clone()).collect();
+    let mut statuses = Vec::new();
+    for (id, status) in state.replicas.keys().zip(admin.replica_statuses(&addresses).await) {
+        statuses.push(
+            status.with_context(|| format!("nothing is compared, because replica {id} of {name} does not answer"))?,
+        );
+    }
+    ensure!(statuses.len() > 1, "{name} has one replica, so there is nothing to compare");
+    let range = common_range(&statuses);
+    ensure!(
+        range.from < range.to,
+        "the replicas of {name} have no committed byte in common yet; wait until all are in sync"
+    );
+    if let Some(LogDifference { range, checksums }) = admin.compare_logs(&addresses, range).await? {
+        let sums = state.replicas.keys().zip(checksums).map(|(id, sum)| format!("replica {id} has {:08x}", sum.crc32));
+        bail!(
+            "the logs of {name} differ first between offsets {} and {}: {}. Stop the replica that differs from the others, \
+             check it with `mq store verify`, and start it with an empty directory",
+            range.from,
+            range.to,
+            sums.collect::<Vec<_>>().join(", ")
+        );
+    }
+    let ids = listed(state.replicas.keys());
+    Ok(Sheet::done(format!("replicas {ids} of {name} have the same log from offset {} to {}", range.from, range.to)))
+}
+
+/// The committed bytes that all of these replicas have.
+fn common_range(statuses: &[ReplicaStatus]) -> LogRange {
+    LogRange {
+        from: statuses.iter().map(|status| status.min).max().unwrap_or_default(),
+        to: statuses.iter().map(|status| status.committed.min(status.durable)).min().unwrap_or_default(),
+    }
+}

@@ -1,0 +1,162 @@
+//! The part of `mq admin cluster status` about replica groups. It joins what the controller has decided with what each replica
+//! says, and shows the replicas also without a controller.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mq_client::{Admin, ClientError};
+use mq_protocol::group::{GroupReport, Groups, ReplicaRole, ReplicaStatus};
+use mq_protocol::ids::ReplicaId;
+use serde_json::Value;
+
+/// The columns that only replica groups have. They follow those of master and slaves.
+pub(super) const COLUMNS: [&str; 4] = ["epoch", "log epoch", "min", "controller"];
+
+/// One replica group, as far as it answers.
+#[derive(Default)]
+pub(super) struct Group {
+    /// `None`: the controller has no leader, or does not know the group.
+    report: Option<GroupReport>,
+    members: Vec<Member>,
+}
+
+struct Member {
+    id: Option<ReplicaId>,
+    address: String,
+    status: Result<ReplicaStatus, ClientError>,
+}
+
+/// Asks the replicas of the controller's groups, and those at the `other` addresses. Returns the groups by broker name, and the
+/// errors of other addresses.
+pub(super) async fn gather(
+    admin: &Admin,
+    reports: Groups,
+    mut other: BTreeSet<String>,
+) -> (BTreeMap<String, Group>, BTreeMap<String, ClientError>) {
+    let mut known = BTreeMap::new();
+    let mut groups: BTreeMap<String, Group> = BTreeMap::new();
+    for (name, report) in reports {
+        known.extend(report.state.replicas.iter().map(|(id, it)| (it.addresses.clients.clone(), (name.clone(), *id))));
+        groups.entry(name).or_default().report = Some(report);
+    }
+    other.extend(known.keys().cloned());
+    let addresses: Vec<String> = other.into_iter().collect();
+    let statuses = admin.replica_statuses(&addresses).await;
+    let mut errors = BTreeMap::new();
+    for (address, status) in addresses.into_iter().zip(statuses) {
+        let (name, id) = match (known.remove(&address), &status) {
+            (Some((name, id)), _) => (name, Some(id)),
+            (None, Ok(status)) => (status.group.clone(), status.id),
+            (None, Err(error)) => {
+                errors.insert(address, error.clone());
+                continue;
+            }
+        };
+        groups.entry(name).or_default().members.push(Member { id, address, status });
+    }
+    groups.values_mut().for_each(|group| group.members.sort_by_key(|member| member.id));
+    (groups, errors)
+}
+
+impl Group {
+    /// Returns a row for each replica. `controller` is the address of the controller's leader.
+    pub(super) fn rows(&self, name: &str, controller: Option<&str>) -> Vec<Vec<Value>> {
+        let master = self.master();
+        let row = |member: &Member| {
+            let status = member.status.as_ref().ok();
+            let number = |pick: fn(&ReplicaStatus) -> u64| Value::from(status.map(pick));
+            let slave = status.filter(|status| !matches!(status.role, ReplicaRole::Master | ReplicaRole::Elected));
+            let progress = master.zip(member.id).and_then(|(master, id)| master.slaves.get(&id));
+            let has = progress.map(|progress| progress.acknowledged).or(slave.map(|slave| slave.durable));
+            vec![
+                name.into(),
+                member.id.map(|id| id.0).into(),
+                member.address.as_str().into(),
+                status.map(|status| role(status.role)).into(),
+                self.state_of(member).into(),
+                number(|status| status.end.0),
+                number(|status| status.durable.0),
+                number(|status| status.committed.0),
+                master.zip(has).map(|(master, has)| master.end.0.saturating_sub(has.0)).into(),
+                progress.map(|progress| progress.lag_ms).into(),
+                status.map(|status| status.release.as_str()).into(),
+                number(|status| status.epoch.0),
+                number(|status| status.epochs.last().map_or(0, |last| last.epoch.0)),
+                self.report.as_ref().map(|report| report.state.min).into(),
+                controller.into(),
+            ]
+        };
+        self.members.iter().map(row).collect()
+    }
+
+    /// The replica that leads the newest epoch by its own word.
+    fn master(&self) -> Option<&ReplicaStatus> {
+        let statuses = self.members.iter().filter_map(|member| member.status.as_ref().ok());
+        statuses.filter(|it| matches!(it.role, ReplicaRole::Master | ReplicaRole::Elected)).max_by_key(|it| it.epoch)
+    }
+
+    /// Says whether a replica is in the in-sync set, or why not.
+    fn state_of(&self, member: &Member) -> &'static str {
+        let Some((report, id)) = self.report.as_ref().zip(member.id) else { return "unknown" };
+        let is_connected = self.master().is_some_and(|master| master.slaves.contains_key(&id));
+        match (report.state.in_sync.contains(&id), member.status.is_ok()) {
+            (true, true) => "in sync",
+            (true, false) => "in sync, no answer",
+            (false, false) => "no answer",
+            (false, true) if is_connected => "catching up",
+            (false, true) => "not connected",
+        }
+    }
+
+    /// Returns a summary of the group, and what is wrong with it.
+    pub(super) fn remarks(&self, name: &str, has_controller: bool) -> Vec<String> {
+        let mut remarks = match &self.report {
+            Some(report) => summary(name, report),
+            None if has_controller => vec![format!(
+                "the controller does not know {name}, so nobody can take over: run `mq cluster init` on the replica with the \
+                 highest log epoch and end (docs/OPERATIONS.md)"
+            )],
+            None => Vec::new(),
+        };
+        for Member { id, address, status } in &self.members {
+            let problem = status.as_ref().map_or_else(|error| Some(error.to_string()), |status| status.problem.clone());
+            let who = id.map_or_else(|| address.clone(), |id| id.to_string());
+            remarks.extend(problem.map(|problem| format!("{name} {who}: {problem}")));
+        }
+        remarks
+    }
+}
+
+fn summary(name: &str, GroupReport { state, alive, .. }: &GroupReport) -> Vec<String> {
+    let in_sync = listed(&state.in_sync);
+    let master = state.master.map_or_else(|| "no master".to_owned(), |id| format!("master {id}"));
+    let complete = state.in_sync.intersection(alive).count();
+    let warning = match complete {
+        0 => Some(format!(
+            "no replica of {name} runs that is in sync, so it takes no messages: start one. If their disks are lost, see \
+             `mq admin cluster accept-loss`"
+        )),
+        _ if complete < state.min => Some(format!(
+            "{name} takes no messages until {} replicas run and are in sync: start another, or see `mq admin cluster set min`",
+            state.min
+        )),
+        1 => Some(format!("new messages of {name} have one copy")),
+        _ => None,
+    };
+    let line = format!("{name}: epoch {}, {master}, in sync {in_sync}, min {}", state.epoch, state.min);
+    [line].into_iter().chain(warning).collect()
+}
+
+fn role(role: ReplicaRole) -> &'static str {
+    match role {
+        ReplicaRole::Waiting => "WAITING",
+        ReplicaRole::Slave => "SLAVE",
+        ReplicaRole::Elected => "ELECTED",
+        ReplicaRole::Master => "MASTER",
+    }
+}
+
+/// Writes ids as `1, 2, 3`.
+pub(super) fn listed<'i>(ids: impl IntoIterator<Item = &'i ReplicaId>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(ToString::to_string).collect();
+    if ids.is_empty() { "none".into() } else { ids.join(", ") }
+}

@@ -1,0 +1,208 @@
+//! The ports, directories and command lines of the nodes on one machine.
+//!
+//! ```text
+//! STORE/nodes.json          the ports; the file also says that the group is founded
+//! STORE/node1/broker.conf   the user's settings and this node's, written at each start
+//! STORE/node1/store/        the replica
+//! STORE/node1/controller/   the name server's part of the controller
+//! ```
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{ErrorKind, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use mq_broker::BrokerConfig;
+use serde::{Deserialize, Serialize};
+
+use super::child::Server;
+use crate::arguments::UpOptions;
+use crate::parts::dialable;
+
+pub(super) const PORTS_FILE: &str = "nodes.json";
+/// The group's name unless the user gives one. A broker's default is the host's name, which may differ at the next start.
+const BROKER_NAME: &str = "broker-a";
+/// The distance between the ports of two replicas. Each also takes the ports two below and one above its own.
+const REPLICA_DISTANCE: u16 = 10;
+/// Free ports come from here. Outgoing connections use higher ones, and could take the port of a server that restarts.
+const FREE_PORTS: Range<u16> = 20_000..32_000;
+/// The distance between two free ports, which leaves room for those beside a replica's.
+const FREE_DISTANCE: usize = 4;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Ports {
+    name_servers: Vec<u16>,
+    replicas: Vec<u16>,
+}
+
+pub(super) struct Layout {
+    root: PathBuf,
+    ip: IpAddr,
+    ports: Ports,
+    metrics_port: u16,
+    is_insecure: bool,
+    pub(super) is_first_use: bool,
+    _free: FreePorts,
+}
+
+impl Layout {
+    pub(super) fn of(config: &BrokerConfig, options: &UpOptions) -> Result<Self> {
+        let root = config.store_root.clone();
+        ensure!(
+            !root.join("commitlog").exists(),
+            "{} holds a single broker: choose another --store, or convert it as docs/OPERATIONS.md says",
+            root.display()
+        );
+        let ip = config.bind_address.resolve().with_context(|| format!("cannot listen on {}", config.bind_address))?;
+        let saved = read_ports(&root.join(PORTS_FILE))?;
+        let is_first_use = saved.is_none();
+        let saved = saved.unwrap_or_default();
+        let mut free = FreePorts { ip, claims: Vec::new() };
+        let mut choose = |first: u16, distance: u16, saved: &[u16]| match first {
+            0 if saved.is_empty() => free.take(options.nodes),
+            0 => Ok(free.keep(saved)),
+            _ => counted_from(first, distance, options.nodes),
+        };
+        let name_servers = choose(options.namesrv_port, 1, &saved.name_servers)?;
+        let replicas = choose(config.listen_port, REPLICA_DISTANCE, &saved.replicas)?;
+        ensure!(
+            is_first_use || (name_servers == saved.name_servers && name_servers.len() == options.nodes),
+            "the controller in {} has its name servers on the ports {:?}: pass --nodes {} and --namesrv-port 0",
+            root.display(),
+            saved.name_servers,
+            saved.name_servers.len()
+        );
+        let ports = Ports { name_servers, replicas };
+        let is_insecure = options.exposure.insecure;
+        Ok(Self { root, ip, ports, metrics_port: config.metrics_port, is_insecure, is_first_use, _free: free })
+    }
+
+    pub(super) fn save(&self) -> Result<()> {
+        let path = self.root.join(PORTS_FILE);
+        let saved = || -> Result<()> {
+            let mut file = tempfile::NamedTempFile::new_in(&self.root)?;
+            file.write_all(&serde_json::to_vec(&self.ports)?)?;
+            file.as_file().sync_all()?;
+            file.persist(&path)?;
+            Ok(fs::File::open(&self.root)?.sync_all()?)
+        };
+        saved().with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Writes each node's `broker.conf`: the user's file, and after it the lines that make the node a replica. Returns the
+    /// broker name.
+    pub(super) fn write_configurations(&self, users: Option<&Path>) -> Result<String> {
+        let users = users.map(fs::read_to_string).transpose()?.unwrap_or_default();
+        let mut named = BrokerConfig { broker_name: BROKER_NAME.into(), ..BrokerConfig::default() };
+        named.apply(&users)?;
+        for (node, port) in (0..).zip(&self.ports.replicas) {
+            let metrics = if self.metrics_port == 0 { 0 } else { self.metrics_port.saturating_add(node) };
+            let text = format!(
+                "# `mq up --nodes` writes this file at each start.\nbrokerName={BROKER_NAME}\n{users}\n\n\
+                 enableControllerMode=true\nlistenPort={port}\nhaListenPort={}\nmetricsPromExporterPort={metrics}\n",
+                port.saturating_add(1)
+            );
+            let directory = self.directory(node.into());
+            let written = fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join("broker.conf"), text));
+            written.with_context(|| format!("cannot write into {}", directory.display()))?;
+        }
+        Ok(named.broker_name)
+    }
+
+    /// The name servers in the form of `NAMESRV_ADDR`.
+    pub(super) fn name_servers(&self) -> String {
+        self.ports.name_servers.iter().map(|port| self.address(*port)).collect::<Vec<_>>().join(";")
+    }
+
+    pub(super) fn each(&self, server: fn(&Self, usize) -> Server) -> Vec<Server> {
+        (0..self.ports.replicas.len()).map(|node| server(self, node)).collect()
+    }
+
+    pub(super) fn name_server(&self, node: usize) -> Server {
+        let port = self.ports.name_servers[node];
+        let words =
+            ["namesrv", "--bind", &self.ip.to_string(), "--port", &port.to_string(), "--peers", &self.name_servers()];
+        let directory = self.directory(node);
+        let mut arguments = self.arguments(&words);
+        arguments.extend(["--controller".into(), directory.join("controller").into()]);
+        arguments.extend(["--kv-config".into(), directory.join("kvConfig.json").into()]);
+        Server { name: format!("namesrv {}", node + 1), address: self.address(port), arguments }
+    }
+
+    pub(super) fn replica(&self, node: usize) -> Server {
+        let mut arguments = self.arguments(&["broker", "--namesrv", &self.name_servers()]);
+        arguments.extend(self.store_arguments(node));
+        Server { name: format!("broker {}", node + 1), address: self.address(self.ports.replicas[node]), arguments }
+    }
+
+    pub(super) fn store_arguments(&self, node: usize) -> [OsString; 4] {
+        let directory = self.directory(node);
+        ["--config".into(), directory.join("broker.conf").into(), "--store".into(), directory.join("store").into()]
+    }
+
+    fn arguments(&self, words: &[&str]) -> Vec<OsString> {
+        words.iter().copied().chain(self.is_insecure.then_some("--insecure")).map(Into::into).collect()
+    }
+
+    fn directory(&self, node: usize) -> PathBuf {
+        self.root.join(format!("node{}", node + 1))
+    }
+
+    fn address(&self, port: u16) -> String {
+        dialable(SocketAddr::new(self.ip, port)).to_string()
+    }
+}
+
+/// Returns `None` if the directory has no group yet.
+fn read_ports(path: &Path) -> Result<Option<Ports>> {
+    let ports = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)),
+    };
+    ports.map(Some).with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn counted_from(first: u16, distance: u16, count: usize) -> Result<Vec<u16>> {
+    let ports: Vec<u16> = (first..u16::MAX).step_by(distance.into()).take(count).collect();
+    ensure!(ports.len() == count, "{count} nodes need ports above {first}; choose a lower port");
+    Ok(ports)
+}
+
+/// Ports for the children, who must know each other's before they start. A port is claimed by binding the UDP port of its
+/// number. So another `mq up --nodes` or a shop leaves it alone while its server does not listen.
+struct FreePorts {
+    ip: IpAddr,
+    claims: Vec<UdpSocket>,
+}
+
+impl FreePorts {
+    fn take(&mut self, count: usize) -> Result<Vec<u16>> {
+        let all = FREE_PORTS.step_by(FREE_DISTANCE);
+        let skipped = std::process::id() as usize % all.len();
+        let tried = all.clone().skip(skipped).chain(all.take(skipped));
+        let ip = self.ip;
+        let is_unused = |port: u16| [port, port + 1].into_iter().all(|port| TcpListener::bind((ip, port)).is_ok());
+        let ports: Vec<u16> = tried.filter(|port| self.claim(*port) && is_unused(*port)).take(count).collect();
+        ensure!(
+            ports.len() == count,
+            "{ip} has no {count} free ports in {FREE_PORTS:?}; pass --port and --namesrv-port"
+        );
+        Ok(ports)
+    }
+
+    /// Takes the ports of an earlier start again. If one is in use, its server says so.
+    fn keep(&mut self, ports: &[u16]) -> Vec<u16> {
+        for port in ports {
+            self.claim(*port);
+        }
+        ports.to_vec()
+    }
+
+    fn claim(&mut self, port: u16) -> bool {
+        UdpSocket::bind((self.ip, port)).map(|claim| self.claims.push(claim)).is_ok()
+    }
+}

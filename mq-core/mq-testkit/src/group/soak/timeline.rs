@@ -1,0 +1,116 @@
+//! Checks that each queue behaved like one list on one machine, whichever replica a client asked: no offset is given twice, and a
+//! request sees everything that was answered before it began. It knows neither messages nor faults.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// What an answer told a client about a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fact {
+    /// The message of this request got this offset.
+    Stored(u64),
+    /// A message is at this offset: a pull found it, or its commit was acknowledged.
+    Exists(u64),
+    /// The queue ends here.
+    Ends(u64),
+}
+
+/// A request that was answered. Its times count from the start of the load.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Event {
+    pub(super) queue: u32,
+    pub(super) began: Duration,
+    pub(super) ended: Duration,
+    pub(super) fact: Fact,
+}
+
+impl Fact {
+    /// The least length of the queue after the answer.
+    fn length_after(self) -> u64 {
+        match self {
+            Self::Stored(offset) | Self::Exists(offset) => offset + 1,
+            Self::Ends(end) => end,
+        }
+    }
+
+    /// The length of the queue at one moment while the request was in flight.
+    fn length_found(self) -> Option<u64> {
+        match self {
+            Self::Stored(length) | Self::Ends(length) => Some(length),
+            Self::Exists(_) => None,
+        }
+    }
+}
+
+pub(super) fn violations(events: &[Event]) -> Vec<String> {
+    let mut queues: BTreeMap<u32, Vec<Event>> = BTreeMap::new();
+    for event in events {
+        queues.entry(event.queue).or_default().push(*event);
+    }
+    queues.into_values().flat_map(|events| [offsets_given_twice(&events), stale_answers(events)].concat()).collect()
+}
+
+fn offsets_given_twice(events: &[Event]) -> Vec<String> {
+    let mut given = BTreeMap::new();
+    let twice = |event: &Event| {
+        let Fact::Stored(offset) = event.fact else { return None };
+        given.insert(offset, *event).map(|other| format!("an offset was given twice: {other:?} and {event:?}"))
+    };
+    events.iter().filter_map(twice).collect()
+}
+
+fn stale_answers(mut events: Vec<Event>) -> Vec<String> {
+    events.sort_by_key(|event| event.ended);
+    // For each event, the one that proved the longest queue up to its end.
+    let mut longest: Vec<&Event> = Vec::with_capacity(events.len());
+    for event in &events {
+        let earlier = longest.last().filter(|earlier| earlier.fact.length_after() >= event.fact.length_after());
+        longest.push(earlier.copied().unwrap_or(event));
+    }
+    let stale = |event: &Event| {
+        let earlier = longest[..events.partition_point(|earlier| earlier.ended < event.began)].last()?;
+        let is_stale = event.fact.length_found()? < earlier.fact.length_after();
+        is_stale.then(|| format!("an answer is stale: {event:?} began after {earlier:?}"))
+    };
+    events.iter().filter_map(stale).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Fact::{Ends, Exists, Stored};
+    use super::*;
+
+    const TWICE: &str = "an offset was given twice";
+    const STALE: &str = "an answer is stale";
+
+    /// A queue, the begin and the end of a request in seconds, and its answer.
+    type Request = (u32, u64, u64, Fact);
+
+    const CASES: &[(&str, &[Request], &[&str])] = &[
+        ("one after the other", &[(0, 0, 1, Stored(0)), (0, 2, 3, Stored(1)), (0, 4, 5, Ends(2))], &[]),
+        ("sends that overlap take any order", &[(0, 0, 3, Stored(1)), (0, 1, 4, Stored(0))], &[]),
+        ("a read beside a send may miss it", &[(0, 0, 2, Stored(0)), (0, 1, 3, Ends(0))], &[]),
+        ("an old message may be read late", &[(0, 0, 1, Stored(5)), (0, 2, 3, Exists(0))], &[]),
+        ("queues do not affect each other", &[(0, 0, 1, Stored(0)), (1, 2, 3, Ends(0)), (1, 4, 5, Stored(0))], &[]),
+        ("two masters give one offset", &[(0, 0, 2, Stored(7)), (0, 1, 3, Stored(7))], &[TWICE]),
+        ("a new master gives an offset again", &[(0, 0, 1, Stored(7)), (0, 2, 3, Stored(7))], &[TWICE, STALE]),
+        ("a later send gets a smaller offset", &[(0, 2, 3, Stored(4)), (0, 0, 1, Stored(5))], &[STALE]),
+        ("an old master misses a message", &[(0, 0, 1, Stored(5)), (0, 2, 3, Ends(5))], &[STALE]),
+        ("an end goes back", &[(0, 0, 1, Ends(6)), (0, 2, 3, Ends(5))], &[STALE]),
+        ("a message that was read is replaced", &[(0, 0, 1, Exists(5)), (0, 2, 3, Stored(5))], &[STALE]),
+        ("a slow answer hides nothing", &[(0, 1, 2, Stored(5)), (0, 0, 3, Stored(1)), (0, 4, 5, Ends(3))], &[STALE]),
+    ];
+
+    #[test]
+    fn the_checker_accepts_what_one_list_could_answer_and_names_everything_else() {
+        for (name, requests, expected) in CASES {
+            let event = |&(queue, began, ended, fact): &Request| {
+                let [began, ended] = [began, ended].map(Duration::from_secs);
+                Event { queue, began, ended, fact }
+            };
+            let found = violations(&requests.iter().map(event).collect::<Vec<_>>());
+            let kinds: Vec<_> = found.iter().filter_map(|violation| violation.split(':').next()).collect();
+            assert_eq!(kinds, *expected, "{name}");
+        }
+    }
+}

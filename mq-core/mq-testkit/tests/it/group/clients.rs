@@ -1,0 +1,143 @@
+//! What our client and the official Java client see of a group with one broker name while its processes are killed or restarted.
+
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use mq_bench::goals::median;
+use mq_protocol::body::{self, TxnPage, TxnQuery};
+use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_testkit::group::senders::{JavaClient, JavaOptions, OurClient, Outcomes, Sender, outages};
+use mq_testkit::group::{Group, GroupOptions, Node, SMALL_FILES, succeeded};
+use mq_testkit::report;
+
+const MESSAGES: &str = "messages";
+const TRANSACTIONS: &str = "transactions";
+const KILLS: usize = 5;
+/// No half is parked, however long its producer cannot be asked.
+const QUICK_CHECKS: &str = "transactionTimeOut=500\ntransactionCheckInterval=500\ntransactionCheckMax=1000\n";
+
+fn start(more: &str) -> Group {
+    let configuration = &format!("{SMALL_FILES}{QUICK_CHECKS}{more}");
+    let options = GroupOptions { configuration, topics: &[MESSAGES, TRANSACTIONS], ..GroupOptions::default() };
+    Group::start(tempfile::tempdir().unwrap(), &options).unwrap()
+}
+
+fn bodies(group: &Group, topic: &str) -> Vec<String> {
+    group.retry("the topic is read", || group.bodies(topic, 4)).unwrap()
+}
+
+/// Returns the row of a producer in the report.
+fn assert_nothing_lost(client: &str, outcomes: &Outcomes, bodies: &[String]) -> String {
+    let lost = outcomes.lost(bodies);
+    let row =
+        format!("{client}: {} acknowledged, {} failed, {lost} lost", outcomes.published.len(), outcomes.failures.len());
+    assert_eq!(lost, 0, "{row}");
+    row
+}
+
+/// Waits until no half is open. Then the topic must have each committed transaction once, and nothing else. Returns the row of the
+/// transactions in the report.
+fn assert_one_outcome_each(group: &Group, producers: &[Sender]) -> String {
+    let halves = |parked| {
+        let query = body::to_json(&TxnQuery { parked, ..TxnQuery::default() });
+        let answer = succeeded(group.ask_master(Command::request(request::TXN_LIST).with_body(query))?)?;
+        let page: TxnPage = body::from_json("page", &answer.body)?;
+        ensure!(page.rows.is_empty(), "these halves wait: {:?}", page.rows);
+        Ok(())
+    };
+    group.retry("no half is open or parked", || halves(false).and_then(|()| halves(true))).unwrap();
+    group.equal_logs().unwrap();
+    let outcomes: Vec<_> = producers.iter().map(Sender::outcomes).collect();
+    let mut committed: Vec<_> = outcomes.iter().flat_map(|outcomes| outcomes.published.clone()).collect();
+    let mut found = bodies(group, TRANSACTIONS);
+    committed.sort();
+    found.sort();
+    let count = |bodies: &[String], body: &String| bodies.iter().filter(|other| *other == body).count();
+    let wrong = || committed.iter().chain(&found).find(|body| count(&committed, body) != count(&found, body));
+    assert!(found == committed, "{:?} is not in the topic as often as it was committed", wrong());
+    let sum = |figure: fn(&Outcomes) -> usize| outcomes.iter().map(figure).sum::<usize>();
+    let [all, failed, checks] = [sum(|it| it.successes.len()), sum(|it| it.failures.len()), sum(|it| it.checks)];
+    let committed = committed.len();
+    assert!(0 < committed && committed < all && checks > 0, "this proves nothing");
+    format!(
+        "Java's transactions: {all} begun, {failed} failed, {checks} checks; {committed} committed and in the topic once, the \
+         others not at all"
+    )
+}
+
+#[test]
+fn clients_go_on_after_each_kill_of_the_master_and_each_java_transaction_has_one_outcome() {
+    let mut group = start("");
+    let names = group.name_servers();
+    let ours = OurClient::start(&names, MESSAGES, Duration::from_secs(3));
+    let mut java = JavaClient::start(&names, group.directory.path(), &JavaOptions::default()).unwrap();
+    let senders = [ours.sender.clone(), java.send(MESSAGES).unwrap()];
+    // The first of these sends to the master at each kill. The second one goes through a relay, until its periodic route comes.
+    let transactions = [java.transact(TRANSACTIONS).unwrap(), java.transact(TRANSACTIONS).unwrap()];
+    let mut seconds = [Vec::new(), Vec::new()];
+    for _ in 0..KILLS {
+        let master = Node::Replica(group.in_sync().unwrap());
+        transactions.iter().for_each(|producer| producer.sends(20).unwrap());
+        [&senders[1], &transactions[0]].into_iter().for_each(|producer| java.ask_for_route(producer).unwrap());
+        let kill = || group.kill(master).and_then(|()| group.restart(master)).and_then(|()| group.in_sync().map(drop));
+        for (seconds, outage) in seconds.iter_mut().zip(outages(&senders, kill).unwrap()) {
+            seconds.push(outage.as_secs_f64());
+        }
+    }
+    transactions.iter().for_each(|producer| producer.sends(20).unwrap());
+    java.end().unwrap();
+    let outcomes = [ours.end().unwrap(), senders[1].outcomes()];
+
+    let mut text =
+        format!("HA5. The master is killed and started again {KILLS} times; one broker name, debug builds.\n");
+    let bodies = bodies(&group, MESSAGES);
+    for ((client, outcomes), seconds) in ["our client", "Java client"].iter().zip(&outcomes).zip(seconds) {
+        let row = assert_nothing_lost(client, outcomes, &bodies);
+        let max = seconds.iter().copied().fold(0.0, f64::max);
+        let p50 = median(seconds.into_iter());
+        writeln!(text, "{row}; without a successful send: p50 {p50:.2} s, max {max:.2} s").unwrap();
+    }
+    report::show("46 group 2 kills", &(text + &assert_one_outcome_each(&group, &transactions)));
+}
+
+/// A stopping replica relays until its clients have left it, so Java asks for routes every second here, not every 30 s. The time
+/// limits are long, because a crowded machine stalls for longer than the usual ones.
+#[test]
+fn a_rolling_restart_of_all_processes_fails_no_send() {
+    let mut group = start("slaveTimeout=25000\n");
+    let names = group.name_servers();
+    let options = JavaOptions { route_interval: Duration::from_secs(1), send_timeout: Duration::from_secs(60) };
+    let ours = OurClient::start(&names, MESSAGES, options.send_timeout);
+    let mut java = JavaClient::start(&names, group.directory.path(), &options).unwrap();
+    let senders = [ours.sender.clone(), java.send(MESSAGES).unwrap(), java.transact(TRANSACTIONS).unwrap()];
+    let all_send = || senders.iter().for_each(|sender| sender.sends(10).unwrap());
+    let mut masters = 0;
+    let mut longest_stop = Duration::ZERO;
+    for node in group.nodes() {
+        masters += usize::from(node == Node::Replica(group.in_sync().unwrap()));
+        all_send();
+        let began = Instant::now();
+        assert!(group.stop(node).unwrap().success(), "{node} ends gracefully");
+        longest_stop = longest_stop.max(began.elapsed());
+        group.restart(node).unwrap();
+    }
+    group.in_sync().unwrap();
+    all_send();
+    java.end().unwrap();
+    let outcomes = [ours.end().unwrap(), senders[1].outcomes(), senders[2].outcomes()];
+    assert_eq!(outcomes.each_ref().map(|outcomes| &outcomes.failures[..]), [&[] as &[String]; 3]);
+
+    let bodies = bodies(&group, MESSAGES);
+    let rows = [
+        format!(
+            "HA8. Three name servers and three replicas get SIGTERM and start again, one after the other; {masters} of them \
+             as the master.\nJava asks for routes every second. The longest stop took {longest_stop:.1?}."
+        ),
+        assert_nothing_lost("our client", &outcomes[0], &bodies),
+        assert_nothing_lost("Java client", &outcomes[1], &bodies),
+        assert_one_outcome_each(&group, &senders[2..]),
+    ];
+    report::show("46 group 4 rolling restart", &rows.join("\n"));
+}

@@ -1,0 +1,109 @@
+//! Bugs in what runs around the rules: a slave's connection, the relay, control records and roles. The tests of a group in one
+//! process, in `mq-broker/tests/it/group`, have to catch them.
+
+use mq_testkit::planting::Edit;
+
+use super::{Bug, Suite};
+
+pub(super) const SUITE: Suite = Suite { manifest: "mq-core/mq-broker/Cargo.toml", name: "planted_broker", bugs: BUGS };
+
+const FOLLOWER: &str = "mq-core/mq-replica/src/group/follower.rs";
+const UPSTREAM: &str = "mq-core/mq-broker/src/wire/relay/upstream.rs";
+const CLIENT: &str = "mq-core/mq-broker/src/wire/client.rs";
+const FRONT: &str = "mq-core/mq-broker/src/wire/front.rs";
+const GUARDS: &str = "mq-core/mq-broker/src/handlers/replica.rs";
+const MERGE_PATCH: &str = "mq-core/mq-broker/src/control/merge_patch.rs";
+const REPLAY: &str = "mq-core/mq-broker/src/control/replay.rs";
+const STANDBY: &str = "mq-core/mq-broker/src/broker/standby.rs";
+
+const CUT_OFF: &str = "group::roles::a_master_that_is_cut_off_acknowledges_and_claims_nothing_and_undoes_what_it_did";
+const CHANGES: &str = "group::tables::each_answered_change_survives_the_death_of_the_master_right_after_it";
+
+const BUGS: &[Bug] = &[
+    Bug {
+        name: "AcknowledgedUnsynced",
+        edits: &[Edit {
+            file: FOLLOWER,
+            code: "self.store.durable()",
+            change: "if PLANTED { self.store.end() } else { CODE }",
+        }],
+        test: "group::roles::a_send_is_not_acknowledged_before_a_slave_has_synced_it",
+        says: "acknowledged with one copy",
+    },
+    Bug {
+        name: "OpenSendRepeated",
+        edits: &[Edit {
+            file: UPSTREAM,
+            code: "fn may_be_repeated(code: i32) -> bool {",
+            change: "CODE\n    PLANTED ||",
+        }],
+        test: "group::relay::a_send_that_was_open_at_a_master_that_died_is_in_doubt_and_is_not_repeated",
+        says: "left: 0",
+    },
+    Bug {
+        name: "HeartbeatNotKept",
+        edits: &[Edit {
+            file: CLIENT,
+            code: "fn note(&mut self, request: &Command) {",
+            change: "CODE\n        if PLANTED { return; }",
+        }],
+        test: "group::relay::held_pulls_and_memberships_pass_from_master_to_master_on_connections_to_any_replica",
+        says: "no member of group",
+    },
+    Bug {
+        name: "RelayAddressStored",
+        edits: &[Edit {
+            file: FRONT,
+            code: "(address, Some(epoch))",
+            change: "if PLANTED { (client.address, Some(epoch)) } else { CODE }",
+        }],
+        test: "group::relay::a_slave_passes_on_sends_verdicts_and_checkbacks_under_the_address_of_the_client",
+        says: "left: [127.0.0.1:",
+    },
+    Bug {
+        name: "ChangeAnsweredEarly",
+        edits: &[Edit {
+            file: GUARDS,
+            code: "fn once_recorded(broker: &Arc<Broker>, handled: Handled) -> Handled {",
+            change: "CODE\n    if PLANTED { return handled; }",
+        }],
+        test: CUT_OFF,
+        says: "left: 0",
+    },
+    Bug {
+        name: "DeletionNotRecorded",
+        edits: &[Edit { file: MERGE_PATCH, code: "!new.contains_key(*key)", change: "!PLANTED && CODE" }],
+        test: CHANGES,
+        says: "a deleted topic is back",
+    },
+    Bug {
+        name: "OffsetsNotReplayed",
+        edits: &[Edit {
+            file: REPLAY,
+            code: "Record::OffsetChanges(changes) =>",
+            change: "Record::OffsetChanges(_) if PLANTED => {}\n            CODE",
+        }],
+        test: CHANGES,
+        says: "has no offset",
+    },
+    Bug {
+        name: "DeposedMasterClaims",
+        edits: &[Edit {
+            file: GUARDS,
+            code: "fn once_confirmed(broker: &Broker, reply: Reply) -> Reply {",
+            change: "CODE\n    if PLANTED { return reply; }",
+        }],
+        test: CUT_OFF,
+        says: "left: 0",
+    },
+    Bug {
+        name: "LeadsWithOldTables",
+        edits: &[Edit {
+            file: STANDBY,
+            code: "self.catch_up(replica, replica.replay.lock())?;",
+            change: "if !PLANTED { CODE }",
+        }],
+        test: CHANGES,
+        says: "left: ",
+    },
+];

@@ -1,0 +1,161 @@
+//! Bugs in the pure rules of a group. The random model in `mq-replica/tests/it/model` has to catch them with the seeds of CI.
+
+use mq_testkit::planting::Edit;
+
+use super::{Bug, Suite};
+
+pub(super) const SUITE: Suite = Suite { manifest: "mq-core/mq-replica/Cargo.toml", name: "planted_rules", bugs: BUGS };
+
+const STATE: &str = "mq-core/mq-controller/src/state.rs";
+const EPOCHS: &str = "mq-core/mq-replica/src/group/epochs.rs";
+const MEMBERSHIP: &str = "mq-core/mq-replica/src/group/membership.rs";
+const SYNC_SET: &str = "mq-core/mq-replica/src/group/sync_set.rs";
+
+const MIN_1: &str = "model::three_replicas_with_min_1_keep_the_promises_and_recover";
+const MIN_2: &str = "model::three_replicas_with_min_2_keep_the_promises_and_recover";
+const BROKEN: &str = "broken promise";
+
+const BUGS: &[Bug] = &[
+    Bug {
+        name: "JoinerCountsLate",
+        edits: &[Edit { file: SYNC_SET, code: ".flat_map(BTreeMap::keys)", change: "CODE.filter(|_| !PLANTED)" }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    Bug {
+        name: "LeaverStopsCounting",
+        edits: &[Edit {
+            file: SYNC_SET,
+            code: ".chain(asked_for)",
+            change: "CODE.filter(|id| !PLANTED || self.undecided.iter().all(|set| set.contains_key(*id)))",
+        }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    Bug {
+        name: "JoinsWithoutOpened",
+        edits: &[Edit {
+            file: SYNC_SET,
+            code: "slave.progress.keeps_up && slave.progress.acknowledged >= needed",
+            change: "(CODE || PLANTED && slave.progress.acknowledged >= self.committed)",
+        }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    Bug {
+        name: "RestartedMasterLeads",
+        edits: &[
+            Edit {
+                file: STATE,
+                code: "*master == id);\n        let others",
+                change: "!PLANTED && CODE",
+            },
+            Edit { file: MEMBERSHIP, code: "epoch > own.epoch", change: "(PLANTED || CODE)" },
+        ],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    Bug {
+        name: "VersionIgnored",
+        edits: &[Edit { file: STATE, code: "asked == self.state.version", change: "PLANTED || CODE" }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    Bug {
+        name: "MasterFromOutside",
+        edits: &[Edit {
+            file: STATE,
+            code: "self.require_in_sync(to)?;\n        if let Some(gone)",
+            change: "if PLANTED { self.replica(to)?; } else { self.require_in_sync(to)?; }\n        if let Some(gone)",
+        }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    // News of an earlier epoch takes a slave back to that epoch's master.
+    Bug {
+        name: "OldMasterAcknowledged",
+        edits: &[
+            Edit {
+                file: MEMBERSHIP,
+                code: "known.age() >= state.age()",
+                change: "CODE && !(PLANTED && known.epoch > state.epoch)",
+            },
+            Edit {
+                file: MEMBERSHIP,
+                code: "master != own.id && epoch >= self.epoch",
+                change: "CODE || PLANTED && master != own.id",
+            },
+        ],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    Bug {
+        name: "EmptyDiskStays",
+        edits: &[Edit { file: STATE, code: "register.is_empty && ", change: "!PLANTED && CODE" }],
+        test: MIN_2,
+        says: BROKEN,
+    },
+    Bug {
+        name: "OlderDiskStays",
+        edits: &[Edit { file: STATE, code: "register.leaves && ", change: "!PLANTED && CODE" }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    Bug {
+        name: "CutByLength",
+        edits: &[Edit {
+            file: EPOCHS,
+            code: "let end_at_master = ",
+            change: "if PLANTED { return master.1.min(slave.1); }\n    CODE",
+        }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    Bug {
+        name: "AnswerWithoutRound",
+        edits: &[Edit {
+            file: SYNC_SET,
+            code: "self.least(self.round, |slave| slave.round)",
+            change: "if PLANTED { Some(self.round) } else { CODE }",
+        }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    // The answers to a round also tell how far the log is committed. So this only matters while the set is below `min`.
+    Bug {
+        name: "AnswerBeforeOpened",
+        edits: &[Edit { file: SYNC_SET, code: "self.committed >= self.opened", change: "PLANTED || CODE" }],
+        test: MIN_2,
+        says: BROKEN,
+    },
+    Bug {
+        name: "SetBelowMin",
+        edits: &[
+            Edit { file: SYNC_SET, code: "wanted.len() > self.state.min", change: "(PLANTED || CODE)" },
+            Edit { file: SYNC_SET, code: "self.state.in_sync.len() >= self.state.min", change: "PLANTED || CODE" },
+            Edit { file: STATE, code: "size >= min.min(", change: "PLANTED || CODE" },
+        ],
+        test: MIN_2,
+        says: BROKEN,
+    },
+    Bug {
+        name: "OldStartJoins",
+        edits: &[Edit { file: SYNC_SET, code: "known.start == slave.start", change: "PLANTED || CODE" }],
+        test: MIN_1,
+        says: BROKEN,
+    },
+    // Such a replica is named in vain and registers again. That only costs an election, so the model does not see it.
+    Bug {
+        name: "HeardEpochNotLed",
+        edits: &[Edit {
+            file: MEMBERSHIP,
+            code: "self.heard_of(state.epoch);",
+            change: "if PLANTED && state.epoch == self.epoch && self.state.as_ref().is_some_and(|it| it.epoch < state.epoch) {
+            self.registration.iter_mut().for_each(|own| own.epoch = state.epoch);
+        }
+        CODE",
+        }],
+        test: "membership::a_replica_leads_only_an_epoch_that_began_after_its_registration_and_is_not_over",
+        says: "also if a slave has told it of that epoch first",
+    },
+];
