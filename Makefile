@@ -122,11 +122,11 @@ demo_build := cargo build --profile demo --package mq-server --package order-ser
 	--features mq-server/failpoints,seckill-demo/failpoints
 
 .PHONY: demo
-demo: redis nginx ## Starts a shop and prints the address of its pages; CHECK=1 tries all its workflows and stops
+demo: redis nginx ## Starts a shop and prints the address of its pages; CHECK=1 tries all its workflows and stops; NODES=3 gives it three replicas
 	-@$(MAKE) node
 	@$(MAKE) pages-if-possible
 	$(demo_build)
-	target/demo/seckill-demo up $(if $(CHECK),--check) $(ARGS)
+	target/demo/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(ARGS)
 
 .PHONY: pages
 pages: $(web)/built/pages/index.html ## The demo's pages, which seckill-demo carries once it is compiled again
@@ -168,6 +168,11 @@ soak: redis nginx mariadb ## Load on the whole shop while its processes are kill
 	$(demo_build) --features order-service/mysql
 	target/demo/seckill-demo soak $(ARGS)
 
+.PHONY: soak-cluster
+soak-cluster: hosts ## Random kills, pauses and cuts on a replica group, as root; ARGS="--rounds 10 --seconds 120 --seed 1"
+	cargo build $(with_faults) --bin mq --bin soak-cluster
+	MQ_BIN=$(CURDIR)/target/debug/mq target/debug/soak-cluster $(ARGS)
+
 .PHONY: replay
 replay: redis ## "Paid but no red packet", replayed under kill -9: commit-then-send beside Checkback
 	@$(demo_build)
@@ -186,7 +191,7 @@ bench-apache: apache ## Throughput of Apache RocketMQ 5.5 and of this broker, me
 	@$(laboratory) apache $(ARGS)
 
 .PHONY: bench-cluster
-bench-cluster: apache ## A master with its slave beside their goals; BEFORE=COMMIT adds the one that compares with an older build
+bench-cluster: apache target/java-clients/java-clients.jar ## A master with its slave and a replica group beside their goals; BEFORE=COMMIT adds the one that compares with an older build
 	$(if $(BEFORE),@$(MAKE) before programs=mq)
 	@$(laboratory) cluster --dir target $(if $(BEFORE),--before target/before/programs/mq) $(ARGS)
 
@@ -288,6 +293,7 @@ spellings: apache ## Records anew how Apache reads unusual spellings of each fie
 .PHONY: hosts
 hosts:
 	@$(call need,ip,iproute2)
+	@$(call need,nsenter,util-linux)
 
 .PHONY: node
 node:

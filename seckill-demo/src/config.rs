@@ -15,6 +15,7 @@ use crate::load::MOST_ADDRESSES;
 use crate::soak;
 use crate::stack::database::DatabaseKind;
 use crate::stack::programs::{ADMIN_TOKEN, FRONT_PORT, NAME_SERVER_PORT, SESSION_KEY, loopback};
+use crate::stack::up::Nodes;
 use crate::stack::walk;
 
 /// The flash sale of the reference shop.
@@ -125,6 +126,9 @@ pub struct UpArgs {
     /// have no messages of another shop.
     #[arg(long, value_name = "IP:PORT", requires = "check")]
     pub name_server: Option<SocketAddr>,
+    /// How many processes the broker has.
+    #[arg(long, default_value = "1", conflicts_with = "name_server")]
+    pub nodes: Nodes,
     #[command(flatten)]
     pub walk: WalkArgs,
 }
@@ -172,7 +176,7 @@ pub struct ReplayArgs {
     /// Print one JSON document instead of a table.
     #[arg(long)]
     pub json: bool,
-    /// Run only these points: producer, broker, consumer, or a part of a point's name. Separate several by commas.
+    /// Run only these points: producer, broker, master, consumer, or a part of a point's name. Separate several by commas.
     #[arg(long, value_delimiter = ',')]
     pub points: Vec<String>,
     /// The number of paid orders in each case. The second one crashes.

@@ -11,12 +11,15 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use uuid::Uuid;
 
+use crate::platform::access::is_valid_id;
 use crate::platform::clock::Clock;
 use crate::platform::database;
 use crate::platform::money::{self, AmountError};
 
 /// Charges in a page of the statement.
 const PAGE: u64 = 500;
+/// The length of a column of text on MySQL and MariaDB.
+const MAX_URL_BYTES: usize = 255;
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(2);
 
@@ -117,7 +120,9 @@ pub struct Totals {
 pub enum ChargeError {
     #[error(transparent)]
     Amount(#[from] AmountError),
-    #[error("callback_url must be an http URL")]
+    #[error("{0} must have 1 to 64 printable ASCII characters without spaces")]
+    Id(&'static str),
+    #[error("callback_url must be an http URL of at most {MAX_URL_BYTES} bytes")]
     CallbackUrl,
     #[error("payment {0} was charged with other terms")]
     OtherTerms(String),
@@ -141,6 +146,10 @@ impl Charges {
     }
 
     pub async fn charge(&self, request: &ChargeRequest) -> Result<Charge, ChargeError> {
+        let ids = [("pay_id", &request.pay_id), ("order_id", &request.order_id)];
+        if let Some((name, _)) = ids.into_iter().find(|(_, id)| !is_valid_id(id)) {
+            return Err(ChargeError::Id(name));
+        }
         money::within("amount_minor", request.amount_minor, money::MAX_AMOUNT_MINOR)?;
         money::currency(&request.currency)?;
         let callback_address = address(&request.callback_url).ok_or(ChargeError::CallbackUrl)?;
@@ -242,9 +251,9 @@ impl Charges {
     }
 }
 
-/// Returns scheme, host and port of an `http` URL.
+/// Returns scheme, host and port of an `http` URL that fits its column.
 fn address(url: &str) -> Option<String> {
-    let url = Url::parse(url).ok().filter(|url| url.scheme() == "http")?;
+    let url = Url::parse(url).ok().filter(|parsed| parsed.scheme() == "http" && url.len() <= MAX_URL_BYTES)?;
     Some(url.origin().ascii_serialization())
 }
 

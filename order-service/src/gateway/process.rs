@@ -157,6 +157,7 @@ impl From<ChargeError> for Problem {
         let (status, name) = match error {
             ChargeError::Database(error) => return error.into(),
             ChargeError::Amount(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
+            ChargeError::Id(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_id"),
             ChargeError::CallbackUrl => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_callback_url"),
             ChargeError::OtherTerms(_) => (StatusCode::CONFLICT, "charged_with_other_terms"),
             ChargeError::Unknown(_) => (StatusCode::NOT_FOUND, "unknown_payment"),

@@ -151,6 +151,10 @@ impl Sales {
         if !access::is_valid_id(key) {
             return Err(SaleError::Key);
         }
+        // No sale has such an id, and its column may be too short for it.
+        if !access::is_valid_id(id) {
+            return Err(SaleError::Unknown(id.to_owned()));
+        }
         money::within("pieces", pieces, MAX_PIECES)?;
         let added = top_up::Model {
             sale_id: id.to_owned(),

@@ -126,6 +126,7 @@ impl From<SettleError> for Problem {
             SettleError::UnknownOrder { .. } => (StatusCode::NOT_FOUND, "unknown_order"),
             SettleError::WrongAmount { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "wrong_amount"),
             SettleError::WrongCurrency { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "wrong_currency"),
+            SettleError::ChargeId => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_charge_id"),
             SettleError::AnotherCharge { .. } => (StatusCode::CONFLICT, "settled_by_another_charge"),
             SettleError::NotReturned { .. } => (StatusCode::CONFLICT, "not_returned"),
         };

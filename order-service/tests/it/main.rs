@@ -15,5 +15,6 @@ mod rewards;
 mod shop;
 mod starting;
 mod stock;
+mod strings;
 mod support;
 mod workflows;

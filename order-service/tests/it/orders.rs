@@ -160,16 +160,3 @@ async fn a_login_needs_the_password_and_cannot_be_guessed_quickly() {
         assert!(refused < 100, "a guesser is slowed down");
     }
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn names_in_any_script_come_back_as_they_were_written() {
-    let shop = Shop::open().await;
-    for name in ["红包 🧧", "شاي أخضر", "Ω'; -- \\ \" <b>", "e\u{301}te\u{301}"] {
-        let request = shop.ask(Method::PUT, "", "products/named").header("x-admin-token", crate::shop::ADMIN);
-        let product: Value =
-            request.json(&json!({ "name": name, "price_minor": 5 })).send().await.unwrap().json().await.unwrap();
-        assert_eq!(product["name"], name);
-        let products: Vec<Value> = shop.get("ann", "products").await.json().await.unwrap();
-        assert!(products.iter().any(|product| product["name"] == name), "{name}");
-    }
-}

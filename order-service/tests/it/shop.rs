@@ -50,8 +50,8 @@ pub(crate) struct Services {
     /// The order service's database.
     pub(crate) orders_db: DatabaseConnection,
     orders_url: String,
-    packets_url: String,
-    gateway_url: String,
+    pub(crate) packets_url: String,
+    pub(crate) gateway_url: String,
     _stop: DropGuard,
     _places: [Place; 3],
 }
@@ -79,7 +79,12 @@ pub(crate) async fn cluster() -> Cluster {
 impl Shop {
     /// Opens a shop whose test sends the gateway's callbacks.
     pub(crate) async fn open() -> Shop {
-        let shop = Shop::with(Engine::Sqlite).await;
+        Shop::on(Engine::Sqlite).await
+    }
+
+    /// Opens a shop on this engine whose test sends the gateway's callbacks.
+    pub(crate) async fn on(engine: Engine) -> Shop {
+        let shop = Shop::with(engine).await;
         shop.plan_faults(NO_CALLBACKS).await;
         shop
     }

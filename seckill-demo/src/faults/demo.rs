@@ -11,6 +11,7 @@ use serde_json::json;
 use super::effects::Effects;
 use crate::soak::books::Databases;
 use crate::stack::control::Control;
+use crate::stack::group::ReplicaGroup;
 use crate::stack::shop::{Shop, until};
 use crate::stack::up::Stack;
 
@@ -18,6 +19,8 @@ pub(super) struct Demo {
     pub(super) shop: Shop,
     pub(super) control: Control,
     pub(super) admin: Admin,
+    /// `None` if the shop has one broker.
+    pub(super) group: Option<ReplicaGroup>,
     /// The SQLite file of order-service.
     pub(super) orders: PathBuf,
     /// The URL of the shop's Redis. `None` if somebody else started it.
@@ -31,15 +34,19 @@ impl Demo {
             shop: Shop::new(stack.at),
             control: stack.control.clone(),
             admin: Admin::new(ClientOptions::new(stack.at.name_server.to_string()))?,
+            group: stack.group,
             orders: stack.programs.database("orders"),
             own_redis: stack.own_redis().map(str::to_owned),
             databases: Databases::open(&stack.programs).await?,
         })
     }
 
-    /// Ends what a visitor may have left behind: a stopped part, or a fault that the gateway has yet to play.
+    /// Ends what a visitor may have left behind: a stopped part, a replica that lags, or a fault that the gateway has yet to play.
     pub(super) async fn make_whole(&self) -> Result<()> {
         self.control.start_all().await?;
+        if let Some(group) = &self.group {
+            group.all_in_sync().await?;
+        }
         self.shop.operator().put(self.shop.at.gateway, "/faults", &json!(Plan::default())).await.map(drop)
     }
 

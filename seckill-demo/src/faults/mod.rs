@@ -34,17 +34,19 @@ pub enum Fault {
     DeliverTwice,
     SlowDatabase,
     RestartBroker,
+    KillMaster,
     FlushRedis,
 }
 
 impl Fault {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::KillOrderService,
         Self::DropCallback,
         Self::PauseConsumer,
         Self::DeliverTwice,
         Self::SlowDatabase,
         Self::RestartBroker,
+        Self::KillMaster,
         Self::FlushRedis,
     ];
 
@@ -78,6 +80,10 @@ impl Fault {
             Self::RestartBroker => (
                 "the broker is killed while orders are placed and paid",
                 "requests wait or fail by name; nothing that was acknowledged is lost",
+            ),
+            Self::KillMaster => (
+                "the master of three replicas is killed while orders are placed and paid",
+                "another replica leads; nothing that was acknowledged is lost; each paid order has one red packet",
             ),
             Self::FlushRedis => (
                 "Redis loses everything in the middle of a sale",
@@ -116,6 +122,8 @@ pub enum Refusal {
     NoCrashPoints,
     #[error("the shop did not start this Redis by itself, so others may have data there: start it without --redis-url")]
     SharedRedis,
+    #[error("this switch needs a replica group, and the shop has one broker: start it with `make demo NODES=3`")]
+    NoGroup,
 }
 
 /// The fault switches of one running shop.
@@ -162,6 +170,7 @@ impl Faults {
         match fault {
             Fault::KillOrderService if !failpoints::ARE_BUILT => return Err(Refusal::NoCrashPoints),
             Fault::FlushRedis if self.demo.own_redis.is_none() => return Err(Refusal::SharedRedis),
+            Fault::KillMaster if self.demo.group.is_none() => return Err(Refusal::NoGroup),
             _ => {}
         }
         let demo = self.demo.clone();
@@ -185,6 +194,7 @@ async fn play(demo: &Demo, fault: Fault) -> Result<String> {
         Fault::DeliverTwice => consumers::delivered_twice(demo).await,
         Fault::SlowDatabase => sales::in_new_sale(demo, |sale| sales::database_slow(demo, sale)).await,
         Fault::RestartBroker => broker::restarted(demo).await,
+        Fault::KillMaster => broker::master_killed(demo).await,
         Fault::FlushRedis => sales::in_new_sale(demo, |sale| sales::redis_flushed(demo, sale)).await,
     }
 }

@@ -1,7 +1,6 @@
 //! Replays one crash point in one variant. It starts the processes, pays a few orders, lets one process die at the
 //! point, restarts it, and counts once everything has settled.
 
-use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,22 +10,24 @@ use order_service::gateway::{ChargeRequest, GatewayClient};
 use order_service::platform::clock::Clock;
 use order_service::platform::http::Merchants;
 use order_service::platform::signature::Secret;
-use rustix::process::Signal;
 use serde_json::Value;
+use thiserror::Error;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::outcome::Outcome;
 use super::points::{Place, Point, Variant};
+use super::processes::{CrashingProcess, Processes};
 use super::settled::Queue;
 use super::tables::Tables;
 use crate::stack::caller::Caller;
+use crate::stack::group::{REPLICAS, ReplicaGroup};
 use crate::stack::ports::Ports;
 use crate::stack::process::{Log, Process, Program};
 use crate::stack::programs::{Addresses, GATEWAY_SECRET, Programs};
-use crate::stack::{catalogue, ready, topics};
+use crate::stack::ready::Probe;
+use crate::stack::{catalogue, topics};
 
 /// The first check comes after a second, and then one every second.
 const BROKER_SETTINGS: &str =
@@ -38,12 +39,28 @@ const PRICE_MINOR: i64 = 8_800;
 /// Payments and packets that are missing after this time will not come any more.
 const HEAL_LIMIT: Duration = Duration::from_secs(40);
 const POLL: Duration = Duration::from_millis(50);
+/// A busy machine may cause an election before the master has reached its point. Then the case starts anew.
+const TRIES: u32 = 3;
+
+#[derive(Debug, Error)]
+#[error("another replica was elected before the master reached its crash point")]
+struct EarlyElection;
 
 /// Runs the case in `dir` and counts.
 pub(super) async fn play(point: &Point, variant: Variant, orders: usize, dir: &Path) -> Result<Outcome> {
+    for _ in 1..TRIES {
+        match play_once(point, variant, orders, dir).await {
+            Err(error) if error.is::<EarlyElection>() => tokio::fs::remove_dir_all(dir).await?,
+            played => return played,
+        }
+    }
+    play_once(point, variant, orders, dir).await
+}
+
+async fn play_once(point: &Point, variant: Variant, orders: usize, dir: &Path) -> Result<Outcome> {
     let failpoint = point.failpoint(variant).context("this variant has no such point")?;
-    let case = Case::new(variant, dir).await?;
-    let outcome = case.run(point.place, &failpoint.arm(point.crash), orders).await;
+    let case = Case::new(point.place, variant, dir)?;
+    let outcome = case.run(point.place, failpoint.arm(point.crash), orders).await;
     outcome.with_context(|| {
         format!("{variant:?}, {} {} as {}: see {}", point.place, point.name, point.crash, case.log_path.display())
     })
@@ -52,6 +69,8 @@ pub(super) async fn play(point: &Point, variant: Variant, orders: usize, dir: &P
 struct Case {
     variant: Variant,
     at: Addresses,
+    /// `None` if the case has a single broker.
+    group: Option<ReplicaGroup>,
     _ports: Ports,
     programs: Programs,
     log: Log,
@@ -59,21 +78,17 @@ struct Case {
     buyer: Caller,
 }
 
-/// A process that dies once at its crash point, and its restart.
-struct CrashingProcess {
-    crashed: oneshot::Receiver<Instant>,
-    revived: JoinHandle<Result<Process>>,
-}
-
 impl Case {
-    async fn new(variant: Variant, dir: &Path) -> Result<Self> {
+    fn new(place: Place, variant: Variant, dir: &Path) -> Result<Self> {
         let mut ports = Ports::default();
         let at = Addresses::choose(|_, _, _| ports.any())?;
+        let group = (place == Place::Master).then(|| ReplicaGroup::choose(&at, |_, _, _| ports.any())).transpose()?;
         let programs = Programs::new(dir, at)?;
         let log_path = dir.join("log");
         Ok(Self {
             variant,
             at,
+            group,
             _ports: ports,
             programs,
             log: Log::file(&log_path),
@@ -82,31 +97,20 @@ impl Case {
         })
     }
 
-    async fn run(&self, place: Place, failpoints: &str, orders: usize) -> Result<Outcome> {
-        let plans = [
-            (Place::Broker, self.programs.broker(BROKER_SETTINGS)?, ready::Probe::Tcp(self.at.broker)),
-            (Place::Consumer, self.red_packets(), ready::Probe::Http(self.at.red_packets)),
-            (Place::Producer, self.orders(), ready::Probe::Http(self.at.orders)),
-        ];
-        let gateway = self.programs.gateway().start(self.log.clone())?;
-        ready::Probe::Http(self.at.gateway).wait().await?;
-        let mut calm = vec![gateway];
-        let mut crashing = None;
-        for (of, program, probe) in plans {
-            let armed = of == place;
-            let process = if armed { program.clone().env("FAILPOINTS", failpoints) } else { program.clone() };
-            let process = process.start(self.log.clone())?;
-            probe.wait().await?;
-            if armed {
-                crashing = Some(CrashingProcess::watch(process, program, probe, self.log.clone()));
-            } else {
-                calm.push(process);
-            }
-            if of == Place::Broker {
-                topics::create(self.at.name_server, &events::TOPICS).await?;
-            }
-        }
-        let crashing = crashing.context("a point belongs to one of the three")?;
+    async fn run(&self, place: Place, failpoints: String, orders: usize) -> Result<Outcome> {
+        let victim = match place {
+            Place::Producer => "orders",
+            Place::Broker => "broker",
+            Place::Master => REPLICAS[0],
+            Place::Consumer => "red-packets",
+        };
+        let mut processes = Processes::new(victim, failpoints, self.group, self.log.clone());
+        processes.start(self.programs.gateway(), Probe::Http(self.at.gateway)).await?;
+        self.start_broker(&mut processes).await?;
+        topics::create(self.at.name_server, &events::TOPICS).await?;
+        processes.start(self.red_packets(), Probe::Http(self.at.red_packets)).await?;
+        processes.start(self.orders(), Probe::Http(self.at.orders)).await?;
+        let (mut calm, crashing) = processes.started()?;
         if self.variant == Variant::Transactional {
             catalogue::fill(self.at.orders).await?;
         }
@@ -116,6 +120,16 @@ impl Case {
             process.stop().await?;
         }
         outcome
+    }
+
+    async fn start_broker(&self, processes: &mut Processes) -> Result<()> {
+        let Some(group) = &self.group else {
+            return processes.start(self.programs.broker(BROKER_SETTINGS)?, Probe::Tcp(self.at.broker)).await;
+        };
+        for (program, probe) in group.prepare(&self.programs, BROKER_SETTINGS).await? {
+            processes.start(program, probe).await?;
+        }
+        group.all_in_sync().await.map(drop)
     }
 
     async fn pay_and_count(
@@ -131,6 +145,9 @@ impl Case {
             self.pay(number, tables).await?;
         }
         let Ok(revived) = timeout(HEAL_LIMIT, crashing.revived).await else {
+            if let Some(group) = &self.group {
+                ensure!(group.master().await?.name == REPLICAS[0], EarlyElection);
+            }
             bail!("the point was not reached within {HEAL_LIMIT:?}");
         };
         calm.push(revived??);
@@ -211,23 +228,6 @@ impl Case {
             Variant::Transactional => order_service::red_packets::GROUP,
         };
         Queue { name_server: self.at.name_server, topic: events::ORDER_PAID, group }
-    }
-}
-
-impl CrashingProcess {
-    fn watch(mut process: Process, again: Program, probe: ready::Probe, log: Log) -> Self {
-        let (tell, crashed) = oneshot::channel();
-        let revived = tokio::spawn(async move {
-            let status = process.ended().await?;
-            // The receiver is gone if the case has failed already.
-            let _ = tell.send(Instant::now());
-            let at_its_point = status.signal() == Some(Signal::ABORT.as_raw());
-            ensure!(at_its_point, "{} was to abort at its crash point and ended with {status}", again.name);
-            let revived = again.start(log)?;
-            probe.wait().await?;
-            Ok(revived)
-        });
-        Self { crashed, revived }
     }
 }
 

@@ -5,12 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use tokio_util::sync::CancellationToken;
+use txn_sdk::failpoints;
 
 use super::{ReplayOptions, Row, paid_no_red_packet};
 use crate::config::{ReplayArgs, Scenario};
 
 pub async fn run(args: ReplayArgs, shutdown: CancellationToken) -> Result<ExitCode> {
-    if cfg!(not(feature = "failpoints")) {
+    if !failpoints::ARE_BUILT {
         bail!("this program was built without crash points: run `make replay`, or build with --features failpoints");
     }
     let temporary = tempfile::tempdir()?;

@@ -6,6 +6,7 @@ pub mod command;
 pub mod naive;
 mod outcome;
 mod points;
+mod processes;
 mod settled;
 mod tables;
 
@@ -19,7 +20,7 @@ use tokio::task::JoinSet;
 pub use outcome::{Outcome, Proof, Report, Row};
 pub use points::{Crash, Failpoint, POINTS, Place, Point, Variant, select};
 
-/// Cases that run in parallel. Each has four processes, which mostly wait.
+/// Cases that run in parallel. Each has four processes, or seven with a replica group, which mostly wait.
 const PARALLEL_CASES: usize = 4;
 
 #[derive(Clone, Debug)]

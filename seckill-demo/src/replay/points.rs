@@ -20,6 +20,8 @@ pub enum Variant {
 pub enum Place {
     Producer,
     Broker,
+    // The master of three replicas. It stays dead until another replica leads.
+    Master,
     Consumer,
 }
 
@@ -37,6 +39,7 @@ impl fmt::Display for Place {
         f.write_str(match self {
             Self::Producer => "producer",
             Self::Broker => "broker",
+            Self::Master => "master",
             Self::Consumer => "consumer",
         })
     }
@@ -115,6 +118,10 @@ const fn broker(name: &'static str, crash: Crash, naive: Option<Failpoint>, tran
     Point { place: Place::Broker, name, crash, naive, transactional }
 }
 
+const fn master(name: &'static str, transactional: Option<Failpoint>) -> Point {
+    Point { place: Place::Master, name, crash: Crash::Kill, naive: None, transactional }
+}
+
 const fn consumer(name: &'static str, naive: Option<Failpoint>, transactional: Option<Failpoint>) -> Point {
     Point { place: Place::Consumer, name, crash: Crash::Kill, naive, transactional }
 }
@@ -138,6 +145,8 @@ pub const POINTS: &[Point] = &[
     broker("after flush", Crash::PowerCut, second_send("store-after-flush"), second_commit("store-after-flush")),
     broker("torn commit", Crash::Kill, None, second_order("store-torn-group")),
     broker("torn commit", Crash::PowerCut, None, second_order("store-torn-group")),
+    // The master has acknowledged the half message, and dies before it stores the commit that it has just received.
+    master("between half message and commit", second_order("end-parsed")),
     consumer("before the work", second_order("naive-before-work"), second_order("inbox-before-row")),
     consumer("after the inbox row", None, second_order("inbox-after-row")),
     consumer("before the acknowledgement", second_order("naive-before-ack"), second_order("inbox-before-ack")),
@@ -173,7 +182,7 @@ mod tests {
     fn points_are_selected_by_place_or_by_a_part_of_their_name() {
         assert_eq!(select(&[]).len(), POINTS.len());
         assert!(select(&["consumer".into()]).iter().all(|point| point.place == Place::Consumer));
-        assert_eq!(select(&["torn".into(), "between".into()]).len(), 3);
+        assert_eq!(select(&["torn".into(), "between".into()]).len(), 4);
         assert!(select(&["nowhere".into()]).is_empty());
     }
 }

@@ -188,7 +188,7 @@ async fn replay_events(
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewReplay {
-    /// `producer`, `broker`, `consumer`, or parts of the names of crash points. Empty means all.
+    /// `producer`, `broker`, `master`, `consumer`, or parts of the names of crash points. Empty means all.
     #[serde(default)]
     points: Vec<String>,
 }
@@ -204,7 +204,7 @@ async fn start_replay(
     }
     let rows: Vec<_> = replay::select(&points).into_iter().map(Row::new).collect();
     if rows.is_empty() {
-        let detail = "no crash point is called that: name producer, broker or consumer";
+        let detail = "no crash point is called that: name producer, broker, master or consumer";
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "unknown_point", detail));
     }
     let options = ReplayOptions { points, orders: REPLAYED_ORDERS, data: site.data.join("replay") };
@@ -235,6 +235,7 @@ impl From<Refusal> for Problem {
             Refusal::Busy => "busy",
             Refusal::NoCrashPoints => "no_crash_points",
             Refusal::SharedRedis => "shared_redis",
+            Refusal::NoGroup => "no_replica_group",
         };
         Problem::new(StatusCode::CONFLICT, name, refusal)
     }

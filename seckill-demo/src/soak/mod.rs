@@ -22,7 +22,7 @@ use self::checker::Finding;
 use crate::stack::database::DatabaseKind;
 use crate::stack::process::Log;
 use crate::stack::shop::until;
-use crate::stack::up::{Stack, StackOptions, TimeToPay};
+use crate::stack::up::{Nodes, Stack, StackOptions, TimeToPay};
 
 #[derive(Clone, Debug)]
 pub struct Soaked {
@@ -48,8 +48,14 @@ pub struct SoakOptions {
 pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken) -> Result<Soaked> {
     let SoakOptions { time, settle_within, seed, database } = options;
     let log = Log::file(&data.join("log"));
-    let parts =
-        StackOptions { redis_url: None, name_server: None, database, time_to_pay: TimeToPay::FOR_PROGRAMS, log };
+    let parts = StackOptions {
+        redis_url: None,
+        name_server: None,
+        nodes: Nodes::One,
+        database,
+        time_to_pay: TimeToPay::FOR_PROGRAMS,
+        log,
+    };
     let mut stack = Stack::start(data, parts).await?;
     let at = stack.at;
     let (programs, redis) = (stack.programs.clone(), stack.redis_url.clone());

@@ -25,6 +25,7 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
     let options = StackOptions {
         redis_url: args.redis_url.clone(),
         name_server: args.name_server,
+        nodes: args.nodes,
         database: DatabaseKind::Sqlite,
         time_to_pay,
         log: Log::Terminal,

@@ -89,6 +89,18 @@ impl Control {
         done
     }
 
+    /// Kills the parts with SIGKILL, and starts them again once `action` is over. Does not wait until they are ready.
+    pub async fn while_stopped<T>(&self, parts: &[&'static str], action: impl Future<Output = Result<T>>) -> Result<T> {
+        for part in parts {
+            self.stop(part).await?;
+        }
+        let done = action.await;
+        for part in parts {
+            self.restart(part).await?;
+        }
+        done
+    }
+
     /// Kills the part with SIGKILL and starts it again. Does not wait until it is ready.
     pub async fn restart(&self, part: &'static str) -> Result<()> {
         self.ask(part, Change::Restart { crash_point: None }).await

@@ -6,6 +6,7 @@ pub mod command;
 pub mod control;
 pub mod database;
 mod front;
+pub mod group;
 pub mod ports;
 pub mod prepare;
 pub mod process;

@@ -20,6 +20,9 @@ pub const USERS: [&str; 3] = ["ada", "bob", "cleo"];
 
 pub const NAME_SERVER_PORT: u16 = 9876;
 pub const FRONT_PORT: u16 = 8080;
+pub const BROKER_PORT: u16 = 10911;
+/// A broker also takes the port two below its own, which is its VIP port, and the next one above, for its slaves.
+pub const BROKER_NEIGHBOURS: [i16; 2] = [-2, 1];
 
 /// The listen addresses of one stack, all on loopback.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +30,7 @@ pub struct Addresses {
     /// nginx, which leads to all services.
     pub front: SocketAddr,
     pub name_server: SocketAddr,
+    /// The only broker, or the first replica of a group.
     pub broker: SocketAddr,
     pub gateway: SocketAddr,
     pub orders: SocketAddr,
@@ -63,8 +67,7 @@ impl Addresses {
             partners: at("partners", 8088)?,
             analytics: at("analytics", 8089)?,
             site: at("pages", 8090)?,
-            // Two ports below is the broker's VIP port. The next port above is kept for replication.
-            broker: loopback(port("broker", 10911, &[-2, 1])?),
+            broker: loopback(port("broker", BROKER_PORT, &BROKER_NEIGHBOURS)?),
         })
     }
 }
@@ -130,12 +133,27 @@ impl Programs {
         self.data.join(format!("{name}.db"))
     }
 
+    /// A file or directory of this stack.
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.data.join(name)
+    }
+
+    /// The program `mq`, without arguments.
+    pub(super) fn mq(&self, name: &'static str) -> Program {
+        self.program(name, "mq")
+    }
+
+    /// Writes the `broker.conf`, and returns its path.
+    pub(super) fn broker_conf(&self, settings: &str) -> Result<String> {
+        let conf = self.file("broker.conf");
+        std::fs::write(&conf, settings).with_context(|| format!("cannot write {}", conf.display()))?;
+        Ok(conf.display().to_string())
+    }
+
     /// Name server and broker in one process. `settings` are lines of a `broker.conf`.
     pub fn broker(&self, settings: &str) -> Result<Program> {
-        let conf = self.data.join("broker.conf");
-        std::fs::write(&conf, settings).with_context(|| format!("cannot write {}", conf.display()))?;
-        let store = self.data.join("store");
-        Ok(self.program("broker", "mq").args(["up", "-c"]).args([conf.display().to_string()]).args([
+        let store = self.file("store");
+        Ok(self.mq("broker").args(["up", "-c", &self.broker_conf(settings)?]).args([
             "--store".into(),
             store.display().to_string(),
             "--port".into(),

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::ValueEnum;
 use order_service::events;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
@@ -16,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::catalogue;
 use super::control::{Change, Control, PartStatus, Request};
 use super::database::{self, DatabaseKind};
+use super::group::{REPLICA_PORTS, ReplicaGroup};
 use super::ports::Ports;
 use super::process::{Log, Process, Program, was_killed};
 use super::programs::{Addresses, NAME_SERVER_PORT, Programs, loopback};
@@ -33,9 +35,21 @@ pub struct StackOptions {
     pub redis_url: Option<String>,
     /// A running name server. Without one, the stack starts its own, with a broker.
     pub name_server: Option<SocketAddr>,
+    pub nodes: Nodes,
     pub database: DatabaseKind,
     pub time_to_pay: TimeToPay,
     pub log: Log,
+}
+
+/// How many processes the stack's own broker has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Nodes {
+    /// A single broker.
+    #[value(name = "1")]
+    One,
+    /// A replica group, which survives the death of its master.
+    #[value(name = "3")]
+    Three,
 }
 
 /// The delay after which an unpaid order is closed.
@@ -56,6 +70,8 @@ impl TimeToPay {
 pub struct Stack {
     pub at: Addresses,
     pub redis_url: String,
+    /// `None` if the broker is a single one, or somebody else's.
+    pub group: Option<ReplicaGroup>,
     pub programs: Programs,
     pub ports: Ports,
     pub time_to_pay: TimeToPay,
@@ -63,7 +79,6 @@ pub struct Stack {
     pub control: Control,
     requests: mpsc::Receiver<Request>,
     log: Log,
-    mq: PathBuf,
     parts: Vec<Part>,
 }
 
@@ -95,16 +110,22 @@ impl Part {
 impl Stack {
     /// Starts every part and waits until it is ready.
     pub async fn start(data: &Path, options: StackOptions) -> Result<Self> {
-        let StackOptions { redis_url, name_server, database, time_to_pay, log } = options;
-        let mut ports = Ports::keeping([NAME_SERVER_PORT, 10911].into_iter().chain(8080..=8090));
+        let StackOptions { redis_url, name_server, nodes, database, time_to_pay, log } = options;
+        let mut ports = Ports::keeping([NAME_SERVER_PORT].into_iter().chain(REPLICA_PORTS).chain(8080..=8090));
         let at = Addresses::choose(|name, usual, offsets| ports.pick(name, usual, offsets))?;
         let at = Addresses { name_server: name_server.unwrap_or(at.name_server), ..at };
         // The commands of the tour name files there and run in any directory, so the path must be absolute.
         let data = std::path::absolute(data)?;
         let mut programs = Programs::new(&data, at)?;
-        let broker = programs.broker(BROKER_SETTINGS)?;
-        let mq = broker.path.clone();
-        let mut first = Vec::from_iter(name_server.is_none().then_some((broker, Probe::Tcp(at.broker))));
+        let (group, mut first) = match (name_server, nodes) {
+            (Some(_), _) => (None, Vec::new()),
+            (None, Nodes::One) => (None, vec![(programs.broker(BROKER_SETTINGS)?, Probe::Tcp(at.broker))]),
+            (None, Nodes::Three) => {
+                let group = ReplicaGroup::choose(&at, |name, usual, offsets| ports.pick(name, usual, offsets))?;
+                let parts = group.prepare(&programs, BROKER_SETTINGS).await?;
+                (Some(group), parts)
+            }
+        };
         if database == DatabaseKind::Mariadb {
             let port = ports.pick("mariadb", 3306, &[])?;
             programs.mariadb = Some(loopback(port));
@@ -120,37 +141,36 @@ impl Stack {
         };
         let (control, requests) = Control::new();
         let parts = Vec::new();
-        let mut stack = Self {
-            at,
-            redis_url,
-            programs: programs.clone(),
-            ports,
-            time_to_pay,
-            data,
-            control,
-            requests,
-            log,
-            mq,
-            parts,
-        };
+        let mut stack =
+            Self { at, redis_url, group, programs, ports, time_to_pay, data, control, requests, log, parts };
         stack.add(first).await?;
+        if let Some(group) = &stack.group {
+            group.all_in_sync().await?;
+        }
+        stack.add_services().await?;
+        Ok(stack)
+    }
+
+    /// Creates the topics, starts the services and nginx, and fills the catalogue.
+    async fn add_services(&mut self) -> Result<()> {
+        let at = self.at;
+        let programs = self.programs.clone();
         topics::create(at.name_server, &events::TOPICS).await?;
-        let orders = programs.orders().env("CLOSE_AFTER_LEVEL", time_to_pay.delay_level.to_string());
+        let orders = programs.orders().env("CLOSE_AFTER_LEVEL", self.time_to_pay.delay_level.to_string());
         let services = [
             (programs.gateway(), at.gateway),
             (orders, at.orders),
             (programs.red_packets(), at.red_packets),
-            (programs.sale(&stack.redis_url), at.sale),
+            (programs.sale(&self.redis_url), at.sale),
             (programs.points(), at.points),
             (programs.logistics(), at.logistics),
             (programs.notifications(), at.notifications),
             (programs.partners(), at.partners),
             (programs.analytics(), at.analytics),
         ];
-        stack.add(services.map(|(program, at)| (program, Probe::Http(at)))).await?;
-        stack.add([(programs.nginx()?, Probe::Tcp(at.front))]).await?;
-        catalogue::fill(at.orders).await?;
-        Ok(stack)
+        self.add(services.map(|(program, at)| (program, Probe::Http(at)))).await?;
+        self.add([(programs.nginx()?, Probe::Tcp(at.front))]).await?;
+        catalogue::fill(at.orders).await
     }
 
     /// Starts parts that do not need each other to become ready, and waits for all of them.
@@ -276,6 +296,6 @@ impl Stack {
 
     #[must_use]
     pub fn tour(&self) -> Tour {
-        Tour { at: self.at, mq: self.mq.clone(), order_service_pid: self.pid_file("orders") }
+        Tour { at: self.at, mq: self.programs.mq("mq").path, order_service_pid: self.pid_file("orders") }
     }
 }

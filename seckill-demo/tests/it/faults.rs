@@ -1,13 +1,15 @@
 //! Breaks a running shop with each fault switch, through the command that people use.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use mq_testkit::report;
 use seckill_demo::faults::Fault;
-use seckill_demo::stack::process::{Log, Program};
+use seckill_demo::stack::process::{Log, Process, Program};
+use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::soak::programs;
 
@@ -17,21 +19,70 @@ const PATIENCE: Duration = Duration::from_secs(180);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_shop_does_what_each_fault_switch_expects() {
     let _alone = crate::MACHINE.lock().await;
-    let [.., program] = tokio::task::spawn_blocking(programs).await.unwrap();
-    let directory = tempfile::tempdir().unwrap();
-    let log = directory.path().join("log");
-    let up = Program::new("up", &program).args(["up", "--data"]).args([directory.path().display().to_string()]);
-    let shop = up.start(Log::file(&log)).unwrap();
-    let at = switches(&log).await;
-    let mut seen = String::new();
-    for fault in Fault::ALL {
-        let asking = Command::new(&program).args(["fault", &fault.name(), "--at", &at.to_string()]).output().unwrap();
-        let text = String::from_utf8([asking.stdout, asking.stderr].concat()).unwrap();
-        assert!(asking.status.success(), "{fault:?}: {text}\n{}", read(&log));
-        seen += &format!("{}\n{text}\n", fault.name());
-    }
-    shop.stop().await.unwrap();
+    let shop = RunningShop::start("1").await;
+    let faults = Fault::ALL.into_iter().filter(|fault| *fault != Fault::KillMaster);
+    let seen: String = faults.map(|fault| shop.survives(fault)).collect();
+    let (holds, text) = shop.switch_on(Fault::KillMaster);
+    assert!(!holds && text.contains("make demo NODES=3"), "a single broker has no master to kill: {text}");
+    shop.process.stop().await.unwrap();
     report::show("71 faults", &seen);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shop_on_three_replicas_survives_the_death_of_its_master_and_of_all_replicas() {
+    let _alone = crate::MACHINE.lock().await;
+    let shop = RunningShop::start("3").await;
+    let mut seen = shop.survives(Fault::KillMaster);
+    let backlogs = shop.get("/demo/backlogs").await;
+    let red_packets = backlogs.as_array().unwrap().iter().find(|it| it["group"] == order_service::red_packets::GROUP);
+    assert!(red_packets.unwrap()["acknowledged"].as_u64() > Some(0), "the pages read the new master: {backlogs}");
+    seen += &shop.survives(Fault::RestartBroker);
+    let parts = shop.get("/demo/parts").await;
+    let restarts = parts.as_array().unwrap().iter().filter_map(|part| part["restarts"].as_u64());
+    assert_eq!(restarts.sum::<u64>(), 1 + 3, "the master was killed, and then each replica: {parts}");
+    shop.process.stop().await.unwrap();
+    report::show("72 faults on three replicas", &seen);
+}
+
+/// `seckill-demo up`, with its files.
+struct RunningShop {
+    program: PathBuf,
+    process: Process,
+    at: SocketAddr,
+    log: PathBuf,
+    _directory: TempDir,
+}
+
+impl RunningShop {
+    async fn start(nodes: &str) -> Self {
+        let [.., program] = tokio::task::spawn_blocking(programs).await.unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("log");
+        let data = directory.path().display().to_string();
+        let up = Program::new("up", &program).args(["up", "--nodes", nodes, "--data", &data]);
+        let process = up.start(Log::file(&log)).unwrap();
+        Self { program, process, at: switches(&log).await, log, _directory: directory }
+    }
+
+    /// Returns whether the command succeeded, and what it printed.
+    fn switch_on(&self, fault: Fault) -> (bool, String) {
+        let arguments = ["fault", &fault.name(), "--at", &self.at.to_string()];
+        let asking = Command::new(&self.program).args(arguments).output().unwrap();
+        (asking.status.success(), String::from_utf8([asking.stdout, asking.stderr].concat()).unwrap())
+    }
+
+    /// Asserts that the shop does what the switch expects. Returns the lines for the report.
+    fn survives(&self, fault: Fault) -> String {
+        let (holds, text) = self.switch_on(fault);
+        assert!(holds, "{fault:?}: {text}\n{}", read(&self.log));
+        format!("{}\n{text}\n", fault.name())
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        let reply = reqwest::get(format!("http://{}{path}", self.at)).await.unwrap();
+        assert!(reply.status().is_success(), "{path}: {:?}\n{}", reply.text().await, read(&self.log));
+        reply.json().await.unwrap()
+    }
 }
 
 /// Waits until the shop has started, and reads its address from what it prints.

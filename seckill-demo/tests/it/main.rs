@@ -11,6 +11,7 @@ mod gate;
 mod images;
 mod interface;
 mod load;
+mod replay;
 mod sale;
 mod shop;
 mod soak;

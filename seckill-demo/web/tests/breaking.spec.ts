@@ -1,14 +1,16 @@
 import { expect } from "@playwright/test";
 import { inspect } from "./inspect";
-import { cells, press, row, test } from "./shop";
+import { cells, NODES, press, row, test } from "./shop";
 
 test("each fault switch observes what it expects", async ({ page }) => {
   await page.goto("/#/break");
   const switches = page.getByRole("region").filter({ hasText: "Switch on" });
-  await expect(switches).toHaveCount(7);
+  await expect(switches).toHaveCount(8);
   for (const one of await switches.all()) {
     await press(one, "Switch on");
-    await expect(one.getByRole("status")).toContainText("As expected");
+    const isRefused = NODES === "1" && (await one.innerText()).includes("Kill the master");
+    if (isRefused) await expect(one.getByRole("alert")).toContainText("This switch needs three replicas");
+    else await expect(one.getByRole("status")).toContainText("As expected");
   }
   await inspect(page, "break");
 });

@@ -6,6 +6,8 @@ import { createInterface } from "node:readline";
 import { test as base, expect, type Locator, type Page } from "@playwright/test";
 
 const PROGRAMS = process.env.BUILT_PROGRAMS ?? "../../target/demo";
+/** `make test-pages NODES=3` runs the tests on a replica group. */
+export const NODES = process.env.NODES || "1";
 
 export const test = base.extend<object, { data: string; shop: string }>({
   // biome-ignore lint/correctness/noEmptyPattern: Playwright reads from this pattern which fixtures are needed.
@@ -15,7 +17,8 @@ export const test = base.extend<object, { data: string; shop: string }>({
       await mkdir(data, { recursive: true });
       const file = `${data}/log`;
       const log = await open(file, "w");
-      const shop = spawn("setpriv", ["--pdeathsig", "TERM", `${PROGRAMS}/seckill-demo`, "up", "--data", data]);
+      const up = [`${PROGRAMS}/seckill-demo`, "up", "--nodes", NODES, "--data", data];
+      const shop = spawn("setpriv", ["--pdeathsig", "TERM", ...up]);
       const ended = once(shop, "exit");
       shop.stderr.pipe(log.createWriteStream());
       for await (const line of createInterface(shop.stdout)) {

@@ -17,6 +17,7 @@ use super::tables::{OrderState, PaymentState, order};
 use super::workflow::{self, Step};
 use crate::events;
 use crate::gateway::{ChargeReport, ChargeRequest, GatewayClient};
+use crate::platform::access::is_valid_id;
 use crate::platform::clock::Clock;
 use crate::platform::database;
 use crate::platform::publishing::{PublishError, publish_with};
@@ -44,6 +45,8 @@ pub enum SettleError {
     WrongAmount { pay_id: String, expected: i64, got: i64 },
     #[error("payment {pay_id} is in {expected}, not {got:?}")]
     WrongCurrency { pay_id: String, expected: String, got: String },
+    #[error("charge_id must have 1 to 64 printable ASCII characters without spaces")]
+    ChargeId,
     #[error("payment {pay_id} was settled by another charge")]
     AnotherCharge { pay_id: String },
     #[error("payment {pay_id} is refunded here, but the gateway says that it still has the money")]
@@ -165,6 +168,9 @@ impl Payments {
 
     /// Returns the payment of a report. Fails if amount, currency or order differ.
     async fn check(&self, charge: &ChargeReport) -> Result<Model, SettleError> {
+        if !is_valid_id(&charge.charge_id) {
+            return Err(SettleError::ChargeId);
+        }
         let payment = rows::find(&self.db, &charge.pay_id).await?;
         let payment = payment.filter(|it| it.order_id == charge.order_id).ok_or_else(|| unknown(charge))?;
         let pay_id = charge.pay_id.clone();

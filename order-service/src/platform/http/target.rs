@@ -4,6 +4,7 @@ use aide::OperationInput;
 use aide::generate::GenContext;
 use aide::openapi::Operation;
 use axum::extract::{self, FromRequestParts};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -29,6 +30,11 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        // PostgreSQL takes no such text, not even for a comparison.
+        if parts.uri.query().is_some_and(|query| query.contains("%00")) {
+            let detail = "the query contains the character %00: leave it out";
+            return Err(Problem::new(StatusCode::BAD_REQUEST, "invalid_query", detail));
+        }
         let read = extract::Query::from_request_parts(parts, state).await;
         let read = read.map(|extract::Query(query)| Query(query));
         read.map_err(|e| Problem::new(e.status(), "invalid_query", e.body_text()))

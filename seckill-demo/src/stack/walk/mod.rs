@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use super::programs::Addresses;
 use super::shop::{self, Shop};
 use super::tour::Tour;
-use crate::faults::{Fault, Faults, Outcome};
+use crate::faults::{Fault, Faults, Outcome, Refusal};
 
 /// The table is this wide on any terminal, so that logs of CI show it as well.
 const WIDTH: u16 = 130;
@@ -28,14 +28,22 @@ pub const BUYERS: usize = 2_000;
 #[derive(Debug)]
 pub struct Walked {
     workflow: String,
-    seen: Result<String>,
+    seen: Seen,
     took: Duration,
+}
+
+#[derive(Debug)]
+enum Seen {
+    Passed(String),
+    /// The workflow needs another kind of shop.
+    Skipped(Refusal),
+    Failed(anyhow::Error),
 }
 
 impl Walked {
     #[must_use]
     pub fn holds(&self) -> bool {
-        self.seen.is_ok()
+        !matches!(self.seen, Seen::Failed(_))
     }
 }
 
@@ -86,10 +94,11 @@ async fn switch_on(faults: &Faults, fault: Fault) -> Walked {
     let started = Instant::now();
     let seen = match faults.play(fault).await {
         Ok(Outcome { holds: true, expected, observed, .. }) => {
-            Ok(format!("expected: {expected}\nobserved: {observed}"))
+            Seen::Passed(format!("expected: {expected}\nobserved: {observed}"))
         }
-        Ok(Outcome { expected, observed, .. }) => Err(anyhow!("expected: {expected}; observed: {observed}")),
-        Err(refusal) => Err(refusal.into()),
+        Ok(Outcome { expected, observed, .. }) => Seen::Failed(anyhow!("expected: {expected}; observed: {observed}")),
+        Err(refusal @ Refusal::NoGroup) => Seen::Skipped(refusal),
+        Err(refusal) => Seen::Failed(refusal.into()),
     };
     Walked { workflow: format!("fault {}", fault.name()), seen, took: started.elapsed() }
 }
@@ -97,7 +106,7 @@ async fn switch_on(faults: &Faults, fault: Fault) -> Walked {
 fn walk(workflow: &'static str, walking: impl Future<Output = Result<String>> + Send + 'static) -> JoinHandle<Walked> {
     tokio::spawn(async move {
         let started = Instant::now();
-        let seen = walking.await;
+        let seen = walking.await.map_or_else(Seen::Failed, Seen::Passed);
         Walked { workflow: workflow.to_owned(), seen, took: started.elapsed() }
     })
 }
@@ -111,15 +120,32 @@ pub fn report(walked: &[Walked]) -> String {
     let mut failures = String::new();
     for Walked { workflow, seen, took } in walked {
         let (verdict, seen) = match seen {
-            Ok(seen) => ("PASS", seen.as_str()),
-            Err(error) => {
+            Seen::Passed(seen) => ("PASS", seen.clone()),
+            Seen::Skipped(refusal) => ("SKIP", refusal.to_string()),
+            Seen::Failed(error) => {
                 failures += &format!("\n\nFAIL {workflow}: {error:#}");
-                ("FAIL", "see below")
+                ("FAIL", "see below".to_owned())
             }
         };
         let seconds = Cell::new(format!("{:.1}", took.as_secs_f64())).set_alignment(CellAlignment::Right);
         table.add_row([Cell::new(workflow), Cell::new(verdict), Cell::new(seen), seconds]);
     }
-    let passed = walked.iter().filter(|walked| walked.holds()).count();
-    format!("{table}{failures}\n{passed} of {} workflows passed", walked.len())
+    let passed = walked.iter().filter(|walked| matches!(walked.seen, Seen::Passed(_))).count();
+    let failed = walked.iter().filter(|walked| !walked.holds()).count();
+    format!("{table}{failures}\n{passed} of {} workflows passed", passed + failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_skipped_workflow_says_why_and_counts_neither_as_passed_nor_as_failed() {
+        let all = [Seen::Passed("paid".into()), Seen::Skipped(Refusal::NoGroup), Seen::Failed(anyhow!("lost"))];
+        let walked = all.map(|seen| Walked { workflow: "buy".into(), seen, took: Duration::ZERO });
+        assert_eq!(walked.each_ref().map(Walked::holds), [true, true, false]);
+        let report = report(&walked);
+        assert!(report.contains("SKIP") && report.contains("NODES=3"), "{report}");
+        assert!(report.ends_with("1 of 2 workflows passed"), "{report}");
+    }
 }

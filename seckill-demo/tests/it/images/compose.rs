@@ -51,7 +51,7 @@ impl Compose {
 
     /// Fails if a service is in another network, waits for the end of one that never ends, or for the health of one that ends.
     fn check(&self) {
-        for image in IMAGES {
+        for image in IMAGES.into_iter().filter(|image| self.services.values().any(|service| service.image == *image)) {
             let builds = self.services.values().filter(|service| service.image == image && service.build.is_some());
             assert_eq!(builds.count(), 1, "docker builds {image} several times at once, and fails");
         }
@@ -67,6 +67,12 @@ impl Compose {
 }
 
 impl Service {
+    /// Returns true if both build the same image and run the same program in it.
+    pub(super) fn runs_like(&self, other: &Self) -> bool {
+        (&self.image, &self.build, &self.command, &self.environment)
+            == (&other.image, &other.build, &other.command, &other.environment)
+    }
+
     /// Returns true for a service that does its work once.
     pub(super) fn ends(&self) -> bool {
         self.restart == "on-failure"

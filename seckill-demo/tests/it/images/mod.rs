@@ -33,12 +33,15 @@ fn the_shop_of_the_compose_file_starts_from_its_images_and_works() {
 }
 
 async fn start_and_walk(compose: &Compose) {
+    // The shop's broker stands for the one of the small file, so that this needs no start of its own.
+    let alone = &Compose::read(&workspace().join("docker/compose.broker.yaml")).services["broker"];
+    assert!(alone.runs_like(&compose.services["broker"]), "the two compose files start different brokers");
     let images = Images::build();
     for image in IMAGES {
         check_image(&images, image);
     }
     let _running = start(compose, &images).await;
-    for port in compose.services[NETWORK].published_ports() {
+    for port in [compose.services[NETWORK].published_ports(), alone.published_ports()].concat() {
         let connected = TcpStream::connect((OUTSIDE, port)).await;
         assert!(connected.is_ok(), "port {port} is published, but nothing listens there: {connected:?}");
     }

@@ -11,6 +11,10 @@ const TITLES: Record<string, Text> = {
   ],
   limited: ["Each user buys once in a sale. Choose another user.", "每人限购一次，请切换用户。"],
   no_answer: ["The shop does not answer. Is `make demo` still running?", "商城没有响应。`make demo` 还在运行吗？"],
+  no_replica_group: [
+    "This switch needs three replicas. Start the shop with `make demo NODES=3`.",
+    "此开关需要三个副本。请用 `make demo NODES=3` 启动商城。",
+  ],
   not_started: ["The sale has not started.", "活动尚未开始。"],
   packet_empty: ["All shares are taken.", "红包已被领完。"],
   sold_out: ["Sold out. Unpaid pieces may come back.", "已售罄。未支付的库存可能会回补。"],

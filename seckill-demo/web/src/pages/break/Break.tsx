@@ -43,6 +43,11 @@ const FAULTS: Record<Demo["Fault"], { title: Text; happens: string; expected: st
     happens: "下单和支付进行中，消息代理被杀掉",
     expected: "请求等待或明确报错；已确认的数据不会丢失",
   },
+  "kill-master": {
+    title: ["Kill the master", "杀掉主节点"],
+    happens: "下单和支付进行中，三个副本中的主节点被杀掉",
+    expected: "另一个副本成为主节点；已确认的数据不会丢失；每笔已支付订单恰好有一个红包",
+  },
   "flush-redis": {
     title: ["Flush Redis", "清空 Redis"],
     happens: "秒杀进行中，Redis 丢失全部数据",

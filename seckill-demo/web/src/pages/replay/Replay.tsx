@@ -17,6 +17,7 @@ type Row = Demo["ReplayRow"];
 const PLACES: Record<Demo["Place"], Text> = {
   producer: ["Producer", "生产者"],
   broker: ["Broker", "消息代理"],
+  master: ["Master", "主节点"],
   consumer: ["Consumer", "消费者"],
 };
 const CHINESE_POINTS: Record<string, string> = {
@@ -29,6 +30,7 @@ const CHINESE_POINTS: Record<string, string> = {
   "before flush": "刷盘之前",
   "after flush": "刷盘之后",
   "torn commit": "提交只写了一半",
+  "between half message and commit": "半消息之后、提交之前",
   "before the work": "处理业务之前",
   "after the inbox row": "写入收件箱记录之后",
   "before the acknowledgement": "确认之前",

@@ -1,0 +1,205 @@
+//! Sends injection payloads and names in any script in every string of every request, on every database. The strings are those of
+//! the OpenAPI documents, so a new field cannot be forgotten. `answers.txt` has the answers, and `BLESS=1` writes it anew.
+
+mod openapi;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use order_service::analytics::{Analytics, AnalyticsOptions};
+use order_service::interfaces;
+use order_service::logistics::{Logistics, LogisticsOptions};
+use order_service::partners::{Carrier, Partners, PartnersOptions};
+use order_service::platform::clock::Clock;
+use order_service::platform::http::{ADMIN_HEADER, Merchants, Problem};
+use order_service::platform::publishing::Checks;
+use order_service::platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP_HEADER};
+use reqwest::{Method, RequestBuilder, Response};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use self::openapi::{Field, Operation, Strings, members};
+use crate::shop::{ADMIN, Shop, listen};
+use crate::support::{Engine, Place};
+
+/// Some have no space and only ASCII, so that they pass for an id and reach the database.
+fn payloads() -> [String; 7] {
+    let longer_than_a_column = "'".repeat(300);
+    [
+        "'/**/OR/**/'1'='1",
+        "\\'; DROP TABLE orders; --",
+        "%",
+        "\"$1?_<script>{{7*7}}../",
+        "红包🧧شايe\u{301}",
+        "a\0b",
+        &longer_than_a_column,
+    ]
+    .map(str::to_owned)
+}
+
+impl Operation<'_> {
+    /// Returns the request of a buyer who is also an operator and a merchant.
+    fn request(&self, shop: &Shop, base: &str, mut strings: Strings) -> RequestBuilder {
+        let url = self.url(base, &strings);
+        let body = self.body(&strings);
+        let target = url.as_str().strip_prefix(base).unwrap();
+        let signed = if self.service == "orders" { body.clone() } else { format!("{target}\n{body}") };
+        let signature = merchant_key().sign(&strings[TIMESTAMP_HEADER], &strings[NONCE_HEADER], signed.as_bytes());
+        strings.entry(SIGNATURE_HEADER.to_owned()).or_insert(signature);
+        let request = shop.http.request(self.method.clone(), url).header(ADMIN_HEADER, ADMIN).body(body);
+        let headers = self.parameters().filter(|(place, _)| *place == "header");
+        let request = headers.fold(request, |request, (_, name)| request.header(name, strings[name].as_bytes()));
+        request.bearer_auth(shop.access.session("ann").token)
+    }
+
+    /// Returns values with which the request succeeds, so that only the payload decides about the answer.
+    async fn valid_strings(&self, shop: &Shop) -> Strings {
+        let new = Uuid::now_v7().to_string();
+        let mut strings = json!({
+            "id": if self.path.starts_with("/sales/") { "sale" } else { new.as_str() },
+            "pay_id": new, "order_id": new, "purchase_id": new, "key": new, "idempotency-key": new, NONCE_HEADER: new,
+            TIMESTAMP_HEADER: (Clock::system().now_ms() / 1000).to_string(),
+            "user": "ann", "user_id": "ann", "recipient": "ann", "password": "in the open", "order": "parcel",
+            "product": "book", "name": "A book", "currency": "CNY", "sale_id": "sale", "channel": "sms", "text": "Hello",
+            "callback_url": "http://127.0.0.1:9/",
+        });
+        if self.path == "/gateway/callback" {
+            let charge = json!(shop.order_to_pay("ann").await);
+            members(&charge)
+                .filter(|(_, value)| value.is_string())
+                .for_each(|(name, value)| strings[name] = value.clone());
+        }
+        serde_json::from_value(strings).unwrap()
+    }
+
+    /// Returns the line of the table: the different answers to the payloads in this field.
+    async fn line(&self, shop: &Shop, base: &str, (place, name): Field<'_>) -> String {
+        let asked = format!("{} {} {}, {place} {name}", self.service, self.method, self.path);
+        let mut answers = BTreeSet::new();
+        // HTTP has no header with NUL.
+        for payload in payloads().into_iter().filter(|payload| place != "header" || !payload.contains('\0')) {
+            let mut strings = self.valid_strings(shop).await;
+            let payload = if name == "callback_url" { format!("{}{payload}", strings[name]) } else { payload };
+            strings.insert(name.to_owned(), payload.clone());
+            let response = self.request(shop, base, strings).send().await.unwrap();
+            answers.insert(judged(response, name, &payload).await.unwrap_or_else(|fault| format!("FAULT {fault}")));
+        }
+        format!("{asked}: {}", Vec::from_iter(answers).join(", "))
+    }
+}
+
+fn merchant_key() -> Secret {
+    Secret::new("shared")
+}
+
+/// Returns the status and the problem's name. Fails if the service fails, or answers with another text in this field.
+async fn judged(response: Response, name: &str, payload: &str) -> Result<String, String> {
+    let status = response.status();
+    let reply: Value = response.json().await.map_err(|error| format!("{status} for {payload:?}: {error}"))?;
+    let fault = format!("{status} for {payload:?}: {reply}");
+    if !status.is_success() {
+        let problem = serde_json::from_value::<Problem>(reply).ok();
+        let problem = problem.filter(|problem| status.is_client_error() && !problem.detail().is_empty());
+        return Ok(format!("{} {}", status.as_u16(), problem.ok_or(fault)?.name()));
+    }
+    let rows = reply.as_array().map_or(std::slice::from_ref(&reply), Vec::as_slice);
+    let is_unchanged = rows.iter().filter_map(|row| row.get(name)).all(|text| text == payload);
+    if is_unchanged { Ok(status.as_u16().to_string()) } else { Err(fault) }
+}
+
+/// Starts the services that [`Shop`] lacks and whose requests have strings. Returns the addresses of all, by their names.
+async fn start_others(
+    shop: &Shop,
+    [own, source]: &[Place; 2],
+    stop: &CancellationToken,
+) -> BTreeMap<&'static str, String> {
+    let (db, clock, access) = (own.connect().await, Clock::system(), shop.access.clone());
+    let (listener, partners) = listen().await;
+    let admin_token = Some(Secret::new(ADMIN));
+    let options = PartnersOptions { db: db.clone(), clock: clock.clone(), secret: merchant_key(), admin_token };
+    tokio::spawn(Partners::open(options).await.unwrap().run(listener, stop.clone()));
+
+    let (listener, logistics) = listen().await;
+    let options = LogisticsOptions {
+        db: db.clone(),
+        clock: clock.clone(),
+        name_servers: shop.cluster.name_servers(),
+        access: access.clone(),
+        carrier: Carrier::new(&partners, Merchants { secret: merchant_key(), clock: clock.clone() }),
+        checks: Checks { every: Duration::from_secs(1), deadline: Duration::from_secs(12) },
+    };
+    tokio::spawn(Logistics::open(options).await.unwrap().run(listener, stop.clone()));
+
+    let (listener, analytics) = listen().await;
+    order_service::orders::service::create_tables(&source.connect().await).await.unwrap();
+    let options = AnalyticsOptions { source_url: source.url.clone(), db, clock, access };
+    tokio::spawn(Box::pin(Analytics::open(options).await.unwrap().run(listener, stop.clone())));
+    BTreeMap::from([
+        ("orders", shop.url().to_owned()),
+        ("gateway", shop.gateway_url.clone()),
+        ("red-packets", shop.packets_url.clone()),
+        ("partners", partners),
+        ("logistics", logistics),
+        ("analytics", analytics),
+    ])
+}
+
+/// Makes an order, a charge, a packet and a sale, which an injected condition would find.
+async fn add_rows(shop: &Shop) {
+    assert_eq!(shop.callback(&shop.order_to_pay("ann").await).await, (200, "paid".into()));
+    let sale = json!({ "id": "sale", "product": "book", "unit_price_minor": 1, "pieces": 1 });
+    shop.post("ann", "sales", &sale).await.error_for_status().unwrap();
+    shop.until("the packet exists", async || shop.packets().await == 1).await;
+}
+
+async fn names_come_back_as_they_were_written(shop: &Shop) {
+    for name in ["红包 🧧", "شاي أخضر", "Ω'; -- \\ \" <b>", "e\u{301}te\u{301}"] {
+        let request = shop.ask(Method::PUT, "", "products/named").header(ADMIN_HEADER, ADMIN);
+        request.json(&json!({ "name": name, "price_minor": 5 })).send().await.unwrap().error_for_status().unwrap();
+        let products: Vec<Value> = shop.get("ann", "products").await.json().await.unwrap();
+        assert!(products.iter().any(|product| product["name"] == name), "{name}");
+    }
+}
+
+async fn try_every_string(engine: Engine) {
+    let (shop, stop) = (Shop::on(engine).await, CancellationToken::new());
+    let places = [Place::new(engine).await, Place::new(Engine::Sqlite).await];
+    let _stops = stop.drop_guard_ref();
+    let addresses = start_others(&shop, &places, &stop).await;
+    add_rows(&shop).await;
+    let mut lines = Vec::new();
+    for (service, document) in interfaces::openapi().map(|(service, document)| (service, json!(*document))) {
+        for operation in Operation::all(service, &document) {
+            for field in operation.fields() {
+                lines.push(operation.line(&shop, &addresses[service], field).await);
+            }
+        }
+    }
+    let faults: Vec<_> = lines.iter().filter(|line| line.contains("FAULT")).collect();
+    assert!(faults.is_empty(), "{faults:#?}");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/strings/answers.txt");
+    if engine == Engine::Sqlite && std::env::var_os("BLESS").is_some() {
+        std::fs::write(&path, lines.join("\n") + "\n").unwrap();
+    }
+    let table = std::fs::read_to_string(path).unwrap();
+    let others: Vec<_> = lines.iter().filter(|line| !table.lines().any(|known| known == *line)).collect();
+    assert!(others.is_empty() && table.lines().count() == lines.len(), "answers.txt differs: {others:#?}");
+    names_come_back_as_they_were_written(&shop).await;
+}
+
+macro_rules! on_each_database {
+    ($($name:ident: $engine:ident),+) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        async fn $name() {
+            Box::pin(try_every_string(Engine::$engine)).await;
+        }
+    )+};
+}
+on_each_database! {
+    every_string_is_kept_or_refused_by_name_on_sqlite: Sqlite,
+    every_string_is_kept_or_refused_by_name_on_mariadb: MariaDb,
+    every_string_is_kept_or_refused_by_name_on_mysql: MySql,
+    every_string_is_kept_or_refused_by_name_on_postgres: Postgres
+}
