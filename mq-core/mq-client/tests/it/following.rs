@@ -63,7 +63,9 @@ async fn replica(has_failed: Arc<AtomicBool>, failure: fn(&Command) -> Option<Co
         request::HEART_BEAT => {
             let data: HeartbeatData = body::from_json("heartbeat", &command.body).expect("a heartbeat");
             *member.lock() = data.client_id;
-            Some(command.response(0))
+            let mut answer = command.response(0);
+            answer.ext.push("CHECKBACK_CAPABILITIES", "first-verdict");
+            Some(answer)
         }
         request::GET_CONSUMER_LIST_BY_GROUP => {
             let ids = ConsumerIds { consumer_id_list: vec![member.lock().clone()] };
