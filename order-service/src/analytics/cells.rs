@@ -11,6 +11,7 @@ pub(super) enum Cell {
     Null,
     Text(String),
     /// The value is as it was before the change, and the source did not send it.
+    #[cfg_attr(not(any(test, feature = "postgres")), expect(dead_code, reason = "only PostgreSQL leaves values out"))]
     Untouched,
 }
 

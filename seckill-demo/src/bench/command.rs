@@ -23,7 +23,7 @@ pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCod
     if args.before.is_none() {
         writeln!(
             out,
-            "Without BEFORE=COMMIT, the flash sale is not compared with an older build, and has no goals for that."
+            "Without BEFORE=COMMIT there is no older build, so the rows that end in \"beside the older build\" have no goal."
         )?;
     }
     let Some(missed) = missed(&rows) else { return Ok(ExitCode::SUCCESS) };

@@ -59,8 +59,10 @@ pub(super) async fn queued(shop: Shop) -> Result<String> {
         ensure!(events.last().is_some_and(|event| event["state"] == "ordered"), "no order came: {events:?}");
         places.extend(events.iter().filter_map(|event| event["position"].as_u64()));
     }
-    let last =
-        places.iter().max().map_or("nobody had to wait".to_owned(), |place| format!("the last one was number {place}"));
+    let last = places
+        .iter()
+        .max()
+        .map_or("nobody had to wait".to_owned(), |place| format!("the highest place in the queue was {place}"));
     Ok(format!("{CROWD} buyers followed their purchases by events until each had an order; {last}"))
 }
 

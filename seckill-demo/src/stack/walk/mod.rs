@@ -1,5 +1,6 @@
-//! `seckill-demo up --check`: walks every workflow of the shop over HTTP, as users and operators do, and says what it saw.
+//! `seckill-demo up --check`: walks the workflows of the shop over HTTP, as users and operators do, and says what it saw.
 
+mod admission;
 mod after_payment;
 mod flash_sale;
 mod orders;
@@ -49,7 +50,12 @@ impl Walked {
 
 /// Walks all workflows, even after one has failed.
 pub async fn all(tour: Tour, faults: Faults, buyers: usize) -> Result<Vec<Walked>> {
-    let mut walked = over_http(tour.at, buyers).await?;
+    // These come first, so that their unpaid orders are closed before the faults count messages.
+    let mut walked = vec![
+        walk("flash sale: proof of work", admission::proved(Shop::new(tour.at))).await?,
+        walk("flash sale: come too late", admission::answered_by_nginx(Shop::new(tour.at))).await?,
+    ];
+    walked.extend(over_http(tour.at, buyers).await?);
     walked.push(walk("paste the commands of the home page", pasted::pasted(Shop::new(tour.at), tour)).await?);
     // A fault disturbs everybody, so each one has the shop alone.
     for fault in Fault::ALL {
@@ -116,7 +122,7 @@ fn walk(workflow: &'static str, walking: impl Future<Output = Result<String>> + 
 pub fn report(walked: &[Walked]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_width(WIDTH).set_header(["workflow", "", "what was seen", "s"]);
+    table.set_width(WIDTH).set_header(["workflow", "result", "what was seen", "s"]);
     let mut failures = String::new();
     for Walked { workflow, seen, took } in walked {
         let (verdict, seen) = match seen {
