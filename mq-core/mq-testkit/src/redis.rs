@@ -1,5 +1,6 @@
 //! A real redis-server for one test, with its own port and directory. Dropping it ends it.
 
+use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -41,14 +42,24 @@ impl RedisServer {
         self.wait_until_it_answers()
     }
 
+    /// Redis listens before it has loaded its files, and refuses commands meanwhile.
+    fn answers_ping(&self) -> io::Result<bool> {
+        let mut connection = TcpStream::connect(self.address)?;
+        connection.set_read_timeout(Some(START_TIMEOUT))?;
+        connection.write_all(b"PING\r\n")?;
+        let mut answer = [0; 5];
+        connection.read_exact(&mut answer)?;
+        Ok(&answer == b"+PONG")
+    }
+
     fn wait_until_it_answers(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
-        while TcpStream::connect(self.address).is_err() {
+        while !self.answers_ping().unwrap_or(false) {
             if let Some(status) = self.child.try_wait()? {
                 bail!("redis-server ended with {status} at its start");
             }
             if Instant::now() > deadline {
-                bail!("redis-server does not listen after {START_TIMEOUT:?}");
+                bail!("redis-server does not answer after {START_TIMEOUT:?}");
             }
             std::thread::sleep(Duration::from_millis(10));
         }
