@@ -7,17 +7,18 @@ use mq_testkit::report::directory;
 use crate::clients::{OFFICIAL, by_language};
 
 /// The number of tables that a run must have, by the prefix of their names.
-const EXPECTED_TABLES: [(&str, usize); 10] = [
+const EXPECTED_TABLES: [(&str, usize); 11] = [
     (OFFICIAL, 7),
     ("20 mqadmin", 1),
     ("30 dashboard", 1),
     ("40 disk", 4),
     ("45 replication", 1),
-    ("46 group", 4),
+    ("46 group", 5),
     ("50 tickets", 4),
     ("60 proof", 7),
     ("70 soak", 1),
     ("71 faults", 1),
+    ("72 faults", 1),
 ];
 
 #[test]
