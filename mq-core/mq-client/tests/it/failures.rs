@@ -11,25 +11,11 @@ use mq_client::{
 use mq_protocol::body::{self, ConsumerIds, HeartbeatData, LockBatch, LockedQueues};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
-use mq_protocol::header::{OffsetResponse, SendMessageResponse};
-use mq_protocol::ids::{QueueId, QueueOffset};
+use mq_protocol::ids::QueueOffset;
 use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, PATIENCE, Seen, body, eventually, unique};
-use crate::fake::Fake;
-
-pub(crate) fn stored(command: &Command) -> Command {
-    command.response(response::SUCCESS).with_header(&SendMessageResponse {
-        msg_id: "7F00000100002A9F0000000000000007".into(),
-        queue_id: QueueId(0),
-        queue_offset: QueueOffset(3),
-        transaction_id: None,
-        batch_uniq_id: None,
-        recall_handle: None,
-        region: None,
-        trace_on: None,
-    })
-}
+use crate::fake::{Fake, replica, silence, stored};
 
 async fn producer(names: &Fake) -> Producer {
     let builder = Producer::builder(&names.address).group("g").send_timeout(PATIENCE);
@@ -317,37 +303,13 @@ async fn a_reset_that_some_brokers_refuse_says_which_and_is_in_doubt() {
     }
 }
 
-/// Starts a broker with one member, which answers until `is_silent` is true.
-async fn broker_that_falls_silent(is_silent: Arc<AtomicBool>) -> Fake {
-    let member = Mutex::new(String::new());
-    Fake::start(move |command| match command.code {
-        _ if is_silent.load(Ordering::Relaxed) => None,
-        request::PULL_MESSAGE => None,
-        request::HEART_BEAT => {
-            let data: HeartbeatData = body::from_json("heartbeat", &command.body).expect("a heartbeat");
-            *member.lock() = data.client_id;
-            Some(command.response(0))
-        }
-        request::GET_CONSUMER_LIST_BY_GROUP => {
-            let ids = ConsumerIds { consumer_id_list: vec![member.lock().clone()] };
-            Some(command.response(0).with_body(body::to_json(&ids)))
-        }
-        request::LOCK_BATCH_MQ => {
-            let wanted: LockBatch = body::from_json("locks", &command.body).expect("locks");
-            Some(command.response(0).with_body(body::to_json(&LockedQueues { locked: wanted.mq_set })))
-        }
-        _ => Some(command.response(0).with_header(&OffsetResponse { offset: QueueOffset(0) })),
-    })
-    .await
-}
-
 /// The request timeout is an hour, so a stop that waits for a request does not end within the test.
 #[tokio::test]
 async fn nobody_who_stops_waits_for_the_requests_of_a_silent_broker() {
     let hour = |options: &mut ClientOptions| options.request_timeout = Duration::from_secs(3600);
     for is_orderly in [false, true] {
         let is_silent = Arc::<AtomicBool>::default();
-        let broker = broker_that_falls_silent(is_silent.clone()).await;
+        let broker = replica(is_silent.clone(), silence).await;
         let names = Fake::name_server(&[("b", &broker)]).await;
         let builder =
             PushConsumer::builder(&names.address).group("g").subscribe("T", Filter::all()).client_options(hour);

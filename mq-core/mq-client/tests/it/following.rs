@@ -9,19 +9,15 @@ use mq_client::{
     Action, Admin, ClientOptions, Filter, Message, PopConsumer, Producer, PullConsumer, PushConsumer, ReceivedMessage,
     Verdict,
 };
-use mq_protocol::body::{
-    self, BrokerData, ClusterInfo, ConsumerIds, HeartbeatData, LockBatch, LockedQueues, QueueData, TopicRoute,
-};
+use mq_protocol::body::{self, BrokerData, ClusterInfo, QueueData, TopicRoute};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::group::{self, LogChecksum, LogRange, MasterEpochs};
-use mq_protocol::header::OffsetResponse;
 use mq_protocol::ids::{Epoch, LogOffset, QueueOffset};
 use parking_lot::Mutex;
 
 use crate::cluster::{PATIENCE, eventually};
-use crate::failures::stored;
-use crate::fake::Fake;
+use crate::fake::{Fake, replica, silence};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -51,37 +47,6 @@ async fn name_server(registered: Registered, is_gone: Arc<AtomicBool>) -> Fake {
         (!is_gone.load(Ordering::Relaxed)).then(|| epochs.add_to(command.response(0).with_body(body)))
     })
     .await
-}
-
-/// Starts a broker with one consumer and no messages. Once it has failed, `failure` answers instead.
-async fn replica(has_failed: Arc<AtomicBool>, failure: fn(&Command) -> Option<Command>) -> Fake {
-    let member = Mutex::new(String::new());
-    Fake::start(move |command| match command.code {
-        _ if has_failed.load(Ordering::Relaxed) => failure(command),
-        request::SEND_MESSAGE_V2 => Some(stored(command)),
-        request::PULL_MESSAGE | request::POP_MESSAGE => None,
-        request::HEART_BEAT => {
-            let data: HeartbeatData = body::from_json("heartbeat", &command.body).expect("a heartbeat");
-            *member.lock() = data.client_id;
-            let mut answer = command.response(0);
-            answer.ext.push("CHECKBACK_CAPABILITIES", "first-verdict");
-            Some(answer)
-        }
-        request::GET_CONSUMER_LIST_BY_GROUP => {
-            let ids = ConsumerIds { consumer_id_list: vec![member.lock().clone()] };
-            Some(command.response(0).with_body(body::to_json(&ids)))
-        }
-        request::LOCK_BATCH_MQ => {
-            let wanted: LockBatch = body::from_json("locks", &command.body).expect("locks");
-            Some(command.response(0).with_body(body::to_json(&LockedQueues { locked: wanted.mq_set })))
-        }
-        _ => Some(command.response(0).with_header(&OffsetResponse { offset: QueueOffset(0) })),
-    })
-    .await
-}
-
-fn silence(_: &Command) -> Option<Command> {
-    None
 }
 
 fn no_master(command: &Command) -> Option<Command> {
