@@ -44,6 +44,15 @@ impl Images {
         images
     }
 
+    /// Adds a line to the settings in the broker's container, as an operator does by mounting a file.
+    pub(super) fn set_for_broker(&self, line: &str) {
+        let settings = std::fs::read_to_string(workspace().join("docker/broker.conf")).unwrap();
+        let file = self.directory.path().join("broker.conf");
+        std::fs::write(&file, format!("{settings}{line}\n")).unwrap();
+        let broker = container("checkback/mq");
+        self.run("buildah", &["copy", "--quiet", &broker, file.to_str().unwrap(), "/etc/checkback/broker.conf"]);
+    }
+
     fn storage(&self) -> PathBuf {
         self.directory.path().join("storage.conf")
     }

@@ -40,6 +40,8 @@ async fn start_and_walk(compose: &Compose) {
     for image in IMAGES {
         check_image(&images, image);
     }
+    // The containers' files may be in memory. Reserving 1 GiB there takes longer than the first send waits.
+    images.set_for_broker("mappedFileSizeCommitLog=67108864");
     let _running = start(compose, &images).await;
     for port in [compose.services[NETWORK].published_ports(), alone.published_ports()].concat() {
         let connected = TcpStream::connect((OUTSIDE, port)).await;
