@@ -221,8 +221,11 @@ bench-shop: redis nginx postgres ## Payments, flash sale and outbox beside their
 before:
 	@git worktree prune
 	@[ -d target/before/source ] || git worktree add --detach target/before/source $(BEFORE)
-	@git -C target/before/source checkout --quiet --force --detach $(BEFORE)
-	@sed -i '/^\[workspace.package\]/,/^version/s/^version = "\(.*\)"/version = "\1-before"/' target/before/source/Cargo.toml
+	@# A checkout of the same commit would undo the next two edits, and cargo would compile again.
+	@[ $$(git -C target/before/source rev-parse HEAD) = $$(git rev-parse '$(BEFORE)^{commit}') ] || \
+		git -C target/before/source checkout --quiet --force --detach $$(git rev-parse '$(BEFORE)^{commit}')
+	@grep -q '^version = ".*-before"' target/before/source/Cargo.toml || \
+		sed -i '/^\[workspace.package\]/,/^version/s/^version = "\(.*\)"/version = "\1-before"/' target/before/source/Cargo.toml
 	@# The first commits with `load` lack what optimised programs need.
 	@grep -q recursion_limit target/before/source/seckill-demo/src/main.rs || \
 		sed -i '0,/^$$/s//#![recursion_limit = "256"]\n/' target/before/source/seckill-demo/src/main.rs
