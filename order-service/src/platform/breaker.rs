@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::clock::Clock;
 
 /// Failures in a row after which a breaker opens.
-const FAILURES: u32 = 5;
+pub const FAILURES: u32 = 5;
 /// How long an open breaker lets no call through. Longer than any call may take, so that only one call tries at a time.
 pub const PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_MS: i64 = PAUSE.as_secs().cast_signed() * 1000;

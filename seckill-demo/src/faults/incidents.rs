@@ -11,8 +11,6 @@ use serde_json::json;
 use super::demo::Demo;
 use crate::stack::shop::until;
 
-const BUYER: &str = "olga";
-
 #[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Incident {
@@ -23,6 +21,9 @@ pub enum Incident {
 }
 
 impl Incident {
+    /// The user whose order an incident hits.
+    pub(crate) const BUYER: &str = "olga";
+
     /// Returns the id of the order.
     pub(super) async fn cause(self, demo: &Demo) -> Result<String> {
         demo.make_whole().await?;
@@ -37,7 +38,7 @@ impl Incident {
 }
 
 async fn buy(Demo { shop, .. }: &Demo) -> Result<String> {
-    let (order, _) = shop.buy_now(&shop.user(BUYER), "tea").await?;
+    let (order, _) = shop.buy_now(&shop.user(Incident::BUYER), "tea").await?;
     Ok(order)
 }
 

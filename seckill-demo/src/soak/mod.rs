@@ -54,6 +54,7 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
         nodes: Nodes::One,
         database,
         time_to_pay: TimeToPay::FOR_PROGRAMS,
+        packet_seconds: None,
         log,
     };
     let mut stack = Stack::start(data, parts).await?;

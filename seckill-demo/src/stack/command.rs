@@ -28,6 +28,8 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
         nodes: args.nodes,
         database: DatabaseKind::Sqlite,
         time_to_pay,
+        // Only the walk on the shop's own broker waits for a packet to expire.
+        packet_seconds: (args.check && args.name_server.is_none()).then_some(walk::PACKET_SECONDS),
         log: Log::Terminal,
     };
     let starting = Stack::start(data, options);

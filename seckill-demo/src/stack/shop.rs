@@ -94,6 +94,13 @@ impl Shop {
         until(&format!("order {order} to be {state}"), look).await
     }
 
+    /// Waits until the red packet of an order is in this state, and returns it.
+    pub(crate) async fn packet_becomes(&self, buyer: &Caller, order: &str, state: &str) -> Result<Value> {
+        let path = format!("/packets/{order}");
+        let look = || async { buyer.get(self.at.red_packets, &path).await.ok().filter(|it| it["state"] == state) };
+        until(&format!("the red packet of order {order} to be {state}"), look).await
+    }
+
     /// Returns the money of a paid order as an operator, because the parcel may have left, and waits until the buyer has it.
     pub(crate) async fn refund(&self, buyer: &Caller, order: &str) -> Result<Value> {
         let _share = self.share_gateway().await;

@@ -38,6 +38,8 @@ pub struct StackOptions {
     pub nodes: Nodes,
     pub database: DatabaseKind,
     pub time_to_pay: TimeToPay,
+    /// The time in which friends can open a red packet. `None` leaves the service's default.
+    pub packet_seconds: Option<u32>,
     pub log: Log,
 }
 
@@ -110,7 +112,7 @@ impl Part {
 impl Stack {
     /// Starts every part and waits until it is ready.
     pub async fn start(data: &Path, options: StackOptions) -> Result<Self> {
-        let StackOptions { redis_url, name_server, nodes, database, time_to_pay, log } = options;
+        let StackOptions { redis_url, name_server, nodes, database, time_to_pay, packet_seconds, log } = options;
         let mut ports = Ports::keeping([NAME_SERVER_PORT].into_iter().chain(REPLICA_PORTS).chain(8080..=8090));
         let at = Addresses::choose(|name, usual, offsets| ports.pick(name, usual, offsets))?;
         let at = Addresses { name_server: name_server.unwrap_or(at.name_server), ..at };
@@ -147,20 +149,24 @@ impl Stack {
         if let Some(group) = &stack.group {
             group.all_in_sync().await?;
         }
-        stack.add_services().await?;
+        stack.add_services(packet_seconds).await?;
         Ok(stack)
     }
 
     /// Creates the topics, starts the services and nginx, and fills the catalogue.
-    async fn add_services(&mut self) -> Result<()> {
+    async fn add_services(&mut self, packet_seconds: Option<u32>) -> Result<()> {
         let at = self.at;
         let programs = self.programs.clone();
         topics::create(at.name_server, &events::TOPICS).await?;
         let orders = programs.orders().env("CLOSE_AFTER_LEVEL", self.time_to_pay.delay_level.to_string());
+        let mut red_packets = programs.red_packets();
+        if let Some(seconds) = packet_seconds {
+            red_packets = red_packets.env("PACKET_SECONDS", seconds.to_string());
+        }
         let services = [
             (programs.gateway(), at.gateway),
             (orders, at.orders),
-            (programs.red_packets(), at.red_packets),
+            (red_packets, at.red_packets),
             (programs.sale(&self.redis_url), at.sale),
             (programs.points(), at.points),
             (programs.logistics(), at.logistics),

@@ -72,6 +72,32 @@ pub(super) async fn opened(shop: Shop) -> Result<String> {
     Ok(format!("{} friends found {shares:?}, which is all of {amount}", shares.len()))
 }
 
+pub(super) async fn expired(shop: Shop) -> Result<String> {
+    let (lea, friend, packets) = (shop.user("lea"), shop.user("lea-s-friend"), shop.at.red_packets);
+    let (order, _) = shop.buy(&lea, "phone").await?;
+    let packet = lea.get(packets, &format!("/packets/{order}?wait=30")).await?;
+    let opening = format!("/packets/{}/open", text(&packet, "id")?);
+    let share = number(&friend.post(packets, &opening, &Value::Null).await?, "amount_minor")?;
+    let packet = shop.packet_becomes(&lea, &order, "expired").await?;
+    let (amount, returned) = (number(&packet, "amount_minor")?, number(&packet, "returned_minor")?);
+    ensure!(returned == amount - share, "a friend opened {share}, and the rest did not return: {packet}");
+    Ok(format!("a friend opened {share} of {amount}; the other {returned} returned to the buyer"))
+}
+
+pub(super) async fn explained(shop: Shop) -> Result<String> {
+    const STAGES: [&str; 6] = ["cause", "half", "verdict", "visible", "delivery", "inbox"];
+    let (order, _) = shop.buy(&shop.user("mia"), "tea").await?;
+    let path = format!("/orders/{order}/timeline");
+    let whole = || async {
+        let explained = shop.operator().get(shop.at.orders, &path).await.ok()?;
+        let steps = explained["timeline"].as_array()?;
+        let has_all = STAGES.iter().all(|stage| steps.iter().any(|step| step["stage"] == *stage));
+        (has_all && explained["missing"] == json!([])).then_some(steps.len())
+    };
+    let steps = until("a timeline in which nothing is missing", whole).await?;
+    Ok(format!("{steps} steps, from the HTTP call over half message and verdict to the inboxes"))
+}
+
 pub(super) async fn rewarded(shop: Shop) -> Result<String> {
     let (june, points) = (shop.user("june"), shop.at.points);
     let balance = || async { number(&june.get(points, "/points").await?, "balance") };

@@ -3,7 +3,9 @@
 mod admission;
 mod after_payment;
 mod flash_sale;
+mod identity;
 mod orders;
+mod outages;
 mod pasted;
 mod refunds;
 mod report;
@@ -24,6 +26,9 @@ const WIDTH: u16 = 130;
 
 /// The buyers of the demo's flash sale.
 pub const BUYERS: usize = 2_000;
+
+/// The time until a red packet expires. It is short enough to wait for, and long enough to open a packet on a busy machine.
+pub const PACKET_SECONDS: u32 = 20;
 
 /// A workflow, and what was seen of it.
 #[derive(Debug)]
@@ -52,10 +57,19 @@ impl Walked {
 pub async fn all(tour: Tour, faults: Faults, buyers: usize) -> Result<Vec<Walked>> {
     // These come first, so that their unpaid orders are closed before the faults count messages.
     let mut walked = vec![
+        walk("log in", identity::logged_in(Shop::new(tour.at))).await?,
         walk("flash sale: proof of work", admission::proved(Shop::new(tour.at))).await?,
         walk("flash sale: come too late", admission::answered_by_nginx(Shop::new(tour.at))).await?,
     ];
     walked.extend(over_http(tour.at, buyers).await?);
+    let shop = Shop::new(tour.at);
+    // The packet waits for its time while the carrier is down.
+    let expiring = walk("let a red packet expire", after_payment::expired(shop.clone()));
+    walked.push(walk("refund at the gateway", refunds::made_at_the_gateway(shop.clone())).await?);
+    walked.push(walk("read the timeline of an order", after_payment::explained(shop.clone())).await?);
+    walked.push(walk("open the carrier's circuit breaker", outages::held_back(shop.clone())).await?);
+    walked.push(expiring.await?);
+    walked.push(walk("send a dead letter again", outages::sent_again(shop, faults.clone())).await?);
     walked.push(walk("paste the commands of the home page", pasted::pasted(Shop::new(tour.at), tour)).await?);
     // A fault disturbs everybody, so each one has the shop alone.
     for fault in Fault::ALL {

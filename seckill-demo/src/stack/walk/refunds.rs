@@ -36,3 +36,14 @@ pub(super) async fn refunded(shop: Shop) -> Result<String> {
         seconds[0], seconds[1], seconds[2]
     ))
 }
+
+/// The gateway's staff returns the money, and the shop has not asked for it.
+pub(super) async fn made_at_the_gateway(shop: Shop) -> Result<String> {
+    let finn = shop.user("finn");
+    let (order, payment) = shop.buy(&finn, "tea").await?;
+    shop.packet_becomes(&finn, &order, "open").await?;
+    shop.operator().post(shop.at.gateway, &format!("/charges/{payment}/refund"), &Value::Null).await?;
+    shop.reaches(&finn, &order, "refunded").await?;
+    shop.packet_becomes(&finn, &order, "refunded").await?;
+    Ok("the order and its red packet are refunded as well".to_owned())
+}

@@ -1,0 +1,46 @@
+//! Parcels that the carrier does not take: the circuit breaker, and a dead letter that an operator sends again. Each of these walks
+//! needs the shop alone.
+
+use anyhow::{Result, ensure};
+use mq_client::{Admin, ClientOptions};
+use order_service::logistics::CARRIER_GROUP;
+use order_service::platform::breaker::FAILURES;
+use serde_json::{Value, json};
+
+use super::shop::{Shop, number, until};
+use crate::faults::{Faults, Incident};
+
+pub(super) async fn held_back(shop: Shop) -> Result<String> {
+    let (kim, operator, partners) = (shop.user("kim"), shop.operator(), shop.at.partners);
+    let breaker_until = async |what: &str, holds: fn(&Value) -> bool| {
+        let look = || async { operator.get(shop.at.logistics, "/shipments").await.ok() };
+        until(what, || async { look().await.filter(|totals| holds(&totals["carrier"])) }).await
+    };
+    operator.put(partners, "/faults", &json!({"carrier": {"down": true}})).await?;
+    let mut orders = Vec::new();
+    for _ in 0..FAILURES {
+        orders.push(shop.buy(&kim, "book").await?.0);
+    }
+    breaker_until("the breaker to open", |breaker| breaker["is_open"] == true).await?;
+    orders.push(shop.buy(&kim, "book").await?.0);
+    breaker_until("the breaker to hold a call back", |breaker| breaker["held_back"] != 0).await?;
+    operator.put(partners, "/faults", &json!({})).await?;
+    for order in &orders {
+        shop.reaches(&kim, order, "shipped").await?;
+    }
+    let totals = breaker_until("the breaker to close", |breaker| breaker["is_open"] == false).await?;
+    let held_back = number(&totals["carrier"], "held_back")?;
+    Ok(format!(
+        "it opened after {FAILURES} failures and held back {held_back} calls; all {} parcels left",
+        orders.len()
+    ))
+}
+
+pub(super) async fn sent_again(shop: Shop, faults: Faults) -> Result<String> {
+    let order = faults.cause(Incident::DeadLetter).await??;
+    let admin = Admin::new(ClientOptions::new(shop.at.name_server.to_string()))?;
+    let resent = admin.resend(CARRIER_GROUP, &order).await?;
+    ensure!(resent.len() == 1, "order {order} has {} dead letters", resent.len());
+    shop.reaches(&shop.user(Incident::BUYER), &order, "shipped").await?;
+    Ok("the parcel's message became a dead letter; an operator sent it again, and the parcel left".to_owned())
+}
