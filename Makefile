@@ -18,7 +18,8 @@ cpp_package := target/cpp-clients/installed
 node_package := target/node-clients/installed
 client_programs := $(java_jars) $(mqadmin_jar) $(go_program) $(spring_jar) $(cpp_package) $(node_package)
 apache := mq-core/mq-testkit/clients/apache
-web := seckill-demo/web
+shop_web := seckill-demo/web
+console_web := mq-core/mq-console/web
 sudo := $(if $(filter-out 0,$(shell id -u)),sudo)
 
 # $(call install_unless,TEST,PACKAGE): installs the Debian package unless the test succeeds. The lock is for `make --jobs`.
@@ -52,6 +53,7 @@ test: hosts redis nginx node ## Format, lints, then every test: unit, tables, pr
 	@$(MAKE) --jobs 4 --output-sync=line databases clients apache image-tools browser compiled-tests
 	@$(MAKE) --jobs 2 run-tests lints
 	@$(MAKE) browser-tests PROGRAMS=debug ARGS=
+	@$(MAKE) browser-tests PROGRAMS=debug ARGS= OF=$(console_web)
 	cargo test $(with_faults) --doc --quiet
 	cargo test $(with_faults) --test it -- --ignored --nocapture report::
 
@@ -92,7 +94,7 @@ check: ## Format, lints and the tests that need no other process; use it after e
 lints: pages
 	nice cargo clippy --workspace --lib --bins --examples -- -D warnings
 	nice cargo clippy $(with_faults) --all-targets -- -D warnings
-	cd $(web) && nice npm run --silent lint
+	nice npm run --silent lint
 
 .PHONY: proof
 proof: databases ## Every crash test in full, about half an hour; notes date and commit in docs/PROOF.md
@@ -129,7 +131,7 @@ demo: redis nginx ## Starts a shop and prints the address of its pages; CHECK=1 
 	target/demo/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(ARGS)
 
 .PHONY: pages
-pages: $(web)/built/pages/index.html ## The demo's pages, which seckill-demo carries once it is compiled again
+pages: $(addsuffix /built/pages/index.html,$(console_web) $(shop_web)) ## The pages of the console and the shop, which mq and seckill-demo carry once they are compiled again
 
 # Vite needs a Node that can `require` an ES module: 20.19, 22.12 or newer.
 has_node := command -v npm >/dev/null && node --eval 'process.exit(process.features.require_module ? 0 : 1)'
@@ -140,28 +142,39 @@ pages-if-possible:
 	@echo "building the pages"
 	@$(MAKE) --silent pages || echo "The pages were not built. The programs work without them."
 
-$(web)/node_modules/.package-lock.json: $(web)/package-lock.json
+node_modules/.package-lock.json: package-lock.json
 	@$(has_node) || { echo "$(needs_node)"; exit 1; }
-	cd $(web) && npm ci --ignore-scripts --no-audit --no-fund >/dev/null
+	npm ci --ignore-scripts --no-audit --no-fund >/dev/null
 
-page_sources := $(wildcard $(addprefix $(web)/,*.html *.json vite.config.ts)) $(shell find $(web)/src -not -path '*/generated*')
+# $(call page_sources,DIRECTORY)
+page_sources = $(wildcard $(addprefix $(1)/,*.html package.json vite*.ts)) $(shell find $(1)/src -type f -not -path '*/generated*')
 
-$(web)/built/pages/index.html: $(web)/node_modules/.package-lock.json $(page_sources)
-	cd $(web) && npm run --silent build
+$(shop_web)/built/pages/index.html: $(call page_sources,$(shop_web))
+$(console_web)/built/pages/index.html: $(call page_sources,$(console_web))
+
+%/built/pages/index.html: node_modules/.package-lock.json $(call page_sources,mq-core/web-ui)
+	cd $* && npm run --silent build
 
 .PHONY: test-pages
-test-pages: redis nginx node browser pages ## Drives Chromium through the pages; PICTURES=/DIRECTORY keeps a picture of each
+test-pages: redis nginx node browser pages ## Drives Chromium through the shop's pages; PICTURES=/DIRECTORY keeps a picture of each
 	$(demo_build)
 	@$(MAKE) browser-tests PROGRAMS=demo
 
+.PHONY: test-console
+test-console: node browser apache pages ## Drives Chromium through the console, on our broker and on Apache's; PICTURES=/DIRECTORY as above
+	cargo build $(with_faults) --bin mq --bin console-scene
+	@$(MAKE) browser-tests PROGRAMS=debug OF=$(console_web)
+
 .PHONY: browser-tests
 browser-tests:
-	cd $(web) && $(in_memory) BUILT_PROGRAMS=$(CURDIR)/target/$(PROGRAMS) npm test --silent -- $(ARGS)
+	cd $(or $(OF),$(shop_web)) && $(in_memory) BUILT_PROGRAMS=$(CURDIR)/target/$(PROGRAMS) npm test --silent -- $(ARGS)
 
 .PHONY: pictures
-pictures: ## Lets the tests make the README's pictures anew
+pictures: ## Lets the tests make the pictures of the README and of docs/ADMIN.md anew
 	@$(MAKE) test-pages PICTURES=$(CURDIR)/target/pictures ARGS=--workers=1
 	cp target/pictures/{home,order,break,explain,load,replay}.png docs/pictures
+	@$(MAKE) test-console PICTURES=$(CURDIR)/target/pictures ARGS='--workers=1 bad-day'
+	cp target/pictures/console-{overview,skip,dead-letters,transaction,full-disk}.png docs/pictures
 
 .PHONY: soak
 soak: redis nginx mariadb ## Load on the whole shop while its processes are killed, then a check of all tables; ARGS="--minutes 5 --seed 1"
@@ -194,6 +207,12 @@ bench-apache: apache ## Throughput of Apache RocketMQ 5.5 and of this broker, me
 bench-cluster: apache target/java-clients/java-clients.jar ## A master with its slave and a replica group beside their goals; BEFORE=COMMIT adds the one that compares with an older build
 	$(if $(BEFORE),@$(MAKE) before programs=mq)
 	@$(laboratory) cluster --dir target $(if $(BEFORE),--before target/before/programs/mq) $(ARGS)
+
+.PHONY: bench-console
+bench-console: pages $(mqadmin_jar) ## The console's lists beside the calls of RocketMQ Dashboard, its memory and its size, with their goals
+	MQ_WITHOUT_CONSOLE=1 $(release) --bin mq --bin bench
+	cp target/release/mq target/mq-without-console
+	@$(laboratory) console --dir target --without target/mq-without-console $(ARGS)
 
 .PHONY: replay-apache
 replay-apache: apache target/java-clients/java-clients.jar ## Public tickets about transactions, played against Apache RocketMQ 5.5 and ours side by side
@@ -353,4 +372,4 @@ target/mysql/unpacked:
 
 .PHONY: clean
 clean: ## Removes everything that was built
-	rm -rf target $(web)/{node_modules,built/pages,src/api/generated}
+	rm -rf target node_modules {$(shop_web),$(console_web)}/{built/pages,src/api/generated}

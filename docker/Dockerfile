@@ -9,7 +9,7 @@ FROM docker.io/library/rust:1-${DEBIAN} AS compiled
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    make build && install --strip -D --target-directory=/programs target/release/mq target/release/order-service target/release/seckill-demo
+    make node build && install --strip -D --target-directory=/programs target/release/mq target/release/order-service target/release/seckill-demo
 
 FROM docker.io/library/debian:${DEBIAN}-slim AS base
 # A new named volume takes over the owner of the directory.
@@ -24,7 +24,7 @@ COPY docker/broker.conf /etc/checkback/broker.conf
 COPY --from=compiled /programs/mq /usr/local/bin/
 LABEL org.opencontainers.image.title="mq" \
       org.opencontainers.image.description="A message broker with transactional messages, for Apache RocketMQ's clients and tools"
-EXPOSE 9876 10909 10911
+EXPOSE 9876 9886 10909 10911
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["mq", "admin", "broker", "health"]
 ENTRYPOINT ["mq"]
 CMD ["up", "--config", "/etc/checkback/broker.conf", "--insecure"]

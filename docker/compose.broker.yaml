@@ -12,6 +12,7 @@ services:
     restart: unless-stopped
     ports:
       - 127.0.0.1:9876:9876 # name server
+      - 127.0.0.1:9886:9886 # console, which only reads here
       - 127.0.0.1:10909:10909 # broker, for clients before 4.5
       - 127.0.0.1:10911:10911 # broker
     volumes: [store:/var/lib/checkback]

@@ -53,6 +53,7 @@ services:
       - 127.0.0.1:8088:8088 # carrier and provider of texts
       - 127.0.0.1:8089:8089 # analytics
       - 127.0.0.1:9876:9876 # name server
+      - 127.0.0.1:9886:9886 # console, which only reads here
       - 127.0.0.1:10909:10909 # broker, for clients before 4.5
       - 127.0.0.1:10911:10911 # broker
 

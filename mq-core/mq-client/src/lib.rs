@@ -27,8 +27,8 @@ mod trace;
 mod unique_key;
 
 pub use admin::{
-    Admin, Controller, DeadLetters, GroupProgress, Leftovers, LogDifference, Master, QueueProgress, QueueReset,
-    ResendError, Resent, ResetTo, TopicSettings,
+    Admin, Consumers, Controller, DeadLetterQueue, DeadLetters, Figures, GroupProgress, InboxSample, Leftovers,
+    LogDifference, Master, QueueProgress, QueueReset, Repeated, ResendError, Resent, ResetTo, TopicSettings,
 };
 pub use client::{Client, ClientOptions, own_ip_facing};
 pub use consumer::{
@@ -46,3 +46,4 @@ pub use producer::{
     ReplyError, RequestFailed, SendReceipt, SendStatus, TransactionChecker, Verdict,
 };
 pub use trace::{TRACE_TOPIC, TraceRecord, TracedKind, TracedMessage};
+pub use unique_key::now;

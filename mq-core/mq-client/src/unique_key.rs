@@ -32,7 +32,9 @@ impl UniqueKeys {
     }
 }
 
-pub(crate) fn now() -> UnixMillis {
+/// Returns the time of this machine's clock.
+#[must_use]
+pub fn now() -> UnixMillis {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     UnixMillis(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }

@@ -62,7 +62,10 @@ impl Controller {
         self.alive.lock().heard(&self.node.state(), heartbeat, connection, self.started.elapsed());
         let (state, observed) = self.observe(&heartbeat.group).unzip();
         let candidates = observed.unwrap_or_default().candidates();
-        News { state, candidates, is_leader: self.node.require_leading().is_ok() }
+        let leading = self.node.require_leading();
+        let is_leader = leading.is_ok();
+        let other_leader = if let Err(Refusal::NotLeader(address)) = leading { Some(address) } else { None };
+        News { state, candidates, is_leader, other_leader }
     }
 
     fn observe(&self, name: &str) -> Option<(GroupState, Observed)> {

@@ -30,7 +30,8 @@ fn the_store_passes_the_suite_of_openraft() {
 /// Every entry changes the state, so a lost or repeated one shows.
 fn entry(term: u64, index: u64) -> Entry<Types> {
     let register = Register { founds: Some(Epoch(0)), ..Register::default() };
-    let proposal = Proposal { group: "a".into(), command: GroupCommand::Register(register) };
+    let command = if index == 0 { GroupCommand::Register(register) } else { GroupCommand::SetMin { min: 1 } };
+    let proposal = Proposal { group: "a".into(), command };
     Entry { log_id: log_id(term, 1, index), payload: EntryPayload::Normal(proposal) }
 }
 

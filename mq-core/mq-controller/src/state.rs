@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use mq_protocol::group::{Decision, GroupCommand, GroupState, Proposal, Register, Replica};
-use mq_protocol::ids::{Epoch, GroupVersion, ReplicaId, StartNumber};
+use mq_protocol::ids::{Epoch, GroupVersion, ProtocolVersion, ReplicaId, StartNumber};
 use serde::{Deserialize, Serialize};
 
 /// Each command writes the whole state to the disk, and the state has to fit into one frame.
@@ -16,14 +16,17 @@ pub const MAX_REPLICAS: usize = 16;
 pub const MAX_NAME_BYTES: usize = 255;
 /// Leaves room to count on within the Java `long` that carries an epoch.
 const MAX_FOUNDING_EPOCH: Epoch = Epoch(1 << 62);
+/// Limit of broker names in a refusal.
+const MAX_LISTED: usize = 8;
 
 /// Why a command changes nothing.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error(
-        "the controller has no group of this broker name; run `mq cluster init` on the directory of its first replica"
+        "the controller has no group of this broker name (its groups: {0}); correct brokerName, or run `mq cluster init` on \
+         the directory of a new group's first replica"
     )]
-    NoGroup,
+    NoGroup(String),
     #[error(
         "the group exists already, and `mq cluster init` has prepared this directory to begin another one; start this \
          replica with an empty directory, or give it another brokerName"
@@ -43,6 +46,13 @@ enum Refusal {
     EpochTooHigh(Epoch),
     #[error("the command was made for version {asked} of the group, which is now in version {present}; try again")]
     Stale { asked: GroupVersion, present: GroupVersion },
+    #[error("another registration of this directory or address has come first; try again")]
+    Overtaken,
+    #[error(
+        "the replica speaks version {own} of the protocol, and the group has moved on to version {group}; upgrade the \
+         replica, and check its groupProtocolVersion"
+    )]
+    OldProtocol { own: ProtocolVersion, group: ProtocolVersion },
     #[error("the group has no replica {0}")]
     NoReplica(ReplicaId),
     #[error("replica {0} is not in the in-sync set, so it may lack acknowledged messages; wait until it has caught up")]
@@ -129,16 +139,24 @@ impl State {
                 group
             }
             (None, GroupCommand::Register(register)) => self.found(register)?,
-            (None, _) => return Err(Refusal::NoGroup),
+            (None, _) => return Err(self.no_group()),
         };
         let state = &mut group.state;
         state.version.0 += 1;
         state.successor = state.successor.filter(|id| state.in_sync.contains(id));
+        let spoken_by_all = state.replicas.values().map(|replica| replica.protocol).min();
+        state.protocol = state.protocol.max(spoken_by_all.unwrap_or_default());
         Ok(group)
     }
 
+    fn no_group(&self) -> Refusal {
+        let mut names: Vec<&str> = self.groups.keys().map(String::as_str).take(MAX_LISTED).collect();
+        names.extend((self.groups.len() > MAX_LISTED).then_some("and more"));
+        Refusal::NoGroup(if names.is_empty() { "none".into() } else { names.join(", ") })
+    }
+
     fn found(&self, register: &Register) -> Result<Group, Refusal> {
-        let epoch = register.founds.ok_or(Refusal::NoGroup)?;
+        let epoch = register.founds.ok_or_else(|| self.no_group())?;
         if epoch > MAX_FOUNDING_EPOCH {
             return Err(Refusal::EpochTooHigh(epoch));
         }
@@ -173,13 +191,7 @@ fn require(holds: bool, otherwise: Refusal) -> Result<(), Refusal> {
 impl Group {
     fn take(&mut self, command: &GroupCommand) -> Result<(), Refusal> {
         match command {
-            GroupCommand::Register(register) => match self.state.replica_with(register.token) {
-                Some((id, _)) => {
-                    self.restart(id, register);
-                    Ok(())
-                }
-                None => self.admit(register),
-            },
+            GroupCommand::Register(register) => self.register(register),
             GroupCommand::Elect { version, to, gone } => self.elect(*version, *to, *gone),
             GroupCommand::Change { version, master, in_sync } => self.change(*version, *master, in_sync),
             GroupCommand::Transfer { to } => self.transfer(*to),
@@ -189,12 +201,24 @@ impl Group {
         }
     }
 
+    fn register(&mut self, register: &Register) -> Result<(), Refusal> {
+        let state = &self.state;
+        let too_old = Refusal::OldProtocol { own: register.protocol, group: state.protocol };
+        require(register.protocol >= state.protocol, too_old)?;
+        let predecessor = state.predecessor(register.token, &register.addresses.clients);
+        require(register.replaces == predecessor, Refusal::Overtaken)?;
+        let Some((id, _)) = state.replica_with(register.token) else { return self.admit(register) };
+        self.restart(id, register);
+        Ok(())
+    }
+
     fn restart(&mut self, id: ReplicaId, register: &Register) {
         self.cluster.clone_from(&register.cluster);
         let state = &mut self.state;
         state.replicas.entry(id).and_modify(|replica| {
             replica.start.0 += 1;
             replica.addresses = register.addresses.clone();
+            replica.protocol = register.protocol;
         });
         state.master.take_if(|master| *master == id);
         let others = state.in_sync.iter().filter(|other| **other != id).count();
@@ -209,9 +233,8 @@ impl Group {
     fn admit(&mut self, register: &Register) -> Result<(), Refusal> {
         require(register.founds.is_none(), Refusal::GroupExists)?;
         require(register.cluster == self.cluster, Refusal::OtherCluster(self.cluster.clone()))?;
-        let has_address = |replica: &Replica| replica.addresses.clients == register.addresses.clients;
-        if let Some((replaced, _)) = self.state.replicas.iter().find(|(_, replica)| has_address(replica)) {
-            self.remove(*replaced);
+        if let Some((replaced, _)) = register.replaces {
+            self.remove(replaced);
         }
         require(self.state.replicas.len() < MAX_REPLICAS, Refusal::TooManyReplicas)?;
         self.add(register);
@@ -220,7 +243,8 @@ impl Group {
 
     fn add(&mut self, register: &Register) -> ReplicaId {
         self.last_id.0 += 1;
-        let replica = Replica { token: register.token, start: StartNumber(1), addresses: register.addresses.clone() };
+        let Register { token, protocol, .. } = *register;
+        let replica = Replica { token, start: StartNumber(1), addresses: register.addresses.clone(), protocol };
         self.state.replicas.insert(self.last_id, replica);
         self.last_id
     }

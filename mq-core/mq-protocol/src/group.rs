@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::command::Command;
-use crate::ids::{DirectoryToken, Epoch, GroupVersion, LogOffset, ReplicaId, StartNumber};
+use crate::ids::{DirectoryToken, Epoch, GroupVersion, LogOffset, ProtocolVersion, ReplicaId, StartNumber};
 
 /// How often a replica sends a [`Heartbeat`] to each name server.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(100);
@@ -42,18 +42,33 @@ pub struct GroupState {
     /// The replica to which an operator wants the master to hand over.
     pub successor: Option<ReplicaId>,
     pub replicas: BTreeMap<ReplicaId, Replica>,
+    /// The version that the group speaks. It rises once all replicas speak a newer one, and never falls.
+    #[serde(default)]
+    pub protocol: ProtocolVersion,
 }
 
 impl GroupState {
     /// Orders the states of a group. The epoch comes first, because a controller that lost its disks counts versions anew.
+    #[inline]
     #[must_use]
     pub fn age(&self) -> (Epoch, GroupVersion) {
         (self.epoch, self.version)
     }
 
+    #[inline]
     #[must_use]
     pub fn replica_with(&self, token: DirectoryToken) -> Option<(ReplicaId, &Replica)> {
         self.replicas.iter().find(|(_, replica)| replica.token == token).map(|(id, replica)| (*id, replica))
+    }
+
+    /// Returns the registration that a directory replaces by registering: its own last one, or else that of the replica which had
+    /// its address for clients.
+    #[inline]
+    #[must_use]
+    pub fn predecessor(&self, token: DirectoryToken, clients: &str) -> Option<(ReplicaId, StartNumber)> {
+        let mut replicas = self.replicas.iter().map(|(id, replica)| (*id, replica));
+        let at_address = || replicas.find(|(_, replica)| replica.addresses.clients == clients);
+        self.replica_with(token).or_else(at_address).map(|(id, replica)| (id, replica.start))
     }
 }
 
@@ -63,6 +78,9 @@ pub struct Replica {
     pub token: DirectoryToken,
     pub start: StartNumber,
     pub addresses: Addresses,
+    /// The newest version that it speaks.
+    #[serde(default)]
+    pub protocol: ProtocolVersion,
 }
 
 /// Where a replica listens, each as `host:port`.
@@ -88,6 +106,12 @@ pub struct Register {
     pub leaves: bool,
     /// `mq cluster init` has chosen this replica to begin the group. The value is the last epoch in its log.
     pub founds: Option<Epoch>,
+    /// The [`GroupState::predecessor`] as the replica knows it. The controller refuses the registration if it has another one, so
+    /// that a late or repeated registration does nothing.
+    pub replaces: Option<(ReplicaId, StartNumber)>,
+    /// The newest version that the replica speaks.
+    #[serde(default)]
+    pub protocol: ProtocolVersion,
 }
 
 /// A change of a group. One with a `version` is refused in any other version, so that a late or repeated one does nothing.
@@ -167,6 +191,8 @@ pub struct News {
     pub candidates: BTreeSet<ReplicaId>,
     /// This name server believes that it leads the controller.
     pub is_leader: bool,
+    /// The address of the leader, if this name server knows that another one leads.
+    pub other_leader: Option<String>,
 }
 
 /// All groups of a controller, by broker name.
@@ -219,7 +245,7 @@ pub struct ReplicaStatus {
     /// The version of the program.
     pub release: String,
     /// The newest version of frames and control records that it speaks.
-    pub protocol: u32,
+    pub protocol: ProtocolVersion,
     /// On a master: its connected slaves.
     pub slaves: BTreeMap<ReplicaId, SlaveProgress>,
     /// Why it neither leads nor follows.

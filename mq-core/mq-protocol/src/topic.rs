@@ -45,6 +45,8 @@ pub const MAX_GROUP_BYTES: usize = 120;
 const NOT_WRITABLE: [&str; 8] = [SCHEDULE, TIMER, CONTROL, HALF, OP_HALF, CHECK_MAX_TIME, SELF_TEST, OFFSET_MOVED];
 /// The cluster's name follows.
 const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
+/// The cluster's name precedes it.
+const REPLY_SUFFIX: &str = "_REPLY_TOPIC";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
@@ -83,6 +85,20 @@ pub fn is_writable_by_clients(name: &str) -> bool {
     !NOT_WRITABLE.contains(&name) && !name.starts_with(REVIVE_PREFIX)
 }
 
+/// Returns true for topics that every broker has for itself. No tool may change or delete them.
+#[must_use]
+pub fn is_system(name: &str) -> bool {
+    const NAMES: [&str; 9] =
+        [AUTO_CREATE, SCHEDULE, BENCHMARK, HALF, OP_HALF, CHECK_MAX_TIME, TRACE, SELF_TEST, OFFSET_MOVED];
+    NAMES.contains(&name) || name.starts_with("rmq_sys_")
+}
+
+/// Returns true for the topics that a broker names after itself and after its cluster.
+#[must_use]
+pub fn is_named_after(name: &str, cluster: &str, broker: &str) -> bool {
+    name == broker || name.strip_prefix(cluster).is_some_and(|rest| rest.is_empty() || rest == REPLY_SUFFIX)
+}
+
 #[must_use]
 pub fn is_retry(name: &str) -> bool {
     name.starts_with(RETRY_PREFIX)
@@ -101,7 +117,7 @@ pub fn is_system_group(name: &str) -> bool {
 
 #[must_use]
 pub fn reply_topic(cluster: &str) -> String {
-    format!("{cluster}_REPLY_TOPIC")
+    format!("{cluster}{REPLY_SUFFIX}")
 }
 
 #[must_use]

@@ -9,6 +9,7 @@ use mq_broker::Host;
 use crate::admin::{AdminOptions, ExplainOptions};
 use crate::bench::BenchOptions;
 use crate::cluster::ClusterCommand;
+use crate::console::{ConsoleArguments, UpConsole};
 use crate::doctor::DoctorOptions;
 use crate::store::StoreCommand;
 
@@ -38,6 +39,8 @@ pub(crate) enum Command {
     Admin(AdminOptions),
     /// Shows what became of a business key's messages, from the half message to each group's delivery, and why a step is missing.
     Explain(ExplainOptions),
+    /// Serves the management console for a running cluster, ours or Apache RocketMQ's. `mq up` has one of its own.
+    Console(ConsoleArguments),
     /// Checks ports, disk, limits and kernel settings of this machine, and says how to fix them.
     Doctor(DoctorOptions),
     /// Begins a replica group on the directory of a stopped broker, or takes a directory out of its group.
@@ -94,6 +97,8 @@ pub(crate) struct UpOptions {
     /// replicas' by 10.
     #[arg(long, default_value = "1", value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|count| count.parse::<usize>()))]
     pub(crate) nodes: usize,
+    #[command(flatten)]
+    pub(crate) console: UpConsole,
     #[command(flatten)]
     pub(crate) exposure: Exposure,
 }

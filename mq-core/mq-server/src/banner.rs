@@ -48,3 +48,9 @@ pub(crate) fn broker(config: &BrokerConfig, address: &str) {
 pub(crate) fn metrics(address: SocketAddr) {
     say(format_args!("metrics      http://{address}/metrics"));
 }
+
+pub(crate) fn console(address: SocketAddr) {
+    let missing =
+        if mq_console::has_pages() { "" } else { " (its pages are missing: `make build` needs Node.js for them)" };
+    say(format_args!("console      http://{address}/{missing}"));
+}

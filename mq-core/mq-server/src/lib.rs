@@ -5,7 +5,9 @@ mod arguments;
 mod banner;
 mod bench;
 mod cluster;
+mod console;
 mod doctor;
+mod http;
 mod listen;
 mod metrics;
 mod nodes;
@@ -32,6 +34,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
         Command::Up(options) => block_on(nodes::up(&options)),
         Command::Admin(options) => block_on(admin::run(&options)),
         Command::Explain(options) => block_on(admin::explain(&options)),
+        Command::Console(options) => block_on(console::run(&options)),
         Command::Doctor(options) => doctor::run(&options),
         Command::Cluster(command) => cluster::run(&command),
         Command::Store(command) => store::run(&command),

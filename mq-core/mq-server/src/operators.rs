@@ -7,13 +7,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{DefaultBodyLimit, Path, Query, State};
+use axum::extract::{ConnectInfo, DefaultBodyLimit, Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Extension, Router};
 use mq_broker::{Broker, Refused};
 use mq_protocol::body::{self, TxnAction, TxnName, TxnQuery, TxnResumeAll};
 use mq_protocol::codes::{request, response};
@@ -42,7 +42,7 @@ pub(crate) fn routes(broker: Arc<Broker>) -> Router {
         .with_state(broker)
 }
 
-type Peer = Extension<SocketAddr>;
+type Peer = ConnectInfo<SocketAddr>;
 /// The status and the reason of a request that is refused before it reaches the broker.
 type Rejection = (StatusCode, String);
 
@@ -92,7 +92,7 @@ async fn change<T: Serialize>(
     headers: &HeaderMap,
     action: Result<T, Rejection>,
 ) -> Response {
-    if !peer.ip().is_loopback() || !is_local(headers) {
+    if !peer.ip().is_loopback() || !mq_console::names_this_machine(headers) {
         let reason = "transactions can be changed from the broker's own machine only, over its loopback address";
         return refused(StatusCode::FORBIDDEN, reason);
     }
@@ -149,16 +149,6 @@ fn check_names<'n>(mut names: impl Iterator<Item = &'n String>, all: &[&str]) ->
         Some(unknown) => Err((StatusCode::BAD_REQUEST, format!("{unknown:?} is none of {}", all.join(", ")))),
         None => Ok(()),
     }
-}
-
-/// Checks the host name against DNS rebinding: a web page whose name points to this machine calls it by that name.
-fn is_local(headers: &HeaderMap) -> bool {
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
-        _ => host,
-    };
-    ["localhost", "127.0.0.1", "[::1]"].contains(&name)
 }
 
 async fn answer(broker: Arc<Broker>, code: i32, request: &impl Serialize, peer: SocketAddr) -> Response {

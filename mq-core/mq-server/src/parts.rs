@@ -14,7 +14,7 @@ use tracing::warn;
 
 use crate::arguments::{BrokerOptions, Exposure, NamesrvOptions, UpOptions};
 use crate::listen::{OptionalPort, Reserved, reserve};
-use crate::{banner, metrics, settings, signals};
+use crate::{banner, console, metrics, settings, signals};
 
 /// How long `ready` waits for a name server on another machine. Without one, the broker still serves clients that know its
 /// address.
@@ -55,7 +55,7 @@ pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
     if config.replication.in_group {
         return serve_replica(config, ports, shutdown).await;
     }
-    serve(config, ports, REGISTRATION_PATIENCE, shutdown).await
+    serve(config, ports, REGISTRATION_PATIENCE, None, shutdown).await
 }
 
 pub(crate) async fn up(options: &UpOptions) -> Result<()> {
@@ -78,7 +78,7 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     // The name server stops after the broker, so that the broker can unregister.
     let stop = CancellationToken::new();
     let running = tokio::spawn(server.run(name_server.listen()?, stop.clone()));
-    let served = serve(config, ports, OWN_REGISTRATION_PATIENCE, shutdown).await;
+    let served = serve(config, ports, OWN_REGISTRATION_PATIENCE, Some(options), shutdown).await;
     stop.cancel();
     let ended = running.await.context("the name server failed")?;
     served.and(ended.context("the name server failed"))
@@ -164,13 +164,22 @@ impl Ports {
     }
 }
 
-/// Runs a broker until `shutdown`, or until it fails.
-async fn serve(config: BrokerConfig, ports: Ports, registration: Duration, shutdown: CancellationToken) -> Result<()> {
+/// Runs a broker until `shutdown`, or until it fails. The broker of `mq up` has a console.
+async fn serve(
+    config: BrokerConfig,
+    ports: Ports,
+    registration: Duration,
+    up: Option<&UpOptions>,
+    shutdown: CancellationToken,
+) -> Result<()> {
     let store = config.store_root.display().to_string();
     let opened = tokio::task::spawn_blocking(move || Broker::open(config, Arc::new(SystemClock))).await;
     let broker = opened.context("opening the store panicked")?.with_context(|| format!("cannot start on {store}"))?;
     ports.say(broker.config());
     let (listeners, metrics_listener) = ports.listen()?;
+    // The broker listens by now, so the console cannot take one of its ports.
+    let BrokerConfig { bind_address, name_servers, .. } = broker.config();
+    let _console = up.and_then(|up| console::start_beside(up, bind_address, name_servers.join(";")));
     let shared = Arc::clone(&broker);
     let ready = announce(Arc::clone(&broker), registration);
     let served =

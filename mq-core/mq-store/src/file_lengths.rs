@@ -28,6 +28,12 @@ pub(crate) fn found(backend: &dyn Backend, options: &Options) -> Result<Options,
     Ok(Options { segment_bytes, queue_file_entries, ..options.clone() })
 }
 
+/// The length of the log's files, for a caller after [`found`]. It does not warn again.
+pub(crate) fn of_log(backend: &dyn Backend, configured: u64) -> Result<u64, DiskError> {
+    let lengths = look(backend, segments::DIRECTORY, LOG_ROOM_BYTES).at_path(backend, segments::DIRECTORY)?;
+    Ok(most_frequent(configured, &lengths))
+}
+
 /// The file length in one directory, or the `configured` value of `key` if there are no files. A file that is not full
 /// has at least `room_bytes` of unused room at its end.
 pub(crate) fn in_directory(

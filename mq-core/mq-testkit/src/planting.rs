@@ -85,6 +85,21 @@ fn read(file: &str) -> String {
 /// When the copy cannot be made or does not compile.
 #[must_use]
 pub fn build(place: &str, files: Vec<(&'static str, String)>, command: &[&str], cargo_target: [&str; 2]) -> PathBuf {
+    let [program] = build_all(place, files, command, [cargo_target]);
+    program
+}
+
+/// Builds several targets as [`build`] does, from one copy and with one compilation of their libraries.
+///
+/// # Panics
+/// When the copy cannot be made or does not compile.
+#[must_use]
+pub fn build_all<const N: usize>(
+    place: &str,
+    files: Vec<(&'static str, String)>,
+    command: &[&str],
+    cargo_targets: [[&str; 2]; N],
+) -> [PathBuf; N] {
     // All copies share their compiled crates, and cargo goes by the times of files. If another copy were built between the writing
     // and the building of this one, cargo would take its crates for these.
     static BUILDING: Mutex<()> = Mutex::new(());
@@ -94,7 +109,8 @@ pub fn build(place: &str, files: Vec<(&'static str, String)>, command: &[&str], 
     let _ = fs::remove_dir_all(&copy);
     fs::create_dir_all(&copy).expect("the copy gets a directory");
     let entries = fs::read_dir(workspace()).expect("the workspace can be read").flatten();
-    let sources = entries.filter(|entry| !["target", ".git"].iter().any(|other| entry.file_name() == *other));
+    let sources =
+        entries.filter(|entry| !["target", ".git", "node_modules"].iter().any(|other| entry.file_name() == *other));
     // With their times: what has no bugs is not compiled again.
     let copied = Command::new("cp").arg("--archive").args(sources.map(|entry| entry.path())).arg(&copy).status();
     assert!(copied.is_ok_and(|status| status.success()), "the sources cannot be copied to {}", copy.display());
@@ -104,7 +120,7 @@ pub fn build(place: &str, files: Vec<(&'static str, String)>, command: &[&str], 
     let output = Command::new(env!("CARGO"))
         .args(command)
         .args(["--quiet", "--offline", "--workspace", "--features", TEST_FEATURES])
-        .args(cargo_target)
+        .args(cargo_targets.as_flattened())
         .args(["--message-format", "json-render-diagnostics", "--target-dir"])
         .arg(target.join(place))
         // Dependencies are those of the real sources.
@@ -114,10 +130,12 @@ pub fn build(place: &str, files: Vec<(&'static str, String)>, command: &[&str], 
         .output()
         .expect("cargo starts");
     assert!(output.status.success(), "the sources with planted bugs do not build: {}", copy.display());
-    let messages = Message::parse_stream(&output.stdout[..]).filter_map(Result::ok);
-    let mut programs = messages.filter_map(|message| match message {
-        Message::CompilerArtifact(artifact) if artifact.target.name == cargo_target[1] => artifact.executable,
-        _ => None,
-    });
-    programs.next().expect("cargo names the program").into()
+    cargo_targets.map(|[_, name]| {
+        let mut messages = Message::parse_stream(&output.stdout[..]).filter_map(Result::ok);
+        let program = messages.find_map(|message| match message {
+            Message::CompilerArtifact(artifact) if artifact.target.name == name => artifact.executable,
+            _ => None,
+        });
+        program.expect("cargo names the program").into()
+    })
 }

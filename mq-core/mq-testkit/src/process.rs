@@ -105,6 +105,8 @@ pub struct MqProcess {
     has_name_server: bool,
     /// The program, if it is not [`mq_binary`].
     pub program: Option<PathBuf>,
+    /// Further arguments of the next starts.
+    pub arguments: Vec<String>,
     child: LoggedChild,
     environment: Vec<(String, String)>,
 }
@@ -124,6 +126,7 @@ impl MqProcess {
             name_server,
             has_name_server: true,
             program: None,
+            arguments: Vec::new(),
             child,
             environment,
         })
@@ -164,7 +167,8 @@ impl MqProcess {
             .arg(&self.configuration)
             .arg("--store")
             .arg(self.store())
-            .args(["--port", &self.broker.port().to_string()]);
+            .args(["--port", &self.broker.port().to_string()])
+            .args(&self.arguments);
         let log = log_path(&self.directory);
         self.child.start(&mut command, START_TIMEOUT, |skipped_bytes| is_ready_in(&log, skipped_bytes))
     }

@@ -1,13 +1,11 @@
-import { StrictMode } from "react";
-import { createRoot } from "react-dom/client";
+import { mount } from "@checkback/ui";
+import { Router } from "wouter";
+import { useHashLocation } from "wouter/use-hash-location";
 import { App } from "./App";
-import "@fontsource-variable/inter/index.css";
-import "./styles.css";
 
-const root = document.getElementById("root");
-if (root)
-  createRoot(root).render(
-    <StrictMode>
-      <App />
-    </StrictMode>,
-  );
+// Addresses of pages begin with `#`, because the paths belong to the services.
+mount(
+  <Router hook={useHashLocation}>
+    <App />
+  </Router>,
+);

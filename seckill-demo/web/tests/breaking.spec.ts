@@ -1,6 +1,6 @@
+import { cells, press, row } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { inspect } from "./inspect";
-import { cells, NODES, press, row, test } from "./shop";
+import { inspect, NODES, test } from "./shop";
 
 test("each fault switch observes what it expects", async ({ page }) => {
   await page.goto("/#/break");

@@ -1,8 +1,8 @@
 import { spawn } from "node:child_process";
 import { EventEmitter, once } from "node:events";
+import { cells, choose, figure, follow, panel, press } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { inspect } from "./inspect";
-import { cells, choose, expectState, figure, follow, orderTea, panel, pay, press, test } from "./shop";
+import { expectState, inspect, orderTea, pay, test } from "./shop";
 
 test("a buyer in a flash sale gets one red packet although order-service dies during the payment", async ({ page }) => {
   await page.goto("/#/shop");

@@ -1,6 +1,6 @@
+import { follow, panel, press, row } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { inspect } from "./inspect";
-import { follow, panel, press, row, test } from "./shop";
+import { inspect, test } from "./shop";
 
 test("an order without a red packet shows its missing step, and a button mends it", async ({ page }) => {
   await page.goto("/#/explain");

@@ -1,7 +1,7 @@
 import { gzipSync } from "node:zlib";
+import { panel, press } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { inspect } from "./inspect";
-import { panel, press, test } from "./shop";
+import { inspect, test } from "./shop";
 
 const MOST_SCRIPT_BYTES = 300 * 1024;
 

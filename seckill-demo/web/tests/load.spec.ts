@@ -1,6 +1,6 @@
+import { cells, panel, press } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { inspect } from "./inspect";
-import { cells, panel, press, test } from "./shop";
+import { inspect, test } from "./shop";
 
 test("a load sells exactly its stock in both ways, and its orders fill several pages", async ({ page }) => {
   await page.goto("/#/load");
@@ -24,7 +24,7 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
   const orders = cells(page, "Timeline");
   await expect(orders).toHaveCount(20);
   const newer = await orders.allTextContents();
-  await press(page, "Older");
+  await press(page, "Next page");
   await expect(orders).toHaveCount(20);
   expect(new Set([...newer, ...(await orders.allTextContents())]).size).toBe(40);
 });

@@ -1,6 +1,6 @@
+import { cells, figure, follow, panel, press, row } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { inspect } from "./inspect";
-import { cells, figure, follow, orderTea, panel, pay, press, row, test } from "./shop";
+import { inspect, orderTea, pay, test } from "./shop";
 
 test("an operator plans, warms up, starts, enlarges and stops a campaign, and its stock adds up", async ({ page }) => {
   await page.goto("/#/admin");

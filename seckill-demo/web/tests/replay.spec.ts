@@ -1,6 +1,6 @@
+import { cells, choose, figure, press, row } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { inspect } from "./inspect";
-import { cells, choose, figure, press, row, test } from "./shop";
+import { inspect, test } from "./shop";
 
 test("a replay shows that the naive shop loses a red packet where Checkback loses none", async ({ page }) => {
   await page.goto("/#/replay");

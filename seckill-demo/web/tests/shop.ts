@@ -1,9 +1,11 @@
 // Gives each worker a real shop, and has what tests of several pages do in it.
-import { spawn } from "node:child_process";
+import { exec, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdir, open } from "node:fs/promises";
 import { createInterface } from "node:readline";
-import { test as base, expect, type Locator, type Page } from "@playwright/test";
+import { promisify } from "node:util";
+import { test as base, choose, inspector, panel, press } from "@checkback/ui/testing";
+import { expect, type Page } from "@playwright/test";
 
 const PROGRAMS = process.env.BUILT_PROGRAMS ?? "../../target/demo";
 /** `make test-pages NODES=3` runs the tests on a replica group. */
@@ -32,23 +34,14 @@ export const test = base.extend<object, { data: string; shop: string }>({
     { scope: "worker" },
   ],
   baseURL: ({ shop }, use) => use(shop),
-  page: async ({ page }, use) => {
-    const errors: Error[] = [];
-    page.on("pageerror", (error) => errors.push(error));
-    await use(page);
-    expect(errors).toEqual([]);
-  },
 });
 
-type Scope = Page | Locator;
-
-export const panel = (page: Page, name: string) => page.getByRole("region", { name, exact: true });
-export const row = (scope: Scope, text: string) => scope.getByRole("row").filter({ hasText: text });
-export const figure = (scope: Scope, name: string) => scope.locator(`dt:text-is("${name}") + dd`);
-export const cells = (scope: Scope, column: string) => scope.locator(`[data-title="${column}"]`);
-export const press = (scope: Scope, name: string | RegExp) => scope.getByRole("button", { name }).click();
-export const follow = (scope: Scope, name: string) => scope.getByRole("link", { name }).click();
-export const choose = (page: Page, name: string) => page.getByRole("radio", { name }).check();
+export const inspect = inspector(async (command) => {
+  // The commands of fault switches would break the shop.
+  if (!command.startsWith("curl ") || command.includes("/faults/")) return;
+  const { stdout } = await promisify(exec)(`${command} --fail`);
+  expect(JSON.parse(stdout), command).toBeInstanceOf(Object);
+});
 
 export const expectState = (page: Page, state: string) =>
   expect(panel(page, "Summary").getByRole("status")).toHaveText(state);

@@ -151,9 +151,24 @@ impl Coordinator {
 
     /// Lists copies of parked halves, oldest first.
     pub fn parked(&self, from: QueueOffset, limit: usize) -> Result<Page<ParkedHalf>, ReadError> {
+        self.page_of_copies(from, limit, |at, _| at)
+    }
+
+    /// Lists the copies that wait for an operator, oldest first. It reads none of the others.
+    pub fn waiting(&self, from: QueueOffset, limit: usize) -> Result<Page<ParkedHalf>, ReadError> {
+        self.page_of_copies(from, limit, |at, end| self.0.state.lock().engine.copies().next_without(at, end))
+    }
+
+    /// `wanted` returns the first copy for the page between two offsets, or the second offset if there is none.
+    fn page_of_copies(
+        &self,
+        from: QueueOffset,
+        limit: usize,
+        wanted: impl Fn(QueueOffset, QueueOffset) -> QueueOffset,
+    ) -> Result<Page<ParkedHalf>, ReadError> {
         let bounds = self.0.store.queue_bounds(topic::CHECK_MAX_TIME, QUEUE);
         let mut rows = Vec::new();
-        let (mut next, mut looks) = (from.max(bounds.min), MAX_LOOKS);
+        let (mut next, mut looks) = (wanted(from.max(bounds.min), bounds.max), MAX_LOOKS);
         while next < bounds.max && rows.len() < limit.clamp(1, MAX_PAGE) && looks > 0 {
             match copy_at(&self.0.store, next) {
                 Ok(copy) => rows.extend(copy.map(|copy| self.0.parked_row(&copy))),
@@ -162,7 +177,7 @@ impl Coordinator {
                 }
                 Err(error) => return Err(error),
             }
-            (next, looks) = (next.plus(1), looks - 1);
+            (next, looks) = (wanted(next.plus(1), bounds.max), looks - 1);
         }
         Ok(Page { rows, next: (next < bounds.max).then_some(next.0) })
     }

@@ -4,11 +4,12 @@
 use std::io;
 
 use mq_protocol::ids::UnixMillis;
+use mq_protocol::topic;
 use mq_replica::OffsetFile;
 use mq_store::backend::open_if_there;
 use mq_store::{Backend, Store};
 
-use crate::tables::topics::{TopicTable, is_system};
+use crate::tables::topics::TopicTable;
 
 const PATH: &str = "checkback/replica/topics-copied";
 
@@ -35,7 +36,7 @@ impl CopiedTopics {
     /// Adds the topics and queues that have got messages since the last copy.
     pub(crate) fn complete(&self, store: &Store, topics: &TopicTable, now: UnixMillis) -> io::Result<()> {
         let copied_at = self.0.read();
-        for topic in store.topics().into_iter().filter(|topic| !is_system(topic)) {
+        for topic in store.topics().into_iter().filter(|topic| !topic::is_system(topic)) {
             if let Some(last) = store.last_used_queue(&topic, copied_at).map_err(io::Error::other)? {
                 topics.cover(&topic, last.0.saturating_add(1), now).map_err(io::Error::other)?;
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mq_protocol::body::DelayOffsetTable;
 use mq_protocol::ids::{Epoch, LogOffset};
+use mq_protocol::topic;
 use mq_store::{AppendError, DiskError};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -16,7 +17,6 @@ use crate::control::{Record, Recorder, TableName, has_snapshot};
 use crate::delivery::schedule_progress;
 use crate::refusal::Refusal;
 use crate::tables::saved::Observer;
-use crate::tables::topics::is_system;
 
 /// Limit of half messages in one record of checks.
 const CHECKS_IN_A_RECORD: usize = 16 << 10;
@@ -47,6 +47,7 @@ impl Broker {
 
     /// Records all tables, and every change of them from now on. It may wait for the disk.
     pub(super) fn begin_to_record(&self, replica: &Replica) {
+        replica.recorder.speak(replica.member.group_protocol());
         self.show_tables(replica, &replica.recorder, true);
         // After an error, the snapshot is due with the next changes.
         let _ = self.record_snapshot(&replica.recorder);
@@ -54,7 +55,7 @@ impl Broker {
 
     /// Notes what a single broker has deleted before its group began, because other replicas get all of its log.
     fn note_former_deletions(&self, replica: &Replica) -> Result<(), DiskError> {
-        for topic in self.store.topics().iter().filter(|topic| !is_system(topic)) {
+        for topic in self.store.topics().iter().filter(|topic| !topic::is_system(topic)) {
             if let Some(below) = self.store.removed_below(topic)? {
                 replica.deletions.add(topic, below, &self.store, |_| ());
             }
@@ -124,8 +125,11 @@ impl Broker {
     /// Records what has changed in memory. Returns the offset up to which the log has to be committed for all replicas to have
     /// every table as it is now.
     pub(crate) fn record_changes(&self) -> Result<LogOffset, AppendError> {
-        let Some(Replica { recorder, recording, .. }) = self.leading_replica() else { return Ok(LogOffset::ZERO) };
+        let Some(Replica { member, recorder, recording, .. }) = self.leading_replica() else {
+            return Ok(LogOffset::ZERO);
+        };
         let _turn = recording.lock();
+        recorder.speak(member.group_protocol());
         if self.leading.queue_locks.take_changed() {
             recorder.table(TableName::QueueLocks, &self.leading.queue_locks.owners());
         }

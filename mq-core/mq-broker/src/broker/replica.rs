@@ -8,7 +8,7 @@ use mq_protocol::body::{FollowingStatus, ReplicationStatus, SlaveStatus};
 use mq_protocol::group::{ReplicaRole, ReplicaStatus};
 use mq_protocol::ids::LogOffset;
 use mq_replica::OffsetFile;
-use mq_replica::group::{Follower, Leader, Member, PROTOCOL, Role};
+use mq_replica::group::{Follower, Leader, Member, Role};
 use mq_store::{Backend, Clock, Store};
 use parking_lot::Mutex;
 
@@ -128,7 +128,7 @@ impl Broker {
             durable,
             committed,
             release: env!("CARGO_PKG_VERSION").to_owned(),
-            protocol: PROTOCOL,
+            protocol: member.own_protocol(),
             slaves: leader.get().map(|leader| leader.slaves()).unwrap_or_default(),
             problem: member.problem(),
         })

@@ -7,11 +7,14 @@
 //! queue 1   flag 1   JSON of Record::Ends again, so that a start finds the last whole snapshot at once
 //! queue 2   flag 1   JSON of Record::Audit; no snapshot has these lines, so a start reads all of them
 //! ```
+//!
+//! A new kind of record, or a new table, needs a new [`mq_replica::group::PROTOCOL`]. A master may only write it once its group
+//! speaks that version, because a replica that meets an unknown record ends.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use mq_protocol::ids::{Epoch, LogOffset, QueueId, QueueOffset, ReplicaId, UnixMillis};
+use mq_protocol::ids::{Epoch, LogOffset, ProtocolVersion, QueueId, QueueOffset, ReplicaId, UnixMillis};
 use mq_protocol::record::Message;
 use mq_protocol::{ByteString, body, sys_flag, topic};
 use serde::{Deserialize, Serialize};
@@ -20,6 +23,9 @@ use serde_json::Value;
 pub(super) const RECORDS: QueueId = QueueId(0);
 pub(super) const SNAPSHOTS: QueueId = QueueId(1);
 pub(super) const AUDIT: QueueId = QueueId(2);
+
+/// The first version that has [`Record::Protocol`].
+pub(super) const NAMES_PROTOCOL: ProtocolVersion = ProtocolVersion(2);
 
 const JSON: i32 = 1;
 const OFFSET_CHANGES: i32 = 2;
@@ -52,6 +58,8 @@ pub(crate) enum Record {
     },
     /// Begins a snapshot: all tables, all consumer offsets and all counts of checks.
     Begins,
+    /// Follows [`Record::Begins`]. A replica needs this version for the records from here on.
+    Protocol(ProtocolVersion),
     Table(TableName, Value),
     /// Ends the snapshot that begins at this offset of queue 0. A snapshot without it was cut off by a change of master.
     Ends(QueueOffset),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mq_protocol::ids::LogOffset;
+use mq_protocol::ids::{LogOffset, ProtocolVersion};
 use mq_protocol::topic;
 use mq_store::{AppendError, Clock, Store};
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::merge_patch;
-use super::record::{AUDIT, RECORDS, Record, SNAPSHOTS, TableName};
+use super::record::{AUDIT, NAMES_PROTOCOL, RECORDS, Record, SNAPSHOTS, TableName};
 
 /// A snapshot follows this many records, because a start replays all since the last one.
 const SNAPSHOT_EVERY: usize = 4096;
@@ -31,11 +31,22 @@ struct State {
     /// The end of the last snapshot. `None`: the log lacks changes, or has no snapshot of this master.
     snapshot_end: Option<LogOffset>,
     since_snapshot: usize,
+    /// The version that all replicas read.
+    protocol: ProtocolVersion,
 }
 
 impl Recorder {
     pub(crate) fn new(store: Store, host: SocketAddr, clock: Arc<dyn Clock>) -> Self {
         Self { store, host, clock, state: Mutex::default() }
+    }
+
+    /// Takes the version that the group speaks. A newer one begins with a snapshot.
+    pub(crate) fn speak(&self, protocol: ProtocolVersion) {
+        let mut state = self.state.lock();
+        if protocol > state.protocol {
+            state.protocol = protocol;
+            state.snapshot_end = None;
+        }
     }
 
     /// Records how a table has changed. Before the first snapshot it only keeps the table.
@@ -72,7 +83,8 @@ impl Recorder {
         let mut state = self.state.lock();
         state.snapshot_end = None;
         let tables = state.tables.iter().map(|(name, table)| Record::Table(*name, table.clone()));
-        let parts = tables.chain(offsets.into_iter().map(Record::AllOffsets)).chain(others);
+        let protocol = (state.protocol >= NAMES_PROTOCOL).then_some(Record::Protocol(state.protocol));
+        let parts = protocol.into_iter().chain(tables).chain(offsets.into_iter().map(Record::AllOffsets)).chain(others);
         let ends = Record::Ends(self.store.queue_end(topic::CONTROL, RECORDS));
         let records = [Record::Begins].into_iter().chain(parts).chain([ends.clone()]).map(|record| (record, RECORDS));
         let now = self.clock.now();

@@ -43,22 +43,32 @@ pub(crate) fn admit<'r>(broker: &Broker, _peer: Peer, request: &'r Command) -> R
         | request::TXN_RESUME
         | request::TXN_RESUME_ALL => broker.check_replicas()?,
         // These end what has begun, and their records may wait for a slave. Refused answers would use up a half's checks.
-        request::END_TRANSACTION | request::TXN_CHECK | request::ACK_MESSAGE | request::BATCH_ACK_MESSAGE => broker.check_leads()?,
+        request::END_TRANSACTION | request::TXN_CHECK | request::ACK_MESSAGE | request::BATCH_ACK_MESSAGE => {
+            broker.check_leads()?
+        }
         // A slave's next copy of the tables would undo these.
-        request::UPDATE_AND_CREATE_TOPIC
-        | request::UPDATE_AND_CREATE_TOPIC_LIST
-        | request::DELETE_TOPIC_IN_BROKER
-        | request::CLEAN_UNUSED_TOPIC
-        | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-        | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST
-        | request::DELETE_SUBSCRIPTIONGROUP
-        | request::UPDATE_AND_GET_GROUP_FORBIDDEN
-        | request::SET_MESSAGE_REQUEST_MODE
-        | request::INVOKE_BROKER_TO_RESET_OFFSET
-        | request::CLONE_GROUP_OFFSET
+        code if changes_a_table(code) => broker.check_master()?,
         // Two consumers could lock one queue at two brokers.
-        | request::LOCK_BATCH_MQ => broker.check_master()?,
+        request::LOCK_BATCH_MQ => broker.check_master()?,
         _ => {}
     }
     Ok(Admitted(request))
+}
+
+/// Returns true for an operator's request that changes a table which slaves copy from their master.
+pub(super) fn changes_a_table(code: i32) -> bool {
+    matches!(
+        code,
+        request::UPDATE_AND_CREATE_TOPIC
+            | request::UPDATE_AND_CREATE_TOPIC_LIST
+            | request::DELETE_TOPIC_IN_BROKER
+            | request::CLEAN_UNUSED_TOPIC
+            | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
+            | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST
+            | request::DELETE_SUBSCRIPTIONGROUP
+            | request::UPDATE_AND_GET_GROUP_FORBIDDEN
+            | request::SET_MESSAGE_REQUEST_MODE
+            | request::INVOKE_BROKER_TO_RESET_OFFSET
+            | request::CLONE_GROUP_OFFSET
+    )
 }

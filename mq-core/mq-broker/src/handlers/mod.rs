@@ -7,6 +7,7 @@ mod assignment;
 mod cleaning;
 mod client;
 mod config;
+mod due;
 mod inspect;
 mod message;
 mod offset;
@@ -27,6 +28,7 @@ mod runtime;
 mod send;
 mod send_back;
 pub(crate) mod sending;
+mod summaries;
 mod timer;
 mod transaction;
 mod txn;
@@ -137,6 +139,10 @@ fn handle(broker: &Arc<Broker>, from: &Connection, command: &Command) -> Handled
         | request::TXN_RESOLVE
         | request::TXN_RESUME
         | request::TXN_RESUME_ALL => txn::operate(broker, from, command),
+        request::LIST_TOPICS => summaries::topics(broker, command),
+        request::LIST_GROUPS => summaries::groups(broker, command),
+        request::LIST_DUE => due::due(broker, command),
+        request::LIST_AUDIT => summaries::audit(broker, command),
         request::GET_REPLICA_STATUS => replica::status(broker, command),
         request::GET_BROKER_EPOCH_CACHE => replica::epochs(broker, command),
         request::GET_LOG_CHECKSUM => replica::log_checksum(broker, command),

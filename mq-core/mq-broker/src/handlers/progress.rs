@@ -105,7 +105,7 @@ pub(crate) fn consume_time_span(broker: &Arc<Broker>, request: &Command) -> Hand
 
 /// Returns the topics to which the group still subscribes. Offsets of other topics are old, unless no member is
 /// connected.
-fn still_subscribed(broker: &Broker, group: &str, topics: Vec<String>) -> impl Iterator<Item = String> {
+pub(super) fn still_subscribed(broker: &Broker, group: &str, topics: Vec<String>) -> impl Iterator<Item = String> {
     let subscribed: BTreeSet<String> = broker
         .clients
         .consumer(group, |group| group.subscriptions().map(|subscription| subscription.topic.clone()).collect())

@@ -9,6 +9,7 @@ use mq_protocol::command::Command;
 use mq_protocol::group::{self, LogChecksum, LogRange};
 use tokio::time::timeout;
 
+use super::admission::changes_a_table;
 use super::on_lane;
 use crate::broker::Broker;
 use crate::refusal::Refusal;
@@ -32,16 +33,7 @@ pub(super) fn guard(broker: &Arc<Broker>, code: i32, handled: Handled) -> Handle
         | request::TXN_SHOW
         | request::IS_POPPED => Ok(once_confirmed(broker, ready(handled))),
         request::LOCK_BATCH_MQ => Ok(once_confirmed(broker, once_recorded(broker, handled)?)),
-        request::UPDATE_AND_CREATE_TOPIC
-        | request::UPDATE_AND_CREATE_TOPIC_LIST
-        | request::DELETE_TOPIC_IN_BROKER
-        | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-        | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST
-        | request::DELETE_SUBSCRIPTIONGROUP
-        | request::UPDATE_AND_GET_GROUP_FORBIDDEN
-        | request::SET_MESSAGE_REQUEST_MODE
-        | request::INVOKE_BROKER_TO_RESET_OFFSET
-        | request::CLONE_GROUP_OFFSET => once_recorded(broker, handled),
+        _ if changes_a_table(code) => once_recorded(broker, handled),
         // A tool's reset runs on the lane, and a consumer's commit does not.
         request::UPDATE_CONSUMER_OFFSET if matches!(handled, Ok(Reply::Blocking(_))) => once_recorded(broker, handled),
         _ => handled,

@@ -3,17 +3,22 @@
 //! As in Apache 5.x, the broker sets its own offsets. Each consumer learns of it from its next pull (21), or gets the
 //! messages there from its next pop. Waiting requests do not delay it. With `useServerSideResetOffset=false`, as before
 //! 5.x, the broker asks the connected consumers instead (220).
+//!
+//! A consumer that is stuck at a message stops pulling, and would never learn of the reset. If the request wants it, the broker
+//! therefore asks the consumers about each queue that nobody has pulled after a while.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use mq_protocol::ByteString;
 use mq_protocol::body::{self, QueueKey, QueueOffsetList, QueueOffsets, TopicConfig};
 use mq_protocol::codes::request;
 use mq_protocol::command::{Command, Language};
-use mq_protocol::header::ResetOffset;
+use mq_protocol::header::{ResetOffset, ResetStuck};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_store::Boundary;
+use tokio::runtime::Handle;
 
 use super::on_lane;
 use crate::broker::Broker;
@@ -21,24 +26,33 @@ use crate::peers::clients::ConsumerGroup;
 use crate::refusal::Refusal;
 use crate::reply::{Handled, Reply};
 
+/// A consumer that is not stuck pulls again within this time. It must not be asked as well, or it would go back twice.
+const PULLS_WITHIN: Duration = Duration::from_secs(3);
+
 type Targets = BTreeMap<QueueId, QueueOffset>;
 
 /// Searches the log by store time, so it runs on the blocking lane.
 pub(crate) fn reset(broker: &Arc<Broker>, request: &Command) -> Handled {
     let header: ResetOffset = request.header()?;
+    let ResetStuck { asks_stuck } = request.header()?;
     let request = request.clone();
+    let runtime = Handle::current();
     Ok(on_lane(broker, move |broker| {
         let topic = broker.topics.get(&header.topic).ok_or_else(|| Refusal::no_such_topic(&header.topic))?;
-        let offsets = if broker.live().server_side_reset {
-            redirect(broker, &header, &topic)?
+        let targets = if broker.live().server_side_reset {
+            let targets = redirect(broker, &header, &topic)?;
+            if asks_stuck == Some(true) {
+                runtime.spawn(notify_stuck(Arc::downgrade(broker), header.clone(), targets.clone()));
+            }
+            targets
         } else {
             notify_consumers(broker, &header, &topic)?
         };
-        Reply::body(&request, body::to_json_with_object_keys(&offsets))
+        Reply::body(&request, body::to_json_with_object_keys(&as_body(broker, &header.topic, &targets)))
     }))
 }
 
-fn redirect(broker: &Broker, header: &ResetOffset, topic: &TopicConfig) -> Result<QueueOffsets, Refusal> {
+fn redirect(broker: &Broker, header: &ResetOffset, topic: &TopicConfig) -> Result<Targets, Refusal> {
     broker.groups.get(&header.group).ok_or_else(|| Refusal::no_such_group(&header.group))?;
     let targets = targets(broker, header, topic)?;
     let name = ByteString::from(&*header.topic);
@@ -52,11 +66,20 @@ fn redirect(broker: &Broker, header: &ResetOffset, topic: &TopicConfig) -> Resul
         broker.held.pops.wake(&name, &group, Some(*queue));
     }
     tracing::info!(group = %header.group, topic = %header.topic, queues = targets.len(), "offsets reset");
-    Ok(as_body(broker, &header.topic, &targets))
+    Ok(targets)
+}
+
+async fn notify_stuck(broker: Weak<Broker>, header: ResetOffset, mut targets: Targets) {
+    tokio::time::sleep(PULLS_WITHIN).await;
+    let Some(broker) = broker.upgrade() else { return };
+    targets.retain(|queue, offset| broker.offsets.redirection(&header.group, &header.topic, *queue) == Some(*offset));
+    if !targets.is_empty() {
+        notify(&broker, &header, &targets);
+    }
 }
 
 /// Asks the members to continue at the new offsets. Fails for a group without members.
-fn notify_consumers(broker: &Broker, header: &ResetOffset, topic: &TopicConfig) -> Result<QueueOffsets, Refusal> {
+fn notify_consumers(broker: &Broker, header: &ResetOffset, topic: &TopicConfig) -> Result<Targets, Refusal> {
     let mut targets = targets(broker, header, topic)?;
     for (queue, target) in &mut targets {
         let held = broker.offsets.get(&header.group, &header.topic, *queue);
@@ -65,16 +88,20 @@ fn notify_consumers(broker: &Broker, header: &ResetOffset, topic: &TopicConfig) 
             *target = held.min(*target);
         }
     }
-    let members = broker.clients.consumer(&header.group, ConsumerGroup::members).unwrap_or_default();
-    if members.is_empty() {
+    if broker.clients.consumer(&header.group, ConsumerGroup::members).unwrap_or_default().is_empty() {
         return Err(Refusal::not_online(&header.group));
     }
     for (queue, offset) in &targets {
         // The members' commits from there must not look like a decrease.
         broker.reset_offset(&header.group, &header.topic, *queue, *offset);
     }
-    let offsets = as_body(broker, &header.topic, &targets);
-    for member in members {
+    notify(broker, header, &targets);
+    Ok(targets)
+}
+
+fn notify(broker: &Broker, header: &ResetOffset, targets: &Targets) {
+    let offsets = as_body(broker, &header.topic, targets);
+    for member in broker.clients.consumer(&header.group, ConsumerGroup::members).unwrap_or_default() {
         let body = match member.language {
             Language::CPP => body::to_json(&QueueOffsetList::from(&offsets)),
             _ => body::to_json_with_object_keys(&offsets),
@@ -84,7 +111,6 @@ fn notify_consumers(broker: &Broker, header: &ResetOffset, topic: &TopicConfig) 
             tracing::warn!(group = %header.group, client = member.id, "a consumer did not get the reset: its connection is closed or full");
         }
     }
-    Ok(offsets)
 }
 
 /// Returns the new offsets of one queue or of all. The request has an offset, or a time whose first message counts. A

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use mq_protocol::group::Addresses;
 use mq_protocol::ids::Epoch;
-use mq_replica::group::{Member, MemberOptions};
+use mq_replica::group::{Member, MemberOptions, PROTOCOL};
 use mq_store::{Backend, Clock};
 use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;
@@ -32,7 +32,7 @@ use crate::wire::serve::accept_all;
 
 /// How often a slave applies control records, and a master records its changes.
 const TICK: Duration = Duration::from_millis(100);
-/// A stopping replica relays until no client has relied on it for this long.
+/// A stopping replica relays until no client has relied on it for at least this long.
 const UNUSED_FOR: Duration = Duration::from_secs(2);
 /// The longest time for that. Apache's clients ask for routes every 30 s.
 const RELAY_AT_MOST: Duration = Duration::from_secs(35);
@@ -69,6 +69,7 @@ impl ReplicaNode {
                 format!("timerPrecisionMs={}", config.timer_precision.as_millis()),
             ],
             max_lag: config.replication.max_lag,
+            protocol: config.replication.protocol.unwrap_or(PROTOCOL),
         };
         let member = Member::new(options, backend.clone(), identity);
         let front = Front::new(member.clone(), config.replication.slave_timeout, config.live.max_idle);
@@ -128,7 +129,9 @@ impl ReplicaNode {
             registration.end().await;
         }
         let began = Instant::now();
-        while self.front.unused_for() < UNUSED_FOR && self.front.has_other_master() && began.elapsed() < RELAY_AT_MOST {
+        // A client sends nothing while its request waits for the master's slaves.
+        let unused_for = UNUSED_FOR.max(self.config.replication.slave_timeout);
+        while self.front.unused_for() < unused_for && self.front.has_other_master() && began.elapsed() < RELAY_AT_MOST {
             sleep(TICK).await;
         }
         Ok(())

@@ -18,7 +18,14 @@ const MOST_TIME: Duration = Duration::from_secs(1);
 
 pub(super) fn resume_all(broker: &Broker, action: &TxnResumeAll, from: SocketAddr) -> Result<TxnResumedAll, Refusal> {
     let TxnResumeAll { group, topic, from: first, limit, confirm, by } = action;
-    let query = TxnQuery { parked: true, from: *first, limit: *limit, group: group.clone(), topic: topic.clone() };
+    let query = TxnQuery {
+        parked: true,
+        waiting: false,
+        from: *first,
+        limit: *limit,
+        group: group.clone(),
+        topic: topic.clone(),
+    };
     let page = parked(broker, &query)?;
     let waiting: Vec<ParkedHalf> = page.rows.into_iter().filter(|half| half.now == ParkedNow::Parked).collect();
     let count = waiting.len();

@@ -82,7 +82,13 @@ fn list(broker: &Broker, query: TxnQuery) -> Result<TxnPage, Refusal> {
 
 /// Returns one page of parked copies without those that the filter excludes.
 fn parked(broker: &Broker, query: &TxnQuery) -> Result<Page<ParkedHalf>, Refusal> {
-    let mut page = broker.transactions.parked(QueueOffset(query.from), query.limit.min(TxnQuery::MOST))?;
+    let from = QueueOffset(query.from);
+    let limit = query.limit.min(TxnQuery::MOST);
+    let mut page = if query.waiting {
+        broker.transactions.waiting(from, limit)?
+    } else {
+        broker.transactions.parked(from, limit)?
+    };
     page.rows.retain(|half| {
         query.group.as_ref().is_none_or(|group| *group == half.subject.group)
             && query.topic.as_ref().is_none_or(|topic| *topic == half.subject.topic)

@@ -12,6 +12,8 @@ use serde::Serialize;
 const MAX_BYTES: u64 = 4 << 20;
 /// Number of full files beside the current one.
 const KEPT: u32 = 4;
+/// How much of the current file operators see through a request, some 300 lines.
+const TAIL_BYTES: u64 = 64 << 10;
 
 pub(crate) struct Audit {
     directory: PathBuf,
@@ -43,6 +45,20 @@ impl Audit {
         file.sync_data()?;
         *held = Some(file);
         Ok(())
+    }
+
+    /// Returns the whole lines of the last [`TAIL_BYTES`], oldest first. A line that a crash tore may be among them.
+    pub(crate) fn tail(&self) -> io::Result<Vec<String>> {
+        let _no_rotation = self.file.lock();
+        let mut file = match File::open(self.path(0)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            file => file?,
+        };
+        let start = file.metadata()?.len().saturating_sub(TAIL_BYTES);
+        file.seek(SeekFrom::Start(start))?;
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        Ok(String::from_utf8_lossy(&bytes).lines().skip(usize::from(start > 0)).map(str::to_owned).collect())
     }
 
     fn path(&self, number: u32) -> PathBuf {

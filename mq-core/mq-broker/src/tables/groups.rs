@@ -237,6 +237,10 @@ impl GroupTable {
         Ok(())
     }
 
+    pub(crate) fn names(&self) -> Vec<Arc<str>> {
+        self.groups.seen().by_name.keys().cloned().collect()
+    }
+
     pub(crate) fn snapshot(&self) -> SubscriptionGroupTable {
         let groups = self.groups.seen();
         let table = groups.by_name.iter().map(|(name, group)| (name.to_string(), (**group).clone()));

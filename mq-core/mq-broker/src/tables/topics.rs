@@ -14,7 +14,7 @@ use mq_protocol::body::{self, DataVersion, SubscriptionGroup, TopicConfig, Topic
 use mq_protocol::frame::MAX_FRAME_BYTES;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::pop::Mark;
-use mq_protocol::topic::{self, NameError};
+use mq_protocol::topic::{self, NameError, is_system};
 use parking_lot::RwLock;
 use serde::{Serialize, Serializer};
 use tokio::sync::watch;
@@ -24,8 +24,8 @@ use crate::tables::config_file::{ConfigFile, SaveError};
 use crate::tables::saved::{Observable, Saved, Table};
 pub(crate) use request::TopicRequest;
 use request::{Allowed, attribute_names};
+pub(crate) use system::system_names;
 use system::system_topics;
-pub(crate) use system::{is_system, system_names};
 
 /// Limit of topics in a broker, because every change writes the whole file, and used topics have queue files.
 const MAX_TOPICS: usize = 100_000;
@@ -414,6 +414,11 @@ impl TopicTable {
     /// Returns all topics for tools.
     pub(crate) fn snapshot(&self) -> TopicConfigTable {
         self.topics.seen().as_body()
+    }
+
+    /// Lets `look` see all topics, in no order, without a copy of them.
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&mut dyn Iterator<Item = &TopicConfig>) -> T) -> T {
+        look(&mut self.topics.seen().by_name.values().map(|config| &**config))
     }
 
     /// Returns all topics for name servers. Their permissions are limited to the broker's.

@@ -205,7 +205,7 @@ fn needed_from(broker: &Broker) -> Result<LogOffset, ReadError> {
 
 /// Deletes the messages of topics that do not exist any more. Returns the number of topics.
 pub(crate) fn forget_unused_topics(broker: &Broker) -> Result<usize, Refusal> {
-    let is_used = |name: &str| crate::tables::topics::is_system(name) || broker.topics.get(name).is_some();
+    let is_used = |name: &str| topic::is_system(name) || broker.topics.get(name).is_some();
     let unused: Vec<_> = broker.store.topics().into_iter().filter(|name| !is_used(name)).collect();
     for name in &unused {
         warn!(topic = %name, "the messages of a topic that does not exist any more are removed");

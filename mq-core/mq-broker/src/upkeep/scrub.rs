@@ -11,9 +11,12 @@ use crate::config::BrokerConfig;
 use crate::delivery::timers;
 use crate::tables::config_file::damaged_tables;
 
+/// A store has at least one of these, even if it is damaged.
+const SIGNS_OF_A_STORE: [&str; 4] = ["commitlog", "consumequeue", "checkpoint", "checkback"];
+
 #[derive(Debug, thiserror::Error)]
 pub enum ScrubError {
-    #[error("there is no store at {}", .0.display())]
+    #[error("there is no store at {}; give --store the directory that has commitlog in it", .0.display())]
     NoStore(std::path::PathBuf),
     #[error(transparent)]
     Store(#[from] OpenError),
@@ -42,7 +45,7 @@ pub fn rebuild_store(config: &BrokerConfig, give_up_damaged: bool) -> Result<Reb
 }
 
 fn stopped_store(config: &BrokerConfig) -> Result<(FileBackend, Options), ScrubError> {
-    if !config.store_root.is_dir() {
+    if !SIGNS_OF_A_STORE.iter().any(|name| config.store_root.join(name).exists()) {
         return Err(ScrubError::NoStore(config.store_root.clone()));
     }
     let path = config.store_root.display().to_string();

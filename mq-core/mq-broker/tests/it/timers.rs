@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mq_protocol::body::{self, TimerMetrics};
+use mq_protocol::body::{self, Due, TimerMetrics};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{RecallMessage, RecallMessageResponse, SendMessageResponse};
@@ -296,4 +296,37 @@ async fn a_slot_takes_as_many_messages_as_it_may_and_the_limit_changes_while_the
     until(async || told(&mut client, "timerCongestNum").await == "0").await;
     assert_ne!(told(&mut client, "timerDequeueTps").await, "0.0");
     broker.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_list_of_what_is_due_lacks_recalled_messages_and_only_counts_a_crowded_slot() {
+    const CROWD: u64 = 10_100;
+    let world = World::new();
+    let broker = start_recalling(&world).await;
+    let mut client = broker.connect().await;
+    let later = |seconds, key| Send::to("T").property("TIMER_DELAY_SEC", seconds).property("UNIQ_KEY", key);
+    client.send(later("5", "stays")).await;
+    let handle = client.send(later("5", "recalled")).await.recall_handle.unwrap();
+    assert_eq!(client.call(recall("T", &handle)).await.code, response::SUCCESS);
+    for _ in 0..CROWD / 100 {
+        let mut sent = Vec::new();
+        for _ in 0..100 {
+            sent.push(client.post(later("7", "crowd").command()).await);
+        }
+        for opaque in sent {
+            assert_eq!(client.answer(opaque).await.code, response::SUCCESS);
+        }
+    }
+    client.send(later("9", "last")).await;
+    let began = std::time::Instant::now();
+    let due = loop {
+        let due: Due = body::from_json("list", &client.call(Command::request(request::LIST_DUE)).await.body).unwrap();
+        if due.next.last().is_some_and(|last| last.id == "last") {
+            break due;
+        }
+        assert!(began.elapsed() < 8 * LONG, "{due:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    };
+    let listed: Vec<_> = due.next.iter().map(|row| (row.due_at - START.0, row.id.as_str(), row.messages)).collect();
+    assert_eq!(listed, [(5000, "stays", 1), (7000, "", CROWD), (9000, "last", 1)]);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mq_protocol::body::{ClusterInfo, KvTable, ReplicationStatus};
+use mq_protocol::body::{ClusterInfo, Due, KvTable, ReplicationStatus};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::{ByteString, java_properties};
@@ -27,6 +27,11 @@ impl Admin {
     pub async fn runtime_at(&self, address: &str) -> Result<BTreeMap<String, String>, ClientError> {
         let table: KvTable = self.read_at(address, request::GET_BROKER_RUNTIME_INFO).await?;
         Ok(table.table)
+    }
+
+    /// Returns what timers and delay levels deliver next. Only Checkback's brokers answer this.
+    pub async fn due(&self, broker: &Master) -> Result<Due, ClientError> {
+        self.read(broker, Command::request(request::LIST_DUE)).await
     }
 
     /// Returns the slaves of the master at this address, or the connection of the slave there.

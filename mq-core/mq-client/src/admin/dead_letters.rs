@@ -1,9 +1,12 @@
-//! Counts and reads the dead letters of each group.
+//! Counts and reads the dead letters of each group, and closes those that an operator has dealt with.
+//!
+//! The offset of `TOOLS_CONSUMER` in a queue of dead letters says where the open ones begin. Every broker keeps and replicates
+//! such an offset, also Apache's.
 
 use std::cmp::Reverse;
-use std::time::Duration;
+use std::ops::ControlFlow;
 
-use mq_protocol::body::{ConsumeTimeSpans, TopicStats};
+use mq_protocol::body::{ConsumeTimeSpans, MessageQueue, TopicStats};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{ConsumeTimeSpan, TopicName};
@@ -11,7 +14,7 @@ use mq_protocol::ids::UnixMillis;
 use mq_protocol::topic;
 
 use super::{Admin, Master};
-use crate::{ClientError, PullConsumer, QueueOffset, ReceivedMessage};
+use crate::{ClientError, Filter, QueueOffset, ReceivedMessage};
 
 /// The dead letters of one group on one broker's disk. It includes those that were sent again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +26,48 @@ pub struct DeadLetters {
     pub newest: Option<UnixMillis>,
 }
 
+/// One queue of a group's dead letters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeadLetterQueue {
+    pub queue: MessageQueue,
+    /// The oldest dead letter on disk.
+    pub first: QueueOffset,
+    /// The oldest dead letter that no operator has closed, or `end`.
+    pub open: QueueOffset,
+    pub end: QueueOffset,
+}
+
 impl Admin {
+    /// Returns the queues of a group's dead letters. A group that never had one has none.
+    pub async fn dead_letter_queues(&self, group: &str) -> Result<Vec<DeadLetterQueue>, ClientError> {
+        let stats = match self.topic_stats(&topic::dead_letter_topic(group)).await {
+            Err(ClientError::Call(error)) if error.code() == Some(response::TOPIC_NOT_EXIST) => return Ok(Vec::new()),
+            stats => stats?,
+        };
+        let mut queues = Vec::new();
+        for (queue, offsets) in stats.offset_table {
+            let first = QueueOffset(offsets.min_offset);
+            let end = QueueOffset(offsets.max_offset);
+            let closed = match self.client().committed(topic::TOOLS_GROUP, &queue.0).await {
+                // The name servers do not know a new topic yet, so nobody has closed its letters.
+                Err(ClientError::Route(_)) => None,
+                closed => closed?,
+            };
+            queues.push(DeadLetterQueue {
+                queue: queue.0,
+                first,
+                open: closed.unwrap_or(first).max(first).min(end),
+                end,
+            });
+        }
+        Ok(queues)
+    }
+
+    /// Closes the dead letters of a queue below `until`. They stay on disk, and can still be resent.
+    pub async fn close_dead_letters(&self, queue: &MessageQueue, until: QueueOffset) -> Result<(), ClientError> {
+        self.0.0.commit(&topic::TOOLS_GROUP.into(), queue, until, true).await
+    }
+
     /// Returns every group that has dead letters on this broker, by name.
     pub async fn dead_letters(&self, broker: &Master) -> Result<Vec<DeadLetters>, ClientError> {
         let mut found = Vec::new();
@@ -53,17 +97,19 @@ impl Admin {
         Ok(found)
     }
 
-    /// Returns the newest dead letters of a group, newest first. Those that were sent again are among them. A broker may hand out
-    /// fewer than `most` at once, usually 32.
+    /// Returns the newest dead letters of a group, newest first. Those that were sent again are among them.
     pub async fn newest_dead_letters(&self, group: &str, most: u32) -> Result<Vec<ReceivedMessage>, ClientError> {
         let stats = self.topic_stats(&topic::dead_letter_topic(group)).await?;
-        let reader = PullConsumer::builder("").client(self.client().clone()).group(topic::TOOLS_GROUP).build().await?;
         let mut letters = Vec::new();
         for (queue, offsets) in stats.offset_table {
             let from = offsets.max_offset.saturating_sub(most.into()).max(offsets.min_offset);
-            letters.extend(reader.pull(&queue.0, QueueOffset(from), most, Duration::ZERO).await?.messages);
+            let keep = |letter: ReceivedMessage| {
+                let is_last = letter.queue_offset.0 + 1 >= offsets.max_offset;
+                letters.push(letter);
+                if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            };
+            self.scan(&queue.0, QueueOffset(from), &Filter::all(), most, keep).await?;
         }
-        reader.close().await;
         letters.sort_by_key(|letter| Reverse(letter.store_timestamp));
         letters.truncate(most as usize);
         Ok(letters)

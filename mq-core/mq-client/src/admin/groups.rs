@@ -1,23 +1,27 @@
 //! Consumer groups: lists them with their members and progress, and resets their offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mq_protocol::ByteString;
 use mq_protocol::body::{
-    BrokerConsumeStats, ConsumeStats, ConsumerConnections, IsPopped, MessageQueue, MessageRequestMode, Popped,
-    ProducerConnections, ProducerTable, RunningInfo, SubscriptionGroup, SubscriptionGroupTable, SubscriptionGroups,
+    BrokerConsumeStats, ConsumeStats, ConsumeTimeSpans, ConsumerConnections, IsPopped, MessageQueue,
+    MessageRequestMode, Popped, ProducerConnections, ProducerTable, RunningInfo, SubscriptionGroup,
+    SubscriptionGroupTable, SubscriptionGroups,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{
     self, CloneGroupOffset, ConsumerConnectionList, ConsumerRunningInfo, DeleteSubscriptionGroup, GroupName,
-    ProducerConnectionList, ResetOffset,
+    ProducerConnectionList, ResetOffset, ResetStuck,
 };
 use mq_protocol::ids::{QueueOffset, UnixMillis};
 
-use super::{Admin, Master};
+use super::{Admin, Master, NO_TOPIC};
 use crate::client::Client;
 use crate::error::{ClientError, RouteError};
+
+/// The setting with which a broker resets offsets itself.
+const SERVER_SIDE_RESET: &str = "useServerSideResetOffset";
 
 /// The progress of a group in one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +57,14 @@ pub struct QueueReset {
     pub queue: MessageQueue,
     pub from: Option<QueueOffset>,
     pub to: QueueOffset,
+}
+
+impl QueueReset {
+    /// Returns how many messages the group gets once more.
+    #[must_use]
+    pub fn again(&self) -> u64 {
+        self.from.map_or(0, |from| from.0.saturating_sub(self.to.0))
+    }
 }
 
 impl Admin {
@@ -113,6 +125,28 @@ impl Admin {
         Ok(progress)
     }
 
+    /// Returns the store time of the oldest message that a group has not consumed, for each of its queues with a lag.
+    pub async fn waiting_since(
+        &self,
+        group: &str,
+        progress: &GroupProgress,
+    ) -> Result<BTreeMap<MessageQueue, UnixMillis>, ClientError> {
+        let behind: BTreeSet<&MessageQueue> =
+            progress.queues.iter().filter(|it| it.lag() > 0).map(|it| &it.queue).collect();
+        let mut since = BTreeMap::new();
+        for topic in behind.iter().map(|queue| queue.topic.as_str()).collect::<BTreeSet<_>>() {
+            let header = header::ConsumeTimeSpan { topic: topic.into(), group: group.into() };
+            let command = Command::request_with(request::QUERY_CONSUME_TIME_SPAN, &header);
+            let answers = self.read_all::<ConsumeTimeSpans>(&command, NO_TOPIC).await?;
+            let now = crate::now().0;
+            let spans = answers.into_iter().flat_map(|(_, spans)| spans.consume_time_span_set);
+            // Apache's broker counts from 1970 if the message is no longer on disk.
+            let known = spans.filter(|span| behind.contains(&span.message_queue) && span.delay_time < now / 2);
+            since.extend(known.map(|span| (span.message_queue, UnixMillis(now - span.delay_time))));
+        }
+        Ok(since)
+    }
+
     /// Returns the progress of every group on a broker.
     pub async fn consume_stats(&self, broker: &Master) -> Result<BrokerConsumeStats, ClientError> {
         let header = header::BrokerConsumeStats { is_order: Some(false) };
@@ -126,6 +160,17 @@ impl Admin {
         let answers =
             none_if(response::CONSUMER_NOT_ONLINE, self.read_all(&command, &[response::CONSUMER_NOT_ONLINE]).await)?;
         Ok(answers.into_iter().map(|(master, connections)| (master.name, connections)).collect())
+    }
+
+    /// Returns each connected consumer of a group, by its client id, with a broker through which it can be asked.
+    pub async fn members(&self, group: &str) -> Result<BTreeMap<String, Master>, ClientError> {
+        let masters = self.masters().await?;
+        let mut members = BTreeMap::new();
+        for (broker, consumers) in self.consumers(group).await? {
+            let Some(master) = masters.iter().find(|master| master.name == broker) else { continue };
+            members.extend(consumers.connection_set.into_iter().map(|member| (member.client_id, master.clone())));
+        }
+        Ok(members)
     }
 
     /// Returns the connected producers of a group, by broker. The list is empty while the group is offline.
@@ -182,7 +227,7 @@ impl Admin {
     /// Returns the offsets to which a reset would move a group. Changes nothing.
     pub async fn plan_reset(&self, group: &str, topic: &str, to: ResetTo) -> Result<Vec<QueueReset>, ClientError> {
         let inner = &self.0.0;
-        let route = inner.routes.get(&topic.into()).await?;
+        let route = inner.routes.refresh(&topic.into()).await?;
         let mut plan = Vec::new();
         for queue in &route.readable {
             let offset = match to {
@@ -212,8 +257,37 @@ impl Admin {
             address: address.clone(),
         };
         let masters = route.named_masters().map(named).collect();
-        self.send_to(masters, &Command::request_with(request::INVOKE_BROKER_TO_RESET_OFFSET, &header)).await
+        self.send_to(masters, &reset_command(&header)).await
     }
+
+    /// Resets a group's offset in one queue. Connected consumers continue there. Fails at a broker that leaves resets to the
+    /// consumers, as Apache's did before 5.x: such a broker of Apache would ignore the queue, and move all queues to their ends.
+    pub async fn reset_queue(&self, group: &str, queue: &MessageQueue, to: QueueOffset) -> Result<(), ClientError> {
+        let header = ResetOffset {
+            topic: queue.topic.as_str().into(),
+            group: group.into(),
+            timestamp: ResetTo::End.as_timestamp(),
+            is_force: Some(true),
+            queue_id: Some(queue.queue_id as i32),
+            offset: Some(to.0 as i64),
+        };
+        let masters = self.masters_named(Some(&queue.broker_name)).await?;
+        for master in &masters {
+            if self.settings(master).await?.get(SERVER_SIDE_RESET).is_none_or(|value| value != "true") {
+                return Err(ClientError::Invalid(format!(
+                    "no offset was moved: {} needs {SERVER_SIDE_RESET}=true to reset a single queue",
+                    master.name
+                )));
+            }
+        }
+        self.send_to(masters, &reset_command(&header)).await
+    }
+}
+
+/// Operators often reset a group because a consumer is stuck. Such a consumer does not pull, so the broker has to ask it.
+fn reset_command(header: &ResetOffset) -> Command {
+    Command::request_with(request::INVOKE_BROKER_TO_RESET_OFFSET, header)
+        .with_header(&ResetStuck { asks_stuck: Some(true) })
 }
 
 /// Turns a refusal with this code into an empty list, because it means that there is nothing to list.

@@ -1,14 +1,18 @@
 //! Asks the inboxes of connected consumers about a message, and has a consumer repeat an effect on purpose. Every
 //! request goes through a broker to the consumer.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
-use mq_protocol::body::{ConsumeType, ConsumedDirectly, ConsumerConnections, INBOX_PROPERTY, InboxAnswer};
+use mq_protocol::body::{
+    ConsumeType, ConsumedDirectly, ConsumerConnections, DirectResult, INBOX_PROPERTY, InboxAnswer,
+};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::ConsumeMessageDirectly;
+use mq_protocol::ids::QueueOffset;
 
-use super::{Admin, Master, from_json};
+use super::{Admin, Master, QueueReset, from_json};
 use crate::error::ClientError;
 use crate::message::ReceivedMessage;
 
@@ -17,6 +21,98 @@ const MOST_ASKED: usize = 3;
 /// A broker waits 10 s for the consumer that handles a message once more. Its answer says what became of the message,
 /// so this client waits longer than the broker, whatever its request timeout is.
 const HANDLED_WITHIN: Duration = Duration::from_secs(15);
+/// The limit of messages that a reset looks up in the inbox.
+const MAX_SAMPLE: u64 = 200;
+/// How long these look-ups may take. Each waits for seconds if the consumer does not answer.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The connected consumers of a group, by broker.
+pub struct Consumers<'a> {
+    admin: &'a Admin,
+    group: &'a str,
+    brokers: BTreeMap<String, (Master, Vec<ConsumerConnections>)>,
+}
+
+/// The outcome of repeating a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Repeated {
+    Handled,
+    /// The effect did not happen again, for this reason.
+    Failed(String),
+    /// The outcome is unknown: the handler may have run, or may still run.
+    Unanswered(String),
+}
+
+/// The number of messages about which an inbox answered, and how many of them it skips.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct InboxSample {
+    pub answered: u64,
+    pub skips: u64,
+}
+
+impl<'a> Consumers<'a> {
+    pub async fn of(admin: &'a Admin, group: &'a str) -> Result<Self, ClientError> {
+        let mut members: BTreeMap<String, Vec<ConsumerConnections>> = BTreeMap::new();
+        for (broker, connected) in admin.consumers(group).await? {
+            members.entry(broker).or_default().push(connected);
+        }
+        let reached = |master: Master| Some((master.name.clone(), (master.clone(), members.remove(&master.name)?)));
+        let brokers = admin.masters().await?.into_iter().filter_map(reached).collect();
+        Ok(Self { admin, group, brokers })
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.brokers.is_empty()
+    }
+
+    /// Asks the group's inboxes about a message. `None`: no inbox answered.
+    pub async fn inbox(&self, message: &ReceivedMessage) -> Option<InboxAnswer> {
+        let (master, members) = self.brokers.get(&message.queue.broker_name)?;
+        self.admin.group_inbox(master, self.group, members, message).await
+    }
+
+    /// Has one of them handle a message at once, as [`Admin::repeat`] does.
+    pub async fn repeat(&self, message: &ReceivedMessage, by: &str) -> Repeated {
+        let nobody =
+            || Repeated::Failed(format!("no consumer of {} is connected to the broker of the message", self.group));
+        let Some((master, members)) = self.brokers.get(&message.queue.broker_name) else { return nobody() };
+        match self.admin.repeat(master, self.group, members, message, by).await {
+            Ok(None) => nobody(),
+            Ok(Some(done)) => match done.consume_result {
+                DirectResult::Success | DirectResult::Commit => Repeated::Handled,
+                _ => Repeated::Failed(done.remark.unwrap_or_else(|| "its handler failed".to_owned())),
+            },
+            Err(error) if error.may_have_happened() => Repeated::Unanswered(error.to_string()),
+            Err(error) => Repeated::Failed(error.to_string()),
+        }
+    }
+
+    /// Asks the inboxes about the messages that come again after a reset, at even distances in all queues.
+    pub async fn sample(&self, moves: &[QueueReset]) -> InboxSample {
+        let step = moves.iter().map(QueueReset::again).sum::<u64>().div_ceil(MAX_SAMPLE);
+        let deadline = Instant::now() + SAMPLE_TIMEOUT;
+        let mut sample = InboxSample::default();
+        let mut ahead = 0;
+        for reset in moves {
+            while ahead < reset.again() && Instant::now() < deadline {
+                let message = self.admin.message_in(&reset.queue, QueueOffset(reset.to.0 + ahead)).await;
+                ahead += step;
+                // Messages that cannot be read, or about which no inbox answers, do not count.
+                let Ok(Some(message)) = message else { continue };
+                let skips = match self.inbox(&message).await {
+                    None | Some(InboxAnswer::Unknown { .. }) => continue,
+                    Some(InboxAnswer::NotThere { .. }) => false,
+                    Some(InboxAnswer::Done { .. } | InboxAnswer::KeyTaken { .. }) => true,
+                };
+                sample.answered += 1;
+                sample.skips += u64::from(skips);
+            }
+            ahead = ahead.saturating_sub(reset.again());
+        }
+        sample
+    }
+}
 
 impl Admin {
     /// Asks the inbox of one connected consumer about the message with this offset id. `None`: the consumer has no

@@ -1,13 +1,14 @@
 //! Finds messages: one by its id, several by key.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mq_protocol::body::MessageQueue;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{QueryMessage, ViewMessage};
-use mq_protocol::ids::UnixMillis;
+use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::{message_id, record};
 
 use super::{Admin, Master};
@@ -23,14 +24,32 @@ const PAGE: usize = 64;
 impl Admin {
     /// Returns the stored copy with this offset id.
     pub async fn message_by_offset_id(&self, id: &str) -> Result<ReceivedMessage, ClientError> {
-        let (address, offset) = message_id::parse_offset_id(id).ok_or_else(|| {
-            ClientError::Invalid(format!("{id} is no offset id: 32 hex digits of address and offset"))
-        })?;
+        let (address, offset) = parse_offset_id(id)?;
         let broker = Master { cluster: String::new(), name: String::new(), address: address.to_string().into() };
-        let command = Command::request_with(request::VIEW_MESSAGE_BY_ID, &ViewMessage { offset, topic: None });
-        let answer = self.call(&broker, command).await?;
         let none = || ClientError::Invalid(format!("{address} answered with nothing for {id}"));
-        messages(&broker, request::VIEW_MESSAGE_BY_ID, &answer)?.pop().ok_or_else(none)
+        self.message_at(&broker, offset).await?.ok_or_else(none)
+    }
+
+    /// Looks for the stored copy with this offset id at the masters that the name servers know. It never connects to the
+    /// address in the id, which may be that of a former master, or of a stranger.
+    pub async fn find_message(&self, id: &str) -> Result<Option<ReceivedMessage>, ClientError> {
+        let (address, offset) = parse_offset_id(id)?;
+        let mut masters = self.masters().await?;
+        masters.sort_by_key(|master| *master.address != *address.to_string());
+        for master in masters {
+            match self.message_at(&master, offset).await {
+                Ok(Some(message)) if message.offset_message_id.eq_ignore_ascii_case(id) => return Ok(Some(message)),
+                Err(error @ ClientError::Call(CallError::Request(_))) => return Err(error),
+                // Another message is at this offset of the broker's log, or none.
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    async fn message_at(&self, broker: &Master, offset: LogOffset) -> Result<Option<ReceivedMessage>, ClientError> {
+        let command = Command::request_with(request::VIEW_MESSAGE_BY_ID, &ViewMessage { offset, topic: None });
+        Ok(messages(broker, request::VIEW_MESSAGE_BY_ID, &self.call(broker, command).await?)?.pop())
     }
 
     /// Returns messages with this key or unique key: the newest 32 of every broker, newest last.
@@ -94,16 +113,22 @@ impl Admin {
         }
     }
 
-    /// Returns the trace records of a message from this topic, in the order of their times.
-    pub async fn traces(&self, trace_topic: &str, message_id: &str) -> Result<Vec<TraceRecord>, ClientError> {
+    /// Returns the trace records in this topic of the messages with this key (of KEYS, or a unique key), in the order of
+    /// their times.
+    pub async fn traces(&self, trace_topic: &str, key: &str) -> Result<Vec<TraceRecord>, ClientError> {
         let mut records = Vec::new();
-        for message in self.messages_by_key(trace_topic, message_id, false).await? {
+        for message in self.messages_by_key(trace_topic, key, false).await? {
             let all = TraceRecord::decode_all(&String::from_utf8_lossy(&message.body));
-            records.extend(all.into_iter().filter(|record| **record.message_id() == *message_id));
+            records.extend(all.into_iter().filter(|record| record.index_keys().any(|its| its == key)));
         }
         records.sort_by_key(TraceRecord::at);
         Ok(records)
     }
+}
+
+fn parse_offset_id(id: &str) -> Result<(SocketAddr, LogOffset), ClientError> {
+    let invalid = || ClientError::Invalid(format!("{id} is no offset id: 32 hex digits of address and offset"));
+    message_id::parse_offset_id(id).ok_or_else(invalid)
 }
 
 fn newest(topic: &str, key: &str, count: usize) -> QueryMessage {

@@ -6,14 +6,17 @@
 mod brokers;
 mod controller;
 mod dead_letters;
+mod figures;
 mod groups;
 mod inboxes;
 mod kv;
 mod messages;
 mod name_servers;
+mod reading;
 mod replicas;
 mod resending;
 mod statistics;
+mod summaries;
 mod topics;
 mod transactions;
 
@@ -30,8 +33,10 @@ use crate::remoting::json_body;
 
 pub use brokers::Leftovers;
 pub use controller::Controller;
-pub use dead_letters::DeadLetters;
+pub use dead_letters::{DeadLetterQueue, DeadLetters};
+pub use figures::Figures;
 pub use groups::{GroupProgress, QueueProgress, QueueReset, ResetTo};
+pub use inboxes::{Consumers, InboxSample, Repeated};
 pub use replicas::LogDifference;
 pub use resending::{ResendError, Resent};
 pub use topics::TopicSettings;
@@ -163,7 +168,7 @@ impl Master {
 }
 
 fn from_json<T: DeserializeOwned>(address: &ByteString, request: i32, answer: &Command) -> Result<T, ClientError> {
-    Ok(json_body("the answer", address, request, answer)?)
+    Ok(json_body("valid answer", address, request, answer)?)
 }
 
 /// The codes of a refusal that mean that the topic is not on this broker.

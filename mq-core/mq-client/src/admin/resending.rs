@@ -51,16 +51,38 @@ impl Admin {
     /// Sends each dead letter with this key (one of KEYS, or a unique key) once, even if it was given up several times. The dead
     /// letters themselves stay in their topic.
     pub async fn resend(&self, group: &str, key: &str) -> Result<Vec<Resent>, ResendError> {
-        let mut letters = self.all_messages_by_key(&topic::dead_letter_topic(group), key, MOST_LETTERS).await?;
-        let mut known = BTreeSet::new();
-        letters.retain(|letter| known.insert((letter.topic.clone(), letter.unique_id().to_owned())));
+        let letters = self.all_messages_by_key(&topic::dead_letter_topic(group), key, MOST_LETTERS).await?;
         if letters.is_empty() {
             return Err(ResendError::NoLetter { group: group.to_owned(), key: key.to_owned() });
         }
-        let producer = Producer::builder("").client(self.client().clone()).group(GROUP).build().await?;
+        self.resend_letters(group, letters).await
+    }
+
+    /// Sends each of these dead letters once, even if it is among them several times. Letters from different topics are
+    /// different messages, also if they have the same id.
+    pub async fn resend_letters(
+        &self,
+        group: &str,
+        mut letters: Vec<ReceivedMessage>,
+    ) -> Result<Vec<Resent>, ResendError> {
+        let mut known = BTreeSet::new();
+        letters
+            .retain(|letter| known.insert((letter.original_topic().map(str::to_owned), letter.unique_id().to_owned())));
+        let producer = Producer::builder("").client(self.client().clone()).group(GROUP);
+        let producer = producer.send_timeout(self.0.0.options.request_timeout).build().await?;
         let resent = send_copies(&producer, group, letters).await;
         producer.close().await;
         resent
+    }
+
+    /// Returns true if the group got a copy of this dead letter after it was given up.
+    pub async fn was_resent(&self, group: &str, letter: &ReceivedMessage) -> Result<bool, ClientError> {
+        let copies = self.messages_by_key(&topic::retry_topic(group), &letter.message_id, true).await?;
+        let is_later = |copy: &ReceivedMessage| match copy.queue.broker_name == letter.queue.broker_name {
+            true => copy.log_offset > letter.log_offset,
+            false => copy.store_timestamp > letter.store_timestamp,
+        };
+        Ok(copies.iter().filter(|copy| copy.original_topic() == letter.original_topic()).any(is_later))
     }
 }
 

@@ -145,6 +145,18 @@ impl Admin {
         self.read_all(&Command::request_with(request::GET_TOPIC_CONFIG, &header), NO_TOPIC).await
     }
 
+    /// Returns a topic's settings on the broker where it has the most queues. `None`: no broker has the topic.
+    pub async fn topic_settings(&self, name: &str) -> Result<Option<TopicSettings>, ClientError> {
+        let configs = match self.topic_configs(name).await {
+            Err(ClientError::Call(error)) if error.code().is_some_and(|code| NO_TOPIC.contains(&code)) => {
+                return Ok(None);
+            }
+            configs => configs?,
+        };
+        let most = configs.iter().map(|(_, config)| config).max_by_key(|config| config.read_queue_nums);
+        Ok(most.map(TopicSettings::of))
+    }
+
     /// Changes what clients may do with a topic, on every broker that has it. Its other settings stay.
     pub async fn set_topic_perm(&self, name: &str, perm: u32) -> Result<(), ClientError> {
         for (master, config) in self.topic_configs(name).await? {

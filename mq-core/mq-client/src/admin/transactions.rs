@@ -2,7 +2,7 @@
 //! Only Checkback's brokers answer these requests.
 
 use mq_protocol::body::{
-    TxnAction, TxnDone, TxnName, TxnPage, TxnQuery, TxnResumeAll, TxnResumedAll, TxnShown, to_json,
+    AuditLine, TxnAction, TxnDone, TxnName, TxnPage, TxnQuery, TxnResumeAll, TxnResumedAll, TxnShown, to_json,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -46,6 +46,11 @@ impl Admin {
         action: &TxnResumeAll,
     ) -> Result<TxnResumedAll, ClientError> {
         self.read(broker, Command::request(request::TXN_RESUME_ALL).with_body(to_json(action))).await
+    }
+
+    /// Returns the newest lines of a broker's audit, newest first.
+    pub async fn audit(&self, broker: &Master) -> Result<Vec<AuditLine>, ClientError> {
+        self.read(broker, Command::request(request::LIST_AUDIT)).await
     }
 
     async fn settle(&self, broker: &Master, code: i32, action: &TxnAction) -> Result<String, ClientError> {

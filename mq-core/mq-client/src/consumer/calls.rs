@@ -101,6 +101,19 @@ impl Inner {
         route.member(&queue.broker_name, id).cloned().ok_or(unknown)
     }
 
+    /// Pulls once as the group of tools, which needs no registration and commits nothing.
+    pub(crate) async fn peek(
+        &self,
+        queue: &Arc<MessageQueue>,
+        from: QueueOffset,
+        max_messages: u32,
+        subscription: &Subscription,
+    ) -> Result<Pulled, ClientError> {
+        let group = &ByteString::from_static(mq_protocol::topic::TOOLS_GROUP);
+        self.pull(PullRequest { group, queue, from, max_messages, subscription, hold: Duration::ZERO, broker_id: 0 })
+            .await
+    }
+
     pub(super) async fn pull(&self, pull: PullRequest<'_>) -> Result<Pulled, ClientError> {
         let address = self.address_of(pull.queue, pull.broker_id).await?;
         let sending = Sending::within(pull.hold + PULL_GRACE, Repeat::Always);
@@ -170,7 +183,7 @@ impl Inner {
     }
 
     /// Commits an offset. It waits for the answer only if `wait` is set.
-    pub(super) async fn commit(
+    pub(crate) async fn commit(
         &self,
         group: &ByteString,
         queue: &MessageQueue,

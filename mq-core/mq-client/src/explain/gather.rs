@@ -58,6 +58,13 @@ pub(super) async fn gather(admin: &Admin, key: &str, wanted: Option<&str>) -> Re
     })
 }
 
+/// Collects the facts about each group that reads the topic of one stored message.
+pub(super) async fn groups_of(admin: &Admin, message: &ReceivedMessage) -> Result<Vec<GroupFacts>, ClientError> {
+    let gatherer = Gatherer { admin, key: &message.message_id, wanted: None, masters: admin.masters().await? };
+    let waiting = gatherer.waiting().await?;
+    Ok(gatherer.message(message, &waiting, &[], &mut BTreeMap::new()).await?.groups)
+}
+
 struct Gatherer<'a> {
     admin: &'a Admin,
     key: &'a str,

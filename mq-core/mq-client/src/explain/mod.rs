@@ -8,6 +8,7 @@
 mod decide;
 mod facts;
 mod gather;
+mod track;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::Admin;
 use crate::error::ClientError;
+pub use track::{Track, TrackState};
 
 /// The answer of [`Admin::explain`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

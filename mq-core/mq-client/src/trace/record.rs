@@ -106,7 +106,7 @@ impl TraceRecord {
     }
 
     /// Returns the keys by which the trace is found: the message's id and its keys.
-    pub(super) fn index_keys(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn index_keys(&self) -> impl Iterator<Item = &str> {
         let keys = match self {
             Self::Sent { message, .. } | Self::Ended { message, .. } => &message.keys,
             Self::Begun { keys, .. } | Self::Handled { keys, .. } => keys,

@@ -26,7 +26,9 @@ fn a_wrong_case_is_noticed() {
 /// Returns the reason of a refusal, or nothing.
 fn register(state: &mut State, group: &str, token: usize, address: usize, founds: Option<Epoch>) -> String {
     let addresses = Addresses { clients: address.to_string(), slaves: String::new() };
-    let register = Register { token: DirectoryToken(token as u64), addresses, founds, ..Register::default() };
+    let token = DirectoryToken(token as u64);
+    let replaces = state.group(group).and_then(|group| group.predecessor(token, &addresses.clients));
+    let register = Register { token, addresses, founds, replaces, ..Register::default() };
     state
         .apply(&Proposal { group: group.into(), command: GroupCommand::Register(register) })
         .refused
@@ -48,4 +50,19 @@ fn groups_replicas_names_and_epochs_are_limited() {
     }
     assert!(register(state, "0", 100, 100, None).contains("replicas, which is the limit"));
     assert_eq!(register(state, "0", 100, 1, None), "", "a full group still replaces a lost disk");
+}
+
+#[test]
+fn a_replica_with_an_unknown_broker_name_is_told_the_names_of_the_groups() {
+    let state = &mut State::default();
+    let refusal = |state: &mut State| register(state, "typo", 1, 1, None);
+    assert!(refusal(state).contains("(its groups: none)"));
+    for (groups, listed) in
+        [("ba", "(its groups: a, b)"), ("cdefghi", "(its groups: a, b, c, d, e, f, g, h, and more)")]
+    {
+        for group in groups.chars() {
+            assert_eq!(register(state, &group.to_string(), 0, 0, Some(Epoch(0))), "");
+        }
+        assert!(refusal(state).contains(listed), "{}", refusal(state));
+    }
 }

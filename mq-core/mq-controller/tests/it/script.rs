@@ -8,6 +8,8 @@
 //! | `given N` | replicas 1 to N are in the set, and 1 is the master |
 //! | `register TOKEN`, `elect ID`, `change MASTER`, `transfer ID`, `min N`, `forget ID`, `accept-loss ID` | a command |
 //! | `stale`, `old=ID` | the command has the version before, or the start number before for that replica |
+//! | `again N` | the Nth registration of the case arrives once more |
+//! | `speaks=N`, `protocol` | a registration has this version of the protocol; the step shows the group's |
 //! | `ask COMMAND` | the leader vets the command first |
 //! | `wait MS 1 2! 3@7 4?` | time passes, and these send heartbeats: 2 cannot lead, 3 ends at 7, 4 has no start number |
 //! | `close ID`, `reconnect ID` | a replica's connection ends, or it opens another one; `ID<older` uses the one before |
@@ -19,7 +21,7 @@ use std::time::Duration;
 use mq_controller::alive::{Alive, Observed};
 use mq_controller::{ConnectionId, State, failover};
 use mq_protocol::group::{Addresses, GroupCommand, GroupState, Heartbeat, Proposal, Register};
-use mq_protocol::ids::{DirectoryToken, Epoch, GroupVersion, LogOffset, ReplicaId, StartNumber};
+use mq_protocol::ids::{DirectoryToken, Epoch, GroupVersion, LogOffset, ProtocolVersion, ReplicaId, StartNumber};
 
 const GROUP: &str = "broker-a";
 const STEP_MS: u64 = 10;
@@ -50,6 +52,7 @@ struct Scene {
     now: Duration,
     /// How many connections each replica has left behind.
     reconnects: BTreeMap<u64, u64>,
+    registrations: Vec<GroupCommand>,
 }
 
 impl Scene {
@@ -65,6 +68,8 @@ impl Scene {
                 }
                 *self.reconnects.entry(number(words[1])).or_default() += 1;
             }
+            "again" => return self.apply(self.registrations[number(words[1]) as usize - 1].clone()),
+            "protocol" => return self.group().protocol.to_string(),
             "ask" => {
                 return match failover::vet(self.command(&words[1..]), &self.group(), &self.observe()) {
                     Ok(command) => self.apply(command),
@@ -102,14 +107,17 @@ impl Scene {
             let start = group.replicas.get(&ReplicaId(number(word))).map_or(1, |replica| replica.start.0);
             (ReplicaId(number(word)), StartNumber(start - u64::from(value("old") == Some(word))))
         };
+        let address = value("at").unwrap_or(words[1]);
         match words[0] {
             "register" => GroupCommand::Register(Register {
                 cluster: value("cluster").unwrap_or("C").into(),
                 token: DirectoryToken(number(words[1])),
-                addresses: Addresses { clients: value("at").unwrap_or(words[1]).into(), slaves: String::new() },
+                addresses: Addresses { clients: address.into(), slaves: String::new() },
                 is_empty: words.contains(&"empty"),
                 leaves: words.contains(&"leaves"),
                 founds: value("founds").map(number).map(Epoch),
+                replaces: group.predecessor(DirectoryToken(number(words[1])), address),
+                protocol: ProtocolVersion(value("speaks").map_or(1, number) as u32),
             }),
             "elect" => GroupCommand::Elect { version, to: id(), gone: value("gone").map(number).map(ReplicaId) },
             "change" => {
@@ -126,6 +134,7 @@ impl Scene {
 
     /// Also checks what holds for every command.
     fn apply(&mut self, command: GroupCommand) -> String {
+        self.registrations.extend(matches!(command, GroupCommand::Register(_)).then(|| command.clone()));
         let before = self.state.clone();
         let version = self.group().version;
         let decision = self.state.apply(&Proposal { group: GROUP.into(), command });
@@ -134,7 +143,7 @@ impl Scene {
             assert_eq!(self.state, before, "a refused command changes nothing");
             return format!("refused: {reason}");
         }
-        let GroupState { epoch, master, in_sync, min, successor, replicas, version: after } = self.group();
+        let GroupState { epoch, master, in_sync, min, successor, replicas, version: after, .. } = self.group();
         assert_eq!(after.0, version.0 + 1);
         self.observe();
         let successor = successor.map(|id| format!(" successor {id}")).unwrap_or_default();

@@ -91,10 +91,16 @@ impl Nodes {
         group::decode(&self.ask_leader(proposal(command)).await.1.body).expect("a decision")
     }
 
-    async fn take(&self, command: GroupCommand) -> GroupState {
-        let decision = self.decide(command).await;
-        assert_eq!(decision.refused, None);
-        decision.state.expect("a group")
+    /// Repeats a registration as a replica does, once a refusal has shown which one it replaces.
+    async fn take(&self, mut command: GroupCommand) -> GroupState {
+        loop {
+            let Decision { state, refused } = self.decide(command.clone()).await;
+            let state = state.expect("a group");
+            let Some(reason) = refused else { return state };
+            let GroupCommand::Register(register) = &mut command else { panic!("{reason}") };
+            let replaces = state.predecessor(register.token, &register.addresses.clients);
+            assert_ne!(std::mem::replace(&mut register.replaces, replaces), replaces, "{reason}");
+        }
     }
 
     async fn leader_and_state(&self) -> (usize, GroupState) {
@@ -238,7 +244,7 @@ async fn a_name_server_that_has_missed_more_than_the_log_keeps_gets_the_whole_st
     let absent = (nodes.leader_and_state().await.0 + 1) % 3;
     nodes.stop(absent).await;
     for _ in 0..100 {
-        nodes.take(register(2)).await;
+        nodes.take(GroupCommand::SetMin { min: 1 }).await;
     }
     let (leader, state) = nodes.leader_and_state().await;
     nodes.start(absent);

@@ -22,6 +22,25 @@ pub mod perm {
         perm & WRITE != 0
     }
 
+    /// Returns what clients may do, as operators write it.
+    #[must_use]
+    pub fn letters(perm: u32) -> &'static str {
+        match (readable(perm), writable(perm)) {
+            (true, true) => "rw",
+            (true, false) => "r",
+            (false, true) => "w",
+            (false, false) => "none",
+        }
+    }
+
+    /// Reads `r`, `w` or `rw`.
+    pub fn parse(letters: &str) -> Result<u32, &'static str> {
+        [READ, WRITE, READ_WRITE]
+            .into_iter()
+            .find(|perm| self::letters(*perm) == letters)
+            .ok_or("r, w or rw is expected")
+    }
+
     #[must_use]
     pub fn inherited(perm: u32) -> bool {
         perm & INHERIT != 0

@@ -12,6 +12,7 @@ mod replication;
 mod route;
 mod running;
 mod stats;
+mod summaries;
 mod timer;
 mod txn;
 
@@ -30,6 +31,7 @@ pub use replication::*;
 pub use route::*;
 pub use running::*;
 pub use stats::*;
+pub use summaries::*;
 pub use timer::*;
 pub use txn::*;
 

@@ -17,6 +17,17 @@ pub struct ReplicationStatus {
     pub ha_client_runtime_info: FollowingStatus,
 }
 
+impl ReplicationStatus {
+    /// Finds a slave among a master's connections, which have no names. Apache's master writes a slash before their addresses.
+    #[must_use]
+    pub fn connection_of(&self, slave: &FollowingStatus, is_only_slave: bool) -> Option<&SlaveStatus> {
+        match &self.ha_connection_info[..] {
+            [only] if is_only_slave => Some(only),
+            all => all.iter().find(|one| slave.local_addr.as_deref() == Some(one.addr.trim_start_matches('/'))),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SlaveStatus {

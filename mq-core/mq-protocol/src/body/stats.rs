@@ -62,8 +62,15 @@ pub struct BrokerConsumeStats {
     pub broker_addr: String,
     /// One map per group, with one entry per topic.
     pub consume_stats_list: Vec<BTreeMap<String, Vec<ConsumeStats>>>,
+    #[serde(deserialize_with = "at_least_zero")]
     pub total_diff: u64,
+    #[serde(deserialize_with = "at_least_zero")]
     pub total_inflight_diff: u64,
+}
+
+/// Apache's sums of differences can be negative: it subtracts the committed offsets also where it knows no pull.
+fn at_least_zero<'de, D: serde::Deserializer<'de>>(number: D) -> Result<u64, D::Error> {
+    Ok(u64::try_from(i64::deserialize(number)?).unwrap_or(0))
 }
 
 /// The answer to QUERY_CONSUME_TIME_SPAN (303).
@@ -182,4 +189,15 @@ pub struct BrokerStatsItem {
     pub sum: u64,
     /// The amount per second.
     pub tps: f64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_negative_total_of_apaches_broker_reads_as_zero() {
+        let stats: BrokerConsumeStats = serde_json::from_str(r#"{"totalDiff":10,"totalInflightDiff":-18}"#).unwrap();
+        assert_eq!((stats.total_diff, stats.total_inflight_diff), (10, 0));
+    }
 }

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase", default)]
 pub struct TxnQuery {
     pub parked: bool,
+    /// With `parked`: only the copies that wait for an operator.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
     /// The first offset. For a further page, `next` of the previous one.
     pub from: u64,
     pub limit: usize,
@@ -28,7 +31,7 @@ impl TxnQuery {
 
 impl Default for TxnQuery {
     fn default() -> Self {
-        Self { parked: false, from: 0, limit: 100, group: None, topic: None }
+        Self { parked: false, waiting: false, from: 0, limit: 100, group: None, topic: None }
     }
 }
 
@@ -46,6 +49,7 @@ pub struct TxnPage {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum TxnState {
     #[default]
@@ -188,6 +192,7 @@ pub struct TxnAction {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum TxnVerdict {
     Commit,

@@ -101,6 +101,12 @@ headers! {
         offset: Option<i64> = "offset",
     }
 
+    /// Checkback's addition to [`ResetOffset`].
+    ResetStuck {
+        /// True if consumers that do not pull are to be asked to continue at the new offsets (220).
+        asks_stuck: Option<bool> = "checkbackAsksStuck",
+    }
+
     /// VIEW_BROKER_STATS_DATA (315).
     ViewBrokerStats {
         stats_name: ByteString = "statsName",

@@ -8,7 +8,7 @@ use mq_net::FramedStream;
 use mq_protocol::body::to_json;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
-use mq_protocol::group::{self, Decision, GroupCommand, HEARTBEAT_EVERY, Proposal};
+use mq_protocol::group::{self, Decision, GroupCommand, HEARTBEAT_EVERY, News, Proposal};
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -32,10 +32,25 @@ impl Member {
         for name_server in &self.options.name_servers {
             runtime.spawn(self.clone().send_heartbeats(name_server.clone()));
         }
+        runtime.spawn(self.clone().send_heartbeats_to_unlisted_leader());
         runtime.block_on(stop.run_until_cancelled(self.stay_registered()));
         // A lookup of a host name may still run.
         runtime.shutdown_background();
         Ok(())
+    }
+
+    /// The controller's leader elects only replicas whose heartbeats it gets itself.
+    async fn send_heartbeats_to_unlisted_leader(self: Arc<Self>) {
+        let mut hints = self.hints.subscribe();
+        loop {
+            let leader = hints.borrow().unlisted();
+            let mut sending = JoinSet::new();
+            if let Some(leader) = leader.clone() {
+                info!(leader, "namesrvAddr lacks the controller's leader, which another name server has named");
+                sending.spawn(self.clone().send_heartbeats(leader));
+            }
+            let _ = hints.wait_for(|hints| hints.unlisted() != leader).await;
+        }
     }
 
     async fn send_heartbeats(self: Arc<Self>, name_server: String) {
@@ -43,6 +58,7 @@ impl Member {
             if let Err(error) = self.send_heartbeats_on_one_connection(&name_server).await {
                 debug!(name_server, %error, "a heartbeat got no answer");
             }
+            self.hints.send_if_modified(|hints| hints.note(&name_server, None));
             sleep(HEARTBEAT_EVERY).await;
         }
     }
@@ -52,7 +68,9 @@ impl Member {
         let mut membership = self.membership();
         loop {
             let heartbeat = Command::request(request::REPLICA_HEARTBEAT).with_body(to_json(&self.heartbeat()));
-            self.heard(call(&mut stream, &heartbeat).await?);
+            let news: News = call(&mut stream, &heartbeat).await?;
+            self.hints.send_if_modified(|hints| hints.note(name_server, Some(&news)));
+            self.heard(news);
             let _ = timeout(HEARTBEAT_EVERY, membership.changed()).await;
         }
     }
@@ -65,6 +83,7 @@ impl Member {
                 let _ = membership.changed().await;
                 continue;
             };
+            let replaces = register.replaces;
             let problem = match self.propose(GroupCommand::Register(register)).await {
                 Ok(Decision { state: Some(state), refused: None }) => {
                     info!(epoch = %state.epoch, "registered at the controller");
@@ -72,7 +91,14 @@ impl Member {
                     self.set_problem(None);
                     continue;
                 }
-                Ok(Decision { refused, .. }) => format!("the controller refuses it: {}", refused.unwrap_or_default()),
+                Ok(Decision { state, refused }) => {
+                    self.heard(News { state, ..News::default() });
+                    // The replica did not know its last registration, for example because its process has just started.
+                    if self.register_command().is_some_and(|next| next.replaces != replaces) {
+                        continue;
+                    }
+                    format!("the controller refuses it: {}", refused.unwrap_or_default())
+                }
                 Err(errors) => format!("no name server leads the controller ({errors})"),
             };
             self.set_problem(Some(format!("the replica is not registered, and keeps trying: {problem}")));
@@ -84,7 +110,8 @@ impl Member {
     pub(super) async fn propose(&self, command: GroupCommand) -> Result<Decision, String> {
         let proposal = to_json(&Proposal { group: self.group(), command });
         let mut calls = JoinSet::new();
-        for name_server in self.options.name_servers.clone() {
+        let unlisted = self.hints.borrow().unlisted();
+        for name_server in self.options.name_servers.iter().cloned().chain(unlisted) {
             let request = Command::request(request::GROUP_COMMAND).with_body(proposal.clone());
             calls.spawn(async move {
                 let decision = async { call::<Decision>(&mut connect(&name_server).await?, &request).await };
@@ -112,6 +139,12 @@ async fn call<T: DeserializeOwned>(stream: &mut FramedStream, request: &Command)
     let answer = timeout(ANSWER_WITHIN, stream.call(request)).await?.map_err(io::Error::other)?;
     match answer.code {
         response::SUCCESS => Ok(group::decode(&answer.body)?),
-        code => Err(io::Error::other(format!("code {code}, {}", answer.remark.unwrap_or_default()))),
+        code => {
+            // Advice follows a semicolon. It is for tools, and every name server would give the same.
+            let remark = answer.remark.unwrap_or_default();
+            let is_for_tools = code == response::CONTROLLER_NOT_LEADER;
+            let fact = remark.split_once("; ").filter(|_| is_for_tools).map_or(&*remark, |(fact, _)| fact);
+            Err(io::Error::other(format!("code {code}, {fact}")))
+        }
     }
 }

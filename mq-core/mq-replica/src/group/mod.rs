@@ -8,6 +8,7 @@ mod epochs;
 mod follower;
 mod identity;
 mod leader;
+mod leader_hints;
 mod member;
 mod membership;
 mod sender;

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use super::leader::{Leader, TICK};
-use super::wire::{self, Acknowledgement, FrameHead, HEARTBEAT, Hello, Meeting, OF_A_GROUP, PROTOCOL};
+use super::wire::{self, Acknowledgement, FrameHead, HEARTBEAT, Hello, Meeting, OF_A_GROUP};
 use super::{Link, common_point};
 use crate::sender::read;
 use crate::wire::{LinkError, heard_within};
@@ -73,10 +73,11 @@ fn meet(leader: &Leader, hello: &Hello, log: &Range<LogOffset>) -> Meeting {
     if hello.epoch != leader.epoch {
         return Meeting::OtherEpoch(leader.epoch);
     }
-    if hello.protocol < PROTOCOL {
+    let spoken = leader.member.group_protocol();
+    if hello.protocol < spoken {
         let older = hello.protocol;
         return Meeting::Refused(format!(
-            "it speaks version {older} of the group's protocol and not {PROTOCOL}; upgrade it"
+            "it speaks version {older} of the group's protocol and not {spoken}; upgrade it"
         ));
     }
     let settings = super::settings(&leader.member, &leader.store);

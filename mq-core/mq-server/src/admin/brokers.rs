@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result};
 use clap::{Subcommand, ValueEnum};
-use mq_client::{Admin, Leftovers};
+use mq_client::{Admin, Figures, Leftovers};
 use mq_protocol::body::MASTER_ID;
 use serde_json::Value;
 
-use super::{Sheet, health, pair};
+use super::{Sheet, due, health, pair};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BrokerVerb {
@@ -32,6 +32,12 @@ pub(super) enum BrokerVerb {
         broker: Option<String>,
         /// Only keys that contain this.
         filter: Option<String>,
+    },
+    /// Shows the next messages that timers and delay levels deliver, and how many are due when.
+    Timers {
+        /// A broker's name or address [default: all masters].
+        #[arg(long)]
+        broker: Option<String>,
     },
     /// Changes settings of running brokers. They are kept for the next start.
     Set {
@@ -87,24 +93,20 @@ pub(super) async fn clusters(admin: &Admin) -> Result<Sheet> {
     ]);
     for broker in clusters.broker_addr_table.values() {
         for (id, address) in &broker.broker_addrs {
-            let figures = match admin.runtime_at(address).await {
+            let table = match admin.runtime_at(address).await {
                 // `cluster status` says what is wrong with a slave.
                 Err(_) if *id != MASTER_ID => Default::default(),
                 figures => figures?,
             };
-            let figure = |name: &str| figures.get(name).map(String::as_str);
-            // The value has three rates, over 10 s, 1 min and 10 min.
-            let rate = |name| number(figure(name).and_then(|rates| rates.split_whitespace().next()));
-            let since = |from, to| match (figure(from).map(str::parse::<i64>), figure(to).map(str::parse::<i64>)) {
-                (Some(Ok(from)), Some(Ok(to))) => Value::from(to - from),
-                _ => Value::Null,
-            };
+            let figures = Figures(&table);
+            let rate = |name| Value::from(figures.rate(name).map(|rate| (rate * 10.0).round() / 10.0));
+            let since = |from, to| Value::from(figures.difference(from, to));
             sheet.row([
                 broker.cluster.as_str().into(),
                 broker.broker_name.as_str().into(),
                 (*id).into(),
                 address.as_str().into(),
-                figure("brokerVersionDesc").map_or(Value::Null, Into::into),
+                figures.text("brokerVersionDesc").into(),
                 rate("putTps"),
                 rate("getTransferredTps"),
                 since("msgPutTotalTodayMorning", "msgPutTotalTodayNow"),
@@ -115,10 +117,6 @@ pub(super) async fn clusters(admin: &Admin) -> Result<Sheet> {
         }
     }
     Ok(sheet)
-}
-
-fn number(text: Option<&str>) -> Value {
-    text.and_then(|text| text.parse::<f64>().ok()).map_or(Value::Null, |number| ((number * 10.0).round() / 10.0).into())
 }
 
 impl BrokerVerb {
@@ -139,6 +137,7 @@ pub(super) async fn broker(admin: &Admin, verb: &BrokerVerb) -> Result<Sheet> {
             Ok(sheet)
         }
         BrokerVerb::Health { broker, all } => health::brokers(admin, broker.as_deref(), *all).await,
+        BrokerVerb::Timers { broker } => due::sheet(admin, broker.as_deref()).await,
         BrokerVerb::Config { broker, filter } => {
             let mut sheet = Sheet::new(&["broker", "key", "value"]);
             for master in admin.masters_named(broker.as_deref()).await? {

@@ -1,11 +1,12 @@
 //! The part of `mq admin cluster status` about replica groups. It joins what the controller has decided with what each replica
-//! says, and shows the replicas also without a controller.
+//! says, and shows the replicas also without a controller. They answer at different moments, so it joins only what belongs to the
+//! newest epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mq_client::{Admin, ClientError};
-use mq_protocol::group::{GroupReport, Groups, ReplicaRole, ReplicaStatus};
-use mq_protocol::ids::ReplicaId;
+use mq_protocol::group::{GroupReport, GroupState, Groups, ReplicaRole, ReplicaStatus};
+use mq_protocol::ids::{Epoch, ReplicaId};
 use serde_json::Value;
 
 /// The columns that only replica groups have. They follow those of master and slaves.
@@ -64,14 +65,14 @@ impl Group {
         let row = |member: &Member| {
             let status = member.status.as_ref().ok();
             let number = |pick: fn(&ReplicaStatus) -> u64| Value::from(status.map(pick));
-            let slave = status.filter(|status| !matches!(status.role, ReplicaRole::Master | ReplicaRole::Elected));
+            let slave = status.filter(|status| !leads(status));
             let progress = master.zip(member.id).and_then(|(master, id)| master.slaves.get(&id));
             let has = progress.map(|progress| progress.acknowledged).or(slave.map(|slave| slave.durable));
             vec![
                 name.into(),
                 member.id.map(|id| id.0).into(),
                 member.address.as_str().into(),
-                status.map(|status| role(status.role)).into(),
+                status.map(|status| role(status, self.epoch())).into(),
                 self.state_of(member).into(),
                 number(|status| status.end.0),
                 number(|status| status.durable.0),
@@ -88,15 +89,29 @@ impl Group {
         self.members.iter().map(row).collect()
     }
 
-    /// The replica that leads the newest epoch by its own word.
+    fn statuses(&self) -> impl Iterator<Item = &ReplicaStatus> {
+        self.members.iter().filter_map(|member| member.status.as_ref().ok())
+    }
+
+    /// Returns the newest epoch that the controller or a replica has told.
+    fn epoch(&self) -> Epoch {
+        let decided = self.report.as_ref().map(|report| report.state.epoch);
+        self.statuses().map(|status| status.epoch).chain(decided).max().unwrap_or_default()
+    }
+
+    /// Returns the controller's report, unless a replica has heard of a later election.
+    fn present_report(&self) -> Option<&GroupReport> {
+        self.report.as_ref().filter(|report| report.state.epoch == self.epoch())
+    }
+
+    /// Returns the replica that leads the newest epoch by its own word.
     fn master(&self) -> Option<&ReplicaStatus> {
-        let statuses = self.members.iter().filter_map(|member| member.status.as_ref().ok());
-        statuses.filter(|it| matches!(it.role, ReplicaRole::Master | ReplicaRole::Elected)).max_by_key(|it| it.epoch)
+        self.statuses().find(|status| leads(status) && status.epoch == self.epoch())
     }
 
     /// Says whether a replica is in the in-sync set, or why not.
     fn state_of(&self, member: &Member) -> &'static str {
-        let Some((report, id)) = self.report.as_ref().zip(member.id) else { return "unknown" };
+        let Some((report, id)) = self.present_report().zip(member.id) else { return "unknown" };
         let is_connected = self.master().is_some_and(|master| master.slaves.contains_key(&id));
         match (report.state.in_sync.contains(&id), member.status.is_ok()) {
             (true, true) => "in sync",
@@ -110,7 +125,10 @@ impl Group {
     /// Returns a summary of the group, and what is wrong with it.
     pub(super) fn remarks(&self, name: &str, has_controller: bool) -> Vec<String> {
         let mut remarks = match &self.report {
-            Some(report) => summary(name, report),
+            Some(report) if self.present_report().is_some() => summary(name, report),
+            Some(_) => {
+                vec![format!("{name} has moved on to epoch {} since the controller answered: ask again", self.epoch())]
+            }
             None if has_controller => vec![format!(
                 "the controller does not know {name}, so nobody can take over: run `mq cluster init` on the replica with the \
                  highest log epoch and end (docs/OPERATIONS.md)"
@@ -143,11 +161,29 @@ fn summary(name: &str, GroupReport { state, alive, .. }: &GroupReport) -> Vec<St
         _ => None,
     };
     let line = format!("{name}: epoch {}, {master}, in sync {in_sync}, min {}", state.epoch, state.min);
-    [line].into_iter().chain(warning).collect()
+    [line].into_iter().chain(warning).chain(upgrade(name, state)).collect()
 }
 
-fn role(role: ReplicaRole) -> &'static str {
-    match role {
+/// Names the replicas for which a group waits before it speaks a newer version of its protocol.
+fn upgrade(name: &str, state: &GroupState) -> Option<String> {
+    let older = state.replicas.iter().filter(|(_, replica)| replica.protocol == state.protocol);
+    let older: Vec<_> = older.map(|(id, _)| id).collect();
+    (older.len() < state.replicas.len()).then(|| {
+        format!(
+            "{name} speaks version {} of its protocol until these replicas are upgraded: {}",
+            state.protocol,
+            listed(older)
+        )
+    })
+}
+
+fn leads(status: &ReplicaStatus) -> bool {
+    matches!(status.role, ReplicaRole::Master | ReplicaRole::Elected)
+}
+
+fn role(status: &ReplicaStatus, newest: Epoch) -> &'static str {
+    match status.role {
+        _ if leads(status) && status.epoch < newest => "DEPOSED",
         ReplicaRole::Waiting => "WAITING",
         ReplicaRole::Slave => "SLAVE",
         ReplicaRole::Elected => "ELECTED",
@@ -159,4 +195,57 @@ fn role(role: ReplicaRole) -> &'static str {
 pub(super) fn listed<'i>(ids: impl IntoIterator<Item = &'i ReplicaId>) -> String {
     let ids: Vec<String> = ids.into_iter().map(ToString::to_string).collect();
     if ids.is_empty() { "none".into() } else { ids.join(", ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use mq_protocol::group::Replica;
+    use mq_protocol::ids::ProtocolVersion;
+
+    use super::*;
+
+    /// The controller has replicas 1 and 2 in sync, and names 1 the master of its epoch.
+    fn group(decided: u64, told: [(ReplicaRole, u64); 2]) -> Group {
+        let ids = [1, 2].map(ReplicaId);
+        let state =
+            GroupState { epoch: Epoch(decided), master: Some(ids[0]), in_sync: ids.into(), ..Default::default() };
+        let member = |(id, (role, epoch))| {
+            let status = ReplicaStatus { role, epoch: Epoch(epoch), ..ReplicaStatus::default() };
+            Member { id: Some(id), address: String::new(), status: Ok(status) }
+        };
+        let report = GroupReport { state, alive: ids.into(), ..GroupReport::default() };
+        Group { report: Some(report), members: ids.into_iter().zip(told).map(member).collect() }
+    }
+
+    #[test]
+    fn rows_and_remarks_join_only_what_belongs_to_the_newest_epoch() {
+        use ReplicaRole::{Master, Slave, Waiting};
+        for (decided, told, rows, remark) in [
+            (4, [(Master, 4), (Slave, 4)], ["MASTER, in sync, null", "SLAVE, in sync, 0"], "a: epoch 4, master 1"),
+            (4, [(Waiting, 3), (Master, 3)], ["WAITING, in sync, null", "DEPOSED, in sync, null"], "a: epoch 4"),
+            (
+                4,
+                [(Master, 4), (Master, 5)],
+                ["DEPOSED, unknown, null", "MASTER, unknown, null"],
+                "a has moved on to epoch 5",
+            ),
+        ] {
+            let group = group(decided, told);
+            let role_state_and_lag = |row: &Vec<Value>| format!("{}, {}, {}", row[3], row[4], row[8]).replace('"', "");
+            assert_eq!(group.rows("a", None).iter().map(role_state_and_lag).collect::<Vec<_>>(), rows);
+            let remarks = group.remarks("a", true);
+            assert!(remarks.len() == 1 && remarks[0].starts_with(remark), "{remarks:?}");
+        }
+    }
+
+    #[test]
+    fn a_group_in_an_upgrade_names_the_replicas_that_it_waits_for() {
+        let remark = |versions: [u32; 3]| {
+            let replicas = versions.map(|version| Replica { protocol: ProtocolVersion(version), ..Replica::default() });
+            let replicas = (1..).map(ReplicaId).zip(replicas).collect();
+            upgrade("a", &GroupState { replicas, protocol: ProtocolVersion(1), ..GroupState::default() })
+        };
+        assert_eq!(remark([1, 1, 1]), None);
+        assert!(remark([1, 2, 1]).unwrap().ends_with("until these replicas are upgraded: 1, 3"));
+    }
 }

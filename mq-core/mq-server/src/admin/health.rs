@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use mq_client::{Admin, DeadLetters};
+use mq_client::{Admin, DeadLetters, Figures};
 use mq_protocol::body::{BrokerConsumeStats, ConsumeStats};
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
@@ -29,17 +29,16 @@ pub(super) async fn brokers(admin: &Admin, broker: Option<&str>, all: bool) -> R
     ]);
     let mut warnings = Vec::new();
     for master in admin.masters_named(broker).await? {
-        let figures = admin.runtime(&master).await?;
-        warnings.extend(warning(&figures).map(|warning| format!("{}: {warning}", master.name)));
+        let table = admin.runtime(&master).await?;
+        let figures = Figures(&table);
+        warnings.extend(figures.warning().map(|warning| format!("{}: {warning}", master.name)));
         let consumed = by_group(admin.consume_stats(&master).await?, all);
         let (lag, in_flight) = consumed
             .iter()
             .fold((0, 0), |(lag, in_flight), (_, stats)| (lag + stats.lag(), in_flight + stats.in_flight()));
         let dead: u64 = admin.dead_letters(&master).await?.iter().map(|letters| letters.count).sum();
-        let figure = |name: &str| figures.get(name).map(String::as_str);
-        let number = |name| figure(name).and_then(|text| text.parse::<u64>().ok()).map_or(Value::Null, Value::from);
-        let used = figure("commitLogDiskRatio").and_then(|text| text.parse::<f64>().ok()).filter(|used| *used >= 0.0);
-        let free = figure("commitLogDirCapacity").and_then(|text| text.split("Free : ").nth(1));
+        let number = |name| Value::from(figures.number(name));
+        let free = figures.text("commitLogDirCapacity").and_then(|text| text.split("Free : ").nth(1));
         sheet.row([
             master.name.as_str().into(),
             lag.into(),
@@ -50,17 +49,12 @@ pub(super) async fn brokers(admin: &Admin, broker: Option<&str>, all: bool) -> R
             number("pendingHalfMessages"),
             number("parkedHalfMessages"),
             dead.into(),
-            figure("remainHowManyDataToFlush").map_or(Value::Null, Into::into),
-            used.map_or(Value::Null, |used| ((used * 100.0).round() as i64).into()),
+            figures.text("remainHowManyDataToFlush").into(),
+            figures.disk_used_percent().into(),
             free.map_or(Value::Null, |free| free.trim_end_matches('.').into()),
         ]);
     }
     Ok(if warnings.is_empty() { sheet } else { sheet.remark(warnings.join("\n")) })
-}
-
-/// Returns what a broker's run-time figures say is wrong with it.
-pub(super) fn warning(figures: &BTreeMap<String, String>) -> Option<String> {
-    figures.get("registrationWarning").or(figures.get("replicationWarning")).cloned()
 }
 
 /// The lag of a group in a topic, and its messages in flight.

@@ -38,7 +38,7 @@ pub(super) enum MessageVerb {
     Repeat(RepeatOptions),
     /// Shows who sent a message, who handled it and how its transaction ended, as far as clients write traces.
     Trace {
-        /// The message's unique key.
+        /// The message's unique key, or one of its KEYS.
         #[arg(long)]
         id: String,
         /// The topic to which clients write traces.

@@ -6,6 +6,7 @@
 mod brokers;
 mod cluster;
 mod dead_letters;
+mod due;
 mod explain;
 mod group_status;
 mod groups;

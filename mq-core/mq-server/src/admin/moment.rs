@@ -1,10 +1,11 @@
 //! Parses and formats points in time for operators.
 
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+pub(super) use mq_client::now;
 use mq_client::{ResetTo, UnixMillis};
 use serde_json::Value;
 
@@ -79,11 +80,6 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
         number.parse::<u64>().ok()?.checked_mul(unit(rest)?).map(Duration::from_secs)
     };
     read().ok_or_else(|| "write 90s, 30m, 2h or 1d".into())
-}
-
-pub(super) fn now() -> UnixMillis {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    UnixMillis(since.as_millis() as i64)
 }
 
 /// Formats a local date and time with its offset from UTC. A time of 0 means never and becomes null.

@@ -1,12 +1,11 @@
 //! `mq admin message read`: reads a topic's queues. It commits no offset.
 
-use std::time::Duration;
+use std::ops::ControlFlow;
 
 use anyhow::Result;
 use clap::Args;
 use mq_client::{
-    Admin, ClientError, Filter, MessageQueue, PullConsumer, PullStatus, QueueOffset, ReceivedMessage, ResetTo,
-    UnixMillis,
+    Admin, ClientError, Filter, MessageQueue, PullConsumer, QueueOffset, ReceivedMessage, ResetTo, UnixMillis,
 };
 use mq_protocol::topic::TOOLS_GROUP;
 
@@ -100,7 +99,7 @@ pub(super) async fn read(admin: &Admin, options: &ReadOptions) -> Result<Vec<Rec
     let queues = queues(admin, options).await?;
     let mut found = Vec::new();
     for queue in &queues {
-        found.extend(one_queue(&consumer, queue, options).await?);
+        found.extend(one_queue(admin, &consumer, queue, options).await?);
     }
     consumer.close().await;
     found.sort_by_key(|message| (message.store_timestamp, message.log_offset));
@@ -115,6 +114,7 @@ impl ReadOptions {
 }
 
 async fn one_queue(
+    admin: &Admin,
     consumer: &PullConsumer,
     queue: &MessageQueue,
     options: &ReadOptions,
@@ -123,18 +123,16 @@ async fn one_queue(
         None | Some(ResetTo::End) => UnixMillis(i64::MAX),
         Some(ResetTo::Time(time)) => time,
     };
-    let mut next = position(consumer, queue, options, Moment::Start).await?;
+    let from = position(consumer, queue, options, Moment::Start).await?;
     let wanted = options.wanted();
     let mut found = Vec::new();
-    while found.len() < wanted {
-        let most = BATCH.min((wanted - found.len()) as u32);
-        let pulled = consumer.pull(queue, next, most, Duration::ZERO).await?;
-        let late = pulled.messages.iter().any(|message| message.store_timestamp > until);
-        found.extend(pulled.messages.into_iter().filter(|message| message.store_timestamp <= until));
-        if late || pulled.status == PullStatus::NoNewMessage || pulled.next == next {
-            break;
+    let keep = |message: ReceivedMessage| {
+        if message.store_timestamp > until {
+            return ControlFlow::Break(());
         }
-        next = pulled.next;
-    }
+        found.push(message);
+        if found.len() < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+    admin.scan(queue, from, &Filter::tags(options.tags.as_str()), wanted as u32, keep).await?;
     Ok(found)
 }

@@ -1,14 +1,12 @@
 //! Repeated messages and inboxes. An inbox skips messages whose effects it has already; `mq admin message repeat` repeats the
 //! effects on purpose.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use mq_client::{Admin, Filter, InboxAnswer, Master, PullConsumer, QueueOffset, QueueReset, ReceivedMessage, property};
-use mq_protocol::body::{ConsumerConnections, DirectResult};
-use mq_protocol::topic::{self, TOOLS_GROUP};
+use mq_client::{Admin, Consumers, InboxAnswer, InboxSample, QueueReset, ReceivedMessage, Repeated, property};
+use mq_protocol::topic;
 use serde_json::Value;
 
 use super::Sheet;
@@ -18,10 +16,6 @@ use super::transactions::Operator;
 
 /// The limit of one command, which waits for each message before it sends the next one.
 const MAX_MESSAGES: u32 = 1000;
-/// The limit of messages that a reset looks up in the inbox.
-const MAX_SAMPLE: u64 = 200;
-/// How long these look-ups may take. Each waits for seconds if the consumer does not answer.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(super) struct RepeatOptions {
@@ -45,63 +39,12 @@ pub(super) struct RepeatOptions {
     by: Operator,
 }
 
-/// The connected consumers of a group, by broker.
-struct Consumers<'a> {
-    admin: &'a Admin,
-    group: &'a str,
-    brokers: BTreeMap<String, (Master, Vec<ConsumerConnections>)>,
-}
-
-impl<'a> Consumers<'a> {
-    async fn of(admin: &'a Admin, group: &'a str) -> Result<Self> {
-        let mut members: BTreeMap<String, Vec<ConsumerConnections>> = BTreeMap::new();
-        for (broker, connected) in admin.consumers(group).await? {
-            members.entry(broker).or_default().push(connected);
-        }
-        let reached = |master: Master| Some((master.name.clone(), (master.clone(), members.remove(&master.name)?)));
-        let brokers = admin.masters().await?.into_iter().filter_map(reached).collect();
-        Ok(Self { admin, group, brokers })
-    }
-
-    /// Returns `None` if no inbox answered.
-    async fn inbox(&self, message: &ReceivedMessage) -> Option<InboxAnswer> {
-        let (master, members) = self.brokers.get(&message.queue.broker_name)?;
-        self.admin.group_inbox(master, self.group, members, message).await
-    }
-
-    async fn repeat(&self, message: &ReceivedMessage, by: &str) -> Repeated {
-        let nobody =
-            || Repeated::Failed(format!("no consumer of {} is connected to the broker of the message", self.group));
-        let Some((master, members)) = self.brokers.get(&message.queue.broker_name) else { return nobody() };
-        match self.admin.repeat(master, self.group, members, message, by).await {
-            Ok(None) => nobody(),
-            Ok(Some(done)) => match done.consume_result {
-                DirectResult::Success | DirectResult::Commit => Repeated::Handled,
-                _ => Repeated::Failed(done.remark.unwrap_or_else(|| "its handler failed".to_owned())),
-            },
-            Err(error) if error.may_have_happened() => Repeated::Unanswered(error.to_string()),
-            Err(error) => Repeated::Failed(error.to_string()),
-        }
-    }
-}
-
-/// The outcome of repeating a message.
-enum Repeated {
-    Handled,
-    /// The effect did not happen again, for this reason.
-    Failed(String),
-    /// The outcome is unknown: the handler may have run, or may still run.
-    Unanswered(String),
-}
-
-impl Repeated {
-    fn text(&self) -> String {
-        match self {
-            Self::Handled => "handled again".to_owned(),
-            Self::Failed(why) => format!("failed: {why}"),
-            Self::Unanswered(why) => {
-                format!("no answer; it may have been handled, so check before you repeat it ({why})")
-            }
+fn outcome_text(repeated: &Repeated) -> String {
+    match repeated {
+        Repeated::Handled => "handled again".to_owned(),
+        Repeated::Failed(why) => format!("failed: {why}"),
+        Repeated::Unanswered(why) => {
+            format!("no answer; it may have been handled, so check before you repeat it ({why})")
         }
     }
 }
@@ -112,7 +55,7 @@ pub(super) async fn repeat(admin: &Admin, options: &RepeatOptions) -> Result<She
     ensure!(!found.is_empty(), "no message was found for {group} to repeat");
     let consumers = Consumers::of(admin, group).await?;
     ensure!(
-        !consumers.brokers.is_empty(),
+        !consumers.is_empty(),
         "no consumer of {group} is connected: start one, because a consumer repeats the effects"
     );
     let mut sheet = Sheet::new(&["unique key", "topic", "keys", "stored", "inbox", "result"]);
@@ -127,7 +70,7 @@ pub(super) async fn repeat(admin: &Admin, options: &RepeatOptions) -> Result<She
                 let repeated = consumers.repeat(&message, options.by.name()).await;
                 failed += usize::from(matches!(repeated, Repeated::Failed(_)));
                 unanswered += usize::from(matches!(repeated, Repeated::Unanswered(_)));
-                repeated.text().into()
+                outcome_text(&repeated).into()
             }
         };
         sheet.row([
@@ -207,7 +150,7 @@ fn inbox_text(inbox: Option<&InboxAnswer>) -> String {
 /// Says how many messages the group's inbox will skip after this reset. Returns `None` if no message comes again, or if none is
 /// skipped. The inbox is asked only if `asks` is set, because that can take seconds.
 pub(super) async fn skipped(admin: &Admin, group: &str, moves: &[QueueReset], asks: bool) -> Option<String> {
-    let again: u64 = moves.iter().map(distance_back).sum();
+    let again: u64 = moves.iter().map(QueueReset::again).sum();
     if again == 0 {
         return None;
     }
@@ -216,11 +159,13 @@ pub(super) async fn skipped(admin: &Admin, group: &str, moves: &[QueueReset], as
     if !asks {
         return unknown(&repeat_hint(group));
     }
-    match sample(admin, group, moves, again).await {
+    match Consumers::of(admin, group).await {
         Err(error) => unknown(&format!("asking it failed: {error}")),
-        Ok(None) => unknown("no consumer is connected to ask"),
-        Ok(Some(Sample { answered: 0, .. })) => unknown("no inbox answered"),
-        Ok(Some(sample)) => sample.text(group, again),
+        Ok(consumers) if consumers.is_empty() => unknown("no consumer is connected to ask"),
+        Ok(consumers) => match consumers.sample(moves).await {
+            InboxSample { answered: 0, .. } => unknown("no inbox answered"),
+            sample => sample_text(sample, group, again),
+        },
     }
 }
 
@@ -228,62 +173,16 @@ fn repeat_hint(group: &str) -> String {
     format!("`mq admin message repeat {group} --help` says how to repeat them on purpose")
 }
 
-fn distance_back(reset: &QueueReset) -> u64 {
-    reset.from.map_or(0, |from| from.0.saturating_sub(reset.to.0))
-}
-
-/// The number of messages about which an inbox answered, and how many of them it skips.
-#[derive(Clone, Copy, Debug, Default)]
-struct Sample {
-    answered: u64,
-    skips: u64,
-}
-
-impl Sample {
-    /// `again` is the number of messages that come again.
-    fn text(self, group: &str, again: u64) -> Option<String> {
-        let Self { answered, skips } = self;
-        let which = match (skips == answered, answered == again) {
-            _ if skips == 0 => return None,
-            (_, false) => format!("{skips} of the {answered} messages that were asked about ({again} come again)"),
-            (true, true) if again == 1 => "the message".to_owned(),
-            (true, true) => format!("all {again} messages"),
-            (false, true) => format!("{skips} of the {again} messages"),
-        };
-        Some(format!("the inbox of {group} skips {which}, because it has done them already; {}", repeat_hint(group)))
-    }
-}
-
-/// Asks the inbox about messages at even distances in all queues. Returns `None` if no consumer is connected.
-async fn sample(admin: &Admin, group: &str, moves: &[QueueReset], again: u64) -> Result<Option<Sample>> {
-    let consumers = Consumers::of(admin, group).await?;
-    if consumers.brokers.is_empty() {
-        return Ok(None);
-    }
-    let reader = PullConsumer::builder("").client(admin.client().clone()).group(TOOLS_GROUP);
-    let reader = reader.filter(Filter::all()).build().await?;
-    let step = again.div_ceil(MAX_SAMPLE);
-    let deadline = Instant::now() + SAMPLE_TIMEOUT;
-    let mut sample = Sample::default();
-    let mut ahead = 0;
-    for reset in moves {
-        while ahead < distance_back(reset) && Instant::now() < deadline {
-            let pulled = reader.pull(&reset.queue, QueueOffset(reset.to.0 + ahead), 1, Duration::ZERO).await;
-            ahead += step;
-            // Messages that cannot be read, or about which no inbox answers, do not count.
-            let Some(message) = pulled.ok().and_then(|mut pulled| pulled.messages.pop()) else { continue };
-            let skips = match consumers.inbox(&message).await {
-                None | Some(InboxAnswer::Unknown { .. }) => continue,
-                Some(InboxAnswer::NotThere { .. }) => false,
-                Some(InboxAnswer::Done { .. } | InboxAnswer::KeyTaken { .. }) => true,
-            };
-            sample.answered += 1;
-            sample.skips += u64::from(skips);
-        }
-        ahead = ahead.saturating_sub(distance_back(reset));
-    }
-    reader.close().await;
-    Ok(Some(sample))
+/// `again` is the number of messages that come again.
+fn sample_text(InboxSample { answered, skips }: InboxSample, group: &str, again: u64) -> Option<String> {
+    let which = match (skips == answered, answered == again) {
+        _ if skips == 0 => return None,
+        (_, false) => format!("{skips} of the {answered} messages that were asked about ({again} come again)"),
+        (true, true) if again == 1 => "the message".to_owned(),
+        (true, true) => format!("all {again} messages"),
+        (false, true) => format!("{skips} of the {again} messages"),
+    };
+    Some(format!("the inbox of {group} skips {which}, because it has done them already; {}", repeat_hint(group)))
 }
 
 #[cfg(test)]
@@ -300,7 +199,7 @@ mod tests {
             (200, 180, 5000, Some("skips 180 of the 200 messages that were asked about (5000 come again), ")),
             (200, 0, 5000, None),
         ] {
-            let text = Sample { answered, skips }.text("packets", again);
+            let text = sample_text(InboxSample { answered, skips }, "packets", again);
             assert_eq!(text.is_some(), part.is_some(), "{text:?}");
             assert!(text.unwrap_or_default().contains(part.unwrap_or_default()));
         }

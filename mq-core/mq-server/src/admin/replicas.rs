@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use mq_client::{Admin, ClientError};
-use mq_protocol::body::{BrokerData, FollowingStatus, MASTER_ID, ReplicationStatus, SlaveStatus};
+use mq_client::{Admin, CallError, ClientError, Figures};
+use mq_protocol::body::{BrokerData, MASTER_ID, ReplicationStatus};
+use mq_protocol::codes::response;
 use serde_json::Value;
 
-use super::health::warning;
 use super::{Sheet, group_status};
 
 const COLUMNS: [&str; 11] =
     ["broker", "id", "address", "role", "state", "end", "durable", "committed", "lag bytes", "lag ms", "version"];
+
+const NOBODY_REGISTERED: &str = "no broker is registered at these name servers: start one, and check its namesrvAddr. A \
+    replica group begins with `mq cluster init`. `--replica ADDRESS` asks a running replica why it is not registered";
 
 /// What a master or slave says about itself.
 struct Replica {
@@ -32,9 +35,7 @@ pub(super) async fn status(admin: &Admin, named: &[String]) -> Result<Sheet> {
     }
     let mut remarks = Vec::new();
     let controller = controller.unwrap_or_else(|error| {
-        remarks.push(format!(
-            "the controller has no leader, so no replica can take over or leave the in-sync set: {error}"
-        ));
+        remarks.push(no_leader(&error));
         None
     });
     let (leader, reports) = controller.map(|controller| (controller.leader, controller.groups)).unzip();
@@ -50,7 +51,21 @@ pub(super) async fn status(admin: &Admin, named: &[String]) -> Result<Sheet> {
     for broker in brokers.values() {
         rows.extend(master_and_slaves(admin, broker, &mut remarks).await);
     }
+    if rows.is_empty() {
+        remarks.push(NOBODY_REGISTERED.into());
+    }
     Ok(sheet(rows, !groups.is_empty()).remark(remarks.join("\n")))
+}
+
+fn no_leader(error: &ClientError) -> String {
+    let reason = match error {
+        // The whole error would add the general advice for its code to the name server's own.
+        ClientError::Call(CallError::Refused(refused)) if refused.code == response::CONTROLLER_NOT_LEADER => {
+            format!("{} says: {}", refused.address, refused.remark)
+        }
+        other => other.to_string(),
+    };
+    format!("the controller has no leader, so no replica can take over or leave the in-sync set: {reason}")
 }
 
 fn sheet(rows: Vec<Vec<Value>>, has_groups: bool) -> Sheet {
@@ -86,7 +101,7 @@ async fn master_and_slaves(admin: &Admin, broker: &BrokerData, remarks: &mut Vec
         let problem = match replica {
             Ok(replica) => {
                 row.extend(replica.cells(master, replicas.len() == 2));
-                replica.status.ha_client_runtime_info.problem.clone().or_else(|| warning(&replica.figures))
+                replica.status.ha_client_runtime_info.problem.clone().or_else(|| Figures(&replica.figures).warning())
             }
             Err(error) => {
                 row.extend([Value::Null, "no answer".into()]);
@@ -113,7 +128,7 @@ impl Replica {
     fn cells(&self, master: Option<&Self>, is_only_slave: bool) -> [Value; 8] {
         let (status, following) = (&self.status, &self.status.ha_client_runtime_info);
         let master = master.filter(|_| !status.master).map(|master| &master.status);
-        let connection = master.and_then(|master| connection_of(following, &master.ha_connection_info, is_only_slave));
+        let connection = master.and_then(|master| master.connection_of(following, is_only_slave));
         let state = match connection {
             _ if status.master => format!("{} in sync", slaves(status.in_sync_slave_nums)),
             _ if following.problem.is_some() || master.is_none_or(|master| master.ha_connection_info.is_empty()) => {
@@ -136,20 +151,6 @@ impl Replica {
             connection.and_then(|connection| connection.lag_ms).into(),
             self.figures.get("brokerVersionDesc").cloned().into(),
         ]
-    }
-}
-
-/// Finds a slave among its master's connections, which have no names. Apache's master writes a slash before their addresses.
-fn connection_of<'c>(
-    slave: &FollowingStatus,
-    connections: &'c [SlaveStatus],
-    is_only_slave: bool,
-) -> Option<&'c SlaveStatus> {
-    match connections {
-        [only] if is_only_slave => Some(only),
-        _ => connections
-            .iter()
-            .find(|connection| slave.local_addr.as_deref() == Some(connection.addr.trim_start_matches('/'))),
     }
 }
 

@@ -1,9 +1,7 @@
 //! `mq admin group status`: what a group's consumers report about themselves.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Result, bail};
-use mq_client::{Admin, Master};
+use mq_client::Admin;
 use mq_protocol::body::RunningInfo;
 use serde_json::Value;
 
@@ -23,7 +21,7 @@ pub(super) async fn sheet(admin: &Admin, group: &str, wanted: Option<&str>) -> R
         "failed a second",
         "failed in an hour",
     ]);
-    let members = members(admin, group).await?;
+    let members = admin.members(group).await?;
     if members.is_empty() {
         return Ok(sheet.remark(groups::offline(admin, group).await?));
     }
@@ -42,17 +40,6 @@ pub(super) async fn sheet(admin: &Admin, group: &str, wanted: Option<&str>) -> R
         }
     }
     Ok(sheet)
-}
-
-/// Returns each connected client with a broker to which it is connected.
-async fn members(admin: &Admin, group: &str) -> Result<BTreeMap<String, Master>> {
-    let masters = admin.masters().await?;
-    let mut members = BTreeMap::new();
-    for (broker, consumers) in admin.consumers(group).await? {
-        let Some(master) = masters.iter().find(|master| master.name == broker) else { continue };
-        members.extend(consumers.connection_set.into_iter().map(|member| (member.client_id, master.clone())));
-    }
-    Ok(members)
 }
 
 fn rows(sheet: &mut Sheet, client: &str, info: &RunningInfo) {

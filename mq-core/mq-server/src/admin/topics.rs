@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use clap::Subcommand;
-use mq_client::{Admin, Allocation, ClientError, MessageQueue, TopicSettings};
+use mq_client::{Admin, Allocation, MessageQueue, TopicSettings};
 use mq_protocol::body::{TopicConfig, perm};
-use mq_protocol::codes::response;
 use mq_protocol::header::QueryConsumeQueue;
 use mq_protocol::ids::{QueueId, UnixMillis};
 use serde_json::Value;
@@ -32,7 +31,7 @@ pub(super) enum TopicVerb {
         #[arg(long)]
         shrink: bool,
         /// What clients may do: r, w or rw [default: rw for a new topic].
-        #[arg(long, value_parser = permission)]
+        #[arg(long, value_parser = perm::parse)]
         perm: Option<u32>,
         /// Attributes to set or remove, such as `+message.type=TRANSACTION,-key`.
         #[arg(long, allow_hyphen_values = true)]
@@ -52,7 +51,7 @@ pub(super) enum TopicVerb {
     Perm {
         topic: String,
         /// What clients may do: r, w or rw.
-        #[arg(value_parser = permission)]
+        #[arg(value_parser = perm::parse)]
         perm: u32,
     },
     /// Creates or changes the topics of a file on every broker. The file is a JSON list, as for `mqadmin updateTopicList`.
@@ -99,28 +98,8 @@ pub(super) enum TopicVerb {
 /// The number of queues of a new topic without `--queues`.
 const DEFAULT_QUEUES: u32 = 8;
 
-/// Returns the topic's settings on the broker where it has the most queues.
-async fn known(admin: &Admin, topic: &str) -> Result<Option<TopicSettings>> {
-    let configs = match admin.topic_configs(topic).await {
-        Ok(configs) => configs,
-        Err(ClientError::Call(error)) if error.code() == Some(response::TOPIC_NOT_EXIST) => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
-    let most = configs.iter().map(|(_, config)| config).max_by_key(|config| config.read_queue_nums);
-    Ok(most.map(TopicSettings::of))
-}
-
 /// The namespace of the name servers' key-value configuration for [`TopicVerb::Order`].
 const ORDERS: &str = "ORDER_TOPIC_CONFIG";
-
-fn permission(text: &str) -> Result<u32, String> {
-    match text {
-        "r" => Ok(perm::READ),
-        "w" => Ok(perm::WRITE),
-        "rw" => Ok(perm::READ_WRITE),
-        _ => Err("r, w or rw is expected".into()),
-    }
-}
 
 impl TopicVerb {
     pub(super) fn writes(&self) -> bool {
@@ -136,7 +115,7 @@ pub(super) async fn topic(admin: &Admin, verb: &TopicVerb) -> Result<Sheet> {
     match verb {
         TopicVerb::List { all } => list(admin, *all).await,
         TopicVerb::Create { topic, queues, shrink, perm, attributes } => {
-            let known = known(admin, topic).await?;
+            let known = admin.topic_settings(topic).await?;
             let before = known.as_ref().map_or(0, |known| known.read_queues);
             let mut settings = known.unwrap_or_else(|| TopicSettings::with_queues(DEFAULT_QUEUES));
             if let Some(queues) = *queues {
@@ -156,7 +135,7 @@ pub(super) async fn topic(admin: &Admin, verb: &TopicVerb) -> Result<Sheet> {
         }
         TopicVerb::Delete { topic, confirmation } => {
             confirmation.wait_for(&format!("topic {topic} and all its messages will be deleted"), topic)?;
-            let was_there = known(admin, topic).await?.is_some();
+            let was_there = admin.topic_settings(topic).await?.is_some();
             // Name servers may know a topic that no broker has.
             admin.delete_topic(topic).await?;
             Ok(Sheet::deleted(format!("topic {topic}"), was_there))
@@ -165,7 +144,7 @@ pub(super) async fn topic(admin: &Admin, verb: &TopicVerb) -> Result<Sheet> {
         TopicVerb::Route { topic } => route(admin, topic).await,
         TopicVerb::Perm { topic, perm } => {
             admin.set_topic_perm(topic, *perm).await?;
-            Ok(Sheet::done(format!("topic {topic}: {}", letters(*perm))))
+            Ok(Sheet::done(format!("topic {topic}: {}", perm::letters(*perm))))
         }
         TopicVerb::Import { file } => {
             let topics: Vec<TopicConfig> = read_json(file)?;
@@ -282,17 +261,8 @@ async fn route(admin: &Admin, topic: &str) -> Result<Sheet> {
             addresses.join(" ").into(),
             queues.read_queue_nums.into(),
             queues.write_queue_nums.into(),
-            letters(queues.perm).into(),
+            perm::letters(queues.perm).into(),
         ]);
     }
     Ok(sheet)
-}
-
-fn letters(bits: u32) -> &'static str {
-    match (perm::readable(bits), perm::writable(bits)) {
-        (true, true) => "rw",
-        (true, false) => "r",
-        (false, true) => "w",
-        (false, false) => "none",
-    }
 }

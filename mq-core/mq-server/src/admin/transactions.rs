@@ -44,6 +44,12 @@ pub(super) enum TxnVerb {
     },
     /// Resumes checks of a parked half message and of the other messages of its transaction, or of all parked ones.
     Resume(ResumeOptions),
+    /// Shows the newest lines of the audit: who checked, resolved, resumed or repeated what, and the outcome.
+    Audit {
+        /// A broker's name or address [default: all brokers].
+        #[arg(long)]
+        broker: Option<String>,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -64,6 +70,9 @@ pub(super) struct ListOptions {
     /// List parked half messages instead.
     #[arg(long)]
     parked: bool,
+    /// Only the parked ones that nobody has resumed or resolved.
+    #[arg(long, requires = "parked")]
+    waiting: bool,
     #[arg(long)]
     group: Option<String>,
     /// Only messages for this topic.
@@ -186,7 +195,27 @@ pub(super) async fn txn(admin: &Admin, verb: &TxnVerb) -> Result<Sheet> {
             Ok(Sheet::done(admin.resolve_transaction(&broker, &which.action(confirm, Some(verdict), by)).await?))
         }
         TxnVerb::Resume(options) => resuming::resume(admin, options).await,
+        TxnVerb::Audit { broker } => audit(admin, broker.as_deref()).await,
     }
+}
+
+async fn audit(admin: &Admin, broker: Option<&str>) -> Result<Sheet> {
+    let columns = ["broker", "at", "by", "action", "group", "transaction", "outcome"];
+    let mut sheet = Sheet::new(&columns).times(&["at"]).if_room(&["broker", "group", "transaction"]);
+    for master in admin.masters_named(broker).await? {
+        for line in admin.audit(&master).await? {
+            sheet.row([
+                master.name.as_str().into(),
+                moment::show(UnixMillis(line.at)),
+                line.by.into(),
+                line.action.into(),
+                line.group.into(),
+                line.transaction.into(),
+                line.outcome.into(),
+            ]);
+        }
+    }
+    Ok(sheet)
 }
 
 impl Selected {
@@ -237,6 +266,7 @@ async fn single_broker(admin: &Admin, broker: Option<&str>) -> Result<Master> {
 async fn list(admin: &Admin, options: &ListOptions) -> Result<Sheet> {
     let query = TxnQuery {
         parked: options.parked,
+        waiting: options.waiting,
         from: options.from,
         limit: options.limit as usize,
         group: options.group.clone(),

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::arguments::UpOptions;
-use crate::{banner, parts, settings, signals};
+use crate::{banner, console, parts, settings, signals};
 pub(crate) use child::end_with_parent;
 use child::{Server, Supervision};
 use layout::Layout;
@@ -45,6 +45,8 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     let announced = async {
         until_in_sync(&layout.name_servers(), &group, options.nodes).await?;
         is_ready.cancel();
+        // The servers have their ports by now, so the console cannot take one of them.
+        let _console = console::start_beside(options, &config.bind_address, layout.name_servers());
         banner::say("ready");
         std::future::pending().await
     };

@@ -6,6 +6,7 @@ mod admin;
 mod advice;
 mod bad_input;
 mod bench;
+mod console;
 mod descriptors;
 mod doctor;
 mod explain;

@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::admin::Operator;
+use crate::console::Console;
 use crate::process::{Mq, PATIENCE, outcome, printed};
 
 struct Nodes {
@@ -17,7 +18,7 @@ struct Nodes {
 
 impl Nodes {
     fn up(store: &Path) -> Self {
-        let mq = Mq::up(store, &["--nodes", "3"]);
+        let mq = Mq::up(store, &["--nodes", "3", "--console-port", "0"]);
         let name_server = mq.said.iter().find_map(|line| line.strip_prefix("name servers ")).unwrap().to_owned();
         Self { mq, operator: Operator { name_server } }
     }
@@ -145,6 +146,11 @@ fn looks(nodes: &Nodes) {
     assert!(nodes.done("cluster verify").contains("replicas 1, 2, 3 of broker-a have the same log"));
     assert_eq!(nodes.operator.found("broker health").as_array().unwrap().len(), 1, "a group counts once");
     nodes.done("cluster list");
+    Console::of(&nodes.mq).until("/api/brokers", |brokers| {
+        let told = |row: &Value| format!("{} {}", row["role"], row["inSync"]);
+        let rows: Vec<String> = brokers["rows"].as_array().unwrap().iter().map(told).collect();
+        rows == [r#""MASTER" null"#, r#""SLAVE" true"#, r#""SLAVE" true"#]
+    });
     nodes.finds("first");
     let (explained, story, error) = printed(&["explain", "-n", &nodes.operator.name_server, "first", "--topic", "T"]);
     assert!(explained && story.contains("visible at offset"), "{story}{error}");
@@ -205,4 +211,26 @@ fn loses_all_but_a_stale_replica(nodes: &Nodes) {
     nodes.refused("cluster verify", "nothing to compare");
     nodes.send("third");
     nodes.finds("second");
+}
+
+#[test]
+fn the_status_of_a_controller_without_a_leader_and_without_replicas_gives_each_advice_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let controller = directory.path().to_str().unwrap();
+    // The other peer never answers, so no controller forms.
+    let peers = ["--advertise", "127.0.0.1:1", "--peers", "127.0.0.1:1;127.0.0.1:2"];
+    let mut mq = Mq::start(&[&["namesrv", "--port", "0", "--controller", controller][..], &peers].concat());
+    mq.until_ready();
+    let operator = Operator { name_server: mq.address("name server ").to_string() };
+    let started = Instant::now();
+    // On a busy machine the name server may answer too late.
+    let remarks = loop {
+        let (success, _, remarks) = operator.run("cluster status");
+        if success && remarks.contains("knows no leader") {
+            break remarks;
+        }
+        assert!(started.elapsed() < PATIENCE, "{remarks}");
+    };
+    assert_eq!(remarks.matches("check that most").count(), 1, "{remarks}");
+    assert!(remarks.contains("no broker is registered") && remarks.contains("--replica ADDRESS"), "{remarks}");
 }

@@ -74,3 +74,26 @@ fn a_directory_that_is_not_there_is_not_made() {
     assert!(!success && said.contains("there is no store at"), "{said}");
     assert!(!store.exists());
 }
+
+#[test]
+fn a_directory_that_is_no_store_is_neither_called_whole_nor_changed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    fs::write(directory.path().join("notes.txt"), "no store").expect("written");
+    for verb in ["verify", "rebuild"] {
+        let (success, said) = outcome(&["store", verb, "--store", directory.path().to_str().expect("a plain path")]);
+        assert!(!success && said.contains("there is no store at"), "{said}");
+    }
+    assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 1);
+}
+
+#[test]
+fn verify_warns_once_if_the_files_have_another_length_than_the_settings_say() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (store, conf) = (directory.path().join("store"), directory.path().join("broker.conf"));
+    fs::write(&conf, "mappedFileSizeCommitLog=16777216\n").expect("written");
+    let mq = Mq::up(&store, &["-c", conf.to_str().expect("a plain path")]);
+    Client::connect(mq.broker()).send("orders", "one");
+    assert!(mq.stop().success());
+    let (success, said) = outcome(&["store", "verify", "--store", store.to_str().expect("a plain path")]);
+    assert!(success && said.matches("set mappedFileSizeCommitLog=16777216").count() == 1, "{said}");
+}

@@ -24,10 +24,10 @@ pub fn verify_timers(
     report: &mut VerifyReport,
 ) -> Result<(), OpenError> {
     let _lock = lock_if_there(&*backend)?;
-    let options = &file_lengths::found(&*backend, options)?;
+    let segment_bytes = file_lengths::of_log(&*backend, options.segment_bytes)?;
     let (_, last_run) = Checkpoints::load(backend.clone())?;
     // The check of the log reports its own damage.
-    let log = LogFiles::list(&*backend, options.segment_bytes, last_run.clean, &mut VerifyReport::default())?;
+    let log = LogFiles::list(&*backend, segment_bytes, last_run.clean, &mut VerifyReport::default())?;
     let waits = |entry: &TimerEntry| {
         Ok(match step(&log, entry.log_offset, u64::MAX)? {
             _ if entry.log_offset < log.min() => true,

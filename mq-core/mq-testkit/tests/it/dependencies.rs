@@ -18,7 +18,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("txn-coordinator", &["mq-protocol", "mq-store"]),
     ("mq-replica", &["mq-protocol", "mq-net", "mq-store"]),
     ("mq-broker", &["mq-protocol", "mq-filter", "mq-files", "mq-net", "mq-store", "mq-replica", "txn-coordinator"]),
-    ("mq-server", &["mq-protocol", "mq-store", "mq-broker", "mq-namesrv", "mq-client", "mq-bench"]),
+    ("mq-console", &["mq-protocol", "mq-client"]),
+    ("mq-server", &["mq-protocol", "mq-store", "mq-broker", "mq-namesrv", "mq-client", "mq-bench", "mq-console"]),
     ("txn-sdk", &["mq-protocol", "mq-client"]),
     ("order-service", &["mq-protocol", "mq-net", "mq-client", "txn-sdk"]),
     ("seckill-demo", &["mq-protocol", "mq-client", "mq-bench", "txn-sdk", "order-service"]),
@@ -42,9 +43,10 @@ const ARROWS: &[(&str, &[&str])] = &[
 const TESTKIT: &str = "mq-testkit";
 
 /// Dependencies of tests that intentionally point the other way: the client's own tests use a broker in their process, and
-/// the model of a replica group uses the controller's rules.
+/// the model of a replica group uses the controller's rules. The console's tests give their broker a small disk.
 const TEST_EDGES: &[(&str, &[&str])] = &[
     ("mq-client", &["mq-broker", "mq-namesrv", "mq-store"]),
+    ("mq-console", &["mq-store"]),
     ("mq-replica", &["mq-controller"]),
     ("mq-broker", &["mq-namesrv"]),
 ];

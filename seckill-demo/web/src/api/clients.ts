@@ -1,12 +1,10 @@
 // Typed clients for the three kinds of callers. A refusal is thrown as a `Problem`.
+import { body, Problem } from "@checkback/ui";
 import createClient from "openapi-fetch";
-import { Problem } from "./problem";
 import type { Orders, Paths } from "./types";
 
 /** A session is renewed this long before it expires. */
 const RENEW_MS = 60_000;
-
-export type Reply<T> = Promise<{ data?: T; response: Response }>;
 
 const requests = new WeakMap<Response, Request>();
 
@@ -23,9 +21,6 @@ function client(proof?: () => Promise<[header: string, value: string]>) {
   });
   return made;
 }
-
-/** A reply that is no refusal has its data. */
-export const body = async <T>(reply: Reply<T>) => (await reply).data as T;
 
 /** The command that repeats the GET of this response. It comes from the request itself, so it cannot differ from it. */
 export function curlOf(response: Response) {

@@ -1,21 +1,11 @@
 // Keeps what a page shows up to date, by server-sent events or by polling. Both go on after a failure and keep the last value
 // meanwhile, because the services of this shop die all the time.
+import { type Live, Problem, RETRY_MS, type Reply, useLive } from "@checkback/ui";
 import { EventSourceParserStream } from "eventsource-parser/stream";
 import { useEffect, useEffectEvent, useState, useSyncExternalStore } from "react";
-import useSWR from "swr";
-import { curlOf, type Reply, visitor } from "./clients";
-import { Problem } from "./problem";
+import { curlOf, visitor } from "./clients";
 
 const POLL_MS = 1_000;
-const RETRY_MS = 1_000;
-
-export interface Live<T> {
-  data?: T;
-  /** Why the data are missing, or may be old. */
-  problem?: Problem;
-  /** The shell command that shows the same data. */
-  command?: string;
-}
 
 /** Asks again and again. `key` has everything that the request depends on. With `null` nothing is asked. */
 export function usePolled<T>(key: unknown[] | null, ask: () => Reply<T>, everyMs = POLL_MS): Live<T> {
@@ -23,13 +13,7 @@ export function usePolled<T>(key: unknown[] | null, ask: () => Reply<T>, everyMs
     const { data, response } = await ask();
     return { data, command: curlOf(response) };
   };
-  const { data, error } = useSWR(key, fetcher, {
-    refreshInterval: everyMs,
-    dedupingInterval: 0,
-    focusThrottleInterval: 0,
-    onErrorRetry: (_error, _key, _options, again) => setTimeout(again, RETRY_MS),
-  });
-  return { ...data, problem: error && Problem.of(error) };
+  return useLive(key, fetcher, everyMs);
 }
 
 export const useSetup = () => usePolled(["setup"], () => visitor.GET("/demo"), 0);

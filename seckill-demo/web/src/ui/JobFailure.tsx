@@ -1,5 +1,5 @@
+import { useText } from "@checkback/ui";
 import { Alert } from "antd";
-import { useText } from "../preferences";
 
 export function JobFailure({ error }: { error?: string | null }) {
   const t = useText();

@@ -1,4 +1,4 @@
-import { type Text, useText } from "../preferences";
+import { type Text, useText } from "@checkback/ui";
 
 /** The names of the demo's products. The catalogue has one language. */
 const PRODUCTS = new Map<string, Text>([
@@ -18,10 +18,6 @@ export function useFormat() {
     time: (ms: number) => new Date(ms).toLocaleString(locale, { dateStyle: "short", timeStyle: "medium" }),
     product: (id: string, name = id) => t(...(PRODUCTS.get(id) ?? [name, name])),
   };
-}
-
-export function duration(ms: number) {
-  return ms < 1_000 ? `${Number(ms.toFixed(ms < 10 ? 1 : 0))} ms` : `${(ms / 1_000).toFixed(1)} s`;
 }
 
 /** Ids begin with their time, so their ends tell them apart. */

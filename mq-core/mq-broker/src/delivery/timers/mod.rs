@@ -21,7 +21,7 @@ use std::time::Duration;
 use mq_protocol::body::TimerMetrics;
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::topic;
-use mq_store::timer::{TimerCheckpoint, TimerError, TimerIndex, TimerOptions, TimerProgress, TimerStart};
+use mq_store::timer::{TimerCheckpoint, TimerEntry, TimerError, TimerIndex, TimerOptions, TimerProgress, TimerStart};
 use mq_store::{Backend, DiskError, ReadError, Store};
 use parking_lot::Mutex;
 
@@ -39,6 +39,17 @@ pub(crate) use plan::{DeliveryTime, TimerRefusal, TimerRules};
 
 /// Ranges in which Apache's broker counts messages by their due time.
 const DUE_WITHIN_SECONDS: [u64; 8] = [5, 60, 300, 900, 3600, 14_400, 28_800, 86_400];
+
+/// Operators see only the number of a slot's messages if it has more than this.
+const CROWDED: u64 = 10_000;
+
+/// A slot whose messages wait.
+pub(crate) struct NextSlot {
+    pub(crate) due: UnixMillis,
+    pub(crate) messages: u64,
+    /// Oldest first. A crowded slot has none.
+    pub(crate) entries: Vec<TimerEntry>,
+}
 
 /// The state of the timers that other parts of the broker read.
 pub(crate) struct Timers {
@@ -142,6 +153,28 @@ impl Timers {
             Ok(oldest) => oldest,
         };
         Ok(oldest.into_iter().chain(unlinked).min())
+    }
+
+    /// Returns the next slots, until they have `most` messages. The entries of a crowded slot are not read, because
+    /// deliveries wait meanwhile.
+    pub(crate) fn next_slots(&self, most: u64) -> Result<Vec<NextSlot>, TimerError> {
+        let mut from = self.progress.lock().read_time;
+        let index = self.index.lock();
+        let mut slots: Vec<NextSlot> = Vec::new();
+        let mut listed = 0;
+        while let Some(slot) = index.next_slot(from).filter(|_| listed < most) {
+            let messages = index.messages_in(slot)?;
+            let mut entries = Vec::new();
+            // Behind its last slot the wheel begins again, with slots of other times.
+            if messages <= CROWDED && index.walk(slot, |entry| entries.push(*entry))?.is_none() {
+                break;
+            }
+            entries.reverse();
+            listed += messages.min(entries.len() as u64).max(1);
+            from = UnixMillis(slot.0 + index.precision_ms());
+            slots.push(NextSlot { due: from, messages, entries });
+        }
+        Ok(slots)
     }
 
     /// Returns how many messages are due within each range. Later ones count under `Duration::MAX`.

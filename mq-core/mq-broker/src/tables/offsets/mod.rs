@@ -158,6 +158,11 @@ impl OffsetTable {
         }
     }
 
+    /// Returns the offset of a reset that no pull of the queue has met yet.
+    pub(crate) fn redirection(&self, group: &str, topic: &str, queue: QueueId) -> Option<QueueOffset> {
+        self.table.lock().reset_of(group, topic, queue)
+    }
+
     /// Returns the offset of a reset that the queue's consumers do not know of yet. Each reset is returned once.
     pub(crate) fn take_redirection(&self, group: &str, topic: &str, queue: QueueId) -> Option<QueueOffset> {
         if self.unheard.load(Ordering::Relaxed) == 0 {

@@ -14,22 +14,6 @@ const BENCHMARK_QUEUES: u32 = 1024;
 const CLUSTER_TOPIC_QUEUES: u32 = 16;
 const REVIVE_QUEUES: u32 = 8;
 
-/// Returns true for topics that no tool may change or delete.
-pub(crate) fn is_system(name: &str) -> bool {
-    const NAMES: [&str; 9] = [
-        topic::AUTO_CREATE,
-        topic::SCHEDULE,
-        topic::BENCHMARK,
-        topic::HALF,
-        topic::OP_HALF,
-        topic::CHECK_MAX_TIME,
-        topic::TRACE,
-        topic::SELF_TEST,
-        topic::OFFSET_MOVED,
-    ];
-    NAMES.contains(&name) || name.starts_with("rmq_sys_")
-}
-
 pub(crate) fn system_names(config: &BrokerConfig) -> BTreeSet<String> {
     let made = system_topics(config, &config.live).into_iter().map(|topic| topic.topic_name);
     made.chain([topic::AUTO_CREATE, topic::TRACE].map(Into::into)).collect()

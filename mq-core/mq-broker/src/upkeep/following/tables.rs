@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use mq_protocol::codes::request;
 use mq_protocol::ids::LogOffset;
+use mq_protocol::topic;
 
 use super::master::MasterRequests;
 use super::{FollowError, TableError, on_lane};
 use crate::broker::Broker;
-use crate::tables::topics::is_system;
 
 pub(super) async fn copy_topics(broker: &Arc<Broker>, master: &mut MasterRequests) -> Result<(), FollowError> {
     let end = broker.store.end();
@@ -41,8 +41,11 @@ pub(super) async fn copy_groups(broker: &Arc<Broker>, master: &mut MasterRequest
 /// Deletes the messages of deleted topics. The log had this `end` before the master was asked. A topic with later messages may
 /// be newer than the answer.
 fn delete_messages(broker: &Broker, end: LogOffset) -> Result<(), TableError> {
-    let mut deleted =
-        broker.store.topics().into_iter().filter(|topic| !is_system(topic) && broker.topics.get(topic).is_none());
+    let mut deleted = broker
+        .store
+        .topics()
+        .into_iter()
+        .filter(|topic| !topic::is_system(topic) && broker.topics.get(topic).is_none());
     Ok(deleted.try_for_each(|topic| broker.store.delete_topic_below(&topic, end))?)
 }
 

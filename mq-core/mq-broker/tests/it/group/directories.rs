@@ -22,7 +22,7 @@ async fn as_single_broker(group: &Group, machine: usize, body: &'static str) {
 
 #[tokio::test]
 async fn a_single_broker_begins_a_group_with_its_messages_and_tables_and_no_other_log_gets_in() {
-    let mut group = Group::prepare("").await;
+    let mut group = Group::prepare(1, "").await;
     as_single_broker(&group, 0, "single").await;
     as_single_broker(&group, 1, "foreign").await;
     let on_disk = |group: &Group, machine: usize| {

@@ -1,114 +1,283 @@
-//! Seeded faults under load that real processes cannot show: power cuts that lose or tear what was not synced, also on all
-//! machines at once, full disks, and leaps of the clock. A seed fixes the faults, and not the order of the threads.
+//! Seeded faults under load, on three brokers and three name servers (HA3). Real processes cannot show most of them: power cuts
+//! that lose or tear what was not synced, full disks, leaps of a clock, and frames that come late or twice. A seed fixes the
+//! faults, and not the order of the threads.
 
 use std::collections::BTreeMap;
+use std::thread;
+use std::time::Instant;
 
-use mq_protocol::header::SendMessageResponse;
-use mq_store::Backend;
+use mq_protocol::header::{GetMaxOffset, OffsetResponse, SendMessageResponse};
+use mq_protocol::ids::{QueueId, UnixMillis};
+use mq_store::{Backend, Clock};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::*;
 use crate::harness::Send;
+use crate::share::Share;
 
-const FAULTS: usize = 6;
+/// `PROOF_SHARE=all` plays these seeds. `GROUP_SEEDS=FIRST..END` plays any others.
+const ALL_SEEDS: u64 = 300;
+/// `make test` plays so many of them, and others for each commit.
+const SEEDS_OF_A_COMMIT: u64 = 12;
+/// A seed waits for timeouts most of its time.
+const SIDE_BY_SIDE: usize = 4;
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    PowerCut,
+    PowerCutOfSeveral,
+    LostDisk,
+    FullDisk,
+    ClockLeap,
+    Cut(Direction),
+    Delay,
+    Loss,
+    Repeats,
+    LeaderOfControllerStops,
+}
+
+/// Each seed plays all of them, in its own order.
+const KINDS: [Kind; 12] = [
+    Kind::PowerCut,
+    Kind::PowerCutOfSeveral,
+    Kind::LostDisk,
+    Kind::FullDisk,
+    Kind::ClockLeap,
+    Kind::Cut(Direction::Both),
+    Kind::Cut(Direction::From),
+    Kind::Cut(Direction::To),
+    Kind::Delay,
+    Kind::Loss,
+    Kind::Repeats,
+    Kind::LeaderOfControllerStops,
+];
 
 /// The bodies of acknowledged messages, by their queue offsets.
 type Acknowledged = Arc<Mutex<BTreeMap<u64, String>>>;
 
-/// Sends through one replica, with a few requests open at a time, until it is aborted.
+/// Sends through one replica until it is aborted.
 async fn send(address: SocketAddr, acknowledged: Acknowledged) {
-    let mut numbers = 0u64..;
-    loop {
-        let mut client = Client::connect(address).await;
-        let mut open = BTreeMap::new();
-        for body in numbers.by_ref().take(3).map(|number| format!("{address} {number}")) {
-            let (opaque, frame) = client.frame(Send::to("T").body(body.clone()).command());
-            // A replica that has died shows in the answers.
-            let _ = client.try_write(&frame).await;
-            open.insert(opaque, body);
+    let mut client = Client::connect(address).await;
+    for number in 0u64.. {
+        let bodies = [0, 1, 2].map(|part| format!("{address} {number} {part}"));
+        if exchange(&mut client, bodies, &acknowledged).await.is_none() {
+            client = Client::connect(address).await;
         }
-        for _ in 0..3 {
-            let Some(answer) = client.read().await else { break };
-            if answer.code == response::SUCCESS {
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Sends messages and asks for the end of their queue, all at once. Each answer has to count everything that was acknowledged
+/// before. `None`: the connection has ended.
+async fn exchange(client: &mut Client, bodies: [String; 3], acknowledged: &Acknowledged) -> Option<()> {
+    let end_before = acknowledged.lock().last_key_value().map_or(0, |(last, _)| last + 1);
+    let question = GetMaxOffset { topic: "T".into(), queue_id: QueueId(0), committed: None, bname: None };
+    let sends = bodies.map(|body| (Send::to("T").body(body.clone()).command(), Some(body)));
+    let mut open = BTreeMap::new();
+    for (request, body) in [(Command::request_with(request::GET_MAX_OFFSET, &question), None)].into_iter().chain(sends)
+    {
+        let (opaque, frame) = client.frame(request);
+        client.try_write(&frame).await.ok()?;
+        open.insert(opaque, body);
+    }
+    while !open.is_empty() {
+        let answer = client.read().await?;
+        match open.remove(&answer.opaque).expect("a request is answered once") {
+            _ if answer.code != response::SUCCESS => {}
+            None => {
+                let end = answer.header::<OffsetResponse>().unwrap().offset.0;
+                assert!(end >= end_before, "the queue ends at {end}, although {end_before} were acknowledged");
+            }
+            Some(body) => {
                 let offset = answer.header::<SendMessageResponse>().unwrap().queue_offset.0;
-                let former = acknowledged.lock().insert(offset, open[&answer.opaque].clone());
-                assert_eq!(former, None, "offset {offset} is acknowledged twice");
+                assert!(offset >= end_before, "offset {offset} is given after {end_before} were acknowledged");
+                assert_eq!(acknowledged.lock().insert(offset, body), None, "offset {offset} is acknowledged twice");
             }
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Some(())
+}
+
+struct Run {
+    group: Group,
+    dice: fastrand::Rng,
+    acknowledged: Acknowledged,
+    senders: JoinSet<()>,
+}
+
+impl Run {
+    async fn start(seed: u64) -> Self {
+        // By default a broker deletes its oldest messages if its disk is full.
+        let mut group = Group::prepare(3, "cleanFileForciblyEnable=false\n").await;
+        group.machines.iter_mut().for_each(|machine| machine.clock = machine.world.clock.clone());
+        group.found().await;
+        let acknowledged = Acknowledged::default();
+        let senders = (0..3).map(|machine| send(group.address(machine), acknowledged.clone())).collect();
+        Self { group, dice: fastrand::Rng::with_seed(seed), acknowledged, senders }
+    }
+
+    /// Waits until more messages are acknowledged than were on their way.
+    async fn progress(&mut self) {
+        let before = self.acknowledged.lock().len();
+        until(async || self.acknowledged.lock().len() > before + 12).await;
+        assert!(self.senders.try_join_next().is_none(), "a sender has failed");
+    }
+
+    /// Waits until all replicas are in sync, and returns the master.
+    async fn in_sync(&mut self) -> usize {
+        until(async || {
+            for machine in 0..3 {
+                self.restart_if_ended(machine).await;
+            }
+            self.group.are_in_sync(3).await
+        })
+        .await;
+        self.group.master_where(|_| true).await
+    }
+
+    /// Plays the service manager. A master that steps down ends if its disk has no room to close the store.
+    async fn restart_if_ended(&mut self, machine: usize) {
+        if self.group.machines[machine].process.as_ref().is_some_and(|process| !process.ended.is_empty()) {
+            let error = self.group.ended(machine).await.unwrap_err().to_string();
+            assert!(error.contains("the disk is full"), "machine {machine} has ended by itself: {error}");
+            let disk = &mut self.group.machines[machine].disk;
+            *disk = disk.crash(CrashMode::Keep, 0);
+            self.group.switch_on(machine);
+        }
+    }
+
+    async fn cut_power(&mut self, machines: &[usize]) {
+        let mode = *self.dice.choice(&CrashMode::ALL).unwrap();
+        self.group.cut_power(machines, mode, self.dice.u64(..)).await;
+    }
+
+    /// Causes a fault, waits until the group works in spite of it if it can, and ends the fault.
+    async fn cause(&mut self, kind: Kind) {
+        let master = self.in_sync().await;
+        let one = [master, master, others(master)[0], others(master)[1]][self.dice.usize(..4)];
+        match kind {
+            Kind::PowerCut => self.without(one).await,
+            Kind::PowerCutOfSeveral => {
+                let some = &[master, others(master)[0], others(master)[1]][..self.dice.usize(2..=3)];
+                self.cut_power(some).await;
+                some.iter().for_each(|machine| self.group.switch_on(*machine));
+            }
+            Kind::LostDisk => {
+                self.group.kill(one).await;
+                self.group.wipe(one);
+                self.group.switch_on(one);
+            }
+            Kind::FullDisk => self.fill_disk(one).await,
+            Kind::ClockLeap => {
+                let clock = &self.group.machines[one].clock;
+                clock.set(UnixMillis(clock.now().0 + self.dice.i64(-3_600_000..3_600_000)));
+                self.group.transfer(if one == master { others(master)[0] } else { one }).await;
+            }
+            Kind::Cut(direction) => {
+                self.group.cut_off(one, direction);
+                self.group.master_where(|master| master != one).await;
+                self.progress().await;
+                self.group.network.heal();
+            }
+            Kind::Delay => {
+                let longest = Duration::from_millis(self.dice.u64(20..400));
+                self.restart_during(Trouble::Delay(longest), one).await;
+            }
+            Kind::Loss => {
+                let one_in = self.dice.u32(5..50);
+                self.restart_during(Trouble::Loss(one_in), one).await;
+            }
+            Kind::Repeats => self.group.network.repeat(&mut self.dice).await,
+            Kind::LeaderOfControllerStops => {
+                let leader = self.group.leading_name_server().await;
+                self.group.name_servers.stop(leader).await;
+                self.without(one).await;
+                self.group.name_servers.switch_on(leader);
+            }
+        }
+        self.progress().await;
+    }
+
+    /// Keeps a machine without power until the others have gone on.
+    async fn without(&mut self, machine: usize) {
+        self.cut_power(&[machine]).await;
+        self.progress().await;
+        self.group.switch_on(machine);
+    }
+
+    /// Leaves a disk no room, and sends more than its prepared files take.
+    async fn fill_disk(&mut self, machine: usize) {
+        let disk = self.group.machines[machine].disk.clone();
+        disk.set_capacity(disk.usage().unwrap().used_bytes);
+        let mut client = self.group.connect(others(machine)[0]).await;
+        for _ in 0..10 {
+            done(&mut client, Send::to("T").body("x".repeat(60 << 10)).command()).await;
+        }
+        disk.set_capacity(u64::MAX);
+    }
+
+    /// Has a machine restart on a bad network, so that registrations, elections and meetings suffer from it. The group need not
+    /// make progress meanwhile.
+    async fn restart_during(&mut self, trouble: Trouble, machine: usize) {
+        self.group.network.begin(trouble);
+        sleep(Duration::from_millis(self.dice.u64(..500))).await;
+        self.cut_power(&[machine]).await;
+        self.group.switch_on(machine);
+        sleep(Duration::from_millis(self.dice.u64(500..2_000))).await;
+        self.group.network.heal();
+    }
+
+    /// Returns the number of acknowledged messages.
+    async fn check(mut self) -> usize {
+        self.in_sync().await;
+        self.senders.shutdown().await;
+        self.group.assert_equal_logs().await;
+        let stored = bodies(&mut self.group.connect(0).await, "T").await;
+        let acknowledged = self.acknowledged.lock();
+        for (offset, body) in acknowledged.iter() {
+            let found = stored.get(*offset as usize).map_or("nothing", String::as_str);
+            assert!(found == body, "offset {offset} has {found:.40}, and {body} was acknowledged");
+        }
+        acknowledged.len()
     }
 }
 
-async fn progress(acknowledged: &Acknowledged) {
-    let before = acknowledged.lock().len();
-    until(async || acknowledged.lock().len() > before + 12).await;
-}
-
-/// Causes a fault, waits until the group works in spite of it if it can, and ends the fault.
-async fn cause(group: &mut Group, dice: &mut fastrand::Rng, acknowledged: &Acknowledged) {
-    let master = group.in_sync(3).await;
-    let one = if dice.bool() { master } else { dice.usize(..3) };
-    let (mode, seed) = (*dice.choice(&CrashMode::ALL).unwrap(), dice.u64(..));
-    match dice.u8(..7) {
-        0 | 1 => {
-            group.cut_power(&[one], mode, seed).await;
-            progress(acknowledged).await;
-            group.switch_on(one);
-        }
-        2 => {
-            let some = &[master, others(master)[0], others(master)[1]][..dice.usize(2..=3)];
-            group.cut_power(some, mode, seed).await;
-            some.iter().for_each(|machine| group.switch_on(*machine));
-        }
-        3 => {
-            group.cut_off(one);
-            group.master_where(|master| master != one).await;
-            progress(acknowledged).await;
-            group.network.heal();
-        }
-        4 => {
-            group.kill(one).await;
-            group.wipe(one);
-            group.switch_on(one);
-        }
-        5 => {
-            let disk = &group.machines[one].disk;
-            disk.set_capacity(disk.usage().unwrap().used_bytes);
-            progress(acknowledged).await;
-            disk.set_capacity(u64::MAX);
-        }
-        _ => {
-            let now = mq_store::Clock::now(&*group.clock).0;
-            group.clock.set(mq_protocol::ids::UnixMillis(now + dice.i64(-3_600_000..3_600_000)));
-            group.transfer(others(master)[0]).await;
-        }
+/// Name servers, proxies and producers share several threads. On a crowded machine one thread would answer openraft too late.
+#[expect(clippy::print_stdout, reason = "a failing test shows the faults that it has played")]
+#[tokio::main(worker_threads = 4)]
+async fn play(seed: u64) {
+    let began = Instant::now();
+    let mut run = Run::start(seed).await;
+    let mut kinds = KINDS;
+    run.dice.shuffle(&mut kinds);
+    for kind in kinds {
+        println!("seed {seed} at {:.1?}: {kind:?}", began.elapsed());
+        run.cause(kind).await;
     }
-    progress(acknowledged).await;
+    let masters = run.group.state().await.epoch;
+    let acknowledged = run.check().await;
+    println!("seed {seed} at {:.1?}: {masters} masters, {acknowledged} acknowledged, none lost", began.elapsed());
 }
 
-/// `GROUP_SEEDS=FIRST..END` runs other seeds.
-#[tokio::test]
-async fn no_acknowledged_message_is_lost_or_moved_by_power_cuts_full_disks_and_cut_cables() {
-    let seeds = std::env::var("GROUP_SEEDS").unwrap_or_else(|_| "0..4".into());
-    let (first, end) = seeds.split_once("..").unwrap();
-    for seed in first.parse().unwrap()..end.parse().unwrap() {
-        println!("GROUP_SEEDS={seed}..{}", seed + 1);
-        let mut group = Group::start("").await;
-        let (acknowledged, mut dice) = (Acknowledged::default(), fastrand::Rng::with_seed(seed));
-        let mut senders: JoinSet<()> =
-            (0..3).map(|machine| send(group.address(machine), acknowledged.clone())).collect();
-        for _ in 0..FAULTS {
-            cause(&mut group, &mut dice, &acknowledged).await;
-        }
-        assert!(senders.try_join_next().is_none(), "a sender has failed");
-        senders.shutdown().await;
-        group.assert_equal_logs().await;
-        let stored = bodies(&mut group.connect(0).await, "T").await;
-        let acknowledged = acknowledged.lock();
-        acknowledged
-            .iter()
-            .for_each(|(offset, body)| assert_eq!(stored.get(*offset as usize), Some(body), "offset {offset}"));
-        println!("{FAULTS} faults, {} messages acknowledged, none lost", acknowledged.len());
+fn seeds() -> Vec<u64> {
+    let Ok(seeds) = std::env::var("GROUP_SEEDS") else {
+        return Share::present().one_in((ALL_SEEDS / SEEDS_OF_A_COMMIT) as usize, 0..ALL_SEEDS).collect();
+    };
+    let (first, end) = seeds.split_once("..").expect("GROUP_SEEDS is a range");
+    (first.parse().unwrap()..end.parse().unwrap()).collect()
+}
+
+#[test]
+fn no_fault_of_disks_clocks_or_the_network_loses_or_moves_an_acknowledged_message() {
+    for some in seeds().chunks(SIDE_BY_SIDE) {
+        thread::scope(|scope| {
+            for &seed in some {
+                // A panic prints the name of its thread, which says how to play that seed again.
+                let named = thread::Builder::new().name(format!("GROUP_SEEDS={seed}..{}", seed + 1));
+                named.spawn_scoped(scope, move || play(seed)).unwrap();
+            }
+        });
     }
 }

@@ -1,20 +1,21 @@
-//! Tests of a replica group in one process: real brokers and a real controller, on disks that can lose power and cables that can be
-//! cut. `mq-testkit` has those with real processes. A busy machine may add an election to any test, so requests are repeated as
+//! Tests of a replica group in one process: real brokers and a real controller, on disks that can lose power and a network that can
+//! fail. `mq-testkit` has those with real processes. A busy machine may add an election to any test, so requests are repeated as
 //! clients do it.
 
 mod directories;
 mod faults;
+mod name_servers;
 mod network;
 mod relay;
 mod roles;
 mod tables;
+mod upgrade;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_broker::{BrokerConfig, Listeners, ReplicaNode, RunError, found_group_on};
-use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
 use mq_protocol::body::to_json;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -24,8 +25,9 @@ use mq_store::backend::{CrashBackend, CrashMode, Fault};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::network::Network;
-use crate::harness::{Client, Pull, World, pulled, until};
+use self::name_servers::NameServers;
+use self::network::{Direction, End, Network, Trouble};
+use crate::harness::{Client, Pull, START, World, pulled, until};
 use crate::stalled_disk::{Stall, StalledDisk};
 
 const NAME: &str = "broker-a";
@@ -35,15 +37,16 @@ const SETTINGS: &str = "brokerName=broker-a\nenableControllerMode=true\nmappedFi
 struct Group {
     machines: Vec<Machine>,
     network: Network,
-    name_server: SocketAddr,
+    name_servers: NameServers,
+    /// The clock of all machines, unless a test gives them their own.
     clock: Arc<ManualClock>,
-    _runs: DropGuard,
 }
 
 struct Machine {
     config: BrokerConfig,
     disk: CrashBackend,
     stall: Stall,
+    clock: Arc<ManualClock>,
     /// For clients and for slaves. They outlive a process, so that nobody else takes their ports.
     ports: [TcpListener; 2],
     process: Option<Process>,
@@ -59,30 +62,26 @@ struct Process {
 }
 
 impl Group {
-    /// Starts three replicas, and waits until all are in sync.
+    /// Starts one name server and three replicas, and waits until all are in sync.
     async fn start(settings: &str) -> Self {
-        let mut group = Self::prepare(settings).await;
-        let founder = &group.machines[0];
-        found_group_on(Arc::new(founder.disk.clone()), &founder.config).unwrap();
-        (0..3).for_each(|machine| group.switch_on(machine));
-        group.in_sync(3).await;
+        let mut group = Self::prepare(1, settings).await;
+        group.found().await;
         group
     }
 
+    async fn found(&mut self) {
+        let founder = &self.machines[0];
+        found_group_on(Arc::new(founder.disk.clone()), &founder.config).unwrap();
+        (0..3).for_each(|machine| self.switch_on(machine));
+        self.in_sync(3).await;
+    }
+
     /// Starts the controller, and no replica.
-    async fn prepare(settings: &str) -> Self {
-        let world = World::new();
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let name_server = listener.local_addr().unwrap();
-        let directory = world.directory.path().into();
-        let controller = Some(ControllerConfig { directory, address: name_server.to_string(), peers: Vec::new() });
-        let stop = CancellationToken::new();
-        tokio::spawn(
-            NameServer::new(NamesrvConfig { controller, ..NamesrvConfig::default() })
-                .unwrap()
-                .run(listener, stop.clone()),
-        );
-        let (mut network, mut machines) = (Network::default(), Vec::new());
+    async fn prepare(name_servers: usize, settings: &str) -> Self {
+        let clock = Arc::new(ManualClock::at(START));
+        let mut network = Network::default();
+        let name_servers = NameServers::start(name_servers, &mut network).await;
+        let mut machines = Vec::new();
         for machine in 0..3 {
             let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
             let [clients, slaves] = ports.each_ref().map(|port| port.local_addr().unwrap());
@@ -93,24 +92,28 @@ impl Group {
                 ..Default::default()
             };
             assert_eq!(config.apply(&format!("{SETTINGS}{settings}")).unwrap(), []);
-            config.name_servers = vec![network.cable(machine, name_server, false).await.to_string()];
-            config.replication.listen_port = Some(network.cable(machine, slaves, true).await.port());
+            let own = End::Machine(machine);
+            for name_server in name_servers.addresses() {
+                config.name_servers.push(network.cable(own, End::NameServer, name_server).await.to_string());
+            }
+            config.replication.listen_port = Some(network.cable(End::Slave(None), own, slaves).await.port());
             machines.push(Machine {
                 config,
                 disk: CrashBackend::new(),
                 stall: Stall::default(),
+                clock: clock.clone(),
                 ports,
                 process: None,
                 world,
             });
         }
-        Self { machines, network, name_server, clock: world.clock, _runs: stop.drop_guard() }
+        Self { machines, network, name_servers, clock }
     }
 
     fn switch_on(&mut self, machine: usize) {
-        let Machine { config, disk, stall, ports, process, .. } = &mut self.machines[machine];
+        let Machine { config, disk, stall, clock, ports, process, .. } = &mut self.machines[machine];
         let disk = StalledDisk { files: disk.clone(), stall: stall.clone() };
-        let node = ReplicaNode::on(Arc::new(disk), config.clone(), self.clock.clone()).unwrap();
+        let node = ReplicaNode::on(Arc::new(disk), config.clone(), clock.clone()).unwrap();
         let ports = ports.each_ref().map(|port| port.try_clone().unwrap());
         let (shutdown, killed, (end, ended)) = (CancellationToken::new(), CancellationToken::new(), oneshot::channel());
         *process =
@@ -170,8 +173,9 @@ impl Group {
         std::fs::remove_dir_all(config.config_directory()).unwrap();
     }
 
-    fn cut_off(&self, machine: usize) {
-        self.network.cut_off(machine, self.status(machine).and_then(|status| status.id));
+    fn cut_off(&self, machine: usize, direction: Direction) {
+        let replica = self.status(machine).and_then(|status| status.id);
+        self.network.begin(Trouble::Cut { machine, replica, direction });
     }
 
     fn status(&self, machine: usize) -> Option<ReplicaStatus> {
@@ -187,16 +191,25 @@ impl Group {
     }
 
     async fn state(&self) -> GroupState {
-        let answer = Client::connect(self.name_server).await.call(Command::request(request::GET_GROUPS)).await;
-        group::decode::<Groups>(&answer.body).unwrap_or_default().remove(NAME).unwrap_or_default().state
+        let answer = self.name_servers.ask_leader(Command::request(request::GET_GROUPS)).await;
+        let groups = answer.and_then(|(_, answer)| group::decode::<Groups>(&answer.body).ok());
+        groups.unwrap_or_default().remove(NAME).unwrap_or_default().state
+    }
+
+    /// Waits until a name server leads the controller, and returns its number.
+    async fn leading_name_server(&self) -> usize {
+        let mut answer = None;
+        until(async || {
+            answer = self.name_servers.ask_leader(Command::request(request::GET_GROUPS)).await;
+            answer.is_some()
+        })
+        .await;
+        answer.unwrap().0
     }
 
     async fn command(&self, command: GroupCommand) {
         let proposal = to_json(&Proposal { group: NAME.into(), command });
-        Client::connect(self.name_server)
-            .await
-            .call(Command::request(request::GROUP_COMMAND).with_body(proposal))
-            .await;
+        self.name_servers.ask_leader(Command::request(request::GROUP_COMMAND).with_body(proposal)).await;
     }
 
     /// Returns the machine that leads the controller's epoch.
@@ -220,14 +233,15 @@ impl Group {
 
     /// Waits until this many running replicas are in sync, and returns the master.
     async fn in_sync(&self, replicas: usize) -> usize {
-        until(async || {
-            let in_sync = self.state().await.in_sync;
-            let works = |status: &ReplicaStatus| matches!(status.role, ReplicaRole::Master | ReplicaRole::Slave);
-            let working = (0..3).filter_map(|machine| self.status(machine).filter(works)?.id);
-            in_sync.len() == replicas && working.filter(|id| in_sync.contains(id)).count() == replicas
-        })
-        .await;
+        until(async || self.are_in_sync(replicas).await).await;
         self.master_where(|_| true).await
+    }
+
+    async fn are_in_sync(&self, replicas: usize) -> bool {
+        let in_sync = self.state().await.in_sync;
+        let works = |status: &ReplicaStatus| matches!(status.role, ReplicaRole::Master | ReplicaRole::Slave);
+        let working = (0..3).filter_map(|machine| self.status(machine).filter(works)?.id);
+        in_sync.len() == replicas && working.filter(|id| in_sync.contains(id)).count() == replicas
     }
 
     /// Makes this machine the master, as an operator does.

@@ -74,7 +74,7 @@ async fn a_send_that_was_open_at_a_master_that_died_is_in_doubt_and_is_not_repea
     let [near, far] = others(master);
     let mut client = group.connect(near).await;
     done(&mut client, Send::to("T").body("before").command()).await;
-    group.cut_off(far);
+    group.cut_off(far, Direction::Both);
     let end = group.status(master).unwrap().end;
     let open = client.post(Send::to("T").body("open".repeat(4096)).command()).await;
     until(async || group.status(near).unwrap().durable > end.plus(16_000)).await;

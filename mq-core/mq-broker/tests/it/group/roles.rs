@@ -19,9 +19,16 @@ async fn a_master_that_is_cut_off_acknowledges_and_claims_nothing_and_undoes_wha
     done(&mut client, Send::to("Kept").body("kept").command()).await;
     let old = group.in_sync(3).await;
     let mut stale = group.connect(old).await;
-    group.cut_off(old);
+    group.cut_off(old, Direction::Both);
+    let end_at_cut = group.status(old).unwrap().end;
     let lost = stale.post(Send::to("T").body("lost").command()).await;
-    let changes = [stale.post(create("Undone", 1, 6, "")).await, stale.post(delete("Kept")).await];
+    // Once the log has bytes that nobody will commit, no change of a table may be answered.
+    until(async || group.status(old).is_some_and(|status| status.end > end_at_cut)).await;
+    let changes = [
+        stale.post(Command::request(request::CLEAN_UNUSED_TOPIC)).await,
+        stale.post(create("Undone", 1, 6, "")).await,
+        stale.post(delete("Kept")).await,
+    ];
     let mut client = group.connect(group.master_where(|master| master != old).await).await;
     for body in ["one", "two"] {
         done(&mut client, Send::to("T").body(body).command()).await;
@@ -63,7 +70,7 @@ async fn a_master_that_stops_hands_over_and_name_servers_follow() {
     let old = group.in_sync(3).await;
     done(&mut group.connect(old).await, Send::to("T").body("before").command()).await;
     group.stop(old).await;
-    let mut names = Client::connect(group.name_server).await;
+    let mut names = Client::connect(group.name_servers.addresses()[0]).await;
     until(async || {
         let answer = names.call(Command::request(request::GET_BROKER_CLUSTER_INFO)).await;
         let brokers = body::from_json::<ClusterInfo>("cluster", &answer.body).unwrap().broker_addr_table.remove(NAME);
@@ -130,4 +137,22 @@ async fn a_group_whose_disks_are_all_nearly_full_still_elects_a_master() {
     let master = group.in_sync(3).await;
     group.kill(master).await;
     done(&mut group.connect(others(master)[0]).await, Send::to("T").command()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn replicas_that_know_only_a_name_server_that_does_not_lead_register_and_fail_over() {
+    let mut group = Group::prepare(3, "").await;
+    let leader = group.leading_name_server().await;
+    let known = group.name_servers.last_in_rank_besides(leader);
+    for Machine { config, .. } in &mut group.machines {
+        config.name_servers = vec![config.name_servers[known].clone()];
+    }
+    group.found().await;
+    let master = group.in_sync(3).await;
+    done(&mut group.connect(master).await, Send::to("T").body("before").command()).await;
+    group.name_servers.stop(leader).await;
+    group.kill(master).await;
+    let mut client = group.connect(group.master_where(|other| other != master).await).await;
+    done(&mut client, Send::to("T").body("after").command()).await;
+    assert_eq!(distinct_bodies(&mut client, "T").await, ["before", "after"]);
 }

@@ -76,9 +76,11 @@ impl Process {
     }
 
     fn register(&mut self, disk: &Disk, network: &mut Network) {
+        let clients = self.place.to_string();
         let register = Register {
             token: disk.token,
-            addresses: Addresses { clients: self.place.to_string(), ..Addresses::default() },
+            replaces: self.membership.state().and_then(|group| group.predecessor(disk.token, &clients)),
+            addresses: Addresses { clients, ..Addresses::default() },
             is_empty: disk.end() == LogOffset::ZERO,
             leaves: !self.has_registered,
             founds: disk.founds.then(|| disk.epochs.last()),

@@ -62,8 +62,10 @@ impl Promises {
     fn committed_records_never_change(&mut self, replica: &Replica) {
         let shown = replica.disk.committed_records();
         let (known, new) = shown.split_at(shown.len().min(self.committed.len()));
-        assert!(self.committed.starts_with(known), "broken promise: replica {} commits other records", replica.place);
-        self.committed.extend_from_slice(new);
+        assert!(starts_with(&self.committed, known), "broken promise: replica {} commits other records", replica.place);
+        if !new.is_empty() {
+            self.committed.extend_from_slice(new);
+        }
     }
 
     /// The controller cannot know of a replaced disk before the replica has registered.
@@ -79,7 +81,16 @@ impl Promises {
     }
 
     fn is_on(&self, disk: &Disk) -> bool {
-        disk.durable_records().starts_with(&self.committed)
+        starts_with(disk.durable_records(), &self.committed)
+    }
+
+    /// `sender` has sent the command after which the in-sync set is empty.
+    pub(super) fn only_a_lost_disk_empties_the_set(sender: Option<&Replica>) {
+        let has_lost_its_disk = sender.is_some_and(Replica::has_unreported_disk);
+        assert!(
+            has_lost_its_disk,
+            "broken promise: the last replica of the in-sync set leaves it with all its records"
+        );
     }
 
     pub(super) fn an_epoch_is_led_once(&mut self, epoch: Epoch) {
@@ -104,4 +115,9 @@ impl Promises {
         );
         self.counts.answers += 1;
     }
+}
+
+/// The C library is slow at comparing an empty vector, whose pointer leads to no page. That took a sixth of the model's time.
+fn starts_with(log: &[Record], prefix: &[Record]) -> bool {
+    prefix.is_empty() || log.starts_with(prefix)
 }

@@ -151,10 +151,12 @@ impl Replica {
         !self.is_reported
     }
 
-    /// Notes that the controller takes a registration. Returns true if that is the first one from a replaced disk.
-    pub(super) fn reports_disk(&mut self, registration: Ticket) -> bool {
-        let is_first = !self.is_reported && Some(registration) > self.replaced;
-        self.is_reported |= is_first;
-        is_first
+    /// Returns true if a registration comes from a replaced disk of which the controller does not know yet.
+    pub(super) fn reports_disk(&self, registration: Ticket) -> bool {
+        !self.is_reported && Some(registration) > self.replaced
+    }
+
+    pub(super) fn note_reported(&mut self) {
+        self.is_reported = true;
     }
 }

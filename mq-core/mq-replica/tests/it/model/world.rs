@@ -33,9 +33,6 @@ pub(super) enum Ending {
     Recovered,
     /// The last replica of the in-sync set has lost its disk. Nobody leads until an operator runs `accept-loss`.
     LastDiskLost,
-    /// A registration from the time when a directory was empty has arrived so late that it removed the last replica of the
-    /// in-sync set. Nothing is lost, but nobody leads until an operator runs `accept-loss`.
-    LateRegistration,
     /// A restored image has to stay in the in-sync set because of `min`. The promises exclude this.
     OlderDiskStays,
 }
@@ -165,10 +162,15 @@ impl World {
             register.leaves &= is_older_disk || self.network.random.bool();
         }
         let decision = self.controller.apply(command);
+        let is_taken = decision.refused.is_none();
         self.network.send(CONTROLLER, from, Message::Answer(ticket, decision));
-        let Some(group) = self.controller.group() else { return ControlFlow::Continue(()) };
+        let Some(group) = self.controller.group().filter(|_| is_taken) else { return ControlFlow::Continue(()) };
         if group.in_sync.is_empty() {
-            return ControlFlow::Break(if is_replaced { Ending::LastDiskLost } else { Ending::LateRegistration });
+            Promises::only_a_lost_disk_empties_the_set(self.replicas.get(from));
+            return ControlFlow::Break(Ending::LastDiskLost);
+        }
+        if is_replaced {
+            self.replicas[from].note_reported();
         }
         if is_older_disk && self.controller.in_sync().contains(&from) && group.in_sync.len() <= group.min {
             return ControlFlow::Break(Ending::OlderDiskStays);

@@ -122,7 +122,14 @@ struct Page {
 }
 
 async fn page(admin: &Admin, master: &Master, options: &ResumeOptions, from: u64, limit: usize) -> Result<Page> {
-    let query = TxnQuery { parked: true, from, limit, group: options.group.clone(), topic: options.topic.clone() };
+    let query = TxnQuery {
+        parked: true,
+        waiting: false,
+        from,
+        limit,
+        group: options.group.clone(),
+        topic: options.topic.clone(),
+    };
     let page = admin.transactions(master, &query).await?;
     let waits = |half: TxnHalf| half.parked.filter(|_| half.state == TxnState::Parked);
     Ok(Page { waiting: page.rows.into_iter().filter_map(waits).collect(), next: page.next })

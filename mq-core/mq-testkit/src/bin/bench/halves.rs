@@ -60,7 +60,7 @@ pub(crate) async fn halves(options: &HalvesOptions) -> Result<HalvesReport> {
     let anonymous_mib_before = broker.anonymous_mib()?;
     let mut connection = Connection::open(&broker.address().to_string()).await?;
     let began = Instant::now();
-    let template = half(options);
+    let template = half(options.immunity, options.filled.size);
     let put = |out: &mut Vec<u8>, slot, number| template.put(out, slot, unix_ms(), number);
     connection.fill("a half message", options.count, put).await?;
     let send_seconds = began.elapsed().as_secs_f64();
@@ -75,8 +75,8 @@ pub(crate) async fn halves(options: &HalvesOptions) -> Result<HalvesReport> {
     Ok(HalvesReport { halves, send_seconds, anonymous_mib_before, anonymous_mib, cpu_percent, after_kill })
 }
 
-fn half(options: &HalvesOptions) -> Template {
-    let immunity = options.immunity.to_string();
+pub(crate) fn half(immunity_seconds: u32, body_bytes: usize) -> Template {
+    let immunity = immunity_seconds.to_string();
     let key = format!("7F00000100001F90{KEY}");
     let properties: Properties = [
         (name::TRANSACTION_PREPARED, "true"),
@@ -85,14 +85,14 @@ fn half(options: &HalvesOptions) -> Template {
         (name::CHECK_IMMUNITY_SECONDS, immunity.as_str()),
     ]
     .into_iter()
-    .filter(|(name, _)| options.immunity > 0 || *name != name::CHECK_IMMUNITY_SECONDS)
+    .filter(|(name, _)| immunity_seconds > 0 || *name != name::CHECK_IMMUNITY_SECONDS)
     .collect();
     let header = SendMessage {
         queue_id: 0,
         properties: Some(properties.encode()),
         ..SendMessage::new(GROUP.into(), "bench-halves".into())
     };
-    let mut command = Command::request(request::SEND_MESSAGE_V2).with_body(vec![b'x'; options.filled.size]);
+    let mut command = Command::request(request::SEND_MESSAGE_V2).with_body(vec![b'x'; body_bytes]);
     header.encode_v2(&mut command.ext);
     Template::new(command)
 }

@@ -3,6 +3,7 @@
 
 mod apache;
 mod cluster;
+mod console;
 mod flood;
 mod floor;
 mod halves;
@@ -36,6 +37,8 @@ enum Scenario {
     Apache(apache::ApacheOptions),
     /// Measures a master with its slave and a group of three replicas beside Apache's, and prints the table of goals.
     Cluster(cluster::ClusterOptions),
+    /// Measures the console's lists beside RocketMQ Dashboard's calls, its memory and its size, and prints the table of goals.
+    Console(console::ConsoleOptions),
     /// Sends at a fixed rate without waiting for answers, such as more than the broker can take.
     Flood(flood::FloodOptions),
     /// Opens connections that register a producer and then stay silent, and measures the memory of each.
@@ -59,6 +62,7 @@ fn main() -> Result<()> {
         }
         Scenario::Apache(options) => apache::compare(&options),
         Scenario::Cluster(options) => cluster::compare(&options),
+        Scenario::Console(options) => mq_bench::block_on(console::measure(&options)),
         Scenario::Flood(options) => {
             let report = mq_bench::block_on(flood::flood(&options))?;
             print(&report, json)?;

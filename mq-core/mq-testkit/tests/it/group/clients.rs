@@ -1,4 +1,4 @@
-//! What our client and the official Java client see of a group with one broker name while its processes are killed or restarted.
+//! What our client and the official Java client see of a group with one broker name while its processes are killed or upgraded.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -8,6 +8,8 @@ use mq_bench::goals::median;
 use mq_protocol::body::{self, TxnPage, TxnQuery};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
+use mq_protocol::topic;
+use mq_testkit::crash::log_scan::{records, segments};
 use mq_testkit::group::senders::{JavaClient, JavaOptions, OurClient, Outcomes, Sender, outages};
 use mq_testkit::group::{Group, GroupOptions, Node, SMALL_FILES, succeeded};
 use mq_testkit::report;
@@ -17,6 +19,8 @@ const TRANSACTIONS: &str = "transactions";
 const KILLS: usize = 5;
 /// No half is parked, however long its producer cannot be asked.
 const QUICK_CHECKS: &str = "transactionTimeOut=500\ntransactionCheckInterval=500\ntransactionCheckMax=1000\n";
+/// Makes this program speak and read like the previous version.
+const PREVIOUS_VERSION: &str = "groupProtocolVersion=1\n";
 
 fn start(more: &str) -> Group {
     let configuration = &format!("{SMALL_FILES}{QUICK_CHECKS}{more}");
@@ -102,25 +106,38 @@ fn clients_go_on_after_each_kill_of_the_master_and_each_java_transaction_has_one
     report::show("46 group 2 kills", &(text + &assert_one_outcome_each(&group, &transactions)));
 }
 
-/// A stopping replica relays until its clients have left it, so Java asks for routes every second here, not every 30 s. The time
-/// limits are long, because a crowded machine stalls for longer than the usual ones.
+/// Returns true if a replica's log has the control record that version 2 of the protocol adds.
+fn has_newer_record(group: &Group, replica: usize) -> bool {
+    let segments = segments(&group.store(replica)).unwrap_or_default();
+    let mut all = segments.iter().flat_map(records);
+    all.any(|record| record.message.topic == topic::CONTROL && record.message.body.starts_with(br#"{"protocol":"#))
+}
+
+/// Follows the steps of docs/OPERATIONS.md. The Java client asks for routes every 30 s, as it does by default, so the former master
+/// relays for that long. The time limits are long, because a crowded machine stalls for longer than the usual ones.
 #[test]
-fn a_rolling_restart_of_all_processes_fails_no_send() {
-    let mut group = start("slaveTimeout=25000\n");
+fn a_rolling_upgrade_of_all_processes_fails_no_send() {
+    let mut group = start(&format!("slaveTimeout=25000\n{PREVIOUS_VERSION}"));
     let names = group.name_servers();
-    let options = JavaOptions { route_interval: Duration::from_secs(1), send_timeout: Duration::from_secs(60) };
+    let options = JavaOptions { send_timeout: Duration::from_secs(60), ..JavaOptions::default() };
     let ours = OurClient::start(&names, MESSAGES, options.send_timeout);
     let mut java = JavaClient::start(&names, group.directory.path(), &options).unwrap();
     let senders = [ours.sender.clone(), java.send(MESSAGES).unwrap(), java.transact(TRANSACTIONS).unwrap()];
     let all_send = || senders.iter().for_each(|sender| sender.sends(10).unwrap());
-    let mut masters = 0;
     let mut longest_stop = Duration::ZERO;
-    for node in group.nodes() {
-        masters += usize::from(node == Node::Replica(group.in_sync().unwrap()));
+    let mut waiting = group.nodes();
+    while !waiting.is_empty() {
+        let master = Node::Replica(group.in_sync().unwrap());
+        let node = waiting.remove(waiting.iter().position(|node| *node != master).unwrap_or(0));
         all_send();
         let began = Instant::now();
         assert!(group.stop(node).unwrap().success(), "{node} ends gracefully");
         longest_stop = longest_stop.max(began.elapsed());
+        if let Node::Replica(replica) = node {
+            let is_early = (0..3).any(|replica| has_newer_record(&group, replica));
+            assert!(!is_early, "a master has written a record that {node} cannot read yet");
+            group.reconfigure(replica, PREVIOUS_VERSION, "").unwrap();
+        }
         group.restart(node).unwrap();
     }
     group.in_sync().unwrap();
@@ -128,12 +145,14 @@ fn a_rolling_restart_of_all_processes_fails_no_send() {
     java.end().unwrap();
     let outcomes = [ours.end().unwrap(), senders[1].outcomes(), senders[2].outcomes()];
     assert_eq!(outcomes.each_ref().map(|outcomes| &outcomes.failures[..]), [&[] as &[String]; 3]);
+    let all_have_it = || (0..3).all(|replica| has_newer_record(&group, replica)).then_some(());
+    group.until("all logs have a record of the newer protocol", all_have_it).unwrap();
 
     let bodies = bodies(&group, MESSAGES);
     let rows = [
         format!(
-            "HA8. Three name servers and three replicas get SIGTERM and start again, one after the other; {masters} of them \
-             as the master.\nJava asks for routes every second. The longest stop took {longest_stop:.1?}."
+            "HA8. Three name servers and three replicas get SIGTERM and start again, the master last. The group goes from \
+             version 1 of its protocol to version 2.\nJava asks for routes every 30 s. The longest stop took {longest_stop:.1?}."
         ),
         assert_nothing_lost("our client", &outcomes[0], &bodies),
         assert_nothing_lost("Java client", &outcomes[1], &bodies),

@@ -74,8 +74,9 @@ mod proof {
     fn every_planted_bug_fails_its_test() {
         let mut table = Vec::new();
         let mut wrong = Vec::new();
-        for suite in &SUITES {
-            let program = planting::build("proof-group", changed(), &["test", "--no-run"], ["--test", suite.name]);
+        let targets = SUITES.map(|suite| ["--test", suite.name]);
+        let programs = planting::build_all("proof-group", changed(), &["test", "--no-run"], targets);
+        for (suite, program) in SUITES.iter().zip(programs) {
             for test in suite.bugs.iter().map(|bug| bug.test).collect::<BTreeSet<_>>() {
                 let printed = run(&program, test, "");
                 assert!(printed.contains("ok. 1 passed"), "{test} does not pass without a bug:\n{printed}");

@@ -1,9 +1,7 @@
 // The pages of operators.
+import { type Destination, Navigation, Page, useText } from "@checkback/ui";
 import type { ReactNode } from "react";
 import { Redirect, useLocation } from "wouter";
-import { useText } from "../../preferences";
-import { type Destination, Navigation } from "../../ui/Navigation";
-import { Page } from "../../ui/Page";
 import { Campaigns } from "./Campaigns";
 import { Consumers } from "./Consumers";
 import { DailySales } from "./DailySales";

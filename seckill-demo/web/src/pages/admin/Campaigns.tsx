@@ -1,18 +1,12 @@
+import { Action, LivePanel, NumberField, Panel, ProblemAlert, Rows, useAction, useText } from "@checkback/ui";
 import { Button, Form, Input, Select } from "antd";
 import { useState } from "react";
 import { Link } from "wouter";
-import { useAction } from "../../api/action";
 import { operator } from "../../api/clients";
 import { useProducts, useSales } from "../../api/live";
 import type { Sale } from "../../api/types";
-import { useText } from "../../preferences";
-import { Action } from "../../ui/Action";
 import { useFormat } from "../../ui/format";
-import { NumberField } from "../../ui/NumberField";
-import { LivePanel, Panel } from "../../ui/Panel";
-import { State } from "../../ui/Pill";
-import { ProblemAlert } from "../../ui/ProblemAlert";
-import { Rows } from "../../ui/Rows";
+import { State } from "../../ui/State";
 
 const TOP_UP = 10;
 

@@ -1,13 +1,10 @@
+import { LivePanel, Pill, Rows, useText } from "@checkback/ui";
 import { Link } from "wouter";
 import { visitor } from "../../api/clients";
 import { useEvents, usePolled } from "../../api/live";
 import type { Demo } from "../../api/types";
-import { useText } from "../../preferences";
 import { useFormat } from "../../ui/format";
 import { OrderLink } from "../../ui/OrderLink";
-import { LivePanel } from "../../ui/Panel";
-import { Pill } from "../../ui/Pill";
-import { Rows } from "../../ui/Rows";
 import { Mend } from "../explain/Mend";
 
 export function Consumers() {

@@ -1,13 +1,10 @@
+import { Figures, LivePanel, type Reply, Rows, useText } from "@checkback/ui";
 import { Input } from "antd";
 import { useState } from "react";
-import { operator, type Reply } from "../../api/clients";
+import { operator } from "../../api/clients";
 import { usePolled } from "../../api/live";
 import type { Analytics } from "../../api/types";
-import { useText } from "../../preferences";
-import { Figures } from "../../ui/Figures";
 import { useFormat } from "../../ui/format";
-import { LivePanel } from "../../ui/Panel";
-import { Rows } from "../../ui/Rows";
 
 export function DailySales() {
   const t = useText();

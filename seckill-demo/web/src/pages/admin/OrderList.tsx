@@ -1,13 +1,11 @@
+import { LivePanel, Rows, useText } from "@checkback/ui";
 import { Select } from "antd";
 import { useState } from "react";
 import { operator } from "../../api/clients";
 import type { Orders } from "../../api/types";
-import { useText } from "../../preferences";
 import { useFormat } from "../../ui/format";
 import { OrderLink } from "../../ui/OrderLink";
-import { LivePanel } from "../../ui/Panel";
-import { STATES, State } from "../../ui/Pill";
-import { Rows } from "../../ui/Rows";
+import { STATES, State } from "../../ui/State";
 import { usePaged } from "./paging";
 
 const ORDER_STATES = ["created", "paid", "shipped", "completed", "closed", "refunding", "refunded"] as const;

@@ -1,16 +1,10 @@
+import { Action, body, Figures, LivePanel, Panel, ProblemAlert, Rows, useAction, useText } from "@checkback/ui";
 import { Alert, Button } from "antd";
-import { useAction } from "../../api/action";
-import { body, operator } from "../../api/clients";
+import { operator } from "../../api/clients";
 import { usePostCommand } from "../../api/live";
-import { useText } from "../../preferences";
-import { Action } from "../../ui/Action";
-import { Figures } from "../../ui/Figures";
 import { shortId, useFormat } from "../../ui/format";
 import { OrderLink } from "../../ui/OrderLink";
-import { LivePanel, Panel } from "../../ui/Panel";
-import { State } from "../../ui/Pill";
-import { ProblemAlert } from "../../ui/ProblemAlert";
-import { Rows } from "../../ui/Rows";
+import { State } from "../../ui/State";
 import { usePaged } from "./paging";
 
 export function Payments() {

@@ -1,9 +1,6 @@
+import { LivePanel, Pill, Rows, useText } from "@checkback/ui";
 import { useSales } from "../../api/live";
 import type { Sale } from "../../api/types";
-import { useText } from "../../preferences";
-import { LivePanel } from "../../ui/Panel";
-import { Pill } from "../../ui/Pill";
-import { Rows } from "../../ui/Rows";
 
 export function Stock() {
   const t = useText();

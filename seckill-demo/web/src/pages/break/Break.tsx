@@ -1,14 +1,8 @@
+import { body, duration, Page, Panel, Pill, ProblemAlert, type Text, useAction, useText } from "@checkback/ui";
 import { Button } from "antd";
-import { useAction } from "../../api/action";
-import { body, operator, visitor } from "../../api/clients";
+import { operator, visitor } from "../../api/clients";
 import { usePolled, usePostCommand } from "../../api/live";
 import type { Demo } from "../../api/types";
-import { type Text, useText } from "../../preferences";
-import { duration } from "../../ui/format";
-import { Page } from "../../ui/Page";
-import { Panel } from "../../ui/Panel";
-import { Pill } from "../../ui/Pill";
-import { ProblemAlert } from "../../ui/ProblemAlert";
 import { Processes } from "./Processes";
 
 /** The name of each fault, and the Chinese for what the demo says about it. */

@@ -1,11 +1,7 @@
+import { Action, LivePanel, Pill, Rows, useText } from "@checkback/ui";
 import { operator, visitor } from "../../api/clients";
 import { useEvents } from "../../api/live";
 import type { Demo } from "../../api/types";
-import { useText } from "../../preferences";
-import { Action } from "../../ui/Action";
-import { LivePanel } from "../../ui/Panel";
-import { Pill } from "../../ui/Pill";
-import { Rows } from "../../ui/Rows";
 
 export function Processes() {
   const t = useText();

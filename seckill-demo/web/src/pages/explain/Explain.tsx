@@ -1,11 +1,8 @@
+import { Action, body, Page, Panel, useText } from "@checkback/ui";
 import { Input } from "antd";
 import { useLocation } from "wouter";
-import { body, operator } from "../../api/clients";
+import { operator } from "../../api/clients";
 import type { Demo } from "../../api/types";
-import { useText } from "../../preferences";
-import { Action } from "../../ui/Action";
-import { Page } from "../../ui/Page";
-import { Panel } from "../../ui/Panel";
 import { OrderList } from "../admin/OrderList";
 import { Timeline } from "./Timeline";
 

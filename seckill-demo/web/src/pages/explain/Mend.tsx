@@ -1,7 +1,6 @@
+import { Action, type Text, useText } from "@checkback/ui";
 import { operator } from "../../api/clients";
 import type { Demo } from "../../api/types";
-import { type Text, useText } from "../../preferences";
-import { Action } from "../../ui/Action";
 
 const NAMES: Record<Demo["Remedy"]["action"], Text> = {
   startConsumer: ["Start the service", "启动服务"],

@@ -1,9 +1,7 @@
 // The moving picture of a payment whose service dies: a sequence diagram that shows one step after the other.
+import { Panel, type Text, type Tone, useText } from "@checkback/ui";
 import { Button } from "antd";
 import { useEffect, useState } from "react";
-import { type Text, useText } from "../../preferences";
-import type { Tone } from "../../theme";
-import { Panel } from "../../ui/Panel";
 
 const STEP_MS = 2_600;
 const ACTORS: Text[] = [

@@ -1,10 +1,7 @@
+import { Command, type Destination, Page, type Text, useText } from "@checkback/ui";
 import { Button } from "antd";
 import { Link } from "wouter";
 import { useSetup } from "../../api/live";
-import { type Text, useText } from "../../preferences";
-import { Command } from "../../ui/Command";
-import type { Destination } from "../../ui/Navigation";
-import { Page } from "../../ui/Page";
 import { Flow } from "./Flow";
 import "./home.css";
 

@@ -1,9 +1,8 @@
 // One chart with both ways of a load. The colour of a line is its way, and the pattern is its measure.
+import { colours, type Text, type Tone, useText, useTheme } from "@checkback/ui";
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
 import type { Demo } from "../../api/types";
-import { type Text, useText, useTheme } from "../../preferences";
-import { colours, type Tone } from "../../theme";
 import "uplot/dist/uPlot.min.css";
 import "./chart.css";
 

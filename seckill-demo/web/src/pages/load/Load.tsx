@@ -1,17 +1,21 @@
+import {
+  duration,
+  LivePanel,
+  NumberField,
+  Page,
+  Panel,
+  Pill,
+  ProblemAlert,
+  Rows,
+  type Text,
+  useAction,
+  useText,
+} from "@checkback/ui";
 import { Button, Form } from "antd";
-import { useAction } from "../../api/action";
 import { operator, visitor } from "../../api/clients";
 import { useEvents } from "../../api/live";
 import type { Demo } from "../../api/types";
-import { type Text, useText } from "../../preferences";
-import { duration } from "../../ui/format";
 import { JobFailure } from "../../ui/JobFailure";
-import { NumberField } from "../../ui/NumberField";
-import { Page } from "../../ui/Page";
-import { LivePanel, Panel } from "../../ui/Panel";
-import { Pill } from "../../ui/Pill";
-import { ProblemAlert } from "../../ui/ProblemAlert";
-import { Rows } from "../../ui/Rows";
 import { Chart, type Measure, WAYS } from "./Chart";
 
 const SUGGESTED: Demo["Crowd"] = { users: 2_000, rate: 400, pieces: 300 };

@@ -1,16 +1,10 @@
+import { Action, Figures, LivePanel, Page, Pill, Rows, type Text, useText } from "@checkback/ui";
 import { Radio } from "antd";
 import { useState } from "react";
 import { operator, visitor } from "../../api/clients";
 import { useEvents } from "../../api/live";
 import type { Demo } from "../../api/types";
-import { type Text, useText } from "../../preferences";
-import { Action } from "../../ui/Action";
-import { Figures } from "../../ui/Figures";
 import { JobFailure } from "../../ui/JobFailure";
-import { Page } from "../../ui/Page";
-import { LivePanel } from "../../ui/Panel";
-import { Pill } from "../../ui/Pill";
-import { Rows } from "../../ui/Rows";
 
 type Row = Demo["ReplayRow"];
 

@@ -1,17 +1,13 @@
+import { body, Figures, LivePanel, Page, ProblemAlert, useAction, useText } from "@checkback/ui";
 import { Button, Form, InputNumber, Select } from "antd";
 import { useState } from "react";
 import { Redirect } from "wouter";
-import { useAction } from "../../api/action";
-import { body, buyer } from "../../api/clients";
+import { buyer } from "../../api/clients";
 import { usePolled, useProducts } from "../../api/live";
 import type { Orders } from "../../api/types";
-import { useText, useUser } from "../../preferences";
-import { Figures } from "../../ui/Figures";
 import { useFormat } from "../../ui/format";
-import { Page } from "../../ui/Page";
-import { LivePanel } from "../../ui/Panel";
-import { ProblemAlert } from "../../ui/ProblemAlert";
 import { Picture } from "./Picture";
+import { useUser } from "./user";
 
 const MOST_PIECES = 99;
 

@@ -1,15 +1,12 @@
+import { Action, body, LivePanel, Page, Problem, useText } from "@checkback/ui";
 import { type Challenge, pbkdf2, solveChallenge } from "altcha/lib";
-import { body, buyer, visitor } from "../../api/clients";
+import { buyer, visitor } from "../../api/clients";
 import { useEvents } from "../../api/live";
-import { Problem } from "../../api/problem";
 import type { Sale } from "../../api/types";
-import { useText, useUser } from "../../preferences";
-import { Action } from "../../ui/Action";
 import { useFormat } from "../../ui/format";
-import { Page } from "../../ui/Page";
-import { LivePanel } from "../../ui/Panel";
 import { Picture } from "./Picture";
 import { Terms } from "./Terms";
+import { useUser } from "./user";
 
 export function FlashSale({ sale }: { sale: string }) {
   const t = useText();

@@ -1,9 +1,7 @@
+import { LivePanel, Page, useText } from "@checkback/ui";
 import { Link } from "wouter";
 import { useProducts, useSales } from "../../api/live";
-import { useText } from "../../preferences";
 import { useFormat } from "../../ui/format";
-import { Page } from "../../ui/Page";
-import { LivePanel } from "../../ui/Panel";
 import { Picture } from "./Picture";
 import { Terms } from "./Terms";
 

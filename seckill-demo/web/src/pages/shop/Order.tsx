@@ -1,17 +1,14 @@
+import { Action, Figures, LivePanel, Page, useText } from "@checkback/ui";
 import { Steps } from "antd";
 import { buyer, operator } from "../../api/clients";
 import { usePolled } from "../../api/live";
 import type { Orders } from "../../api/types";
-import { useText, useUser } from "../../preferences";
-import { Action } from "../../ui/Action";
-import { Figures } from "../../ui/Figures";
 import { shortId, useFormat } from "../../ui/format";
-import { Page } from "../../ui/Page";
-import { LivePanel } from "../../ui/Panel";
-import { STATES, State } from "../../ui/Pill";
+import { STATES, State } from "../../ui/State";
 import { Timeline } from "../explain/Timeline";
 import { Payment } from "./Payment";
 import { RedPacket } from "./RedPacket";
+import { useUser } from "./user";
 
 export function Order({ id }: { id: string }) {
   const t = useText();

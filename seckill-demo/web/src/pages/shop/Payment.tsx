@@ -1,15 +1,11 @@
+import { Action, Panel, ProblemAlert, type Text, useAction, useText } from "@checkback/ui";
 import { Alert, Button, Radio } from "antd";
 import { useState } from "react";
-import { useAction } from "../../api/action";
 import { buyer, operator } from "../../api/clients";
 import { useSetup } from "../../api/live";
 import type { Gateway, Orders } from "../../api/types";
-import { type Text, useText } from "../../preferences";
-import { Action } from "../../ui/Action";
 import { Countdown } from "../../ui/Countdown";
 import { useFormat } from "../../ui/format";
-import { Panel } from "../../ui/Panel";
-import { ProblemAlert } from "../../ui/ProblemAlert";
 
 interface Mood {
   name: Text;

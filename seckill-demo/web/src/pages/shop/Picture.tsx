@@ -1,4 +1,4 @@
-import type { Tone } from "../../theme";
+import type { Tone } from "@checkback/ui";
 
 type Drawing = [Tone, path: string];
 

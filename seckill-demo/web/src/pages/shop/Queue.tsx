@@ -1,12 +1,9 @@
+import { duration, Figures, LivePanel, Page, useText } from "@checkback/ui";
 import { Alert, Button, Steps } from "antd";
 import { buyer } from "../../api/clients";
 import { useEvents, usePolled } from "../../api/live";
 import type { Sale } from "../../api/types";
-import { useText, useUser } from "../../preferences";
-import { Figures } from "../../ui/Figures";
-import { duration } from "../../ui/format";
-import { Page } from "../../ui/Page";
-import { LivePanel } from "../../ui/Panel";
+import { useUser } from "./user";
 
 export function Queue(path: { sale: string; id: string }) {
   const t = useText();

@@ -1,13 +1,11 @@
+import { body, LivePanel, Panel, ProblemAlert, useAction, useText } from "@checkback/ui";
 import { Button } from "antd";
-import { useAction } from "../../api/action";
-import { body, buyer } from "../../api/clients";
+import { buyer } from "../../api/clients";
 import { usePolled, useSetup } from "../../api/live";
 import type { Packets } from "../../api/types";
-import { useText, useUser } from "../../preferences";
 import { useFormat } from "../../ui/format";
-import { LivePanel, Panel } from "../../ui/Panel";
-import { State } from "../../ui/Pill";
-import { ProblemAlert } from "../../ui/ProblemAlert";
+import { State } from "../../ui/State";
+import { useUser } from "./user";
 
 export function RedPacket({ order }: { order: string }) {
   const t = useText();

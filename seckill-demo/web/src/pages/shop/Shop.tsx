@@ -1,15 +1,15 @@
 // The pages of buyers, and the choice among the preset users.
+import { type Destination, Navigation, useText } from "@checkback/ui";
 import { Radio } from "antd";
 import { Route, Switch } from "wouter";
 import { useSetup } from "../../api/live";
-import { useText, useUser } from "../../preferences";
-import { type Destination, Navigation } from "../../ui/Navigation";
 import { Checkout } from "./Checkout";
 import { FlashSale } from "./FlashSale";
 import { MyOrders } from "./MyOrders";
 import { Offers } from "./Offers";
 import { Order } from "./Order";
 import { Queue } from "./Queue";
+import { useUser } from "./user";
 import { Wallet } from "./Wallet";
 import "./shop.css";
 

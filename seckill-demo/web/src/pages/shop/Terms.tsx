@@ -1,9 +1,9 @@
+import { Pill, useText } from "@checkback/ui";
 import { Progress } from "antd";
 import type { Sale } from "../../api/types";
-import { useText } from "../../preferences";
 import { Countdown } from "../../ui/Countdown";
 import { useFormat } from "../../ui/format";
-import { Pill, State } from "../../ui/Pill";
+import { State } from "../../ui/State";
 
 /** The price, the stock and the countdown of a sale. */
 export function Terms({ sale }: { sale: Sale["Overview"] }) {

@@ -1,13 +1,10 @@
+import { Figures, LivePanel, Page, Rows, useText } from "@checkback/ui";
 import { buyer } from "../../api/clients";
 import { usePolled } from "../../api/live";
-import { useText, useUser } from "../../preferences";
-import { Figures } from "../../ui/Figures";
 import { useFormat } from "../../ui/format";
 import { OrderLink } from "../../ui/OrderLink";
-import { Page } from "../../ui/Page";
-import { LivePanel } from "../../ui/Panel";
-import { State } from "../../ui/Pill";
-import { Rows } from "../../ui/Rows";
+import { State } from "../../ui/State";
+import { useUser } from "./user";
 
 export function Wallet() {
   const t = useText();

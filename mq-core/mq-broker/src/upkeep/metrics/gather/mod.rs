@@ -17,7 +17,6 @@ use super::{Family, Kind, Labels, Value};
 use crate::broker::Broker;
 use crate::peers::clients::Client;
 use crate::stats::{ByOutcome, Distribution};
-use crate::tables::topics::is_system;
 use txn_coordinator::{COMMIT_SECONDS, TopicOutcomes};
 
 pub(super) fn all(broker: &Broker) -> Vec<Family> {
@@ -201,7 +200,7 @@ fn incoming(broker: &Broker) -> [Family; 3] {
         let labels = vec![
             label("topic", &topic),
             label("message_type", message_type(config.as_deref())),
-            label("is_system", is_system(&topic)),
+            label("is_system", topic::is_system(&topic)),
         ];
         messages.push(labels.clone(), counted.messages);
         bytes.push(labels.clone(), counted.bytes);
@@ -220,7 +219,7 @@ fn of_group(group: &str, topic: &str) -> Labels {
         label("consumer_group", group),
         label("topic", topic),
         label("is_retry", topic.starts_with(topic::RETRY_PREFIX)),
-        label("is_system", is_system(topic) || topic::is_system_group(group)),
+        label("is_system", topic::is_system(topic) || topic::is_system_group(group)),
     ]
 }
 

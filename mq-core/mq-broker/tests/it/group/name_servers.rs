@@ -1,0 +1,84 @@
+//! The name servers of a group in one process. They reach each other over the group's network.
+
+use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
+
+use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
+use mq_protocol::codes::response;
+use mq_protocol::command::Command;
+use tokio::task::JoinHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::network::{End, Network};
+use crate::harness::{Client, World};
+
+/// Tests ask in loops, and each question makes a leader ask its peers. Without a pause they would get in the way of elections.
+const PAUSE_BEFORE_QUESTION: Duration = Duration::from_millis(40);
+
+pub(super) struct NameServers(Vec<Server>);
+
+struct Server {
+    /// It outlives the server, so that a stopped one looks like a paused process.
+    port: TcpListener,
+    config: ControllerConfig,
+    running: Option<(DropGuard, JoinHandle<std::io::Result<()>>)>,
+}
+
+impl NameServers {
+    pub(super) async fn start(count: usize, network: &mut Network) -> Self {
+        let ports: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let mut peers = Vec::new();
+        for port in &ports {
+            peers.push(network.cable(End::NameServer, End::NameServer, port.local_addr().unwrap()).await.to_string());
+        }
+        let server = |(port, address): (TcpListener, &String)| {
+            // The harness keeps the directory until the test's thread ends.
+            let directory = World::new().directory.path().into();
+            let config = ControllerConfig { directory, address: address.clone(), peers: peers.clone() };
+            Server { port, config, running: None }
+        };
+        let mut servers = Self(ports.into_iter().zip(&peers).map(server).collect());
+        (0..count).for_each(|number| servers.switch_on(number));
+        servers
+    }
+
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.0.iter().map(|server| server.port.local_addr().unwrap()).collect()
+    }
+
+    /// Returns the number of the name server that is the last to call an election, other than `leader`.
+    pub(super) fn last_in_rank_besides(&self, leader: usize) -> usize {
+        let others = (0..self.0.len()).filter(|number| *number != leader);
+        others.max_by_key(|number| &self.0[*number].config.address).unwrap()
+    }
+
+    pub(super) fn switch_on(&mut self, number: usize) {
+        let Server { port, config, running } = &mut self.0[number];
+        let port = port.try_clone().unwrap();
+        port.set_nonblocking(true).unwrap();
+        let server = NameServer::new(NamesrvConfig { controller: Some(config.clone()), ..NamesrvConfig::default() });
+        let stop = CancellationToken::new();
+        let task = tokio::spawn(server.unwrap().run(tokio::net::TcpListener::from_std(port).unwrap(), stop.clone()));
+        *running = Some((stop.drop_guard(), task));
+    }
+
+    pub(super) async fn stop(&mut self, number: usize) {
+        let (runs, task) = self.0[number].running.take().unwrap();
+        drop(runs);
+        task.await.unwrap().unwrap();
+    }
+
+    /// Asks the running name servers in turn. Returns the number of the leader and its answer, if one leads now.
+    pub(super) async fn ask_leader(&self, request: Command) -> Option<(usize, Command)> {
+        if self.0.len() > 1 {
+            tokio::time::sleep(PAUSE_BEFORE_QUESTION).await;
+        }
+        for (number, server) in self.0.iter().enumerate().filter(|(_, server)| server.running.is_some()) {
+            let answer = Client::connect(server.port.local_addr().unwrap()).await.call(request.clone()).await;
+            if answer.code != response::CONTROLLER_NOT_LEADER {
+                return Some((number, answer));
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,152 @@
+//! Lists thousands of topics and groups with few requests. Checkback's brokers answer each list at once. Beside Apache's, the
+//! same rows are put together from its requests.
+
+use std::collections::BTreeMap;
+
+use mq_protocol::body::{GroupSummary, TopicConfigTable, TopicQuery, TopicSummaries, TopicSummary, to_json};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::topic;
+
+use super::{Admin, Master};
+use crate::error::ClientError;
+
+impl Admin {
+    /// Returns a page of the topics of these brokers.
+    pub async fn topic_page(&self, masters: &[Master], query: &TopicQuery) -> Result<TopicSummaries, ClientError> {
+        if let [only] = masters {
+            return self.topics_at(only, query).await;
+        }
+        // Brokers may have different topics, so only all of their names say where a page begins.
+        let all = TopicQuery { skip: 0, limit: u32::MAX, ..query.clone() };
+        let mut topics: BTreeMap<String, TopicSummary> = BTreeMap::new();
+        for master in masters {
+            for row in self.topics_at(master, &all).await?.rows {
+                topics.entry(row.name.clone()).and_modify(|sum| add_topic(sum, &row)).or_insert(row);
+            }
+        }
+        let total = topics.len();
+        Ok(TopicSummaries {
+            rows: topics.into_values().skip(query.skip as usize).take(query.limit as usize).collect(),
+            total,
+        })
+    }
+
+    async fn topics_at(&self, master: &Master, query: &TopicQuery) -> Result<TopicSummaries, ClientError> {
+        if let Some(page) =
+            offered(self.read(master, Command::request(request::LIST_TOPICS).with_body(to_json(query))).await)?
+        {
+            return Ok(page);
+        }
+        let table: TopicConfigTable = self.read(master, Command::request(request::GET_ALL_TOPIC_CONFIG)).await?;
+        Ok(query.page(table.topic_config_table.values(), &master.cluster, &master.name))
+    }
+
+    /// Returns all groups of these brokers, by name. Beside Apache's brokers the rows lack what [`Admin::complete`] adds.
+    pub async fn group_summaries(&self, masters: &[Master]) -> Result<Vec<GroupSummary>, ClientError> {
+        let mut rows = Vec::new();
+        for master in masters {
+            match offered(self.read::<Vec<GroupSummary>>(master, Command::request(request::LIST_GROUPS)).await)? {
+                Some(more) => rows.extend(more),
+                None => return self.groups_of_apache(masters).await.map(merged),
+            }
+        }
+        Ok(merged(rows))
+    }
+
+    /// Returns several rows for a group: one for each of its topics on each broker, and one with its dead letters.
+    async fn groups_of_apache(&self, masters: &[Master]) -> Result<Vec<GroupSummary>, ClientError> {
+        let named = |name: &str| GroupSummary { name: name.to_owned(), ..GroupSummary::default() };
+        let mut rows = Vec::new();
+        for master in masters {
+            for (name, topics) in self.consume_stats(master).await?.consume_stats_list.into_iter().flatten() {
+                rows.push(named(&name));
+                rows.extend(topics.iter().map(|stats| GroupSummary {
+                    lag: stats.lag(),
+                    in_flight: stats.in_flight(),
+                    rate: stats.consume_tps,
+                    ..named(&name)
+                }));
+            }
+        }
+        for topic in self.topics().await? {
+            let Some(name) = topic.strip_prefix(topic::DLQ_PREFIX) else { continue };
+            if rows.iter().any(|row| row.name == name) {
+                rows.extend(self.dead_letter_queues(name).await?.iter().map(|queue| GroupSummary {
+                    dead_letters: queue.end.0.saturating_sub(queue.first.0),
+                    open_dead_letters: queue.end.0 - queue.open.0,
+                    ..named(name)
+                }));
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Adds the members and the age of the lag to a row that lacks them. That takes some requests, so a caller completes only
+    /// the rows that it shows.
+    pub async fn complete(&self, group: &mut GroupSummary) -> Result<(), ClientError> {
+        if group.members.is_some() {
+            return Ok(());
+        }
+        let members = self.consumers(&group.name).await?.into_iter().map(|(_, members)| members.connection_set.len());
+        group.members = Some(members.max().unwrap_or(0) as u32);
+        if group.lag > 0 {
+            let progress = self.progress(&group.name, None).await?;
+            group.waiting_since = self.waiting_since(&group.name, &progress).await?.values().map(|at| at.0).min();
+        }
+        Ok(())
+    }
+}
+
+/// Turns the refusal of a broker that does not know a request into `None`.
+fn offered<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match answer {
+        Err(ClientError::Call(error)) if error.code() == Some(response::REQUEST_CODE_NOT_SUPPORTED) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+fn add_topic(sum: &mut TopicSummary, more: &TopicSummary) {
+    sum.queues += more.queues;
+    sum.perm |= more.perm;
+    sum.messages = sum.messages.zip(more.messages).map(|(sum, more)| sum + more);
+    sum.rate = sum.rate.zip(more.rate).map(|(sum, more)| sum + more);
+}
+
+/// Sorts the rows by name, and adds up those of one group.
+fn merged(mut rows: Vec<GroupSummary>) -> Vec<GroupSummary> {
+    rows.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    rows.dedup_by(|more, sum| {
+        let is_same = more.name == sum.name;
+        if is_same {
+            // A consumer is connected to every broker of its topics.
+            sum.members = sum.members.max(more.members);
+            sum.lag += more.lag;
+            sum.in_flight += more.in_flight;
+            sum.waiting_since = sum.waiting_since.into_iter().chain(more.waiting_since).min();
+            sum.rate += more.rate;
+            sum.dead_letters += more.dead_letters;
+            sum.open_dead_letters += more.open_dead_letters;
+        }
+        is_same
+    });
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_on_two_brokers_has_both_lags_the_older_message_and_each_member_once() {
+        let row = |name: &str, lag, waiting_since| GroupSummary {
+            name: name.into(),
+            members: Some(2),
+            lag,
+            waiting_since,
+            ..GroupSummary::default()
+        };
+        let rows = vec![row("b", 3, Some(70)), row("a", 1, Some(5)), row("b", 0, None), row("b", 4, Some(50))];
+        assert_eq!(merged(rows), [row("a", 1, Some(5)), row("b", 7, Some(50))]);
+    }
+}

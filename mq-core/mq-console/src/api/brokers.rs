@@ -1,0 +1,187 @@
+//! The pages of brokers: their list, the settings and the store of one, and what frees a full disk.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use mq_client::{ClientError, Leftovers};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::nodes::{self, Broker, Node};
+use crate::console::{Console, SettingChange};
+use crate::problem::{Problem, Reply, confirmed};
+use crate::tables::{Done, Table};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct BrokerPath {
+    name: String,
+}
+
+/// One broker name. Settings and figures are those of its master, or of another node while no master answers.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct BrokerDetails {
+    /// The master comes first.
+    replicas: Table<Broker>,
+    /// The number of the log's files.
+    files: Option<u64>,
+    file_bytes: Option<u64>,
+    retention_hours: Option<u64>,
+    settings: Table<Setting>,
+    figures: Table<Figure>,
+}
+
+/// A key of `broker.conf`. Only a setting of Checkback's broker has more than its value.
+#[derive(Debug, Serialize, JsonSchema)]
+struct Setting {
+    key: String,
+    value: String,
+    default: Option<&'static str>,
+    meaning: Option<&'static str>,
+    /// The allowed values.
+    expected: Option<String>,
+    change: Option<SettingChange>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Figure {
+    name: String,
+    value: String,
+}
+
+pub(super) fn table(console: &Console, nodes: Vec<Node>) -> Table<Broker> {
+    Table { rows: nodes.into_iter().map(|node| node.row).collect(), command: console.lines.admin("cluster list").end() }
+}
+
+pub(crate) async fn list(State(console): State<Console>) -> Reply<Table<Broker>> {
+    Ok(Json(table(&console, nodes::gather(&console.impatient, None).await?.all)))
+}
+
+/// Returns the nodes of a broker name, with the master first. There is at least one.
+async fn nodes_of(console: &Console, name: &str) -> Result<Vec<Node>, Problem> {
+    let nodes = nodes::gather(&console.impatient, Some(name)).await?.all;
+    if nodes.is_empty() {
+        return Err(Problem::not_found(format!("the name servers know no broker {name}")));
+    }
+    Ok(nodes)
+}
+
+pub(crate) async fn details(
+    State(console): State<Console>,
+    Path(BrokerPath { name }): Path<BrokerPath>,
+) -> Reply<BrokerDetails> {
+    let nodes = nodes_of(&console, &name).await?;
+    let shown = nodes.iter().find(|node| node.row.answers).unwrap_or(&nodes[0]).clone();
+    let settings = if shown.row.answers { console.admin.settings(&shown.target()).await? } else { Default::default() };
+    let number = |key: &str| settings.get(key).and_then(|value| value.parse::<u64>().ok());
+    let file_bytes = number("mappedFileSizeCommitLog").filter(|bytes| *bytes > 0);
+    let log_bytes = shown.row.store.as_ref().map(|store| store.log_end.saturating_sub(store.log_start));
+    let setting = |(key, value): (&String, &String)| {
+        let meaning = console.meaning(key).filter(|_| shown.row.checkback);
+        Setting {
+            key: key.clone(),
+            value: value.clone(),
+            default: meaning.map(|meaning| meaning.default),
+            meaning: meaning.map(|meaning| meaning.help),
+            expected: meaning.map(|meaning| meaning.expected.clone()),
+            change: meaning.map(|meaning| meaning.change),
+        }
+    };
+    let line = |words| console.lines.admin(words).option("broker", &name).end();
+    Ok(Json(BrokerDetails {
+        replicas: Table { command: console.lines.admin("cluster status").end(), ..table(&console, nodes) },
+        files: log_bytes.zip(file_bytes).map(|(log, file)| log.div_ceil(file)),
+        file_bytes,
+        retention_hours: number("fileReservedTime"),
+        settings: Table { rows: settings.iter().map(setting).collect(), command: line("broker config") },
+        figures: Table {
+            rows: shown.figures.into_iter().map(|(name, value)| Figure { name, value }).collect(),
+            command: line("broker status"),
+        },
+    }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewSetting {
+    key: String,
+    value: String,
+    /// The broker's name.
+    confirm: String,
+}
+
+/// A setting that counts at once goes to the slaves too, because each of them removes its own files. Other settings may
+/// differ between the nodes, and go to the master only.
+pub(crate) async fn set(
+    State(console): State<Console>,
+    Path(BrokerPath { name }): Path<BrokerPath>,
+    Json(NewSetting { key, value, confirm }): Json<NewSetting>,
+) -> Reply<Done> {
+    confirmed(&confirm, &name)?;
+    let mut nodes = nodes_of(&console, &name).await?;
+    if console.meaning(&key).is_none_or(|meaning| meaning.change != SettingChange::AtOnce) {
+        nodes.truncate(1);
+    }
+    let command = console.lines.admin("broker set").argument(&format!("{key}={value}")).option("broker", &name).end();
+    let setting = [(key.clone(), value.clone())];
+    let mut answers = Vec::new();
+    for node in &nodes {
+        answers.push(console.admin.change_settings(&node.target(), &setting).await);
+    }
+    Ok(Json(Done { done: outcome(&format!("{key} is {value}"), &nodes, answers)?, command: Some(command) }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Cleaning {
+    what: Cleaned,
+    /// The broker's name.
+    confirm: String,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+enum Cleaned {
+    /// Up to ten files of the log that are older than fileReservedTime.
+    Log,
+    /// Files of queues and indexes whose messages the log no longer has.
+    Queues,
+    /// Messages of deleted topics.
+    Topics,
+}
+
+pub(crate) async fn clean(
+    State(console): State<Console>,
+    Path(BrokerPath { name }): Path<BrokerPath>,
+    Json(Cleaning { what, confirm }): Json<Cleaning>,
+) -> Reply<Done> {
+    confirmed(&confirm, &name)?;
+    let (what, word) = match what {
+        Cleaned::Log => (Leftovers::Log, "log"),
+        Cleaned::Queues => (Leftovers::Queues, "queues"),
+        Cleaned::Topics => (Leftovers::Topics, "topics"),
+    };
+    let mut nodes = nodes_of(&console, &name).await?;
+    // Slaves follow their master in which topics they keep.
+    if what == Leftovers::Topics {
+        nodes.truncate(1);
+    }
+    let mut answers = Vec::new();
+    for node in &nodes {
+        answers.push(console.admin.clean(&node.target(), what).await);
+    }
+    let command = console.lines.admin("broker clean").argument(word).option("broker", &name).end();
+    Ok(Json(Done { done: outcome("cleaned", &nodes, answers)?, command: Some(command) }))
+}
+
+/// Says what each node has answered. Fails with the first node's error if no node did what was asked.
+fn outcome(done: &str, nodes: &[Node], answers: Vec<Result<String, ClientError>>) -> Result<String, Problem> {
+    if let Some(Err(error)) = answers.first().filter(|_| answers.iter().all(Result::is_err)) {
+        return Err(error.clone().into());
+    }
+    let sentence = |(node, answer): (&Node, Result<String, ClientError>)| match answer {
+        Ok(remark) if remark.is_empty() => format!("{}: {done}", node.row.address),
+        Ok(remark) => format!("{}: {done}; {remark}", node.row.address),
+        Err(error) => format!("{}: failed: {error}", node.row.address),
+    };
+    Ok(nodes.iter().zip(answers).map(sentence).collect::<Vec<_>>().join(". "))
+}

@@ -1,0 +1,285 @@
+//! The pages of dead letters: the groups that have some, the letters of one, and resending and dismissing them.
+//!
+//! A letter stays on disk whatever an operator does. So each queue has a mark below which its letters are closed, and the overview
+//! counts only those from the mark on. A resend moves the mark up to the first letter that still waits.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, Query, State};
+use mq_client::{Admin, ClientError, DeadLetterQueue, Properties, QueueOffset, ReceivedMessage, property};
+use mq_protocol::body::{GroupSummary, has_part};
+use mq_protocol::topic;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::listing::{self, Span, Stretch};
+use super::messages::Message;
+use super::{Confirmation, GroupPath};
+use crate::console::Console;
+use crate::problem::{Problem, Reply, confirmed};
+use crate::tables::{Done, MAX_ROWS, Page, Paging};
+
+/// A request reads no further letters once their bodies have this size.
+const MAX_BATCH_BYTES: usize = 4 << 20;
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct Search {
+    /// A part of the group's name, in any case.
+    search: Option<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct DeadLetterGroup {
+    group: String,
+    /// The letters that are not closed. A resent letter counts until all letters before it are resent or dismissed.
+    waiting: u64,
+    /// The letters on disk.
+    total: u64,
+}
+
+pub(crate) async fn groups(
+    State(console): State<Console>,
+    Query(Search { search }): Query<Search>,
+    Query(paging): Query<Paging>,
+) -> Reply<Page<DeadLetterGroup>> {
+    let search = search.unwrap_or_default();
+    let mut groups = console.admin.group_summaries(&console.masters().await?).await?;
+    groups.retain(|group| group.dead_letters > 0 && has_part(&group.name, &search));
+    groups.sort_by_key(|group| Reverse(group.open_dead_letters));
+    let row =
+        |of: GroupSummary| DeadLetterGroup { group: of.name, waiting: of.open_dead_letters, total: of.dead_letters };
+    Ok(Json(paging.cut(groups, console.lines.admin("group dead").end())?.map(row)))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct LetterFilter {
+    /// With true, closed letters are listed too.
+    all: Option<bool>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DeadLetter {
+    message: Message,
+    original_topic: Option<String>,
+    /// The handler's last error, if its client sends it.
+    error: Option<String>,
+    state: LetterState,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+enum LetterState {
+    Waiting,
+    Resent,
+    /// An operator has resent or dismissed it, and all letters before it.
+    Closed,
+}
+
+pub(crate) async fn list(
+    State(console): State<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+    Query(LetterFilter { all }): Query<LetterFilter>,
+    Query(paging): Query<Paging>,
+) -> Reply<Page<DeadLetter>> {
+    let admin = &console.admin;
+    let queues = admin.dead_letter_queues(&group).await?;
+    let stretch = |of: &DeadLetterQueue| Stretch {
+        queue: of.queue.clone(),
+        offsets: if all == Some(true) { of.first.0..of.end.0 } else { of.open.0..of.end.0 },
+    };
+    let stretches: Vec<Stretch> = queues.iter().map(stretch).collect();
+    let total = stretches.iter().map(|stretch| stretch.offsets.end - stretch.offsets.start).sum();
+    let (letters, next) = listing::oldest(admin, stretches, Span::default(), &paging, row).await?;
+    let line =
+        console.lines.admin("message read").argument(&topic::dead_letter_topic(&group)).option("count", paging.limit());
+    let command = line.optional("from", letters.first().map(|(first, _)| first.message.stored_at)).end();
+    let mut rows = Vec::new();
+    for (row, letter) in letters {
+        let state = if queues.iter().any(|of| of.queue == *letter.queue && letter.queue_offset < of.open) {
+            LetterState::Closed
+        } else if admin.was_resent(&group, &letter).await? {
+            LetterState::Resent
+        } else {
+            LetterState::Waiting
+        };
+        rows.push(DeadLetter { state, ..row });
+    }
+    Ok(Json(Page { rows, next, total: Some(total), command }))
+}
+
+/// Returns a letter's row, and what finds its state. That has no part of the frame, which would keep the body in memory.
+fn row(letter: ReceivedMessage) -> (DeadLetter, ReceivedMessage) {
+    let row = DeadLetter {
+        message: Message::from(&letter),
+        original_topic: letter.original_topic().map(str::to_owned),
+        error: letter.property(property::HANDLER_ERROR).map(str::to_owned),
+        state: LetterState::Waiting,
+    };
+    let message_id = letter.message_id.to_string().into();
+    let topic = letter.topic.to_string().into();
+    let original = row.original_topic.clone().map(|topic| (property::RETRY_TOPIC, topic));
+    let properties: Properties = original.into_iter().collect();
+    (row, ReceivedMessage { topic, message_id, body: Bytes::new(), properties, ..letter })
+}
+
+/// Names the letters by `keys`, or has `all` and `confirm`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Resend {
+    /// At most 200 unique keys or business keys.
+    keys: Option<Vec<String>>,
+    all: Option<bool>,
+    /// The group's name.
+    confirm: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, JsonSchema)]
+pub(crate) struct Resent {
+    resent: usize,
+    failed: Vec<FailedKey>,
+    /// True if `all` has left letters for another request.
+    more: bool,
+    /// The command that resends the first of them.
+    command: Option<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct FailedKey {
+    key: String,
+    reason: String,
+}
+
+pub(crate) async fn resend(
+    State(console): State<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+    Json(Resend { keys, all, confirm }): Json<Resend>,
+) -> Reply<Resent> {
+    // A message that fails again becomes a new letter behind these ends, and stays open.
+    let queues = console.admin.dead_letter_queues(&group).await?;
+    match (keys, all) {
+        (Some(keys), None | Some(false)) if (1..=MAX_ROWS as usize).contains(&keys.len()) => {
+            resend_keys(&console, &group, &queues, keys).await.map(Json)
+        }
+        (None, Some(true)) => {
+            confirmed(&confirm.unwrap_or_default(), &group)?;
+            resend_open(&console.admin, &group, &queues).await.map(Json)
+        }
+        _ => Err(Problem::invalid(format!("give 1 to {MAX_ROWS} `keys`, or `all` with `confirm`"))),
+    }
+}
+
+async fn resend_keys(
+    console: &Console,
+    group: &str,
+    queues: &[DeadLetterQueue],
+    keys: Vec<String>,
+) -> Result<Resent, Problem> {
+    let admin = &console.admin;
+    let command =
+        keys.first().map(|key| console.lines.admin("message resend").argument(group).option("key", key).end());
+    let mut failed = Vec::new();
+    let mut resent = BTreeSet::new();
+    for key in keys.into_iter().collect::<BTreeSet<_>>() {
+        match admin.resend(group, &key).await {
+            Ok(copies) => resent.extend(copies.iter().map(|copy| identity(&copy.letter))),
+            Err(error) => failed.push(FailedKey { key, reason: error.to_string() }),
+        }
+    }
+    for queue in queues {
+        close_resent(admin, group, queue, &resent).await?;
+    }
+    Ok(Resent { resent: resent.len(), failed, more: false, command })
+}
+
+/// The original topic and the id, which the letters of one message share.
+type Identity = (Option<String>, String);
+
+fn identity(letter: &ReceivedMessage) -> Identity {
+    (letter.original_topic().map(str::to_owned), letter.unique_id().to_owned())
+}
+
+/// Closes the letters up to the first one that waits. The broker's index may not have the copies of `just_resent` yet.
+async fn close_resent(
+    admin: &Admin,
+    group: &str,
+    queue: &DeadLetterQueue,
+    just_resent: &BTreeSet<Identity>,
+) -> Result<(), ClientError> {
+    let mut until = queue.open;
+    'batches: while until < queue.end {
+        let (letters, after) = batch(admin, queue, until).await?;
+        for letter in letters {
+            until = letter.queue_offset;
+            if !just_resent.contains(&identity(&letter)) && !admin.was_resent(group, &letter).await? {
+                break 'batches;
+            }
+        }
+        until = after;
+    }
+    if until > queue.open { admin.close_dead_letters(&queue.queue, until).await } else { Ok(()) }
+}
+
+/// Resends and closes the next open letters of each queue. After a failure, the next request skips those that were resent.
+async fn resend_open(admin: &Admin, group: &str, queues: &[DeadLetterQueue]) -> Result<Resent, Problem> {
+    let mut outcome = Resent::default();
+    for queue in queues {
+        let (letters, after) = batch(admin, queue, queue.open).await?;
+        let mut waiting = Vec::new();
+        for letter in letters {
+            if !admin.was_resent(group, &letter).await? {
+                waiting.push(letter);
+            }
+        }
+        if after > queue.open {
+            outcome.resent += admin.resend_letters(group, waiting).await?.len();
+            admin.close_dead_letters(&queue.queue, after).await?;
+        }
+        outcome.more |= after < queue.end;
+    }
+    Ok(outcome)
+}
+
+/// Reads the next letters of a queue, and returns the offset behind them.
+async fn batch(
+    admin: &Admin,
+    of: &DeadLetterQueue,
+    from: QueueOffset,
+) -> Result<(Vec<ReceivedMessage>, QueueOffset), ClientError> {
+    let mut letters = Vec::new();
+    let mut bytes = 0;
+    let mut after = of.end;
+    let keep = |letter: ReceivedMessage| {
+        let next = letter.queue_offset.plus(1);
+        bytes += letter.body.len();
+        letters.push(letter);
+        if letters.len() < MAX_ROWS as usize && bytes < MAX_BATCH_BYTES {
+            return ControlFlow::Continue(());
+        }
+        after = next;
+        ControlFlow::Break(())
+    };
+    listing::scan(admin, Stretch { queue: of.queue.clone(), offsets: from.0..of.end.0 }, MAX_ROWS, keep).await?;
+    Ok((letters, after))
+}
+
+/// Closes all letters of a group without resending them.
+pub(crate) async fn dismiss(
+    State(console): State<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+    Json(Confirmation { confirm }): Json<Confirmation>,
+) -> Reply<Done> {
+    confirmed(&confirm, &group)?;
+    let mut closed = 0;
+    for queue in console.admin.dead_letter_queues(&group).await? {
+        console.admin.close_dead_letters(&queue.queue, queue.end).await?;
+        closed += queue.end.0 - queue.open.0;
+    }
+    let done =
+        format!("dead letters of {group} that were dismissed: {closed}. They stay on disk, and can still be resent");
+    Ok(Json(Done { done, command: None }))
+}

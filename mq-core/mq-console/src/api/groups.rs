@@ -1,0 +1,205 @@
+//! The pages of consumer groups: their list, the queues and members of one, and adding and deleting.
+
+use std::cmp::Reverse;
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use futures_util::future::try_join_all;
+use mq_client::{ClientError, QueueProgress};
+use mq_protocol::body::{GroupSummary, SubscriptionGroup, has_part};
+use mq_protocol::codes::response;
+use mq_protocol::topic::{self, is_system_group};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::members::{self, Member};
+use super::{Confirmation, GroupPath};
+use crate::console::Console;
+use crate::problem::{Problem, Reply, confirmed};
+use crate::tables::{Done, Page, Paging, Table};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct GroupFilter {
+    /// A part of the name, in any case.
+    search: Option<String>,
+    /// The default is `lag`.
+    sort: Option<GroupOrder>,
+    /// With true, the brokers' own groups are listed too.
+    system: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+enum GroupOrder {
+    Lag,
+    Name,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Group {
+    name: String,
+    /// The number of connected consumers.
+    members: u32,
+    lag: u64,
+    in_flight: u64,
+    /// The store time of the oldest message that the group has not consumed.
+    waiting_since: Option<i64>,
+    out_per_second: f64,
+    /// The dead letters that no operator has resent or dismissed.
+    dead_letters: u64,
+}
+
+pub(crate) async fn list(
+    State(console): State<Console>,
+    Query(GroupFilter { search, sort, system }): Query<GroupFilter>,
+    Query(paging): Query<Paging>,
+) -> Reply<Page<Group>> {
+    let search = search.unwrap_or_default();
+    let has_system = system == Some(true);
+    let mut groups = console.admin.group_summaries(&console.masters().await?).await?;
+    groups.retain(|group| has_part(&group.name, &search) && (has_system || !is_system_group(&group.name)));
+    let words = match (sort, has_system) {
+        (Some(GroupOrder::Name), false) => "group list",
+        (Some(GroupOrder::Name), true) => "group list --all",
+        (_, false) => "group lag",
+        (_, true) => "group lag --all",
+    };
+    if sort != Some(GroupOrder::Name) {
+        groups.sort_by_key(|group| Reverse(group.lag));
+    }
+    let mut page = paging.cut(groups, console.lines.admin(words).end())?;
+    try_join_all(page.rows.iter_mut().map(|group| console.admin.complete(group))).await?;
+    Ok(Json(page.map(|group: GroupSummary| Group {
+        name: group.name,
+        members: group.members.unwrap_or(0),
+        lag: group.lag,
+        in_flight: group.in_flight,
+        waiting_since: group.waiting_since,
+        out_per_second: group.rate,
+        dead_letters: group.open_dead_letters,
+    })))
+}
+
+/// Returns a group's settings. `None`: no broker has the group.
+async fn settings(console: &Console, group: &str) -> Result<Option<SubscriptionGroup>, Problem> {
+    let masters = console.masters().await?;
+    // Apache's broker creates a group when it is asked for the group's settings.
+    if try_join_all(masters.iter().map(|master| console.is_checkback(master))).await?.contains(&false) {
+        return Ok(console.admin.groups().await?.remove(group));
+    }
+    match console.admin.group(group).await {
+        Err(ClientError::Call(error)) if error.code() == Some(response::SUBSCRIPTION_GROUP_NOT_EXIST) => Ok(None),
+        found => Ok(found?.pop().map(|(_, settings)| settings)),
+    }
+}
+
+pub(super) async fn existing(console: &Console, group: &str) -> Result<SubscriptionGroup, Problem> {
+    settings(console, group).await?.ok_or_else(|| Problem::not_found(format!("no broker has the group {group}")))
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct GroupDetails {
+    name: String,
+    lag: u64,
+    out_per_second: f64,
+    /// Retries before a message becomes a dead letter, unless the consumers have a number of their own.
+    retries: Option<i32>,
+    orderly: bool,
+    /// The dead letters that no operator has resent or dismissed.
+    dead_letters: u64,
+    queues: Table<GroupQueue>,
+    members: Table<Member>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct GroupQueue {
+    topic: String,
+    broker: String,
+    queue: u32,
+    /// The offset that the next message gets.
+    next: u64,
+    /// The offset of the oldest message that the group has not consumed.
+    committed: u64,
+    lag: u64,
+    in_flight: u64,
+    /// The store time of the last message that the group has consumed.
+    consumed_at: Option<i64>,
+    /// The store time of the message at `committed`.
+    waiting_since: Option<i64>,
+    /// The client that holds the queue.
+    member: Option<String>,
+}
+
+pub(crate) async fn details(
+    State(console): State<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+) -> Reply<GroupDetails> {
+    let admin = &console.admin;
+    let settings = existing(&console, &group).await?;
+    let progress = admin.progress(&group, None).await?;
+    let since = admin.waiting_since(&group, &progress).await?;
+    let members = members::gather(&console.impatient, &group, &progress).await?;
+    let dead_letters = admin.dead_letter_queues(&group).await?.iter().map(|queue| queue.end.0 - queue.open.0).sum();
+    let row = |of: &QueueProgress| GroupQueue {
+        topic: of.queue.topic.clone(),
+        broker: of.queue.broker_name.clone(),
+        queue: of.queue.queue_id,
+        next: of.end.0,
+        committed: of.committed.0,
+        lag: of.lag(),
+        in_flight: of.in_flight,
+        consumed_at: of.consumed_at.map(|at| at.0),
+        waiting_since: since.get(&of.queue).map(|at| at.0),
+        member: members.iter().find(|member| member.held.contains(&of.queue)).map(|member| member.client.clone()),
+    };
+    let line = |words| console.lines.admin(words).argument(&group).end();
+    Ok(Json(GroupDetails {
+        name: group.clone(),
+        lag: progress.queues.iter().map(QueueProgress::lag).sum(),
+        out_per_second: progress.rate,
+        retries: Some(settings.retry_max_times).filter(|retries| *retries >= 0),
+        orderly: settings.consume_message_orderly,
+        dead_letters,
+        queues: Table { rows: progress.queues.iter().map(row).collect(), command: line("group progress") },
+        members: Table { rows: members, command: line("group status") },
+    }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewGroup {
+    name: String,
+    /// Retries before a message becomes a dead letter.
+    retries: Option<u16>,
+}
+
+/// Adds a group on every broker, or changes its retries there.
+pub(crate) async fn put(
+    State(console): State<Console>,
+    Json(NewGroup { name, retries }): Json<NewGroup>,
+) -> Reply<Done> {
+    topic::check_group(&name).map_err(Problem::invalid)?;
+    let known = settings(&console, &name).await?.unwrap_or_default();
+    let retry_max_times = retries.map_or(known.retry_max_times, i32::from);
+    // The attributes of a request are changes, so the group keeps those that it has.
+    let settings =
+        SubscriptionGroup { group_name: name.clone(), retry_max_times, attributes: Default::default(), ..known };
+    console.admin.put_group(&settings).await?;
+    let words = if settings.consume_message_orderly { "group create --orderly" } else { "group create" };
+    let command = console.lines.admin(words).argument(&name).option("retry-max-times", retry_max_times).end();
+    Ok(Json(Done { done: format!("group {name} is set on every broker"), command: Some(command) }))
+}
+
+pub(crate) async fn delete(
+    State(console): State<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+    Json(Confirmation { confirm }): Json<Confirmation>,
+) -> Reply<Done> {
+    confirmed(&confirm, &group)?;
+    console.admin.delete_group(&group).await?;
+    let command = console.lines.admin("group delete").argument(&group).end();
+    Ok(Json(Done { done: format!("group {group} and its offsets are deleted"), command: Some(command) }))
+}

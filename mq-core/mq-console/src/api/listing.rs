@@ -1,0 +1,216 @@
+//! Lists messages: by key, by id, or from the queues of a topic in the order of their store times.
+
+use std::fmt;
+use std::ops::ControlFlow;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use mq_client::{Admin, ClientError, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::messages::{self, Message};
+use crate::console::Console;
+use crate::problem::{Problem, Reply};
+use crate::tables::{Page, Paging, filled, unknown_page};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct MessageFilter {
+    #[serde(default, deserialize_with = "filled")]
+    topic: Option<String>,
+    /// One of the messages' KEYS. The newest 32 messages of each broker are found.
+    #[serde(default, deserialize_with = "filled")]
+    key: Option<String>,
+    /// An offset id, or with a topic a unique key.
+    #[serde(default, deserialize_with = "filled")]
+    id: Option<String>,
+    /// Without `since`, `until` and `offset`, the page has the newest messages, newest first.
+    since: Option<i64>,
+    until: Option<i64>,
+    #[serde(default, deserialize_with = "filled")]
+    broker: Option<String>,
+    queue: Option<u32>,
+    /// The first offset in `queue`.
+    offset: Option<u64>,
+}
+
+/// The place of a message in the order of a list. Many messages may share a store time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    stored_at: i64,
+    broker: String,
+    log_offset: u64,
+}
+
+impl Place {
+    fn of(message: &ReceivedMessage) -> Self {
+        Self {
+            stored_at: message.store_timestamp.0,
+            broker: message.queue.broker_name.clone(),
+            log_offset: message.log_offset.0,
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.splitn(3, '.');
+        Some(Self {
+            stored_at: parts.next()?.parse().ok()?,
+            log_offset: parts.next()?.parse().ok()?,
+            broker: parts.next()?.into(),
+        })
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.stored_at, self.log_offset, self.broker)
+    }
+}
+
+/// A queue, and the offsets in it that a list may show.
+pub(super) struct Stretch {
+    pub(super) queue: MessageQueue,
+    pub(super) offsets: std::ops::Range<u64>,
+}
+
+/// The times that a list shows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Span {
+    since: Option<i64>,
+    until: Option<i64>,
+}
+
+pub(crate) async fn list(
+    State(console): State<Console>,
+    Query(filter): Query<MessageFilter>,
+    Query(paging): Query<Paging>,
+) -> Reply<Page<Message>> {
+    let lines = &console.lines;
+    let (found, command) = match (&filter.topic, &filter.key, &filter.id) {
+        (None, _, Some(id)) => {
+            (messages::find(&console, id).await?.into_iter().collect(), lines.admin("message get").argument(id).end())
+        }
+        (Some(topic), _, Some(id)) => {
+            let command = lines.admin("message get").argument(id).option("topic", topic).end();
+            (console.admin.messages_by_key(topic, id, true).await?, command)
+        }
+        (Some(topic), Some(key), None) => {
+            let command = lines.admin("message query").argument(topic).argument(key).end();
+            (console.admin.messages_by_key(topic, key, false).await?, command)
+        }
+        (Some(topic), None, None) => return of_topic(&console, topic, &filter, &paging).await.map(Json),
+        (None, _, None) => return Err(Problem::invalid("name a topic, or the offset id of a message")),
+    };
+    Ok(Json(paging.cut(found.iter().map(Message::from).collect(), command)?))
+}
+
+async fn of_topic(
+    console: &Console,
+    topic: &str,
+    filter: &MessageFilter,
+    paging: &Paging,
+) -> Result<Page<Message>, Problem> {
+    let MessageFilter { since, until, broker, queue, offset, .. } = filter;
+    if offset.is_some() && (queue.is_none() || since.is_some()) {
+        return Err(Problem::invalid("`offset` needs `queue`, and cannot stand beside `since`"));
+    }
+    let mut stretches = Vec::new();
+    for (key, offsets) in console.admin.topic_stats(topic).await?.offset_table {
+        if broker.as_ref().is_none_or(|name| key.0.broker_name == *name) && queue.is_none_or(|id| key.0.queue_id == id)
+        {
+            stretches.push(Stretch {
+                queue: key.0,
+                offsets: offsets.min_offset.max(offset.unwrap_or(0))..offsets.max_offset,
+            });
+        }
+    }
+    let line = console
+        .lines
+        .admin("message read")
+        .argument(topic)
+        .optional("broker", broker.as_ref())
+        .optional("queue", *queue);
+    let line = line.option("count", paging.limit());
+    if (since, until, offset) == (&None, &None, &None) {
+        let rows = newest(&console.admin, stretches, paging.limit()).await?;
+        let command = line.optional("from", rows.last().map(|oldest| oldest.stored_at)).end();
+        return Ok(Page { rows, next: None, total: None, command });
+    }
+    let span = Span { since: *since, until: *until };
+    let (rows, next) = oldest(&console.admin, stretches, span, paging, |message| Message::from(&message)).await?;
+    let command = line.optional("offset", *offset).optional("from", *since).optional("until", *until).end();
+    Ok(Page { rows, next, total: None, command })
+}
+
+async fn newest(admin: &Admin, stretches: Vec<Stretch>, limit: u32) -> Result<Vec<Message>, ClientError> {
+    let mut found = Vec::new();
+    for Stretch { queue, offsets } in stretches {
+        let offsets = offsets.start.max(offsets.end.saturating_sub(limit.into()))..offsets.end;
+        let keep = |message: ReceivedMessage| {
+            found.push((Place::of(&message), Message::from(&message)));
+            ControlFlow::Continue(())
+        };
+        scan(admin, Stretch { queue, offsets }, limit, keep).await?;
+        found.sort_by(|(one, _), (other, _)| other.cmp(one));
+        found.truncate(limit as usize);
+    }
+    Ok(found.into_iter().map(|(_, message)| message).collect())
+}
+
+/// Returns a page of the messages of these queues, oldest first, and its `next`. `row` keeps what a page needs of a message,
+/// because a body may have megabytes.
+pub(super) async fn oldest<T>(
+    admin: &Admin,
+    stretches: Vec<Stretch>,
+    span: Span,
+    paging: &Paging,
+    row: fn(ReceivedMessage) -> T,
+) -> Result<(Vec<T>, Option<String>), Problem> {
+    let after = paging.from.as_deref().map(|from| Place::parse(from).ok_or_else(unknown_page)).transpose()?;
+    let since = span.since.max(after.as_ref().map(|after| after.stored_at));
+    let limit = paging.limit() as usize;
+    let mut found = Vec::new();
+    for mut stretch in stretches {
+        if let Some(since) = since.filter(|_| !stretch.offsets.is_empty()) {
+            stretch.offsets.start =
+                stretch.offsets.start.max(admin.offset_at(&stretch.queue, UnixMillis(since)).await?.0);
+        }
+        // One message more than the limit shows that there is a next page.
+        let enough = found.len() + limit + 1;
+        let keep = |message: ReceivedMessage| {
+            let place = Place::of(&message);
+            if span.until.is_some_and(|until| place.stored_at > until) {
+                return ControlFlow::Break(());
+            }
+            if since.is_none_or(|since| place.stored_at >= since) && after.as_ref().is_none_or(|after| place > *after) {
+                found.push((place, row(message)));
+            }
+            if found.len() < enough { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        scan(admin, stretch, paging.limit() + 1, keep).await?;
+        found.sort_by(|(one, _), (other, _)| one.cmp(other));
+        found.truncate(limit + 1);
+    }
+    let next = (found.len() > limit).then(|| found[limit - 1].0.to_string());
+    Ok((found.into_iter().take(limit).map(|(_, row)| row).collect(), next))
+}
+
+/// Shows `each` the messages of a stretch until it breaks. Messages that arrive meanwhile are left out.
+pub(super) async fn scan(
+    admin: &Admin,
+    Stretch { queue, offsets }: Stretch,
+    expected: u32,
+    mut each: impl FnMut(ReceivedMessage) -> ControlFlow<()>,
+) -> Result<(), ClientError> {
+    if offsets.is_empty() {
+        return Ok(());
+    }
+    let within = |message: ReceivedMessage| {
+        let offset = message.queue_offset.0;
+        if offset < offsets.end {
+            each(message)?;
+        }
+        if offset + 1 < offsets.end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+    admin.scan(&queue, QueueOffset(offsets.start), &Filter::all(), expected, within).await
+}

@@ -1,0 +1,106 @@
+//! The connected consumers of a group: what the brokers know of each, and what it reports about itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use mq_client::{Admin, ClientError, GroupProgress, MessageQueue, QueueProgress};
+use mq_protocol::body::{Connection, ConsumeRates, ConsumeType, ConsumerConnections, MessageModel, RunningInfo};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::tables::MAX_ROWS;
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Member {
+    pub(super) client: String,
+    address: String,
+    language: String,
+    /// The number that Apache gives each release.
+    version: i32,
+    #[schemars(with = "String")]
+    consume_type: ConsumeType,
+    #[schemars(with = "String")]
+    model: MessageModel,
+    subscriptions: Vec<Subscribed>,
+    /// False if the consumer did not report about itself. Then the figures below are zero.
+    answers: bool,
+    /// The lag in the queues that it holds.
+    lag: u64,
+    queues: usize,
+    /// The messages that it has received and not finished.
+    in_hand: u64,
+    handled_per_second: f64,
+    failed_per_second: f64,
+    /// The mean time of its handler, in the slowest topic.
+    handle_ms: f64,
+    failed_in_an_hour: u64,
+    properties: BTreeMap<String, String>,
+    #[serde(skip)]
+    pub(super) held: BTreeSet<MessageQueue>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Subscribed {
+    topic: String,
+    expression: String,
+}
+
+/// Asks the first [`MAX_ROWS`] members at the same time, so that frozen ones cost one timeout.
+pub(super) async fn gather(admin: &Admin, group: &str, progress: &GroupProgress) -> Result<Vec<Member>, ClientError> {
+    let masters = admin.masters().await?;
+    let brokers = admin.consumers(group).await?;
+    let mut connected = BTreeMap::new();
+    for (broker, consumers) in &brokers {
+        let Some(master) = masters.iter().find(|master| master.name == *broker) else { continue };
+        connected.extend(consumers.connection_set.iter().map(|one| (&one.client_id, (master, consumers, one))));
+    }
+    let mut asking = Vec::new();
+    for (master, consumers, connection) in connected.into_values().take(MAX_ROWS as usize) {
+        asking.push(async move {
+            let info = admin.running_info(master, group, &connection.client_id).await.ok();
+            member(connection, consumers, info, progress)
+        });
+    }
+    Ok(join_all(asking).await)
+}
+
+fn member(
+    connection: &Connection,
+    group: &ConsumerConnections,
+    info: Option<RunningInfo>,
+    progress: &GroupProgress,
+) -> Member {
+    let answers = info.is_some();
+    let RunningInfo { mq_table, properties, status_table, subscription_set } = info.unwrap_or_default();
+    // Members of one group may subscribe differently by mistake, so a member's own word counts.
+    let subscriptions = if subscription_set.is_empty() {
+        group.subscription_table.values().cloned().collect()
+    } else {
+        subscription_set
+    };
+    let held: BTreeSet<MessageQueue> = mq_table.keys().map(|queue| queue.0.clone()).collect();
+    let sum = |rate: fn(&ConsumeRates) -> f64| status_table.values().map(rate).fold(0.0, |sum, rate| sum + rate);
+    Member {
+        client: connection.client_id.clone(),
+        address: connection.client_addr.clone(),
+        language: connection.language.clone(),
+        version: connection.version,
+        consume_type: group.consume_type,
+        model: group.message_model,
+        subscriptions: subscriptions
+            .into_iter()
+            .map(|one| Subscribed { topic: one.topic, expression: one.sub_string })
+            .collect(),
+        answers,
+        lag: progress.queues.iter().filter(|of| held.contains(&of.queue)).map(QueueProgress::lag).sum(),
+        queues: held.len(),
+        in_hand: mq_table.values().map(|queue| queue.cached_msg_count).sum(),
+        handled_per_second: sum(|rates| rates.acknowledged),
+        failed_per_second: sum(|rates| rates.failed),
+        handle_ms: status_table.values().map(|rates| rates.handle_ms).fold(0.0, f64::max),
+        failed_in_an_hour: status_table.values().map(|rates| rates.failed_in_an_hour).sum(),
+        properties,
+        held,
+    }
+}

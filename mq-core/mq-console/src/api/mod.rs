@@ -1,0 +1,49 @@
+//! The handlers, with a file for each page. A handler asks `Admin`, and turns the answers into the rows of its page.
+
+mod attention;
+pub(crate) mod brokers;
+pub(crate) mod dead_letters;
+pub(crate) mod groups;
+pub(crate) mod listing;
+mod members;
+pub(crate) mod messages;
+mod nodes;
+pub(crate) mod overview;
+pub(crate) mod resets;
+pub(crate) mod timers;
+pub(crate) mod topics;
+pub(crate) mod traces;
+pub(crate) mod transactions;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+/// The body of an action that needs nothing but its confirmation.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Confirmation {
+    /// The name of the action's target, as the operator has typed it.
+    confirm: String,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct GroupPath {
+    group: String,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct TopicPath {
+    topic: String,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct BrokerChoice {
+    /// A broker's name. Without it, the first master that is Checkback's answers.
+    #[serde(default, deserialize_with = "crate::tables::filled")]
+    broker: Option<String>,
+}
+
+/// Returns the name for the audit, to which the broker adds the console's address.
+fn operator(typed: Option<&str>) -> String {
+    typed.map(str::trim).filter(|name| !name.is_empty()).unwrap_or("console").to_owned()
+}

@@ -1,0 +1,208 @@
+//! Finds every master, slave and replica, asks all of them at the same time, and makes a row of each.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use mq_client::{Admin, ClientError, Figures, Master};
+use mq_protocol::body::{ClusterInfo, MASTER_ID, ReplicationStatus};
+use mq_protocol::group::{Groups, ReplicaRole, ReplicaStatus};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// By default Apache's broker refuses sends on a disk that is this full.
+const APACHE_FULL_PERCENT: u64 = 90;
+
+/// A master, a slave or a replica.
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Broker {
+    pub(super) cluster: String,
+    pub(super) name: String,
+    pub(super) id: Option<u64>,
+    pub(super) address: String,
+    pub(super) role: Option<String>,
+    pub(super) is_master: bool,
+    /// True if it is Checkback's broker, which answers our own requests.
+    pub(super) checkback: bool,
+    pub(super) version: Option<String>,
+    pub(super) started_at: Option<u64>,
+    pub(super) in_per_second: Option<f64>,
+    pub(super) out_per_second: Option<f64>,
+    pub(super) in_today: Option<u64>,
+    pub(super) out_today: Option<u64>,
+    /// True if a slave is in sync with its master. A master has no value.
+    pub(super) in_sync: Option<bool>,
+    /// The bytes of its master's log that a slave lacks.
+    pub(super) lag_bytes: Option<u64>,
+    pub(super) problem: Option<String>,
+    pub(super) answers: bool,
+    pub(super) store: Option<Store>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Store {
+    pub(super) log_start: u64,
+    pub(super) log_end: u64,
+    /// The store time of the oldest message.
+    pub(super) oldest_at: Option<u64>,
+    /// The bytes of the log that are not on disk yet.
+    pub(super) flush_lag_bytes: Option<u64>,
+    /// The bytes of the log that consumers do not see yet.
+    pub(super) dispatch_lag_bytes: Option<u64>,
+    pub(super) disk_used_percent: Option<u64>,
+    pub(super) disk_total_bytes: Option<u64>,
+    pub(super) disk_free_bytes: Option<u64>,
+    /// True if the disk has no room for the next file of the log. Sends are refused once the last file is full.
+    pub(super) is_full: bool,
+}
+
+/// A row, and the answers from which it was made.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Node {
+    pub(super) row: Broker,
+    pub(super) figures: BTreeMap<String, String>,
+    /// True if a controller decides its role.
+    is_replica: bool,
+    replication: Option<ReplicationStatus>,
+}
+
+#[derive(Debug)]
+pub(super) struct Nodes {
+    /// Ordered by name, and within a name with the master first.
+    pub(super) all: Vec<Node>,
+    /// Why the controller does not answer, if there is one.
+    pub(super) controller_error: Option<ClientError>,
+}
+
+impl Node {
+    /// Returns the target for `Admin`'s requests, most of which only a master answers.
+    pub(super) fn target(&self) -> Master {
+        Master {
+            cluster: self.row.cluster.clone(),
+            name: self.row.name.clone(),
+            address: self.row.address.as_str().into(),
+        }
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        Figures(&self.figures).number(name)
+    }
+}
+
+/// Asks the nodes of one broker name, or of all. A node that does not answer has a row that says so.
+pub(super) async fn gather(admin: &Admin, name: Option<&str>) -> Result<Nodes, ClientError> {
+    let (clusters, controller) = tokio::join!(admin.clusters(), admin.find_controller());
+    let (groups, controller_error) = match controller {
+        Ok(controller) => (controller.map(|controller| controller.groups).unwrap_or_default(), None),
+        Err(error) => (Groups::new(), Some(error)),
+    };
+    let mut known = known(&clusters?, &groups);
+    known.retain(|node| name.is_none_or(|name| node.row.name == name));
+    let mut all = join_all(known.into_iter().map(|node| ask(admin, node))).await;
+    all.sort_by_cached_key(|node| (node.row.name.clone(), !node.row.is_master, node.row.id));
+    all.chunk_by_mut(|one, next| one.row.name == next.row.name).for_each(compare_with_master);
+    Ok(Nodes { all, controller_error })
+}
+
+/// Returns the replicas that the controller knows, also dead ones, and the other brokers that are registered.
+fn known(clusters: &ClusterInfo, groups: &Groups) -> Vec<Node> {
+    let row = |cluster: &str, name: &str, id, address: &str| Broker {
+        cluster: cluster.to_owned(),
+        name: name.to_owned(),
+        id: Some(id),
+        address: address.to_owned(),
+        ..Broker::default()
+    };
+    let mut nodes = Vec::new();
+    for (name, group) in groups {
+        for (id, replica) in &group.state.replicas {
+            let is_master = group.state.master == Some(*id);
+            let in_sync = (!is_master).then(|| group.state.in_sync.contains(id));
+            let row = Broker { is_master, in_sync, ..row(&group.cluster, name, id.0, &replica.addresses.clients) };
+            nodes.push(Node { row, is_replica: true, ..Node::default() });
+        }
+    }
+    for broker in clusters.broker_addr_table.values().filter(|broker| !groups.contains_key(&broker.broker_name)) {
+        for (id, address) in &broker.broker_addrs {
+            let row = Broker { is_master: *id == MASTER_ID, ..row(&broker.cluster, &broker.broker_name, *id, address) };
+            nodes.push(Node { row, ..Node::default() });
+        }
+    }
+    nodes
+}
+
+async fn ask(admin: &Admin, mut node: Node) -> Node {
+    match admin.runtime_at(&node.row.address).await {
+        Ok(figures) => node.figures = figures,
+        Err(error) => {
+            node.row.problem = Some(error.to_string());
+            return node;
+        }
+    }
+    node.row = with_figures(node.row, Figures(&node.figures));
+    if !node.is_replica {
+        node.replication = admin.replication_at(&node.row.address).await.ok();
+        let following = node.replication.as_ref().and_then(|status| status.ha_client_runtime_info.problem.clone());
+        node.row.problem = following.or(node.row.problem);
+    } else if let Ok(ReplicaStatus { role, problem, .. }) = admin.replica_status(&node.row.address).await {
+        node.row.role = Some(role_name(role).to_owned());
+        node.row.problem = problem.or(node.row.problem);
+    }
+    node
+}
+
+fn role_name(role: ReplicaRole) -> &'static str {
+    match role {
+        ReplicaRole::Waiting => "WAITING",
+        ReplicaRole::Slave => "SLAVE",
+        ReplicaRole::Elected => "ELECTED",
+        ReplicaRole::Master => "MASTER",
+    }
+}
+
+fn with_figures(row: Broker, figures: Figures<'_>) -> Broker {
+    let (disk_total_bytes, disk_free_bytes) = figures.disk_bytes().unzip();
+    let disk_used_percent = figures.disk_used_percent();
+    let store = Store {
+        log_start: figures.number("commitLogMinOffset").unwrap_or(0),
+        log_end: figures.number("commitLogMaxOffset").unwrap_or(0),
+        oldest_at: figures.number("earliestMessageTimeStamp").filter(|at| *at > 0),
+        flush_lag_bytes: figures.bytes("remainHowManyDataToFlush"),
+        dispatch_lag_bytes: figures.number("dispatchBehindBytes"),
+        disk_used_percent,
+        disk_total_bytes,
+        disk_free_bytes,
+        is_full: figures.text("diskFull").map_or(disk_used_percent > Some(APACHE_FULL_PERCENT), |full| full == "true"),
+    };
+    Broker {
+        role: Some(figures.text("brokerRole").unwrap_or(if row.is_master { "MASTER" } else { "SLAVE" }).to_owned()),
+        checkback: figures.is_checkback(),
+        version: figures.text("brokerVersionDesc").map(str::to_owned),
+        started_at: figures.number("bootTimestamp"),
+        in_per_second: figures.rate("putTps"),
+        out_per_second: figures.rate("getTransferredTps").or(figures.rate("getTransferedTps")),
+        in_today: figures.difference("msgPutTotalTodayMorning", "msgPutTotalTodayNow"),
+        out_today: figures.difference("msgGetTotalTodayMorning", "msgGetTotalTodayNow"),
+        problem: figures.warning(),
+        answers: true,
+        store: Some(store),
+        ..row
+    }
+}
+
+/// Says of each slave of one broker name how far it is behind. The controller has said that of replicas already.
+fn compare_with_master(nodes: &mut [Node]) {
+    let Some((master, slaves)) = nodes.split_first_mut().filter(|(first, _)| first.row.is_master) else { return };
+    let is_only_slave = slaves.len() == 1;
+    for slave in slaves {
+        let ends = master.row.store.as_ref().zip(slave.row.store.as_ref());
+        slave.row.lag_bytes = ends.map(|(master, slave)| master.log_end.saturating_sub(slave.log_end));
+        let Some((master, own)) = master.replication.as_ref().zip(slave.replication.as_ref()) else { continue };
+        let following = &own.ha_client_runtime_info;
+        slave.row.in_sync = match following.problem.is_some() || master.ha_connection_info.is_empty() {
+            true => Some(false),
+            false => master.connection_of(following, is_only_slave).map(|connection| connection.in_sync),
+        };
+    }
+}

@@ -1,0 +1,135 @@
+//! The first page: gathers the facts from which `attention` decides, and the totals of the cluster.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use axum::extract::{Query, State};
+use axum::{Extension, Json};
+use futures_util::future::{join_all, try_join_all};
+use mq_client::{Admin, ClientError, Figures, Master};
+use mq_protocol::body::{TopicKind, TopicQuery, TxnQuery};
+use mq_protocol::topic::is_system_group;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::attention::{Attention, Facts, MAX_OF_A_KIND, attention};
+use super::brokers;
+use super::nodes::{self, Broker, Node, Nodes};
+use crate::console::Console;
+use crate::guard::Right;
+use crate::problem::Reply;
+use crate::tables::Table;
+
+const DEFAULT_PATIENCE_SECONDS: u64 = 30;
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Session {
+    version: &'static str,
+    name_servers: String,
+    /// True if this caller may change something.
+    may_change: bool,
+    /// True if a master is Checkback's. It has no value while no master answers.
+    checkback: Option<bool>,
+}
+
+pub(crate) async fn session(State(console): State<Console>, Extension(right): Extension<Right>) -> Reply<Session> {
+    let masters = console.impatient.masters().await.unwrap_or_default();
+    let answers = join_all(masters.iter().map(|master| console.impatient.runtime(master))).await;
+    Ok(Json(Session {
+        version: env!("CARGO_PKG_VERSION"),
+        name_servers: console.lines.name_servers.clone(),
+        may_change: right == Right::Change,
+        checkback: answers.iter().flatten().map(|figures| Figures(figures).is_checkback()).max(),
+    }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct OverviewQuery {
+    /// A lag or a pending half message needs attention once it has waited for so many seconds. The default is 30.
+    patience: Option<u64>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Overview {
+    at: i64,
+    /// The worst comes first.
+    attention: Vec<Attention>,
+    /// The number of items that are left out.
+    more: usize,
+    in_per_second: f64,
+    out_per_second: f64,
+    lag: u64,
+    /// The dead letters that no operator has resent or dismissed.
+    dead_letters: u64,
+    pending_halves: Option<u64>,
+    parked_halves: Option<u64>,
+    timers: Option<u64>,
+    /// The number of users' topics.
+    topics: usize,
+    /// The number of users' groups.
+    groups: usize,
+    brokers: Table<Broker>,
+    command: String,
+}
+
+/// Fails only without a name server. A broker that does not answer is an item of the overview.
+pub(crate) async fn overview(State(console): State<Console>, Query(query): Query<OverviewQuery>) -> Reply<Overview> {
+    let Nodes { all, controller_error } = nodes::gather(&console.impatient, None).await?;
+    let masters: Vec<Node> = all.iter().filter(|node| node.row.is_master && node.row.answers).cloned().collect();
+    let mut facts = Facts {
+        patience: Duration::from_secs(query.patience.unwrap_or(DEFAULT_PATIENCE_SECONDS)),
+        nodes: all,
+        errors: controller_error.iter().map(|error| format!("the controller has no leader: {error}")).collect(),
+        ..Facts::default()
+    };
+    let topics = add_tables(&console.admin, &masters, &mut facts).await.unwrap_or_else(|error| {
+        facts.errors.push(format!("groups and transactions may be missing here: {error}"));
+        0
+    });
+    facts.now = mq_client::now().0;
+    let (attention, more) = attention(&facts, &console.lines);
+    let total = |name| masters.iter().filter_map(|master| master.number(name)).reduce(u64::saturating_add);
+    Ok(Json(Overview {
+        at: facts.now,
+        attention,
+        more,
+        in_per_second: masters.iter().filter_map(|master| master.row.in_per_second).fold(0.0, |sum, rate| sum + rate),
+        out_per_second: masters.iter().filter_map(|master| master.row.out_per_second).fold(0.0, |sum, rate| sum + rate),
+        lag: facts.groups.iter().map(|group| group.lag).sum(),
+        dead_letters: facts.groups.iter().map(|group| group.open_dead_letters).sum(),
+        pending_halves: total("pendingHalfMessages"),
+        parked_halves: total("parkedHalfMessages"),
+        timers: total("timerCongestNum"),
+        topics,
+        groups: facts.groups.len(),
+        brokers: brokers::table(&console, facts.nodes),
+        command: console.lines.admin("broker health").end(),
+    }))
+}
+
+/// Adds the groups and the oldest half messages to the facts. Returns the number of topics.
+async fn add_tables(admin: &Admin, masters: &[Node], facts: &mut Facts) -> Result<usize, ClientError> {
+    let targets: Vec<Master> = masters.iter().map(Node::target).collect();
+    facts.groups = admin.group_summaries(&targets).await?;
+    facts.groups.retain(|group| !is_system_group(&group.name));
+    // Beside Apache's broker, the age of a lag takes requests for each group, so only the largest lags get one.
+    facts.groups.sort_by_key(|group| Reverse(group.lag));
+    let mut completing = Vec::new();
+    for group in facts.groups.iter_mut().take(2 * MAX_OF_A_KIND).filter(|group| group.lag > 0) {
+        completing.push(admin.complete(group));
+    }
+    try_join_all(completing).await?;
+    for master in masters {
+        if master.number("pendingHalfMessages") > Some(0) {
+            let oldest =
+                admin.transactions(&master.target(), &TxnQuery { limit: 1, ..TxnQuery::default() }).await?.rows.pop();
+            facts.oldest_halves.extend(oldest.map(|half| (master.row.name.clone(), half)));
+        }
+    }
+    Ok(admin
+        .topic_page(&targets, &TopicQuery { kinds: TopicKind::OF_USERS.into(), ..TopicQuery::default() })
+        .await?
+        .total)
+}

@@ -1,0 +1,153 @@
+//! Moves a group's offsets: in all queues of a topic after a dry run, or past the one message at which a consumer is stuck.
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use mq_client::{Consumers, InboxSample, MessageQueue, QueueOffset, QueueReset, ResetTo, UnixMillis};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{GroupPath, groups};
+use crate::console::Console;
+use crate::problem::{Kind, Problem, Reply, confirmed};
+use crate::tables::{Done, Table};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct ResetQuery {
+    topic: String,
+    /// `start`, `end`, or a time.
+    to: String,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct ResetPlan {
+    moves: Table<Move>,
+    /// The number of messages that the group gets once more.
+    again: u64,
+    /// The number of messages that the group never gets.
+    skipped: u64,
+    inbox: InboxForecast,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Move {
+    broker: String,
+    queue: u32,
+    from: Option<u64>,
+    to: u64,
+}
+
+/// What the group's inbox says about a sample of the messages that come again.
+#[derive(Debug, Serialize, JsonSchema)]
+struct InboxForecast {
+    state: InboxState,
+    answered: u64,
+    /// The inbox skips so many of the answered ones, because it has their effects.
+    skips: u64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+enum InboxState {
+    /// No message comes again.
+    NotNeeded,
+    NoConsumer,
+    /// No consumer has an inbox, or none answered.
+    NoAnswer,
+    Asked,
+}
+
+fn target(to: &str) -> Result<ResetTo, Problem> {
+    match (to, to.parse::<i64>()) {
+        ("start", _) => Ok(ResetTo::Time(UnixMillis(0))),
+        ("end", _) => Ok(ResetTo::End),
+        (_, Ok(time @ 0..)) => Ok(ResetTo::Time(UnixMillis(time))),
+        _ => Err(Problem::invalid("`to` is start, end, or a time in milliseconds since 1970")),
+    }
+}
+
+/// The dry run. It changes nothing.
+pub(crate) async fn plan(
+    State(console): State<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+    Query(ResetQuery { topic, to }): Query<ResetQuery>,
+) -> Reply<ResetPlan> {
+    groups::existing(&console, &group).await?;
+    let moves = console.admin.plan_reset(&group, &topic, target(&to)?).await?;
+    let again = moves.iter().map(QueueReset::again).sum();
+    let skipped = moves.iter().filter_map(|one| Some(one.to.0.saturating_sub(one.from?.0))).sum();
+    let consumers = Consumers::of(&console.admin, &group).await?;
+    let InboxSample { answered, skips } =
+        if consumers.is_empty() { InboxSample::default() } else { consumers.sample(&moves).await };
+    let state = match (again, consumers.is_empty(), answered) {
+        (0, ..) => InboxState::NotNeeded,
+        (_, true, _) => InboxState::NoConsumer,
+        (_, false, 0) => InboxState::NoAnswer,
+        (_, false, _) => InboxState::Asked,
+    };
+    let row = |QueueReset { queue, from, to }| Move {
+        broker: queue.broker_name,
+        queue: queue.queue_id,
+        from: from.map(|from| from.0),
+        to: to.0,
+    };
+    let command = console.lines.admin("offset reset").argument(&group).argument(&topic).option("to", to).end();
+    let moves = Table { rows: moves.into_iter().map(row).collect(), command };
+    Ok(Json(ResetPlan { moves, again, skipped, inbox: InboxForecast { state, answered, skips } }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Reset {
+    topic: String,
+    /// `start`, `end`, or a time.
+    to: String,
+    /// The group's name.
+    confirm: String,
+}
+
+pub(crate) async fn apply(
+    State(console): State<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+    Json(Reset { topic, to, confirm }): Json<Reset>,
+) -> Reply<Done> {
+    confirmed(&confirm, &group)?;
+    console.admin.reset(&group, &topic, target(&to)?).await?;
+    let command = console.lines.admin("offset reset --apply").argument(&group).argument(&topic).option("to", &to).end();
+    Ok(Json(Done { done: format!("group {group} continues in {topic} from {to}"), command: Some(command) }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Skip {
+    topic: String,
+    broker: String,
+    queue: u32,
+    /// The offset of the message, at which the group's committed offset has to be.
+    offset: u64,
+    /// The group's name.
+    confirm: String,
+}
+
+/// Is refused if the group has moved since the operator looked, because the reset would take it back or skip another message.
+pub(crate) async fn skip(
+    State(console): State<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+    Json(Skip { topic, broker, queue, offset, confirm }): Json<Skip>,
+) -> Reply<Done> {
+    confirmed(&confirm, &group)?;
+    let place = format!("queue {queue} of {topic} on {broker}");
+    let progress = console.admin.progress(&group, Some(&topic)).await?;
+    let queue = MessageQueue { topic, broker_name: broker, queue_id: queue };
+    let found = progress.queues.iter().find(|of| of.queue == queue);
+    let found = found.ok_or_else(|| Problem::not_found(format!("group {group} does not read {place}")))?;
+    if found.committed.0 != offset || found.lag() == 0 {
+        let why = format!(
+            "nothing was skipped: group {group} is at offset {} of {place}, and its lag is {}",
+            found.committed,
+            found.lag()
+        );
+        return Err(Problem::new(Kind::Refused, why));
+    }
+    console.admin.reset_queue(&group, &queue, QueueOffset(offset + 1)).await?;
+    Ok(Json(Done { done: format!("group {group} skips the message at offset {offset} of {place}"), command: None }))
+}

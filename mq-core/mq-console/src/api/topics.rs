@@ -1,0 +1,242 @@
+//! The pages of topics: their list, the route, queues and readers of one, and adding and deleting.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use mq_client::{ClientError, Master, QueueProgress, RouteError, TopicSettings};
+use mq_protocol::body::{self, TopicKind, TopicQuery, TopicSummary, perm};
+use mq_protocol::topic::{self, is_system_group};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Confirmation, TopicPath};
+use crate::console::Console;
+use crate::problem::{Kind, Problem, Reply, confirmed};
+use crate::tables::{Done, MAX_ROWS, Page, Paging, Table};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct TopicFilter {
+    /// The default is `user`.
+    kind: Option<KindFilter>,
+    /// A part of the name, in any case.
+    search: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "user, all, or a kind of topics is expected")]
+enum KindFilter {
+    Several(TopicKinds),
+    One(TopicKind),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+enum TopicKinds {
+    /// All kinds but retries, dead letters and the system's topics.
+    User,
+    All,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Topic {
+    name: String,
+    kind: TopicKind,
+    queues: u32,
+    /// `rw`, `r`, `w` or `none`.
+    perm: &'static str,
+    /// The messages on disk. Apache's broker does not tell them in a list.
+    messages: Option<u64>,
+    in_per_second: Option<f64>,
+}
+
+pub(crate) async fn list(
+    State(console): State<Console>,
+    Query(filter): Query<TopicFilter>,
+    Query(paging): Query<Paging>,
+) -> Reply<Page<Topic>> {
+    let kinds = match filter.kind {
+        None | Some(KindFilter::Several(TopicKinds::User)) => TopicKind::OF_USERS.into(),
+        Some(KindFilter::Several(TopicKinds::All)) => Vec::new(),
+        Some(KindFilter::One(kind)) => vec![kind],
+    };
+    let is_of_users = kinds.first().is_some_and(|kind| TopicKind::OF_USERS.contains(kind));
+    let query =
+        TopicQuery { kinds, search: filter.search.unwrap_or_default(), skip: paging.number()?, limit: paging.limit() };
+    let page = console.admin.topic_page(&console.masters().await?, &query).await?;
+    let row = |TopicSummary { name, kind, queues, perm, messages, rate }| Topic {
+        name,
+        kind,
+        queues,
+        perm: perm::letters(perm),
+        messages,
+        in_per_second: rate,
+    };
+    Ok(Json(Page {
+        rows: page.rows.into_iter().map(row).collect(),
+        next: paging.after(query.skip, page.total),
+        total: Some(page.total as u64),
+        command: console.lines.admin(if is_of_users { "topic list" } else { "topic list --all" }).end(),
+    }))
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TopicDetails {
+    name: String,
+    kind: TopicKind,
+    in_per_second: f64,
+    route: Table<TopicRoute>,
+    queues: Table<TopicQueue>,
+    /// The first 200 groups that read the topic, by name.
+    groups: Table<TopicReader>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct TopicRoute {
+    cluster: Option<String>,
+    broker: String,
+    addresses: Vec<String>,
+    read_queues: u32,
+    write_queues: u32,
+    perm: &'static str,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct TopicQueue {
+    broker: String,
+    queue: u32,
+    /// The offset of the oldest message on disk.
+    first: u64,
+    /// The offset that the next message gets.
+    next: u64,
+    last_stored_at: Option<i64>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct TopicReader {
+    group: String,
+    lag: u64,
+}
+
+pub(crate) async fn details(
+    State(console): State<Console>,
+    Path(TopicPath { topic }): Path<TopicPath>,
+) -> Reply<TopicDetails> {
+    let configs = console.admin.topic_configs(&topic).await?;
+    let (master, config) =
+        configs.first().ok_or_else(|| Problem::not_found(format!("no broker has the topic {topic}")))?;
+    let stats = console.admin.topic_stats(&topic).await?;
+    let route = match console.admin.route(&topic).await {
+        // The broker of a new topic has not registered it yet.
+        Err(ClientError::Route(RouteError::NoTopic { .. })) => Vec::new(),
+        route => route_rows(route?),
+    };
+    let masters: Vec<Master> = configs.iter().map(|(master, _)| master.clone()).collect();
+    let readers = readers(&console, &masters, &topic).await?;
+    let queues = stats.offset_table.into_iter().map(|(queue, offsets)| TopicQueue {
+        broker: queue.0.broker_name,
+        queue: queue.0.queue_id,
+        first: offsets.min_offset,
+        next: offsets.max_offset,
+        last_stored_at: Some(offsets.last_update_timestamp).filter(|at| *at > 0),
+    });
+    let line = |words| console.lines.admin(words).argument(&topic).end();
+    Ok(Json(TopicDetails {
+        name: topic.clone(),
+        kind: TopicKind::of(config, &master.cluster, &master.name),
+        in_per_second: stats.topic_put_tps,
+        route: Table { rows: route, command: line("topic route") },
+        queues: Table { rows: queues.collect(), command: line("topic status") },
+        groups: Table { rows: readers, command: line("topic rates") },
+    }))
+}
+
+fn route_rows(route: body::TopicRoute) -> Vec<TopicRoute> {
+    let brokers: BTreeMap<&str, _> =
+        route.broker_datas.iter().map(|broker| (broker.broker_name.as_str(), broker)).collect();
+    let row = |queues: body::QueueData| {
+        let broker = brokers.get(queues.broker_name.as_str());
+        TopicRoute {
+            cluster: broker.map(|broker| broker.cluster.clone()),
+            addresses: broker.iter().flat_map(|broker| broker.broker_addrs.values().cloned()).collect(),
+            broker: queues.broker_name,
+            read_queues: queues.read_queue_nums,
+            write_queues: queues.write_queue_nums,
+            perm: perm::letters(queues.perm),
+        }
+    };
+    route.queue_datas.into_iter().map(row).collect()
+}
+
+async fn readers(console: &Console, masters: &[Master], topic: &str) -> Result<Vec<TopicReader>, ClientError> {
+    let mut groups = BTreeSet::new();
+    for master in masters {
+        groups.extend(console.admin.groups_of(master, topic).await?);
+    }
+    groups.retain(|group| !is_system_group(group));
+    let mut readers = Vec::new();
+    for group in groups.into_iter().take(MAX_ROWS as usize) {
+        let lag = console.admin.progress(&group, Some(topic)).await?.queues.iter().map(QueueProgress::lag).sum();
+        readers.push(TopicReader { group, lag });
+    }
+    Ok(readers)
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewTopic {
+    name: String,
+    /// The number of queues on each broker.
+    queues: u32,
+    /// One of the five kinds of users.
+    kind: Option<TopicKind>,
+    /// `rw`, `r` or `w`.
+    perm: Option<String>,
+}
+
+/// Adds a topic on every broker, or changes it there. What is not given stays as it is.
+pub(crate) async fn put(
+    State(console): State<Console>,
+    Json(NewTopic { name, queues, kind, perm }): Json<NewTopic>,
+) -> Reply<Done> {
+    topic::check_topic(&name).map_err(Problem::invalid)?;
+    let bits = perm.as_deref().map(perm::parse).transpose().map_err(Problem::invalid)?;
+    let not_of_users = || Problem::invalid("only brokers make topics of retries, of dead letters and of the system");
+    let attribute = kind.map(|kind| kind.attribute().ok_or_else(not_of_users)).transpose()?;
+    let known = console.admin.topic_settings(&name).await?.unwrap_or_else(|| TopicSettings::with_queues(queues));
+    if queues < known.read_queues {
+        let why = format!(
+            "topic {name} has {} queues, and nobody would read what is left in the removed ones; `mq admin topic create --shrink` \
+             removes them anyway",
+            known.read_queues
+        );
+        return Err(Problem::new(Kind::Refused, why));
+    }
+    let attributes = attribute.map(|value| format!("+{}={value}", TopicKind::ATTRIBUTE));
+    let line = console.lines.admin("topic create").argument(&name).option("queues", queues);
+    let command = line.optional("perm", perm).optional("attributes", attributes.as_ref()).end();
+    let settings = TopicSettings {
+        read_queues: queues,
+        write_queues: queues,
+        perm: bits.unwrap_or(known.perm),
+        attributes,
+        ..known
+    };
+    console.admin.create_topic(&name, settings).await?;
+    Ok(Json(Done { done: format!("topic {name} has {queues} queues on every broker"), command: Some(command) }))
+}
+
+pub(crate) async fn delete(
+    State(console): State<Console>,
+    Path(TopicPath { topic }): Path<TopicPath>,
+    Json(Confirmation { confirm }): Json<Confirmation>,
+) -> Reply<Done> {
+    confirmed(&confirm, &topic)?;
+    console.admin.delete_topic(&topic).await?;
+    let command = console.lines.admin("topic delete").argument(&topic).end();
+    Ok(Json(Done { done: format!("topic {topic} and its messages are deleted"), command: Some(command) }))
+}

@@ -1,0 +1,293 @@
+//! The pages of transactions: pending and parked half messages, the history of one, an operator's actions, and their audit.
+//! Only Checkback's broker answers these requests. It checks the confirmations, so that it audits wrong ones too.
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use mq_client::{CallError, ClientError, Figures, Master};
+use mq_protocol::body::{AuditLine, TxnAction, TxnEvent, TxnHalf, TxnName, TxnQuery, TxnState, TxnVerdict};
+use mq_protocol::codes::response;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{BrokerChoice, operator};
+use crate::console::Console;
+use crate::lines::Line;
+use crate::problem::{Kind, Problem, Reply};
+use crate::tables::{Done, Page, Paging, Table, filled};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct HalfFilter {
+    /// The default is `pending`.
+    state: Option<HalfList>,
+    /// A producer group.
+    #[serde(default, deserialize_with = "filled")]
+    group: Option<String>,
+    #[serde(default, deserialize_with = "filled")]
+    topic: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+enum HalfList {
+    Pending,
+    /// The parked half messages that nobody has resumed or resolved.
+    Parked,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct Transactions {
+    at: i64,
+    broker: String,
+    /// The names of all masters.
+    brokers: Vec<String>,
+    pending: u64,
+    parked: u64,
+    /// The oldest comes first.
+    halves: Page<Half>,
+    /// Records that cannot be read as half messages.
+    quarantined: Vec<Quarantined>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Quarantined {
+    half: u64,
+    reason: String,
+    at: i64,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct Half {
+    /// `7` for a half message, or `p7` for a parked copy. It is unique on its broker.
+    number: String,
+    state: TxnState,
+    transaction_id: String,
+    group: String,
+    topic: String,
+    keys: String,
+    /// The client that sent it, or that client's address.
+    client: Option<String>,
+    born_at: i64,
+    stored_at: i64,
+    /// The checks that have reached a client.
+    checks: Option<u32>,
+    max_checks: Option<u32>,
+    /// Consecutive checks that found no client to ask.
+    unasked: Option<u32>,
+    next_check_at: Option<i64>,
+    /// Why it was parked.
+    reason: Option<String>,
+    /// The number of the new half message after a resume.
+    resumed_as: Option<u64>,
+    /// The number of messages in its transaction.
+    parts: u16,
+    offset_id: Option<String>,
+}
+
+impl From<TxnHalf> for Half {
+    fn from(half: TxnHalf) -> Self {
+        Self {
+            number: half.parked.map_or_else(|| half.half.unwrap_or_default().to_string(), |copy| format!("p{copy}")),
+            state: half.state,
+            transaction_id: half.transaction_id,
+            group: half.group,
+            topic: half.topic,
+            keys: half.keys,
+            client: half.client.or(half.born_host),
+            born_at: half.born_at,
+            stored_at: half.stored_at,
+            checks: half.checks,
+            max_checks: half.max_checks,
+            unasked: half.unasked,
+            next_check_at: half.next_check_at,
+            reason: half.reason,
+            resumed_as: half.resumed_as,
+            parts: half.parts,
+            offset_id: half.offset_id,
+        }
+    }
+}
+
+/// A page costs the same however many half messages are pending, because the broker begins at an offset and keeps the counts.
+pub(crate) async fn list(
+    State(console): State<Console>,
+    Query(choice): Query<BrokerChoice>,
+    Query(HalfFilter { state, group, topic }): Query<HalfFilter>,
+    Query(paging): Query<Paging>,
+) -> Reply<Transactions> {
+    let (master, brokers) = console.choose_master(choice.broker.as_deref()).await?;
+    let parked = state == Some(HalfList::Parked);
+    let query =
+        TxnQuery { parked, waiting: parked, from: paging.number()?, limit: paging.limit() as usize, group, topic };
+    let (page, figures) =
+        tokio::try_join!(console.admin.transactions(&master, &query), console.admin.runtime(&master))?;
+    let count = |name| Figures(&figures).number(name).unwrap_or(0);
+    let (pending, waiting) = (count("pendingHalfMessages"), count("parkedHalfMessages"));
+    let is_filtered = query.group.is_some() || query.topic.is_some();
+    let line = console
+        .lines
+        .admin(if parked { "txn list --parked --waiting" } else { "txn list" })
+        .option("broker", &master.name);
+    let halves = Page {
+        rows: page.rows.into_iter().map(Half::from).collect(),
+        next: page.next.map(|next| next.to_string()),
+        total: (!is_filtered).then_some(if parked { waiting } else { pending }),
+        command: line.optional("group", query.group).optional("topic", query.topic).optional("from", paging.from).end(),
+    };
+    let quarantined = page
+        .quarantined
+        .into_iter()
+        .map(|bad| Quarantined { half: bad.half, reason: bad.reason, at: bad.at })
+        .collect();
+    Ok(Json(Transactions {
+        at: mq_client::now().0,
+        broker: master.name,
+        brokers,
+        pending,
+        parked: waiting,
+        halves,
+        quarantined,
+    }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct HalfPath {
+    broker: String,
+    /// `7` for a half message, or `p7` for a parked copy.
+    number: String,
+}
+
+impl HalfPath {
+    async fn find(&self, console: &Console) -> Result<(Master, TxnName), Problem> {
+        let name = match self.number.strip_prefix('p') {
+            Some(copy) => copy.parse().map(|copy| TxnName { parked: Some(copy), ..TxnName::default() }),
+            None => self.number.parse().map(|half| TxnName { half: Some(half), ..TxnName::default() }),
+        };
+        let name = name
+            .map_err(|_| Problem::invalid("the number is that of a half message (7), or that of a parked copy (p7)"))?;
+        Ok((console.choose_master(Some(&self.broker)).await?.0, name))
+    }
+
+    async fn action(
+        &self,
+        console: &Console,
+        confirm: String,
+        by: Option<String>,
+    ) -> Result<(Master, TxnAction), Problem> {
+        let (master, TxnName { half, parked, .. }) = self.find(console).await?;
+        Ok((master, TxnAction { half, parked, confirm, verdict: None, by: operator(by.as_deref()) }))
+    }
+
+    fn line<'c>(&self, console: &'c Console, verb: &str) -> Line<'c> {
+        console.lines.admin(&format!("txn {verb}")).argument(&self.number).option("broker", &self.broker)
+    }
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct HalfDetails {
+    half: Half,
+    /// The numbers of all half messages that its verdict ends.
+    members: Vec<u64>,
+    /// Every check, answer and action of an operator, oldest first.
+    history: Table<HalfEvent>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct HalfEvent {
+    at: i64,
+    half: u64,
+    what: String,
+    by: Option<String>,
+}
+
+pub(crate) async fn details(State(console): State<Console>, Path(path): Path<HalfPath>) -> Reply<HalfDetails> {
+    let (master, name) = path.find(&console).await?;
+    let missing =
+        || Problem::not_found(format!("{} has no half message {}, or it was removed", path.broker, path.number));
+    let shown = console.admin.transaction(&master, &name).await?.ok_or_else(missing)?;
+    let rows =
+        shown.history.into_iter().map(|TxnEvent { at, half, what, by }| HalfEvent { at, half, what, by }).collect();
+    let history = Table { rows, command: path.line(&console, "show").end() };
+    Ok(Json(HalfDetails { half: shown.half.into(), members: shown.members, history }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Check {
+    /// The operator's name, for the audit.
+    by: Option<String>,
+}
+
+pub(crate) async fn check(
+    State(console): State<Console>,
+    Path(path): Path<HalfPath>,
+    Json(Check { by }): Json<Check>,
+) -> Reply<Done> {
+    let (master, action) = path.action(&console, String::new(), by).await?;
+    let done = console.admin.check_transaction(&master, &action).await?;
+    Ok(Json(Done { done, command: Some(path.line(&console, "check").end()) }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Resolve {
+    verdict: TxnVerdict,
+    /// The transaction's id.
+    confirm: String,
+    /// The operator's name, for the audit.
+    by: Option<String>,
+}
+
+pub(crate) async fn resolve(
+    State(console): State<Console>,
+    Path(path): Path<HalfPath>,
+    Json(Resolve { verdict, confirm, by }): Json<Resolve>,
+) -> Reply<Done> {
+    let (master, action) = path.action(&console, confirm, by).await?;
+    let done = console
+        .admin
+        .resolve_transaction(&master, &TxnAction { verdict: Some(verdict), ..action })
+        .await
+        .map_err(unconfirmed)?;
+    let word = if verdict == TxnVerdict::Commit { "commit" } else { "rollback" };
+    Ok(Json(Done { done, command: Some(path.line(&console, "resolve").argument(word).end()) }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Resume {
+    /// The transaction's id.
+    confirm: String,
+    /// The operator's name, for the audit.
+    by: Option<String>,
+}
+
+pub(crate) async fn resume(
+    State(console): State<Console>,
+    Path(path): Path<HalfPath>,
+    Json(Resume { confirm, by }): Json<Resume>,
+) -> Reply<Done> {
+    let (master, action) = path.action(&console, confirm, by).await?;
+    let done = console.admin.resume_transaction(&master, &action).await.map_err(unconfirmed)?;
+    Ok(Json(Done { done, command: Some(path.line(&console, "resume").end()) }))
+}
+
+/// The confirmation is the only parameter of an action that the console has not checked.
+fn unconfirmed(error: ClientError) -> Problem {
+    match error {
+        ClientError::Call(CallError::Refused(refused)) if refused.code == response::INVALID_PARAMETER => {
+            Problem::new(Kind::NotConfirmed, refused.remark)
+        }
+        error => error.into(),
+    }
+}
+
+/// Returns the newest 100 lines, newest first.
+pub(crate) async fn audit(
+    State(console): State<Console>,
+    Query(choice): Query<BrokerChoice>,
+) -> Reply<Table<AuditLine>> {
+    let (master, _) = console.choose_master(choice.broker.as_deref()).await?;
+    let rows = console.admin.audit(&master).await?;
+    Ok(Json(Table { rows, command: console.lines.admin("txn audit").option("broker", &master.name).end() }))
+}

@@ -1,0 +1,103 @@
+//! Writes the command line that shows a table in a terminal, or that does what a button did.
+
+use std::fmt::Display;
+
+pub(crate) struct Lines {
+    pub(crate) name_servers: String,
+}
+
+impl Lines {
+    /// Begins a line of `mq admin`. `words` are a noun, a verb, and flags without values.
+    pub(crate) fn admin(&self, words: &str) -> Line<'_> {
+        self.mq(&format!("admin {words}"))
+    }
+
+    pub(crate) fn mq(&self, words: &str) -> Line<'_> {
+        Line {
+            name_servers: &self.name_servers,
+            words: format!("mq {words}"),
+            arguments: Vec::new(),
+            options: String::new(),
+        }
+    }
+}
+
+pub(crate) struct Line<'l> {
+    name_servers: &'l str,
+    words: String,
+    arguments: Vec<String>,
+    options: String,
+}
+
+impl Line<'_> {
+    pub(crate) fn argument(mut self, value: &str) -> Self {
+        self.arguments.push(value.to_owned());
+        self
+    }
+
+    pub(crate) fn option(mut self, name: &str, value: impl Display) -> Self {
+        let value = value.to_string();
+        let separator = if value.starts_with('-') { '=' } else { ' ' };
+        self.options += &format!(" --{name}{separator}{}", quoted(&value));
+        self
+    }
+
+    pub(crate) fn optional(self, name: &str, value: Option<impl Display>) -> Self {
+        value.into_iter().fold(self, |line, value| line.option(name, value))
+    }
+
+    pub(crate) fn end(self) -> String {
+        let Self { name_servers, words, arguments, options } = self;
+        let name_servers = quoted(name_servers);
+        let looks_like_a_flag = arguments.iter().any(|argument| argument.starts_with('-'));
+        let arguments = arguments.iter().fold(String::new(), |all, argument| all + " " + &quoted(argument));
+        match looks_like_a_flag {
+            true => format!("{words}{options} -n {name_servers} --{arguments}"),
+            false => format!("{words}{arguments}{options} -n {name_servers}"),
+        }
+    }
+}
+
+/// Quotes a word for a POSIX shell. Keys and names come from clients, and an operator pastes the line into a terminal.
+fn quoted(word: &str) -> String {
+    let is_plain =
+        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:/@+,".contains(&byte));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.chars().map(within_quotes).collect::<String>()) }
+}
+
+/// A terminal acts on a pasted control character before the shell sees the quotes, so `printf` writes it. A line feed is safe
+/// within quotes.
+fn within_quotes(letter: char) -> String {
+    match letter {
+        '\'' => r"'\''".to_owned(),
+        _ if letter.is_ascii_control() && letter != '\n' => format!(r#"'"$(printf '\{:03o}')"'"#, u32::from(letter)),
+        _ => letter.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_and_the_argument_parser_take_every_value_as_it_is() {
+        let lines = Lines { name_servers: "a:1;b:2".into() };
+        assert_eq!(
+            lines.admin("message query").argument("%DLQ%g").argument("it's $(x)").optional("queue", None::<u32>).end(),
+            r"mq admin message query '%DLQ%g' 'it'\''s $(x)' -n 'a:1;b:2'"
+        );
+        assert_eq!(
+            lines.admin("group progress").argument("-g").option("topic", "-t").end(),
+            "mq admin group progress --topic=-t -n 'a:1;b:2' -- -g"
+        );
+    }
+
+    #[test]
+    fn a_control_character_reaches_the_program_but_not_the_terminal() {
+        let word = "a\tb'\u{1b}\n款\u{7f}";
+        let line = format!("printf %s {}", quoted(word));
+        assert!(!line.contains(['\t', '\u{1b}', '\u{7f}']), "{line:?}");
+        let output = std::process::Command::new("sh").args(["-c", &line]).output().unwrap();
+        assert_eq!(output.stdout, word.as_bytes());
+    }
+}

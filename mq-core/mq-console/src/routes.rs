@@ -1,0 +1,83 @@
+//! The paths of the API. One table makes the router and the OpenAPI document. A program that only serves the router does not
+//! contain the code of the document.
+
+use aide::axum::ApiRouter;
+use aide::openapi::{Info, OpenApi};
+use axum::Router;
+
+use crate::api::{
+    brokers, dead_letters, groups, listing, messages, overview, resets, timers, topics, traces, transactions,
+};
+use crate::console::Console;
+
+macro_rules! routes {
+    ($($method:ident $path:literal => $handler:path,)+) => {
+        pub(crate) fn api() -> Router<Console> {
+            Router::new()$(.route($path, axum::routing::$method($handler)))+
+        }
+
+        fn described() -> ApiRouter<Console> {
+            ApiRouter::new()$(.api_route($path, aide::axum::routing::$method($handler)))+
+        }
+    };
+}
+
+routes! {
+    get "/api/session" => overview::session,
+    get "/api/overview" => overview::overview,
+
+    get "/api/brokers" => brokers::list,
+    get "/api/brokers/{name}" => brokers::details,
+    post "/api/brokers/{name}/settings" => brokers::set,
+    post "/api/brokers/{name}/clean" => brokers::clean,
+
+    get "/api/topics" => topics::list,
+    post "/api/topics" => topics::put,
+    get "/api/topics/{topic}" => topics::details,
+    post "/api/topics/{topic}/send" => messages::send,
+    post "/api/topics/{topic}/delete" => topics::delete,
+
+    get "/api/groups" => groups::list,
+    post "/api/groups" => groups::put,
+    get "/api/groups/{group}" => groups::details,
+    post "/api/groups/{group}/delete" => groups::delete,
+    post "/api/groups/{group}/skip" => resets::skip,
+    get "/api/groups/{group}/reset" => resets::plan,
+    post "/api/groups/{group}/reset" => resets::apply,
+
+    get "/api/messages" => listing::list,
+    get "/api/messages/{offsetId}" => messages::details,
+    post "/api/messages/{offsetId}/resend" => messages::resend,
+
+    get "/api/dead-letters" => dead_letters::groups,
+    get "/api/dead-letters/{group}" => dead_letters::list,
+    post "/api/dead-letters/{group}/resend" => dead_letters::resend,
+    post "/api/dead-letters/{group}/dismiss" => dead_letters::dismiss,
+
+    get "/api/traces" => traces::traces,
+    get "/api/explain" => traces::explain,
+
+    get "/api/transactions" => transactions::list,
+    get "/api/transactions/{broker}/{number}" => transactions::details,
+    post "/api/transactions/{broker}/{number}/check" => transactions::check,
+    post "/api/transactions/{broker}/{number}/resolve" => transactions::resolve,
+    post "/api/transactions/{broker}/{number}/resume" => transactions::resume,
+    get "/api/audit" => transactions::audit,
+    get "/api/timers" => timers::timers,
+}
+
+/// Returns the document that is checked in as `docs/interfaces/console.json`. The pages take their types from it.
+#[must_use]
+pub fn openapi() -> OpenApi {
+    let description = "Times are Unix milliseconds. Only the console's own machine may POST. Beside Apache's broker, what needs \
+                       Checkback's own requests answers 501.";
+    let info = Info {
+        title: "Checkback console".to_owned(),
+        description: Some(description.to_owned()),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..Info::default()
+    };
+    let mut document = OpenApi { info, ..OpenApi::default() };
+    let _router = described().finish_api(&mut document);
+    document
+}

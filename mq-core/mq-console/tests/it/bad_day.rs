@@ -1,0 +1,238 @@
+//! Four troubles, each found at the overview and mended through the console alone.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use mq_client::{CheckedHalf, Message, Producer, Verdict, property};
+use mq_store::backend::{Backend, CrashBackend};
+use mq_testkit::cluster::{ClusterOptions, create_topics};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::scene::{GROUP, Handled, PATIENCE, Scene, TOPIC, column, rows, text, until};
+
+/// Follows the overview to the message at which the group is stuck, and skips it.
+async fn skip_the_blocking_message(scene: &Scene, offset: u64, body: &str) {
+    assert_eq!(scene.attention("stuck").await["group"], GROUP);
+    let is_blocked =
+        |queue: &Value| queue["topic"] == TOPIC && queue["committed"] == offset && queue["member"].is_string();
+    let group = scene.until("/api/groups/packers", |group| rows(&group["queues"]).iter().any(is_blocked)).await;
+    let queue = rows(&group["queues"]).iter().find(|queue| is_blocked(queue)).unwrap();
+    assert_eq!(group["members"]["rows"][0]["client"], queue["member"]);
+    assert_eq!(group["members"]["rows"][0]["lag"], queue["lag"]);
+    assert!(queue["waitingSince"].is_i64(), "{queue}");
+    let blocking =
+        scene.get(&format!("/api/messages?topic=orders&broker=broker-a&queue=0&offset={offset}&limit=1")).await;
+    assert_eq!(column(rows(&blocking), "/preview"), [body]);
+    let skip = |offset, confirm| json!({"topic": TOPIC, "broker": "broker-a", "queue": 0, "offset": offset, "confirm": confirm});
+    assert_eq!(scene.refused("/api/groups/packers/skip", skip(offset, "packer")).await, "not_confirmed");
+    assert_eq!(scene.refused("/api/groups/packers/skip", skip(offset + 1, GROUP)).await, "refused");
+    scene.post("/api/groups/packers/skip", skip(offset, GROUP)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stuck_consumer_that_no_longer_pulls_goes_on_once_its_message_is_skipped() {
+    let (scene, _cluster) = Scene::start(ClusterOptions::default(), 1).await;
+    for key in ["first", "unreadable", "third"] {
+        scene.send(key).await;
+    }
+    let handled = Handled::default();
+    let _consumer = scene.consumer(GROUP).orderly(handled.unless(|body| body == "unreadable")).start().await.unwrap();
+    skip_the_blocking_message(&scene, 1, "unreadable").await;
+    handled.until_it_has("third").await;
+    scene.no_attention("stuck").await;
+    assert_eq!([handled.times("first"), handled.times("unreadable")], [1, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_skip_is_refused_where_the_broker_leaves_resets_to_the_consumers() {
+    let (scene, _cluster) = Scene::start(ClusterOptions::default(), 1).await;
+    scene.post("/api/groups", json!({"name": GROUP})).await;
+    scene.post("/api/groups/packers/reset", json!({"topic": TOPIC, "to": "start", "confirm": GROUP})).await;
+    scene.send("unreadable").await;
+    scene.until("/api/groups/packers", |group| group["lag"] == 1).await;
+    let setting = json!({"key": "useServerSideResetOffset", "value": "false", "confirm": "broker-a"});
+    scene.post("/api/brokers/broker-a/settings", setting).await;
+    let skip = json!({"topic": TOPIC, "broker": "broker-a", "queue": 0, "offset": 0, "confirm": GROUP});
+    let answer = scene.request(Method::POST, "/api/groups/packers/skip").json(&skip).send().await.unwrap();
+    let problem = answer.text().await.unwrap();
+    assert!(problem.contains("needs useServerSideResetOffset=true"), "{problem}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_is_not_closed_for_a_letter_of_another_topic_with_the_same_id() {
+    let (scene, cluster) = Scene::start(ClusterOptions::default(), 1).await;
+    scene.post("/api/groups", json!({"name": GROUP})).await;
+    let topics = ["%DLQ%packers", "%RETRY%packers"];
+    create_topics(&cluster.name_servers(), &topics, 1).await.unwrap();
+    for topic in topics {
+        scene.until_routed(topic).await;
+    }
+    for original in ["orders", "refunds", "returns"] {
+        let letter = Message::new("%DLQ%packers", original).key(original).property(property::RETRY_TOPIC, original);
+        scene.producer.send(letter.property(property::UNIQ_KEY, "FORWARDED")).await.unwrap();
+    }
+    scene.until("/api/messages?topic=%25DLQ%25packers&key=returns", |page| !rows(page).is_empty()).await;
+    scene.post("/api/dead-letters/packers/resend", json!({"keys": ["refunds"]})).await;
+    let is_told = |page: &Value| column(rows(page), "/state") == ["waiting", "resent", "waiting"];
+    scene.until("/api/dead-letters/packers?all=true", is_told).await;
+    let outcome = scene.post("/api/dead-letters/packers/resend", json!({"all": true, "confirm": GROUP})).await;
+    assert_eq!(outcome["resent"], 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn poisoned_messages_leave_the_overview_when_they_are_resent_or_dismissed() {
+    let (scene, _cluster) = Scene::start(ClusterOptions::fast(), 1).await;
+    let handled = Handled::default();
+    let is_mended = Arc::new(AtomicBool::new(false));
+    let mended = is_mended.clone();
+    let handler = handled.unless(move |body| body == "hopeless" || !mended.load(Ordering::SeqCst));
+    let consumer = scene.consumer(GROUP).concurrent(handler).options(|options| options.max_reconsume_times = Some(0));
+    let _consumer = consumer.start().await.unwrap();
+    let open =
+        async |count: u64| scene.until("/api/dead-letters", |groups| groups["rows"][0]["waiting"] == count).await;
+    for (count, key) in (1..).zip(["one", "two", "three", "hopeless"]) {
+        scene.send(key).await;
+        open(count).await;
+    }
+    let item = scene.attention("deadLetters").await;
+    assert_eq!((&item["group"], &item["count"]), (&json!(GROUP), &json!(4)));
+    scene.until_routed("%DLQ%packers").await;
+    scene.until_routed("%RETRY%packers").await;
+    let letters = scene.all_rows("/api/dead-letters/packers?limit=3", |page| page).await;
+    assert_eq!(column(&letters, "/message/preview"), ["one", "two", "three", "hopeless"]);
+    assert_eq!((text(&letters[0]["error"]), text(&letters[0]["originalTopic"])), ("cannot read one", TOPIC));
+
+    is_mended.store(true, Ordering::SeqCst);
+    let resend = async |keys: Value| scene.post("/api/dead-letters/packers/resend", json!({"keys": keys})).await;
+    let states = async |expected: &[&str]| {
+        scene.until("/api/dead-letters/packers?all=true", |page| column(rows(page), "/state") == expected).await
+    };
+    scene.until("/api/messages?topic=%25DLQ%25packers&key=hopeless", |page| !rows(page).is_empty()).await;
+    let outcome = resend(json!([letters[1]["message"]["id"], "unknown"])).await;
+    assert_eq!((&outcome["resent"], &outcome["failed"][0]["key"]), (&json!(1), &json!("unknown")));
+    states(&["waiting", "resent", "waiting", "waiting"]).await;
+    resend(json!(["one"])).await;
+    states(&["closed", "closed", "waiting", "waiting"]).await;
+    open(2).await;
+
+    assert_eq!(scene.refused("/api/dead-letters/packers/resend", json!({"all": true})).await, "not_confirmed");
+    let outcome = scene.post("/api/dead-letters/packers/resend", json!({"all": true, "confirm": GROUP})).await;
+    assert_eq!((&outcome["resent"], &outcome["more"]), (&json!(2), &json!(false)));
+    // The message that fails again is a new letter.
+    states(&["closed", "closed", "closed", "closed", "waiting"]).await;
+    scene.post("/api/dead-letters/packers/dismiss", json!({"confirm": GROUP})).await;
+    scene.no_attention("deadLetters").await;
+    for body in ["one", "two", "three"] {
+        handled.until_it_has(body).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parked_transactions_are_resolved_or_resumed_with_their_id_and_audited() {
+    let configuration = "transactionTimeOut=100\ntransactionCheckInterval=200\ntransactionCheckMax=2".to_owned();
+    let (scene, cluster) = Scene::start(ClusterOptions { configuration, ..ClusterOptions::default() }, 1).await;
+    let knows = Arc::new(AtomicBool::new(false));
+    let known = knows.clone();
+    let checker = move |_: CheckedHalf| {
+        std::future::ready(if known.load(Ordering::SeqCst) { Verdict::Commit } else { Verdict::Unknown })
+    };
+    let producer = Producer::builder(cluster.name_servers()).group("payments").send_timeout(PATIENCE).checker(checker);
+    let producer = producer.build().await.unwrap();
+    for key in ["by-hand", "asked-again"] {
+        producer.send_half(Message::new(TOPIC, key).key(key)).await.unwrap();
+    }
+    let parked = scene.until("/api/transactions?state=parked", |page| rows(&page["halves"]).len() == 2).await;
+    assert_eq!(scene.attention("parked").await["count"], 2);
+    let half = |key: &str| rows(&parked["halves"]).iter().find(|half| half["keys"] == key).unwrap();
+    let path = |key: &str, verb: &str| format!("/api/transactions/broker-a/{}{verb}", text(&half(key)["number"]));
+    assert_eq!(half("by-hand")["maxChecks"], 2);
+    let history = scene.get(&path("by-hand", "")).await;
+    assert!(column(rows(&history["history"]), "/what").iter().any(|what| what.starts_with("parked")), "{history:#}");
+
+    let resolve = |confirm: &Value| json!({"verdict": "commit", "confirm": confirm, "by": "alice"});
+    let other_id = &half("asked-again")["transactionId"];
+    assert_eq!(scene.refused(&path("by-hand", "/resolve"), resolve(other_id)).await, "not_confirmed");
+    scene.post(&path("by-hand", "/resolve"), resolve(&half("by-hand")["transactionId"])).await;
+    let left = scene.get("/api/transactions?state=parked").await;
+    assert_eq!(column(rows(&left["halves"]), "/keys"), ["asked-again"]);
+    knows.store(true, Ordering::SeqCst);
+    // A producer that stalls before its answer must not be parked once more.
+    let more_checks = json!({"key": "transactionCheckMax", "value": "10000", "confirm": "broker-a"});
+    scene.post("/api/brokers/broker-a/settings", more_checks).await;
+    scene.post(&path("asked-again", "/resume"), json!({"confirm": other_id})).await;
+    scene
+        .until("/api/messages?topic=orders", |page| column(rows(page), "/preview") == ["asked-again", "by-hand"])
+        .await;
+    scene.no_attention("parked").await;
+
+    let audit = scene.get("/api/audit").await;
+    let outcomes: Vec<&Value> = rows(&audit).iter().step_by(2).collect();
+    let told = |line: &Value| {
+        [text(&line["action"]), text(&line["by"]), text(&line["outcome"])]
+            .map(|it| it.split(' ').next().unwrap().to_owned())
+    };
+    let expected =
+        [["resume", "console", "transaction"], ["resolve", "alice", "transaction"], ["resolve", "alice", "refused:"]];
+    assert_eq!(outcomes.into_iter().map(told).collect::<Vec<_>>(), expected, "{audit:#}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_takes_messages_again_once_old_files_are_removed() {
+    const FILE_BYTES: u64 = 256 << 10;
+    let disk = Arc::new(CrashBackend::new());
+    let configuration = format!(
+        "mappedFileSizeCommitLog={FILE_BYTES}\nminFreeDiskBytes={FILE_BYTES}\ncleanFileForciblyEnable=false\nmessageIndexEnable=false"
+    );
+    let options = ClusterOptions { configuration, backend: Some(disk.clone()), ..ClusterOptions::default() };
+    let (scene, _cluster) = Scene::start(options, 1).await;
+    let send = async || {
+        let body: Vec<u8> = (0..3000_u32).map(|number| number as u8).collect();
+        scene.producer.send(Message::new(TOPIC, body)).await
+    };
+    send().await.unwrap();
+    scene.no_attention("diskFull").await;
+    disk.set_capacity(disk.usage().unwrap().used_bytes + 6 * FILE_BYTES);
+    let mut sent = 0;
+    while send().await.is_ok() {
+        sent += 1;
+        assert!(sent < 1000, "six files hold no 3 MB");
+    }
+    assert_eq!(scene.attention("diskFull").await["broker"], "broker-a");
+    let before = scene.until("/api/brokers/broker-a", |broker| broker["files"].as_u64() > Some(3)).await;
+    assert_eq!(
+        (&before["retentionHours"], &before["replicas"]["rows"][0]["store"]["isFull"]),
+        (&json!(72), &json!(true))
+    );
+
+    let setting = |value, confirm| json!({"key": "fileReservedTime", "value": value, "confirm": confirm});
+    assert_eq!(scene.refused("/api/brokers/broker-a/settings", setting("0", "")).await, "not_confirmed");
+    assert_eq!(scene.refused("/api/brokers/broker-a/settings", setting("soon", "broker-a")).await, "refused");
+    scene.post("/api/brokers/broker-a/settings", setting("0", "broker-a")).await;
+    scene.post("/api/brokers/broker-a/clean", json!({"what": "log", "confirm": "broker-a"})).await;
+    scene.no_attention("diskFull").await;
+    until("a send succeeds", async || send().await.is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_without_consumers_is_reported_only_once_its_lag_is_old() {
+    let (scene, _cluster) = Scene::start(ClusterOptions::default(), 1).await;
+    scene.post("/api/groups", json!({"name": GROUP})).await;
+    scene.post("/api/groups/packers/reset", json!({"topic": TOPIC, "to": "start", "confirm": GROUP})).await;
+    scene.send("waits").await;
+    assert_eq!(scene.attention("noConsumer").await["count"], 1);
+    let patient = scene.until("/api/overview?patience=86400", |all| all["lag"] == 1).await;
+    assert!(!column(patient["attention"].as_array().unwrap(), "/kind").contains(&"noConsumer"), "{patient:#}");
+    let plan = scene.get("/api/groups/packers/reset?topic=orders&to=end").await;
+    assert_eq!((&plan["skipped"], &plan["inbox"]["state"]), (&json!(1), &json!("notNeeded")));
+    scene.post("/api/groups/packers/reset", json!({"topic": TOPIC, "to": "end", "confirm": GROUP})).await;
+    scene.no_attention("noConsumer").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_overview_says_that_the_broker_is_gone() {
+    let (scene, mut cluster) = Scene::start(ClusterOptions::default(), 1).await;
+    scene.no_attention("brokerDown").await;
+    cluster.stop_broker().await.unwrap();
+    assert_eq!(scene.attention("brokerDown").await["severity"], "critical");
+}

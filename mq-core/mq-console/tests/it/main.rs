@@ -1,0 +1,11 @@
+//! The console's API over HTTP, against a real name server and broker.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails here")]
+
+mod access;
+mod apache;
+mod bad_day;
+mod document;
+mod lists;
+mod messages;
+mod scene;

@@ -1,0 +1,97 @@
+// The frame of the console, and which address shows which page.
+import { Brand, Frame, Main, Navigation, PreferenceButtons, useText } from "@checkback/ui";
+import { Alert } from "antd";
+import { Redirect, Route, Switch } from "wouter";
+import { useSession } from "./api/client";
+import { PROBLEMS } from "./api/problems";
+import { Broker } from "./pages/brokers/Broker";
+import { Brokers } from "./pages/brokers/Brokers";
+import { Group } from "./pages/groups/Group";
+import { Groups } from "./pages/groups/Groups";
+import { DeadLetterGroups, DeadLetters } from "./pages/messages/DeadLetters";
+import { Explain } from "./pages/messages/Explain";
+import { Message } from "./pages/messages/Message";
+import { Messages } from "./pages/messages/Messages";
+import { Traces } from "./pages/messages/Traces";
+import { Overview } from "./pages/overview/Overview";
+import { Timers } from "./pages/Timers";
+import { Topic } from "./pages/topics/Topic";
+import { Topics } from "./pages/topics/Topics";
+import { Transaction } from "./pages/transactions/Transaction";
+import { Transactions } from "./pages/transactions/Transactions";
+import { SECTIONS } from "./sections";
+import { Outcome } from "./ui/Outcome";
+
+export function App() {
+  const t = useText();
+  return (
+    <Frame problems={PROBLEMS}>
+      <header className="side">
+        <Brand />
+        <Navigation label={t("Main", "主导航")} links={SECTIONS} />
+        <Cluster />
+        <PreferenceButtons />
+      </header>
+      <Main>
+        <ReadOnly />
+        <Outcome />
+        <Switch>
+          <Route path="/" component={Overview} />
+          <Route path="/brokers" component={Brokers} />
+          <Route path="/brokers/:name">{({ name }) => <Broker key={name} name={name} />}</Route>
+          <Route path="/topics" component={Topics} />
+          <Route path="/topics/:topic">{({ topic }) => <Topic key={topic} topic={topic} />}</Route>
+          <Route path="/groups" component={Groups} />
+          <Route path="/groups/:group">{({ group }) => <Group key={group} group={group} />}</Route>
+          <Route path="/messages" component={Messages} />
+          <Route path="/messages/:id">{({ id }) => <Message key={id} offsetId={id} />}</Route>
+          <Route path="/dead-letters" component={DeadLetterGroups} />
+          <Route path="/dead-letters/:group">{({ group }) => <DeadLetters key={group} group={group} />}</Route>
+          <Route path="/traces" component={Traces} />
+          <Route path="/explain" component={Explain} />
+          <Route path="/transactions" component={Transactions} />
+          <Route path="/transactions/:broker/:number">
+            {({ broker, number }) => <Transaction key={`${broker}/${number}`} broker={broker} number={number} />}
+          </Route>
+          <Route path="/timers" component={Timers} />
+          <Redirect to="/" replace />
+        </Switch>
+      </Main>
+    </Frame>
+  );
+}
+
+/** Says which cluster this is, so that an operator with two tabs changes the right one. */
+function Cluster() {
+  const t = useText();
+  const session = useSession();
+  return (
+    <p className="cluster muted">
+      {session && (
+        <>
+          {session.checkback === false ? "Apache RocketMQ" : t("Name servers", "NameServer")}
+          <code>{session.nameServers.replaceAll(";", "; ")}</code>
+          {t("Console", "控制台")} {session.version}
+        </>
+      )}
+    </p>
+  );
+}
+
+function ReadOnly() {
+  const t = useText();
+  if (useSession()?.mayChange !== false) return null;
+  return (
+    <Alert
+      className="read-only"
+      role="note"
+      showIcon
+      type="info"
+      title={t("This console only reads.", "此控制台为只读。")}
+      description={t(
+        "The broker has no users yet, so the console accepts changes only from its own machine, and none with --read-only. To change something, open it there or through an SSH tunnel.",
+        "Broker 尚无用户体系，因此控制台只接受来自本机的修改；以 --read-only 启动时不接受任何修改。如需修改，请在本机或通过 SSH 隧道打开。",
+      )}
+    />
+  );
+}

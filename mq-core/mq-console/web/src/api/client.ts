@@ -1,0 +1,51 @@
+// The typed client of the console's server, and the hooks that keep its answers fresh.
+import { body, type Live, Problem, type Reply, useLive, usePaging } from "@checkback/ui";
+import createClient from "openapi-fetch";
+import type { components, paths } from "./generated/console";
+
+export type Api = components["schemas"];
+
+/** Each question costs the brokers some work, so pages ask less often than the shop's. */
+const POLL_MS = 2_000;
+/** For a question that is too expensive to repeat, or whose answer does not change. */
+export const ONCE = 0;
+
+export const api = createClient<paths>();
+api.use({
+  async onResponse({ response }) {
+    if (!response.ok) throw await Problem.read(response);
+  },
+});
+
+/** Asks again and again. `key` has everything that the request depends on. With `null` nothing is asked. */
+export function useAnswer<T extends object>(key: unknown[] | null, ask: () => Reply<T>, everyMs = POLL_MS): Live<T> {
+  const fetcher = async () => {
+    const data = await body(ask());
+    return { data, command: "command" in data ? String(data.command) : undefined };
+  };
+  return useLive(key, fetcher, everyMs);
+}
+
+export interface Table<Row> {
+  rows: Row[];
+  command: string;
+}
+
+export interface Page<Row> extends Table<Row> {
+  next?: string | null;
+  total?: number | null;
+}
+
+export type Paged<T> = Live<T> & { paging: ReturnType<typeof usePaging> };
+
+/** Asks for one page of a list. Another `key` begins at its first page. */
+export function usePage<T extends object>(
+  key: unknown[],
+  ask: (from?: string) => Reply<T>,
+  everyMs?: number,
+): Paged<T> {
+  const paging = usePaging(JSON.stringify(key));
+  return { ...useAnswer([...key, paging.cursor], () => ask(paging.cursor), everyMs), paging };
+}
+
+export const useSession = () => useAnswer(["session"], () => api.GET("/api/session"), 30_000).data;

@@ -1,0 +1,55 @@
+// The clients of a group, with the figures that each one reports of itself.
+import { duration, Pill, useText } from "@checkback/ui";
+import type { ReactNode } from "react";
+import type { Api, Table } from "../../api/client";
+import { Alarming, count } from "../../ui/format";
+import { Facts, TablePanel } from "../../ui/tables";
+
+type Member = Api["Member"];
+
+export function Members({ of }: { of: Table<Member> }) {
+  const t = useText();
+  const reported = (member: Member, figure: ReactNode) => (member.answers ? figure : count(null));
+  return (
+    <TablePanel
+      title={t("Members", "成员")}
+      of={of}
+      id={({ client }) => client}
+      empty={t("No consumer is online.", "没有在线的消费者。")}
+      columns={[
+        [t("Client", "客户端"), (member) => <Client of={member} />],
+        [t("Queues", "队列数"), ({ queues }) => count(queues), "right"],
+        [t("Lag", "堆积"), ({ lag }) => <Alarming value={lag} tone="warn" />, "right"],
+        [t("Handled per second", "每秒成功"), (member) => reported(member, count(member.handledPerSecond)), "right"],
+        [
+          t("Failed in an hour", "一小时内失败"),
+          (member) => reported(member, <Alarming value={member.failedInAnHour} />),
+          "right",
+        ],
+        [t("Handler's time", "处理耗时"), (member) => reported(member, duration(member.handleMs)), "right"],
+      ]}
+    />
+  );
+}
+
+function Client({ of }: { of: Member }) {
+  const t = useText();
+  const subscriptions = of.subscriptions.map(({ topic, expression }) => `${topic} (${expression})`);
+  return (
+    <details>
+      <summary>
+        <code>{of.client}</code> {!of.answers && <Pill tone="warn">{t("No answer", "无响应")}</Pill>}
+      </summary>
+      <Facts
+        of={[
+          [t("Address", "地址"), of.address],
+          [t("Language and version", "语言与版本"), `${of.language} ${of.version}`],
+          [t("Way of consuming", "消费方式"), `${of.consumeType}, ${of.model}`],
+          [t("Subscriptions", "订阅"), subscriptions.join(", ")],
+          [t("Messages in memory", "缓存的消息"), count(of.inHand)],
+          ...Object.entries(of.properties),
+        ]}
+      />
+    </details>
+  );
+}

@@ -1,0 +1,112 @@
+// Moves a group's offsets in a topic. The dialog shows the dry run first, and only then takes the confirmation.
+import { body, Command, Figures, Loaded, Rows, type Text, useText } from "@checkback/ui";
+import { Alert } from "antd";
+import type { ReactNode } from "react";
+import { type Api, api, ONCE, useAnswer } from "../../api/client";
+import { Change } from "../../ui/Change";
+import { Choice, Field } from "../../ui/fields";
+import { Alarming, count, localTime } from "../../ui/format";
+
+type Plan = Api["ResetPlan"];
+
+const HOUR_MS = 3_600_000;
+
+const target = ({ to, time }: { to: string; time: string }) => (to === "time" ? String(Date.parse(time)) : to);
+
+export function Reset({ group, topics, size }: { group: string; topics: string[]; size?: "small" }) {
+  const t = useText();
+  return (
+    <Change
+      danger
+      size={size}
+      disabled={topics.length === 0}
+      label={t("Reset offsets", "重置位点")}
+      title={t(`Reset the offsets of ${group}`, `重置 ${group} 的位点`)}
+      initial={{ topic: topics[0] ?? "", to: "time", time: localTime(Date.now() - HOUR_MS) }}
+      confirm={group}
+      act={(values, confirm) =>
+        body(
+          api.POST("/api/groups/{group}/reset", {
+            params: { path: { group } },
+            body: { topic: values.topic, to: target(values), confirm },
+          }),
+        )
+      }
+      preview={(values, finish) =>
+        (values.to !== "time" || values.time) && (
+          <DryRun group={group} topic={values.topic} to={target(values)} finish={finish} />
+        )
+      }
+    >
+      {({ to }, bind) => (
+        <div className="fields">
+          <Choice label={t("Topic", "主题")} options={topics.map((topic) => [topic, topic])} {...bind("topic")} />
+          <Choice
+            label={t("Go on from", "重置到")}
+            {...bind("to")}
+            options={[
+              ["time", t("a time", "指定时间")],
+              ["start", t("the oldest message", "最早的消息")],
+              ["end", t("the end", "末尾（跳过堆积）")],
+            ]}
+          />
+          {to === "time" && (
+            <Field label={t("Time", "时间")} type="datetime-local" step={1} required {...bind("time")} />
+          )}
+        </div>
+      )}
+    </Change>
+  );
+}
+
+function DryRun({ group, finish, ...query }: { group: string; topic: string; to: string; finish: ReactNode }) {
+  const t = useText();
+  const ask = () => api.GET("/api/groups/{group}/reset", { params: { path: { group }, query } });
+  return (
+    <Loaded of={useAnswer(["dry run", group, query], ask, ONCE)}>
+      {(plan) => (
+        <>
+          <h3>{t("Dry run: nothing has changed yet", "预演：尚未做任何修改")}</h3>
+          <Figures
+            of={[
+              [t("Delivered again", "将重新投递"), count(plan.again)],
+              [t("Never delivered", "将被跳过"), <Alarming key="skipped" value={plan.skipped} />],
+            ]}
+          />
+          {plan.inbox.state !== "notNeeded" && (
+            <Alert role="note" showIcon type="info" title={t(...aboutInbox(plan.inbox))} />
+          )}
+          <Rows
+            rows={plan.moves.rows}
+            id={({ broker, queue }) => `${broker}/${queue}`}
+            columns={[
+              [t("Broker", "Broker"), ({ broker }) => broker],
+              [t("Queue", "队列"), ({ queue }) => queue, "right"],
+              [t("Offset now", "当前位点"), ({ from }) => count(from), "right"],
+              [t("Offset then", "重置后位点"), ({ to }) => count(to), "right"],
+            ]}
+          />
+          <Command text={plan.moves.command} />
+          {finish}
+        </>
+      )}
+    </Loaded>
+  );
+}
+
+function aboutInbox({ state, answered, skips }: Plan["inbox"]): Text {
+  if (state === "asked")
+    return [
+      `The group's inbox will skip ${skips} of the ${answered} messages that it was asked about. A skipped message has no second effect.`,
+      `在抽查的 ${answered} 条消息中，消费组的收件箱将跳过 ${skips} 条。被跳过的消息不会再次生效。`,
+    ];
+  if (state === "noConsumer")
+    return [
+      "No consumer is online, so its inbox cannot be asked. An inbox skips each message that it has handled before.",
+      "没有在线的消费者，无法查询收件箱。收件箱会跳过已处理过的消息。",
+    ];
+  return [
+    "The consumers report no inbox. They may handle each of these messages a second time.",
+    "消费者未报告收件箱，这些消息可能会被再次处理。",
+  ];
+}

@@ -1,0 +1,128 @@
+// The dialogs that add, change and delete a group, and that take it past one message.
+import { body, Loaded, useText } from "@checkback/ui";
+import { type Api, api, ONCE, useAnswer } from "../../api/client";
+import { Change } from "../../ui/Change";
+import { Field } from "../../ui/fields";
+import { Time, text } from "../../ui/format";
+import { Facts } from "../../ui/tables";
+
+export function PutGroup({ existing }: { existing?: Api["GroupDetails"] }) {
+  const t = useText();
+  const label = existing ? t("Change", "修改") : t("Add a group", "新建消费组");
+  return (
+    <Change
+      type={existing ? "default" : "primary"}
+      label={label}
+      title={existing ? t(`Change ${existing.name}`, `修改 ${existing.name}`) : label}
+      initial={{ name: existing?.name ?? "", retries: String(existing?.retries ?? 16) }}
+      act={({ name, retries }) => body(api.POST("/api/groups", { body: { name, retries: Number(retries) } }))}
+    >
+      {(_, bind) => (
+        <>
+          {!existing && <Field label={t("Name", "名称")} required {...bind("name")} />}
+          <Field
+            label={t("Retries before a message becomes a dead letter", "消息成为死信前的重试次数")}
+            type="number"
+            min={0}
+            required
+            {...bind("retries")}
+          />
+        </>
+      )}
+    </Change>
+  );
+}
+
+export function DeleteGroup({ group }: { group: string }) {
+  const t = useText();
+  return (
+    <Change
+      danger
+      label={t("Delete", "删除")}
+      title={t(`Delete ${group}`, `删除 ${group}`)}
+      initial={{}}
+      confirm={group}
+      leadsTo="/groups"
+      act={(_, confirm) =>
+        body(api.POST("/api/groups/{group}/delete", { params: { path: { group } }, body: { confirm } }))
+      }
+    >
+      {() => (
+        <p>
+          {t(
+            "Every broker forgets the group and its offsets. This cannot be undone.",
+            "所有 Broker 都将删除该消费组及其位点，且无法撤销。",
+          )}
+        </p>
+      )}
+    </Change>
+  );
+}
+
+interface Place {
+  topic: string;
+  broker: string;
+  queue: number;
+  offset: number;
+}
+
+/** Takes the group past the oldest message of a queue, on which its consumer is stuck. */
+export function Skip({ group, of: { topic, broker, queue, committed } }: { group: string; of: Api["GroupQueue"] }) {
+  const t = useText();
+  return (
+    <Change
+      danger
+      size="small"
+      label={t("Skip one message", "跳过一条消息")}
+      title={t(`Let ${group} skip one message`, `让 ${group} 跳过一条消息`)}
+      initial={{ topic, broker, queue, offset: committed }}
+      confirm={group}
+      act={(place, confirm) =>
+        body(api.POST("/api/groups/{group}/skip", { params: { path: { group } }, body: { ...place, confirm } }))
+      }
+    >
+      {(place) => (
+        <>
+          <p>
+            {t(
+              "This is the oldest message that the group has not finished. If a consumer is stuck on it, the group goes on with the next one. The message stays in its topic, and its page can send it to the group again.",
+              "这是该消费组尚未处理完的最早一条消息。如果消费者卡在这条消息上，跳过后将继续处理下一条。消息仍保留在主题中，可在消息详情页重新投递。",
+            )}
+          </p>
+          <Blocking at={place} />
+        </>
+      )}
+    </Change>
+  );
+}
+
+function Blocking({ at }: { at: Place }) {
+  const t = useText();
+  const live = useAnswer(
+    ["blocking", at],
+    () => api.GET("/api/messages", { params: { query: { ...at, limit: 1 } } }),
+    ONCE,
+  );
+  return (
+    <Loaded of={live}>
+      {({ rows: [message] }) => (
+        <>
+          <Facts
+            of={[
+              [
+                t("Place", "位置"),
+                t(
+                  `${at.topic}, queue ${at.queue}, offset ${at.offset}`,
+                  `${at.topic}，队列 ${at.queue}，位点 ${at.offset}`,
+                ),
+              ],
+              [t("Keys", "Key"), text(message?.keys)],
+              [t("Stored", "存储时间"), <Time key="stored" at={message?.storedAt} />],
+            ]}
+          />
+          <pre>{text(message?.preview)}</pre>
+        </>
+      )}
+    </Loaded>
+  );
+}

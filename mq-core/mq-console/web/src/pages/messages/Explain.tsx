@@ -1,0 +1,72 @@
+// What became of the messages with a key, as `mq explain` tells it, and buttons for the steps that are missing.
+import { Lanes, LivePanel, Page, useText, Verdict } from "@checkback/ui";
+import { Link } from "wouter";
+import { type Api, api, useAnswer } from "../../api/client";
+import { BesideApache } from "../../ui/Apache";
+import { address, useQuery } from "../../ui/address";
+import { QuickChange } from "../../ui/Change";
+import { Field, Search, TopicField, useValues } from "../../ui/fields";
+import { CheckNow } from "../transactions/changes";
+import { useResend } from "./resend";
+
+export function Explain() {
+  const t = useText();
+  const { key = "", topic } = useQuery().query;
+  const query = { key, topic };
+  const live = useAnswer(key ? ["explain", query] : null, () => api.GET("/api/explain", { params: { query } }), 5_000);
+  const missing = live.data?.explanation.missing.length;
+  return (
+    <Page
+      title={t("Explain a key", "消息诊断")}
+      lead={t(
+        "The brokers and the consumers tell what became of each message with a key, and why a step is missing.",
+        "Broker 和消费者会说明带有该 Key 的每条消息去了哪里，以及某一步为何缺失。",
+      )}
+    >
+      <BesideApache>
+        {t(
+          "Apache's broker does not report checks and verdicts, so the timeline lacks them.",
+          "Apache Broker 不报告回查和事务结果，因此时间线中没有这些步骤。",
+        )}
+      </BesideApache>
+      <Form key={JSON.stringify(query)} wanted={key} topic={topic ?? ""} />
+      {key && (
+        <LivePanel title={t("Timeline", "时间线")} of={live} extra={<Verdict missing={missing} />}>
+          {({ explanation }) => (
+            <Lanes of={explanation} isOpen={() => true} mend={(remedy) => <Mend remedy={remedy} />} />
+          )}
+        </LivePanel>
+      )}
+    </Page>
+  );
+}
+
+function Form(initial: { wanted: string; topic: string }) {
+  const t = useText();
+  const [{ wanted, topic }, bind] = useValues(initial);
+  return (
+    <Search values={{ key: wanted, topic }} label={t("Explain", "诊断")}>
+      <Field label={t("Key, such as an order's number", "Key，例如订单号")} required {...bind("wanted")} />
+      <TopicField label={t("Topic (optional)", "主题（可选）")} {...bind("topic")} />
+    </Search>
+  );
+}
+
+function Mend({ remedy }: { remedy: Api["Remedy"] }) {
+  const t = useText();
+  const resend = useResend();
+  switch (remedy.action) {
+    case "startConsumer":
+      return <Link href={address(["groups", remedy.group])}>{t("Open the group", "查看消费组")}</Link>;
+    case "resend":
+      return (
+        <QuickChange
+          type="primary"
+          label={t("Send it again", "重新投递")}
+          act={() => resend(remedy.group, { keys: [remedy.key] })}
+        />
+      );
+    case "check":
+      return <CheckNow broker={remedy.broker} number={String(remedy.half)} />;
+  }
+}

@@ -1,0 +1,143 @@
+// Says each trouble in a sentence, and leads to the page that mends it.
+import { Pill, type Text, useText } from "@checkback/ui";
+import { Link } from "wouter";
+import type { Api } from "../../api/client";
+import { address } from "../../ui/address";
+import { age, bytes, count, English } from "../../ui/format";
+
+type Attention = Api["Attention"];
+
+interface Telling {
+  label: Text;
+  sentence: Text;
+  link: [address: string, name: Text];
+}
+
+function tell(item: Attention, now: number): Telling {
+  const broker = item.broker ?? "";
+  const group = item.group ?? "";
+  const n = count(item.count);
+  const some = (noun: string) => `${n} ${noun}${item.count === 1 ? "" : "s"}`;
+  const waited = age(item.since, now);
+  const toBroker: Telling["link"] = [
+    address(broker ? ["brokers", broker] : ["brokers"]),
+    ["Open the broker", "查看 Broker"],
+  ];
+  const toGroup: Telling["link"] = [address(["groups", group]), ["Open the group", "查看消费组"]];
+  const toHalves = (state: string): Telling["link"] => [
+    address(["transactions"], { broker, state }),
+    ["Open the transactions", "查看事务"],
+  ];
+  const all: Record<Attention["kind"], [Text, Text, Telling["link"]]> = {
+    brokerDown: [
+      ["Broker down", "Broker 宕机"],
+      broker
+        ? [`A node of ${broker} does not answer.`, `${broker} 的一个节点没有响应。`]
+        : ["No broker is there.", "没有可用的 Broker。"],
+      ["/brokers", ["Open the brokers", "查看 Broker"]],
+    ],
+    noMaster: [
+      ["No master", "没有主节点"],
+      [`${broker} has no master, so it takes no messages.`, `${broker} 没有主节点，无法接收消息。`],
+      toBroker,
+    ],
+    diskFull: [
+      ["Disk full", "磁盘已满"],
+      [
+        `${broker} has no room for another file. Its disk is ${n} % full.`,
+        `${broker} 已没有空间创建新文件，磁盘已用 ${n}%。`,
+      ],
+      toBroker,
+    ],
+    diskFilling: [
+      ["Disk filling", "磁盘将满"],
+      [`The disk of ${broker} is ${n} % full.`, `${broker} 的磁盘已用 ${n}%。`],
+      toBroker,
+    ],
+    replicaBehind: [
+      ["Replica behind", "副本落后"],
+      item.count
+        ? [`A replica of ${broker} lacks ${bytes(item.count)}.`, `${broker} 的一个副本落后 ${bytes(item.count)}。`]
+        : [`A replica of ${broker} is not in sync.`, `${broker} 的一个副本未同步。`],
+      toBroker,
+    ],
+    brokerWarning: [
+      ["Warning", "警告"],
+      broker
+        ? [`${broker} reports a problem:`, `${broker} 报告了问题：`]
+        : ["This list may be incomplete:", "此列表可能不完整："],
+      toBroker,
+    ],
+    timersLate: [
+      ["Timers late", "定时延误"],
+      [`${broker} delivers its timers ${n} s late.`, `${broker} 的定时消息延误 ${n} 秒。`],
+      [address(["timers"], { broker }), ["Open the timers", "查看定时消息"]],
+    ],
+    parked: [
+      ["Parked", "事务挂起"],
+      [
+        `${broker} has stopped checking back, and has parked ${some("half message")}.`,
+        `${broker} 已停止回查，${n} 条半消息等待人工处理。`,
+      ],
+      toHalves("parked"),
+    ],
+    pendingLong: [
+      ["No verdict", "事务未决"],
+      [`A half message of ${group} has had no verdict for ${waited}.`, `${group} 的一条半消息已 ${waited} 没有结果。`],
+      toHalves("pending"),
+    ],
+    deadLetters: [
+      ["Dead letters", "死信"],
+      [`Group ${group} has given up ${some("message")}.`, `${group} 有 ${n} 条死信等待处理。`],
+      [address(["dead-letters", group]), ["Open the dead letters", "查看死信"]],
+    ],
+    stuck: [
+      ["Lag", "消费堆积"],
+      [
+        `Group ${group} is online, but its oldest message has waited ${waited}. Its lag is ${n}.`,
+        `${group} 在线，但最早的消息已等待 ${waited}，堆积 ${n} 条。`,
+      ],
+      toGroup,
+    ],
+    noConsumer: [
+      ["No consumer", "无消费者"],
+      [
+        `Group ${group} has no consumer online. Its lag is ${n}, and its oldest message has waited ${waited}.`,
+        `${group} 没有在线的消费者，堆积 ${n} 条，已等待 ${waited}。`,
+      ],
+      toGroup,
+    ],
+  };
+  const [label, sentence, link] = all[item.kind];
+  return { label, sentence, link };
+}
+
+export function AttentionList({ items, more, now }: { items: Attention[]; more: number; now: number }) {
+  const t = useText();
+  if (items.length === 0) return <p className="calm good">{t("Nothing needs attention.", "一切正常，无需关注。")}</p>;
+  return (
+    <>
+      <ul className="attention">
+        {items.map((item) => {
+          const { label, sentence, link } = tell(item, now);
+          const tone = item.severity === "critical" ? "bad" : "warn";
+          return (
+            <li key={[item.kind, item.broker, item.group, item.detail].join()} data-tone={tone}>
+              <Pill tone={tone}>{t(...label)}</Pill>
+              <p>
+                {t(...sentence)}
+                {item.detail && (
+                  <small>
+                    <English>{item.detail}</English>
+                  </small>
+                )}
+              </p>
+              <Link href={link[0]}>{t(...link[1])}</Link>
+            </li>
+          );
+        })}
+      </ul>
+      {more > 0 && <p className="muted">{t(`${count(more)} more are not shown.`, `另有 ${count(more)} 项未显示。`)}</p>}
+    </>
+  );
+}

@@ -1,0 +1,71 @@
+// The first page: what needs attention, then the rates.
+import { LivePanel, Page, usePreference, useText } from "@checkback/ui";
+import type { ReactNode } from "react";
+import { Link } from "wouter";
+import { type Api, api, useAnswer } from "../../api/client";
+import { BesideApache } from "../../ui/Apache";
+import { Choice } from "../../ui/fields";
+import { Alarming, count } from "../../ui/format";
+import { BrokerTable } from "../brokers/Brokers";
+import { AttentionList } from "./Attention";
+import { Rates } from "./Rates";
+
+export function Overview() {
+  const t = useText();
+  const [patience, setPatience] = usePreference("patience", "30");
+  const query = { patience: Number(patience) };
+  const live = useAnswer(["overview", query], () => api.GET("/api/overview", { params: { query } }));
+  const choice = (
+    <Choice
+      label={t("Report what waits", "等待多久后报告")}
+      value={patience}
+      onChange={setPatience}
+      options={[
+        ["0", t("at once", "立即")],
+        ["30", t("after 30 s", "30 秒")],
+        ["300", t("after 5 min", "5 分钟")],
+        ["3600", t("after 1 h", "1 小时")],
+      ]}
+    />
+  );
+  return (
+    <Page title={t("Overview", "概览")}>
+      <BesideApache>
+        {t(
+          "These brokers are Apache RocketMQ's. They do not report their transactions, so this page cannot warn of parked ones.",
+          "这些 Broker 是 Apache RocketMQ，不报告事务状态，因此本页无法提示被挂起的事务。",
+        )}
+      </BesideApache>
+      <LivePanel title={t("Needs attention", "需要关注")} of={live} extra={choice}>
+        {({ attention, more, at }) => <AttentionList items={attention} more={more} now={at} />}
+      </LivePanel>
+      {live.data && (
+        <>
+          <Totals of={live.data} />
+          <Rates latest={live.data} />
+          <BrokerTable title={t("Brokers", "Broker")} of={live.data.brokers} />
+        </>
+      )}
+    </Page>
+  );
+}
+
+function Totals({ of }: { of: Api["Overview"] }) {
+  const t = useText();
+  const tile = (href: string, name: string, value: ReactNode) => (
+    <Link href={href} className="panel">
+      <span className="muted">{name}</span> <b>{value}</b>
+    </Link>
+  );
+  return (
+    <div className="tiles">
+      {tile("/topics", t("Topics", "主题"), count(of.topics))}
+      {tile("/groups", t("Groups", "消费组"), count(of.groups))}
+      {tile("/groups", t("Lag", "堆积"), count(of.lag))}
+      {tile("/dead-letters", t("Dead letters", "死信"), <Alarming value={of.deadLetters} />)}
+      {tile("/transactions", t("Pending", "未决事务"), count(of.pendingHalves))}
+      {tile("/transactions?state=parked", t("Parked", "挂起事务"), <Alarming value={of.parkedHalves} />)}
+      {tile("/timers", t("Timers", "定时消息"), count(of.timers))}
+    </div>
+  );
+}

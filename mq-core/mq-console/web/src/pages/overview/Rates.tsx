@@ -1,0 +1,75 @@
+// The rates in and out. Brokers keep no history, so the chart has what this tab has seen.
+import { Figures, Panel, useText } from "@checkback/ui";
+import type { Api } from "../../api/client";
+import { count } from "../../ui/format";
+
+type Sample = Pick<Api["Overview"], "at" | "inPerSecond" | "outPerSecond">;
+
+const SPAN_MS = 5 * 60_000;
+const LINES = [
+  ["inPerSecond", "accent"],
+  ["outPerSecond", "good"],
+] as const;
+
+let history: Sample[] = [];
+
+function remember({ at, inPerSecond, outPerSecond }: Sample) {
+  history = [...history.filter((old) => at - SPAN_MS <= old.at && old.at < at), { at, inPerSecond, outPerSecond }];
+  return history;
+}
+
+export function Rates({ latest }: { latest: Sample }) {
+  const t = useText();
+  const samples = remember(latest);
+  const peak = Math.max(...samples.flatMap((sample) => LINES.map(([rate]) => sample[rate])));
+  const top = Math.max(1, Math.ceil(peak));
+  const spanMs = Math.max(1, latest.at - (samples[0]?.at ?? 0));
+  const points = (rate: (typeof LINES)[number][0]) => {
+    const y = (sample: Sample) => 100 - (100 * sample[rate]) / top;
+    const seen = samples.map((sample) => `${100 - (100 * (latest.at - sample.at)) / spanMs},${y(sample)}`);
+    return `0,${y(samples[0] ?? latest)} ${seen.join(" ")}`;
+  };
+  const seconds = Math.round(spanMs / 1_000);
+  return (
+    <Panel title={t("Messages per second", "每秒消息数")}>
+      <div className="rates">
+        <Figures
+          of={[
+            [
+              t("In (solid)", "写入（实线）"),
+              <span key="in" className="accent">
+                {count(latest.inPerSecond)}
+              </span>,
+            ],
+            [
+              t("Out (dashed)", "消费（虚线）"),
+              <span key="out" className="good">
+                {count(latest.outPerSecond)}
+              </span>,
+            ],
+          ]}
+        />
+        <figure>
+          <span className="muted">{count(top)}</span>
+          <svg
+            role="img"
+            aria-label={t(`At most ${count(peak)} per second`, `最高每秒 ${count(peak)} 条`)}
+            viewBox="0 0 100 100"
+            preserveAspectRatio="none"
+          >
+            {LINES.map(([rate, tone]) => (
+              <g key={rate} className={tone}>
+                <polygon points={`0,100 ${points(rate)} 100,100`} />
+                <polyline points={points(rate)} />
+              </g>
+            ))}
+          </svg>
+          <figcaption className="row apart muted">
+            <span>{t(`${seconds} s ago`, `${seconds} 秒前`)}</span>
+            <span>{t("now", "现在")}</span>
+          </figcaption>
+        </figure>
+      </div>
+    </Panel>
+  );
+}

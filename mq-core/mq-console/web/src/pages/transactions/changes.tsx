@@ -1,0 +1,88 @@
+// What an operator can do about a half message. The broker writes an audit line before each of these.
+import { body, useText } from "@checkback/ui";
+import { Alert } from "antd";
+import { api } from "../../api/client";
+import { Change, QuickChange } from "../../ui/Change";
+import { OperatorField, useOperator } from "../../ui/Operator";
+import type { Half } from "./halves";
+
+interface Path {
+  broker: string;
+  number: string;
+}
+
+export function CheckNow(path: Path) {
+  const t = useText();
+  const by = useOperator()[0] || undefined;
+  const act = () => body(api.POST("/api/transactions/{broker}/{number}/check", { params: { path }, body: { by } }));
+  return <QuickChange type="primary" label={t("Check now", "立即回查")} act={act} />;
+}
+
+export function Resume({ path, half }: { path: Path; half: Half }) {
+  const t = useText();
+  const by = useOperator()[0] || undefined;
+  return (
+    <Change
+      type="primary"
+      label={t("Resume the checks", "恢复回查")}
+      title={t(`Resume the checks of ${half.keys || path.number}`, `恢复 ${half.keys || path.number} 的回查`)}
+      initial={{}}
+      confirm={half.transactionId}
+      act={(_, confirm) =>
+        body(api.POST("/api/transactions/{broker}/{number}/resume", { params: { path }, body: { confirm, by } }))
+      }
+    >
+      {() => (
+        <>
+          <p>
+            {t(
+              `The broker asks ${half.group} again. This is the safe way once the producer works again, because its database decides.`,
+              `Broker 将重新向 ${half.group} 回查。生产者恢复后这是安全的做法，因为结果由它的数据库决定。`,
+            )}
+          </p>
+          <OperatorField />
+        </>
+      )}
+    </Change>
+  );
+}
+
+export function Resolve({ path, half, verdict }: { path: Path; half: Half; verdict: "commit" | "rollback" }) {
+  const t = useText();
+  const by = useOperator()[0] || undefined;
+  const label = verdict === "commit" ? t("Commit", "提交") : t("Roll back", "回滚");
+  const effect =
+    verdict === "commit"
+      ? t(`The consumers of ${half.topic} get the message.`, `${half.topic} 的消费者将收到这条消息。`)
+      : t("No consumer will ever get the message.", "任何消费者都不会收到这条消息。");
+  return (
+    <Change
+      danger
+      label={label}
+      title={`${label} ${half.keys || path.number}`}
+      initial={{}}
+      confirm={half.transactionId}
+      act={(_, confirm) =>
+        body(
+          api.POST("/api/transactions/{broker}/{number}/resolve", { params: { path }, body: { verdict, confirm, by } }),
+        )
+      }
+    >
+      {() => (
+        <>
+          <Alert
+            role="note"
+            showIcon
+            type="warning"
+            title={t(
+              "Look into the producer's database first. The first verdict is final.",
+              "请先核对生产者的数据库。第一个结果即为最终结果。",
+            )}
+            description={effect}
+          />
+          <OperatorField />
+        </>
+      )}
+    </Change>
+  );
+}

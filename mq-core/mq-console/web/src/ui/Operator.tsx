@@ -1,0 +1,11 @@
+import { usePreference, useText } from "@checkback/ui";
+import { Field } from "./fields";
+
+/** The name that the audit gets with a change. The browser remembers it. */
+export const useOperator = () => usePreference("operator", "");
+
+export function OperatorField() {
+  const t = useText();
+  const [name, setName] = useOperator();
+  return <Field label={t("Your name, for the audit", "你的名字（写入审计日志）")} value={name} onChange={setName} />;
+}

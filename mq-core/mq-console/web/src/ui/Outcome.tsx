@@ -1,0 +1,49 @@
+// Says what the last change did. It stands at the top of the page, because a change often removes the row of its button.
+import { Command, useText } from "@checkback/ui";
+import { Alert } from "antd";
+import { useEffect, useSyncExternalStore } from "react";
+import { usePathname } from "wouter/use-browser-location";
+import { English } from "./format";
+
+export interface Done {
+  done: string;
+  command?: string | null;
+  /** A part of the change failed. */
+  isPartial?: boolean;
+}
+
+let last: (Done & { path: string }) | undefined;
+const changes = new EventTarget();
+
+export function announce(done?: Done) {
+  last = done && { ...done, path: location.pathname };
+  changes.dispatchEvent(new Event("change"));
+}
+
+function onChange(changed: () => void) {
+  changes.addEventListener("change", changed);
+  return () => changes.removeEventListener("change", changed);
+}
+
+export function Outcome() {
+  const t = useText();
+  const outcome = useSyncExternalStore(onChange, () => last);
+  const path = usePathname();
+  useEffect(() => {
+    if (last && last.path !== path) announce();
+  }, [path]);
+  return (
+    <div role="status" className="outcome" aria-label={t("Last change", "最近一次操作")}>
+      {outcome && (
+        <Alert
+          showIcon
+          role="none"
+          type={outcome.isPartial ? "warning" : "success"}
+          title={<English>{outcome.done}</English>}
+          description={outcome.command && <Command text={outcome.command} />}
+          closable={{ closeIcon: true, "aria-label": t("Close", "关闭"), onClose: () => announce() }}
+        />
+      )}
+    </div>
+  );
+}

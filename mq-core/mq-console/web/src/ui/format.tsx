@@ -1,0 +1,73 @@
+// How numbers, times and names look. A value that the broker does not report is a dash.
+import { duration, Pill, type Text, type Tone, useText } from "@checkback/ui";
+import { Link } from "wouter";
+import { address } from "./address";
+
+type Maybe<T> = T | null | undefined;
+
+const UNKNOWN = "–";
+const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
+const NUMBER = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+
+export const text = (value: Maybe<string>) => value || UNKNOWN;
+export const count = (value: Maybe<number>) => (value == null ? UNKNOWN : NUMBER.format(value));
+export const age = (since: Maybe<number>, now = Date.now()) => (since ? duration(Math.max(0, now - since)) : UNKNOWN);
+
+export function bytes(value: Maybe<number>) {
+  if (value == null) return UNKNOWN;
+  const power = BYTE_UNITS.findLastIndex((_, power) => Math.max(1, value) >= 1024 ** power);
+  return `${NUMBER.format(value / 1024 ** power)} ${BYTE_UNITS[power]}`;
+}
+
+/** The local time as `2026-11-21T10:01:02`, which is also what a field for a time takes. */
+export const localTime = (ms: number) =>
+  new Date(ms - new Date(ms).getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+
+export function Time({ at }: { at: Maybe<number> }) {
+  if (!at) return UNKNOWN;
+  const exact = new Date(at).toISOString();
+  return (
+    <time className="unbroken" dateTime={exact} title={exact}>
+      {localTime(at).replace("T", " ")}
+    </time>
+  );
+}
+
+/** A number that stands out unless it is 0. */
+export function Alarming({ value, tone = "bad" }: { value: Maybe<number>; tone?: Tone }) {
+  return value ? <b className={tone}>{count(value)}</b> : count(value);
+}
+
+/** Leads to the page of a broker, a topic, a group, or a group's dead letters. */
+export function Name({ of, is }: { of: "brokers" | "topics" | "groups" | "dead-letters"; is: string }) {
+  return (
+    <Link href={address([of, is])} className="name">
+      {is}
+    </Link>
+  );
+}
+
+export type Label = [Tone, Text];
+
+export function State({ is: [tone, name] }: { is: Label }) {
+  const t = useText();
+  return <Pill tone={tone}>{t(...name)}</Pill>;
+}
+
+/** A sentence of a broker, which speaks English. Words in backticks are code. */
+export function English({ children }: { children: Maybe<string> }) {
+  const parts = text(children).split("`");
+  return <span lang="en">{parts.map((part, place) => (place % 2 ? <code key={place}>{part}</code> : part))}</span>;
+}
+
+/** A bar for a share. The number stands beside it, so screen readers skip the bar. */
+export function Meter({ share, tone = "accent", children }: { share: number; tone?: Tone; children: string }) {
+  return (
+    <span className="meter">
+      <span aria-hidden className={tone}>
+        <span style={{ width: `${100 * Math.min(1, share)}%` }} />
+      </span>
+      {children}
+    </span>
+  );
+}

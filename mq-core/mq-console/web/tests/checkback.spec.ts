@@ -1,0 +1,64 @@
+import { readdir, stat } from "node:fs/promises";
+import { cells, panel, press, row } from "@checkback/ui/testing";
+import { test as base, expect } from "@playwright/test";
+import { inspect, onCheckback as test } from "./cluster";
+import { testCommonPages } from "./common";
+import { dialog, outcome } from "./console";
+
+const MOST_BYTES = 700 * 1024;
+
+testCommonPages(test, inspect);
+
+test("the timers say what is due when", async ({ page }) => {
+  await page.goto("/timers");
+  await expect(cells(row(panel(page, "Timers by topic"), "CLOSE_DUE"), "Messages")).toHaveText("11");
+  await expect(cells(panel(page, "Due next"), "Message").first()).toHaveText("close-2");
+  await expect(cells(panel(page, "Delay levels"), "Delay")).toHaveText(["2 h"]);
+  await inspect(page, "console-timers");
+});
+
+test("the server pages a long list, and a name with percent signs survives an address", async ({ page }) => {
+  for (let number = 100; number < 152; number++) {
+    await page.request.post("/api/topics", { data: { name: `%ab%${number}`, queues: 1 }, failOnStatusCode: true });
+  }
+  await page.goto(`/topics?search=${encodeURIComponent("%ab%")}`);
+  await expect(page.getByText("52 in all")).toBeVisible();
+  await expect(cells(page, "Topic")).toHaveCount(50);
+  await press(page, "Next page");
+  await expect(cells(page, "Topic")).toHaveText(["%ab%150", "%ab%151"]);
+  await page.getByRole("link", { name: "%ab%151" }).click();
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText("Topic %ab%151");
+  await expect(cells(panel(page, "Route"), "Read queues")).toHaveText("1");
+});
+
+test("the keyboard alone adds a group, and copies a command", async ({ page, scene: { cluster } }) => {
+  await page.goto("/groups");
+  const add = page.getByRole("button", { name: "Add a group" });
+  await expect(page.getByRole("heading", { level: 1 })).toBeFocused();
+  await expect(add).toBeEnabled();
+  await page.keyboard.press("Tab");
+  await page.keyboard.press("Enter");
+  await expect(dialog(page).getByLabel("Name")).toBeFocused();
+  await page.keyboard.type("typists\n");
+  await expect(outcome(page)).toContainText("typists");
+  await expect(add).toBeFocused();
+  await panel(page, "Consumer groups").getByRole("button", { name: "Copy command" }).press("Enter");
+  await expect.poll(() => page.evaluate(() => navigator.clipboard.readText())).toContain(cluster.nameServer);
+});
+
+test("a console that only reads says so, and offers no change", async ({ page, scene: { cluster } }) => {
+  await page.goto(`${await cluster.startConsole("--read-only")}groups/shipping`);
+  await expect(page.getByRole("note")).toContainText("This console only reads");
+  for (const name of ["Reset offsets", "Change", "Delete", "Skip one message"]) {
+    await expect(page.getByRole("button", { name })).toBeDisabled();
+  }
+  await inspect(page, "console-read-only");
+});
+
+base("the built pages take at most 700 KiB of the program", async () => {
+  const names = await readdir("built/pages/assets");
+  const sizes = await Promise.all(names.map(async (name) => (await stat(`built/pages/assets/${name}`)).size));
+  const bytes = sizes.reduce((sum, size) => sum + size);
+  console.log(`the console's pages take ${Math.round(bytes / 1024)} KiB`);
+  expect(bytes).toBeLessThanOrEqual(MOST_BYTES);
+});

@@ -1,0 +1,104 @@
+//! Serves the management console: alone as `mq console`, or as a part of `mq up`.
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use mq_broker::Host;
+use mq_broker::config::{Change, Setting, settings};
+use mq_console::{ConsoleOptions, Meaning, SettingChange};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::arguments::{Exposure, UpOptions};
+use crate::listen::reserve;
+use crate::parts::dialable;
+use crate::{banner, http, signals};
+
+/// The port lies above those of five name servers, and below all ports that the system or a test picks.
+const PORT: u16 = 9886;
+/// A browser opens six connections.
+const MAX_CONNECTIONS: usize = 64;
+/// `make bench-console` builds a program without the console's code and pages, to measure their size.
+const IS_LEFT_OUT: bool = option_env!("MQ_WITHOUT_CONSOLE").is_some();
+
+#[derive(Debug, Args)]
+pub(crate) struct ConsoleArguments {
+    /// Name servers, `host:port` each, separated by `;`.
+    #[arg(short, long, value_name = "ADDRESSES", env = "NAMESRV_ADDR", default_value = "127.0.0.1:9876")]
+    namesrv: String,
+    /// The port to listen on; 0 means any free port.
+    #[arg(long, default_value_t = PORT)]
+    port: u16,
+    /// The address to listen on. Other machines can only read.
+    #[arg(long, default_value = "127.0.0.1")]
+    bind: Host,
+    /// Refuse all changes, also those from this machine.
+    #[arg(long)]
+    read_only: bool,
+    #[command(flatten)]
+    exposure: Exposure,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UpConsole {
+    /// The console's port; 0 means any free port. If it is taken, the broker starts without a console.
+    #[arg(long, default_value_t = PORT)]
+    console_port: u16,
+    /// Start no console.
+    #[arg(long, conflicts_with = "console_port")]
+    no_console: bool,
+}
+
+pub(crate) async fn run(arguments: &ConsoleArguments) -> Result<()> {
+    let shutdown = signals::shutdown()?;
+    let ConsoleArguments { namesrv, port, bind, read_only, exposure } = arguments;
+    let options =
+        ConsoleOptions { name_servers: namesrv.clone(), is_read_only: *read_only, ..ConsoleOptions::default() };
+    let _console = start(options, bind, *port, *exposure)?;
+    banner::say("ready");
+    shutdown.cancelled().await;
+    Ok(())
+}
+
+/// Starts the console of `mq up`, which runs until the guard is dropped. A console that cannot start stops no broker.
+pub(crate) fn start_beside(up: &UpOptions, bind: &Host, name_servers: String) -> Option<DropGuard> {
+    if up.console.no_console {
+        return None;
+    }
+    let options = ConsoleOptions { name_servers, ..ConsoleOptions::default() };
+    let started = start(options, bind, up.console.console_port, up.exposure);
+    // The advice of the whole error is about the broker's ports.
+    let say_why = |error: &anyhow::Error| {
+        let error = error.to_string();
+        let cause = error.split(';').next().unwrap_or_default();
+        banner::say(format_args!("no console   {cause}; --console-port chooses another port"));
+    };
+    started.inspect_err(say_why).ok()
+}
+
+fn start(options: ConsoleOptions, bind: &Host, port: u16, exposure: Exposure) -> Result<DropGuard> {
+    ensure!(!IS_LEFT_OUT, "this program was built with MQ_WITHOUT_CONSOLE");
+    let reserved = reserve("console", bind, port, exposure)?;
+    let address = reserved.address;
+    let listener = reserved.listen()?;
+    let is_exposed = exposure.insecure;
+    let router =
+        mq_console::router(ConsoleOptions { is_exposed, meanings: settings().map(meaning).collect(), ..options })?;
+    let stop = CancellationToken::new();
+    tokio::spawn(http::serve("console", MAX_CONNECTIONS, listener, stop.clone(), move || router.clone()));
+    banner::console(dialable(address));
+    Ok(stop.drop_guard())
+}
+
+fn meaning(setting: &'static Setting) -> Meaning {
+    let change = match setting.change {
+        Change::AtOnce => SettingChange::AtOnce,
+        Change::NextStart => SettingChange::NextStart,
+        Change::Never => SettingChange::Never,
+    };
+    Meaning {
+        key: setting.key,
+        default: setting.default,
+        help: setting.help,
+        expected: setting.expected().into(),
+        change,
+    }
+}

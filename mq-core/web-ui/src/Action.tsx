@@ -1,0 +1,16 @@
+import { Button, type ButtonProps } from "antd";
+import { Redirect } from "wouter";
+import { useAction } from "./action";
+import { ProblemAlert } from "./ProblemAlert";
+
+/** A button that asks a service for something, and shows its refusal. If `act` returns the path of a page, it leads there. */
+export function Action({ act, ...button }: ButtonProps & { act: () => Promise<unknown> }) {
+  const { run, isRunning, result, problem } = useAction(act);
+  return (
+    <div className="action">
+      <Button {...button} loading={isRunning} onClick={() => run()} />
+      {typeof result === "string" && <Redirect to={result} />}
+      <ProblemAlert problem={problem} />
+    </div>
+  );
+}

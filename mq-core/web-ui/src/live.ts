@@ -1,0 +1,24 @@
+// Keeps what a page shows up to date by polling. It goes on after a failure, and keeps the last value meanwhile.
+import useSWR from "swr";
+import { Problem } from "./problem";
+
+export const RETRY_MS = 1_000;
+
+export interface Live<T> {
+  data?: T;
+  /** Why the data are missing, or may be old. */
+  problem?: Problem;
+  /** The shell command that shows the same data. */
+  command?: string;
+}
+
+/** Asks again and again, or once if `everyMs` is 0. `key` has everything that the request depends on. With `null` nothing is asked. */
+export function useLive<T>(key: unknown[] | null, ask: () => Promise<Live<T>>, everyMs: number): Live<T> {
+  const { data, error } = useSWR(key, ask, {
+    refreshInterval: everyMs,
+    dedupingInterval: 0,
+    focusThrottleInterval: 0,
+    onErrorRetry: (_error, _key, _options, again) => setTimeout(again, RETRY_MS),
+  });
+  return { ...data, problem: error && Problem.of(error) };
+}

@@ -1,0 +1,30 @@
+import { Pill, type Text, type Tone, useText } from "@checkback/ui";
+import type { Orders, Packets, Sale } from "../api/types";
+
+type Known = Orders["OrderState"] | Orders["PaymentState"] | Sale["SaleState"] | Packets["PacketState"];
+
+export const STATES: Record<Known, [Tone, Text]> = {
+  created: ["warn", ["Unpaid", "待支付"]],
+  started: ["warn", ["Started", "已发起"]],
+  paid: ["good", ["Paid", "已支付"]],
+  shipped: ["good", ["Shipped", "已发货"]],
+  completed: ["good", ["Completed", "已完成"]],
+  closed: ["muted", ["Closed", "已关闭"]],
+  refunding: ["warn", ["Refunding", "退款中"]],
+  refund_due: ["warn", ["Refund due", "待退款"]],
+  refunded: ["accent", ["Refunded", "已退款"]],
+  planned: ["accent", ["Planned", "未开始"]],
+  warm: ["accent", ["Warmed up", "已预热"]],
+  open: ["good", ["Open", "进行中"]],
+  stopped: ["muted", ["Stopped", "已停止"]],
+  ended: ["muted", ["Ended", "已结束"]],
+  rebuilding: ["warn", ["Rebuilding", "重建中"]],
+  expired: ["muted", ["Expired", "已过期"]],
+};
+
+/** The state of an order, a payment, a sale or a red packet. */
+export function State({ is }: { is: Known }) {
+  const t = useText();
+  const [tone, name] = STATES[is];
+  return <Pill tone={tone}>{t(...name)}</Pill>;
+}
