@@ -38,7 +38,7 @@ pub(super) fn decide(facts: &Facts) -> Explanation {
         found.message(message, facts.traces_of(&message.id));
     }
     for (id, record) in facts.traces.iter().flat_map(|(id, records)| records.iter().map(move |record| (id, record))) {
-        let (stage, what) = traced(record);
+        let (stage, what) = traced(record, first_stage(facts, id));
         found.step(id, record.at(), stage, Source::Trace, what);
     }
     if found.steps.is_empty() {
@@ -160,11 +160,22 @@ impl Found<'_> {
     }
 }
 
-fn traced(record: &TraceRecord) -> (Stage, String) {
+/// Returns the stage that a message reaches by being sent.
+fn first_stage(facts: &Facts, id: &str) -> Stage {
+    if facts.transactions.iter().any(|half| half.id == id) {
+        Stage::Half
+    } else if facts.delayed.iter().any(|delayed| delayed.id == id) {
+        Stage::Delayed
+    } else {
+        Stage::Visible
+    }
+}
+
+fn traced(record: &TraceRecord, of_send: Stage) -> (Stage, String) {
     match record {
         TraceRecord::Sent { group, cost_ms, success, .. } => {
             let how = if *success { "sent" } else { "failed to send" };
-            (Stage::Visible, format!("{group} {how} it in {}", millis(*cost_ms)))
+            (of_send, format!("{group} {how} it in {}", millis(*cost_ms)))
         }
         TraceRecord::Begun { group, failed_before, .. } => {
             let again =

@@ -4,6 +4,7 @@ use mq_protocol::body::{InboxAnswer, TxnEvent, TxnHalf, TxnShown, TxnState};
 
 use super::super::facts::{DelayedFacts, GroupFacts, RetryFacts, RetryFate, TransactionFacts};
 use super::*;
+use crate::trace::{TracedKind, TracedMessage};
 
 const NOW: i64 = 1_000_000;
 const IN_12_S: RetryFate = RetryFate::Resting(Some(UnixMillis(NOW + 12_000)));
@@ -799,4 +800,35 @@ fn a_group_that_left_before_it_told_a_position_is_told_as_it_is() {
         "packets has no consumer online, and left no position behind the message: its next consumer may get it again";
     assert_eq!(steps, [gone, "packets handled it in less than 1 ms"]);
     assert_eq!(told.missing, []);
+}
+
+#[test]
+fn a_traced_send_counts_as_published_only_if_the_message_was_visible_at_once() {
+    let message = TracedMessage {
+        topic: "PAID".into(),
+        id: "K1".into(),
+        tags: None,
+        keys: None,
+        broker: "a".into(),
+        kind: TracedKind::Normal,
+    };
+    let sent = TraceRecord::Sent {
+        at: UnixMillis(9_000),
+        region: "".into(),
+        group: "shop".into(),
+        message,
+        body_bytes: 1,
+        cost_ms: 1,
+        offset_id: "".into(),
+        success: true,
+    };
+    let stage_of_send = |change: fn(&mut Facts)| {
+        let mut facts = good();
+        change(&mut facts);
+        facts.traces.insert("K1".into(), vec![sent.clone()]);
+        decide(&facts).timeline.into_iter().find(|step| step.source == Source::Trace).map(|step| step.stage)
+    };
+    assert_eq!(stage_of_send(|facts| _ = given_up(facts)), Some(Stage::Half));
+    assert_eq!(stage_of_send(|facts| _ = delayed(facts, None)), Some(Stage::Delayed));
+    assert_eq!(stage_of_send(|facts| _ = unread(facts)), Some(Stage::Visible));
 }
