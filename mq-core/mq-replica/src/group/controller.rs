@@ -23,6 +23,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_millis(900);
 /// Pause before a command is repeated.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// `namesrvAddr` may have the leader under another spelling. Its own answer arrives within this time, and saves a second connection.
+const FOLLOW_HINT_AFTER: Duration = HEARTBEAT_EVERY.saturating_mul(3);
 
 impl Member {
     /// Sends heartbeats and keeps the replica registered until `stop`. It blocks its thread, which should be one of its own: a
@@ -46,8 +48,12 @@ impl Member {
             let leader = hints.borrow().unlisted();
             let mut sending = JoinSet::new();
             if let Some(leader) = leader.clone() {
-                info!(leader, "namesrvAddr lacks the controller's leader, which another name server has named");
-                sending.spawn(self.clone().send_heartbeats(leader));
+                let member = self.clone();
+                sending.spawn(async move {
+                    sleep(FOLLOW_HINT_AFTER).await;
+                    info!(leader, "namesrvAddr lacks the controller's leader, which another name server has named");
+                    member.send_heartbeats(leader).await;
+                });
             }
             let _ = hints.wait_for(|hints| hints.unlisted() != leader).await;
         }

@@ -20,9 +20,9 @@ use crate::share::Share;
 /// `PROOF_SHARE=all` plays these seeds. `GROUP_SEEDS=FIRST..END` plays any others.
 const ALL_SEEDS: u64 = 300;
 /// `make test` plays so many of them, and others for each commit.
-const SEEDS_OF_A_COMMIT: u64 = 12;
+const SEEDS_OF_A_COMMIT: u64 = 6;
 /// A seed waits for timeouts most of its time.
-const SIDE_BY_SIDE: usize = 4;
+const SIDE_BY_SIDE: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {

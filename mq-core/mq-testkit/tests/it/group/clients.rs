@@ -13,6 +13,7 @@ use mq_testkit::crash::log_scan::{records, segments};
 use mq_testkit::group::senders::{JavaClient, JavaOptions, OurClient, Outcomes, Sender, outages};
 use mq_testkit::group::{Group, GroupOptions, Node, SMALL_FILES, succeeded};
 use mq_testkit::report;
+use mq_testkit::share::Share;
 
 const MESSAGES: &str = "messages";
 const TRANSACTIONS: &str = "transactions";
@@ -113,13 +114,17 @@ fn has_newer_record(group: &Group, replica: usize) -> bool {
     all.any(|record| record.message.topic == topic::CONTROL && record.message.body.starts_with(br#"{"protocol":"#))
 }
 
-/// Follows the steps of docs/OPERATIONS.md. The Java client asks for routes every 30 s, as it does by default, so the former master
-/// relays for that long. The time limits are long, because a crowded machine stalls for longer than the usual ones.
+/// Follows the steps of docs/OPERATIONS.md. The former master relays until the Java client has asked for routes, but for 35 s at
+/// most. Java's default of 30 s leaves a crowded machine too little of that, so only the full proof uses it. The time limits are long
+/// for the same reason.
 #[test]
 fn a_rolling_upgrade_of_all_processes_fails_no_send() {
     let mut group = start(&format!("slaveTimeout=25000\n{PREVIOUS_VERSION}"));
     let names = group.name_servers();
-    let options = JavaOptions { send_timeout: Duration::from_secs(60), ..JavaOptions::default() };
+    let mut options = JavaOptions { send_timeout: Duration::from_secs(60), ..JavaOptions::default() };
+    if !matches!(Share::present(), Share::All) {
+        options.route_interval = Duration::from_secs(10);
+    }
     let ours = OurClient::start(&names, MESSAGES, options.send_timeout);
     let mut java = JavaClient::start(&names, group.directory.path(), &options).unwrap();
     let senders = [ours.sender.clone(), java.send(MESSAGES).unwrap(), java.transact(TRANSACTIONS).unwrap()];
