@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use mq_protocol::ids::LogOffset;
@@ -43,7 +44,7 @@ pub(crate) struct Segments {
     backend: Arc<dyn Backend>,
     pub(crate) segment_bytes: u64,
     /// Disk space that a new segment must leave free.
-    min_free_bytes: u64,
+    min_free_bytes: AtomicU64,
     /// Ascending. Not empty once the store has an end.
     list: RwLock<Vec<Arc<Segment>>>,
     /// Created in advance, so that no append waits for the allocation.
@@ -75,6 +76,7 @@ impl Segments {
             let segment = Segment::new(base, path.clone(), file).at_path(&*backend, &path)?;
             list.push(Arc::new(segment));
         }
+        let min_free_bytes = AtomicU64::new(min_free_bytes);
         Ok(Self { backend, segment_bytes, min_free_bytes, list: RwLock::new(list), spare: Mutex::new(None) })
     }
 
@@ -83,8 +85,13 @@ impl Segments {
         Ok(self.fits(self.disk_usage()?))
     }
 
+    pub(crate) fn set_min_free_bytes(&self, bytes: u64) {
+        self.min_free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     fn fits(&self, Usage { used_bytes, limit_bytes }: Usage) -> bool {
-        limit_bytes.saturating_sub(used_bytes) >= self.segment_bytes.saturating_add(self.min_free_bytes)
+        let needed = self.segment_bytes.saturating_add(self.min_free_bytes.load(Ordering::Relaxed));
+        limit_bytes.saturating_sub(used_bytes) >= needed
     }
 
     pub(crate) fn base_of(&self, at: u64) -> u64 {

@@ -303,6 +303,11 @@ impl Store {
         self.0.core.sweep()
     }
 
+    /// Changes [`Options::min_free_bytes`] for the segments that are still to be created.
+    pub fn set_min_free_bytes(&self, bytes: u64) {
+        self.0.core.segments.set_min_free_bytes(bytes);
+    }
+
     pub fn disk_usage(&self) -> Result<Usage, DiskError> {
         self.0.core.segments.disk_usage()
     }

@@ -64,6 +64,7 @@ impl Broker {
         let live = &planned.config.live;
         self.topics.adopt(&self.config, live, self.clock.now())?;
         self.groups.adopt(live);
+        self.store.set_min_free_bytes(live.min_free_disk_bytes);
         self.transactions.set_schedule(transaction_schedule(live));
         if let Some(timers) = &self.timed.timers {
             timers.adopt(timer_settings(&self.config, live));

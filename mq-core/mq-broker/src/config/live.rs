@@ -38,6 +38,8 @@ fields! {
         pub max_used_disk_percent: u8,
         /// True if younger messages may be deleted when the disk is nearly full.
         pub clean_forcibly: bool,
+        /// Free space to keep besides the log's next file. RocketMQ does not have this setting.
+        pub min_free_disk_bytes: u64,
         /// How far in the future a message may be due.
         pub timer_max_delay: Duration,
         /// The longest wait of a message in units of the precision. Then it is stored anew.

@@ -85,8 +85,6 @@ fields! {
         pub flush_interval: Duration,
         pub commit_log_segment_bytes: u64,
         pub consume_queue_file_bytes: u64,
-        /// Free space to keep besides the log's next file. RocketMQ does not have this setting.
-        pub min_free_disk_bytes: u64,
         pub clean_interval: Duration,
         /// True if messages can be found by key.
         pub index_messages: bool,
@@ -223,7 +221,7 @@ impl BrokerConfig {
         if self.bind_address.is_unspecified() && self.advertised_host.is_none() {
             return Err(ConfigError::NoAddressForClients(self.bind_address.clone()));
         }
-        let asked = self.min_free_disk_bytes;
+        let asked = self.live.min_free_disk_bytes;
         let segment_bytes = self.commit_log_segment_bytes;
         if asked.saturating_add(segment_bytes) > disk_bytes {
             return Err(ConfigError::MoreThanTheDisk { asked, disk_bytes, segment_bytes });

@@ -213,10 +213,11 @@ const FILES: &[Setting] = &[
         .help("On a nearly full disk, the broker also deletes messages younger than `fileReservedTime`."),
     setting("cleanResourceInterval", "10000", NextStart, &At(|c| &mut c.clean_interval, MILLISECONDS))
         .help("The time between two looks for messages to delete."),
-    setting("minFreeDiskBytes", "268435456", NextStart, &At(|c| &mut c.min_free_disk_bytes, Number(.., "bytes"))).help(
-        "A new file of the log leaves this much of the disk free. A tool cannot set more than is free. \
+    setting("minFreeDiskBytes", "268435456", AtOnce, &At(|c| &mut c.live.min_free_disk_bytes, Number(.., "bytes")))
+        .help(
+            "A new file of the log leaves this much of the disk free. A tool cannot set more than is free. \
          RocketMQ does not have this setting.",
-    ),
+        ),
     setting("accessMessageInMemoryMaxRatio", "40", NextStart, &At(|c| &mut c.memory_hot_percent, PERCENTAGE))
         .help("The newest messages count as being in memory, up to this part of the machine's memory."),
     setting("osPageCacheBusyTimeOutMills", "10000", NextStart, &At(|c| &mut c.disk_busy_after, MILLISECONDS))

@@ -38,7 +38,11 @@ pub(crate) fn unused_topics(broker: &Arc<Broker>, request: &Command) -> Handled 
 pub(crate) fn expired_log(broker: &Arc<Broker>, request: &Command) -> Handled {
     let request = request.clone();
     Ok(on_lane(broker, move |broker| {
-        let files = retention::clean(broker, true)?;
-        done(&request, format!("{files} files of the commit log were removed"))
+        let retention::Cleaned { files, is_blocked } = retention::clean(broker, true)?;
+        let mut remark = format!("{files} files of the commit log were removed");
+        if is_blocked {
+            remark += &format!("; the oldest one stays, because {}", retention::STILL_NEEDED);
+        }
+        done(&request, remark)
     }))
 }

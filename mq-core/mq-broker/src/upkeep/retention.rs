@@ -22,6 +22,9 @@ use crate::refusal::Refusal;
 const MAX_NAMED: usize = 1_000;
 /// Limit of files in one round, so that changed settings apply soon.
 const MAX_REMOVED: usize = 10;
+/// Why a file that is due may stay.
+pub(crate) const STILL_NEEDED: &str = "it has messages that are still to be delivered, half messages without an outcome or given \
+    up (`mq admin txn list --parked`), pops that are under way, or messages that a slave lacks";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Rules {
@@ -41,7 +44,7 @@ impl Rules {
             reserved: live.file_reserved_time,
             hours: live.delete_hours,
             max_used_percent: live.max_used_disk_percent,
-            min_free_bytes: config.min_free_disk_bytes,
+            min_free_bytes: live.min_free_disk_bytes,
             segment_bytes: config.commit_log_segment_bytes,
             forcibly: live.clean_forcibly,
         }
@@ -107,11 +110,20 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     }
 }
 
-/// Deletes what is due, oldest first. Returns how many files of the log it deleted.
-pub(crate) fn clean(broker: &Broker, asked: bool) -> Result<usize, ReadError> {
+/// What a round of deleting has done.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cleaned {
+    pub(crate) files: usize,
+    /// True if the oldest file that is left is due, and stays for one of the reasons of [`STILL_NEEDED`].
+    pub(crate) is_blocked: bool,
+}
+
+/// Deletes what is due, oldest first.
+pub(crate) fn clean(broker: &Broker, asked: bool) -> Result<Cleaned, ReadError> {
     let mut warned = broker.cleaning.lock();
     let rules = Rules::of(&broker.config, &broker.live());
     let mut removed = 0;
+    let mut is_blocked = false;
     let stopped = loop {
         if removed == MAX_REMOVED {
             break Ok(());
@@ -126,11 +138,10 @@ pub(crate) fn clean(broker: &Broker, asked: bool) -> Result<usize, ReadError> {
                     let Seen { needed_from, waiting_from, .. } = seen;
                     warn!(
                         file = %segment.base, %needed_from, %waiting_from,
-                        "a file of the log stays although its time is over: it has messages that are still to be \
-                         delivered, half messages without an outcome or given up (`mq admin txn list --parked`), \
-                         pops that are under way, or messages that a slave lacks"
+                        "a file of the log stays although its time is over: {STILL_NEEDED}"
                     );
                 }
+                is_blocked = true;
                 break Ok(());
             }
             Decision::Expired => {
@@ -154,7 +165,7 @@ pub(crate) fn clean(broker: &Broker, asked: bool) -> Result<usize, ReadError> {
         broker.store.sweep()?;
     }
     stopped?;
-    Ok(removed)
+    Ok(Cleaned { files: removed, is_blocked })
 }
 
 fn look(broker: &Broker, asked: bool) -> Result<Seen, ReadError> {

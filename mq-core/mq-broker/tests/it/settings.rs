@@ -174,7 +174,7 @@ async fn the_next_start_accepts_whatever_a_tool_was_allowed_to_set() {
 }
 
 #[tokio::test]
-async fn room_that_the_disk_does_not_have_is_refused_and_room_that_it_has_waits_for_the_restart() {
+async fn room_that_the_disk_does_not_have_is_refused_and_room_that_it_has_counts_at_once() {
     const GIB: u64 = 1 << 30;
     let disk = CrashBackend::new();
     disk.set_capacity(GIB);
@@ -191,12 +191,12 @@ async fn room_that_the_disk_does_not_have_is_refused_and_room_that_it_has_waits_
         assert!(answer.code == response::INVALID_PARAMETER && remark.contains(says), "{remark}");
     }
     let answer = client.call(update("minFreeDiskBytes=400000000")).await;
-    assert_eq!(answer.remark.as_deref(), Some("saved; takes effect at the next start: minFreeDiskBytes"));
+    assert_eq!((answer.code, answer.remark), (response::SUCCESS, None));
+    assert_eq!(client.pull(Pull::of("T", 0, 0)).await.len(), 32, "no message goes while there is that much room");
     // The disk has enough space for the start's settings, but not for the changed ones.
     disk.set_capacity(disk.usage().unwrap().used_bytes + 300_000_000);
-    let cleaned = client.call(Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
-    assert!(cleaned.remark.unwrap().starts_with("0 "), "no message goes");
-    assert_eq!(client.pull(Pull::of("T", 0, 0)).await.len(), 32);
+    client.call(Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
+    assert!(disk.open("commitlog/00000000000000000000").is_err(), "the oldest file is removed");
     broker.stop().await.unwrap();
 }
 

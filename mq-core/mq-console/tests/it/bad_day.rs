@@ -215,6 +215,41 @@ async fn a_full_disk_takes_messages_again_once_old_files_are_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_whose_old_files_are_needed_says_so_and_takes_messages_again_with_a_smaller_reserve() {
+    const FILE_BYTES: u64 = 256 << 10;
+    const RESERVE_BYTES: u64 = 8 * FILE_BYTES;
+    let disk = Arc::new(CrashBackend::new());
+    let configuration = format!(
+        "mappedFileSizeCommitLog={FILE_BYTES}\nminFreeDiskBytes={RESERVE_BYTES}\nfileReservedTime=0\nmessageIndexEnable=false"
+    );
+    let options = ClusterOptions { configuration, backend: Some(disk.clone()), ..ClusterOptions::default() };
+    let (scene, _cluster) = Scene::start(options, 1).await;
+    let send = async || {
+        let body: Vec<u8> = (0..3000_u32).map(|number| number as u8).collect();
+        scene.producer.send(Message::new(TOPIC, body)).await
+    };
+    let two_hours = 18;
+    scene.producer.send(Message::new(TOPIC, "keeps the first file").delay_level(two_hours)).await.unwrap();
+    scene.until("/api/timers", |timers| timers["next"]["rows"][0].is_object()).await;
+    send().await.unwrap();
+    disk.set_capacity(disk.usage().unwrap().used_bytes + RESERVE_BYTES + 4 * FILE_BYTES);
+    let mut sent = 0;
+    while send().await.is_ok() {
+        sent += 1;
+        assert!(sent < 1000, "five files hold no 3 MB");
+    }
+    scene.attention("diskFull").await;
+    let cleaned = scene.post("/api/brokers/broker-a/clean", json!({"what": "log", "confirm": "broker-a"})).await;
+    let done = cleaned["done"].as_str().unwrap();
+    assert!(done.contains("0 files") && done.contains("the oldest one stays, because"), "{done}");
+
+    let smaller = json!({"key": "minFreeDiskBytes", "value": "0", "confirm": "broker-a"});
+    scene.post("/api/brokers/broker-a/settings", smaller).await;
+    scene.no_attention("diskFull").await;
+    until("a send succeeds", async || send().await.is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_group_without_consumers_is_reported_only_once_its_lag_is_old() {
     let (scene, _cluster) = Scene::start(ClusterOptions::default(), 1).await;
     scene.post("/api/groups", json!({"name": GROUP})).await;

@@ -9,7 +9,7 @@ test("a consumer that is stuck on one message goes on once that message is skipp
   await openOverview(page);
   await expect(trouble(page, "shipping is online")).toContainText("Its lag is 10");
   await expect(trouble(page, "billing has given up")).toContainText("2 messages");
-  await expect(trouble(page, "has stopped checking back")).toContainText("2 half messages");
+  await expect(trouble(page, "has parked")).toContainText("2 half messages");
   await inspect(page, "console-overview");
   await follow(trouble(page, "shipping is online"), "Open the group");
   await expect(cells(panel(page, "Members"), "Lag")).toHaveText("10");
@@ -65,8 +65,8 @@ test("parked transactions show their checks, and end by a verdict or by resumed 
     await confirm(page, button, id);
   };
   await openOverview(page);
-  await expect(trouble(page, "has stopped checking back")).toContainText("2 half messages");
-  await follow(trouble(page, "has stopped checking back"), "Open the transactions");
+  await expect(trouble(page, "has parked")).toContainText("2 half messages");
+  await follow(trouble(page, "has parked"), "Open the transactions");
   await expect(cells(row(page, "order-7"), "Checks used")).toHaveText("15 of 15");
   await inspect(page, "console-transactions");
   await follow(page, "order-7");
@@ -81,7 +81,7 @@ test("parked transactions show their checks, and end by a verdict or by resumed 
   shop.write("repair");
   await shop.printed(/^the database is up/);
   await visit(page, "Overview");
-  await follow(trouble(page, "has stopped checking back"), "Open the transactions");
+  await follow(trouble(page, "has parked"), "Open the transactions");
   await follow(page, "order-8");
   await confirmWithId("Resume the checks");
   await shop.printed(/^points handled order-8/);
@@ -95,7 +95,7 @@ test("parked transactions show their checks, and end by a verdict or by resumed 
   expect(health).toMatchObject({ pending_halves: 0, parked_halves: 0 });
   await visit(page, "Overview");
   await expect(trouble(page, "shipping is online")).toBeVisible();
-  await expect(trouble(page, "has stopped checking back")).toHaveCount(0);
+  await expect(trouble(page, "has parked")).toHaveCount(0);
 });
 
 /** The broker removes no file by itself. */
@@ -119,7 +119,7 @@ async function mountingFlags() {
 
 withCluster("a broker with a full disk takes messages again once old files are removed", async ({ page, cluster }) => {
   const flags = await mountingFlags();
-  withCluster.skip(!flags, "no right to mount a file system; run as root to test a full disk");
+  withCluster.skip(!flags && !process.env.CI, "no right to mount a file system; run as root to test a full disk");
   const mount = 'mount -t tmpfs -o size=24m checkback-test "$0" && exec "$@"';
   await cluster.startCheckback(SMALL_STORE, (store) => ["unshare", ...(flags ?? []), "sh", "-c", mount, store]);
   await cluster.admin("topic create LOGS");

@@ -72,7 +72,7 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await expect(cells(row(page, "shipping"), "Lag")).toHaveText("10");
     await inspect(page, "console-groups");
     await follow(page, "auditors");
-    await expect(figure(page, "Retries")).toHaveText("3");
+    await expect(figure(page, "Retry limit")).toHaveText("3");
     await press(page, "Delete");
     await confirm(page, "Delete", "auditors");
     expect(await cluster.admin("group list")).not.toContain("auditors");

@@ -1,15 +1,17 @@
 // Says what the last change did. It stands at the top of the page, because a change often removes the row of its button.
 import { Command, useText } from "@checkback/ui";
 import { Alert } from "antd";
-import { useEffect, useSyncExternalStore } from "react";
+import { type ReactNode, useEffect, useSyncExternalStore } from "react";
 import { usePathname } from "wouter/use-browser-location";
 import { English } from "./format";
 
 export interface Done {
   done: string;
   command?: string | null;
-  /** A part of the change failed. */
+  /** A part of the change failed, or the change had no effect. */
   isPartial?: boolean;
+  /** What the operator can do about that. */
+  advice?: ReactNode;
 }
 
 let last: (Done & { path: string }) | undefined;
@@ -40,7 +42,14 @@ export function Outcome() {
           role="none"
           type={outcome.isPartial ? "warning" : "success"}
           title={<English>{outcome.done}</English>}
-          description={outcome.command && <Command text={outcome.command} />}
+          description={
+            (outcome.advice || outcome.command) && (
+              <>
+                {outcome.advice}
+                {outcome.command && <Command text={outcome.command} />}
+              </>
+            )
+          }
           closable={{ closeIcon: true, "aria-label": t("Close", "关闭"), onClose: () => announce() }}
         />
       )}

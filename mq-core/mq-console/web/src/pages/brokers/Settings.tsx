@@ -1,4 +1,5 @@
 import { body, useText } from "@checkback/ui";
+import { Alert } from "antd";
 import { type Api, api, type Table } from "../../api/client";
 import { BesideApache } from "../../ui/Apache";
 import { useQuery } from "../../ui/address";
@@ -105,6 +106,17 @@ export function ChangeSetting({
       {(_, bind) => (
         <>
           {meaning && <English>{meaning}</English>}
+          {key === "fileReservedTime" && (
+            <Alert
+              showIcon
+              role="note"
+              type="warning"
+              title={t(
+                "A shorter time loses messages. The broker removes older files by itself, within seconds when the disk is full, also those with messages that no group has read. If you lower the time to make room, raise it again afterwards.",
+                "调低保留时间会丢失消息。Broker 会自动删除超过该时间的文件，磁盘已满时几秒内就会删除，即使其中的消息尚未被任何消费组消费。如果是为了腾出空间而调低，请在事后恢复。",
+              )}
+            />
+          )}
           <Field
             label={
               <>

@@ -57,7 +57,7 @@ function Summary({ of }: { of: Api["GroupDetails"] }) {
           [t("Out per second", "每秒消费"), count(of.outPerSecond)],
           [t("Members", "成员"), of.members.rows.length],
           [t("Dead letters", "死信"), dead],
-          [t("Retries", "最大重试次数"), count(of.retries)],
+          [t("Retry limit", "最大重试次数"), count(of.retries)],
         ]}
       />
       {of.lag > 0 && of.members.rows.length === 0 && (

@@ -44,8 +44,8 @@ function tell(item: Attention, now: number): Telling {
     diskFull: [
       ["Disk full", "磁盘已满"],
       [
-        `${broker} has no room for another file. Its disk is ${n} % full.`,
-        `${broker} 已没有空间创建新文件，磁盘已用 ${n}%。`,
+        `${broker} has no room for another file beside its reserve minFreeDiskBytes. Its disk is ${n} % full.`,
+        `扣除预留空间 minFreeDiskBytes 后，${broker} 已没有空间创建新文件，磁盘已用 ${n}%。`,
       ],
       toBroker,
     ],
@@ -76,8 +76,8 @@ function tell(item: Attention, now: number): Telling {
     parked: [
       ["Parked", "事务挂起"],
       [
-        `${broker} has stopped checking back, and has parked ${some("half message")}.`,
-        `${broker} 已停止回查，${n} 条半消息等待人工处理。`,
+        `${broker} has parked ${some("half message")} without a verdict, for an operator to decide.`,
+        `${broker} 已挂起 ${n} 条没有结果的半消息，等待人工处理。`,
       ],
       toHalves("parked"),
     ],
