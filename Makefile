@@ -45,13 +45,16 @@ build: pages-if-possible ## All programs, optimised: target/release/{mq,order-se
 # themselves build programs with the same set: mq-testkit/src/process.rs.
 with_faults := --workspace --features mq-testkit/faults
 
+# What failed is repeated at the end, behind thousands of tests that passed.
+failures := $(CURDIR)/target/failures.txt
+
 # Packages of Debian come first: what runs side by side behind them finds the machine's mirror in apt's lists.
 .PHONY: test
 test: hosts redis nginx node ## Format, lints, then every test: unit, tables, properties, crashes, official clients, pages, a share of `make proof`
-	rm -rf target/report
+	rm -rf target/report $(failures)
 	cargo fmt --all --check
 	@$(MAKE) --jobs 4 --output-sync=line databases clients apache image-tools browser compiled-tests
-	@$(MAKE) --jobs 2 run-tests lints
+	@FAILURES=$(failures) $(MAKE) --jobs 2 run-tests lints || { [ ! -e $(failures) ] || cat $(failures); exit 1; }
 	@$(MAKE) browser-tests PROGRAMS=debug ARGS=
 	@$(MAKE) browser-tests PROGRAMS=debug ARGS= OF=$(console_web)
 	cargo test $(with_faults) --doc --quiet

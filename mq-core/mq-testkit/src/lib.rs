@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod crash;
 pub mod database;
 pub mod group;
+pub mod java;
 pub mod page;
 pub mod pair;
 pub mod planting;

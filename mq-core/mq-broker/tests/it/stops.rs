@@ -1,12 +1,11 @@
 //! Tests of a broker's end: an orderly stop, and a failed disk.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_broker::RunError;
 use mq_protocol::codes::response;
-use mq_store::backend::{CrashBackend, Fault};
+use mq_store::backend::CrashBackend;
 
 use crate::harness::{Pull, Send, World, pulled};
 
@@ -37,19 +36,13 @@ async fn after_a_failed_sync_nothing_is_acknowledged_and_the_run_ends_with_the_r
     let disk = CrashBackend::new();
     let broker = World::on(Arc::new(disk.clone())).start().await;
     let mut client = broker.connect().await;
-    // The message is large, because the store writes zeros after small ones, and those writes would fail instead.
+    // The message is large, because the store writes zeros after small ones, and their sync would fail instead.
     client.send(Send::to("T").body(vec![7; 100 << 10])).await;
-    let refused = loop {
-        // The operation after the record's write is its sync. If the store's upkeep comes in between, the write itself
-        // fails. Then the send is refused, and the test tries again.
-        disk.plan(disk.operations() + 1, Fault::Fails(ErrorKind::Other));
-        client.post(Send::to("T").body("lost").command()).await;
-        match client.read().await {
-            Some(answer) => assert_ne!(answer.code, response::SUCCESS),
-            None => break client,
-        }
-    };
-    drop(refused);
+    disk.fail_next_sync("commitlog/00000000000000000000");
+    client.post(Send::to("T").body("lost").command()).await;
+    while let Some(answer) = client.read().await {
+        assert_ne!(answer.code, response::SUCCESS);
+    }
     let error = broker.ended().await.expect_err("a failed store is an error");
     assert!(matches!(error, RunError::Store(_)), "{error}");
 }

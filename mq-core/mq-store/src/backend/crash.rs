@@ -63,6 +63,8 @@ struct State {
     unsynced: Vec<Event>,
     operations: u64,
     faults: BTreeMap<u64, Fault>,
+    /// The next sync of the file at this path fails.
+    failing_sync: Option<String>,
     disturbance: Option<Disturbance>,
     power_is_cut: bool,
     capacity_bytes: u64,
@@ -76,6 +78,7 @@ impl Default for State {
             unsynced: Vec::new(),
             operations: 0,
             faults: BTreeMap::new(),
+            failing_sync: None,
             disturbance: None,
             power_is_cut: false,
             capacity_bytes: u64::MAX,
@@ -111,6 +114,11 @@ impl CrashBackend {
 
     pub fn plan(&self, operation: u64, fault: Fault) {
         self.0.state.lock().faults.insert(operation, fault);
+    }
+
+    /// Fails the next sync of a file. Unlike a planned fault, this one cannot hit what other threads do to other files meanwhile.
+    pub fn fail_next_sync(&self, path: &str) {
+        self.0.state.lock().failing_sync = Some(path.to_owned());
     }
 
     /// From now on a signal first interrupts every call on a file. The repeated call moves at most `piece_bytes`.
@@ -152,6 +160,13 @@ impl State {
                 Ok(Afterwards::Cut)
             }
         }
+    }
+
+    /// Counts the sync of a file, as [`Self::begin`] does.
+    fn begin_sync(&mut self, inode: Inode) -> io::Result<Afterwards> {
+        let afterwards = self.begin()?;
+        let is_this_file = |path: &mut String| self.live.files.get(path) == Some(&inode);
+        self.failing_sync.take_if(is_this_file).map_or(Ok(afterwards), |_| Err(io::Error::other("the sync fails")))
     }
 
     /// Returns how many of `bytes` the next call on a file moves.
@@ -410,7 +425,7 @@ impl File for CrashFile {
         uninterrupted(|| self.shared.state.lock().disturbed(0))?;
         let mut state = self.shared.state.lock();
         let ours = |event: &Event| matches!(event, Event::Content { inode, .. } if *inode == self.inode);
-        match state.begin() {
+        match state.begin_sync(self.inode) {
             Ok(afterwards) => afterwards.result()?,
             Err(error) => {
                 state.unsynced.retain(|event| !ours(event));

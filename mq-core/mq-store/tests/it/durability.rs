@@ -1,6 +1,5 @@
 //! Tests when a message is acknowledged, and how failing disks affect that.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -183,11 +182,9 @@ fn the_first_failed_sync_fences_the_store_and_no_sync_follows() {
     let notes = Arc::new(Notes::default());
     store.subscribe(notes.clone());
     send(&store, vec![message("T", 0, "safe")]);
-    // After a small sync the store writes zeros ahead, and the planned fault would hit those writes. A large sync
-    // avoids that.
+    // After a small sync the store writes zeros ahead, and their sync would fail instead. A large sync avoids that.
     let safe = send(&store, vec![message("U", 0, vec![7; 100 << 10])]);
-    // Operation 0 is the write, 1 the sync.
-    backend.plan(backend.operations() + 1, Fault::Fails(ErrorKind::Other));
+    backend.fail_next_sync("commitlog/00000000000000000000");
     let lost = append(&store, vec![message("T", 0, "lost")]);
     assert!(matches!(store.wait_safe(lost.end, SOON), Err(WaitError::Poisoned(_))));
     // The store's own thread notifies the listener right after it has woken the waiting threads.

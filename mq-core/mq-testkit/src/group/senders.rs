@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ use mq_client::{Message, Producer, SendStatus};
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::java;
 use crate::process::workspace;
 
 /// The pause after each send. `Failover.java` has the same.
@@ -154,9 +155,8 @@ impl JavaClient {
     pub fn start(name_servers: &str, home: &Path, options: &JavaOptions) -> Result<Self> {
         let jar = workspace().join("target/java-clients/java-clients.jar");
         ensure!(jar.is_file(), "{} is not there: `make clients` builds it", jar.display());
-        let mut java = Command::new("java");
-        java.arg(format!("-Duser.home={}", home.display()));
-        java.args(["-XX:TieredStopAtLevel=1", "-Xmx256m", "-cp"]).arg(jar).args(["checkback.Failover", name_servers]);
+        let mut java = java::client(home);
+        java.arg("-cp").arg(jar).args(["checkback.Failover", name_servers]);
         java.args([options.route_interval, options.send_timeout].map(|time| time.as_millis().to_string()));
         java.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(home.join("java.log"))?);
         let mut child = java.spawn().context("java does not start")?;

@@ -3,7 +3,7 @@
 //! FLUSH_SLAVE_TIMEOUT.
 
 use std::path::Path;
-use std::process::{Command as Program, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -19,6 +19,7 @@ use super::stage::{PATIENCE, QUIET, ROUND, wait_for};
 use super::{Outcome, Row, Setting, Stage};
 use crate::apache::{ApacheBroker, ApacheOptions};
 use crate::cluster::{Names, create_topics};
+use crate::java;
 use crate::process::workspace;
 use crate::wire::Peer;
 
@@ -61,9 +62,8 @@ fn java_client(stage: &Stage, runtime: &Runtime, names: &str, home: &Path) -> Re
     if !jar.is_file() {
         bail!("{} is not there: `make clients` builds it", jar.display());
     }
-    let output = Program::new("java")
-        .arg(format!("-Duser.home={}", home.display()))
-        .args(["-XX:TieredStopAtLevel=1", "-Xmx256m", "-cp"])
+    let output = java::client(home)
+        .arg("-cp")
         .arg(&jar)
         .args(["checkback.Unreplicated", names, topic, "paid by java", &QUIET.as_secs().to_string()])
         .stdin(Stdio::null())

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use mq_testkit::process::{MqProcess, workspace};
-use mq_testkit::report;
+use mq_testkit::{java, report};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 pub(crate) use table::by_language;
@@ -23,12 +24,8 @@ fn built(program: &str) -> String {
 }
 
 fn java(jar: &str, headers: &str, home: &Path) -> Command {
-    let mut java = Command::new("java");
-    java.arg(format!("-Drocketmq.serialize.type={headers}"));
-    // The client writes its log below the home directory.
-    java.arg(format!("-Duser.home={}", home.display()));
-    // The program runs for less than a minute, so optimizing its code does not pay.
-    java.args(["-XX:TieredStopAtLevel=1", "-Xmx256m", "-jar", &built(jar)]);
+    let mut java = java::client(home);
+    java.arg(format!("-Drocketmq.serialize.type={headers}")).args(["-jar", &built(jar)]);
     java
 }
 
@@ -52,6 +49,9 @@ fn own_warnings(home: &Path) -> String {
 
 /// Runs `program` with the name server's address and prints the outcome of each scenario.
 fn every_scenario_passes(client: &str, at_least: usize, program: impl FnOnce(&Path) -> Command) {
+    // Each program plays all its scenarios at once, in hundreds of threads. Several of them would starve each other and all other tests.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock();
     let directory = TempDir::new().unwrap();
     let mut broker = MqProcess::new(directory.path(), super::SHORT_TIMES).unwrap();
     broker.start().unwrap();

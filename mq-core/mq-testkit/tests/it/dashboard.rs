@@ -1,10 +1,10 @@
 //! Makes every call of RocketMQ Dashboard, in the order of its pages, with Apache's own admin client against the real
 //! `mq` process. The dashboard itself is not in a package registry.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use mq_testkit::process::{MqProcess, workspace};
-use mq_testkit::report;
+use mq_testkit::{java, report};
 use tempfile::TempDir;
 
 /// The number of calls in `clients/mqadmin/.../dashboard`.
@@ -18,10 +18,8 @@ fn every_page_of_the_dashboard_gets_what_it_shows() {
     mq.start().unwrap();
     let jar = workspace().join("target/mqadmin/mqadmin.jar");
     assert!(jar.is_file(), "{} is not there: `make test` installs Java and Maven and builds it", jar.display());
-    let output = Command::new("java")
-        // The clients write their logs below the home directory.
-        .arg(format!("-Duser.home={}", directory.path().display()))
-        .args(["-XX:TieredStopAtLevel=1", "-Xmx256m", "-cp"])
+    let output = java::client(directory.path())
+        .arg("-cp")
         .arg(jar)
         .args(["checkback.dashboard.Dashboard", &mq.name_server.to_string()])
         .stdin(Stdio::null())

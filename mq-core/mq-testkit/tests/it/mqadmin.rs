@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::future::ready;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
 use mq_client::{
@@ -13,7 +13,7 @@ use mq_client::{
     TopicSettings,
 };
 use mq_testkit::process::{MqProcess, workspace};
-use mq_testkit::report;
+use mq_testkit::{java, report};
 use tempfile::TempDir;
 
 /// The limit for one command. Only a failing test waits this long.
@@ -224,11 +224,9 @@ impl Tools {
     pub(crate) fn start(home: &TempDir, name_server: &str) -> Self {
         let jar: PathBuf = workspace().join("target/mqadmin/mqadmin.jar");
         assert!(jar.is_file(), "{} is not there: `make test` installs Java and Maven and builds it", jar.display());
-        let mut jvm = Command::new("java")
-            // The commands write logs and message bodies below these directories.
-            .arg(format!("-Duser.home={}", home.path().display()))
+        let mut jvm = java::client(home.path())
             .arg(format!("-Drocketmq.namesrv.addr={name_server}"))
-            .args(["-XX:TieredStopAtLevel=1", "-Xmx256m", "-jar"])
+            .arg("-jar")
             .arg(jar)
             // Some commands write files into their working directory.
             .current_dir(home)

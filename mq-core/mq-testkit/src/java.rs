@@ -1,0 +1,17 @@
+//! Starts the JVM of a program that uses Apache's Java client.
+
+use std::path::Path;
+use std::process::Command;
+
+/// Returns the command up to the program's class path. The client writes its logs below `home`.
+#[must_use]
+pub fn client(home: &Path) -> Command {
+    let mut java = Command::new("java");
+    java.arg(format!("-Duser.home={}", home.display()));
+    // On a busy machine a JVM may need more than the default of 3 s to notice that it is connected. The client then fails the
+    // start of a consumer, and does not try again. It has no setter for this timeout.
+    java.arg("-Dcom.rocketmq.remoting.client.connect.timeout=30000");
+    // The program runs for a minute or so, so optimizing its code does not pay.
+    java.args(["-XX:TieredStopAtLevel=1", "-Xmx256m"]);
+    java
+}
