@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mq_broker::{Broker, BrokerConfig, LiveConfig};
-use mq_client::{Admin, ClientOptions, ConsumeFrom, Message, Producer, PullConsumer, ReceivedMessage};
+use mq_client::{Admin, ClientOptions, ConsumeFrom, Message, Producer, ProducerBuilder, PullConsumer, ReceivedMessage};
 use mq_namesrv::{NameServer, NamesrvConfig};
 use mq_store::SystemClock;
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    async fn start<Serving>(
+    pub(crate) async fn start<Serving>(
         port: u16,
         serve: impl FnOnce(TcpListener, CancellationToken) -> Serving + Send + 'static,
     ) -> Self
@@ -165,8 +165,13 @@ impl Cluster {
         drop(store);
     }
 
+    /// On a busy machine a broker may need more than the default of 3 s for its first message.
+    pub(crate) fn producer_builder(&self) -> ProducerBuilder {
+        Producer::builder(&self.name_servers).send_timeout(PATIENCE)
+    }
+
     pub(crate) async fn producer(&self) -> Producer {
-        Producer::builder(&self.name_servers).group(unique("producers")).build().await.expect("valid")
+        self.producer_builder().group(unique("producers")).build().await.expect("valid")
     }
 
     /// Creates the topic with a first message, whose body is `first`.

@@ -195,7 +195,8 @@ async fn known_routes_serve_on_without_a_name_server() {
 #[tokio::test]
 async fn a_restarted_broker_is_found_again_by_senders_and_consumers() {
     let Some(cluster) = Cluster::start_own().await else { return };
-    let producer = cluster.producer().await;
+    // A send to the stopped broker is repeated until its timeout, so that must be short.
+    let producer = cluster.producer_builder().send_timeout(Duration::from_secs(10)).build().await.expect("valid");
     let topic = cluster.topic("restarted", &producer).await;
     let seen = Seen::default();
     let log = seen.clone();
@@ -258,7 +259,7 @@ async fn a_restarted_broker_hears_of_its_checkers_at_once() {
         log.add(body(&half.message));
         std::future::ready(Verdict::Commit)
     };
-    let builder = Producer::builder(&cluster.name_servers).group(sender).topics([topic.clone()]).checker(checker);
+    let builder = cluster.producer_builder().group(sender).topics([topic.clone()]).checker(checker);
     let producer = builder.build().await.expect("valid");
     producer.send_half(Message::new(topic.clone(), "half")).await.expect("stored");
     let cluster = cluster.restart_broker(async || {}).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mq_client::{ClientError, Message, Producer, SendFailure, SendStatus};
+use mq_client::{ClientError, Message, SendFailure, SendStatus};
 use mq_protocol::codes::response;
 use mq_store::{Clock, SystemClock};
 
@@ -75,7 +75,8 @@ async fn plain_sends_go_round_all_queues() {
 #[tokio::test]
 async fn large_bodies_travel_compressed_and_arrive_as_they_were() {
     let cluster = Cluster::start().await;
-    let producer = Producer::builder(&cluster.name_servers)
+    let producer = cluster
+        .producer_builder()
         .group(unique("producers"))
         .options(|options| options.compress_from_bytes = Some(4096))
         .build()

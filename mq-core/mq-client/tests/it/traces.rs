@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mq_client::{
-    Action, Admin, CheckedHalf, ClientOptions, ConsumeFrom, Filter, Message, Producer, PushConsumer, ReceivedMessage,
+    Action, Admin, CheckedHalf, ClientOptions, ConsumeFrom, Filter, Message, PushConsumer, ReceivedMessage,
     TRACE_TOPIC, TraceRecord, TracedKind, Verdict,
 };
 
@@ -22,7 +22,7 @@ async fn a_message_is_traced_from_its_send_to_the_handler_that_took_it() {
     let topic = unique("traced");
     let makers = unique("makers");
     let group = unique("g");
-    let builder = Producer::builder(&cluster.name_servers).group(makers.clone());
+    let builder = cluster.producer_builder().group(makers.clone());
     let producer = builder.options(|options| options.trace = Some(TRACE_TOPIC.into())).build().await.expect("valid");
     let message = Message::new(topic.clone(), "hello").tags("paid").keys(["k1", "k2"]);
     let receipt = producer.send(message).await.expect("stored");
@@ -89,7 +89,8 @@ fn said(record: &TraceRecord, makers: &str, consumers: &str) -> String {
 async fn the_end_of_a_transaction_is_traced_also_when_the_broker_asked_for_it() {
     let cluster = Cluster::start().await;
     let topic = cluster.topic("ends", &cluster.producer().await).await;
-    let producer = Producer::builder(&cluster.name_servers)
+    let producer = cluster
+        .producer_builder()
         .group(unique("transactions"))
         .topics([topic.clone()])
         .options(|options| options.trace = Some(TRACE_TOPIC.into()))
@@ -116,7 +117,7 @@ async fn the_end_of_a_transaction_is_traced_also_when_the_broker_asked_for_it() 
 async fn traces_that_no_broker_takes_do_not_keep_a_send() {
     let cluster = Cluster::start().await;
     // No client can create a topic with this name.
-    let builder = Producer::builder(&cluster.name_servers).group(unique("makers"));
+    let builder = cluster.producer_builder().group(unique("makers"));
     let trace = format!("%RETRY%{}", unique("nobody"));
     let producer = builder.options(|options| options.trace = Some(trace.into())).build().await.expect("valid");
     for number in 0..3000 {

@@ -8,7 +8,7 @@ use mq_client::{CheckedHalf, Message, Producer, SendFailure, Verdict};
 use crate::cluster::{Cluster, Seen, eventually, unique};
 
 async fn transactional(cluster: &Cluster, topic: &str, checker: impl mq_client::TransactionChecker) -> Producer {
-    let builder = Producer::builder(&cluster.name_servers).group(unique("transactions"));
+    let builder = cluster.producer_builder().group(unique("transactions"));
     builder.topics([topic.to_owned()]).checker(checker).build().await.expect("valid")
 }
 
@@ -71,7 +71,7 @@ async fn another_process_of_the_group_answers_for_one_that_is_gone() {
     let topic = cluster.topic("orphans", &cluster.producer().await).await;
     let group = unique("transactions");
     let member = async |verdict: Verdict| {
-        let builder = Producer::builder(&cluster.name_servers).group(group.clone()).topics([topic.clone()]);
+        let builder = cluster.producer_builder().group(group.clone()).topics([topic.clone()]);
         builder.checker(move |_: CheckedHalf| async move { verdict }).build().await.expect("valid")
     };
     let gone = member(Verdict::Unknown).await;

@@ -25,6 +25,8 @@ fn built(program: &str) -> String {
 
 fn java(jar: &str, headers: &str, home: &Path) -> Command {
     let mut java = java::client(home);
+    // Some calls give a broker 5 s, whatever is set. By default such a timeout closes the connection, and fails all other calls on it.
+    java.arg("-Dcom.rocketmq.remoting.client.closeSocketIfTimeout=false");
     java.arg(format!("-Drocketmq.serialize.type={headers}")).args(["-jar", &built(jar)]);
     java
 }

@@ -240,16 +240,19 @@ impl Tools {
     }
 
     /// Sends a message with a trace, and returns its id. The command gives a send 3 s, which a JVM that has just started may spend
-    /// on loading its classes. So it is repeated.
+    /// on loading its classes. It may also end before it has sent the trace. So it is repeated.
     fn send_traced(&mut self) -> String {
         let deadline = Instant::now() + WAIT;
+        let mut ids = Vec::new();
         loop {
             let output = self.run("sendMessage -t Orders -p traced -m true", "");
             let sent = output.lines().find(|line| line.contains("SEND_OK"));
-            if let Some(id) = sent.and_then(|line| line.split_whitespace().last()) {
-                return id.to_owned();
+            ids.extend(sent.and_then(|line| line.split_whitespace().last()).map(str::to_owned));
+            if let Some(id) = ids.iter().find(|id| self.run(&format!("queryMsgTraceById -i {id}"), "").contains("Pub "))
+            {
+                return id.clone();
             }
-            assert!(Instant::now() < deadline, "no message id in {output}");
+            assert!(Instant::now() < deadline, "none of {ids:?} has a trace; the last send printed {output}");
         }
     }
 

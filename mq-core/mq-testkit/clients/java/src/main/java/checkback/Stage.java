@@ -117,7 +117,7 @@ final class Stage implements AutoCloseable {
         };
     }
 
-    /** Settings of every client. The timeout is long, because a call that times out closes the connection of all others. */
+    /** Settings of every client. */
     void prepare(ClientConfig client) {
         client.setNamesrvAddr(nameServer);
         client.setMqClientApiTimeout(CALL_MILLIS);
@@ -127,10 +127,7 @@ final class Stage implements AutoCloseable {
         T go() throws MQClientException;
     }
 
-    /**
-     * What the client does not repeat itself. Some of its calls give a broker 5 s, whatever is set; one whose time is over
-     * closes the connection, and all others on it fail: the one that is tried again, too, if it meets the same connection.
-     */
+    /** Repeats a call that the client does not repeat itself. Some of its calls give a broker 5 s, whatever is set. */
     static <T> T persistently(Call<T> call) throws Exception {
         for (int triesLeft = 4; ; triesLeft--) {
             try {
