@@ -89,9 +89,8 @@ impl Segments {
         self.min_free_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    fn fits(&self, Usage { used_bytes, limit_bytes }: Usage) -> bool {
-        let needed = self.segment_bytes.saturating_add(self.min_free_bytes.load(Ordering::Relaxed));
-        limit_bytes.saturating_sub(used_bytes) >= needed
+    fn fits(&self, usage: Usage) -> bool {
+        usage.has_room(self.segment_bytes, self.min_free_bytes.load(Ordering::Relaxed))
     }
 
     pub(crate) fn base_of(&self, at: u64) -> u64 {

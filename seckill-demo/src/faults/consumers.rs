@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
-use mq_client::{ResetTo, UnixMillis};
+use anyhow::{Result, ensure};
+use mq_client::{QueueReset, ResetTo, UnixMillis};
 use order_service::events::ORDER_PAID;
 use order_service::red_packets;
 
@@ -45,9 +45,7 @@ pub(super) async fn delivered_twice(demo: &Demo) -> Result<String> {
     let groups = demo.readers().await?;
     let mut again = 0;
     for group in &groups {
-        for queue in admin.plan_reset(group, ORDER_PAID, since).await? {
-            again += queue.from.context("the group has read this queue")?.0.saturating_sub(queue.to.0);
-        }
+        again += admin.plan_reset(group, ORDER_PAID, since).await?.iter().map(QueueReset::again).sum::<u64>();
         admin.reset(group, ORDER_PAID, since).await?;
     }
     ensure!(again >= groups.len() as u64, "only {again} messages were delivered again to {} groups", groups.len());

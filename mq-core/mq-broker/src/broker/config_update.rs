@@ -84,9 +84,8 @@ pub(crate) fn plan(current: &BrokerConfig, text: &str, disk: Usage) -> Result<Pl
 fn check_free_space(current: &BrokerConfig, changed: &BrokerConfig, disk: Usage) -> Result<(), UpdateError> {
     let asked = changed.live.min_free_disk_bytes;
     let segment_bytes = changed.commit_log_segment_bytes;
-    let free_bytes = disk.limit_bytes.saturating_sub(disk.used_bytes);
-    if asked > current.live.min_free_disk_bytes && free_bytes < asked.saturating_add(segment_bytes) {
-        return Err(UpdateError::RemovesMessages { asked, free_bytes, segment_bytes });
+    if asked > current.live.min_free_disk_bytes && !disk.has_room(segment_bytes, asked) {
+        return Err(UpdateError::RemovesMessages { asked, free_bytes: disk.free_bytes(), segment_bytes });
     }
     Ok(())
 }

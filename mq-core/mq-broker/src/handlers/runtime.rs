@@ -202,8 +202,7 @@ fn own(broker: &Broker, table: &mut Table) {
     put(table, "commitLogCommittedOffset", broker.store.safe());
     put(table, "popInFlightMessages", broker.pops.in_flight_in_total());
     if let Ok(usage) = broker.store.disk_usage() {
-        let needed = broker.store.segment_bytes().saturating_add(broker.live().min_free_disk_bytes);
-        put(table, "diskFull", usage.limit_bytes.saturating_sub(usage.used_bytes) < needed);
+        put(table, "diskFull", !usage.has_room(broker.store.segment_bytes(), broker.live().min_free_disk_bytes));
     }
     if let (false, Err(refusal)) = (broker.is_slave(), broker.check_replicas()) {
         put(table, "replicationWarning", refusal.remark);

@@ -81,8 +81,7 @@ fn decide(rules: &Rules, seen: &Seen, segment: OldestSegment) -> Decision {
     let expired = segment.closed_at.plus(rules.reserved) <= seen.now;
     let Usage { used_bytes, limit_bytes } = seen.usage;
     let fills = u128::from(used_bytes) * 100 > u128::from(limit_bytes) * u128::from(rules.max_used_percent);
-    let free = limit_bytes.saturating_sub(used_bytes);
-    let forced = rules.forcibly && free < rules.min_free_bytes.saturating_add(rules.segment_bytes);
+    let forced = rules.forcibly && !seen.usage.has_room(rules.segment_bytes, rules.min_free_bytes);
     let reason = if expired && (rules.hours.has(seen.hour) || seen.asked || fills) {
         Decision::Expired
     } else if forced {

@@ -155,19 +155,23 @@ impl Admin {
 
     /// Returns the connected consumers of a group, by broker. The list is empty while the group is offline.
     pub async fn consumers(&self, group: &str) -> Result<Vec<(String, ConsumerConnections)>, ClientError> {
+        let answers = self.consumers_by_master(group).await?;
+        Ok(answers.into_iter().map(|(master, connections)| (master.name, connections)).collect())
+    }
+
+    pub(super) async fn consumers_by_master(
+        &self,
+        group: &str,
+    ) -> Result<Vec<(Master, ConsumerConnections)>, ClientError> {
         let header = ConsumerConnectionList { consumer_group: group.into() };
         let command = Command::request_with(request::GET_CONSUMER_CONNECTION_LIST, &header);
-        let answers =
-            none_if(response::CONSUMER_NOT_ONLINE, self.read_all(&command, &[response::CONSUMER_NOT_ONLINE]).await)?;
-        Ok(answers.into_iter().map(|(master, connections)| (master.name, connections)).collect())
+        none_if(response::CONSUMER_NOT_ONLINE, self.read_all(&command, &[response::CONSUMER_NOT_ONLINE]).await)
     }
 
     /// Returns each connected consumer of a group, by its client id, with a broker through which it can be asked.
     pub async fn members(&self, group: &str) -> Result<BTreeMap<String, Master>, ClientError> {
-        let masters = self.masters().await?;
         let mut members = BTreeMap::new();
-        for (broker, consumers) in self.consumers(group).await? {
-            let Some(master) = masters.iter().find(|master| master.name == broker) else { continue };
+        for (master, consumers) in self.consumers_by_master(group).await? {
             members.extend(consumers.connection_set.into_iter().map(|member| (member.client_id, master.clone())));
         }
         Ok(members)

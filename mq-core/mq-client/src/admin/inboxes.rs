@@ -52,12 +52,8 @@ pub struct InboxSample {
 
 impl<'a> Consumers<'a> {
     pub async fn of(admin: &'a Admin, group: &'a str) -> Result<Self, ClientError> {
-        let mut members: BTreeMap<String, Vec<ConsumerConnections>> = BTreeMap::new();
-        for (broker, connected) in admin.consumers(group).await? {
-            members.entry(broker).or_default().push(connected);
-        }
-        let reached = |master: Master| Some((master.name.clone(), (master.clone(), members.remove(&master.name)?)));
-        let brokers = admin.masters().await?.into_iter().filter_map(reached).collect();
+        let by_name = |(master, connected): (Master, _)| (master.name.clone(), (master, vec![connected]));
+        let brokers = admin.consumers_by_master(group).await?.into_iter().map(by_name).collect();
         Ok(Self { admin, group, brokers })
     }
 

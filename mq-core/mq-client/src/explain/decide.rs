@@ -2,6 +2,8 @@
 
 mod deliveries;
 mod halves;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
@@ -38,7 +40,7 @@ pub(super) fn decide(facts: &Facts) -> Explanation {
         found.message(message, facts.traces_of(&message.id));
     }
     for (id, record) in facts.traces.iter().flat_map(|(id, records)| records.iter().map(move |record| (id, record))) {
-        let (stage, what) = traced(record, first_stage(facts, id));
+        let (stage, what) = traced(record, facts, id);
         found.step(id, record.at(), stage, Source::Trace, what);
     }
     if found.steps.is_empty() {
@@ -171,11 +173,11 @@ fn first_stage(facts: &Facts, id: &str) -> Stage {
     }
 }
 
-fn traced(record: &TraceRecord, of_send: Stage) -> (Stage, String) {
+fn traced(record: &TraceRecord, facts: &Facts, id: &str) -> (Stage, String) {
     match record {
         TraceRecord::Sent { group, cost_ms, success, .. } => {
             let how = if *success { "sent" } else { "failed to send" };
-            (of_send, format!("{group} {how} it in {}", millis(*cost_ms)))
+            (first_stage(facts, id), format!("{group} {how} it in {}", millis(*cost_ms)))
         }
         TraceRecord::Begun { group, failed_before, .. } => {
             let again =
@@ -217,7 +219,3 @@ fn lasting(time: Duration) -> String {
         seconds => format!("{} days", seconds / 86_400),
     }
 }
-
-#[cfg(test)]
-#[path = "decide_tests.rs"]
-mod tests;

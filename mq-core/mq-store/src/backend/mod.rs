@@ -43,6 +43,19 @@ pub struct Usage {
     pub limit_bytes: u64,
 }
 
+impl Usage {
+    #[must_use]
+    pub fn free_bytes(self) -> u64 {
+        self.limit_bytes.saturating_sub(self.used_bytes)
+    }
+
+    /// Returns true if another file of the log would leave `min_free_bytes`. The disk counts as full otherwise.
+    #[must_use]
+    pub fn has_room(self, segment_bytes: u64, min_free_bytes: u64) -> bool {
+        self.free_bytes() >= segment_bytes.saturating_add(min_free_bytes)
+    }
+}
+
 /// Holds the store's lock until it is dropped.
 pub type LockGuard = Box<dyn Any + Send + Sync>;
 

@@ -1,0 +1,153 @@
+//! The facts that the tests of the timeline and of missing steps start from.
+
+mod missing;
+mod timeline;
+
+use mq_protocol::body::{InboxAnswer, TxnEvent, TxnHalf, TxnShown, TxnState};
+
+use super::*;
+use crate::explain::facts::{DelayedFacts, GroupFacts, RetryFacts, RetryFate, TransactionFacts};
+use crate::trace::{TracedKind, TracedMessage};
+
+const NOW: i64 = 1_000_000;
+const IN_12_S: RetryFate = RetryFate::Resting(Some(UnixMillis(NOW + 12_000)));
+const LATE: &str = "said commit, refused: the transaction is already parked: its first outcome counts";
+const INCOMPLETE: &str = "said commit, refused: the broker has only 1 of the transaction's 2 messages: send the others first, or roll it back";
+
+/// A transaction that was committed, and consumed by one group.
+fn good() -> Facts {
+    let told = TxnHalf {
+        half: Some(7),
+        part: 1,
+        parts: 2,
+        state: TxnState::Committed,
+        checks: Some(1),
+        max_checks: Some(15),
+        ..TxnHalf::default()
+    };
+    let asked = TxnEvent { at: 11_000, half: 7, what: "was asked (check 1)".into(), by: Some("shop-1".into()) };
+    let half = TransactionFacts {
+        id: "K1".into(),
+        group: "shop".into(),
+        topic: "PAID".into(),
+        broker: "a".into(),
+        half: 7,
+        stored_at: UnixMillis(10_000),
+        again: Vec::new(),
+        parked: Vec::new(),
+        shown: Some(TxnShown { half: told, members: vec![7], history: vec![asked] }),
+        sdk_transaction: Some("T1".into()),
+        producers: 1,
+    };
+    let group = GroupFacts { group: "packets".into(), consumers: 2, committed: Some(5), ..GroupFacts::default() };
+    let message = MessageFacts {
+        id: "K1".into(),
+        topic: "PAID".into(),
+        broker: "a".into(),
+        queue: 3,
+        offset: 4,
+        stored_at: UnixMillis(12_000),
+        outbox_of: None,
+        cause: None,
+        groups: vec![group],
+    };
+    Facts {
+        key: "order-7".into(),
+        now: UnixMillis(NOW),
+        topics: vec!["PAID".into()],
+        all_topics: true,
+        transactions: vec![half],
+        messages: vec![message],
+        ..Facts::default()
+    }
+}
+
+/// The transaction without a verdict, and nothing published.
+fn open(facts: &mut Facts) -> &mut TransactionFacts {
+    facts.messages.clear();
+    let half = &mut facts.transactions[0];
+    half.stored_at = UnixMillis(NOW - 60_000);
+    told(half).state = TxnState::Open;
+    told(half).checks = Some(3);
+    half
+}
+
+/// The transaction after the broker has parked it.
+fn given_up(facts: &mut Facts) -> &mut TransactionFacts {
+    let half = open(facts);
+    half.parked = vec![(UnixMillis(NOW), 2)];
+    told(half).state = TxnState::Parked;
+    half
+}
+
+fn told(half: &mut TransactionFacts) -> &mut TxnHalf {
+    &mut half.shown.as_mut().expect("its broker tells").half
+}
+
+fn event(at: i64, half: u64, what: &str, by: &str) -> TxnEvent {
+    TxnEvent { at, half, what: what.into(), by: Some(by.into()) }
+}
+
+fn says(half: &mut TransactionFacts, at: i64, what: &str) {
+    half.shown.as_mut().expect("its broker tells").history.push(event(at, 7, what, "shop-1"));
+}
+
+/// The message without a transaction, before its group handled it.
+fn unread(facts: &mut Facts) -> &mut GroupFacts {
+    facts.transactions.clear();
+    let group = &mut facts.messages[0].groups[0];
+    group.committed = Some(1);
+    group
+}
+
+fn retried(facts: &mut Facts, fate: RetryFate) -> &mut GroupFacts {
+    let group = unread(facts);
+    group.committed = Some(5);
+    group.retries = vec![RetryFacts { at: UnixMillis(13_000), number: 2, fate }];
+    group
+}
+
+/// The message alone, before its delivery time.
+fn delayed(facts: &mut Facts, due: Option<i64>) -> &mut DelayedFacts {
+    facts.messages.clear();
+    facts.transactions.clear();
+    let id = "K1".into();
+    let topic = "PAID".into();
+    let due = due.map(UnixMillis);
+    facts.delayed = vec![DelayedFacts {
+        id,
+        topic,
+        stored_at: UnixMillis(11_500),
+        due,
+        number: 1,
+        error: None,
+        recalled_at: None,
+        cause: None,
+    }];
+    &mut facts.delayed[0]
+}
+
+fn handled() -> TraceRecord {
+    TraceRecord::Handled {
+        at: UnixMillis(14_500),
+        group: "packets".into(),
+        request_id: "r".into(),
+        message_id: "K1".into(),
+        keys: None,
+        cost_ms: 0,
+        success: true,
+        outcome: 0,
+    }
+}
+
+fn not_there() -> Option<InboxAnswer> {
+    Some(InboxAnswer::NotThere { key: "order-7".into() })
+}
+
+fn done() -> Option<InboxAnswer> {
+    Some(InboxAnswer::Done { key: "order-7".into(), at: UnixMillis(13_000), effect: None })
+}
+
+fn key_taken() -> Option<InboxAnswer> {
+    Some(InboxAnswer::KeyTaken { key: "order-7".into(), at: UnixMillis(13_000), by: Some("K0".into()) })
+}

@@ -1,0 +1,234 @@
+//! Tests the order and the words of a timeline, and what it tells as waiting.
+
+use super::*;
+
+#[test]
+fn a_rollback_is_told_with_who_gave_it_and_with_the_copy_from_the_outbox() {
+    let said = |what: &str, by: &str| TxnEvent { at: 12_000, half: 7, what: what.into(), by: Some(by.into()) };
+    let verdict = |change: fn(&mut Facts), history: &[TxnEvent]| {
+        let mut facts = good();
+        facts.messages[0].id = "K2".into();
+        told(&mut facts.transactions[0]).state = TxnState::RolledBack;
+        facts.transactions[0].shown.as_mut().expect("it tells").history.extend(history.iter().cloned());
+        change(&mut facts);
+        let steps = decide(&facts).timeline;
+        steps.into_iter().find(|step| step.stage == Stage::Verdict).expect("a verdict").what
+    };
+    let alice = said("said rollback", "alice (127.0.0.1:5)");
+    assert_eq!(verdict(|_| {}, &[]), "rolled back: nothing is published");
+    assert_eq!(verdict(|_| {}, &[alice]), "rolled back by alice (127.0.0.1:5): nothing is published");
+    assert_eq!(
+        verdict(
+            |facts| facts.messages[0].outbox_of = Some("T1".into()),
+            &[said("said rollback", "shop-1"), said("said commit, refused: no", "shop-2")]
+        ),
+        "rolled back by shop-1: the transaction went to its producer's outbox, and came as K2"
+    );
+}
+
+/// The broker has lost the history of the resumption, as after a restart. The log still has the half.
+#[test]
+fn a_half_that_was_given_up_and_resumed_is_told_in_the_order_of_its_times() {
+    let mut facts = good();
+    facts.messages.clear();
+    let half = &mut facts.transactions[0];
+    (half.parked, half.again) = (vec![(UnixMillis(20_000), 2)], vec![(UnixMillis(30_000), 9)]);
+    (told(half).state, told(half).parts) = (TxnState::RolledBack, 1);
+    half.shown.as_mut().expect("its broker tells").history = vec![
+        event(10_000, 7, "sent it", "shop-0"),
+        event(11_000, 7, "was asked (check 1)", "shop-1"),
+        event(12_000, 7, "said unknown", "127.0.0.1:5"),
+        event(20_000, 7, "parked: no check was answered with a verdict", TxnEvent::THE_BROKER),
+    ];
+    let told = |facts: &Facts| {
+        let steps = decide(facts).timeline.into_iter();
+        steps.map(|step| format!("{} {:?}: {}", step.at.0, step.stage, step.what)).collect::<Vec<_>>()
+    };
+    let mut expected = vec![
+        "10000 Half: half 7 for PAID stored on a by producer group shop (client shop-0)",
+        "11000 Check: shop-1 was asked (check 1)",
+        "12000 Check: 127.0.0.1:5 said unknown",
+        "20000 Parked: given up, for no check was answered with a verdict: its copy is p2",
+        "30000 Half: half 9 for PAID stored: an operator resumed p2",
+        "30000 Verdict: rolled back: nothing is published",
+    ];
+    assert_eq!(told(&facts), expected);
+    facts.transactions[0].parked.clear();
+    expected.remove(3);
+    expected[3] = "30000 Half: half 9 for PAID stored: its client sent it once more";
+    assert_eq!(told(&facts), expected);
+}
+
+#[test]
+fn what_happens_again_and_again_is_one_row() {
+    let mut facts = good();
+    let nobody = |at| TxnEvent { at, half: 7, what: "nobody is connected".into(), by: Some("the broker".into()) };
+    let history = &mut facts.transactions[0].shown.as_mut().expect("it tells").history;
+    history.splice(0..0, (1..=19).map(|n| nobody(10_000 + n)));
+    let checks = decide(&facts).timeline.into_iter().filter(|step| step.stage == Stage::Check);
+    let checks: Vec<String> = checks.map(|step| step.what).collect();
+    assert_eq!(checks, ["nobody is connected, 19 times since", "shop-1 was asked (check 1)"]);
+}
+
+#[test]
+fn what_an_operator_does_is_no_check() {
+    let mut facts = good();
+    let said = event(11_500, 7, "said commit", "operator alice (127.0.0.1:5)");
+    facts.transactions[0].shown.as_mut().expect("it tells").history.push(said);
+    let steps = decide(&facts).timeline.into_iter().map(|step| (step.stage, step.what));
+    let by_hand: Vec<_> = steps.filter(|(stage, _)| *stage == Stage::Operator).collect();
+    assert_eq!(by_hand, [(Stage::Operator, "operator alice (127.0.0.1:5) said commit".to_owned())]);
+}
+
+#[test]
+fn a_good_story_is_told_in_the_order_of_its_times() {
+    let mut facts = good();
+    let group = &mut facts.messages[0].groups[0];
+    group.retries = vec![RetryFacts { at: UnixMillis(13_000), number: 2, fate: RetryFate::Done }];
+    facts.traces.insert("K1".into(), vec![handled()]);
+    let told = decide(&facts);
+    let steps: Vec<String> = told
+        .timeline
+        .iter()
+        .map(|step| format!("{} {:?} {:?}: {}", step.at, step.stage, step.source, step.what))
+        .collect();
+    assert_eq!(
+        steps,
+        [
+            "10000 Half Log: half 7 for PAID stored on a by producer group shop, 1 of 2 under one verdict",
+            "11000 Check Broker: shop-1 was asked (check 1)",
+            "12000 Verdict Broker: committed",
+            "12000 Visible Log: visible at offset 4 of queue 3 of PAID on a",
+            "13000 Retry Log: try 2 for packets: the one before failed",
+            "14500 Delivery Broker: acknowledged by packets at try 2: its committed position is past it",
+            "14500 Delivery Trace: packets handled it in less than 1 ms",
+        ]
+    );
+    assert_eq!(told.missing, []);
+}
+
+#[test]
+fn a_delayed_message_is_told_as_waiting_with_the_time_at_which_it_is_due() {
+    for (due, what) in [
+        (Some(NOW + 600_000), "it is delivered to PAID in 10 min"),
+        (Some(NOW - 100), "it is delivered to PAID now"),
+        (None, "it is delivered to PAID after the time of its delay level"),
+    ] {
+        let mut facts = good();
+        delayed(&mut facts, due);
+        let told = decide(&facts);
+        let message = "K1".to_owned();
+        let due = due.map(UnixMillis);
+        assert_eq!(told.waiting, [Waiting { stage: Stage::Visible, message, what: what.to_owned(), due }]);
+        assert_eq!((told.missing, told.timeline[0].until), (vec![], due));
+    }
+    let mut facts = good();
+    delayed(&mut facts, Some(NOW + 600_000)).recalled_at = Some(UnixMillis(12_000));
+    let told = decide(&facts);
+    assert_eq!((told.waiting, told.missing), (vec![], vec![]), "nobody waits for a message that was recalled");
+    assert_eq!(told.timeline[1].what, "recalled by its producer: it does not come to PAID");
+}
+
+#[test]
+fn a_delivery_that_is_under_way_is_told_as_waiting() {
+    for (committed, handed_out_to, what) in [
+        (Some(4), 5, "packets is handling it and has not acknowledged it yet"),
+        (Some(4), 4, "packets is online and reads it next"),
+        (None, 0, "packets is online and reads it next"),
+    ] {
+        let mut facts = good();
+        facts.now = UnixMillis(facts.messages[0].stored_at.0 + 50);
+        let group = unread(&mut facts);
+        (group.committed, group.handed_out_to) = (committed, handed_out_to);
+        let told = decide(&facts);
+        let waiting = Waiting { stage: Stage::Delivery, message: "K1".into(), what: what.into(), due: None };
+        assert_eq!((told.waiting, told.missing), (vec![waiting], vec![]));
+    }
+}
+
+#[test]
+fn the_verdict_of_a_delayed_transaction_has_the_time_of_its_commit() {
+    let verdict_at = |facts: &Facts| {
+        let steps = decide(facts).timeline;
+        steps.into_iter().find(|step| step.stage == Stage::Verdict).expect("a verdict").at.0
+    };
+    let mut facts = good();
+    let transactions = facts.transactions.clone();
+    delayed(&mut facts, Some(NOW + 600_000));
+    facts.transactions = transactions;
+    assert_eq!(verdict_at(&facts), 11_500, "it waits since then");
+    facts.messages = good().messages;
+    assert_eq!(verdict_at(&facts), 11_500, "it is out");
+    facts.delayed.clear();
+    says(&mut facts.transactions[0], 11_600, "said commit");
+    assert_eq!(verdict_at(&facts), 11_600, "by the broker's memory alone");
+}
+
+#[test]
+fn an_effect_that_is_there_waits_for_its_acknowledgement_alone() {
+    let mut facts = good();
+    let group = retried(&mut facts, RetryFate::Ready);
+    (group.retries[0].number, group.inbox) = (1, done());
+    let what =
+        "an operator has sent it to packets again; the effect is committed, and only its acknowledgement is awaited";
+    let waiting = Waiting { stage: Stage::Delivery, message: "K1".into(), what: what.into(), due: None };
+    let told = decide(&facts);
+    assert_eq!((told.waiting, told.missing), (vec![waiting], vec![]));
+}
+
+#[test]
+fn messages_that_failed_alike_are_told_in_the_same_words() {
+    let told = |id: &str| {
+        let mut facts = good();
+        retried(&mut facts, IN_12_S).inbox = Some(InboxAnswer::NotThere { key: id.into() });
+        facts.messages[0].id = id.into();
+        let missing = decide(&facts).missing.remove(0);
+        (missing.why, missing.fix)
+    };
+    assert_eq!(told("K1"), told("K2"));
+}
+
+#[test]
+fn a_group_that_left_before_it_told_a_position_is_told_as_it_is() {
+    let mut facts = good();
+    let group = unread(&mut facts);
+    (group.committed, group.consumers) = (None, 0);
+    facts.traces.insert("K1".into(), vec![handled()]);
+    let told = decide(&facts);
+    let steps: Vec<&str> = told.timeline[1..].iter().map(|step| step.what.as_str()).collect();
+    let gone =
+        "packets has no consumer online, and left no position behind the message: its next consumer may get it again";
+    assert_eq!(steps, [gone, "packets handled it in less than 1 ms"]);
+    assert_eq!(told.missing, []);
+}
+
+#[test]
+fn a_traced_send_counts_as_published_only_if_the_message_was_visible_at_once() {
+    let message = TracedMessage {
+        topic: "PAID".into(),
+        id: "K1".into(),
+        tags: None,
+        keys: None,
+        broker: "a".into(),
+        kind: TracedKind::Normal,
+    };
+    let sent = TraceRecord::Sent {
+        at: UnixMillis(9_000),
+        region: "".into(),
+        group: "shop".into(),
+        message,
+        body_bytes: 1,
+        cost_ms: 1,
+        offset_id: "".into(),
+        success: true,
+    };
+    let stage_of_send = |change: fn(&mut Facts)| {
+        let mut facts = good();
+        change(&mut facts);
+        facts.traces.insert("K1".into(), vec![sent.clone()]);
+        decide(&facts).timeline.into_iter().find(|step| step.source == Source::Trace).map(|step| step.stage)
+    };
+    assert_eq!(stage_of_send(|facts| _ = given_up(facts)), Some(Stage::Half));
+    assert_eq!(stage_of_send(|facts| _ = delayed(facts, None)), Some(Stage::Delayed));
+    assert_eq!(stage_of_send(|facts| _ = unread(facts)), Some(Stage::Visible));
+}
