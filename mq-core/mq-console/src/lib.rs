@@ -6,6 +6,7 @@
 mod api;
 mod console;
 mod guard;
+mod input;
 mod lines;
 mod pages;
 mod problem;

@@ -163,9 +163,7 @@ pub(crate) async fn from_rejection(answer: Response) -> Response {
     let text = to_bytes(body, MAX_REJECTION_BYTES).await.unwrap_or_default();
     let mut problem =
         Problem::invalid(if text.is_empty() { status.to_string().into() } else { String::from_utf8_lossy(&text) });
-    if status != StatusCode::UNPROCESSABLE_ENTITY {
-        problem.status = status.as_u16();
-    }
+    problem.status = status.as_u16();
     let mut answer = problem.into_response();
     answer.headers_mut().extend(head.headers.remove(ALLOW).map(|allow| (ALLOW, allow)));
     answer

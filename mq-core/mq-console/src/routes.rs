@@ -6,7 +6,7 @@ use aide::openapi::{Info, OpenApi};
 use axum::Router;
 
 use crate::api::{
-    brokers, dead_letters, groups, listing, messages, overview, resets, timers, topics, traces, transactions,
+    brokers, dead_letters, groups, listing, messages, overview, producers, resets, timers, topics, traces, transactions,
 };
 use crate::console::Console;
 
@@ -44,6 +44,8 @@ routes! {
     post "/api/groups/{group}/skip" => resets::skip,
     get "/api/groups/{group}/reset" => resets::plan,
     post "/api/groups/{group}/reset" => resets::apply,
+
+    get "/api/producers" => producers::list,
 
     get "/api/messages" => listing::list,
     get "/api/messages/{offsetId}" => messages::details,

@@ -7,11 +7,15 @@ export function Command({ text }: { text: string }) {
   const t = useText();
   const [isCopied, setCopied] = useState(false);
   const code = useRef<HTMLElement>(null);
-  const copy = () => {
-    if (isSecureContext) return navigator.clipboard.writeText(text).then(() => setCopied(true));
-    // Pages from another machine have no `navigator.clipboard` without TLS.
-    if (code.current) getSelection()?.selectAllChildren(code.current);
-    setCopied(document.execCommand("copy"));
+  const copy = async () => {
+    try {
+      await navigator.clipboard.writeText(text);
+      setCopied(true);
+    } catch {
+      // Pages from another machine have no `navigator.clipboard` without TLS, and a browser may deny its use.
+      if (code.current) getSelection()?.selectAllChildren(code.current);
+      setCopied(document.execCommand("copy"));
+    }
   };
   return (
     <div className="command">

@@ -6,6 +6,7 @@ import { useText } from "./preferences";
 export function usePaging(list: string) {
   const t = useText();
   const [trail, setTrail] = useState({ list, cursors: [] as string[] });
+  if (trail.list !== list) setTrail({ list, cursors: [] });
   const cursors = trail.list === list ? trail.cursors : [];
   const cursor = cursors.at(-1);
   const buttons = (next?: string | null) => (

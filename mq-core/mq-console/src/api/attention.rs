@@ -29,6 +29,8 @@ pub(super) struct Facts {
     pub(super) groups: Vec<GroupSummary>,
     /// The oldest pending half message of each broker that has one.
     pub(super) oldest_halves: Vec<(String, TxnHalf)>,
+    /// The masters whose `fileReservedTime` is 0.
+    pub(super) without_retention: Vec<String>,
     /// Why some of these facts are missing.
     pub(super) errors: Vec<String>,
 }
@@ -60,6 +62,7 @@ enum AttentionKind {
     Stuck,
     DeadLetters,
     NoConsumer,
+    NoRetention,
     ReplicaBehind,
     BrokerWarning,
     DiskFilling,
@@ -171,6 +174,9 @@ fn of_master(master: &Node, facts: &Facts, lines: &Lines) -> Vec<Attention> {
     let parked = master.number("parkedHalfMessages");
     if parked > Some(0) {
         items.push(item(AttentionKind::Parked, "txn list --parked --waiting", parked));
+    }
+    if facts.without_retention.contains(name) {
+        items.push(item(AttentionKind::NoRetention, "broker config", None));
     }
     let late = master.number("timerReadBehind");
     if late >= Some(LATE_SECONDS) {

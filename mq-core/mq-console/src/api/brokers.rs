@@ -1,15 +1,21 @@
 //! The pages of brokers: their list, the settings and the store of one, and what frees a full disk.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::{Path, State};
-use mq_client::{ClientError, Leftovers};
+use mq_client::{Admin, ClientError, Figures, Leftovers};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::nodes::{self, Broker, Node};
 use crate::console::{Console, SettingChange};
-use crate::problem::{Problem, Reply, confirmed};
-use crate::tables::{Done, Table};
+use crate::input::Input;
+use crate::problem::{Kind, Problem, Reply, confirmed};
+use crate::tables::Table;
+
+pub(super) const RETENTION: &str = "fileReservedTime";
+const FILE_BYTES: &str = "mappedFileSizeCommitLog";
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct BrokerPath {
@@ -48,6 +54,25 @@ struct Figure {
     value: String,
 }
 
+/// The outcome of a change that several nodes may have got.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct BrokerChange {
+    /// Says what each node has answered.
+    done: String,
+    /// The command that does the same.
+    command: String,
+    /// True if the change has failed on some of the nodes.
+    is_partial: bool,
+    /// The number of files that the master's log has lost by a cleaning. Apache's broker removes them later, and has no value.
+    removed_files: Option<u64>,
+}
+
+/// Returns a setting that is a number.
+pub(super) fn number(settings: &BTreeMap<String, String>, key: &str) -> Option<u64> {
+    settings.get(key)?.parse().ok()
+}
+
 pub(super) fn table(console: &Console, nodes: Vec<Node>) -> Table<Broker> {
     Table { rows: nodes.into_iter().map(|node| node.row).collect(), command: console.lines.admin("cluster list").end() }
 }
@@ -57,23 +82,26 @@ pub(crate) async fn list(State(console): State<Console>) -> Reply<Table<Broker>>
 }
 
 /// Returns the nodes of a broker name, with the master first. There is at least one.
-async fn nodes_of(console: &Console, name: &str) -> Result<Vec<Node>, Problem> {
-    let nodes = nodes::gather(&console.impatient, Some(name)).await?.all;
+async fn nodes_of(admin: &Admin, name: &str) -> Result<Vec<Node>, Problem> {
+    let nodes = nodes::gather(admin, Some(name)).await?.all;
     if nodes.is_empty() {
         return Err(Problem::not_found(format!("the name servers know no broker {name}")));
     }
     Ok(nodes)
 }
 
+/// Fails while no node answers, so that a page keeps what it shows, and its open dialog.
 pub(crate) async fn details(
     State(console): State<Console>,
     Path(BrokerPath { name }): Path<BrokerPath>,
 ) -> Reply<BrokerDetails> {
-    let nodes = nodes_of(&console, &name).await?;
-    let shown = nodes.iter().find(|node| node.row.answers).unwrap_or(&nodes[0]).clone();
-    let settings = if shown.row.answers { console.admin.settings(&shown.target()).await? } else { Default::default() };
-    let number = |key: &str| settings.get(key).and_then(|value| value.parse::<u64>().ok());
-    let file_bytes = number("mappedFileSizeCommitLog").filter(|bytes| *bytes > 0);
+    let nodes = nodes_of(&console.impatient, &name).await?;
+    let Some(shown) = nodes.iter().find(|node| node.row.answers).cloned() else {
+        let why = nodes[0].row.problem.as_deref().unwrap_or_default();
+        return Err(Problem::new(Kind::Unreachable, format!("no node of {name} answers: {why}")));
+    };
+    let settings = console.admin.settings(&shown.target()).await?;
+    let file_bytes = number(&settings, FILE_BYTES).filter(|bytes| *bytes > 0);
     let log_bytes = shown.row.store.as_ref().map(|store| store.log_end.saturating_sub(store.log_start));
     let setting = |(key, value): (&String, &String)| {
         let meaning = console.meaning(key).filter(|_| shown.row.checkback);
@@ -91,7 +119,7 @@ pub(crate) async fn details(
         replicas: Table { command: console.lines.admin("cluster status").end(), ..table(&console, nodes) },
         files: log_bytes.zip(file_bytes).map(|(log, file)| log.div_ceil(file)),
         file_bytes,
-        retention_hours: number("fileReservedTime"),
+        retention_hours: number(&settings, RETENTION),
         settings: Table { rows: settings.iter().map(setting).collect(), command: line("broker config") },
         figures: Table {
             rows: shown.figures.into_iter().map(|(name, value)| Figure { name, value }).collect(),
@@ -114,10 +142,10 @@ pub(crate) struct NewSetting {
 pub(crate) async fn set(
     State(console): State<Console>,
     Path(BrokerPath { name }): Path<BrokerPath>,
-    Json(NewSetting { key, value, confirm }): Json<NewSetting>,
-) -> Reply<Done> {
+    Input(NewSetting { key, value, confirm }): Input<NewSetting>,
+) -> Reply<BrokerChange> {
     confirmed(&confirm, &name)?;
-    let mut nodes = nodes_of(&console, &name).await?;
+    let mut nodes = nodes_of(&console.admin, &name).await?;
     if console.meaning(&key).is_none_or(|meaning| meaning.change != SettingChange::AtOnce) {
         nodes.truncate(1);
     }
@@ -127,7 +155,7 @@ pub(crate) async fn set(
     for node in &nodes {
         answers.push(console.admin.change_settings(&node.target(), &setting).await);
     }
-    Ok(Json(Done { done: outcome(&format!("{key} is {value}"), &nodes, answers)?, command: Some(command) }))
+    outcome(&format!("{key} is {value}"), command, &nodes, answers).map(Json)
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -152,15 +180,15 @@ enum Cleaned {
 pub(crate) async fn clean(
     State(console): State<Console>,
     Path(BrokerPath { name }): Path<BrokerPath>,
-    Json(Cleaning { what, confirm }): Json<Cleaning>,
-) -> Reply<Done> {
+    Input(Cleaning { what, confirm }): Input<Cleaning>,
+) -> Reply<BrokerChange> {
     confirmed(&confirm, &name)?;
     let (what, word) = match what {
         Cleaned::Log => (Leftovers::Log, "log"),
         Cleaned::Queues => (Leftovers::Queues, "queues"),
         Cleaned::Topics => (Leftovers::Topics, "topics"),
     };
-    let mut nodes = nodes_of(&console, &name).await?;
+    let mut nodes = nodes_of(&console.admin, &name).await?;
     // Slaves follow their master in which topics they keep.
     if what == Leftovers::Topics {
         nodes.truncate(1);
@@ -170,11 +198,28 @@ pub(crate) async fn clean(
         answers.push(console.admin.clean(&node.target(), what).await);
     }
     let command = console.lines.admin("broker clean").argument(word).option("broker", &name).end();
-    Ok(Json(Done { done: outcome("cleaned", &nodes, answers)?, command: Some(command) }))
+    let mut change = outcome("cleaned", command, &nodes, answers)?;
+    if what == Leftovers::Log && nodes[0].row.checkback {
+        change.removed_files = files_removed_since(&console.admin, &nodes[0]).await;
+    }
+    Ok(Json(change))
 }
 
-/// Says what each node has answered. Fails with the first node's error if no node did what was asked.
-fn outcome(done: &str, nodes: &[Node], answers: Vec<Result<String, ClientError>>) -> Result<String, Problem> {
+/// Counts the files by which the start of a node's log has moved since the node was asked. `None`: it does not answer now.
+async fn files_removed_since(admin: &Admin, before: &Node) -> Option<u64> {
+    let target = before.target();
+    let start = Figures(&admin.runtime(&target).await.ok()?).number("commitLogMinOffset")?;
+    let file_bytes = number(&admin.settings(&target).await.ok()?, FILE_BYTES).filter(|bytes| *bytes > 0)?;
+    Some(start.saturating_sub(before.row.store.as_ref()?.log_start).div_ceil(file_bytes))
+}
+
+/// Fails with the first node's error if no node did what was asked.
+fn outcome(
+    done: &str,
+    command: String,
+    nodes: &[Node],
+    answers: Vec<Result<String, ClientError>>,
+) -> Result<BrokerChange, Problem> {
     if let Some(Err(error)) = answers.first().filter(|_| answers.iter().all(Result::is_err)) {
         return Err(error.clone().into());
     }
@@ -183,5 +228,7 @@ fn outcome(done: &str, nodes: &[Node], answers: Vec<Result<String, ClientError>>
         Ok(remark) => format!("{}: {done}; {remark}", node.row.address),
         Err(error) => format!("{}: failed: {error}", node.row.address),
     };
-    Ok(nodes.iter().zip(answers).map(sentence).collect::<Vec<_>>().join(". "))
+    let is_partial = answers.iter().any(Result::is_err);
+    let done = nodes.iter().zip(answers).map(sentence).collect::<Vec<_>>().join(". ");
+    Ok(BrokerChange { done, command, is_partial, removed_files: None })
 }

@@ -18,19 +18,14 @@ use serde::{Deserialize, Serialize};
 
 use super::listing::{self, Span, Stretch};
 use super::messages::Message;
-use super::{Confirmation, GroupPath};
+use super::{Confirmation, GroupPath, Search};
 use crate::console::Console;
+use crate::input::Input;
 use crate::problem::{Problem, Reply, confirmed};
 use crate::tables::{Done, MAX_ROWS, Page, Paging};
 
 /// A request reads no further letters once their bodies have this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(crate) struct Search {
-    /// A part of the group's name, in any case.
-    search: Option<String>,
-}
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct DeadLetterGroup {
@@ -157,7 +152,7 @@ struct FailedKey {
 pub(crate) async fn resend(
     State(console): State<Console>,
     Path(GroupPath { group }): Path<GroupPath>,
-    Json(Resend { keys, all, confirm }): Json<Resend>,
+    Input(Resend { keys, all, confirm }): Input<Resend>,
 ) -> Reply<Resent> {
     // A message that fails again becomes a new letter behind these ends, and stays open.
     let queues = console.admin.dead_letter_queues(&group).await?;
@@ -271,7 +266,7 @@ async fn batch(
 pub(crate) async fn dismiss(
     State(console): State<Console>,
     Path(GroupPath { group }): Path<GroupPath>,
-    Json(Confirmation { confirm }): Json<Confirmation>,
+    Input(Confirmation { confirm }): Input<Confirmation>,
 ) -> Reply<Done> {
     confirmed(&confirm, &group)?;
     let mut closed = 0;

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::members::{self, Member};
 use super::{Confirmation, GroupPath};
 use crate::console::Console;
+use crate::input::Input;
 use crate::problem::{Problem, Reply, confirmed};
 use crate::tables::{Done, Page, Paging, Table};
 
@@ -179,7 +180,7 @@ pub(crate) struct NewGroup {
 /// Adds a group on every broker, or changes its retries there.
 pub(crate) async fn put(
     State(console): State<Console>,
-    Json(NewGroup { name, retries }): Json<NewGroup>,
+    Input(NewGroup { name, retries }): Input<NewGroup>,
 ) -> Reply<Done> {
     topic::check_group(&name).map_err(Problem::invalid)?;
     let known = settings(&console, &name).await?.unwrap_or_default();
@@ -196,7 +197,7 @@ pub(crate) async fn put(
 pub(crate) async fn delete(
     State(console): State<Console>,
     Path(GroupPath { group }): Path<GroupPath>,
-    Json(Confirmation { confirm }): Json<Confirmation>,
+    Input(Confirmation { confirm }): Input<Confirmation>,
 ) -> Reply<Done> {
     confirmed(&confirm, &group)?;
     console.admin.delete_group(&group).await?;

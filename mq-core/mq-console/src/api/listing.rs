@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use axum::Json;
 use axum::extract::{Query, State};
 use mq_client::{Admin, ClientError, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis};
+use mq_protocol::message_id::parse_offset_id;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -21,7 +22,7 @@ pub(crate) struct MessageFilter {
     /// One of the messages' KEYS. The newest 32 messages of each broker are found.
     #[serde(default, deserialize_with = "filled")]
     key: Option<String>,
-    /// An offset id, or with a topic a unique key.
+    /// An offset id, or a unique key. A unique key needs its topic.
     #[serde(default, deserialize_with = "filled")]
     id: Option<String>,
     /// Without `since`, `until` and `offset`, the page has the newest messages, newest first.
@@ -91,8 +92,14 @@ pub(crate) async fn list(
             (messages::find(&console, id).await?.into_iter().collect(), lines.admin("message get").argument(id).end())
         }
         (Some(topic), _, Some(id)) => {
-            let command = lines.admin("message get").argument(id).option("topic", topic).end();
-            (console.admin.messages_by_key(topic, id, true).await?, command)
+            let line = lines.admin("message get").argument(id);
+            let found = console.admin.messages_by_key(topic, id, true).await?;
+            // Both kinds of id look alike.
+            let may_be_offset_id = found.is_empty() && parse_offset_id(id).is_some();
+            match if may_be_offset_id { messages::find(&console, id).await? } else { None } {
+                Some(message) => (vec![message], line.end()),
+                None => (found, line.option("topic", topic).end()),
+            }
         }
         (Some(topic), Some(key), None) => {
             let command = lines.admin("message query").argument(topic).argument(key).end();

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{TopicPath, operator};
 use crate::console::{Console, REQUEST_TIMEOUT};
+use crate::input::Input;
 use crate::problem::{Kind, Problem, Reply, confirmed};
 use crate::tables::{Done, Table};
 
@@ -144,7 +145,7 @@ pub(crate) struct Repeat {
 pub(crate) async fn resend(
     State(console): State<Console>,
     Path(MessagePath { offset_id }): Path<MessagePath>,
-    Json(Repeat { group, confirm, by }): Json<Repeat>,
+    Input(Repeat { group, confirm, by }): Input<Repeat>,
 ) -> Reply<Done> {
     confirmed(&confirm, &group)?;
     let message = existing(&console, &offset_id).await?;
@@ -191,7 +192,7 @@ pub(crate) struct Sent {
 pub(crate) async fn send(
     State(console): State<Console>,
     Path(TopicPath { topic }): Path<TopicPath>,
-    Json(new): Json<NewMessage>,
+    Input(new): Input<NewMessage>,
 ) -> Reply<Sent> {
     let mut message = mq_client::Message::new(topic, new.body);
     if let Some(tags) = new.tags {

@@ -9,6 +9,7 @@ mod members;
 pub(crate) mod messages;
 mod nodes;
 pub(crate) mod overview;
+pub(crate) mod producers;
 pub(crate) mod resets;
 pub(crate) mod timers;
 pub(crate) mod topics;
@@ -41,6 +42,12 @@ pub(crate) struct BrokerChoice {
     /// A broker's name. Without it, the first master that is Checkback's answers.
     #[serde(default, deserialize_with = "crate::tables::filled")]
     broker: Option<String>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct Search {
+    /// A part of the group's name, in any case.
+    search: Option<String>,
 }
 
 /// Returns the name for the audit, to which the broker adds the console's address.

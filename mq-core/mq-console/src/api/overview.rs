@@ -85,7 +85,7 @@ pub(crate) async fn overview(State(console): State<Console>, Query(query): Query
         ..Facts::default()
     };
     let topics = add_tables(&console.admin, &masters, &mut facts).await.unwrap_or_else(|error| {
-        facts.errors.push(format!("groups and transactions may be missing here: {error}"));
+        facts.errors.push(format!("groups, transactions and the retention may be missing here: {error}"));
         0
     });
     facts.now = mq_client::now().0;
@@ -109,7 +109,7 @@ pub(crate) async fn overview(State(console): State<Console>, Query(query): Query
     }))
 }
 
-/// Adds the groups and the oldest half messages to the facts. Returns the number of topics.
+/// Adds the groups, the retentions and the oldest half messages to the facts. Returns the number of topics.
 async fn add_tables(admin: &Admin, masters: &[Node], facts: &mut Facts) -> Result<usize, ClientError> {
     let targets: Vec<Master> = masters.iter().map(Node::target).collect();
     facts.groups = admin.group_summaries(&targets).await?;
@@ -122,6 +122,9 @@ async fn add_tables(admin: &Admin, masters: &[Node], facts: &mut Facts) -> Resul
     }
     try_join_all(completing).await?;
     for master in masters {
+        if brokers::number(&admin.settings(&master.target()).await?, brokers::RETENTION) == Some(0) {
+            facts.without_retention.push(master.row.name.clone());
+        }
         if master.number("pendingHalfMessages") > Some(0) {
             let oldest =
                 admin.transactions(&master.target(), &TxnQuery { limit: 1, ..TxnQuery::default() }).await?.rows.pop();

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{GroupPath, groups};
 use crate::console::Console;
+use crate::input::Input;
 use crate::problem::{Kind, Problem, Reply, confirmed};
 use crate::tables::{Done, Table};
 
@@ -108,7 +109,7 @@ pub(crate) struct Reset {
 pub(crate) async fn apply(
     State(console): State<Console>,
     Path(GroupPath { group }): Path<GroupPath>,
-    Json(Reset { topic, to, confirm }): Json<Reset>,
+    Input(Reset { topic, to, confirm }): Input<Reset>,
 ) -> Reply<Done> {
     confirmed(&confirm, &group)?;
     console.admin.reset(&group, &topic, target(&to)?).await?;
@@ -132,7 +133,7 @@ pub(crate) struct Skip {
 pub(crate) async fn skip(
     State(console): State<Console>,
     Path(GroupPath { group }): Path<GroupPath>,
-    Json(Skip { topic, broker, queue, offset, confirm }): Json<Skip>,
+    Input(Skip { topic, broker, queue, offset, confirm }): Input<Skip>,
 ) -> Reply<Done> {
     confirmed(&confirm, &group)?;
     let place = format!("queue {queue} of {topic} on {broker}");

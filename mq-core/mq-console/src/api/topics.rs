@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Confirmation, TopicPath};
 use crate::console::Console;
+use crate::input::Input;
 use crate::problem::{Kind, Problem, Reply, confirmed};
 use crate::tables::{Done, MAX_ROWS, Page, Paging, Table};
 
@@ -201,7 +202,7 @@ pub(crate) struct NewTopic {
 /// Adds a topic on every broker, or changes it there. What is not given stays as it is.
 pub(crate) async fn put(
     State(console): State<Console>,
-    Json(NewTopic { name, queues, kind, perm }): Json<NewTopic>,
+    Input(NewTopic { name, queues, kind, perm }): Input<NewTopic>,
 ) -> Reply<Done> {
     topic::check_topic(&name).map_err(Problem::invalid)?;
     let bits = perm.as_deref().map(perm::parse).transpose().map_err(Problem::invalid)?;
@@ -233,7 +234,7 @@ pub(crate) async fn put(
 pub(crate) async fn delete(
     State(console): State<Console>,
     Path(TopicPath { topic }): Path<TopicPath>,
-    Json(Confirmation { confirm }): Json<Confirmation>,
+    Input(Confirmation { confirm }): Input<Confirmation>,
 ) -> Reply<Done> {
     confirmed(&confirm, &topic)?;
     console.admin.delete_topic(&topic).await?;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BrokerChoice, operator};
 use crate::console::Console;
+use crate::input::Input;
 use crate::lines::Line;
 use crate::problem::{Kind, Problem, Reply};
 use crate::tables::{Done, Page, Paging, Table, filled};
@@ -221,7 +222,7 @@ pub(crate) struct Check {
 pub(crate) async fn check(
     State(console): State<Console>,
     Path(path): Path<HalfPath>,
-    Json(Check { by }): Json<Check>,
+    Input(Check { by }): Input<Check>,
 ) -> Reply<Done> {
     let (master, action) = path.action(&console, String::new(), by).await?;
     let done = console.admin.check_transaction(&master, &action).await?;
@@ -241,7 +242,7 @@ pub(crate) struct Resolve {
 pub(crate) async fn resolve(
     State(console): State<Console>,
     Path(path): Path<HalfPath>,
-    Json(Resolve { verdict, confirm, by }): Json<Resolve>,
+    Input(Resolve { verdict, confirm, by }): Input<Resolve>,
 ) -> Reply<Done> {
     let (master, action) = path.action(&console, confirm, by).await?;
     let done = console
@@ -265,7 +266,7 @@ pub(crate) struct Resume {
 pub(crate) async fn resume(
     State(console): State<Console>,
     Path(path): Path<HalfPath>,
-    Json(Resume { confirm, by }): Json<Resume>,
+    Input(Resume { confirm, by }): Input<Resume>,
 ) -> Reply<Done> {
     let (master, action) = path.action(&console, confirm, by).await?;
     let done = console.admin.resume_transaction(&master, &action).await.map_err(unconfirmed)?;

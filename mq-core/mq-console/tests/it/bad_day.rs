@@ -147,6 +147,9 @@ async fn parked_transactions_are_resolved_or_resumed_with_their_id_and_audited()
     let half = |key: &str| rows(&parked["halves"]).iter().find(|half| half["keys"] == key).unwrap();
     let path = |key: &str, verb: &str| format!("/api/transactions/broker-a/{}{verb}", text(&half(key)["number"]));
     assert_eq!(half("by-hand")["maxChecks"], 2);
+    let producers =
+        scene.until("/api/producers?search=payments", |page| column(rows(page), "/group") == ["payments"]).await;
+    assert!(text(&producers["command"]).starts_with("mq admin producer clients payments "), "{producers}");
     let history = scene.get(&path("by-hand", "")).await;
     assert!(column(rows(&history["history"]), "/what").iter().any(|what| what.starts_with("parked")), "{history:#}");
 
@@ -182,7 +185,8 @@ async fn a_full_disk_takes_messages_again_once_old_files_are_removed() {
     const FILE_BYTES: u64 = 256 << 10;
     let disk = Arc::new(CrashBackend::new());
     let configuration = format!(
-        "mappedFileSizeCommitLog={FILE_BYTES}\nminFreeDiskBytes={FILE_BYTES}\ncleanFileForciblyEnable=false\nmessageIndexEnable=false"
+        "mappedFileSizeCommitLog={FILE_BYTES}\nminFreeDiskBytes={FILE_BYTES}\ncleanFileForciblyEnable=false\n\
+         cleanResourceInterval=3600000\nmessageIndexEnable=false"
     );
     let options = ClusterOptions { configuration, backend: Some(disk.clone()), ..ClusterOptions::default() };
     let (scene, _cluster) = Scene::start(options, 1).await;
@@ -209,9 +213,14 @@ async fn a_full_disk_takes_messages_again_once_old_files_are_removed() {
     assert_eq!(scene.refused("/api/brokers/broker-a/settings", setting("0", "")).await, "not_confirmed");
     assert_eq!(scene.refused("/api/brokers/broker-a/settings", setting("soon", "broker-a")).await, "refused");
     scene.post("/api/brokers/broker-a/settings", setting("0", "broker-a")).await;
-    scene.post("/api/brokers/broker-a/clean", json!({"what": "log", "confirm": "broker-a"})).await;
+    let cleaned = scene.post("/api/brokers/broker-a/clean", json!({"what": "log", "confirm": "broker-a"})).await;
+    let removed = &cleaned["removedFiles"];
+    assert!(removed.as_u64() > Some(2) && text(&cleaned["done"]).contains(&format!(" {removed} files")), "{cleaned}");
     scene.no_attention("diskFull").await;
     until("a send succeeds", async || send().await.is_ok()).await;
+    assert_eq!(scene.attention("noRetention").await["broker"], "broker-a");
+    scene.post("/api/brokers/broker-a/settings", setting("72", "broker-a")).await;
+    scene.no_attention("noRetention").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -240,8 +249,8 @@ async fn a_full_disk_whose_old_files_are_needed_says_so_and_takes_messages_again
     }
     scene.attention("diskFull").await;
     let cleaned = scene.post("/api/brokers/broker-a/clean", json!({"what": "log", "confirm": "broker-a"})).await;
-    let done = cleaned["done"].as_str().unwrap();
-    assert!(done.contains("0 files") && done.contains("the oldest one stays, because"), "{done}");
+    assert_eq!(cleaned["removedFiles"], 0);
+    assert!(text(&cleaned["done"]).contains("the oldest one stays, because"), "{cleaned}");
 
     let smaller = json!({"key": "minFreeDiskBytes", "value": "0", "confirm": "broker-a"});
     scene.post("/api/brokers/broker-a/settings", smaller).await;

@@ -43,7 +43,12 @@ async fn a_sent_message_is_found_tracked_traced_explained_and_resent() {
         json!({"body": "已付款", "tags": "paid", "keys": ["order-7"], "properties": {"shop": "a"}, "trace": true});
     let sent = scene.post("/api/topics/orders/send", new).await;
     let (id, offset_id) = (text(&sent["id"]), text(&sent["offsetId"]));
-    for query in [format!("topic=orders&id={id}"), format!("id={offset_id}"), "topic=orders&key=order-7".into()] {
+    for query in [
+        format!("topic=orders&id={id}"),
+        format!("id={offset_id}"),
+        format!("topic=orders&id={offset_id}"),
+        "topic=orders&key=order-7".into(),
+    ] {
         scene.until(&format!("/api/messages?{query}"), |page| column(rows(page), "/offsetId") == [offset_id]).await;
     }
     let is_tracked = |page: &Value| column(rows(&page["track"]), "/state") == ["noConsumer", "consumed", "filtered"];

@@ -14,6 +14,7 @@ import { Message } from "./pages/messages/Message";
 import { Messages } from "./pages/messages/Messages";
 import { Traces } from "./pages/messages/Traces";
 import { Overview } from "./pages/overview/Overview";
+import { Producers } from "./pages/Producers";
 import { Timers } from "./pages/Timers";
 import { Topic } from "./pages/topics/Topic";
 import { Topics } from "./pages/topics/Topics";
@@ -43,6 +44,7 @@ export function App() {
           <Route path="/topics/:topic">{({ topic }) => <Topic key={topic} topic={topic} />}</Route>
           <Route path="/groups" component={Groups} />
           <Route path="/groups/:group">{({ group }) => <Group key={group} group={group} />}</Route>
+          <Route path="/producers" component={Producers} />
           <Route path="/messages" component={Messages} />
           <Route path="/messages/:id">{({ id }) => <Message key={id} offsetId={id} />}</Route>
           <Route path="/dead-letters" component={DeadLetterGroups} />

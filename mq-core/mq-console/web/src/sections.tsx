@@ -16,6 +16,7 @@ export const SECTIONS: Destination[] = [
     name: ["Groups", "消费组"],
     icon: icon("M9 5a3 3 0 1 0 .1 0M3 20a6 6 0 0 1 12 0M16 5a3 3 0 0 1 0 6M18 15a6 6 0 0 1 3 5"),
   },
+  { path: "/producers", name: ["Producers", "生产者"], icon: icon("M21 3 3 10l7 4 4 7zM21 3 10 14") },
   { path: "/messages", name: ["Messages", "消息"], icon: icon("M3 6h18v13H3zM3 7l9 7 9-7") },
   { path: "/dead-letters", name: ["Dead letters", "死信"], icon: icon("M12 4 3 20h18zM12 11v3M12 17h.1") },
   { path: "/traces", name: ["Traces", "消息轨迹"], icon: icon("M4 6h8M8 12h9M13 18h7") },

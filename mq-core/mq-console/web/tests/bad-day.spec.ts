@@ -1,8 +1,9 @@
 // Each trouble is real. The operator begins at the overview and uses only the console; `mq admin` then asks the broker.
+import { randomBytes } from "node:crypto";
 import { cells, figure, follow, panel, press, row } from "@checkback/ui/testing";
-import { expect } from "@playwright/test";
-import { inspect, shell, onCheckback as test, withCluster } from "./cluster";
-import { confirm, dialog, openOverview, submit, trouble, visit } from "./console";
+import { expect, type Page } from "@playwright/test";
+import { HASTY_CHECKS, inspect, shell, onCheckback as test, withCluster } from "./cluster";
+import { confirm, dialog, openOverview, outcome, submit, trouble, visit } from "./console";
 
 test("a consumer that is stuck on one message goes on once that message is skipped", async ({ page, scene }) => {
   const { cluster, shop } = scene;
@@ -56,14 +57,16 @@ test("poisoned messages show their error, and are handled once its cause is mend
   await expect(trouble(page, "billing")).toHaveCount(0);
 });
 
+/** Presses a button on the page of a half message, and confirms with its transaction's id. */
+async function actOnHalf(page: Page, button: string) {
+  const id = await figure(page, "Transaction id").innerText();
+  await press(page, button);
+  await dialog(page).getByLabel("Your name").fill("alice");
+  await confirm(page, button, id);
+}
+
 test("parked transactions show their checks, and end by a verdict or by resumed checks", async ({ page, scene }) => {
   const { cluster, shop } = scene;
-  const confirmWithId = async (button: string) => {
-    const id = await page.locator('dt:text-is("Transaction id") + dd').innerText();
-    await press(page, button);
-    await dialog(page).getByLabel("Your name").fill("alice");
-    await confirm(page, button, id);
-  };
   await openOverview(page);
   await expect(trouble(page, "has parked")).toContainText("2 half messages");
   await follow(trouble(page, "has parked"), "Open the transactions");
@@ -72,7 +75,7 @@ test("parked transactions show their checks, and end by a verdict or by resumed 
   await follow(page, "order-7");
   await expect(row(panel(page, "Checks and answers"), "unknown").first()).toBeVisible();
   await inspect(page, "console-transaction");
-  await confirmWithId("Commit");
+  await actOnHalf(page, "Commit");
   await shop.printed(/^points handled order-7/);
   await expect(row(panel(page, "Audit"), "alice")).toHaveCount(2);
 
@@ -83,7 +86,7 @@ test("parked transactions show their checks, and end by a verdict or by resumed 
   await visit(page, "Overview");
   await follow(trouble(page, "has parked"), "Open the transactions");
   await follow(page, "order-8");
-  await confirmWithId("Resume the checks");
+  await actOnHalf(page, "Resume the checks");
   await shop.printed(/^points handled order-8/);
 
   await visit(page, "Transactions");
@@ -98,8 +101,10 @@ test("parked transactions show their checks, and end by a verdict or by resumed 
   await expect(trouble(page, "has parked")).toHaveCount(0);
 });
 
-/** The broker removes no file by itself. */
+/** The broker removes no file by itself. With this retention at its start, it parks a half message without a producer at once. */
 const SMALL_STORE = [
+  ...HASTY_CHECKS,
+  "fileReservedTime=0",
   "mappedFileSizeCommitLog=2097152",
   "minFreeDiskBytes=4194304",
   "cleanFileForciblyEnable=false",
@@ -117,12 +122,22 @@ async function mountingFlags() {
   }
 }
 
-withCluster("a broker with a full disk takes messages again once old files are removed", async ({ page, cluster }) => {
+withCluster("a full disk and a parked transaction that block each other are mended", async ({ page, cluster }) => {
   const flags = await mountingFlags();
   withCluster.skip(!flags && !process.env.CI, "no right to mount a file system; run as root to test a full disk");
   const mount = 'mount -t tmpfs -o size=24m checkback-test "$0" && exec "$@"';
   await cluster.startCheckback(SMALL_STORE, (store) => ["unshare", ...(flags ?? []), "sh", "-c", mount, store]);
   await cluster.admin("topic create LOGS");
+  await cluster.admin("topic route LOGS");
+  // Its commit needs more room than a refused line below leaves in the last file.
+  const half = {
+    body: randomBytes(50_000).toString("hex"),
+    keys: ["order-1"],
+    properties: { TRAN_MSG: "true", PGROUP: "gone" },
+  };
+  await page.request.post(`${cluster.console}api/topics/LOGS/send`, { data: half, failOnStatusCode: true });
+  await expect.poll(() => cluster.admin("txn list --parked --output json")).toContain("order-1");
+  await cluster.admin("broker set fileReservedTime=72");
   // A client would compress a long body.
   const send = `message send LOGS line --queue 0 --property PAD=${"x".repeat(30_000)}`;
   const refusal = (count: number) =>
@@ -132,18 +147,42 @@ withCluster("a broker with a full disk takes messages again once old files are r
 
   await page.goto(cluster.console);
   await follow(trouble(page, "has no room for another file"), "Open the broker");
-  await expect(page.getByRole("alert")).toContainText("lower the retention");
+  await expect(panel(page, "Store").getByRole("alert")).toContainText("lower the retention");
   await inspect(page, "console-full-disk");
-  const retain = async (hours: string) => {
-    await press(page, "Change the retention");
-    await dialog(page).getByLabel("Value").fill(hours);
-    await confirm(page, "Change the retention", "broker-a");
-    await expect(figure(page, "Retention")).toHaveText(`${hours} h`);
+  const change = async (name: "Retention" | "Reserve", value: string, shown: string) => {
+    const button = `Change the ${name.toLowerCase()}`;
+    await press(page, button);
+    await dialog(page).getByLabel("Value").fill(value);
+    await confirm(page, button, "broker-a");
+    await expect(figure(page, name)).toHaveText(shown);
   };
-  await retain("0");
+  await change("Retention", "0", "0 h");
+  await press(page, "Remove old files");
+  await expect(figure(dialog(page), "May keep files")).toContainText("half messages: 1");
+  await expect(figure(dialog(page), "Groups that may lose some")).toHaveText("none");
+  await confirm(page, "Remove old files", "broker-a");
+  await expect(outcome(page)).toContainText("No file was removed");
+
+  await follow(page, "Open the parked transactions");
+  await follow(page, "order-1");
+  const id = await figure(page, "Transaction id").innerText();
+  await press(page, "Commit");
+  await dialog(page).getByLabel("To confirm").fill(id);
+  await press(dialog(page), "Commit");
+  await expect(dialog(page).getByRole("alert")).toContainText("disk");
+  await press(dialog(page), "Cancel");
+  await follow(page, "Open the broker");
+  await change("Reserve", "0", "0 B");
+  await page.goBack();
+  await actOnHalf(page, "Commit");
+
+  await visit(page, "Overview");
+  await follow(trouble(page, "The retention of broker-a is 0"), "Open the broker");
   await press(page, "Remove old files");
   await confirm(page, "Remove old files", "broker-a");
-  await retain("72");
+  await expect(figure(page, "Files")).toHaveText(/^[12] ×/);
+  await change("Retention", "72", "72 h");
+  await change("Reserve", "4194304", "4 MiB");
 
   await cluster.admin(send);
   expect(await cluster.admin("broker config")).toMatch(/fileReservedTime\s+72\b/);

@@ -16,7 +16,7 @@ const START_MS = 240_000;
 
 const SETTINGS = ["brokerName=broker-a", "mappedFileSizeCommitLog=16777216", "traceTopicEnable=true"];
 /** The broker uses up the 15 checks of a half message within seconds. */
-const HASTY_CHECKS = ["transactionTimeOut=100", "transactionCheckInterval=100"];
+export const HASTY_CHECKS = ["transactionTimeOut=100", "transactionCheckInterval=100"];
 
 /** Runs a shell command, and returns its output. It fails if the command fails. */
 export const shell = async (command: string) => (await promisify(exec)(command, { env })).stdout;
@@ -47,7 +47,7 @@ function start(words: string[], wrapper: string[] = []) {
     /** Waits for a line of its output, and returns the pattern's first group. */
     async printed(pattern: RegExp) {
       const found = () => lines.map((line) => pattern.exec(line)).find(Boolean);
-      const isOver = () => Boolean(found()) || child.exitCode !== null;
+      const isOver = () => Boolean(found()) || child.exitCode !== null || child.signalCode !== null;
       await expect
         .poll(isOver, { intervals: [50], timeout: START_MS, message: `${words[0]} prints ${pattern}` })
         .toBe(true);

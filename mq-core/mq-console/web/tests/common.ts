@@ -1,4 +1,5 @@
 // The pages that work with any broker. The tests do not depend on each other, although those beside Apache share a broker.
+import { readFile } from "node:fs/promises";
 import { cells, figure, follow, panel, press, row } from "@checkback/ui/testing";
 import { expect, type Page } from "@playwright/test";
 import type { Scene } from "./cluster";
@@ -38,6 +39,11 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await submit(page, "Add a topic", { Name: "REFUNDS", Queues: "2" });
     await expect(row(page, "REFUNDS")).toContainText("Normal");
     await inspect(page, "console-topics");
+    await press(page, "Add a topic");
+    await dialog(page).getByLabel("Name").fill("PARCEL_DUE");
+    await press(dialog(page), "Add a topic");
+    await expect(dialog(page)).toContainText("This name is taken");
+    await press(dialog(page), "Cancel");
     await page.getByRole("link", { name: "FIFO" }).click();
     await expect(cells(page, "Topic")).toHaveText(["PARCEL_DUE"]);
     await follow(page, "Of users");
@@ -60,7 +66,7 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await press(page, "Delete");
     await confirm(page, "Delete", "REFUNDS");
     await expect(page.getByRole("heading", { level: 1 })).toHaveText("Topics");
-    expect(await cluster.admin("topic list")).not.toContain("REFUNDS");
+    await expect.poll(() => cluster.admin("topic list")).not.toContain("REFUNDS");
   });
 
   test("a group shows its members, and a reset says first what the inbox will skip", async ({ page, scene }) => {
@@ -90,7 +96,10 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await expect.poll(deliveries).toBeGreaterThan(before);
   });
 
-  test("a message is found by key, id and time, with its track and trace, and is resent", async ({ page, scene }) => {
+  test("a message is found by key, id and time, with its track and trace, and is resent; its producer is listed", async ({
+    page,
+    scene,
+  }) => {
     const { cluster, shop } = scene;
     const deliveries = () => shop.lines.filter((line) => line === "points handled order-1").length;
     // The page asks once, and the index follows the log.
@@ -107,7 +116,7 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await press(page, "Find");
     await expect(cells(page, "Body")).toHaveText(['{"amount":8800,"order":1}']);
     await follow(page, "order-1");
-    await expect(row(page, "points")).toContainText("Consumed");
+    await expect(row(page, "points")).toContainText("Consumed or skipped");
     await inspect(page, "console-message");
     const id = await figure(page, "Id").innerText();
     const before = deliveries();
@@ -120,9 +129,16 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await inspect(page, "console-trace");
     await page.goto(`/messages?topic=ORDER_PAID&id=${id}`);
     await expect(cells(page, "Message")).toHaveText(["order-1"]);
+    await visit(page, "Producers");
+    await page.getByLabel("Find a producer group").fill("order-service");
+    await expect(cells(page, "Producer group")).toHaveText(["order-service"]);
+    await inspect(page, "console-producers");
   });
 
-  test("a key is explained, and dead letters are resent and dismissed", async ({ page, scene: { cluster } }) => {
+  test("a key is explained, and dead letters are resent, exported and dismissed", async ({
+    page,
+    scene: { cluster },
+  }) => {
     const letters = () => cluster.admin("group dead --output json").then((rows) => JSON.parse(rows)[0]?.dead_letters);
     await expect.poll(letters).toBe(2);
     await page.goto("/explain");
@@ -137,6 +153,12 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     // The product still has no price, so both letters come back.
     await expect.poll(letters).toBe(4);
     await follow(page, "billing");
+    await expect(cells(page, "State")).toHaveCount(2);
+    await page.getByLabel("Select order-5").check();
+    const [download] = await Promise.all([page.waitForEvent("download"), press(page, "Export as JSON")]);
+    expect(JSON.parse(await readFile(await download.path(), "utf8"))).toMatchObject([
+      { keys: "order-5", originalTopic: "ORDER_PLACED", body: '{"order":5,"product":"lamp"}', isCut: false },
+    ]);
     await press(page, "Dismiss all");
     await confirm(page, "Dismiss all", "billing");
     await expect(page.getByText("No dead letter waits")).toBeVisible();

@@ -1,7 +1,7 @@
 // Every change of a broker goes through these buttons. A console that only reads disables them.
 import { ProblemAlert, useAction, useText } from "@checkback/ui";
 import { Button, type ButtonProps, Modal } from "antd";
-import { type ReactNode, useState } from "react";
+import { type ReactNode, useEffect, useState } from "react";
 import { useLocation } from "wouter";
 import { useSession } from "../api/client";
 import { Field, useValues } from "./fields";
@@ -20,7 +20,10 @@ function ChangeButton({ label, disabled, ...button }: Look & ButtonProps) {
 
 /** A change that needs no input and no confirmation. */
 export function QuickChange({ act, ...look }: Look & { act: () => Promise<Done> }) {
-  const { run, isRunning, problem } = useAction(async () => announce(await act()));
+  const { run, isRunning, problem } = useAction(async () => {
+    announce();
+    announce(await act());
+  });
   return (
     <div className="action">
       <ChangeButton {...look} loading={isRunning} onClick={() => run()} />
@@ -53,11 +56,14 @@ export function Change<Values extends object>({
   ...dialog
 }: Look & Dialog<Values>) {
   const [opener, setOpener] = useState<HTMLElement>();
-  const close = () => {
-    setOpener(undefined);
-    // The dialog holds the focus until it has left the page.
-    requestAnimationFrame(() => document.activeElement === document.body && opener?.focus());
-  };
+  const close = () => setOpener(undefined);
+  // The dialog holds the focus until it has left the page.
+  useEffect(
+    () => () => {
+      if (document.activeElement === document.body) opener?.focus();
+    },
+    [opener],
+  );
   return (
     <>
       <ChangeButton
@@ -84,6 +90,8 @@ function Form<Values extends object>(props: Dialog<Values> & Look & { close: () 
   const [values, bind] = useValues(props.initial);
   const [typed, setTyped] = useState("");
   const { run, isRunning, problem } = useAction(async () => {
+    // The success of an earlier change must not stand beside the failure of this one.
+    announce();
     const done = await props.act(values, typed.trim());
     close();
     if (props.leadsTo) navigate(props.leadsTo);
@@ -100,15 +108,19 @@ function Form<Values extends object>(props: Dialog<Values> & Look & { close: () 
       {confirm !== undefined && <Field label={request} value={typed} onChange={setTyped} />}
       <ProblemAlert problem={problem} />
       <div className="row end">
-        <Button onClick={close}>{t("Cancel", "取消")}</Button>
+        <Button onClick={close} disabled={isRunning}>
+          {t("Cancel", "取消")}
+        </Button>
         <Button type="primary" htmlType="submit" danger={props.danger} disabled={!isConfirmed} loading={isRunning}>
           {props.label}
         </Button>
       </div>
     </>
   );
+  // A request cannot be called back, and only the open dialog shows its failure.
+  const cancel = () => isRunning || close();
   return (
-    <Modal open title={props.title} onCancel={close} footer={null} width={620}>
+    <Modal open title={props.title} onCancel={cancel} mask={{ closable: false }} footer={null} width={620}>
       <form
         className="dialog"
         ref={focusFirstField}

@@ -1,18 +1,26 @@
 // Says what the last change did. It stands at the top of the page, because a change often removes the row of its button.
-import { Command, useText } from "@checkback/ui";
+import { body, Command, type Reply, useText } from "@checkback/ui";
 import { Alert } from "antd";
 import { type ReactNode, useEffect, useSyncExternalStore } from "react";
 import { usePathname } from "wouter/use-browser-location";
-import { English } from "./format";
+import { Sentence } from "./format";
 
 export interface Done {
   done: string;
+  /** The same in Chinese. A broker's own sentence has no translation. */
+  chinese?: string;
   command?: string | null;
   /** A part of the change failed, or the change had no effect. */
   isPartial?: boolean;
   /** What the operator can do about that. */
   advice?: ReactNode;
 }
+
+/** Adds the translation of the server's sentence to its reply. */
+export const translated = async (reply: Reply<Done>, chinese: string): Promise<Done> => ({
+  ...(await body(reply)),
+  chinese,
+});
 
 let last: (Done & { path: string }) | undefined;
 const changes = new EventTarget();
@@ -41,7 +49,11 @@ export function Outcome() {
           showIcon
           role="none"
           type={outcome.isPartial ? "warning" : "success"}
-          title={<English>{outcome.done}</English>}
+          title={
+            <Sentence lang={outcome.chinese ? t("en", "zh") : "en"}>
+              {t(outcome.done, outcome.chinese ?? outcome.done)}
+            </Sentence>
+          }
           description={
             (outcome.advice || outcome.command) && (
               <>

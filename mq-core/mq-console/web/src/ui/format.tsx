@@ -54,10 +54,13 @@ export function State({ is: [tone, name] }: { is: Label }) {
   return <Pill tone={tone}>{t(...name)}</Pill>;
 }
 
-/** A sentence of a broker, which speaks English. Words in backticks are code. */
-export function English({ children }: { children: Maybe<string> }) {
+/** A sentence of a broker, which speaks English. */
+export const English = ({ children }: { children: Maybe<string> }) => <Sentence lang="en">{children}</Sentence>;
+
+/** Words in backticks are code. */
+export function Sentence({ lang, children }: { lang: string; children: Maybe<string> }) {
   const parts = text(children).split("`");
-  return <span lang="en">{parts.map((part, place) => (place % 2 ? <code key={place}>{part}</code> : part))}</span>;
+  return <span lang={lang}>{parts.map((part, place) => (place % 2 ? <code key={place}>{part}</code> : part))}</span>;
 }
 
 /** A bar for a share. The number stands beside it, so screen readers skip the bar. */

@@ -25,11 +25,7 @@ export function Settings({ broker, of }: { broker: string; of: Table<Setting> })
   const value = (setting: Setting) => (
     <div className="value">
       <code>{text(setting.value)}</code>
-      {setting.default != null && setting.default !== setting.value && (
-        <small>
-          {t("default", "默认")} {text(setting.default)}
-        </small>
-      )}
+      <Default of={setting} />
     </div>
   );
   return (
@@ -76,6 +72,17 @@ export function Settings({ broker, of }: { broker: string; of: Table<Setting> })
   );
 }
 
+/** Names the default of a setting that has another value, so that an operator can go back to it. */
+function Default({ of }: { of: Setting }) {
+  const t = useText();
+  if (of.default == null || of.default === of.value) return null;
+  return (
+    <small>
+      {t("default", "默认")} {text(of.default)}
+    </small>
+  );
+}
+
 export function ChangeSetting({
   broker,
   setting,
@@ -98,7 +105,7 @@ export function ChangeSetting({
         body(
           api.POST("/api/brokers/{name}/settings", {
             params: { path: { name: broker } },
-            body: { key, value, confirm },
+            body: { key, value: value.trim(), confirm },
           }),
         )
       }
@@ -130,6 +137,7 @@ export function ChangeSetting({
             }
             {...bind("value")}
           />
+          <Default of={setting} />
         </>
       )}
     </Change>

@@ -18,8 +18,8 @@ export function Members({ of }: { of: Table<Member> }) {
       empty={t("No consumer is online.", "没有在线的消费者。")}
       columns={[
         [t("Client", "客户端"), (member) => <Client of={member} />],
-        [t("Queues", "队列数"), ({ queues }) => count(queues), "right"],
-        [t("Lag", "堆积"), ({ lag }) => <Alarming value={lag} tone="warn" />, "right"],
+        [t("Queues", "队列数"), (member) => reported(member, count(member.queues)), "right"],
+        [t("Lag", "堆积"), (member) => reported(member, <Alarming value={member.lag} tone="warn" />), "right"],
         [t("Handled per second", "每秒成功"), (member) => reported(member, count(member.handledPerSecond)), "right"],
         [
           t("Failed in an hour", "一小时内失败"),
@@ -46,7 +46,7 @@ function Client({ of }: { of: Member }) {
           [t("Language and version", "语言与版本"), `${of.language} ${of.version}`],
           [t("Way of consuming", "消费方式"), `${of.consumeType}, ${of.model}`],
           [t("Subscriptions", "订阅"), subscriptions.join(", ")],
-          [t("Messages in memory", "缓存的消息"), count(of.inHand)],
+          [t("Messages in memory", "缓存的消息"), count(of.answers ? of.inHand : null)],
           ...Object.entries(of.properties),
         ]}
       />

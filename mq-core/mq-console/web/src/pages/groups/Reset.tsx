@@ -1,11 +1,12 @@
 // Moves a group's offsets in a topic. The dialog shows the dry run first, and only then takes the confirmation.
-import { body, Command, Figures, Loaded, Rows, type Text, useText } from "@checkback/ui";
+import { Command, Figures, Loaded, Rows, type Text, useText } from "@checkback/ui";
 import { Alert } from "antd";
-import type { ReactNode } from "react";
+import { type ReactNode, useId } from "react";
 import { type Api, api, ONCE, useAnswer } from "../../api/client";
 import { Change } from "../../ui/Change";
 import { Choice, Field } from "../../ui/fields";
 import { Alarming, count, localTime } from "../../ui/format";
+import { translated } from "../../ui/Outcome";
 
 type Plan = Api["ResetPlan"];
 
@@ -25,16 +26,17 @@ export function Reset({ group, topics, size }: { group: string; topics: string[]
       initial={{ topic: topics[0] ?? "", to: "time", time: localTime(Date.now() - HOUR_MS) }}
       confirm={group}
       act={(values, confirm) =>
-        body(
+        translated(
           api.POST("/api/groups/{group}/reset", {
             params: { path: { group } },
             body: { topic: values.topic, to: target(values), confirm },
           }),
+          `已重置消费组 ${group} 在 ${values.topic} 中的位点`,
         )
       }
       preview={(values, finish) =>
         (values.to !== "time" || values.time) && (
-          <DryRun group={group} topic={values.topic} to={target(values)} finish={finish} />
+          <DryRun key={JSON.stringify(values)} group={group} topic={values.topic} to={target(values)} finish={finish} />
         )
       }
     >
@@ -61,9 +63,11 @@ export function Reset({ group, topics, size }: { group: string; topics: string[]
 
 function DryRun({ group, finish, ...query }: { group: string; topic: string; to: string; finish: ReactNode }) {
   const t = useText();
+  // An earlier dry run is out of date, so each one has a place of its own in the cache.
+  const run = useId();
   const ask = () => api.GET("/api/groups/{group}/reset", { params: { path: { group }, query } });
   return (
-    <Loaded of={useAnswer(["dry run", group, query], ask, ONCE)}>
+    <Loaded of={useAnswer(["dry run", run, group, query], ask, ONCE)}>
       {(plan) => (
         <>
           <h3>{t("Dry run: nothing has changed yet", "预演：尚未做任何修改")}</h3>

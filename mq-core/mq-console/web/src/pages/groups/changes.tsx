@@ -1,9 +1,10 @@
 // The dialogs that add, change and delete a group, and that take it past one message.
-import { body, Loaded, useText } from "@checkback/ui";
-import { type Api, api, ONCE, useAnswer } from "../../api/client";
+import { Loaded, useText } from "@checkback/ui";
+import { type Api, api, ONCE, refuseIfFound, useAnswer } from "../../api/client";
 import { Change } from "../../ui/Change";
 import { Field } from "../../ui/fields";
 import { Time, text } from "../../ui/format";
+import { translated } from "../../ui/Outcome";
 import { Facts } from "../../ui/tables";
 
 export function PutGroup({ existing }: { existing?: Api["GroupDetails"] }) {
@@ -15,7 +16,13 @@ export function PutGroup({ existing }: { existing?: Api["GroupDetails"] }) {
       label={label}
       title={existing ? t(`Change ${existing.name}`, `修改 ${existing.name}`) : label}
       initial={{ name: existing?.name ?? "", retries: String(existing?.retries ?? 16) }}
-      act={({ name, retries }) => body(api.POST("/api/groups", { body: { name, retries: Number(retries) } }))}
+      act={async ({ name, retries }) => {
+        if (!existing) await refuseIfFound(api.GET("/api/groups/{group}", { params: { path: { group: name } } }));
+        return translated(
+          api.POST("/api/groups", { body: { name, retries: Number(retries) } }),
+          `已在所有 Broker 上设置消费组 ${name}`,
+        );
+      }}
     >
       {(_, bind) => (
         <>
@@ -44,7 +51,10 @@ export function DeleteGroup({ group }: { group: string }) {
       confirm={group}
       leadsTo="/groups"
       act={(_, confirm) =>
-        body(api.POST("/api/groups/{group}/delete", { params: { path: { group } }, body: { confirm } }))
+        translated(
+          api.POST("/api/groups/{group}/delete", { params: { path: { group } }, body: { confirm } }),
+          `已删除消费组 ${group} 及其位点`,
+        )
       }
     >
       {() => (
@@ -78,7 +88,10 @@ export function Skip({ group, of: { topic, broker, queue, committed } }: { group
       initial={{ topic, broker, queue, offset: committed }}
       confirm={group}
       act={(place, confirm) =>
-        body(api.POST("/api/groups/{group}/skip", { params: { path: { group } }, body: { ...place, confirm } }))
+        translated(
+          api.POST("/api/groups/{group}/skip", { params: { path: { group } }, body: { ...place, confirm } }),
+          `消费组 ${group} 已跳过 ${topic} 队列 ${queue} 中位点为 ${place.offset} 的消息`,
+        )
       }
     >
       {(place) => (
@@ -105,24 +118,29 @@ function Blocking({ at }: { at: Place }) {
   );
   return (
     <Loaded of={live}>
-      {({ rows: [message] }) => (
-        <>
-          <Facts
-            of={[
-              [
-                t("Place", "位置"),
-                t(
-                  `${at.topic}, queue ${at.queue}, offset ${at.offset}`,
-                  `${at.topic}，队列 ${at.queue}，位点 ${at.offset}`,
-                ),
-              ],
-              [t("Keys", "Key"), text(message?.keys)],
-              [t("Stored", "存储时间"), <Time key="stored" at={message?.storedAt} />],
-            ]}
-          />
-          <pre>{text(message?.preview)}</pre>
-        </>
-      )}
+      {({ rows }) => {
+        // The list begins at a later message if the file of this one was removed.
+        const message = rows.find(({ offset }) => offset === at.offset);
+        if (!message) return <p>{t("This message is no longer on disk.", "这条消息已不在磁盘上。")}</p>;
+        return (
+          <>
+            <Facts
+              of={[
+                [
+                  t("Place", "位置"),
+                  t(
+                    `${at.topic}, queue ${at.queue}, offset ${at.offset}`,
+                    `${at.topic}，队列 ${at.queue}，位点 ${at.offset}`,
+                  ),
+                ],
+                [t("Keys", "Key"), text(message.keys)],
+                [t("Stored", "存储时间"), <Time key="stored" at={message.storedAt} />],
+              ]}
+            />
+            <pre>{text(message.preview)}</pre>
+          </>
+        );
+      }}
     </Loaded>
   );
 }

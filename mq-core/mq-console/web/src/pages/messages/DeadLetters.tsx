@@ -1,5 +1,5 @@
 // Messages that a group has given up: the groups that have some, and the letters of one group.
-import { body, Page, useText } from "@checkback/ui";
+import { Page, useText } from "@checkback/ui";
 import { Checkbox } from "antd";
 import { useState } from "react";
 import { type Api, api, usePage } from "../../api/client";
@@ -7,9 +7,11 @@ import { useQuery } from "../../ui/address";
 import { Change, QuickChange } from "../../ui/Change";
 import { Filter, Tabs } from "../../ui/fields";
 import { Alarming, count, English, type Label, Name, State, Time, text } from "../../ui/format";
+import { translated } from "../../ui/Outcome";
 import { PagePanel } from "../../ui/tables";
+import { Export } from "./Export";
 import { MessageLink } from "./Messages";
-import { useResend } from "./resend";
+import { resend } from "./resend";
 
 const STATES: Record<Api["DeadLetter"]["state"], Label> = {
   waiting: ["bad", ["Waiting", "待处理"]],
@@ -54,13 +56,13 @@ export function DeadLetterGroups() {
 
 export function DeadLetters({ group }: { group: string }) {
   const t = useText();
-  const resend = useResend();
   const all = useQuery().query.show === "all";
   const page = usePage(["dead letters of", group, all], (from) =>
     api.GET("/api/dead-letters/{group}", { params: { path: { group }, query: { all, from } } }),
   );
   const [ticked, setTicked] = useState<string[]>([]);
-  const shown = [...new Set(page.data?.rows.map(({ message }) => message.id))];
+  const letters = page.data?.rows ?? [];
+  const shown = [...new Set(letters.map(({ message }) => message.id))];
   const keys = shown.filter((id) => ticked.includes(id));
   const tick = ({ message }: Api["DeadLetter"]) => (
     <div className="tick">
@@ -78,15 +80,21 @@ export function DeadLetters({ group }: { group: string }) {
     <div className="row">
       <Checkbox
         checked={keys.length === shown.length}
+        indeterminate={keys.length > 0 && keys.length < shown.length}
         onChange={({ target }) => setTicked(target.checked ? shown : [])}
       >
         {t("Select the page", "全选本页")}
       </Checkbox>
+      <Export group={group} letters={letters.filter(({ message }) => keys.includes(message.id))} />
       <QuickChange
         type="primary"
         disabled={keys.length === 0}
         label={t(`Resend ${keys.length} selected`, `重投选中的 ${keys.length} 条`)}
-        act={() => resend(group, { keys }).finally(() => setTicked([]))}
+        act={async () => {
+          const done = await resend(group, { keys });
+          setTicked([]);
+          return done;
+        }}
       />
     </div>
   );
@@ -147,7 +155,6 @@ export function DeadLetters({ group }: { group: string }) {
 
 function ResendAll({ group, ...look }: { group: string; size?: "small"; disabled?: boolean }) {
   const t = useText();
-  const resend = useResend();
   return (
     <Change
       {...look}
@@ -172,7 +179,10 @@ function Dismiss({ group }: { group: string }) {
       initial={{}}
       confirm={group}
       act={(_, confirm) =>
-        body(api.POST("/api/dead-letters/{group}/dismiss", { params: { path: { group } }, body: { confirm } }))
+        translated(
+          api.POST("/api/dead-letters/{group}/dismiss", { params: { path: { group } }, body: { confirm } }),
+          `已忽略 ${group} 的死信。它们仍保留在磁盘上，仍可重投`,
+        )
       }
     >
       {() => (

@@ -7,7 +7,7 @@ import { address, useQuery } from "../../ui/address";
 import { QuickChange } from "../../ui/Change";
 import { Field, Search, TopicField, useValues } from "../../ui/fields";
 import { CheckNow } from "../transactions/changes";
-import { useResend } from "./resend";
+import { resend } from "./resend";
 
 export function Explain() {
   const t = useText();
@@ -54,7 +54,6 @@ function Form(initial: { wanted: string; topic: string }) {
 
 function Mend({ remedy }: { remedy: Api["Remedy"] }) {
   const t = useText();
-  const resend = useResend();
   switch (remedy.action) {
     case "startConsumer":
       return <Link href={address(["groups", remedy.group])}>{t("Open the group", "查看消费组")}</Link>;

@@ -1,15 +1,17 @@
 // One message: its body, its properties, and what each group has done with it.
-import { body, Loaded, Page, Panel, Pill, useText } from "@checkback/ui";
+import { Loaded, Page, Panel, Pill, useText } from "@checkback/ui";
 import { Link } from "wouter";
 import { type Api, api, useAnswer } from "../../api/client";
 import { address } from "../../ui/address";
 import { Change } from "../../ui/Change";
 import { bytes, type Label, Name, State, Time, text } from "../../ui/format";
 import { OperatorField, useOperator } from "../../ui/Operator";
+import { translated } from "../../ui/Outcome";
 import { Facts, TablePanel } from "../../ui/tables";
 
 const TRACKS: Record<Api["Track"]["state"], Label> = {
-  consumed: ["good", ["Consumed", "已消费"]],
+  // A broker knows only that the group's offset is past the message.
+  consumed: ["good", ["Consumed or skipped", "已消费或已跳过"]],
   waiting: ["warn", ["Waiting", "等待消费"]],
   noConsumer: ["warn", ["Waiting for a consumer", "等待消费者上线"]],
   filtered: ["muted", ["Filtered out", "已被过滤"]],
@@ -123,11 +125,12 @@ function Resend({ offsetId, to: { group, online } }: { offsetId: string; to: Api
       initial={{}}
       confirm={group}
       act={(_, confirm) =>
-        body(
+        translated(
           api.POST("/api/messages/{offsetId}/resend", {
             params: { path: { offsetId } },
             body: { group, confirm, by: by || undefined },
           }),
+          `消费组 ${group} 已重新处理这条消息`,
         )
       }
     >

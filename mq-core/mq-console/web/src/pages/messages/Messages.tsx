@@ -25,7 +25,7 @@ export function Messages() {
 function Form({ of }: { of: Query }) {
   const t = useText();
   const shown = (ms?: string) => (Number(ms) ? localTime(Number(ms)) : "");
-  const ms = (time: string) => (time ? String(Date.parse(time)) : "");
+  const ms = (time: string, within = 0) => (time ? String(Date.parse(time) + within) : "");
   const [{ by, topic, key, id, since, until }, bind] = useValues({
     by: ["key", "id"].find((name) => of[name]) ?? "time",
     topic: of.topic ?? "",
@@ -37,7 +37,8 @@ function Form({ of }: { of: Query }) {
   const wanted: Record<string, Record<string, string>> = {
     key: { key },
     id: { id },
-    time: { since: ms(since), until: ms(until) },
+    // The last second belongs to the span.
+    time: { since: ms(since), until: ms(until, 999) },
   };
   return (
     <Search values={{ topic, ...wanted[by] }} label={t("Find", "查询")}>
@@ -87,7 +88,7 @@ function Found({ by }: { by: Query }) {
     (from) => api.GET("/api/messages", { params: { query: { ...query, from } } }),
     ONCE,
   );
-  const isNewest = !(key || id || by.since || by.offset);
+  const isNewest = !(key || id || by.since || by.until || by.offset);
   return (
     <PagePanel
       title={isNewest ? t("The newest messages", "最新消息") : t("Found messages", "查询结果")}

@@ -54,6 +54,14 @@ function tell(item: Attention, now: number): Telling {
       [`The disk of ${broker} is ${n} % full.`, `${broker} 的磁盘已用 ${n}%。`],
       toBroker,
     ],
+    noRetention: [
+      ["No retention", "不保留消息"],
+      [
+        `The retention of ${broker} is 0, so it may remove any full file, also with messages that no group has read. Raise fileReservedTime.`,
+        `${broker} 的保留时间为 0，任何写满的文件都可能被删除，即使其中的消息尚未被消费。请调高 fileReservedTime。`,
+      ],
+      toBroker,
+    ],
     replicaBehind: [
       ["Replica behind", "副本落后"],
       item.count

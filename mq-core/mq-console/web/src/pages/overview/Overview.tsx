@@ -37,7 +37,10 @@ export function Overview() {
         )}
       </BesideApache>
       <LivePanel title={t("Needs attention", "需要关注")} of={live} extra={choice}>
-        {({ attention, more, at }) => <AttentionList items={attention} more={more} now={at} />}
+        {({ attention, more, at }) =>
+          // An old answer must not say that all is well while no new one comes.
+          (attention.length > 0 || !live.problem) && <AttentionList items={attention} more={more} now={at} />
+        }
       </LivePanel>
       {live.data && (
         <>

@@ -1,9 +1,10 @@
 // The dialogs that add, change and delete a topic, and that send it a message.
 import { body, useText } from "@checkback/ui";
 import { Checkbox } from "antd";
-import { type Api, api } from "../../api/client";
+import { type Api, api, refuseIfFound } from "../../api/client";
 import { Change } from "../../ui/Change";
 import { Choice, Field, Lines } from "../../ui/fields";
+import { translated } from "../../ui/Outcome";
 import { KINDS, permission, USER_KINDS } from "./kinds";
 
 const OFFERED = ["rw", "r", "w"] as const;
@@ -15,14 +16,25 @@ export function PutTopic({ existing }: { existing?: Api["TopicDetails"] }) {
   const kind = existing ? USER_KINDS.find((kind) => kind === existing.kind) : "normal";
   if (!kind) return null;
   const perm = OFFERED.find((perm) => perm === route?.perm) ?? "rw";
+  // The server refuses fewer queues than any broker reads.
+  const queues = Math.max(0, ...(existing?.route.rows.map(({ readQueues }) => readQueues) ?? []));
   const label = existing ? t("Change", "修改") : t("Add a topic", "新建主题");
   return (
     <Change
       type={existing ? "default" : "primary"}
+      // Without the route, the dialog would offer defaults in place of the topic's own values.
+      disabled={existing && !route}
       label={label}
       title={existing ? t(`Change ${existing.name}`, `修改 ${existing.name}`) : label}
-      initial={{ name: existing?.name ?? "", queues: String(route?.writeQueues ?? 8), kind, perm }}
-      act={(values) => body(api.POST("/api/topics", { body: { ...values, queues: Number(values.queues) } }))}
+      initial={{ name: existing?.name ?? "", queues: String(queues || 8), kind, perm }}
+      act={async (values) => {
+        const topic = values.name;
+        if (!existing) await refuseIfFound(api.GET("/api/topics/{topic}", { params: { path: { topic } } }));
+        return translated(
+          api.POST("/api/topics", { body: { ...values, queues: Number(values.queues) } }),
+          `主题 ${topic} 在每个 Broker 上有 ${values.queues} 个队列`,
+        );
+      }}
     >
       {(_, bind) => (
         <>
@@ -36,7 +48,7 @@ export function PutTopic({ existing }: { existing?: Api["TopicDetails"] }) {
             <Field
               label={t("Queues on each broker", "每个 Broker 的队列数")}
               type="number"
-              min={route?.writeQueues ?? 1}
+              min={queues || 1}
               required
               {...bind("queues")}
             />
@@ -63,7 +75,10 @@ export function DeleteTopic({ topic }: { topic: string }) {
       confirm={topic}
       leadsTo="/topics"
       act={(_, confirm) =>
-        body(api.POST("/api/topics/{topic}/delete", { params: { path: { topic } }, body: { confirm } }))
+        translated(
+          api.POST("/api/topics/{topic}/delete", { params: { path: { topic } }, body: { confirm } }),
+          `已删除主题 ${topic} 及其消息`,
+        )
       }
     >
       {() => (
@@ -105,7 +120,7 @@ export function Send({ topic }: { topic: string }) {
         const { id, broker } = await body(
           api.POST("/api/topics/{topic}/send", { params: { path: { topic } }, body: message }),
         );
-        return { done: t(`${broker} has stored the message \`${id}\`.`, `${broker} 已保存消息 \`${id}\`。`) };
+        return { done: `${broker} has stored the message \`${id}\`.`, chinese: `${broker} 已保存消息 \`${id}\`。` };
       }}
     >
       {({ trace }, bind) => (

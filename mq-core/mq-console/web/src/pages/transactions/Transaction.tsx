@@ -1,5 +1,6 @@
 // One half message: every check, every answer and who gave it.
 import { Figures, Loaded, Page, Panel, useText } from "@checkback/ui";
+import { Alert } from "antd";
 import { Link } from "wouter";
 import { api, useAnswer } from "../../api/client";
 import { address } from "../../ui/address";
@@ -15,7 +16,8 @@ export function Transaction(path: { broker: string; number: string }) {
     api.GET("/api/transactions/{broker}/{number}", { params: { path } }),
   );
   const half = live.data?.half;
-  const buttons = half && (half.state === "open" || half.state === "parked") && (
+  const isUndecided = half?.state === "open" || half?.state === "parked";
+  const buttons = isUndecided && (
     <>
       {half.state === "open" ? <CheckNow {...path} /> : <Resume path={path} half={half} />}
       <Resolve path={path} half={half} verdict="commit" />
@@ -24,6 +26,7 @@ export function Transaction(path: { broker: string; number: string }) {
   );
   return (
     <Page title={t(`Half message ${path.number}`, `半消息 ${path.number}`)} extra={buttons}>
+      {isUndecided && <FullDisk broker={path.broker} />}
       <Loaded of={live}>
         {({ half, members, history }) => (
           <>
@@ -47,6 +50,24 @@ export function Transaction(path: { broker: string; number: string }) {
   );
 }
 
+/** A full disk and a half message can block each other. */
+function FullDisk({ broker }: { broker: string }) {
+  const t = useText();
+  const { data } = useAnswer(["brokers"], () => api.GET("/api/brokers"));
+  if (!data?.rows.some(({ name, isMaster, store }) => name === broker && isMaster && store?.isFull)) return null;
+  return (
+    <Alert
+      showIcon
+      type="warning"
+      title={t(
+        `The disk of ${broker} is full, and a verdict needs room too. If the broker refuses it, first lower the reserve.`,
+        `${broker} 的磁盘已满，而事务结果也需要空间。如果 Broker 拒绝，请先调低预留空间。`,
+      )}
+      description={<Link href={address(["brokers", broker])}>{t("Open the broker", "查看 Broker")}</Link>}
+    />
+  );
+}
+
 function Summary({ broker, half, members }: { broker: string; half: Half; members: number[] }) {
   const t = useText();
   const linkTo = (number: number) => (
@@ -67,7 +88,7 @@ function Summary({ broker, half, members }: { broker: string; half: Half; member
     [
       t("Producer", "生产者"),
       <span key="producer">
-        {half.group} <code>{half.client}</code>
+        <Link href={address(["producers"], { search: half.group })}>{half.group}</Link> <code>{half.client}</code>
       </span>,
     ],
   ];

@@ -1,0 +1,57 @@
+//! The page of producers: the clients that are connected to the masters, by producer group.
+
+use axum::Json;
+use axum::extract::{Query, State};
+use mq_protocol::body::has_part;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::Search;
+use crate::console::Console;
+use crate::problem::Reply;
+use crate::tables::{Page, Paging};
+
+/// The connection of one producer to one broker.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Producer {
+    group: String,
+    client: String,
+    address: String,
+    broker: String,
+    language: String,
+    /// The number that Apache gives each release.
+    version: i32,
+    /// The time of its last heartbeat.
+    heard_at: i64,
+}
+
+/// The rows are ordered by broker, then by group.
+pub(crate) async fn list(
+    State(console): State<Console>,
+    Query(Search { search }): Query<Search>,
+    Query(paging): Query<Paging>,
+) -> Reply<Page<Producer>> {
+    let search = search.unwrap_or_default();
+    let mut rows = Vec::new();
+    for master in console.masters().await? {
+        let groups = console.admin.all_producers(&master).await?.data;
+        for (group, clients) in groups.iter().filter(|(group, _)| has_part(group, &search)) {
+            rows.extend(clients.iter().map(|client| Producer {
+                group: group.clone(),
+                client: client.client_id.clone(),
+                // Java writes a slash before an address.
+                address: client.remote_ip.trim_start_matches('/').to_owned(),
+                broker: master.name.clone(),
+                language: client.language.clone(),
+                version: client.version,
+                heard_at: client.last_update_timestamp,
+            }));
+        }
+    }
+    let line = match !rows.is_empty() && rows.iter().all(|row| row.group == search) {
+        true => console.lines.admin("producer clients").argument(&search),
+        false => console.lines.admin("producer list"),
+    };
+    Ok(Json(paging.cut(rows, line.end())?))
+}
