@@ -27,7 +27,11 @@ mod wire;
 pub use broker::{Broker, ChangedSettingsError, RunError, StartError};
 pub use config::delay_levels::{DelayLevels, DelayLevelsError};
 pub use config::{BrokerConfig, BrokerRole, ConfigError, ConfigWarning, FlushDiskType, Host, LiveConfig};
-pub use node::{DirectoryError, ReplicaNode, found_group, found_group_on, release_replica};
+pub use mq_replica::group::{FetchError, Repaired};
+pub use node::{
+    DirectoryError, ReplicaNode, found_group, found_group_on, is_replica, release_replica, repair_replica,
+    repair_replica_on,
+};
 pub use operators::Refused;
 pub use peers::connection::{Closed, Connection, ConnectionId};
 pub use running::Listeners;

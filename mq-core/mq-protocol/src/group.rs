@@ -8,6 +8,7 @@
 //! | GET_GROUPS | the controller's leader | none | [`Groups`] |
 //! | GET_REPLICA_STATUS | a replica | none | [`ReplicaStatus`] |
 //! | GET_LOG_CHECKSUM | a replica | [`LogRange`] | [`LogChecksum`] |
+//! | GET_LOG_BYTES | a replica | [`LogRange`] | the bytes, up to the end of their file |
 //! | RELAYED_FOR | a replica, one-way, first on its connection | [`RelayedFor`] | none |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -269,6 +270,8 @@ pub struct LogRange {
 
 impl LogRange {
     pub const MAX_BYTES: u64 = 64 << 20;
+    /// The limit for GET_LOG_BYTES, whose answer has the bytes themselves.
+    pub const MAX_FETCHED_BYTES: u64 = 1 << 20;
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

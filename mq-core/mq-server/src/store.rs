@@ -1,14 +1,18 @@
 //! `mq store`: verifies and repairs the store of a stopped broker.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
-use mq_store::{Finding, Rebuilt, Severity, VerifyReport};
+use mq_store::{Advice, Finding, Rebuilt, Severity, VerifyReport};
 use serde_json::{Value, json};
 
 use crate::arguments::StoreOptions;
 use crate::banner::say;
 use crate::output::Output;
 use crate::settings;
+
+/// The advice for a replica whose log is damaged. It must not get a file from a backup, or give up messages that its group has.
+const REPAIR: &str = "run `mq store repair`, which fetches damaged bytes from the other replicas; if damage remains and another \
+    replica is in sync, start this one with an empty directory";
 
 #[derive(Debug, Args)]
 pub(crate) struct StoreCommand {
@@ -34,6 +38,14 @@ enum Action {
         #[arg(long)]
         give_up_damaged: bool,
     },
+    /// Fetches the damaged ranges of a replica's log from the other replicas of its group.
+    Repair {
+        #[command(flatten)]
+        store: StoreOptions,
+        /// Name servers, `host:port` each, separated by `;`. Overrides namesrvAddr of broker.conf.
+        #[arg(short, long, value_name = "ADDRESSES", env = "NAMESRV_ADDR")]
+        namesrv: Option<String>,
+    },
 }
 
 /// `verify` fails if the store is damaged.
@@ -42,9 +54,10 @@ pub(crate) fn run(command: &StoreCommand) -> Result<()> {
         Action::Verify { store, output } => {
             let config = settings::load(store)?;
             let report = mq_broker::verify_store(&config)?;
+            let is_replica = mq_broker::is_replica(&config);
             match output {
-                Output::Table => say(text(&report)),
-                Output::Json => say(serde_json::to_string_pretty(&as_json(&report))?),
+                Output::Table => say(text(&report, is_replica)),
+                Output::Json => say(serde_json::to_string_pretty(&as_json(&report, is_replica))?),
             }
             let damages = report.findings.iter().filter(|finding| finding.severity > Severity::Doubt).count();
             ensure!(!report.has_damage(), "{} is damaged: {damages} findings", config.store_root.display());
@@ -62,15 +75,41 @@ pub(crate) fn run(command: &StoreCommand) -> Result<()> {
                 "the next start of the broker reads the whole log and writes all queues, the index and the timers again",
             );
         }
+        Action::Repair { store, namesrv } => repair(store, namesrv.as_deref())?,
     }
     Ok(())
 }
 
-fn text(report: &VerifyReport) -> String {
+fn repair(store: &StoreOptions, name_servers: Option<&str>) -> Result<()> {
+    let mut config = settings::load(store)?;
+    if let Some(addresses) = name_servers {
+        config.apply(&format!("namesrvAddr={addresses}"))?;
+    }
+    ensure!(
+        !config.name_servers.is_empty(),
+        "the name servers know the other replicas; name them with -n or namesrvAddr"
+    );
+    let directory = config.store_root.display();
+    let repaired = mq_broker::repair_replica(&config).with_context(|| format!("{directory} is not repaired"))?;
+    if repaired.is_empty() {
+        say("no range of the log differs from its checksum, so nothing was fetched");
+    }
+    repaired.iter().for_each(say);
+    Ok(())
+}
+
+fn advice(finding: &Finding, is_replica: bool) -> String {
+    match finding.advice {
+        Advice::RestoreLog | Advice::Correct if is_replica => REPAIR.to_owned(),
+        advice => advice.to_string(),
+    }
+}
+
+fn text(report: &VerifyReport, is_replica: bool) -> String {
     let VerifyReport {
         records, queues, queue_entries, index_entries, unprotected_bytes, records_without_queue, ..
     } = report;
-    let mut lines: Vec<String> = report.findings.iter().map(finding_text).collect();
+    let mut lines: Vec<String> = report.findings.iter().map(|finding| finding_text(finding, is_replica)).collect();
     if report.more_findings > 0 {
         lines.push(format!("and {} more findings", report.more_findings));
     }
@@ -92,7 +131,7 @@ fn text(report: &VerifyReport) -> String {
     lines.join("\n")
 }
 
-fn finding_text(finding: &Finding) -> String {
+fn finding_text(finding: &Finding, is_replica: bool) -> String {
     let mut text = format!("{} {}", severity(finding), finding.path);
     if let Some(bytes) = &finding.bytes {
         text += &format!(" bytes {}..{}", bytes.start, bytes.end);
@@ -103,7 +142,7 @@ fn finding_text(finding: &Finding) -> String {
         let last = run.offsets.end - 1;
         text += &format!("\n    affects topic {} queue {} offsets {first} to {last}", run.topic, run.queue_id);
     }
-    text + &format!("\n    {}", finding.advice)
+    text + &format!("\n    {}", advice(finding, is_replica))
 }
 
 fn severity(finding: &Finding) -> &'static str {
@@ -114,7 +153,7 @@ fn severity(finding: &Finding) -> &'static str {
     }
 }
 
-fn as_json(report: &VerifyReport) -> Value {
+fn as_json(report: &VerifyReport, is_replica: bool) -> Value {
     let finding = |finding: &Finding| {
         let affects: Vec<_> = finding
             .affects
@@ -128,7 +167,7 @@ fn as_json(report: &VerifyReport) -> Value {
             "to": finding.bytes.as_ref().map(|bytes| bytes.end),
             "what": finding.what,
             "affects": affects,
-            "advice": finding.advice.to_string(),
+            "advice": advice(finding, is_replica),
         })
     };
     json!({

@@ -180,6 +180,15 @@ impl ReadError {
         !matches!(self, Self::Disk(_))
     }
 
+    /// The bytes that differ from their checksum, if that is why the read failed.
+    #[must_use]
+    pub fn mismatch(&self) -> Option<&Mismatch> {
+        match self {
+            Self::Mismatch(mismatch) | Self::Damaged { mismatch, .. } => Some(mismatch),
+            _ => None,
+        }
+    }
+
     /// The place of a record that can never be read. `None` if a later read may succeed.
     #[must_use]
     pub fn damaged_at(&self) -> Option<LogOffset> {

@@ -55,4 +55,6 @@ pub use queue::QueueEntry;
 pub use recovery::RecoveryReport;
 pub use retention::OldestSegment;
 pub use store::{Records, Store};
-pub use verify::{Advice, Affected, Finding, Rebuilt, Severity, VerifyReport, rebuild, verify, verify_timers};
+pub use verify::{
+    Advice, Affected, DamagedLog, Finding, Rebuilt, Severity, VerifyReport, rebuild, verify, verify_timers,
+};

@@ -65,6 +65,17 @@ impl Store {
         }
     }
 
+    /// Returns bytes like [`Store::log_bytes`], for the repair of another copy. Fails if they differ from their checksums now.
+    ///
+    /// It corrects nothing. Wider damage sometimes looks like a single wrong byte, and the wrongly corrected range would match the
+    /// other copy's checksum.
+    pub fn intact_bytes(&self, range: Range<LogOffset>) -> Result<Bytes, ReadError> {
+        match self.0.core.checksums.check(range.start.0..range.end.0)? {
+            Some(mismatch) => Err(mismatch.into()),
+            None => self.log_bytes(range),
+        }
+    }
+
     /// Returns the CRC-32 of a range of the log.
     pub fn checksum_of(&self, range: Range<LogOffset>) -> Result<u32, ReadError> {
         let (mut at, mut sum) = (range.start, crc32fast::Hasher::new());

@@ -45,6 +45,14 @@ pub(crate) struct Running {
     lock: Mutex<Option<LockGuard>>,
 }
 
+/// Takes the lock that keeps other processes off the directory.
+pub(crate) fn lock(backend: &dyn Backend) -> Result<LockGuard, OpenError> {
+    backend.lock("lock").map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => OpenError::Locked { path: backend.locate("lock") },
+        _ => DiskError::new(backend, "lock", error).into(),
+    })
+}
+
 impl Store {
     /// Locks the directory, recovers and starts the threads. All recovered messages are durable when this returns, and
     /// the committed ones are visible.
@@ -53,10 +61,7 @@ impl Store {
         options: Options,
         clock: Arc<dyn Clock>,
     ) -> Result<(Self, RecoveryReport), OpenError> {
-        let lock = backend.lock("lock").map_err(|error| match error.kind() {
-            std::io::ErrorKind::WouldBlock => OpenError::Locked { path: backend.locate("lock") },
-            _ => DiskError::new(&*backend, "lock", error).into(),
-        })?;
+        let lock = lock(&*backend)?;
         let mut recovered = recovery::recover(&backend, &options)?;
         let end = recovered.report.end;
         let until = recovered.last_timestamp;

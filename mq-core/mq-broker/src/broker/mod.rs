@@ -154,6 +154,14 @@ pub enum RunError {
     Read(#[from] ReadError),
     #[error("the elected replica cannot take over: {0}")]
     TakingOver(String),
+    #[error("the replica cannot read its log: {0}")]
+    Damaged(ReadError),
+    #[error(
+        "{damage}, and it is not repaired from other replicas: {reason}. If another replica is in sync, this one can start with an \
+         empty directory instead. If this is the last copy of the log, run `mq store rebuild`; with `--give-up-damaged` it loses \
+         what it cannot correct"
+    )]
+    NotRepaired { damage: String, reason: String },
     #[error(transparent)]
     Start(#[from] Box<StartError>),
 }

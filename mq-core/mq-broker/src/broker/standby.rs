@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use txn_coordinator::{Count, HalfOffset};
 
-use super::Broker;
 use super::recording::Deliveries;
 use super::replica::Replica;
+use super::{Broker, RunError};
 use crate::control::{Replay, ReplayError, Replayed, TableName};
 
 type TableError = Box<dyn Error + Send + Sync>;
@@ -28,6 +28,12 @@ impl StandbyError {
     /// Returns true if another attempt would fail in the same way.
     pub(crate) fn is_lasting(&self) -> bool {
         matches!(self, Self::Replay(ReplayError::Unknown { .. } | ReplayError::NewerProtocol { .. }))
+    }
+
+    /// Returns the error that makes a replica close its store and repair its log, if the log differs from its checksums.
+    pub(crate) fn as_damage(&self) -> Option<RunError> {
+        let Self::Replay(ReplayError::Read(read)) = self else { return None };
+        read.mismatch().map(|_| RunError::Damaged(read.clone()))
     }
 }
 

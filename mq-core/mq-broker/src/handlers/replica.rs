@@ -1,12 +1,14 @@
 //! What requests need in a replica group: some answers wait until the master has made sure that it still leads, or until all
-//! replicas have a changed table. It also answers what tools ask a replica about itself.
+//! replicas have a changed table. It also answers what tools and other replicas ask a replica about itself.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use mq_protocol::body::{EpochEntryCache, to_json};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::group::{self, LogChecksum, LogRange};
+use mq_protocol::ids::LogOffset;
 use tokio::time::timeout;
 
 use super::admission::changes_a_table;
@@ -79,16 +81,27 @@ pub(super) fn epochs(broker: &Broker, request: &Command) -> Handled {
 
 /// Code 7112. Reads the log, so it runs on the blocking lane.
 pub(super) fn log_checksum(broker: &Arc<Broker>, request: &Command) -> Handled {
-    let LogRange { from, to } = group::decode(&request.body).map_err(Refusal::no_log_range)?;
-    let (min, committed) = (broker.store.min(), broker.store.safe());
-    if !(min <= from && from <= to && to <= committed.min(from.plus(LogRange::MAX_BYTES))) {
-        let limit = LogRange::MAX_BYTES;
-        return Err(Refusal::no_log_range(format_args!(
-            "{from}..{to} is not at most {limit} bytes within {min}..{committed}"
-        )));
-    }
+    let range = log_range(request, broker.store.min()..broker.store.safe(), LogRange::MAX_BYTES)?;
     let request = request.clone();
     Ok(on_lane(broker, move |broker| {
-        Reply::body(&request, to_json(&LogChecksum { crc32: broker.store.checksum_of(from..to)? }))
+        Reply::body(&request, to_json(&LogChecksum { crc32: broker.store.checksum_of(range)? }))
     }))
+}
+
+/// Code 7114. It gives all durable bytes, because a replica that has just started may not know yet that they are committed.
+pub(super) fn log_bytes(broker: &Arc<Broker>, request: &Command) -> Handled {
+    broker.role.replica().ok_or_else(Refusal::no_replica)?;
+    let range = log_range(request, broker.store.min()..broker.store.durable(), LogRange::MAX_FETCHED_BYTES)?;
+    let request = request.clone();
+    Ok(on_lane(broker, move |broker| Reply::body(&request, broker.store.intact_bytes(range)?)))
+}
+
+/// Reads the range that a request names. It has to lie `within` the log, and to have at most `limit` bytes.
+fn log_range(request: &Command, within: Range<LogOffset>, limit: u64) -> Result<Range<LogOffset>, Refusal> {
+    let LogRange { from, to } = group::decode(&request.body).map_err(Refusal::no_log_range)?;
+    let Range { start, end } = within;
+    if start <= from && from <= to && to <= end && to.0 - from.0 <= limit {
+        return Ok(from..to);
+    }
+    Err(Refusal::no_log_range(format_args!("{from}..{to} is not at most {limit} bytes within {start}..{end}")))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mq_protocol::group::EpochStart;
 use mq_protocol::ids::LogOffset;
 use mq_replica::OffsetFile;
-use mq_replica::group::Identity;
+use mq_replica::group::{FetchError, Identity};
 use mq_store::{Backend, CloseError, OpenError, Options, Store, SystemClock};
 
 use crate::broker::role::COMMITTED;
@@ -26,6 +26,8 @@ pub enum DirectoryError {
     Io(#[from] io::Error),
     #[error("the directory is no replica of a group")]
     NoReplica,
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
 }
 
 /// Returns the identity of the directory that a replica starts on. An empty one gets a new identity.
@@ -44,6 +46,12 @@ pub(super) fn identity(backend: &dyn Backend, config: &BrokerConfig) -> Result<I
             "it has a log and is no replica; run `mq cluster init` on it to begin a group, or join one with an empty directory".into(),
         )),
     }
+}
+
+/// Returns true if the directory that `config` names is a replica's.
+#[must_use]
+pub fn is_replica(config: &BrokerConfig) -> bool {
+    file_backend(config).is_ok_and(|backend| matches!(Identity::read(&*backend), Ok(Some(_))))
 }
 
 /// Chooses the directory of a stopped broker to begin a group at its next start. It may be empty, a single broker's, or a replica

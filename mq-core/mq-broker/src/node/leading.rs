@@ -85,7 +85,9 @@ impl ReplicaNode {
             }
         }
         let taking_over = self.resign_after(TAKE_OVER_WITHIN_LAGS, on_lane(broker, Broker::take_over));
-        taking_over.await.map_err(|error| RunError::TakingOver(error.to_string()))?;
+        taking_over
+            .await
+            .map_err(|error| error.as_damage().unwrap_or_else(|| RunError::TakingOver(error.to_string())))?;
         let loops = broker.loops_of_leading();
         let sessions = Sessions::default();
         self.front.local().send_modify(|local| local.sessions = Some(sessions.clone()));

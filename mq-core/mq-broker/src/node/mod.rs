@@ -5,6 +5,7 @@
 
 mod directory;
 mod leading;
+mod repair;
 mod standing;
 
 use std::convert::Infallible;
@@ -21,7 +22,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use self::directory::{DirectoryError, found_group, found_group_on, release_replica};
+pub use self::directory::{DirectoryError, found_group, found_group_on, is_replica, release_replica};
+pub use self::repair::{repair_replica, repair_replica_on};
 use crate::broker::replica::Replica;
 use crate::broker::settings::advertised_host;
 use crate::broker::{Broker, RunError, StartError, file_backend};
@@ -119,8 +121,14 @@ impl ReplicaNode {
         let mut as_master = None;
         while !shutdown.is_cancelled() {
             let node = self.clone();
-            let broker = spawn_blocking(move || node.open()).await.expect("opening does not panic")?;
-            as_master = self.run_broker(&broker, as_master, slaves, shutdown).await?;
+            let ran = match spawn_blocking(move || node.open()).await.expect("opening does not panic") {
+                Ok(broker) => self.run_broker(&broker, as_master.take(), slaves, shutdown).await,
+                Err(error) => Err(error.into()),
+            };
+            match ran {
+                Ok(registration) => as_master = registration,
+                Err(error) => self.repair_after(error, shutdown).await?,
+            }
         }
         if let Some(registration) = as_master {
             if self.member.has_successor() {
@@ -184,12 +192,12 @@ impl ReplicaNode {
         broker.until_lane_is_empty().await;
         replica.committed.write(broker.store.safe());
         let closing = broker.clone();
-        acted.and(spawn_blocking(move || closing.close()).await.expect("closing does not panic"))?;
+        let closed = acted.and(spawn_blocking(move || closing.close()).await.expect("closing does not panic"));
         if broker.leads() {
-            return Ok(Some(registration));
+            return closed.map(|()| Some(registration));
         }
         registration.end().await;
-        Ok(None)
+        closed.map(|()| None)
     }
 
     /// Follows the masters. Returns the epoch for which this replica is elected, or `None` after `shutdown`.
@@ -206,13 +214,13 @@ impl ReplicaNode {
         let until = stop.clone();
         let following = broker.role_work.spawn(async move { following.as_replica().follower.run(&until).await });
         let ended = tokio::select! {
-            ended = following => ended.expect("following does not panic").map_err(|error| error.to_string()),
+            ended = following => ended.expect("following does not panic").map_err(|error| RunError::Following(error.to_string())),
             error = apply_records(broker) => Err(error),
         };
         if let Ok(Some(epoch)) = ended {
             info!(%epoch, id = %replica.member.id().unwrap_or_default(), "this replica is elected");
         }
-        ended.map_err(RunError::Following)
+        ended
     }
 }
 
@@ -233,15 +241,18 @@ async fn watch_disk(broker: &Arc<Broker>) -> Infallible {
 }
 
 /// Applies control records as they are committed. Returns why it cannot go on.
-async fn apply_records(broker: &Arc<Broker>) -> String {
+async fn apply_records(broker: &Arc<Broker>) -> RunError {
     let mut applied = None;
     loop {
         let visible = broker.store.visible();
         if applied != Some(visible) {
             match on_lane(broker, Broker::stand_by).await {
                 Ok(()) => applied = Some(visible),
-                Err(error) if error.is_lasting() => return error.to_string(),
+                Err(error) if error.is_lasting() => return RunError::Following(error.to_string()),
                 Err(error) => {
+                    if let Some(damage) = error.as_damage() {
+                        return damage;
+                    }
                     warn!(%error, "the slave's tables are behind those of its master");
                     sleep(10 * TICK).await;
                 }

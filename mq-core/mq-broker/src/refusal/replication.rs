@@ -79,6 +79,9 @@ impl Refusal {
     }
 
     pub(crate) fn no_log_range(reason: impl std::fmt::Display) -> Self {
-        Self::new(response::INVALID_PARAMETER, format!("the request names no committed range of the log: {reason}"))
+        Self::new(
+            response::INVALID_PARAMETER,
+            format!("the request names no range of the log that this broker can read: {reason}"),
+        )
     }
 }

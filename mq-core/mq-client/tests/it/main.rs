@@ -6,6 +6,7 @@ mod controlled;
 mod failures;
 mod fake;
 mod following;
+mod groups;
 mod popping;
 mod producing;
 mod requests;

@@ -112,12 +112,17 @@ impl Member {
         }
     }
 
+    /// Returns the configured name servers, and the controller's leader if they lack it.
+    #[must_use]
+    pub fn name_servers(&self) -> Vec<String> {
+        self.options.name_servers.iter().cloned().chain(self.hints.borrow().unlisted()).collect()
+    }
+
     /// Sends a command to all name servers, and returns the answer of the one that leads. An error has what each of them said.
     pub(super) async fn propose(&self, command: GroupCommand) -> Result<Decision, String> {
         let proposal = to_json(&Proposal { group: self.group(), command });
         let mut calls = JoinSet::new();
-        let unlisted = self.hints.borrow().unlisted();
-        for name_server in self.options.name_servers.iter().cloned().chain(unlisted) {
+        for name_server in self.name_servers() {
             let request = Command::request(request::GROUP_COMMAND).with_body(proposal.clone());
             calls.spawn(async move {
                 let decision = async { call::<Decision>(&mut connect(&name_server).await?, &request).await };
@@ -137,11 +142,11 @@ impl Member {
     }
 }
 
-async fn connect(name_server: &str) -> io::Result<FramedStream> {
-    timeout(CONNECT_WITHIN, FramedStream::connect(name_server)).await?
+pub(super) async fn connect(address: &str) -> io::Result<FramedStream> {
+    timeout(CONNECT_WITHIN, FramedStream::connect(address)).await?
 }
 
-async fn call<T: DeserializeOwned>(stream: &mut FramedStream, request: &Command) -> io::Result<T> {
+pub(super) async fn call<T: DeserializeOwned>(stream: &mut FramedStream, request: &Command) -> io::Result<T> {
     let answer = timeout(ANSWER_WITHIN, stream.call(request)).await?.map_err(io::Error::other)?;
     match answer.code {
         response::SUCCESS => Ok(group::decode(&answer.body)?),

@@ -11,6 +11,7 @@ mod leader;
 mod leader_hints;
 mod member;
 mod membership;
+mod repair;
 mod sender;
 mod sync_set;
 mod wire;
@@ -21,6 +22,7 @@ pub use identity::Identity;
 pub use leader::{Leader, StepDown};
 pub use member::{Member, MemberOptions};
 pub use membership::{Membership, Registration, Role};
+pub use repair::{FetchError, Repaired, fetch_damaged};
 pub use sync_set::{Link, OwnLog, Round, SyncSet};
 pub use wire::PROTOCOL;
 

@@ -1,6 +1,8 @@
 //! `mq up --nodes 3`, and `mq admin cluster` on its replica group.
 
+use std::fs::File;
 use std::net::TcpStream;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -113,6 +115,7 @@ fn an_operator_runs_three_nodes_on_one_machine_and_they_survive_their_master() {
     let name_servers = nodes.operator.name_server.clone();
     assert!(nodes.mq.stop().success());
     assert!(children.iter().all(|(address, _)| TcpStream::connect(address).is_err()), "a child still listens");
+    is_told_to_repair(&directory.path().join("node1/store"), &name_servers);
 
     let (started, error) = outcome(&["up", "--store", directory.path().to_str().unwrap(), "--port", "0"]);
     assert!(!started && error.contains("holds a replica group"), "{error}");
@@ -127,6 +130,20 @@ fn an_operator_runs_three_nodes_on_one_machine_and_they_survive_their_master() {
         assert!(started.elapsed() < PATIENCE, "a child outlives `mq up`");
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Damages the log of a stopped replica for a moment.
+fn is_told_to_repair(store: &Path, name_servers: &str) {
+    let log = File::options().read(true).write(true).open(store.join("commitlog/00000000000000000000")).unwrap();
+    let store = store.to_str().unwrap();
+    let mut intact = [0; 16];
+    log.read_exact_at(&mut intact, 100).unwrap();
+    log.write_all_at(&intact.map(|byte| !byte), 100).unwrap();
+    let (is_whole, said, _) = printed(&["store", "verify", "--store", store]);
+    assert!(!is_whole && said.contains("run `mq store repair`"), "{said}");
+    log.write_all_at(&intact, 100).unwrap();
+    let (done, said, error) = printed(&["store", "repair", "--store", store, "-n", name_servers]);
+    assert!(done && said.contains("nothing was fetched"), "{said}{error}");
 }
 
 fn looks(nodes: &Nodes) {

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use super::repair::{DamagedRange, damaged_ranges};
 use crate::backend::{self, Backend};
-use crate::checksums::{StoredSum, SumFile, wrong_byte};
+use crate::checksums::wrong_byte;
 use crate::error::{AtPath, DiskError};
 use crate::segments::{self, path_of};
 
@@ -12,25 +13,13 @@ pub(super) fn correct_log(backend: &Arc<dyn Backend>, segment_bytes: u64) -> Res
     let mut corrected = 0;
     for base in backend::list_bases(&**backend, segments::DIRECTORY).at_path(&**backend, segments::DIRECTORY)? {
         let path = path_of(base);
-        let sums_path = SumFile::path(base);
-        let Some(sums) = SumFile::open(&**backend, base, segment_bytes).at_path(&**backend, &sums_path)? else {
-            continue;
-        };
         let file = backend.open(&path).at_path(&**backend, &path)?;
-        let bytes_there = file.bytes().at_path(&**backend, &path)?;
         let before = corrected;
-        for (at, known) in sums.read(base..sums.end()).at_path(&**backend, &sums_path)? {
-            let StoredSum::Sum { covered, crc } = known else { continue };
-            let within = at - base;
-            if within + u64::from(covered) > bytes_there {
-                break;
-            }
-            let mut bytes = vec![0; covered as usize];
+        for DamagedRange { log, crc } in damaged_ranges(&**backend, base, segment_bytes)? {
+            let within = log.start - base;
+            let mut bytes = vec![0; (log.end - log.start) as usize];
             file.read_at(within, &mut bytes).at_path(&**backend, &path)?;
-            let found = crc32fast::hash(&bytes);
-            if found != crc
-                && let Some(wrong) = wrong_byte(bytes.len(), found, crc)
-            {
+            if let Some(wrong) = wrong_byte(bytes.len(), crc32fast::hash(&bytes), crc) {
                 let right = bytes[wrong.index] ^ wrong.bits;
                 file.write_at(within + wrong.index as u64, &[right]).at_path(&**backend, &path)?;
                 corrected += 1;

@@ -9,6 +9,7 @@ mod give_up;
 mod index;
 mod log;
 mod queues;
+mod repair;
 mod small;
 mod timers;
 
@@ -21,11 +22,12 @@ pub use self::advice::Advice;
 use self::index::IndexWalk;
 use self::log::{LogFiles, LogWalk};
 use self::queues::QueueWalks;
+pub use self::repair::DamagedLog;
 pub use self::timers::verify_timers;
 use crate::backend::Backend;
 use crate::checkpoint::Checkpoints;
 use crate::checksums;
-use crate::error::{AtPath, DiskError, OpenError};
+use crate::error::{AtPath, OpenError};
 use crate::file_lengths;
 use crate::options::Options;
 
@@ -112,11 +114,7 @@ pub fn verify(backend: Arc<dyn Backend>, options: &Options) -> Result<VerifyRepo
 /// Takes the lock of a running store, if its file exists. A store that never ran has no such file, and gets none.
 fn lock_if_there(backend: &dyn Backend) -> Result<Option<crate::backend::LockGuard>, OpenError> {
     let there = backend.list("").at_path(backend, "")?.iter().any(|entry| entry.name == "lock");
-    let lock = if there { backend.lock("lock").map(Some) } else { Ok(None) };
-    lock.map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => OpenError::Locked { path: backend.locate("lock") },
-        _ => DiskError::new(backend, "lock", error).into(),
-    })
+    there.then(|| crate::store::lock(backend)).transpose()
 }
 
 /// What [`rebuild`] changed in the log.

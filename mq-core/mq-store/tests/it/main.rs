@@ -14,6 +14,7 @@ mod index;
 mod layout;
 mod life;
 mod pulls;
+mod repair;
 mod replication;
 mod retention;
 // The test kit depends on this crate, and compiles ten times as long.

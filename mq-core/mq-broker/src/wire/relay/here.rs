@@ -27,6 +27,7 @@ pub(super) fn is_about_this_replica(code: i32) -> bool {
         code,
         request::GET_REPLICA_STATUS
             | request::GET_LOG_CHECKSUM
+            | request::GET_LOG_BYTES
             | request::GET_BROKER_RUNTIME_INFO
             | request::GET_BROKER_CONFIG
             | request::UPDATE_BROKER_CONFIG

@@ -7,6 +7,7 @@ mod faults;
 mod name_servers;
 mod network;
 mod relay;
+mod repair;
 mod roles;
 mod tables;
 mod upgrade;

@@ -1,0 +1,79 @@
+//! Repairs a replica's log from the other replicas of its group: when the replica meets damage that it cannot start with, and when an
+//! operator asks.
+
+use std::sync::Arc;
+
+use mq_protocol::ids::LogOffset;
+use mq_replica::group::{Identity, Repaired, fetch_damaged};
+use mq_store::{Backend, DamagedLog, OpenError};
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::{DirectoryError, ReplicaNode};
+use crate::broker::settings::store_options;
+use crate::broker::{RunError, StartError, file_backend};
+use crate::config::BrokerConfig;
+
+/// Compares the whole log of a stopped replica with its checksums, and fetches the damaged ranges from the other replicas. The list
+/// is empty if no range was damaged. It blocks its thread.
+pub fn repair_replica(config: &BrokerConfig) -> Result<Vec<Repaired>, DirectoryError> {
+    repair_replica_on(file_backend(config)?, config)
+}
+
+/// Like [`repair_replica`], with any backend.
+pub fn repair_replica_on(backend: Arc<dyn Backend>, config: &BrokerConfig) -> Result<Vec<Repaired>, DirectoryError> {
+    repair(backend, config, &config.name_servers, LogOffset::ZERO, &CancellationToken::new())
+}
+
+fn repair(
+    backend: Arc<dyn Backend>,
+    config: &BrokerConfig,
+    name_servers: &[String],
+    from: LogOffset,
+    stop: &CancellationToken,
+) -> Result<Vec<Repaired>, DirectoryError> {
+    let identity = Identity::read(&*backend)?.ok_or(DirectoryError::NoReplica)?;
+    let log = DamagedLog::find(backend, &store_options(config), from)?;
+    Ok(fetch_damaged(log, &identity, name_servers, stop)?)
+}
+
+impl ReplicaNode {
+    /// Repairs the damage that has kept the store from opening, or that has closed it. Returns `error` if it has another cause. It
+    /// succeeds only if it has repaired something, so the caller can open the store again.
+    pub(super) async fn repair_after(
+        self: &Arc<Self>,
+        error: RunError,
+        shutdown: &CancellationToken,
+    ) -> Result<(), RunError> {
+        let Some((at, damage)) = damage_of(&error) else { return Err(error) };
+        warn!("{damage}; this replica asks the others for the damaged ranges");
+        let stop = shutdown.child_token();
+        let _ends_the_repair = stop.drop_guard_ref();
+        let (node, until) = (self.clone(), stop.clone());
+        let repairing = move || repair(node.backend.clone(), &node.config, &node.member.name_servers(), at, &until);
+        let reason = match spawn_blocking(repairing).await.expect("a repair does not panic") {
+            Ok(repaired) if !repaired.is_empty() => return Ok(()),
+            Ok(_) => "no checksum covers the damaged bytes, so a copy of them could not be verified".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(RunError::NotRepaired { damage, reason })
+    }
+}
+
+/// Returns the place and a description of the damage in the log that has caused this error.
+fn damage_of(error: &RunError) -> Option<(LogOffset, String)> {
+    let read = match error {
+        RunError::Damaged(read) => read,
+        RunError::Start(start) => match &**start {
+            // The advice of this error is for single brokers.
+            StartError::Store(OpenError::Damaged { path, at, reason, .. }) => {
+                return Some((*at, format!("{path} is damaged at log offset {at} ({reason})")));
+            }
+            StartError::Read(read) => read,
+            _ => return None,
+        },
+        _ => return None,
+    };
+    Some((read.mismatch()?.at, read.to_string()))
+}

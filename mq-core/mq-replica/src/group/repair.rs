@@ -1,0 +1,193 @@
+//! Fetches the damaged ranges of a replica's log from the other replicas of its group, while its own store is closed.
+//!
+//! It trusts no replica and compares no epochs: [`DamagedLog::mend`] takes only bytes that match the log's own checksums.
+
+use std::fmt;
+use std::io;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mq_net::FramedStream;
+use mq_protocol::body::to_json;
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::group::{Groups, LogRange};
+use mq_protocol::ids::{LogOffset, ReplicaId};
+use mq_store::{DamagedLog, DiskError};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::Identity;
+use super::controller::{call, connect};
+
+/// No request begins after this time. After a power failure the other replicas may need most of it to start.
+const REPAIR_WITHIN: Duration = Duration::from_secs(60);
+/// A replica reads a range from a disk that may be busy.
+const RANGE_WITHIN: Duration = Duration::from_secs(10);
+/// Pause before replicas that gave no answer are asked again.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+/// What one replica has contributed to a repair.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Repaired {
+    pub replica: ReplicaId,
+    pub address: String,
+    pub ranges: usize,
+    /// From the start of the first range to the end of the last one.
+    pub within: Range<LogOffset>,
+}
+
+impl fmt::Display for Repaired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { replica, address, ranges, within: Range { start, end } } = self;
+        write!(
+            f,
+            "replica {replica} at {address} has repaired {ranges} of the log's ranges, within offsets {start}..{end}"
+        )
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    #[error("the repaired bytes cannot be written: {0}")]
+    Disk(#[from] DiskError),
+    #[error("the repair cannot begin: {0}")]
+    Runtime(#[from] io::Error),
+    #[error("the repair was interrupted, because the process stops")]
+    Stopped,
+    #[error("the log stays damaged in {ranges} of its ranges ({}); try again while the other replicas run", tried.join("; "))]
+    Incomplete { ranges: usize, tried: Vec<String> },
+}
+
+/// Mends all ranges of `log`, and returns once they are on disk. After an error, the ranges that were mended stay so. It blocks its
+/// thread.
+pub fn fetch_damaged(
+    mut log: DamagedLog,
+    identity: &Identity,
+    name_servers: &[String],
+    stop: &CancellationToken,
+) -> Result<Vec<Repaired>, FetchError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let repair = Repair { log: &mut log, deadline: Instant::now() + REPAIR_WITHIN, repaired: Vec::new() };
+    let outcome = runtime.block_on(stop.run_until_cancelled(repair.run(identity, name_servers)));
+    // A lookup of a host name may still run.
+    runtime.shutdown_background();
+    outcome.unwrap_or(Err(FetchError::Stopped))
+}
+
+struct Repair<'l> {
+    log: &'l mut DamagedLog,
+    deadline: Instant,
+    repaired: Vec<Repaired>,
+}
+
+/// Why a replica has not given a range.
+#[derive(Debug, thiserror::Error)]
+enum Miss {
+    /// The replica may answer later.
+    #[error("{0}")]
+    NoAnswer(#[from] io::Error),
+    #[error("{0}")]
+    Refused(String),
+    #[error("its bytes at log offset {0} do not match the checksum of the damaged replica")]
+    OtherBytes(LogOffset),
+}
+
+impl Repair<'_> {
+    /// Asks the replicas in turn until nothing is damaged, all have answered, or the time is over.
+    async fn run(mut self, identity: &Identity, name_servers: &[String]) -> Result<Vec<Repaired>, FetchError> {
+        let mut reported = Vec::new();
+        while self.log.remaining() > 0 {
+            let (mut tried, mut may_change) = (Vec::new(), false);
+            match other_replicas(identity, name_servers).await {
+                Err(reason) => (tried, may_change) = (vec![reason], true),
+                Ok(others) if others.is_empty() => tried.push(format!("{} has no other replica", identity.group)),
+                Ok(others) => {
+                    for (id, address) in others {
+                        let Some(miss) = self.ask(id, &address).await? else { continue };
+                        may_change |= matches!(miss, Miss::NoAnswer(_));
+                        tried.push(format!("replica {id} at {address}: {miss}"));
+                    }
+                }
+            }
+            let ranges = self.log.remaining();
+            if ranges == 0 {
+                break;
+            }
+            if !may_change || Instant::now() + ASK_AGAIN_AFTER >= self.deadline {
+                tried.extend(tried.is_empty().then(|| "one repair has a limit of time and of ranges".to_owned()));
+                return Err(FetchError::Incomplete { ranges, tried });
+            }
+            if tried != reported {
+                warn!(ranges, limit = ?REPAIR_WITHIN, "the repair of the log waits: {}", tried.join("; "));
+                reported = tried;
+            }
+            sleep(ASK_AGAIN_AFTER).await;
+        }
+        Ok(self.repaired)
+    }
+
+    /// Asks one replica for each damaged range, and syncs what it gives. Returns why it has not given all of them.
+    async fn ask(&mut self, replica: ReplicaId, address: &str) -> Result<Option<Miss>, DiskError> {
+        let (mut stream, mut last_miss, mut mended) = (None, None, Vec::new());
+        for range in self.log.ranges() {
+            if Instant::now() >= self.deadline {
+                break;
+            }
+            match fetch(&mut stream, address, &range).await {
+                Ok(bytes) if self.log.mend(range.start, &bytes)? => mended.push(range),
+                Ok(_) => last_miss = Some(Miss::OtherBytes(range.start)),
+                Err(miss @ Miss::NoAnswer(_)) => {
+                    last_miss = Some(miss);
+                    break;
+                }
+                Err(miss) => last_miss = Some(miss),
+            }
+        }
+        self.log.sync()?;
+        if let Some((first, last)) = mended.first().zip(mended.last()) {
+            let within = first.start..last.end;
+            let repaired = Repaired { replica, address: address.to_owned(), ranges: mended.len(), within };
+            info!("{repaired}");
+            self.repaired.push(repaired);
+        }
+        Ok(last_miss)
+    }
+}
+
+/// Asks a replica for one range. It connects first if there is no `stream` yet.
+async fn fetch(stream: &mut Option<FramedStream>, address: &str, range: &Range<LogOffset>) -> Result<Bytes, Miss> {
+    let stream = match stream {
+        Some(stream) => stream,
+        None => stream.insert(connect(address).await?),
+    };
+    let range = LogRange { from: range.start, to: range.end };
+    let request = Command::request(request::GET_LOG_BYTES).with_body(to_json(&range));
+    let answer =
+        timeout(RANGE_WITHIN, stream.call(&request)).await.map_err(io::Error::from)?.map_err(io::Error::other)?;
+    let remark = answer.remark.unwrap_or_default().to_string();
+    match answer.code {
+        response::SUCCESS => Ok(answer.body),
+        response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY => Err(io::Error::other(remark).into()),
+        _ => Err(Miss::Refused(remark)),
+    }
+}
+
+/// Returns the id and the address of each other replica, as the controller's leader knows them.
+async fn other_replicas(identity: &Identity, name_servers: &[String]) -> Result<Vec<(ReplicaId, String)>, String> {
+    let request = Command::request(request::GET_GROUPS);
+    let mut errors = Vec::new();
+    for name_server in name_servers {
+        match async { call::<Groups>(&mut connect(name_server).await?, &request).await }.await {
+            Ok(mut groups) => {
+                let replicas = groups.remove(&identity.group).unwrap_or_default().state.replicas;
+                let others = replicas.into_iter().filter(|(_, replica)| replica.token != identity.token);
+                return Ok(others.map(|(id, replica)| (id, replica.addresses.clients)).collect());
+            }
+            Err(error) => errors.push(format!("{name_server}: {error}")),
+        }
+    }
+    Err(format!("no name server leads the controller, so the other replicas are unknown: {}", errors.join(", ")))
+}

@@ -1,0 +1,125 @@
+//! Repairs the log of a stopped store with bytes from another copy of it. It does not know where these bytes come from.
+//!
+//! A range is written only if the new bytes match this store's own checksum of it. So a write never makes a correct byte wrong, a
+//! crash at any moment is harmless, and no bytes of another log get in.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use mq_protocol::ids::LogOffset;
+
+use crate::backend::{self, Backend, LockGuard};
+use crate::checkpoint::Checkpoints;
+use crate::checksums::{StoredSum, SumFile};
+use crate::error::{AtPath, DiskError, OpenError};
+use crate::file_lengths;
+use crate::options::Options;
+use crate::segments::{self, path_of};
+use crate::store::lock;
+
+/// The limit of ranges that one repair takes on, which are 256 MiB of the log. Further ones are only counted.
+const MAX_RANGES: usize = 65_536;
+
+/// A range of the log that does not match its checksum.
+pub(super) struct DamagedRange {
+    pub(super) log: Range<u64>,
+    /// The checksum of the bytes that the range should have.
+    pub(super) crc: u32,
+}
+
+/// The damaged ranges of a stopped store. It holds the store's lock.
+pub struct DamagedLog {
+    backend: Arc<dyn Backend>,
+    segment_bytes: u64,
+    /// By their starts.
+    ranges: BTreeMap<u64, DamagedRange>,
+    unlisted: usize,
+    /// The bases of the segments that were written since the last sync.
+    unsynced: BTreeSet<u64>,
+    _lock: LockGuard,
+}
+
+impl DamagedLog {
+    /// Compares the log with its checksums, from the segment that has offset `from` on. It finds nothing if a start would not
+    /// trust the checksums.
+    pub fn find(backend: Arc<dyn Backend>, options: &Options, from: LogOffset) -> Result<Self, OpenError> {
+        let lock = lock(&*backend)?;
+        let segment_bytes = file_lengths::of_log(&*backend, options.segment_bytes)?;
+        let (_, last_run) = Checkpoints::load(backend.clone())?;
+        let bases = backend::list_bases(&*backend, segments::DIRECTORY).at_path(&*backend, segments::DIRECTORY)?;
+        let mut ranges = BTreeMap::new();
+        let mut unlisted = 0;
+        for base in bases.into_iter().filter(|base| last_run.marks.is_some() && base + segment_bytes > from.0) {
+            for range in damaged_ranges(&*backend, base, segment_bytes)? {
+                if ranges.len() < MAX_RANGES { _ = ranges.insert(range.log.start, range) } else { unlisted += 1 }
+            }
+        }
+        Ok(Self { backend, segment_bytes, ranges, unlisted, unsynced: BTreeSet::new(), _lock: lock })
+    }
+
+    /// Returns the ranges that [`DamagedLog::mend`] takes, in ascending order. Each has at most 4,096 bytes.
+    #[must_use]
+    pub fn ranges(&self) -> Vec<Range<LogOffset>> {
+        self.ranges.values().map(|range| LogOffset(range.log.start)..LogOffset(range.log.end)).collect()
+    }
+
+    /// Returns the number of ranges that are still damaged, including those beyond the limit of one repair.
+    #[must_use]
+    pub fn remaining(&self) -> usize {
+        self.ranges.len() + self.unlisted
+    }
+
+    /// Writes the damaged range that starts at `at`, if `bytes` match its checksum. Returns false and writes nothing otherwise.
+    pub fn mend(&mut self, at: LogOffset, bytes: &[u8]) -> Result<bool, DiskError> {
+        let matches =
+            |range: &DamagedRange| range.log.end - at.0 == bytes.len() as u64 && range.crc == crc32fast::hash(bytes);
+        if !self.ranges.get(&at.0).is_some_and(matches) {
+            return Ok(false);
+        }
+        let base = at.0 - at.0 % self.segment_bytes;
+        let path = path_of(base);
+        self.backend.open(&path).and_then(|file| file.write_at(at.0 - base, bytes)).at_path(&*self.backend, &path)?;
+        self.unsynced.insert(base);
+        self.ranges.remove(&at.0);
+        Ok(true)
+    }
+
+    /// Returns once the mended ranges are on disk.
+    pub fn sync(&mut self) -> Result<(), DiskError> {
+        while let Some(path) = self.unsynced.pop_first().map(path_of) {
+            self.backend.open(&path).and_then(|file| file.sync()).at_path(&*self.backend, &path)?;
+        }
+        Ok(())
+    }
+}
+
+/// Compares the segment at `base` with its checksums, as far as its file goes. The checksums have to belong to this log.
+pub(super) fn damaged_ranges(
+    backend: &dyn Backend,
+    base: u64,
+    segment_bytes: u64,
+) -> Result<Vec<DamagedRange>, DiskError> {
+    let path = path_of(base);
+    let sums_path = SumFile::path(base);
+    let Some(sums) = SumFile::open(backend, base, segment_bytes).at_path(backend, &sums_path)? else {
+        return Ok(Vec::new());
+    };
+    let file = backend.open(&path).at_path(backend, &path)?;
+    let file_end = base + file.bytes().at_path(backend, &path)?;
+    let mut damaged = Vec::new();
+    let mut bytes = Vec::new();
+    for (at, known) in sums.read(base..sums.end()).at_path(backend, &sums_path)? {
+        let StoredSum::Sum { covered, crc } = known else { continue };
+        let log = at..at + u64::from(covered);
+        if log.end > file_end {
+            break;
+        }
+        bytes.resize(covered as usize, 0);
+        file.read_at(at - base, &mut bytes).at_path(backend, &path)?;
+        if crc32fast::hash(&bytes) != crc {
+            damaged.push(DamagedRange { log, crc });
+        }
+    }
+    Ok(damaged)
+}

@@ -1,0 +1,100 @@
+//! The repair of a stopped store's log with bytes from another copy.
+
+use std::sync::Arc;
+
+use mq_protocol::ids::LogOffset;
+use mq_store::backend::{Backend, CrashBackend, CrashMode, Fault};
+use mq_store::{DamagedLog, DiskError, OpenError, Options, ReadError, Store};
+
+use crate::support::*;
+
+const SEGMENT_BYTES: u64 = 16 << 10;
+const MESSAGES: usize = 80;
+
+fn options() -> Options {
+    Options { segment_bytes: SEGMENT_BYTES, ..manual() }
+}
+
+/// Returns a closed store with three segments. Logs with different `letter`s differ in the bodies only.
+fn log_of(letter: &str) -> CrashBackend {
+    let disk = CrashBackend::new();
+    let (store, _) = open(&disk, options());
+    (0..MESSAGES).for_each(|_| drop(append(&store, vec![message("T", 0, letter.repeat(400))])));
+    store.close().unwrap();
+    disk.crash(CrashMode::Keep, 0)
+}
+
+fn damage(disk: &CrashBackend, at: u64, bytes: usize) {
+    let file = disk.open(&format!("commitlog/{:020}", at - at % SEGMENT_BYTES)).unwrap();
+    file.write_at(at % SEGMENT_BYTES, &vec![0xEE; bytes]).unwrap();
+    file.sync().unwrap();
+}
+
+fn find(disk: &CrashBackend) -> DamagedLog {
+    DamagedLog::find(Arc::new(disk.clone()), &options(), LogOffset::ZERO).unwrap()
+}
+
+/// Returns the number of ranges that were mended.
+fn repair(mut log: DamagedLog, source: &Store) -> Result<usize, DiskError> {
+    let mut mended = 0;
+    for range in log.ranges() {
+        mended += usize::from(log.mend(range.start, &source.intact_bytes(range).unwrap())?);
+    }
+    log.sync().map(|()| mended)
+}
+
+#[test]
+fn a_power_cut_at_any_operation_of_a_repair_adds_no_damage_and_the_next_repair_completes_it() {
+    let (source, _) = open(&log_of("a"), options());
+    let damaged = log_of("a");
+    damage(&damaged, 3000, 6000);
+    // The last range is not full.
+    damage(&damaged, source.end().0 - 50, 50);
+    let ranges = find(&damaged).ranges();
+    assert_eq!(ranges.len(), 4, "{ranges:?}");
+    for operation in 0.. {
+        let disk = damaged.crash(CrashMode::Keep, 0);
+        let log = find(&disk);
+        disk.plan(disk.operations() + operation, Fault::PowerCut);
+        let is_complete = repair(log, &source).is_ok();
+        for (mode, seed) in CrashMode::ALL.into_iter().flat_map(|mode| (0..3).map(move |seed| (mode, seed))) {
+            let disk = disk.crash(mode, seed);
+            let left = find(&disk).ranges();
+            let case = format!("operation {operation}, {mode:?}, seed {seed}: {left:?}");
+            assert!(left.iter().all(|range| !is_complete && ranges.contains(range)), "{case}");
+            assert_eq!(repair(find(&disk), &source).unwrap(), left.len(), "{case}");
+            let (store, _) = open(&disk, options());
+            let all = LogOffset::ZERO..source.end();
+            assert_eq!(store.checksum_of(all.clone()).unwrap(), source.checksum_of(all).unwrap(), "{case}");
+            assert_eq!(bodies(&store, "T", 0).len(), MESSAGES, "{case}");
+        }
+        if is_complete {
+            assert!(operation >= 6, "four ranges are written, and two files are synced");
+            break;
+        }
+    }
+}
+
+#[test]
+fn bytes_of_another_log_are_never_written() {
+    let (foreign, _) = open(&log_of("b"), options());
+    let disk = log_of("a");
+    damage(&disk, 5000, 100);
+    let log = find(&disk);
+    let before = disk.operations();
+    assert_eq!((log.remaining(), repair(log, &foreign).unwrap()), (1, 0));
+    assert_eq!(disk.operations(), before);
+}
+
+#[test]
+fn a_running_store_gives_no_damaged_range_even_if_it_could_correct_it_and_is_not_repaired() {
+    let disk = log_of("a");
+    let (store, _) = open(&disk, options());
+    let range = |number: u64| LogOffset(number * 4096)..LogOffset((number + 1) * 4096);
+    assert_eq!(store.intact_bytes(range(1)).unwrap().len(), 4096);
+    damage(&disk, 5000, 1);
+    assert!(matches!(store.intact_bytes(range(1)), Err(ReadError::Mismatch(_))));
+    assert!(store.intact_bytes(range(2)).is_ok());
+    let found = DamagedLog::find(Arc::new(disk), &options(), LogOffset::ZERO);
+    assert!(matches!(found, Err(OpenError::Locked { .. })));
+}
