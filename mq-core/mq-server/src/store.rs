@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
+use mq_broker::{BrokerConfig, DirectoryError, FetchError};
 use mq_store::{Advice, Finding, Rebuilt, Severity, VerifyReport};
 use serde_json::{Value, json};
 
@@ -38,7 +39,7 @@ enum Action {
         #[arg(long)]
         give_up_damaged: bool,
     },
-    /// Fetches the damaged ranges of a replica's log from the other replicas of its group.
+    /// Fetches the damaged ranges of a replica's log from the other replicas of its group, and then verifies the store.
     Repair {
         #[command(flatten)]
         store: StoreOptions,
@@ -48,20 +49,10 @@ enum Action {
     },
 }
 
-/// `verify` fails if the store is damaged.
+/// `verify` and `repair` fail if the store is damaged.
 pub(crate) fn run(command: &StoreCommand) -> Result<()> {
     match &command.command {
-        Action::Verify { store, output } => {
-            let config = settings::load(store)?;
-            let report = mq_broker::verify_store(&config)?;
-            let is_replica = mq_broker::is_replica(&config);
-            match output {
-                Output::Table => say(text(&report, is_replica)),
-                Output::Json => say(serde_json::to_string_pretty(&as_json(&report, is_replica))?),
-            }
-            let damages = report.findings.iter().filter(|finding| finding.severity > Severity::Doubt).count();
-            ensure!(!report.has_damage(), "{} is damaged: {damages} findings", config.store_root.display());
-        }
+        Action::Verify { store, output } => verify(&settings::load(store)?, *output)?,
         Action::Rebuild { store, give_up_damaged } => {
             let config = settings::load(store)?;
             let Rebuilt { corrected_bytes, given_up } = mq_broker::rebuild_store(&config, *give_up_damaged)?;
@@ -80,6 +71,18 @@ pub(crate) fn run(command: &StoreCommand) -> Result<()> {
     Ok(())
 }
 
+fn verify(config: &BrokerConfig, output: Output) -> Result<()> {
+    let report = mq_broker::verify_store(config)?;
+    let is_replica = mq_broker::is_replica(config);
+    match output {
+        Output::Table => say(text(&report, is_replica)),
+        Output::Json => say(serde_json::to_string_pretty(&as_json(&report, is_replica))?),
+    }
+    let damages = report.findings.iter().filter(|finding| finding.severity > Severity::Doubt).count();
+    ensure!(!report.has_damage(), "{} is damaged: {damages} findings", config.store_root.display());
+    Ok(())
+}
+
 fn repair(store: &StoreOptions, name_servers: Option<&str>) -> Result<()> {
     let mut config = settings::load(store)?;
     if let Some(addresses) = name_servers {
@@ -89,13 +92,15 @@ fn repair(store: &StoreOptions, name_servers: Option<&str>) -> Result<()> {
         !config.name_servers.is_empty(),
         "the name servers know the other replicas; name them with -n or namesrvAddr"
     );
-    let directory = config.store_root.display();
-    let repaired = mq_broker::repair_replica(&config).with_context(|| format!("{directory} is not repaired"))?;
-    if repaired.is_empty() {
-        say("no range of the log differs from its checksum, so nothing was fetched");
+    let outcome = mq_broker::repair_replica(&config);
+    if let Ok(repaired) | Err(DirectoryError::Fetch(FetchError::Incomplete { repaired, .. })) = &outcome {
+        repaired.iter().for_each(say);
     }
-    repaired.iter().for_each(say);
-    Ok(())
+    if outcome.with_context(|| format!("{} is not repaired", config.store_root.display()))?.is_empty() {
+        say("no checksum shows a damaged range of the log, so nothing was fetched");
+    }
+    // A repair does not see missing files, or damage that no trusted checksum covers.
+    verify(&config, Output::Table)
 }
 
 fn advice(finding: &Finding, is_replica: bool) -> String {

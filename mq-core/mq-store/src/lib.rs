@@ -56,5 +56,6 @@ pub use recovery::RecoveryReport;
 pub use retention::OldestSegment;
 pub use store::{Records, Store};
 pub use verify::{
-    Advice, Affected, DamagedLog, Finding, Rebuilt, Severity, VerifyReport, rebuild, verify, verify_timers,
+    Advice, Affected, DamagedLog, Finding, Rebuilt, Severity, VerifyReport, rebuild, unchecked_log_bytes, verify,
+    verify_timers,
 };

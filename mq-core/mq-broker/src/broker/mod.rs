@@ -162,6 +162,8 @@ pub enum RunError {
          what it cannot correct"
     )]
     NotRepaired { damage: String, reason: String },
+    #[error("{damage}, and its repair has failed: {reason}")]
+    RepairFailed { damage: String, reason: String },
     #[error(transparent)]
     Start(#[from] Box<StartError>),
 }

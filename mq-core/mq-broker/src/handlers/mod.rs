@@ -46,6 +46,7 @@ pub(crate) use admission::{Admitted, admit};
 pub(crate) use pop::woken as pop_again;
 pub(crate) use pop_ack::{gather as gather_ack, is_ack};
 pub(crate) use pull::woken as pull_again;
+pub(crate) use replica::log_bytes_of_closed_store;
 pub(crate) use send::{add_region, gather as gather_send, is_send, refuse};
 pub(crate) use transaction::{Judged, Verdicts};
 

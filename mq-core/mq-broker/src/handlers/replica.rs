@@ -4,11 +4,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mq_protocol::body::{EpochEntryCache, to_json};
-use mq_protocol::codes::request;
+use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::group::{self, LogChecksum, LogRange};
 use mq_protocol::ids::LogOffset;
+use mq_store::{Backend, unchecked_log_bytes};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::admission::changes_a_table;
@@ -94,6 +97,13 @@ pub(super) fn log_bytes(broker: &Arc<Broker>, request: &Command) -> Handled {
     let range = log_range(request, broker.store.min()..broker.store.durable(), LogRange::MAX_FETCHED_BYTES)?;
     let request = request.clone();
     Ok(on_lane(broker, move |broker| Reply::body(&request, broker.store.intact_bytes(range)?)))
+}
+
+/// Code 7114 while the store is closed. Without it, damaged replicas would wait for each other.
+pub(crate) async fn log_bytes_of_closed_store(files: Arc<dyn Backend>, request: &Command) -> Result<Command, Refusal> {
+    let range = log_range(request, LogOffset::ZERO..LogOffset(u64::MAX), LogRange::MAX_FETCHED_BYTES)?;
+    let bytes = spawn_blocking(move || unchecked_log_bytes(&*files, range)).await.map_err(|_| Refusal::broken())??;
+    Ok(request.response(response::SUCCESS).with_body(Bytes::from(bytes)))
 }
 
 /// Reads the range that a request names. It has to lie `within` the log, and to have at most `limit` bytes.

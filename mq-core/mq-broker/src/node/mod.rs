@@ -74,7 +74,7 @@ impl ReplicaNode {
             protocol: config.replication.protocol.unwrap_or(PROTOCOL),
         };
         let member = Member::new(options, backend.clone(), identity);
-        let front = Front::new(member.clone(), config.replication.slave_timeout, config.live.max_idle);
+        let front = Front::new(member.clone(), backend.clone(), config.replication.slave_timeout, config.live.max_idle);
         Ok(Arc::new(Self { config, backend, clock, member, front }))
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use mq_protocol::ids::LogOffset;
-use mq_replica::group::{Identity, Repaired, fetch_damaged};
+use mq_replica::group::{FetchError, Identity, Repaired, fetch_damaged};
 use mq_store::{Backend, DamagedLog, OpenError};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
@@ -34,13 +34,14 @@ fn repair(
     stop: &CancellationToken,
 ) -> Result<Vec<Repaired>, DirectoryError> {
     let identity = Identity::read(&*backend)?.ok_or(DirectoryError::NoReplica)?;
-    let log = DamagedLog::find(backend, &store_options(config), from)?;
+    let log =
+        DamagedLog::find(backend, &store_options(config), from, || stop.is_cancelled())?.ok_or(FetchError::Stopped)?;
     Ok(fetch_damaged(log, &identity, name_servers, stop)?)
 }
 
 impl ReplicaNode {
     /// Repairs the damage that has kept the store from opening, or that has closed it. Returns `error` if it has another cause. It
-    /// succeeds only if it has repaired something, so the caller can open the store again.
+    /// succeeds after `shutdown`, and if it has repaired something, so that the store may open now.
     pub(super) async fn repair_after(
         self: &Arc<Self>,
         error: RunError,
@@ -52,12 +53,25 @@ impl ReplicaNode {
         let _ends_the_repair = stop.drop_guard_ref();
         let (node, until) = (self.clone(), stop.clone());
         let repairing = move || repair(node.backend.clone(), &node.config, &node.member.name_servers(), at, &until);
-        let reason = match spawn_blocking(repairing).await.expect("a repair does not panic") {
-            Ok(repaired) if !repaired.is_empty() => return Ok(()),
-            Ok(_) => "no checksum covers the damaged bytes, so a copy of them could not be verified".to_owned(),
-            Err(error) => error.to_string(),
+        let error = match spawn_blocking(repairing).await.expect("a repair does not panic") {
+            Ok(repaired) if repaired.is_empty() => {
+                let reason = "no checksum covers the damaged bytes, so a copy of them could not be verified".to_owned();
+                return Err(RunError::NotRepaired { damage, reason });
+            }
+            Ok(_) | Err(DirectoryError::Fetch(FetchError::Stopped)) => return Ok(()),
+            Err(error) => error,
         };
-        Err(RunError::NotRepaired { damage, reason })
+        let reason = error.to_string();
+        match error {
+            DirectoryError::Fetch(FetchError::Incomplete { repaired, .. }) if !repaired.is_empty() => {
+                warn!("the store is opened again after a partial repair: {reason}");
+                Ok(())
+            }
+            DirectoryError::Fetch(FetchError::Incomplete { all_have_answered: true, .. }) => {
+                Err(RunError::NotRepaired { damage, reason })
+            }
+            _ => Err(RunError::RepairFailed { damage, reason }),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use mq_protocol::codes::request;
 use mq_protocol::group::{self, RelayedFor};
 use mq_protocol::ids::Epoch;
 use mq_replica::group::Member;
+use mq_store::Backend;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -22,6 +23,8 @@ use crate::broker::Broker;
 
 pub(crate) struct Front {
     pub(super) member: Arc<Member>,
+    /// The files of the store. Other replicas get bytes of the log from them while the store is closed.
+    pub(super) files: Arc<dyn Backend>,
     pub(super) local: watch::Sender<Local>,
     /// How long a request waits for a master.
     pub(super) patience: Duration,
@@ -56,8 +59,20 @@ pub(super) enum Target {
 }
 
 impl Front {
-    pub(crate) fn new(member: Arc<Member>, patience: Duration, max_idle: Duration) -> Arc<Self> {
-        Arc::new(Self { member, local: watch::Sender::default(), patience, max_idle, last_used: Mutex::default() })
+    pub(crate) fn new(
+        member: Arc<Member>,
+        files: Arc<dyn Backend>,
+        patience: Duration,
+        max_idle: Duration,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            member,
+            files,
+            local: watch::Sender::default(),
+            patience,
+            max_idle,
+            last_used: Mutex::default(),
+        })
     }
 
     pub(crate) fn local(&self) -> &watch::Sender<Local> {

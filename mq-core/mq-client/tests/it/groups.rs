@@ -70,7 +70,7 @@ fn addresses(state: &GroupState) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn commands_reach_the_named_group_and_a_failover_leaves_the_other_group_alone() {
+async fn commands_reach_the_named_group_and_the_other_group_keeps_its_replicas_and_its_min_through_a_failover() {
     let directory = tempfile::tempdir().expect("a directory");
     let name_server = controller(&directory).await;
     let mut replicas = Vec::new();

@@ -42,10 +42,7 @@ pub struct Repaired {
 impl fmt::Display for Repaired {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, address, ranges, within: Range { start, end } } = self;
-        write!(
-            f,
-            "replica {replica} at {address} has repaired {ranges} of the log's ranges, within offsets {start}..{end}"
-        )
+        write!(f, "{ranges} ranges were fetched from replica {replica} at {address}, within log offsets {start}..{end}")
     }
 }
 
@@ -58,7 +55,13 @@ pub enum FetchError {
     #[error("the repair was interrupted, because the process stops")]
     Stopped,
     #[error("the log stays damaged in {ranges} of its ranges ({}); try again while the other replicas run", tried.join("; "))]
-    Incomplete { ranges: usize, tried: Vec<String> },
+    Incomplete {
+        ranges: usize,
+        tried: Vec<String>,
+        /// False if a replica or the controller has not answered, so the ranges may still exist.
+        all_have_answered: bool,
+        repaired: Vec<Repaired>,
+    },
 }
 
 /// Mends all ranges of `log`, and returns once they are on disk. After an error, the ranges that were mended stay so. It blocks its
@@ -118,7 +121,12 @@ impl Repair<'_> {
             }
             if !may_change || Instant::now() + ASK_AGAIN_AFTER >= self.deadline {
                 tried.extend(tried.is_empty().then(|| "one repair has a limit of time and of ranges".to_owned()));
-                return Err(FetchError::Incomplete { ranges, tried });
+                return Err(FetchError::Incomplete {
+                    ranges,
+                    tried,
+                    all_have_answered: !may_change,
+                    repaired: self.repaired,
+                });
             }
             if tried != reported {
                 warn!(ranges, limit = ?REPAIR_WITHIN, "the repair of the log waits: {}", tried.join("; "));

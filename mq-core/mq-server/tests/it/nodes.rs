@@ -135,14 +135,20 @@ fn an_operator_runs_three_nodes_on_one_machine_and_they_survive_their_master() {
 /// Damages the log of a stopped replica for a moment.
 fn is_told_to_repair(store: &Path, name_servers: &str) {
     let log = File::options().read(true).write(true).open(store.join("commitlog/00000000000000000000")).unwrap();
+    let (sums, moved_sums) = (store.join("checkback/checksums/00000000000000000000"), store.with_file_name("sums"));
     let store = store.to_str().unwrap();
+    let repair = || printed(&["store", "repair", "--store", store, "-n", name_servers]);
     let mut intact = [0; 16];
     log.read_exact_at(&mut intact, 100).unwrap();
     log.write_all_at(&intact.map(|byte| !byte), 100).unwrap();
     let (is_whole, said, _) = printed(&["store", "verify", "--store", store]);
     assert!(!is_whole && said.contains("run `mq store repair`"), "{said}");
+    std::fs::rename(&sums, &moved_sums).unwrap();
+    let (done, said, error) = repair();
+    assert!(!done && said.contains("LOST") && error.contains("is damaged"), "{said}{error}");
+    std::fs::rename(&moved_sums, &sums).unwrap();
     log.write_all_at(&intact, 100).unwrap();
-    let (done, said, error) = printed(&["store", "repair", "--store", store, "-n", name_servers]);
+    let (done, said, error) = repair();
     assert!(done && said.contains("nothing was fetched"), "{said}{error}");
 }
 

@@ -65,6 +65,8 @@ struct State {
     faults: BTreeMap<u64, Fault>,
     /// The next sync of the file at this path fails.
     failing_sync: Option<String>,
+    /// Reads of this byte of this file fail until it is written.
+    unreadable: Option<(Inode, u64)>,
     disturbance: Option<Disturbance>,
     power_is_cut: bool,
     capacity_bytes: u64,
@@ -79,6 +81,7 @@ impl Default for State {
             operations: 0,
             faults: BTreeMap::new(),
             failing_sync: None,
+            unreadable: None,
             disturbance: None,
             power_is_cut: false,
             capacity_bytes: u64::MAX,
@@ -119,6 +122,12 @@ impl CrashBackend {
     /// Fails the next sync of a file. Unlike a planned fault, this one cannot hit what other threads do to other files meanwhile.
     pub fn fail_next_sync(&self, path: &str) {
         self.0.state.lock().failing_sync = Some(path.to_owned());
+    }
+
+    /// Fails each `read_at` of one byte of a file until that byte is written, as a bad sector does.
+    pub fn make_unreadable(&self, path: &str, at: u64) {
+        let mut state = self.0.state.lock();
+        state.unreadable = state.live.files.get(path).map(|inode| (*inode, at));
     }
 
     /// From now on a signal first interrupts every call on a file. The repeated call moves at most `piece_bytes`.
@@ -174,6 +183,10 @@ impl State {
         let Some(Disturbance { piece_bytes, signal }) = &mut self.disturbance else { return Ok(bytes) };
         *signal = !*signal;
         if *signal { Ok(bytes.min(*piece_bytes)) } else { Err(ErrorKind::Interrupted.into()) }
+    }
+
+    fn is_unreadable(&self, inode: Inode, at: u64, bytes: usize) -> bool {
+        self.unreadable.is_some_and(|(file, byte)| file == inode && (at..at + bytes as u64).contains(&byte))
     }
 
     fn alive(&self) -> io::Result<()> {
@@ -383,6 +396,9 @@ impl CrashFile {
         let bytes = &bytes[..state.disturbed(bytes.len())?];
         let room = state.live.missing_bytes(self.inode, at, bytes.len() as u64);
         self.change_undisturbed(&mut state, room, Change::Write { at, bytes: bytes.to_vec() })?;
+        if state.is_unreadable(self.inode, at, bytes.len()) {
+            state.unreadable = None;
+        }
         Ok(bytes.len())
     }
 
@@ -390,6 +406,9 @@ impl CrashFile {
         let mut state = self.shared.state.lock();
         state.alive()?;
         let bytes = state.disturbed(into.len())?;
+        if state.is_unreadable(self.inode, at, bytes) {
+            return Err(io::Error::other("the sector cannot be read"));
+        }
         let whole = state.live.content(self.inode)?.read(at, &mut into[..bytes]);
         Ok(if whole { bytes } else { 0 })
     }

@@ -1,9 +1,11 @@
-//! Repairs the log of a stopped store with bytes from another copy of it. It does not know where these bytes come from.
+//! Repairs the log of a stopped store with bytes from another copy of it. It does not know where these bytes come from. It
+//! also reads such bytes from a closed store.
 //!
 //! A range is written only if the new bytes match this store's own checksum of it. So a write never makes a correct byte wrong, a
 //! crash at any moment is harmless, and no bytes of another log get in.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::store::lock;
 /// The limit of ranges that one repair takes on, which are 256 MiB of the log. Further ones are only counted.
 const MAX_RANGES: usize = 65_536;
 
-/// A range of the log that does not match its checksum.
+/// A range of the log that does not match its checksum, or that the disk cannot read.
 pub(super) struct DamagedRange {
     pub(super) log: Range<u64>,
     /// The checksum of the bytes that the range should have.
@@ -42,20 +44,29 @@ pub struct DamagedLog {
 
 impl DamagedLog {
     /// Compares the log with its checksums, from the segment that has offset `from` on. It finds nothing if a start would not
-    /// trust the checksums.
-    pub fn find(backend: Arc<dyn Backend>, options: &Options, from: LogOffset) -> Result<Self, OpenError> {
+    /// trust the checksums. It asks `stops` before each segment, and returns `None` if that is true.
+    pub fn find(
+        backend: Arc<dyn Backend>,
+        options: &Options,
+        from: LogOffset,
+        stops: impl Fn() -> bool,
+    ) -> Result<Option<Self>, OpenError> {
         let lock = lock(&*backend)?;
-        let segment_bytes = file_lengths::of_log(&*backend, options.segment_bytes)?;
+        // This reads sectors that may be unreadable. A wrong length is harmless, because no file of checksums would belong to it.
+        let segment_bytes = file_lengths::of_log(&*backend, options.segment_bytes).unwrap_or(options.segment_bytes);
         let (_, last_run) = Checkpoints::load(backend.clone())?;
         let bases = backend::list_bases(&*backend, segments::DIRECTORY).at_path(&*backend, segments::DIRECTORY)?;
         let mut ranges = BTreeMap::new();
         let mut unlisted = 0;
         for base in bases.into_iter().filter(|base| last_run.marks.is_some() && base + segment_bytes > from.0) {
+            if stops() {
+                return Ok(None);
+            }
             for range in damaged_ranges(&*backend, base, segment_bytes)? {
                 if ranges.len() < MAX_RANGES { _ = ranges.insert(range.log.start, range) } else { unlisted += 1 }
             }
         }
-        Ok(Self { backend, segment_bytes, ranges, unlisted, unsynced: BTreeSet::new(), _lock: lock })
+        Ok(Some(Self { backend, segment_bytes, ranges, unlisted, unsynced: BTreeSet::new(), _lock: lock }))
     }
 
     /// Returns the ranges that [`DamagedLog::mend`] takes, in ascending order. Each has at most 4,096 bytes.
@@ -94,6 +105,21 @@ impl DamagedLog {
     }
 }
 
+/// Returns the bytes of this range that lie in its first file, for the repair of another copy. It needs no open store and checks
+/// nothing, because [`DamagedLog::mend`] does.
+pub fn unchecked_log_bytes(backend: &dyn Backend, range: Range<LogOffset>) -> Result<Vec<u8>, DiskError> {
+    let Range { start: LogOffset(start), end: LogOffset(end) } = range;
+    let base = backend::list_bases(backend, segments::DIRECTORY)
+        .and_then(|bases| bases.into_iter().rfind(|base| *base <= start).ok_or(io::ErrorKind::NotFound.into()))
+        .at_path(backend, segments::DIRECTORY)?;
+    let path = path_of(base);
+    let file = backend.open(&path).at_path(backend, &path)?;
+    let file_end = base + file.bytes().at_path(backend, &path)?;
+    let mut bytes = vec![0; end.min(file_end).saturating_sub(start) as usize];
+    file.read_at(start.min(file_end) - base, &mut bytes).at_path(backend, &path)?;
+    Ok(bytes)
+}
+
 /// Compares the segment at `base` with its checksums, as far as its file goes. The checksums have to belong to this log.
 pub(super) fn damaged_ranges(
     backend: &dyn Backend,
@@ -116,8 +142,7 @@ pub(super) fn damaged_ranges(
             break;
         }
         bytes.resize(covered as usize, 0);
-        file.read_at(at - base, &mut bytes).at_path(backend, &path)?;
-        if crc32fast::hash(&bytes) != crc {
+        if file.read_at(at - base, &mut bytes).is_err() || crc32fast::hash(&bytes) != crc {
             damaged.push(DamagedRange { log, crc });
         }
     }

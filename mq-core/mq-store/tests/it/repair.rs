@@ -1,10 +1,11 @@
 //! The repair of a stopped store's log with bytes from another copy.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use mq_protocol::ids::LogOffset;
 use mq_store::backend::{Backend, CrashBackend, CrashMode, Fault};
-use mq_store::{DamagedLog, DiskError, OpenError, Options, ReadError, Store};
+use mq_store::{DamagedLog, DiskError, OpenError, Options, ReadError, Store, rebuild, unchecked_log_bytes};
 
 use crate::support::*;
 
@@ -31,7 +32,7 @@ fn damage(disk: &CrashBackend, at: u64, bytes: usize) {
 }
 
 fn find(disk: &CrashBackend) -> DamagedLog {
-    DamagedLog::find(Arc::new(disk.clone()), &options(), LogOffset::ZERO).unwrap()
+    DamagedLog::find(Arc::new(disk.clone()), &options(), LogOffset::ZERO, || false).unwrap().unwrap()
 }
 
 /// Returns the number of ranges that were mended.
@@ -76,6 +77,36 @@ fn a_power_cut_at_any_operation_of_a_repair_adds_no_damage_and_the_next_repair_c
 }
 
 #[test]
+fn an_unreadable_sector_fails_a_rebuild_and_is_a_damaged_range_for_a_repair() {
+    let (source, _) = open(&log_of("a"), options());
+    for at in [0, 5000] {
+        let disk = log_of("a");
+        disk.make_unreadable("commitlog/00000000000000000000", at);
+        let error = rebuild(Arc::new(disk.clone()), &options(), false).unwrap_err().to_string();
+        assert!(error.contains("the sector cannot be read"), "{error}");
+        assert_eq!(repair(find(&disk), &source).unwrap(), 1);
+        assert_eq!(find(&disk).remaining(), 0);
+    }
+}
+
+#[test]
+fn the_search_for_damage_stops_between_two_segments() {
+    let has_begun = Cell::new(false);
+    let found = DamagedLog::find(Arc::new(log_of("a")), &options(), LogOffset::ZERO, || has_begun.replace(true));
+    assert!(found.unwrap().is_none());
+}
+
+#[test]
+fn a_closed_store_gives_the_bytes_that_it_gives_while_it_is_open() {
+    let (closed, (store, _)) = (log_of("a"), open(&log_of("a"), options()));
+    for from in [0, SEGMENT_BYTES - 100, SEGMENT_BYTES + 4096, 9 * SEGMENT_BYTES] {
+        let range = LogOffset(from)..LogOffset(from + 4096);
+        let given = unchecked_log_bytes(&closed, range.clone()).unwrap();
+        assert_eq!(given, store.log_bytes(range).unwrap(), "{from}");
+    }
+}
+
+#[test]
 fn bytes_of_another_log_are_never_written() {
     let (foreign, _) = open(&log_of("b"), options());
     let disk = log_of("a");
@@ -95,6 +126,6 @@ fn a_running_store_gives_no_damaged_range_even_if_it_could_correct_it_and_is_not
     damage(&disk, 5000, 1);
     assert!(matches!(store.intact_bytes(range(1)), Err(ReadError::Mismatch(_))));
     assert!(store.intact_bytes(range(2)).is_ok());
-    let found = DamagedLog::find(Arc::new(disk), &options(), LogOffset::ZERO);
+    let found = DamagedLog::find(Arc::new(disk), &options(), LogOffset::ZERO, || false);
     assert!(matches!(found, Err(OpenError::Locked { .. })));
 }

@@ -9,6 +9,7 @@ use mq_protocol::command::Command;
 use mq_protocol::ext::ExtFields;
 use mq_protocol::header::PullMessage;
 use mq_protocol::sys_flag::pull;
+use mq_store::Backend;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -42,17 +43,22 @@ pub(super) fn is_pull(code: i32) -> bool {
     matches!(code, request::PULL_MESSAGE | request::LITE_PULL_MESSAGE)
 }
 
-/// Returns the answer, or `None` for a one-way request. It waits for `patience` if the store is closed.
+/// Returns the answer, or `None` for a one-way request. It waits for `patience` if it needs the store and that is closed.
 pub(super) async fn answer(
     mut local: watch::Receiver<Local>,
+    files: Arc<dyn Backend>,
     client: SocketAddr,
     request: Command,
     patience: Duration,
 ) -> Option<Command> {
-    let opened = async { local.wait_for(|local| local.broker.is_some()).await.ok()?.broker.clone() };
-    let answer = match timeout(patience, opened).await {
-        Ok(Some(broker)) => handle(&broker, client, &request).await,
-        _ => Err(Refusal::store_closed()),
+    let answer = if request.code == request::GET_LOG_BYTES && local.borrow().broker.is_none() {
+        handlers::log_bytes_of_closed_store(files, &request).await
+    } else {
+        let opened = async { local.wait_for(|local| local.broker.is_some()).await.ok()?.broker.clone() };
+        match timeout(patience, opened).await {
+            Ok(Some(broker)) => handle(&broker, client, &request).await,
+            _ => Err(Refusal::store_closed()),
+        }
     };
     let answer = answer.unwrap_or_else(|refusal| handlers::refuse(&refusal, &request));
     if is_pull(request.code) && answer.code != response::SUCCESS {

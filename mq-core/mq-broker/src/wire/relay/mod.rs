@@ -170,7 +170,8 @@ impl<'r> Relay<'r> {
     }
 
     fn answer_here(&mut self, request: Command) {
-        self.here.spawn(here::answer(self.front.local.subscribe(), self.client.address, request, self.front.patience));
+        let (local, files) = (self.front.local.subscribe(), self.front.files.clone());
+        self.here.spawn(here::answer(local, files, self.client.address, request, self.front.patience));
     }
 
     /// Leaves a former master once it has answered or is overdue, and connects to the present one.

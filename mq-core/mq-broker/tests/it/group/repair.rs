@@ -12,10 +12,12 @@ const SUMS: &str = "checkback/checksums/00000000000000000000";
 const RANGE_BYTES: u64 = 4096;
 
 impl Group {
-    /// Damages 600 bytes of a range of a machine's log, or undoes that.
-    fn flip(&self, machine: usize, range: u64) {
-        let bytes: Vec<u8> = self.range(machine, range).iter().take(600).map(|byte| byte ^ 0x55).collect();
-        self.machines[machine].disk.open(LOG).unwrap().write_at(range * RANGE_BYTES, &bytes).unwrap();
+    /// Damages 600 bytes of a range of a machine's log. Returns a function that restores them.
+    fn flip(&self, machine: usize, range: u64) -> impl Fn() + use<> {
+        let (log, intact) = (self.machines[machine].disk.open(LOG).unwrap(), self.range(machine, range));
+        let bytes: Vec<u8> = intact.iter().take(600).map(|byte| byte ^ 0x55).collect();
+        log.write_at(range * RANGE_BYTES, &bytes).unwrap();
+        move || log.write_at(range * RANGE_BYTES, &intact).unwrap()
     }
 
     fn range(&self, machine: usize, range: u64) -> Vec<u8> {
@@ -41,17 +43,24 @@ impl Group {
         [first, first + 1]
     }
 
-    /// Returns a slave, and the other machines with their ids in the order in which the slave asks them.
+    /// Returns the machines with their ids, in the order in which a repair asks them.
+    async fn by_id(&self) -> [(usize, ReplicaId); 3] {
+        let mut ids = [None; 3];
+        until(async || {
+            ids = [0, 1, 2].map(|machine| self.status(machine)?.id);
+            ids.iter().all(Option::is_some)
+        })
+        .await;
+        let mut machines = [0, 1, 2].map(|machine| (machine, ids[machine].unwrap()));
+        machines.sort_by_key(|(_, id)| *id);
+        machines
+    }
+
+    /// Returns a slave, and the other machines as [`Group::by_id`] does.
     async fn slave_and_sources(&self) -> (usize, [(usize, ReplicaId); 2]) {
         let [slave, _] = others(self.in_sync(3).await);
-        let replicas = self.state().await.replicas;
-        let id_of = |machine: usize| {
-            let port = format!(":{}", self.address(machine).port());
-            *replicas.iter().find(|(_, replica)| replica.addresses.clients.ends_with(&port)).unwrap().0
-        };
-        let mut sources = others(slave).map(|machine| (machine, id_of(machine)));
-        sources.sort_by_key(|(_, id)| *id);
-        (slave, sources)
+        let sources: Vec<_> = self.by_id().await.into_iter().filter(|(machine, _)| *machine != slave).collect();
+        (slave, sources.try_into().unwrap())
     }
 }
 
@@ -64,17 +73,16 @@ async fn a_replica_starts_with_a_damaged_log_if_each_damaged_range_is_intact_at_
         [(&[], true), (&[(0, 0), (0, 1)], true), (&[(0, 0), (1, 1)], true), (&[(0, 0), (1, 0)], false)];
     for (also_damaged, starts) in cases {
         let (slave, sources) = group.slave_and_sources().await;
-        let flip_sources = |group: &Group| {
-            also_damaged.iter().for_each(|(source, range)| group.flip(sources[*source].0, ranges[*range]));
-        };
         group.cut_power(&[slave], CrashMode::Keep, 0).await;
-        ranges.iter().for_each(|range| group.flip(slave, *range));
+        ranges.iter().for_each(|range| _ = group.flip(slave, *range));
         let damaged = group.range(slave, ranges[0]);
-        flip_sources(&group);
+        let flipped: Vec<_> =
+            also_damaged.iter().map(|(source, range)| group.flip(sources[*source].0, ranges[*range])).collect();
+        let restore_sources = || flipped.iter().for_each(|restore| restore());
         group.switch_on(slave);
         if starts {
             until(async || group.status(slave).is_some()).await;
-            flip_sources(&group);
+            restore_sources();
         } else {
             let error = group.ended(slave).await.unwrap_err().to_string();
             let tried = sources.map(|(_, id)| format!("replica {id} at "));
@@ -82,7 +90,7 @@ async fn a_replica_starts_with_a_damaged_log_if_each_damaged_range_is_intact_at_
                 assert!(error.contains(part), "{part}: {error}");
             }
             assert_eq!(group.range(slave, ranges[0]), damaged);
-            flip_sources(&group);
+            restore_sources();
             group.switch_on(slave);
         }
         group.assert_equal_logs().await;
@@ -90,23 +98,85 @@ async fn a_replica_starts_with_a_damaged_log_if_each_damaged_range_is_intact_at_
 }
 
 #[tokio::test]
-async fn damage_that_a_start_does_not_scan_is_repaired_on_request_and_when_the_replica_needs_its_control_records() {
+async fn two_damaged_replicas_repair_each_other_while_the_third_is_dead_and_a_waiting_repair_stops_normally() {
+    let mut group = Group::start("").await;
+    let ranges = group.ranges_of_a_body().await;
+    let [a, b, _] = group.by_id().await.map(|(machine, _)| machine);
+    let intact = ranges.map(|range| group.range(a, range));
+    group.cut_power(&[0, 1, 2], CrashMode::Keep, 0).await;
+    _ = (group.flip(a, ranges[0]), group.flip(b, ranges[1]));
+
+    group.switch_on(a);
+    // The answer shows that the replica runs. Its repair cannot end, because no other replica does.
+    let request = Command::request(request::GET_LOG_BYTES).with_body(to_json(&group::LogRange::default()));
+    done(&mut group.connect(a).await, request).await;
+    group.stop(a).await;
+
+    group.switch_on(a);
+    group.switch_on(b);
+    for machine in [a, b] {
+        until(async || group.status(machine).is_some()).await;
+        assert_eq!(ranges.map(|range| group.range(machine, range)), intact);
+    }
+}
+
+#[tokio::test]
+async fn a_repair_that_cannot_write_says_so_and_does_not_advise_to_give_up_the_log() {
+    let mut group = Group::start("").await;
+    let [range, _] = group.ranges_of_a_body().await;
+    let (slave, _) = group.slave_and_sources().await;
+    group.cut_power(&[slave], CrashMode::Keep, 0).await;
+    _ = group.flip(slave, range);
+    group.machines[slave].disk.fail_next_sync(LOG);
+    group.switch_on(slave);
+    let error = group.ended(slave).await.unwrap_err().to_string();
+    assert!(error.contains("the repaired bytes cannot be written"), "{error}");
+    assert!(!error.contains("empty directory") && !error.contains("give-up"), "{error}");
+}
+
+#[tokio::test]
+async fn damage_that_a_start_does_not_scan_is_repaired_on_request() {
     let mut group = Group::start("").await;
     let [range, _] = group.ranges_of_a_body().await;
     let (slave, [(first, _), (_, second)]) = group.slave_and_sources().await;
     group.stop(slave).await;
     let intact = group.range(slave, range);
-    group.flip(slave, range);
-    group.flip(first, range);
+    _ = (group.flip(slave, range), group.flip(first, range));
     let Machine { disk, config, .. } = &group.machines[slave];
     let (disk, config) = (Arc::new(disk.clone()), config.clone());
     let repaired = tokio::task::spawn_blocking(move || repair_replica_on(disk, &config)).await.unwrap().unwrap();
     assert_eq!(repaired.iter().map(|from| (from.replica, from.ranges)).collect::<Vec<_>>(), [(second, 1)]);
     assert_eq!(group.range(slave, range), intact);
-    group.flip(first, range);
+}
 
-    // The snapshot of the tables lies before the message. A replica that cannot read it cannot lead.
-    (0..range).for_each(|range| group.flip(slave, range));
+#[tokio::test]
+async fn a_slave_whose_store_opens_repairs_its_control_records_and_goes_on_although_other_damage_remains() {
+    let mut group = Group::start("").await;
+    let epoch = group.state().await.epoch;
+    let [body, _] = group.ranges_of_a_body().await;
+    // After a clean stop, a start reads only the last 64 KiB of the log.
+    done(&mut group.connect(group.in_sync(3).await).await, Send::to("T").body(vec![b'y'; 70 << 10]).command()).await;
+    group.assert_equal_logs().await;
+    let (slave, _) = group.slave_and_sources().await;
+    let replica = group.by_id().await.into_iter().find_map(|(machine, id)| (machine == slave).then_some(id));
+    group.stop(slave).await;
+    let is_clean = group.machines[slave].disk.open("abort").is_err();
+    // There is no machine 3, so only the slave's connection to its master is cut. New records could make its next close unclean.
+    group.network.begin(Trouble::Cut { machine: 3, replica, direction: Direction::Both });
+    // The snapshot of the tables lies before the first message.
+    let before_body = |group: &Group| (0..body).flat_map(|range| group.range(slave, range)).collect::<Vec<_>>();
+    let intact = before_body(&group);
+    (0..body).for_each(|range| _ = group.flip(slave, range));
+    // No replica has this range, so the slave can only run if its store opens without reading the damage.
+    (0..3).for_each(|machine| _ = group.flip(machine, body));
     group.switch_on(slave);
-    group.transfer(slave).await;
+    until(async || {
+        // On a busy machine, an election may write a later snapshot, or a late record may make the stop unclean.
+        let is_disturbed = !is_clean || group.state().await.epoch > epoch;
+        if is_disturbed {
+            println!("an election or an unclean stop came between, so this run shows nothing");
+        }
+        is_disturbed || before_body(&group) == intact && group.status(slave).is_some()
+    })
+    .await;
 }
