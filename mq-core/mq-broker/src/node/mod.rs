@@ -229,13 +229,15 @@ async fn watch_disk(broker: &Arc<Broker>) -> Infallible {
     let mut saved = None;
     loop {
         let safe = broker.store.safe();
-        if saved.replace(safe) != Some(safe) || broker.as_replica().member.is_full() {
-            let looking = on_lane(broker, move |broker, replica| {
+        let has_moved = saved.replace(safe) != Some(safe);
+        let looking = on_lane(broker, move |broker, replica| {
+            if has_moved {
                 replica.committed.write(safe);
-                replica.member.set_full(!broker.store.has_room());
-            });
-            looking.await;
-        }
+            }
+            // Others can fill the disk while the log stands still, and a send that is refused then does not move it.
+            replica.member.set_full(!broker.store.has_room());
+        });
+        looking.await;
         sleep(TICK).await;
     }
 }

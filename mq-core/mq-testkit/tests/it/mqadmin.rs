@@ -256,7 +256,19 @@ impl Tools {
         }
     }
 
+    /// Returns what a command prints. mqadmin gives a server 5 s and has no option for more. A busy machine may need longer, so a
+    /// command that times out gets three tries.
     pub(crate) fn run(&mut self, line: &str, until: &str) -> String {
+        for _ in 0..2 {
+            let output = self.run_once(line, until);
+            if !output.contains("RemotingTimeoutException") {
+                return output;
+            }
+        }
+        self.run_once(line, until)
+    }
+
+    fn run_once(&mut self, line: &str, until: &str) -> String {
         writeln!(self.input, "{SECONDS}\t{until}\t{}", line.replace(' ', "\t")).unwrap();
         let mut length = String::new();
         self.output.read_line(&mut length).unwrap();

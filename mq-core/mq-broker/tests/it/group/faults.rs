@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::thread;
-use std::time::Instant;
 
 use mq_protocol::header::{GetMaxOffset, OffsetResponse, SendMessageResponse};
 use mq_protocol::ids::{QueueId, UnixMillis};

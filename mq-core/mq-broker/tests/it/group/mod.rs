@@ -14,7 +14,7 @@ mod upgrade;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mq_broker::{BrokerConfig, Listeners, ReplicaNode, RunError, found_group_on};
 use mq_protocol::body::to_json;
@@ -28,7 +28,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::name_servers::NameServers;
 use self::network::{Direction, End, Network, Trouble};
-use crate::harness::{Client, Pull, START, World, pulled, until};
+use crate::harness::{Client, PATIENCE, Pull, START, World, pulled, until};
 use crate::stalled_disk::{Stall, StalledDisk};
 
 const NAME: &str = "broker-a";
@@ -281,15 +281,27 @@ impl Group {
     }
 }
 
+impl Drop for Group {
+    #[expect(clippy::print_stdout, reason = "a failing test shows where each replica stands")]
+    fn drop(&mut self) {
+        for machine in (0..self.machines.len()).filter(|_| std::thread::panicking()) {
+            let ended = self.machines[machine].process.as_mut().map(|process| process.ended.try_recv().ok().flatten());
+            println!("machine {machine}: ended {ended:?}, {:?}", self.status(machine));
+        }
+    }
+}
+
 /// Returns the first answer that does not ask the client to try again.
 async fn answer(client: &mut Client, request: Command) -> Command {
-    let mut answer = Command::request(0);
-    until(async || {
-        answer = client.call(request.clone()).await;
-        answer.code != response::SERVICE_NOT_AVAILABLE
-    })
-    .await;
-    answer
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let answer = client.call(request.clone()).await;
+        if answer.code != response::SERVICE_NOT_AVAILABLE {
+            return answer;
+        }
+        assert!(Instant::now() < deadline, "the request is still refused: {:?}", answer.remark);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 async fn done(client: &mut Client, request: Command) -> Command {
