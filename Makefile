@@ -106,6 +106,10 @@ proof: databases ## Every crash test in full, about half an hour; notes date and
 	@sed --separate --silent '$$p' target/report/60*
 	@sed --in-place "s/^Last full run: .*/Last full run: $$(date --iso-8601), commit $$(git describe --always --dirty)./" docs/PROOF.md
 
+.PHONY: proof-cluster
+proof-cluster: ## 300 seeds of 60 s with faults of disks, clocks and the network on a replica group, about half an hour
+	$(in_memory) PROOF_SHARE=all cargo test --release --package mq-broker --test it -- --nocapture group::faults
+
 # Stands for the official image `debian`: the C library, and the commands that the Dockerfile needs.
 target/images/debian.tar:
 	@$(call need,mmdebstrap,mmdebstrap)
@@ -327,7 +331,7 @@ node:
 # The tests of the pages run the commands that these show, lock a database, and read Chinese.
 .PHONY: browser
 browser:
-	@$(call need,chromium,--no-install-recommends chromium)
+	@$(call need,chromium-headless-shell,--no-install-recommends chromium-headless-shell)
 	@$(call need,curl,curl)
 	@$(call need,sqlite3,sqlite3)
 	@$(call install_unless,ls /usr/share/fonts/truetype/wqy,fonts-wqy-microhei)

@@ -47,10 +47,7 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
 
 pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
     let shutdown = signals::shutdown()?;
-    let mut config = settings::load(&options.store)?;
-    if let Some(addresses) = &options.namesrv {
-        config.apply(&format!("namesrvAddr={addresses}"))?;
-    }
+    let mut config = settings::load_with_name_servers(&options.store, options.namesrv.as_deref())?;
     let ports = Ports::reserve(&mut config, options.exposure)?;
     if config.replication.in_group {
         return serve_replica(config, ports, shutdown).await;

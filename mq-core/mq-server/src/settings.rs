@@ -28,6 +28,15 @@ pub(crate) fn load(options: &StoreOptions) -> Result<BrokerConfig> {
     Ok(config)
 }
 
+/// Loads the settings for a command that has `-n`, whose value overrides `namesrvAddr`.
+pub(crate) fn load_with_name_servers(options: &StoreOptions, name_servers: Option<&str>) -> Result<BrokerConfig> {
+    let mut config = load(options)?;
+    if let Some(addresses) = name_servers {
+        config.apply(&format!("namesrvAddr={addresses}"))?;
+    }
+    Ok(config)
+}
+
 /// An address that nobody has (RFC 5737). The route to it tells which address this machine uses in the network.
 const NETWORK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 

@@ -84,10 +84,7 @@ fn verify(config: &BrokerConfig, output: Output) -> Result<()> {
 }
 
 fn repair(store: &StoreOptions, name_servers: Option<&str>) -> Result<()> {
-    let mut config = settings::load(store)?;
-    if let Some(addresses) = name_servers {
-        config.apply(&format!("namesrvAddr={addresses}"))?;
-    }
+    let config = settings::load_with_name_servers(store, name_servers)?;
     ensure!(
         !config.name_servers.is_empty(),
         "the name servers know the other replicas; name them with -n or namesrvAddr"

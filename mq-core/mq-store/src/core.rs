@@ -73,6 +73,8 @@ pub(crate) struct Core {
     pub(crate) checksums: Checksums,
     pub(crate) poison: OnceLock<Poisoned>,
     pub(crate) closed: AtomicBool,
+    /// The disk has refused an append, and has taken none since.
+    pub(crate) is_refused: AtomicBool,
     pub(crate) listeners: RwLock<Vec<Arc<dyn Listener>>>,
     publishing: Mutex<Publishing>,
     /// Store time of the last visible message.
@@ -117,6 +119,7 @@ impl Core {
             checksums,
             poison: OnceLock::new(),
             closed: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
             listeners: RwLock::default(),
             publishing: Mutex::new(Publishing {
                 announced_durable: end,
@@ -141,6 +144,16 @@ impl Core {
             return Err(error.clone().into());
         }
         Ok(())
+    }
+
+    /// Notes how an append has ended: with this error, or without one.
+    pub(crate) fn note_append(&self, error: Option<&AppendError>) {
+        match error {
+            Some(AppendError::Disk(_)) => self.is_refused.store(true, Ordering::Relaxed),
+            // All appending threads come here, so they only read as long as nothing changes.
+            None if self.is_refused.load(Ordering::Relaxed) => self.is_refused.store(false, Ordering::Relaxed),
+            _ => {}
+        }
     }
 
     /// Group commit: one sync covers everything written before it.

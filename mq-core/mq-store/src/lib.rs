@@ -56,6 +56,6 @@ pub use recovery::RecoveryReport;
 pub use retention::OldestSegment;
 pub use store::{Records, Store};
 pub use verify::{
-    Advice, Affected, DamagedLog, Finding, Rebuilt, Severity, VerifyReport, rebuild, unchecked_log_bytes, verify,
+    Advice, Affected, DamagedLog, Finding, Rebuilt, Severity, VerifyReport, intact_log_bytes, rebuild, verify,
     verify_timers,
 };

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::record::MIN_RECORD_BYTES;
 
+use crate::backend::Backend;
 use crate::error::{DiskError, ReadError, ReceiveError, TruncateError};
 use crate::record_reader::Step;
 use crate::store::Store;
@@ -31,7 +32,13 @@ impl Store {
     /// Writes the whole groups of records at the front of `bytes`, within one segment, and returns their length. Call it
     /// again with the rest. After 0, more bytes are needed.
     pub fn receive(&self, at: LogOffset, bytes: &Bytes) -> Result<usize, ReceiveError> {
-        let taken = self.0.core.receive(at, bytes)?;
+        let taken = self.0.core.receive(at, bytes);
+        match &taken {
+            Ok(1..) => self.0.core.note_append(None),
+            Err(ReceiveError::Store(error)) => self.0.core.note_append(Some(error)),
+            Ok(0) | Err(_) => {}
+        }
+        let taken = taken?;
         self.0.written();
         Ok(taken)
     }
@@ -65,15 +72,10 @@ impl Store {
         }
     }
 
-    /// Returns bytes like [`Store::log_bytes`], for the repair of another copy. Fails if they differ from their checksums now.
-    ///
-    /// It corrects nothing. Wider damage sometimes looks like a single wrong byte, and the wrongly corrected range would match the
-    /// other copy's checksum.
-    pub fn intact_bytes(&self, range: Range<LogOffset>) -> Result<Bytes, ReadError> {
-        match self.0.core.checksums.check(range.start.0..range.end.0)? {
-            Some(mismatch) => Err(mismatch.into()),
-            None => self.log_bytes(range),
-        }
+    /// Returns the files of this store, for [`intact_log_bytes`](crate::intact_log_bytes).
+    #[must_use]
+    pub fn files(&self) -> &dyn Backend {
+        &*self.0.core.segments.backend
     }
 
     /// Returns the CRC-32 of a range of the log.
@@ -88,10 +90,14 @@ impl Store {
         Ok(sum.finalize())
     }
 
-    /// Returns false if the log is about to need a segment for which the disk has no room.
+    /// Returns false if the disk has refused the last append, or has no room for a segment that the log is about to need.
+    ///
+    /// Free space alone does not foretell a refusal. A long message may need the next segment early, a full copy-on-write file
+    /// system refuses writes into reserved files, and a quota or a broken disk refuses them although there is space.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        !self.0.core.wants_spare() || self.0.core.segments.has_room().unwrap_or(true)
+        let core = &self.0.core;
+        !core.is_refused.load(Ordering::Relaxed) && (!core.wants_spare() || core.segments.has_room().unwrap_or(true))
     }
 
     /// Returns the bytes of the durable record at `at`, committed or not. `None`: no record begins there.

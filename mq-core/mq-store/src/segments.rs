@@ -41,7 +41,7 @@ impl Segment {
 }
 
 pub(crate) struct Segments {
-    backend: Arc<dyn Backend>,
+    pub(crate) backend: Arc<dyn Backend>,
     pub(crate) segment_bytes: u64,
     /// Disk space that a new segment must leave free.
     min_free_bytes: AtomicU64,

@@ -154,8 +154,6 @@ pub enum RunError {
     Read(#[from] ReadError),
     #[error("the elected replica cannot take over: {0}")]
     TakingOver(String),
-    #[error("the replica cannot read its log: {0}")]
-    Damaged(ReadError),
     #[error(
         "{damage}, and it is not repaired from other replicas: {reason}. If another replica is in sync, this one can start with an \
          empty directory instead. If this is the last copy of the log, run `mq store rebuild`; with `--give-up-damaged` it loses \

@@ -3,15 +3,16 @@
 use std::error::Error;
 
 use mq_protocol::body;
+use mq_store::ReadError;
 use mq_store::timer::TimerCheckpoint;
 use parking_lot::MutexGuard;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use txn_coordinator::{Count, HalfOffset};
 
+use super::Broker;
 use super::recording::Deliveries;
 use super::replica::Replica;
-use super::{Broker, RunError};
 use crate::control::{Replay, ReplayError, Replayed, TableName};
 
 type TableError = Box<dyn Error + Send + Sync>;
@@ -30,10 +31,10 @@ impl StandbyError {
         matches!(self, Self::Replay(ReplayError::Unknown { .. } | ReplayError::NewerProtocol { .. }))
     }
 
-    /// Returns the error that makes a replica close its store and repair its log, if the log differs from its checksums.
-    pub(crate) fn as_damage(&self) -> Option<RunError> {
+    /// Returns the failed read of the log, if that is the cause.
+    pub(crate) fn failed_read(&self) -> Option<&ReadError> {
         let Self::Replay(ReplayError::Read(read)) = self else { return None };
-        read.mismatch().map(|_| RunError::Damaged(read.clone()))
+        Some(read)
     }
 }
 

@@ -10,7 +10,7 @@ use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::group::{self, LogChecksum, LogRange};
 use mq_protocol::ids::LogOffset;
-use mq_store::{Backend, unchecked_log_bytes};
+use mq_store::{Backend, intact_log_bytes};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -96,13 +96,13 @@ pub(super) fn log_bytes(broker: &Arc<Broker>, request: &Command) -> Handled {
     broker.role.replica().ok_or_else(Refusal::no_replica)?;
     let range = log_range(request, broker.store.min()..broker.store.durable(), LogRange::MAX_FETCHED_BYTES)?;
     let request = request.clone();
-    Ok(on_lane(broker, move |broker| Reply::body(&request, broker.store.intact_bytes(range)?)))
+    Ok(on_lane(broker, move |broker| Reply::body(&request, intact_log_bytes(broker.store.files(), range)?.into())))
 }
 
-/// Code 7114 while the store is closed. Without it, damaged replicas would wait for each other.
+/// Code 7114 while the store is closed, and its bounds are unknown. Without it, damaged replicas would wait for each other.
 pub(crate) async fn log_bytes_of_closed_store(files: Arc<dyn Backend>, request: &Command) -> Result<Command, Refusal> {
     let range = log_range(request, LogOffset::ZERO..LogOffset(u64::MAX), LogRange::MAX_FETCHED_BYTES)?;
-    let bytes = spawn_blocking(move || unchecked_log_bytes(&*files, range)).await.map_err(|_| Refusal::broken())??;
+    let bytes = spawn_blocking(move || intact_log_bytes(&*files, range)).await.map_err(|_| Refusal::broken())??;
     Ok(request.response(response::SUCCESS).with_body(Bytes::from(bytes)))
 }
 

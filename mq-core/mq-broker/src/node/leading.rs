@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use super::interruption::{Damage, Interruption};
 use super::{ReplicaNode, TICK, on_lane};
 use crate::broker::replica::Replica;
 use crate::broker::{Broker, RunError};
@@ -29,7 +30,7 @@ enum Reason {
     Group(StepDown),
     #[error("the process stops")]
     Shutdown,
-    #[error("its disk is full, and another replica has room")]
+    #[error("its disk is full or refuses writes, and another replica has room")]
     DiskFull,
 }
 
@@ -49,7 +50,7 @@ impl ReplicaNode {
         epoch: Epoch,
         slaves: &TcpListener,
         shutdown: &CancellationToken,
-    ) -> Result<(), RunError> {
+    ) -> Result<(), Interruption> {
         let member = self.member.clone();
         let opening = on_lane(broker, move |broker, replica| {
             Leader::open(member, broker.store.clone(), epoch, || broker.record_opening(replica, epoch))
@@ -74,7 +75,7 @@ impl ReplicaNode {
         broker: &Arc<Broker>,
         leader: &Leader,
         shutdown: &CancellationToken,
-    ) -> Result<(), RunError> {
+    ) -> Result<(), Interruption> {
         let reason = self.reason_to_step_down(leader, shutdown);
         tokio::pin!(reason);
         tokio::select! {
@@ -85,9 +86,10 @@ impl ReplicaNode {
             }
         }
         let taking_over = self.resign_after(TAKE_OVER_WITHIN_LAGS, on_lane(broker, Broker::take_over));
-        taking_over
-            .await
-            .map_err(|error| error.as_damage().unwrap_or_else(|| RunError::TakingOver(error.to_string())))?;
+        taking_over.await.map_err(|error| match error.failed_read().and_then(Damage::of_read) {
+            Some(damage) => Interruption::Damaged(damage),
+            None => RunError::TakingOver(error.to_string()).into(),
+        })?;
         let loops = broker.loops_of_leading();
         let sessions = Sessions::default();
         self.front.local().send_modify(|local| local.sessions = Some(sessions.clone()));

@@ -4,6 +4,7 @@
 //! the store. So nothing that a master had in memory outlives its epoch. The connections of clients stay open all the time.
 
 mod directory;
+mod interruption;
 mod leading;
 mod repair;
 mod standing;
@@ -23,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 pub use self::directory::{DirectoryError, found_group, found_group_on, is_replica, release_replica};
+use self::interruption::{Damage, Interruption};
 pub use self::repair::{repair_replica, repair_replica_on};
 use crate::broker::replica::Replica;
 use crate::broker::settings::advertised_host;
@@ -127,7 +129,8 @@ impl ReplicaNode {
             };
             match ran {
                 Ok(registration) => as_master = registration,
-                Err(error) => self.repair_after(error, shutdown).await?,
+                Err(Interruption::Damaged(damage)) => self.repair_damage(damage, shutdown).await?,
+                Err(Interruption::Failed(error)) => return Err(error),
             }
         }
         if let Some(registration) = as_master {
@@ -162,7 +165,7 @@ impl ReplicaNode {
         former: Option<Loops>,
         slaves: &TcpListener,
         shutdown: &CancellationToken,
-    ) -> Result<Option<Loops>, RunError> {
+    ) -> Result<Option<Loops>, Interruption> {
         let replica = broker.as_replica();
         let registration = broker.registration(CancellationToken::new());
         let of_every_node = broker.loops_of_every_node();
@@ -181,7 +184,7 @@ impl ReplicaNode {
             never = watch_disk(broker) => match never {},
         };
         if let Some(failed) = broker.durability.failed.get() {
-            return Err(RunError::Store(failed.clone()));
+            return Err(RunError::Store(failed.clone()).into());
         }
         self.front.local().send_replace(Local::default());
         broker.store.end_appends();
@@ -192,7 +195,8 @@ impl ReplicaNode {
         broker.until_lane_is_empty().await;
         replica.committed.write(broker.store.safe());
         let closing = broker.clone();
-        let closed = acted.and(spawn_blocking(move || closing.close()).await.expect("closing does not panic"));
+        let closed = spawn_blocking(move || closing.close()).await.expect("closing does not panic");
+        let closed = acted.and(closed.map_err(Interruption::Failed));
         if broker.leads() {
             return closed.map(|()| Some(registration));
         }
@@ -206,7 +210,7 @@ impl ReplicaNode {
         broker: &Arc<Broker>,
         replica: &Replica,
         shutdown: &CancellationToken,
-    ) -> Result<Option<Epoch>, RunError> {
+    ) -> Result<Option<Epoch>, Interruption> {
         let following = broker.clone();
         // In a task, it runs on a thread that also polls its socket.
         let stop = shutdown.child_token();
@@ -214,13 +218,14 @@ impl ReplicaNode {
         let until = stop.clone();
         let following = broker.role_work.spawn(async move { following.as_replica().follower.run(&until).await });
         let ended = tokio::select! {
-            ended = following => ended.expect("following does not panic").map_err(|error| RunError::Following(error.to_string())),
-            error = apply_records(broker) => Err(error),
+            ended = following => ended.expect("following does not panic"),
+            interruption = apply_records(broker) => return Err(interruption),
         };
-        if let Ok(Some(epoch)) = ended {
+        let elected = ended.map_err(|error| RunError::Following(error.to_string()))?;
+        if let Some(epoch) = elected {
             info!(%epoch, id = %replica.member.id().unwrap_or_default(), "this replica is elected");
         }
-        ended
+        Ok(elected)
     }
 }
 
@@ -243,17 +248,17 @@ async fn watch_disk(broker: &Arc<Broker>) -> Infallible {
 }
 
 /// Applies control records as they are committed. Returns why it cannot go on.
-async fn apply_records(broker: &Arc<Broker>) -> RunError {
+async fn apply_records(broker: &Arc<Broker>) -> Interruption {
     let mut applied = None;
     loop {
         let visible = broker.store.visible();
         if applied != Some(visible) {
             match on_lane(broker, Broker::stand_by).await {
                 Ok(()) => applied = Some(visible),
-                Err(error) if error.is_lasting() => return RunError::Following(error.to_string()),
+                Err(error) if error.is_lasting() => return RunError::Following(error.to_string()).into(),
                 Err(error) => {
-                    if let Some(damage) = error.as_damage() {
-                        return damage;
+                    if let Some(damage) = error.failed_read().and_then(Damage::of_read) {
+                        return Interruption::Damaged(damage);
                     }
                     warn!(%error, "the slave's tables are behind those of its master");
                     sleep(10 * TICK).await;

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use mq_protocol::ids::LogOffset;
 use mq_replica::group::{FetchError, Identity, Repaired, fetch_damaged};
-use mq_store::{Backend, DamagedLog, OpenError};
+use mq_store::{Backend, DamagedLog};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::interruption::Damage;
 use super::{DirectoryError, ReplicaNode};
 use crate::broker::settings::store_options;
-use crate::broker::{RunError, StartError, file_backend};
+use crate::broker::{RunError, file_backend};
 use crate::config::BrokerConfig;
 
 /// Compares the whole log of a stopped replica with its checksums, and fetches the damaged ranges from the other replicas. The list
@@ -40,14 +41,14 @@ fn repair(
 }
 
 impl ReplicaNode {
-    /// Repairs the damage that has kept the store from opening, or that has closed it. Returns `error` if it has another cause. It
-    /// succeeds after `shutdown`, and if it has repaired something, so that the store may open now.
-    pub(super) async fn repair_after(
+    /// Repairs the damage that has kept the store from opening, or that has closed it. It succeeds after `shutdown`, and if it has
+    /// repaired something, so that the store may open now.
+    pub(super) async fn repair_damage(
         self: &Arc<Self>,
-        error: RunError,
+        damage: Damage,
         shutdown: &CancellationToken,
     ) -> Result<(), RunError> {
-        let Some((at, damage)) = damage_of(&error) else { return Err(error) };
+        let Damage { at, description: damage } = damage;
         warn!("{damage}; this replica asks the others for the damaged ranges");
         let stop = shutdown.child_token();
         let _ends_the_repair = stop.drop_guard_ref();
@@ -73,21 +74,4 @@ impl ReplicaNode {
             _ => Err(RunError::RepairFailed { damage, reason }),
         }
     }
-}
-
-/// Returns the place and a description of the damage in the log that has caused this error.
-fn damage_of(error: &RunError) -> Option<(LogOffset, String)> {
-    let read = match error {
-        RunError::Damaged(read) => read,
-        RunError::Start(start) => match &**start {
-            // The advice of this error is for single brokers.
-            StartError::Store(OpenError::Damaged { path, at, reason, .. }) => {
-                return Some((*at, format!("{path} is damaged at log offset {at} ({reason})")));
-            }
-            StartError::Read(read) => read,
-            _ => return None,
-        },
-        _ => return None,
-    };
-    Some((read.mismatch()?.at, read.to_string()))
 }

@@ -164,6 +164,17 @@ pub(crate) async fn until(mut so: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(PATIENCE, waited).await.expect("it comes true");
 }
 
+/// Repeats a scene until it returns true. A scene returns false if a busy machine has kept it from showing its claim.
+pub(crate) async fn until_undisturbed(mut scene: impl AsyncFnMut() -> bool) {
+    const ATTEMPTS: usize = 10;
+    for _ in 0..ATTEMPTS {
+        if scene().await {
+            return;
+        }
+    }
+    panic!("none of {ATTEMPTS} attempts has shown the claim");
+}
+
 /// One connection. It matches answers by their opaque, and keeps requests of the broker for `request`.
 pub(crate) struct Client {
     stream: TcpStream,

@@ -5,7 +5,7 @@ use mq_protocol::codes::response;
 use mq_protocol::frame::HeaderFormat;
 use tokio::time::Instant;
 
-use crate::harness::{Pull, Send, World, pulled, until};
+use crate::harness::{Pull, Send, World, pulled, until, until_undisturbed};
 use crate::pop::{LONG, command, done, member, messages, pop, popped, waiting};
 
 const LARGE: usize = 4_000_000;
@@ -14,6 +14,11 @@ const PULLS: usize = 10;
 
 #[tokio::test]
 async fn what_wakes_a_pop_of_a_peer_that_takes_nothing_goes_to_another_and_its_pulls_wait() {
+    until_undisturbed(wake_a_peer_that_takes_nothing).await;
+}
+
+/// Returns false if the pop's time has ended before its message was sent.
+async fn wake_a_peer_that_takes_nothing() -> bool {
     let broker = World::new().start_with(|config| config.live.default_topic_queues = 1).await;
     let mut client = member(&broker).await;
     for (topic, body) in [("Large", vec![b'x'; LARGE]), ("T", b"first".to_vec()), ("P", b"first".to_vec())] {
@@ -58,4 +63,5 @@ async fn what_wakes_a_pop_of_a_peer_that_takes_nothing_goes_to_another_and_its_p
     let found = messages(&pop("g", "T"), &answer);
     assert!(found.iter().all(|popped| popped.body() == "late"));
     assert!(found.len() == 1 || begun.elapsed() >= LONG, "it waited for its message, or to the end of its time");
+    found.len() == 1
 }

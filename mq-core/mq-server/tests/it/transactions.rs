@@ -1,14 +1,14 @@
 //! `mq admin txn` and its JSON API, against a broker that runs: who looks, who settles, and what the audit says of it.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use mq_client::{Admin, CheckedHalf, ClientOptions, HalfReceipt, Message, Producer, Verdict};
 use serde_json::{Value, json};
 
-use crate::process::{Mq, PATIENCE, printed, printed_when_told};
+use crate::process::{Mq, PATIENCE, on_a_host_of_its_own, printed, printed_when_told};
 
 const GROUP: &str = "order-service";
 /// Longer than any test takes.
@@ -402,17 +402,16 @@ fn the_json_api_shows_the_same_and_settles_for_this_machine_only() {
     assert!(scene.mq.stop().success());
 }
 
-/// By an address of this machine that others could reach: whoever comes that way may look and settle nothing.
+/// A client that does not come over loopback may look, and settle nothing.
 #[test]
 fn the_json_api_settles_nothing_for_other_addresses() {
-    let Some(outside) = outside_address() else {
-        eprintln!("SKIPPED: this machine has no address but those of loopback");
-        return;
-    };
+    on_a_host_of_its_own(look_and_settle_from);
+}
+
+fn look_and_settle_from(outside: IpAddr) {
     let directory = tempfile::tempdir().expect("a directory");
-    let scene = Scene::with(directory.path(), LONG, "metricsPromExporterHost=0.0.0.0\n", &["--insecure"]);
+    let scene = Scene::with(directory.path(), LONG, &format!("metricsPromExporterHost={outside}\n"), &["--insecure"]);
     let half = scene.half("order-4", true);
-    let scene = Scene { http: SocketAddr::new(outside, scene.http.port()), ..scene };
     let (status, page) = scene.http("GET /api/txn", LOCAL, "");
     assert_eq!((status, &page["rows"][0]["transactionId"]), (200, &json!(half.message_id.to_string())));
     let (number, id) = (half.half_offset.0, half.message_id.to_string());
@@ -425,12 +424,4 @@ fn the_json_api_settles_nothing_for_other_addresses() {
     assert_eq!(scene.rows("list")[0]["state"], "open");
     assert!(!directory.path().join("store/checkback/audit.jsonl").exists(), "nothing was tried");
     assert!(scene.mq.stop().success());
-}
-
-/// Of the interface that leads elsewhere; nothing is sent to find out.
-fn outside_address() -> Option<std::net::IpAddr> {
-    let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a socket");
-    socket.connect("192.0.2.1:9").ok()?;
-    let address = socket.local_addr().expect("connected").ip();
-    (!address.is_loopback()).then_some(address)
 }

@@ -4,36 +4,17 @@
 //! Contents survive once their file is synced, names once their directory is. A failed sync loses its data for good, as
 //! on Linux: a second sync of the file succeeds and does not write that data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::image::{Change, Image, Inode, MemoryLock, Naming};
+use super::survivors::{CrashMode, Event, survivors};
 use super::transfer::{read_exact, uninterrupted, write_all};
 use super::{Backend, Entry, File, LockGuard, Space, Usage};
-
-const SECTOR_BYTES: u64 = 512;
-
-/// Which unsynced changes survive the crash.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CrashMode {
-    Drop,
-    Keep,
-    /// Some number of the oldest changes survives.
-    Prefix,
-    /// Like `Prefix`, and the next write survives up to some sector.
-    Torn,
-    /// Any sectors of any writes survive. Of the changes to each directory, some number of the oldest survives.
-    Subset,
-}
-
-impl CrashMode {
-    pub const ALL: [Self; 5] = [Self::Drop, Self::Keep, Self::Prefix, Self::Torn, Self::Subset];
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -97,12 +78,6 @@ struct Disturbance {
     signal: bool,
 }
 
-#[derive(Clone)]
-enum Event {
-    Content { inode: Inode, change: Change },
-    Name(Naming),
-}
-
 impl CrashBackend {
     #[must_use]
     pub fn new() -> Self {
@@ -145,9 +120,8 @@ impl CrashBackend {
     #[must_use]
     pub fn crash(&self, mode: CrashMode, seed: u64) -> Self {
         let state = self.0.state.lock();
-        let mut dice = Dice(seed);
         let mut disk = state.disk.clone();
-        survivors(&state.unsynced, mode, &mut dice).iter().for_each(|event| event.apply(&mut disk));
+        survivors(&state.unsynced, mode, seed).iter().for_each(|event| event.apply(&mut disk));
         disk.drop_orphans();
         let found = State { live: disk.clone(), disk, capacity_bytes: state.capacity_bytes, ..State::default() };
         Self(Arc::new(Shared { state: Mutex::new(found), lock: MemoryLock::default() }))
@@ -233,72 +207,6 @@ impl Afterwards {
 
 fn power_is_cut() -> io::Error {
     io::Error::other("the power is cut")
-}
-
-impl Event {
-    fn apply(&self, image: &mut Image) {
-        match self {
-            Self::Content { inode, change } => image.change(*inode, change),
-            Self::Name(naming) => image.name(naming),
-        }
-    }
-}
-
-fn survivors(unsynced: &[Event], mode: CrashMode, dice: &mut Dice) -> Vec<Event> {
-    match mode {
-        CrashMode::Drop => Vec::new(),
-        CrashMode::Keep => unsynced.to_vec(),
-        CrashMode::Prefix => unsynced[..dice.below(unsynced.len() + 1)].to_vec(),
-        CrashMode::Torn => {
-            let kept = dice.below(unsynced.len() + 1);
-            let mut survivors = unsynced[..kept].to_vec();
-            if let Some(Event::Content { inode, change: Change::Write { at, bytes } }) = unsynced.get(kept) {
-                let sectors: Vec<_> = sectors(*at, bytes.len()).collect();
-                let torn = sectors[..dice.below(sectors.len())].last().map_or(0, |sector| sector.end);
-                let change = Change::Write { at: *at, bytes: bytes[..torn].to_vec() };
-                survivors.push(Event::Content { inode: *inode, change });
-            }
-            survivors
-        }
-        CrashMode::Subset => any_sectors(unsynced, dice),
-    }
-}
-
-fn any_sectors(unsynced: &[Event], dice: &mut Dice) -> Vec<Event> {
-    let mut survivors = Vec::new();
-    let mut ended_directories = BTreeSet::new();
-    for event in unsynced {
-        match event {
-            Event::Name(naming) => {
-                if dice.below(4) == 0 {
-                    ended_directories.insert(naming.directory());
-                }
-                if !ended_directories.contains(naming.directory()) {
-                    survivors.push(event.clone());
-                }
-            }
-            Event::Content { inode, change: Change::Write { at, bytes } } => {
-                for sector in sectors(*at, bytes.len()).filter(|_| dice.below(2) == 0) {
-                    let change = Change::Write { at: at + sector.start as u64, bytes: bytes[sector].to_vec() };
-                    survivors.push(Event::Content { inode: *inode, change });
-                }
-            }
-            Event::Content { .. } if dice.below(2) == 0 => survivors.push(event.clone()),
-            Event::Content { .. } => {}
-        }
-    }
-    survivors
-}
-
-/// Splits a write into the pieces that a disk writes atomically, as ranges of its bytes.
-fn sectors(at: u64, bytes: usize) -> impl Iterator<Item = Range<usize>> {
-    let mut start = 0;
-    std::iter::from_fn(move || {
-        let room = SECTOR_BYTES - (at + start as u64) % SECTOR_BYTES;
-        let sector = start..bytes.min(start + room as usize);
-        start = sector.end;
-        (!sector.is_empty()).then_some(sector)
-    })
 }
 
 impl Backend for CrashBackend {
@@ -457,18 +365,5 @@ impl File for CrashFile {
 
     fn map(&self) -> io::Result<Option<Bytes>> {
         Ok(None)
-    }
-}
-
-/// SplitMix64. One seed always gives the same crash.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        ((mixed ^ (mixed >> 31)) % limit.max(1) as u64) as usize
     }
 }

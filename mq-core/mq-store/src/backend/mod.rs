@@ -9,6 +9,7 @@ mod image;
 mod memory;
 mod mmap;
 mod sparse;
+mod survivors;
 mod transfer;
 
 use std::any::Any;
@@ -18,10 +19,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use crash::{CrashBackend, CrashMode, Fault};
+pub use crash::{CrashBackend, Fault};
 pub use file::FileBackend;
 pub use memory::MemoryBackend;
 pub(crate) use mmap::is_resident;
+pub use survivors::CrashMode;
 
 /// How a file gets its disk blocks: all of them at once, or each when it is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ pub use self::advice::Advice;
 use self::index::IndexWalk;
 use self::log::{LogFiles, LogWalk};
 use self::queues::QueueWalks;
-pub use self::repair::{DamagedLog, unchecked_log_bytes};
+pub use self::repair::{DamagedLog, intact_log_bytes};
 pub use self::timers::verify_timers;
 use crate::backend::Backend;
 use crate::checkpoint::Checkpoints;

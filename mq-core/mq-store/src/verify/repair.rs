@@ -1,5 +1,5 @@
 //! Repairs the log of a stopped store with bytes from another copy of it. It does not know where these bytes come from. It
-//! also reads such bytes from a closed store.
+//! also reads such bytes for another copy, whether the store is open or closed.
 //!
 //! A range is written only if the new bytes match this store's own checksum of it. So a write never makes a correct byte wrong, a
 //! crash at any moment is harmless, and no bytes of another log get in.
@@ -14,7 +14,7 @@ use mq_protocol::ids::LogOffset;
 use crate::backend::{self, Backend, LockGuard};
 use crate::checkpoint::Checkpoints;
 use crate::checksums::{StoredSum, SumFile};
-use crate::error::{AtPath, DiskError, OpenError};
+use crate::error::{AtPath, DiskError, Mismatch, OpenError, ReadError};
 use crate::file_lengths;
 use crate::options::Options;
 use crate::segments::{self, path_of};
@@ -105,19 +105,41 @@ impl DamagedLog {
     }
 }
 
-/// Returns the bytes of this range that lie in its first file, for the repair of another copy. It needs no open store and checks
-/// nothing, because [`DamagedLog::mend`] does.
-pub fn unchecked_log_bytes(backend: &dyn Backend, range: Range<LogOffset>) -> Result<Vec<u8>, DiskError> {
+/// Returns the bytes of this range that lie in its first file, for the repair of another copy. It needs no open store. Fails if
+/// the bytes differ from a checksum that covers no other bytes. Bytes without one are returned unchecked, because
+/// [`DamagedLog::mend`] checks all.
+///
+/// It corrects nothing. Wider damage sometimes looks like a single wrong byte, and the wrongly corrected range would match the
+/// other copy's checksum.
+pub fn intact_log_bytes(backend: &dyn Backend, range: Range<LogOffset>) -> Result<Vec<u8>, ReadError> {
     let Range { start: LogOffset(start), end: LogOffset(end) } = range;
     let base = backend::list_bases(backend, segments::DIRECTORY)
         .and_then(|bases| bases.into_iter().rfind(|base| *base <= start).ok_or(io::ErrorKind::NotFound.into()))
         .at_path(backend, segments::DIRECTORY)?;
     let path = path_of(base);
     let file = backend.open(&path).at_path(backend, &path)?;
-    let file_end = base + file.bytes().at_path(backend, &path)?;
-    let mut bytes = vec![0; end.min(file_end).saturating_sub(start) as usize];
-    file.read_at(start.min(file_end) - base, &mut bytes).at_path(backend, &path)?;
-    Ok(bytes)
+    let segment_bytes = file.bytes().at_path(backend, &path)?;
+    let end = end.min(base + segment_bytes);
+    if end <= start {
+        return Ok(Vec::new());
+    }
+    // Checksums that cannot be read must not keep intact bytes from the other copy.
+    let sums = SumFile::open(backend, base, segment_bytes).ok().flatten();
+    let sums = sums.and_then(|sums| sums.read(start..end).ok()).unwrap_or_default();
+    let mut bytes = vec![0; (end - start) as usize];
+    file.read_at(start - base, &mut bytes).at_path(backend, &path)?;
+    let Some(Range { start: at, end }) = first_mismatch(start, &bytes, &sums) else { return Ok(bytes) };
+    Err(Mismatch { path: backend.locate(&path), at: LogOffset(at), from: at - base, to: end - base, right: None }
+        .into())
+}
+
+/// Returns the first range within `bytes` that differs from its checksum. The bytes begin at log offset `start`.
+fn first_mismatch(start: u64, bytes: &[u8], sums: &[(u64, StoredSum)]) -> Option<Range<u64>> {
+    sums.iter().find_map(|&(at, sum)| {
+        let StoredSum::Sum { covered, crc } = sum else { return None };
+        let found = bytes.get(at.checked_sub(start)? as usize..)?.get(..covered as usize)?;
+        (crc32fast::hash(found) != crc).then(|| at..at + u64::from(covered))
+    })
 }
 
 /// Compares the segment at `base` with its checksums, as far as its file goes. The checksums have to belong to this log.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mq_protocol::ids::LogOffset;
 use mq_store::backend::{Backend, CrashBackend, CrashMode, Fault};
-use mq_store::{DamagedLog, DiskError, OpenError, Options, ReadError, Store, rebuild, unchecked_log_bytes};
+use mq_store::{DamagedLog, DiskError, OpenError, Options, ReadError, intact_log_bytes, rebuild};
 
 use crate::support::*;
 
@@ -36,21 +36,22 @@ fn find(disk: &CrashBackend) -> DamagedLog {
 }
 
 /// Returns the number of ranges that were mended.
-fn repair(mut log: DamagedLog, source: &Store) -> Result<usize, DiskError> {
+fn repair(mut log: DamagedLog, source: &CrashBackend) -> Result<usize, DiskError> {
     let mut mended = 0;
     for range in log.ranges() {
-        mended += usize::from(log.mend(range.start, &source.intact_bytes(range).unwrap())?);
+        mended += usize::from(log.mend(range.start, &intact_log_bytes(source, range).unwrap())?);
     }
     log.sync().map(|()| mended)
 }
 
 #[test]
 fn a_power_cut_at_any_operation_of_a_repair_adds_no_damage_and_the_next_repair_completes_it() {
-    let (source, _) = open(&log_of("a"), options());
+    let source = log_of("a");
+    let (intact, _) = open(&source, options());
     let damaged = log_of("a");
     damage(&damaged, 3000, 6000);
     // The last range is not full.
-    damage(&damaged, source.end().0 - 50, 50);
+    damage(&damaged, intact.end().0 - 50, 50);
     let ranges = find(&damaged).ranges();
     assert_eq!(ranges.len(), 4, "{ranges:?}");
     for operation in 0.. {
@@ -65,8 +66,8 @@ fn a_power_cut_at_any_operation_of_a_repair_adds_no_damage_and_the_next_repair_c
             assert!(left.iter().all(|range| !is_complete && ranges.contains(range)), "{case}");
             assert_eq!(repair(find(&disk), &source).unwrap(), left.len(), "{case}");
             let (store, _) = open(&disk, options());
-            let all = LogOffset::ZERO..source.end();
-            assert_eq!(store.checksum_of(all.clone()).unwrap(), source.checksum_of(all).unwrap(), "{case}");
+            let all = LogOffset::ZERO..intact.end();
+            assert_eq!(store.checksum_of(all.clone()).unwrap(), intact.checksum_of(all).unwrap(), "{case}");
             assert_eq!(bodies(&store, "T", 0).len(), MESSAGES, "{case}");
         }
         if is_complete {
@@ -78,7 +79,7 @@ fn a_power_cut_at_any_operation_of_a_repair_adds_no_damage_and_the_next_repair_c
 
 #[test]
 fn an_unreadable_sector_fails_a_rebuild_and_is_a_damaged_range_for_a_repair() {
-    let (source, _) = open(&log_of("a"), options());
+    let source = log_of("a");
     for at in [0, 5000] {
         let disk = log_of("a");
         disk.make_unreadable("commitlog/00000000000000000000", at);
@@ -101,14 +102,14 @@ fn a_closed_store_gives_the_bytes_that_it_gives_while_it_is_open() {
     let (closed, (store, _)) = (log_of("a"), open(&log_of("a"), options()));
     for from in [0, SEGMENT_BYTES - 100, SEGMENT_BYTES + 4096, 9 * SEGMENT_BYTES] {
         let range = LogOffset(from)..LogOffset(from + 4096);
-        let given = unchecked_log_bytes(&closed, range.clone()).unwrap();
+        let given = intact_log_bytes(&closed, range.clone()).unwrap();
         assert_eq!(given, store.log_bytes(range).unwrap(), "{from}");
     }
 }
 
 #[test]
 fn bytes_of_another_log_are_never_written() {
-    let (foreign, _) = open(&log_of("b"), options());
+    let foreign = log_of("b");
     let disk = log_of("a");
     damage(&disk, 5000, 100);
     let log = find(&disk);
@@ -118,14 +119,32 @@ fn bytes_of_another_log_are_never_written() {
 }
 
 #[test]
-fn a_running_store_gives_no_damaged_range_even_if_it_could_correct_it_and_is_not_repaired() {
+fn an_open_or_closed_store_gives_no_damaged_range_even_if_it_could_correct_it() {
+    for is_open in [true, false] {
+        let disk = log_of("a");
+        let _store = is_open.then(|| open(&disk, options()));
+        let give = |from, to| intact_log_bytes(&disk, LogOffset(from)..LogOffset(to));
+        let intact = give(4096, 8192).unwrap();
+        damage(&disk, 5000, 1);
+        assert!(matches!(give(4096, 8192), Err(ReadError::Mismatch(_))));
+        assert!(matches!(give(100, 9000), Err(ReadError::Mismatch(_))));
+        assert!(give(8192, 12288).is_ok());
+        // The last range of a shorter log may end before the damage.
+        assert_eq!(give(4096, 5000).unwrap(), intact[..904]);
+    }
+}
+
+#[test]
+fn a_store_gives_its_bytes_although_its_checksums_cannot_be_read() {
     let disk = log_of("a");
-    let (store, _) = open(&disk, options());
-    let range = |number: u64| LogOffset(number * 4096)..LogOffset((number + 1) * 4096);
-    assert_eq!(store.intact_bytes(range(1)).unwrap().len(), 4096);
-    damage(&disk, 5000, 1);
-    assert!(matches!(store.intact_bytes(range(1)), Err(ReadError::Mismatch(_))));
-    assert!(store.intact_bytes(range(2)).is_ok());
+    disk.make_unreadable("checkback/checksums/00000000000000000000", 512);
+    assert_eq!(intact_log_bytes(&disk, LogOffset(0)..LogOffset(4096)).unwrap().len(), 4096);
+}
+
+#[test]
+fn a_running_store_is_not_repaired() {
+    let disk = log_of("a");
+    let _store = open(&disk, options());
     let found = DamagedLog::find(Arc::new(disk), &options(), LogOffset::ZERO, || false);
     assert!(matches!(found, Err(OpenError::Locked { .. })));
 }

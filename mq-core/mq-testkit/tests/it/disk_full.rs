@@ -33,6 +33,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Self(on.into()));
         }
+        assert!(std::env::var_os("CI").is_none(), "CI skips no test, so it needs the right to mount a file system");
         report::show(
             "90 skipped disk_full",
             "SKIPPED disk_full: no right to mount a file system; run as root to test it",

@@ -20,8 +20,10 @@ use crate::share::Share;
 const ALL_SEEDS: u64 = 300;
 /// `make test` plays so many of them, and others for each commit.
 const SEEDS_OF_A_COMMIT: u64 = 6;
-/// A seed waits for timeouts most of its time.
-const SIDE_BY_SIDE: usize = 2;
+/// With `PROOF_SHARE=all` a seed plays its faults again and again for this long. Otherwise it plays each one once.
+const FULL_LENGTH: Duration = Duration::from_secs(60);
+/// A seed waits for timeouts most of its time. `make test` runs other tests beside these, and `make proof-cluster` does not.
+const SIDE_BY_SIDE: usize = if cfg!(debug_assertions) { 2 } else { 12 };
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -206,10 +208,11 @@ impl Run {
         self.group.switch_on(machine);
     }
 
-    /// Leaves a disk no room, and sends more than its prepared files take.
+    /// Leaves a disk no room, and sends more than its prepared files take. Half of the disks then refuse writes into these files
+    /// too, as a copy-on-write file system does.
     async fn fill_disk(&mut self, machine: usize) {
         let disk = self.group.machines[machine].disk.clone();
-        disk.set_capacity(disk.usage().unwrap().used_bytes);
+        disk.set_capacity(if self.dice.bool() { disk.usage().unwrap().used_bytes } else { 0 });
         let mut client = self.group.connect(others(machine)[0]).await;
         for _ in 0..10 {
             done(&mut client, Send::to("T").body("x".repeat(60 << 10)).command()).await;
@@ -249,9 +252,13 @@ impl Run {
 async fn play(seed: u64) {
     let began = Instant::now();
     let mut run = Run::start(seed).await;
+    let length = if matches!(Share::present(), Share::All) { FULL_LENGTH } else { Duration::ZERO };
     let mut kinds = KINDS;
-    run.dice.shuffle(&mut kinds);
-    for kind in kinds {
+    for played in (0..).take_while(|played| *played < KINDS.len() || began.elapsed() < length) {
+        if played % KINDS.len() == 0 {
+            run.dice.shuffle(&mut kinds);
+        }
+        let kind = kinds[played % KINDS.len()];
         println!("seed {seed} at {:.1?}: {kind:?}", began.elapsed());
         run.cause(kind).await;
     }
@@ -270,13 +277,16 @@ fn seeds() -> Vec<u64> {
 
 #[test]
 fn no_fault_of_disks_clocks_or_the_network_loses_or_moves_an_acknowledged_message() {
-    for some in seeds().chunks(SIDE_BY_SIDE) {
-        thread::scope(|scope| {
-            for &seed in some {
-                // A panic prints the name of its thread, which says how to play that seed again.
-                let named = thread::Builder::new().name(format!("GROUP_SEEDS={seed}..{}", seed + 1));
-                named.spawn_scoped(scope, move || play(seed)).unwrap();
+    let (waiting, failed) = (Mutex::new(seeds().into_iter()), Mutex::new(Vec::new()));
+    let play_waiting = || {
+        for seed in std::iter::from_fn(|| waiting.lock().next()) {
+            // A panic prints the name of its thread, which says how to play that seed again.
+            let named = thread::Builder::new().name(format!("GROUP_SEEDS={seed}..{}", seed + 1));
+            if named.spawn(move || play(seed)).unwrap().join().is_err() {
+                failed.lock().push(seed);
             }
-        });
-    }
+        }
+    };
+    thread::scope(|scope| (0..SIDE_BY_SIDE).for_each(|_| _ = scope.spawn(play_waiting)));
+    assert_eq!(failed.into_inner(), [0u64; 0], "these seeds have failed");
 }

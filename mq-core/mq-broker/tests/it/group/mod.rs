@@ -28,7 +28,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::name_servers::NameServers;
 use self::network::{Direction, End, Network, Trouble};
-use crate::harness::{Client, PATIENCE, Pull, START, World, pulled, until};
+use crate::harness::{Client, PATIENCE, Pull, START, World, pulled, until, until_undisturbed};
 use crate::stalled_disk::{Stall, StalledDisk};
 
 const NAME: &str = "broker-a";

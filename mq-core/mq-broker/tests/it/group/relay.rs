@@ -46,25 +46,32 @@ async fn held_pulls_and_memberships_pass_from_master_to_master_on_connections_to
     let group = Group::start("").await;
     let first = group.in_sync(3).await;
     done(&mut group.connect(first).await, Send::to("T").command()).await;
-    for (machine, to) in [(first, others(first)[0]), (first, first), (others(first)[0], others(first)[1])] {
-        let mut client = group.connect(machine).await;
-        done(&mut client, heartbeat()).await;
-        let end = bodies(&mut client, "T").await.len() as i64;
-        let held = client.post(Pull::of("T", 0, end).waiting(HOLD).command()).await;
-        // This answer shows that the master has read the pull.
-        done(&mut client, Pull::of("T", 0, 0).command()).await;
-        group.transfer(to).await;
-        let list = Command::request_with(
-            request::GET_CONSUMER_LIST_BY_GROUP,
-            &GetConsumerList { consumer_group: "readers".into() },
-        );
-        let members: ConsumerIds = body::from_json("members", &done(&mut client, list).await.body).unwrap();
-        assert_eq!(members.consumer_id_list, ["me"], "without another heartbeat");
-        done(&mut client, Send::to("T").body("after").command()).await;
-        // On a machine that stalls for the whole hold, the pull has ended without the message.
-        let (code, .., found) = pulled(&client.answer(held).await);
-        assert!(code == response::PULL_NOT_FOUND || found[0] == "after", "{code}");
+    let [second, third] = others(first);
+    for (machine, from, to) in [(first, first, second), (first, second, first), (second, first, third)] {
+        until_undisturbed(async || hold_through_transfer(&group, machine, from, to).await).await;
     }
+}
+
+/// Returns false if the pull has ended without the message, which happens on a machine that stalls for the whole hold.
+async fn hold_through_transfer(group: &Group, machine: usize, from: usize, to: usize) -> bool {
+    group.transfer(from).await;
+    let mut client = group.connect(machine).await;
+    done(&mut client, heartbeat()).await;
+    let end = bodies(&mut client, "T").await.len() as i64;
+    let held = client.post(Pull::of("T", 0, end).waiting(HOLD).command()).await;
+    // This answer shows that the master has read the pull.
+    done(&mut client, Pull::of("T", 0, 0).command()).await;
+    group.transfer(to).await;
+    let list = Command::request_with(
+        request::GET_CONSUMER_LIST_BY_GROUP,
+        &GetConsumerList { consumer_group: "readers".into() },
+    );
+    let members: ConsumerIds = body::from_json("members", &done(&mut client, list).await.body).unwrap();
+    assert_eq!(members.consumer_id_list, ["me"], "without another heartbeat");
+    done(&mut client, Send::to("T").body("after").command()).await;
+    let (code, .., found) = pulled(&client.answer(held).await);
+    assert!(code == response::PULL_NOT_FOUND || found[0] == "after", "{code}");
+    code != response::PULL_NOT_FOUND
 }
 
 #[tokio::test]

@@ -151,6 +151,11 @@ async fn damage_that_a_start_does_not_scan_is_repaired_on_request() {
 
 #[tokio::test]
 async fn a_slave_whose_store_opens_repairs_its_control_records_and_goes_on_although_other_damage_remains() {
+    until_undisturbed(repair_control_records).await;
+}
+
+/// Returns false if an election has written a later snapshot, or if a late record has made the slave's stop unclean.
+async fn repair_control_records() -> bool {
     let mut group = Group::start("").await;
     let epoch = group.state().await.epoch;
     let [body, _] = group.ranges_of_a_body().await;
@@ -160,7 +165,9 @@ async fn a_slave_whose_store_opens_repairs_its_control_records_and_goes_on_altho
     let (slave, _) = group.slave_and_sources().await;
     let replica = group.by_id().await.into_iter().find_map(|(machine, id)| (machine == slave).then_some(id));
     group.stop(slave).await;
-    let is_clean = group.machines[slave].disk.open("abort").is_err();
+    if group.machines[slave].disk.open("abort").is_ok() {
+        return false;
+    }
     // There is no machine 3, so only the slave's connection to its master is cut. New records could make its next close unclean.
     group.network.begin(Trouble::Cut { machine: 3, replica, direction: Direction::Both });
     // The snapshot of the tables lies before the first message.
@@ -170,13 +177,11 @@ async fn a_slave_whose_store_opens_repairs_its_control_records_and_goes_on_altho
     // No replica has this range, so the slave can only run if its store opens without reading the damage.
     (0..3).for_each(|machine| _ = group.flip(machine, body));
     group.switch_on(slave);
+    let mut goes_on = false;
     until(async || {
-        // On a busy machine, an election may write a later snapshot, or a late record may make the stop unclean.
-        let is_disturbed = !is_clean || group.state().await.epoch > epoch;
-        if is_disturbed {
-            println!("an election or an unclean stop came between, so this run shows nothing");
-        }
-        is_disturbed || before_body(&group) == intact && group.status(slave).is_some()
+        goes_on = before_body(&group) == intact && group.status(slave).is_some();
+        goes_on || group.state().await.epoch > epoch
     })
     .await;
+    goes_on
 }

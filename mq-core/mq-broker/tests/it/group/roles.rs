@@ -4,7 +4,9 @@ use mq_protocol::body::{self, ClusterInfo, MASTER_ID};
 use mq_protocol::header::GetMaxOffset;
 use mq_protocol::ids::QueueId;
 use mq_protocol::refusals::IN_DOUBT;
+use mq_replica::OffsetFile;
 use mq_store::Backend;
+use mq_store::backend::Space;
 
 use super::*;
 use crate::harness::Send;
@@ -98,6 +100,61 @@ async fn a_master_whose_disk_is_full_hands_over_to_a_replica_with_room() {
     assert_ne!(group.master_where(|_| true).await, full);
     disk.set_capacity(u64::MAX);
     group.assert_equal_logs().await;
+}
+
+#[tokio::test]
+async fn a_master_whose_disk_refuses_a_write_hands_over_although_its_log_file_is_nearly_empty() {
+    // A disk without capacity refuses even writes into reserved files, as a full copy-on-write file system does. A disk with a
+    // little room refuses only the long message, which needs the next file.
+    for (has_some_room, bytes) in [(false, 1), (true, 200 << 10)] {
+        let group = Group::start("").await;
+        done(&mut group.connect(0).await, Send::to("T").body(vec![7; 64 << 10]).command()).await;
+        let refusing = group.in_sync(3).await;
+        let disk = &group.machines[refusing].disk;
+        disk.set_capacity(if has_some_room { disk.usage().unwrap().used_bytes + 200_000 } else { 0 });
+        done(&mut group.connect(others(refusing)[0]).await, Send::to("T").body(vec![7; bytes]).command()).await;
+        assert_ne!(group.master_where(|_| true).await, refusing);
+    }
+}
+
+#[tokio::test]
+async fn a_master_hands_over_when_others_fill_its_disk_while_its_log_stands_still() {
+    until_undisturbed(fill_the_disk_of_an_idle_master).await;
+}
+
+/// Returns false if the master was deposed, or if a late record has moved its log.
+async fn fill_the_disk_of_an_idle_master() -> bool {
+    let group = Group::start("").await;
+    let full = group.in_sync(3).await;
+    let Machine { disk, config, .. } = &group.machines[full];
+    // From the middle of a file on, a store needs room for the next one. An empty file of that name keeps it from taking the room.
+    let file_bytes = config.commit_log_segment_bytes;
+    disk.create(&format!("commitlog/{file_bytes:020}"), 0, Space::Sparse).unwrap();
+    let mut client = group.connect(full).await;
+    while (0..3).filter_map(|machine| group.status(machine)).all(|status| status.end.0 <= file_bytes / 2) {
+        done(&mut client, Send::to("T").body(vec![7; 16 << 10]).command()).await;
+    }
+    // The master looks at its disk when it saves this mark, and still finds room.
+    let saved = OffsetFile::open(disk, "checkback/replica/committed").unwrap();
+    let mut idle = ReplicaStatus::default();
+    until(async || {
+        let end = group.status(full).unwrap_or_default().end;
+        // A master records its progress every second, if that has changed.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        idle = group.status(full).unwrap_or_default();
+        idle.role != ReplicaRole::Master || (idle.end, saved.read()) == (end, end)
+    })
+    .await;
+    if idle.role != ReplicaRole::Master || group.master_now().await != Some(full) {
+        return false;
+    }
+    disk.set_capacity(disk.usage().unwrap().used_bytes + file_bytes / 2);
+    let epochs = group.status(group.master_where(|master| master != full).await).unwrap_or_default().epochs;
+    // A master that hands over by itself writes exactly one more record, with the progress of its deliveries.
+    let mut size = [0; 4];
+    disk.open("commitlog/00000000000000000000").unwrap().read_at(idle.end.0, &mut size).unwrap();
+    let written = epochs.iter().find(|next| next.epoch > idle.epoch).map_or(0, |next| next.start.0 - idle.end.0);
+    written > 0 && written == u64::from(u32::from_be_bytes(size))
 }
 
 #[tokio::test]

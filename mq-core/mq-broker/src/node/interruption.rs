@@ -1,0 +1,49 @@
+//! Says why a replica's store has closed early or has not opened: for damage that a repair may remove, or for a failure.
+
+use mq_protocol::ids::LogOffset;
+use mq_store::{OpenError, ReadError};
+
+use crate::broker::{RunError, StartError};
+
+pub(super) enum Interruption {
+    /// The replica repairs its log, and opens the store again.
+    Damaged(Damage),
+    /// The process ends.
+    Failed(RunError),
+}
+
+/// Damaged bytes of the log.
+pub(super) struct Damage {
+    pub(super) at: LogOffset,
+    pub(super) description: String,
+}
+
+impl Damage {
+    /// Returns `None` unless the read has failed because the log differs from its checksums.
+    pub(super) fn of_read(read: &ReadError) -> Option<Self> {
+        Some(Self { at: read.mismatch()?.at, description: read.to_string() })
+    }
+
+    fn of_start(error: &StartError) -> Option<Self> {
+        match error {
+            // The advice of this error is for single brokers.
+            StartError::Store(OpenError::Damaged { path, at, reason, .. }) => {
+                Some(Self { at: *at, description: format!("{path} is damaged at log offset {at} ({reason})") })
+            }
+            StartError::Read(read) => Self::of_read(read),
+            _ => None,
+        }
+    }
+}
+
+impl From<RunError> for Interruption {
+    fn from(error: RunError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<Box<StartError>> for Interruption {
+    fn from(error: Box<StartError>) -> Self {
+        Damage::of_start(&error).map_or_else(|| Self::Failed(error.into()), Self::Damaged)
+    }
+}
