@@ -27,8 +27,9 @@ mod trace;
 mod unique_key;
 
 pub use admin::{
-    Admin, Consumers, Controller, DeadLetterQueue, DeadLetters, Figures, GroupProgress, InboxSample, Leftovers,
-    LogDifference, Master, QueueProgress, QueueReset, Repeated, ResendError, Resent, ResetTo, TopicSettings,
+    Admin, Cleaned, Consumers, Controller, DeadLetterQueue, DeadLetters, Figures, GroupProgress, InboxSample,
+    Leftovers, LogDifference, Master, ParkedHalves, QueueProgress, QueueReset, Repeated, ResendError, Resent, ResetTo,
+    ResumedHalves, TopicSettings,
 };
 pub use client::{Client, ClientOptions, own_ip_facing};
 pub use consumer::{

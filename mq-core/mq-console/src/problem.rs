@@ -28,6 +28,8 @@ pub(crate) enum Kind {
     ReadOnly,
     ForeignSite,
     NotFound,
+    /// The name of something new is taken.
+    Exists,
     /// A broker or a consumer said no.
     Refused,
     /// The broker is Apache's, and does not know the request.
@@ -44,6 +46,7 @@ impl Kind {
             Self::ReadOnly => ("read_only", StatusCode::FORBIDDEN),
             Self::ForeignSite => ("foreign_site", StatusCode::FORBIDDEN),
             Self::NotFound => ("not_found", StatusCode::NOT_FOUND),
+            Self::Exists => ("exists", StatusCode::CONFLICT),
             Self::Refused => ("refused", StatusCode::CONFLICT),
             Self::NeedsCheckback => ("needs_checkback", StatusCode::NOT_IMPLEMENTED),
             Self::Unreachable => ("unreachable", StatusCode::BAD_GATEWAY),
@@ -96,6 +99,10 @@ impl Problem {
 
     pub(crate) fn not_found(detail: impl Display) -> Self {
         Self::new(Kind::NotFound, detail)
+    }
+
+    pub(crate) fn exists(name: &str) -> Self {
+        Self::new(Kind::Exists, format!("nothing was done: {name} exists already"))
     }
 }
 

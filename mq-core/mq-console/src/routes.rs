@@ -64,6 +64,7 @@ routes! {
     post "/api/transactions/{broker}/{number}/check" => transactions::check,
     post "/api/transactions/{broker}/{number}/resolve" => transactions::resolve,
     post "/api/transactions/{broker}/{number}/resume" => transactions::resume,
+    post "/api/transactions/resume" => transactions::resume_all,
     get "/api/audit" => transactions::audit,
     get "/api/timers" => timers::timers,
 }

@@ -27,6 +27,14 @@ const OPENED: [&str; 4] = [
     "--add-opens=java.base/java.nio=ALL-UNNAMED",
 ];
 
+/// Lines of a broker.conf for tests that do not restart the broker. With its defaults, an idle broker keeps a processor busy:
+/// - One thread spins until it first saves the counts of transactions.
+/// - Another spins once the last verdict is older than the interval of its batches. With batches of one byte, it still
+///   writes each verdict at once.
+/// - A third reads the whole timer wheel every second to save it.
+pub const IDLE_CHEAPLY: &str = "transactionMetricFlushInterval=200\ntransactionOpBatchInterval=3600000\n\
+    transactionOpMsgMaxSize=1\ntimerFlushIntervalMs=3600000\n";
+
 /// Options for running Apache's broker.
 pub struct ApacheOptions {
     /// The directory for configuration, logs and home. The store is in `store` below it.
@@ -170,6 +178,7 @@ impl ApacheCluster {
         let options = ApacheOptions {
             name_server: Some(name_server),
             configuration: configuration.to_owned(),
+            starts_fast: true,
             ..ApacheOptions::new(directory.path())
         };
         let broker = spawn_blocking(|| ApacheBroker::start(options)).await??;

@@ -18,8 +18,11 @@ export const BROWSER_TESTS: PlaywrightTestConfig = {
     permissions: ["clipboard-read", "clipboard-write"],
     contextOptions: { reducedMotion: "reduce" },
     launchOptions: {
-      executablePath: process.env.CHROMIUM ?? execSync("command -v chromium").toString().trim(),
-      args: ["--disable-gpu"],
+      // The headless shell is Chromium without its windows, and needs about half the processor time.
+      executablePath:
+        process.env.CHROMIUM ?? execSync("command -v chromium-headless-shell || command -v chromium").toString().trim(),
+      // A page of a test does not live long enough to gain from the optimising compilers.
+      args: ["--disable-gpu", "--js-flags=--no-opt --no-maglev --min-semi-space-size=32 --single-threaded-gc"],
     },
   },
 };

@@ -9,8 +9,10 @@ export * from "./locators";
 export const test = base.extend({
   page: async ({ page }, use) => {
     const errors: Error[] = [];
-    page.on("pageerror", (error) => errors.push(error));
+    const note = (error: Error) => errors.push(error);
+    page.on("pageerror", note);
     await use(page);
+    page.off("pageerror", note);
     expect(errors).toEqual([]);
   },
 });

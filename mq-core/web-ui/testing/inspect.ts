@@ -1,6 +1,10 @@
 // What holds for every page: it is accessible in both languages and themes, it fits a phone, and its commands work.
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { expect, type Page } from "@playwright/test";
-import axe from "axe-core";
+import type axe from "axe-core";
+
+const AXE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
 /** A directory that gets a picture of each page in each language, theme and width. */
 const PICTURES = process.env.PICTURES;
@@ -43,7 +47,7 @@ async function expectCommandsToWork(page: Page, tryCommand: TryCommand) {
 }
 
 async function expectEachLookToWork(page: Page, name: string) {
-  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(AXE);
   await page.mouse.move(0, 0);
   for (const look of LOOKS) {
     await page.setViewportSize(look.size);
@@ -70,6 +74,7 @@ async function flaws() {
   const { violations } = await (window as unknown as { axe: typeof axe }).axe.run({
     resultTypes: ["violations"],
     preload: false,
+    selectors: false,
   });
   const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
   const found = serious.flatMap(({ nodes }) => nodes.map((node) => `${node.html}: ${node.failureSummary}`));

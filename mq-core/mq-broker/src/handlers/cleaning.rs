@@ -10,10 +10,10 @@ use crate::broker::Broker;
 use crate::reply::{Handled, Reply};
 use crate::upkeep::retention;
 
-fn done(request: &Command, remark: String) -> Handled {
+fn done(request: &Command, remark: String) -> Command {
     let mut answer = request.response(response::SUCCESS);
     answer.remark = Some(remark.into());
-    Ok(Reply::Now(answer))
+    answer
 }
 
 /// Code 306: deletes queue and index files of messages that the log no longer has.
@@ -30,11 +30,11 @@ pub(crate) fn unused_topics(broker: &Arc<Broker>, request: &Command) -> Handled 
     let request = request.clone();
     Ok(on_lane(broker, move |broker| {
         let topics = retention::forget_unused_topics(broker)?;
-        done(&request, format!("the messages of {topics} topics were removed"))
+        Ok(Reply::Now(done(&request, format!("the messages of {topics} topics were removed"))))
     }))
 }
 
-/// Code 329: deletes everything older than fileReservedTime, at any hour.
+/// Code 329: deletes files older than fileReservedTime, at any hour. Only our answer has the field `removedFiles`.
 pub(crate) fn expired_log(broker: &Arc<Broker>, request: &Command) -> Handled {
     let request = request.clone();
     Ok(on_lane(broker, move |broker| {
@@ -43,6 +43,8 @@ pub(crate) fn expired_log(broker: &Arc<Broker>, request: &Command) -> Handled {
         if is_blocked {
             remark += &format!("; the oldest one stays, because {}", retention::STILL_NEEDED);
         }
-        done(&request, remark)
+        let mut answer = done(&request, remark);
+        answer.ext.push("removedFiles", files.to_string());
+        Ok(Reply::Now(answer))
     }))
 }

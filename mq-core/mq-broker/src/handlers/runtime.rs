@@ -24,6 +24,7 @@ use crate::refusal::Refusal;
 use crate::reply::{Handled, Reply};
 use crate::stats::Amounts;
 use crate::upkeep::disk_space::DiskSpace;
+use crate::upkeep::retention;
 
 /// The version of RocketMQ that [`OUR_VERSION`] stands for, and Checkback's.
 const VERSION: &str = concat!("V5_3_3-checkback-", env!("CARGO_PKG_VERSION"));
@@ -201,6 +202,8 @@ fn own(broker: &Broker, table: &mut Table) {
     put(table, "commitLogDurableOffset", broker.store.durable());
     put(table, "commitLogCommittedOffset", broker.store.safe());
     put(table, "popInFlightMessages", broker.pops.in_flight_in_total());
+    put(table, "fileReservedTime", broker.live().file_reserved_time.as_secs() / 3600);
+    put(table, "maxFilesPerCleaning", retention::MAX_REMOVED);
     if let Ok(usage) = broker.store.disk_usage() {
         put(table, "diskFull", !usage.has_room(broker.store.segment_bytes(), broker.live().min_free_disk_bytes));
     }

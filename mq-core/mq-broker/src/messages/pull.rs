@@ -44,8 +44,8 @@ pub(crate) enum MoveReason {
 /// Checks a pull, and commits the offset that it may carry.
 pub(crate) fn accept(broker: &Broker, header: &PullMessage) -> Result<Accepted, Refusal> {
     let selection = check(broker, header)?;
-    if let Some(to) = broker.offsets.take_redirection(&header.consumer_group, &header.topic, header.queue_id)
-        && u64::try_from(header.queue_offset) != Ok(to.0)
+    if let Some(to) =
+        broker.offsets.redirect_pull(&header.consumer_group, &header.topic, header.queue_id, header.queue_offset)
     {
         return Ok(Accepted::Moved { to, reason: MoveReason::Reset });
     }

@@ -21,7 +21,7 @@ use crate::refusal::Refusal;
 /// Limit of given-up half messages that are logged when their file is deleted.
 const MAX_NAMED: usize = 1_000;
 /// Limit of files in one round, so that changed settings apply soon.
-const MAX_REMOVED: usize = 10;
+pub(crate) const MAX_REMOVED: usize = 10;
 /// Why a file that is due may stay.
 pub(crate) const STILL_NEEDED: &str = "it has messages that are still to be delivered, half messages without an outcome or given \
     up (`mq admin txn list --parked`), pops that are under way, or messages that a slave lacks";

@@ -6,7 +6,7 @@ use mq_broker::BrokerConfig;
 use mq_protocol::body::{self, ConsumerPositions, QueueKey, QueueOffsetList, QueueOffsets};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::{Command, Language};
-use mq_protocol::header::{ConsumerStatus, ResetOffset, UpdateConsumerOffset};
+use mq_protocol::header::{ConsumerStatus, OffsetResponse, QueryConsumerOffset, ResetOffset, UpdateConsumerOffset};
 use mq_protocol::ids::{QueueId, UnixMillis};
 use mq_protocol::record::StoredMessage;
 
@@ -81,6 +81,33 @@ async fn a_reset_is_heard_at_once_by_a_waiting_consumer_and_by_each_queue_once()
     assert_eq!((code, bodies.len()), (response::SUCCESS, 2));
     let bodies = consumer.pull(Pull::of("T", 1, 0).by("g")).await;
     assert_eq!(bodies.len(), 1, "who is there already is not sent there");
+}
+
+#[tokio::test]
+async fn a_commit_that_crosses_the_news_of_a_reset_does_not_undo_it() {
+    let world = World::new();
+    let (broker, mut consumer) = consumed(&world, |_| {}).await;
+    let mut tool = broker.connect().await;
+    let committed = async |tool: &mut Client| {
+        let header = QueryConsumerOffset {
+            consumer_group: "g".into(),
+            topic: "T".into(),
+            queue_id: QueueId(0),
+            set_zero_if_not_found: None,
+            bname: None,
+        };
+        let answer = tool.call(Command::request_with(request::QUERY_CONSUMER_OFFSET, &header)).await;
+        answer.header::<OffsetResponse>().unwrap().offset.0
+    };
+    tool.call(reset(START.0 + 1_000, -1, -1)).await;
+    let moved = consumer.call(Pull::of("T", 0, 3).by("g").command()).await;
+    assert_eq!(moved.code, response::PULL_OFFSET_MOVED);
+    commit(&mut consumer, 0, 3).await;
+    assert_eq!(committed(&mut tool).await, 1);
+
+    assert_eq!(consumer.pull(Pull::of("T", 0, 1).by("g")).await.len(), 2);
+    commit(&mut consumer, 0, 3).await;
+    assert_eq!(committed(&mut tool).await, 3);
 }
 
 #[tokio::test]

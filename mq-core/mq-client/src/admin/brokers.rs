@@ -50,14 +50,16 @@ impl Admin {
         Ok(java_properties::parse(&String::from_utf8_lossy(&answer.body)).into_iter().collect())
     }
 
-    /// Has a broker remove now what it would remove later by itself. Returns the broker's answer as text.
-    pub async fn clean(&self, broker: &Master, what: Leftovers) -> Result<String, ClientError> {
+    /// Has a broker remove now what it would remove later by itself.
+    pub async fn clean(&self, broker: &Master, what: Leftovers) -> Result<Cleaned, ClientError> {
         let code = match what {
             Leftovers::Queues => request::CLEAN_EXPIRED_CONSUMEQUEUE,
             Leftovers::Topics => request::CLEAN_UNUSED_TOPIC,
             Leftovers::Log => request::DELETE_EXPIRED_COMMITLOG,
         };
-        Ok(remark(self.call(broker, Command::request(code)).await?))
+        let answer = self.call(broker, Command::request(code)).await?;
+        let removed_files = answer.ext.get("removedFiles").and_then(|files| files.parse().ok());
+        Ok(Cleaned { remark: remark(answer), removed_files })
     }
 
     /// Changes settings of a running broker. Returns the broker's answer as text.
@@ -77,6 +79,14 @@ pub enum Leftovers {
     Topics,
     /// Files of the log that are older than fileReservedTime.
     Log,
+}
+
+/// A broker's answer to a cleaning.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cleaned {
+    pub remark: String,
+    /// The number of files that a cleaning of the log has removed. Apache's broker removes them later, and tells none.
+    pub removed_files: Option<u64>,
 }
 
 fn remark(answer: Command) -> String {

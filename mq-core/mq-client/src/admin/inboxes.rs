@@ -2,6 +2,7 @@
 //! request goes through a broker to the consumer.
 
 use std::collections::BTreeMap;
+use std::slice;
 use std::time::{Duration, Instant};
 
 use mq_protocol::body::{
@@ -30,7 +31,7 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Consumers<'a> {
     admin: &'a Admin,
     group: &'a str,
-    brokers: BTreeMap<String, (Master, Vec<ConsumerConnections>)>,
+    brokers: BTreeMap<String, (Master, ConsumerConnections)>,
 }
 
 /// The outcome of repeating a message.
@@ -52,7 +53,7 @@ pub struct InboxSample {
 
 impl<'a> Consumers<'a> {
     pub async fn of(admin: &'a Admin, group: &'a str) -> Result<Self, ClientError> {
-        let by_name = |(master, connected): (Master, _)| (master.name.clone(), (master, vec![connected]));
+        let by_name = |(master, connected): (Master, _)| (master.name.clone(), (master, connected));
         let brokers = admin.consumers_by_master(group).await?.into_iter().map(by_name).collect();
         Ok(Self { admin, group, brokers })
     }
@@ -65,7 +66,7 @@ impl<'a> Consumers<'a> {
     /// Asks the group's inboxes about a message. `None`: no inbox answered.
     pub async fn inbox(&self, message: &ReceivedMessage) -> Option<InboxAnswer> {
         let (master, members) = self.brokers.get(&message.queue.broker_name)?;
-        self.admin.group_inbox(master, self.group, members, message).await
+        self.admin.group_inbox(master, self.group, slice::from_ref(members), message).await
     }
 
     /// Has one of them handle a message at once, as [`Admin::repeat`] does.
@@ -73,7 +74,7 @@ impl<'a> Consumers<'a> {
         let nobody =
             || Repeated::Failed(format!("no consumer of {} is connected to the broker of the message", self.group));
         let Some((master, members)) = self.brokers.get(&message.queue.broker_name) else { return nobody() };
-        match self.admin.repeat(master, self.group, members, message, by).await {
+        match self.admin.repeat(master, self.group, slice::from_ref(members), message, by).await {
             Ok(None) => nobody(),
             Ok(Some(done)) => match done.consume_result {
                 DirectResult::Success | DirectResult::Commit => Repeated::Handled,

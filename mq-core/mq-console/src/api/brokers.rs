@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use mq_client::{Admin, ClientError, Figures, Leftovers};
+use mq_client::{Admin, ClientError, Leftovers};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -169,7 +169,7 @@ pub(crate) struct Cleaning {
 #[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 enum Cleaned {
-    /// Up to ten files of the log that are older than fileReservedTime.
+    /// Files of the log that are older than fileReservedTime. The figure maxFilesPerCleaning limits their number.
     Log,
     /// Files of queues and indexes whose messages the log no longer has.
     Queues,
@@ -194,23 +194,16 @@ pub(crate) async fn clean(
         nodes.truncate(1);
     }
     let mut answers = Vec::new();
+    let mut removed_files = None;
     for node in &nodes {
-        answers.push(console.admin.clean(&node.target(), what).await);
+        let answer = console.admin.clean(&node.target(), what).await;
+        if answers.is_empty() {
+            removed_files = answer.as_ref().ok().and_then(|cleaned| cleaned.removed_files);
+        }
+        answers.push(answer.map(|cleaned| cleaned.remark));
     }
     let command = console.lines.admin("broker clean").argument(word).option("broker", &name).end();
-    let mut change = outcome("cleaned", command, &nodes, answers)?;
-    if what == Leftovers::Log && nodes[0].row.checkback {
-        change.removed_files = files_removed_since(&console.admin, &nodes[0]).await;
-    }
-    Ok(Json(change))
-}
-
-/// Counts the files by which the start of a node's log has moved since the node was asked. `None`: it does not answer now.
-async fn files_removed_since(admin: &Admin, before: &Node) -> Option<u64> {
-    let target = before.target();
-    let start = Figures(&admin.runtime(&target).await.ok()?).number("commitLogMinOffset")?;
-    let file_bytes = number(&admin.settings(&target).await.ok()?, FILE_BYTES).filter(|bytes| *bytes > 0)?;
-    Some(start.saturating_sub(before.row.store.as_ref()?.log_start).div_ceil(file_bytes))
+    Ok(Json(BrokerChange { removed_files, ..outcome("cleaned", command, &nodes, answers)? }))
 }
 
 /// Fails with the first node's error if no node did what was asked.

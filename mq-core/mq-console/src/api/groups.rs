@@ -170,20 +170,26 @@ pub(crate) async fn details(
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct NewGroup {
     name: String,
     /// Retries before a message becomes a dead letter.
     retries: Option<u16>,
+    /// With true, the answer is the problem `exists` if a broker has the group.
+    only_if_new: Option<bool>,
 }
 
 /// Adds a group on every broker, or changes its retries there.
 pub(crate) async fn put(
     State(console): State<Console>,
-    Input(NewGroup { name, retries }): Input<NewGroup>,
+    Input(NewGroup { name, retries, only_if_new }): Input<NewGroup>,
 ) -> Reply<Done> {
     topic::check_group(&name).map_err(Problem::invalid)?;
-    let known = settings(&console, &name).await?.unwrap_or_default();
+    let known = settings(&console, &name).await?;
+    if known.is_some() && only_if_new == Some(true) {
+        return Err(Problem::exists(&name));
+    }
+    let known = known.unwrap_or_default();
     let retry_max_times = retries.map_or(known.retry_max_times, i32::from);
     // The attributes of a request are changes, so the group keeps those that it has.
     let settings =

@@ -122,7 +122,12 @@ async fn add_tables(admin: &Admin, masters: &[Node], facts: &mut Facts) -> Resul
     }
     try_join_all(completing).await?;
     for master in masters {
-        if brokers::number(&admin.settings(&master.target()).await?, brokers::RETENTION) == Some(0) {
+        let retention = match master.number(brokers::RETENTION) {
+            // Apache's broker has it only among its settings.
+            None => brokers::number(&admin.settings(&master.target()).await?, brokers::RETENTION),
+            hours => hours,
+        };
+        if retention == Some(0) {
             facts.without_retention.push(master.row.name.clone());
         }
         if master.number("pendingHalfMessages") > Some(0) {

@@ -188,7 +188,7 @@ async fn readers(console: &Console, masters: &[Master], topic: &str) -> Result<V
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct NewTopic {
     name: String,
     /// The number of queues on each broker.
@@ -197,18 +197,24 @@ pub(crate) struct NewTopic {
     kind: Option<TopicKind>,
     /// `rw`, `r` or `w`.
     perm: Option<String>,
+    /// With true, the answer is the problem `exists` if a broker has the topic.
+    only_if_new: Option<bool>,
 }
 
 /// Adds a topic on every broker, or changes it there. What is not given stays as it is.
 pub(crate) async fn put(
     State(console): State<Console>,
-    Input(NewTopic { name, queues, kind, perm }): Input<NewTopic>,
+    Input(NewTopic { name, queues, kind, perm, only_if_new }): Input<NewTopic>,
 ) -> Reply<Done> {
     topic::check_topic(&name).map_err(Problem::invalid)?;
     let bits = perm.as_deref().map(perm::parse).transpose().map_err(Problem::invalid)?;
     let not_of_users = || Problem::invalid("only brokers make topics of retries, of dead letters and of the system");
     let attribute = kind.map(|kind| kind.attribute().ok_or_else(not_of_users)).transpose()?;
-    let known = console.admin.topic_settings(&name).await?.unwrap_or_else(|| TopicSettings::with_queues(queues));
+    let known = console.admin.topic_settings(&name).await?;
+    if known.is_some() && only_if_new == Some(true) {
+        return Err(Problem::exists(&name));
+    }
+    let known = known.unwrap_or_else(|| TopicSettings::with_queues(queues));
     if queues < known.read_queues {
         let why = format!(
             "topic {name} has {} queues, and nobody would read what is left in the removed ones; `mq admin topic create --shrink` \

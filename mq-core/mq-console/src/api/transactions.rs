@@ -1,9 +1,9 @@
 //! The pages of transactions: pending and parked half messages, the history of one, an operator's actions, and their audit.
-//! Only Checkback's broker answers these requests. It checks the confirmations, so that it audits wrong ones too.
+//! Only Checkback's broker answers these requests. It checks the confirmation of a transaction, so that it audits wrong ones too.
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use mq_client::{CallError, ClientError, Figures, Master};
+use mq_client::{CallError, ClientError, Figures, Master, ParkedHalves, ResumedHalves};
 use mq_protocol::body::{AuditLine, TxnAction, TxnEvent, TxnHalf, TxnName, TxnQuery, TxnState, TxnVerdict};
 use mq_protocol::codes::response;
 use schemars::JsonSchema;
@@ -13,7 +13,7 @@ use super::{BrokerChoice, operator};
 use crate::console::Console;
 use crate::input::Input;
 use crate::lines::Line;
-use crate::problem::{Kind, Problem, Reply};
+use crate::problem::{Kind, Problem, Reply, confirmed};
 use crate::tables::{Done, Page, Paging, Table, filled};
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -271,6 +271,35 @@ pub(crate) async fn resume(
     let (master, action) = path.action(&console, confirm, by).await?;
     let done = console.admin.resume_transaction(&master, &action).await.map_err(unconfirmed)?;
     Ok(Json(Done { done, command: Some(path.line(&console, "resume").end()) }))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ResumeAll {
+    broker: String,
+    /// A producer group.
+    group: String,
+    /// The group's name.
+    confirm: String,
+    /// The operator's name, for the audit.
+    by: Option<String>,
+}
+
+/// Resumes the half messages of a producer group that are parked on a broker. Fails if one of them stays parked.
+pub(crate) async fn resume_all(
+    State(console): State<Console>,
+    Input(ResumeAll { broker, group, confirm, by }): Input<ResumeAll>,
+) -> Reply<Done> {
+    confirmed(&confirm, &group)?;
+    let (master, _) = console.choose_master(Some(&broker)).await?;
+    let command = console.lines.admin("txn resume --all").option("group", &group).option("broker", &broker).end();
+    let parked = ParkedHalves::find(&console.admin, &master, Some(group), None).await?;
+    let mut resumed = ResumedHalves::default();
+    parked.resume(&operator(by.as_deref()), &mut resumed).await?;
+    if !resumed.refused.is_empty() {
+        return Err(Problem::new(Kind::Refused, resumed.sentence()));
+    }
+    Ok(Json(Done { done: resumed.sentence(), command: Some(command) }))
 }
 
 /// The confirmation is the only parameter of an action that the console has not checked.

@@ -181,6 +181,36 @@ async fn parked_transactions_are_resolved_or_resumed_with_their_id_and_audited()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_parked_transactions_of_one_producer_group_are_resumed_at_once() {
+    let configuration = "transactionTimeOut=100\ntransactionCheckInterval=100\ntransactionCheckMax=1".to_owned();
+    let (scene, cluster) = Scene::start(ClusterOptions { configuration, ..ClusterOptions::default() }, 1).await;
+    let mut producers = Vec::new();
+    for (group, halves) in [("payments", 2), ("refunds", 1)] {
+        let producer = Producer::builder(cluster.name_servers()).group(group).send_timeout(PATIENCE);
+        let producer = producer.checker(|_: CheckedHalf| std::future::ready(Verdict::Unknown)).build().await.unwrap();
+        for _ in 0..halves {
+            producer.send_half(Message::new(TOPIC, group)).await.unwrap();
+        }
+        producers.push(producer);
+    }
+    let groups = async |state: &str, expected: &[&str]| {
+        let path = format!("/api/transactions?state={state}");
+        scene.until(&path, |page| column(rows(&page["halves"]), "/group") == expected).await;
+    };
+    scene.until("/api/transactions?state=parked", |page| rows(&page["halves"]).len() == 3).await;
+    let more_checks = json!({"key": "transactionCheckMax", "value": "10000", "confirm": "broker-a"});
+    scene.post("/api/brokers/broker-a/settings", more_checks).await;
+
+    let all = |confirm| json!({"broker": "broker-a", "group": "payments", "confirm": confirm, "by": "alice"});
+    assert_eq!(scene.refused("/api/transactions/resume", all("refunds")).await, "not_confirmed");
+    let resumed = scene.post("/api/transactions/resume", all("payments")).await;
+    assert_eq!(resumed["done"], "2 half messages are asked about again");
+    groups("parked", &["refunds"]).await;
+    groups("pending", &["payments", "payments"]).await;
+    assert!(text(&scene.get("/api/audit").await["rows"][0]["by"]).starts_with("alice"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_takes_messages_again_once_old_files_are_removed() {
     const FILE_BYTES: u64 = 256 << 10;
     let disk = Arc::new(CrashBackend::new());

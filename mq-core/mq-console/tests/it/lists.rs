@@ -15,7 +15,7 @@ async fn topics_are_listed_by_kind_and_in_pages_and_are_added_and_deleted() {
     let (scene, _cluster) = Scene::start(ClusterOptions::default(), 2).await;
     let names: Vec<String> = (0..120).map(|number| format!("Many-{number:03}")).collect();
     scene.admin.put_topics(names.iter().map(|name| TopicConfig::new(name, 1, perm::READ)).collect()).await.unwrap();
-    scene.post("/api/topics", json!({"name": "paid", "queues": 3, "kind": "transaction"})).await;
+    scene.post("/api/topics", json!({"name": "paid", "queues": 3, "kind": "transaction", "onlyIfNew": true})).await;
     scene.send("one").await;
     assert_eq!(column(&scene.all_rows("/api/topics?search=mANY", |page| page).await, "/name"), names);
     assert_eq!(scene.get("/api/topics").await["total"], 122);
@@ -26,6 +26,7 @@ async fn topics_are_listed_by_kind_and_in_pages_and_are_added_and_deleted() {
 
     assert_eq!(scene.refused("/api/topics", json!({"name": "paid", "queues": 2})).await, "refused");
     assert_eq!(scene.refused("/api/topics", json!({"name": "a b", "queues": 2})).await, "invalid");
+    assert_eq!(scene.refused("/api/topics", json!({"name": "paid", "queues": 5, "onlyIfNew": true})).await, "exists");
     scene.post("/api/topics", json!({"name": "paid", "queues": 4, "perm": "r"})).await;
     let paid = scene.until("/api/topics/paid", |topic| topic["route"]["rows"][0]["perm"] == "r").await;
     assert_eq!((&paid["kind"], rows(&paid["queues"]).len()), (&json!("transaction"), 4));
@@ -58,9 +59,12 @@ async fn groups_are_listed_by_lag_with_the_figures_of_their_own_pages() {
     assert_eq!(scene.get("/api/groups?system=true&search=tools").await["total"], 1);
 
     scene.post("/api/groups", json!({"name": "idle-07", "retries": 3})).await;
+    let new = json!({"name": "idle-07", "retries": 5, "onlyIfNew": true});
+    assert_eq!(scene.refused("/api/groups", new.clone()).await, "exists");
     assert_eq!(scene.get("/api/groups/idle-07").await["retries"], 3);
     scene.post("/api/groups/idle-07/delete", json!({"confirm": "idle-07"})).await;
     assert_eq!(problem(scene.request(Method::GET, "/api/groups/idle-07")).await, "not_found");
+    scene.post("/api/groups", new).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

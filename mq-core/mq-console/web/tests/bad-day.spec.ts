@@ -2,7 +2,7 @@
 import { randomBytes } from "node:crypto";
 import { cells, figure, follow, panel, press, row } from "@checkback/ui/testing";
 import { expect, type Page } from "@playwright/test";
-import { HASTY_CHECKS, inspect, shell, onCheckback as test, withCluster } from "./cluster";
+import { HASTY_CHECKS, inspect, shell, onOwnCheckback as test, withCluster } from "./cluster";
 import { confirm, dialog, openOverview, outcome, submit, trouble, visit } from "./console";
 
 test("a consumer that is stuck on one message goes on once that message is skipped", async ({ page, scene }) => {
@@ -125,7 +125,7 @@ async function mountingFlags() {
 withCluster("a full disk and a parked transaction that block each other are mended", async ({ page, cluster }) => {
   const flags = await mountingFlags();
   withCluster.skip(!flags && !process.env.CI, "no right to mount a file system; run as root to test a full disk");
-  const mount = 'mount -t tmpfs -o size=24m checkback-test "$0" && exec "$@"';
+  const mount = 'mount -t tmpfs -o size=14m checkback-test "$0" && exec "$@"';
   await cluster.startCheckback(SMALL_STORE, (store) => ["unshare", ...(flags ?? []), "sh", "-c", mount, store]);
   await cluster.admin("topic create LOGS");
   await cluster.admin("topic route LOGS");

@@ -1,9 +1,9 @@
 import { readdir, stat } from "node:fs/promises";
-import { cells, panel, press, row } from "@checkback/ui/testing";
-import { test as base, expect } from "@playwright/test";
+import { cells, follow, panel, press, row } from "@checkback/ui/testing";
+import { expect } from "@playwright/test";
 import { inspect, onCheckback as test } from "./cluster";
 import { testCommonPages } from "./common";
-import { dialog, outcome } from "./console";
+import { confirm, dialog, outcome } from "./console";
 
 const MOST_BYTES = 700 * 1024;
 
@@ -17,17 +17,27 @@ test("the timers say what is due when", async ({ page }) => {
   await inspect(page, "console-timers");
 });
 
+test("the parked half messages of a producer group are resumed at once", async ({ page }) => {
+  await page.goto("/transactions?state=parked");
+  await expect(cells(page, "Checks used")).toHaveText(["15 of 15", "15 of 15"]);
+  await follow(page, "order-7");
+  await press(page, "Resume all");
+  await confirm(page, "Resume all", "order-service");
+  await expect(outcome(page)).toContainText("2 half messages are asked about again");
+});
+
 test("the server pages a long list, and a name with percent signs survives an address", async ({ page }) => {
-  for (let number = 100; number < 152; number++) {
-    await page.request.post("/api/topics", { data: { name: `%ab%${number}`, queues: 1 }, failOnStatusCode: true });
-  }
+  // Lists are ordered by name, so these topics push none of the other tests to a second page.
+  const names = Array.from({ length: 52 }, (_, place) => `z%ab%${100 + place}`);
+  for (const name of names)
+    await page.request.post("/api/topics", { data: { name, queues: 1 }, failOnStatusCode: true });
   await page.goto(`/topics?search=${encodeURIComponent("%ab%")}`);
   await expect(page.getByText("52 in all")).toBeVisible();
   await expect(cells(page, "Topic")).toHaveCount(50);
   await press(page, "Next page");
-  await expect(cells(page, "Topic")).toHaveText(["%ab%150", "%ab%151"]);
-  await page.getByRole("link", { name: "%ab%151" }).click();
-  await expect(page.getByRole("heading", { level: 1 })).toHaveText("Topic %ab%151");
+  await expect(cells(page, "Topic")).toHaveText(["z%ab%150", "z%ab%151"]);
+  await page.getByRole("link", { name: "z%ab%151" }).click();
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText("Topic z%ab%151");
   await expect(cells(panel(page, "Route"), "Read queues")).toHaveText("1");
 });
 
@@ -55,7 +65,7 @@ test("a console that only reads says so, and offers no change", async ({ page, s
   await inspect(page, "console-read-only");
 });
 
-base("the built pages take at most 700 KiB of the program", async () => {
+test("the built pages take at most 700 KiB of the program", async () => {
   const names = await readdir("built/pages/assets");
   const sizes = await Promise.all(names.map(async (name) => (await stat(`built/pages/assets/${name}`)).size));
   const bytes = sizes.reduce((sum, size) => sum + size);

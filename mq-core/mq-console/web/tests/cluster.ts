@@ -136,7 +136,7 @@ export const withCluster = base.extend<{ cluster: Cluster }>({
 });
 
 /** Gives each test an `mq up` with the shop. */
-export const onCheckback = withCluster.extend<{ scene: Scene }>({
+export const onOwnCheckback = withCluster.extend<{ scene: Scene }>({
   async scene({ cluster }, use) {
     await cluster.startCheckback(HASTY_CHECKS);
     await use({ cluster, shop: await cluster.startShop() });
@@ -144,20 +144,23 @@ export const onCheckback = withCluster.extend<{ scene: Scene }>({
   baseURL: ({ scene }, use) => use(scene.cluster.console),
 });
 
-/** The tests of a worker share one broker of Apache's with the shop, because it starts slowly. */
-export const onApache = base.extend<{ scene: Scene }, { apache: Scene }>({
-  apache: [
-    // biome-ignore lint/correctness/noEmptyPattern: Playwright reads from this pattern which fixtures are needed.
-    ({}, use) =>
-      Cluster.during(async (cluster) => {
-        await cluster.startApache();
-        await use({ cluster, shop: await cluster.startShop() });
-      }),
-    { scope: "worker" },
-  ],
-  scene: ({ apache }, use) => use(apache),
-  baseURL: ({ scene }, use) => use(scene.cluster.console),
-});
+/** The tests of a worker share one broker with the shop. */
+const sharing = (startBroker: (cluster: Cluster) => Promise<void>) =>
+  base.extend<object, { scene: Scene }>({
+    scene: [
+      // biome-ignore lint/correctness/noEmptyPattern: Playwright reads from this pattern which fixtures are needed.
+      ({}, use) =>
+        Cluster.during(async (cluster) => {
+          await startBroker(cluster);
+          await use({ cluster, shop: await cluster.startShop() });
+        }),
+      { scope: "worker" },
+    ],
+    baseURL: ({ scene }, use) => use(scene.cluster.console),
+  });
+
+export const onCheckback = sharing((cluster) => cluster.startCheckback(HASTY_CHECKS));
+export const onApache = sharing((cluster) => cluster.startApache());
 
 export const inspect = inspector(async (command) => {
   expect(command).toMatch(/^mq (admin|explain) /);

@@ -1,4 +1,4 @@
-// The pages that work with any broker. The tests do not depend on each other, although those beside Apache share a broker.
+// The pages that work with any broker. The tests do not depend on each other, although they share a broker.
 import { readFile } from "node:fs/promises";
 import { cells, figure, follow, panel, press, row } from "@checkback/ui/testing";
 import { expect, type Page } from "@playwright/test";

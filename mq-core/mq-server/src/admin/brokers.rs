@@ -172,7 +172,7 @@ async fn clean(admin: &Admin, what: CleanTarget, broker: Option<&str>) -> Result
     };
     let mut lines = Vec::new();
     for master in admin.masters_named(broker).await? {
-        let remark = admin.clean(&master, what).await.with_context(|| format!("broker {}", master.name))?;
+        let remark = admin.clean(&master, what).await.with_context(|| format!("broker {}", master.name))?.remark;
         lines.push(format!("{}: cleaned. {remark}", master.name).trim_end().to_owned());
     }
     Ok(Sheet::done(lines.join("\n")))

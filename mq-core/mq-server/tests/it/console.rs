@@ -195,6 +195,7 @@ fn the_command_of_every_table_runs_in_a_shell_and_that_of_every_change_parses() 
         ("groups/-g/reset", json!({"topic": "-a|b", "to": "end", "confirm": "-g"})),
         ("dead-letters/-g/resend", json!({"keys": ["-k"]})),
         ("transactions/broker-a/0/resolve", json!({"verdict": "rollback", "confirm": id})),
+        ("transactions/resume", json!({"broker": "broker-a", "group": "-s", "confirm": "-s"})),
         ("groups/-g/delete", json!({"confirm": "-g"})),
         ("topics/-a%7Cb/delete", json!({"confirm": "-a|b"})),
     ] {

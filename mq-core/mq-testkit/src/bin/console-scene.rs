@@ -14,7 +14,7 @@ use mq_client::{
     Action, Admin, ClientOptions, ConsumeFrom, Filter, InboxAnswer, Message, MessageHandler, Producer, PushConsumer,
     PushConsumerBuilder, ReceivedMessage, TRACE_TOPIC, TopicSettings, Verdict,
 };
-use mq_testkit::apache::{ApacheBroker, ApacheOptions};
+use mq_testkit::apache::{ApacheBroker, ApacheOptions, IDLE_CHEAPLY};
 use mq_testkit::cluster::{Names, create_topics};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -44,6 +44,7 @@ async fn main() -> Result<()> {
 async fn apache(directory: &Path, configuration: String) -> Result<()> {
     let names = Names::start().await?;
     let name_server = Some(names.address);
+    let configuration = format!("{IDLE_CHEAPLY}{configuration}");
     let options = ApacheOptions { name_server, configuration, starts_fast: true, ..ApacheOptions::new(directory) };
     let _broker = spawn_blocking(|| ApacheBroker::start(options)).await??;
     print(&format!("name server {}", names.address));
@@ -134,7 +135,9 @@ fn consumer(name_server: &str, group: &'static str, topic: &str) -> PushConsumer
     let builder = PushConsumer::builder(name_server).group(group).subscribe(topic, Filter::all());
     builder.client_options(patient).consume_from(ConsumeFrom::First).options(|options| {
         options.trace = Some(TRACE_TOPIC.into());
-        options.commit_interval = Duration::from_millis(200);
+        options.commit_interval = Duration::from_secs(1);
+        // Apache's broker tells of a reset only when a waiting pull ends.
+        options.hold = Duration::from_secs(2);
         options.rebalance_interval = Duration::from_secs(1);
     })
 }

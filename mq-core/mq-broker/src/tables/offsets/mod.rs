@@ -2,9 +2,9 @@
 //! journal of changes.
 //!
 //! Commits only increase an offset, so that a late commit of a queue's former owner changes nothing. An operator's
-//! reset may set any offset. Then commits are ignored until the consumer knows of the reset. An offset beyond its
-//! queue's end may decrease: a power cut lost messages that were consumed but not on disk, and the group must not skip
-//! the ones that follow.
+//! reset may set any offset. Then commits are ignored until the consumer knows of the reset and pulls again. An
+//! offset beyond its queue's end may decrease: a power cut lost messages that were consumed but not on disk, and the
+//! group must not skip the ones that follow.
 
 mod changes;
 mod replicated;
@@ -34,8 +34,7 @@ pub(crate) struct OffsetTable {
     file: ConfigFile,
     limit: usize,
     table: Mutex<Table>,
-    /// The number of queues with a reset that their consumers do not know of. It is usually zero, and then pulls skip
-    /// the lookup.
+    /// The number of queues whose reset is under way. It is usually zero, and then pulls skip the lookup.
     unheard: AtomicUsize,
     /// Held during the write, so that an older table never replaces a newer one.
     saving: Mutex<Saving>,
@@ -115,7 +114,7 @@ impl OffsetTable {
     /// one for which there is no room (see [`Self::admit`]).
     pub(crate) fn commit(&self, group: &str, topic: &str, queue: QueueId, offset: QueueOffset, end: QueueOffset) {
         let mut table = self.table.lock();
-        if table.reset_of(group, topic, queue).is_some() {
+        if table.is_being_reset(group, topic, queue) {
             return;
         }
         let has_room = table.count < self.limit || !topic::is_writable_by_clients(topic);
@@ -163,22 +162,39 @@ impl OffsetTable {
         self.table.lock().reset_of(group, topic, queue)
     }
 
-    /// Returns the offset of a reset that the queue's consumers do not know of yet. Each reset is returned once.
+    /// For a pop: returns the offset of a reset that the queue's consumers do not know of yet. Each reset is returned
+    /// once.
     pub(crate) fn take_redirection(&self, group: &str, topic: &str, queue: QueueId) -> Option<QueueOffset> {
+        self.take_reset(group, topic, queue, |_| false)
+    }
+
+    /// For a pull: returns where its consumer has to go after a reset, unless it is there already. Commits are ignored
+    /// until the next pull, because the consumer may send one before it reads the answer. That would undo the reset.
+    pub(crate) fn redirect_pull(&self, group: &str, topic: &str, queue: QueueId, from: i64) -> Option<QueueOffset> {
+        let is_elsewhere = |to: QueueOffset| u64::try_from(from) != Ok(to.0);
+        self.take_reset(group, topic, queue, is_elsewhere).filter(|to| is_elsewhere(*to))
+    }
+
+    fn take_reset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: QueueId,
+        is_told: impl Fn(QueueOffset) -> bool,
+    ) -> Option<QueueOffset> {
         if self.unheard.load(Ordering::Relaxed) == 0 {
             return None;
         }
         let mut table = self.table.lock();
-        let topics = table.resets.get_mut(group)?;
-        let queues = topics.get_mut(topic)?;
-        let offset = queues.remove(&queue)?;
-        if queues.is_empty() {
-            topics.remove(topic);
+        if table::remove(&mut table.told, group, topic, queue).is_some() {
+            self.unheard.fetch_sub(1, Ordering::Relaxed);
         }
-        if topics.is_empty() {
-            table.resets.remove(group);
+        let offset = table::remove(&mut table.resets, group, topic, queue)?;
+        if is_told(offset) {
+            table.told.entry(group.to_owned()).or_default().entry(topic.to_owned()).or_default().insert(queue, offset);
+        } else {
+            self.unheard.fetch_sub(1, Ordering::Relaxed);
         }
-        self.unheard.fetch_sub(1, Ordering::Relaxed);
         Some(offset)
     }
 
@@ -237,6 +253,7 @@ impl OffsetTable {
         let mut table = self.table.lock();
         table.change(Change::TopicGone(topic));
         table.resets.values_mut().for_each(|topics| drop(topics.remove(topic)));
+        table.told.values_mut().for_each(|topics| drop(topics.remove(topic)));
         self.recount(&table);
     }
 
@@ -244,11 +261,12 @@ impl OffsetTable {
         let mut table = self.table.lock();
         table.change(Change::GroupGone(group));
         table.resets.remove(group);
+        table.told.remove(group);
         self.recount(&table);
     }
 
     fn recount(&self, table: &Table) {
-        let count = table.resets.values().flat_map(HashMap::values).map(BTreeMap::len).sum();
+        let count = table.resets.values().chain(table.told.values()).flat_map(HashMap::values).map(BTreeMap::len).sum();
         self.unheard.store(count, Ordering::Relaxed);
     }
 

@@ -11,6 +11,25 @@ use super::changes::{Change, Waiting};
 pub(super) type Queues = BTreeMap<QueueId, QueueOffset>;
 pub(super) type Topics = HashMap<String, Queues>;
 
+/// Removes one queue from a table of resets, and its topic and group if they have no other.
+pub(super) fn remove(
+    resets: &mut HashMap<String, Topics>,
+    group: &str,
+    topic: &str,
+    queue: QueueId,
+) -> Option<QueueOffset> {
+    let topics = resets.get_mut(group)?;
+    let queues = topics.get_mut(topic)?;
+    let offset = queues.remove(&queue)?;
+    if queues.is_empty() {
+        topics.remove(topic);
+    }
+    if topics.is_empty() {
+        resets.remove(group);
+    }
+    Some(offset)
+}
+
 #[derive(Default)]
 pub(super) struct Table {
     pub(super) version: DataVersion,
@@ -20,6 +39,8 @@ pub(super) struct Table {
     pub(super) count: usize,
     /// Offsets that an operator reset and whose consumers do not know of it.
     pub(super) resets: HashMap<String, Topics>,
+    /// Resets whose consumers were told, and have not pulled since. Their commits from before may still be on the way.
+    pub(super) told: HashMap<String, Topics>,
     /// Changes that wait for the journal.
     pub(super) waiting: Waiting,
     /// On a group's master: changes that wait for a control record.
@@ -82,6 +103,12 @@ impl Table {
     pub(super) fn change(&mut self, change: Change<'_>) {
         self.apply(change);
         self.note(change);
+    }
+
+    /// Returns true if a commit for this queue may stem from before a reset.
+    pub(super) fn is_being_reset(&self, group: &str, topic: &str, queue: QueueId) -> bool {
+        let has_queue = |resets: &HashMap<String, Topics>| resets.get(group)?.get(topic)?.get(&queue).copied();
+        has_queue(&self.resets).or_else(|| has_queue(&self.told)).is_some()
     }
 
     pub(super) fn reset_of(&self, group: &str, topic: &str, queue: QueueId) -> Option<QueueOffset> {

@@ -48,12 +48,4 @@ export function usePage<T extends object>(
   return { ...useAnswer([...key, paging.cursor], () => ask(paging.cursor), everyMs), paging };
 }
 
-/** The server adds and changes with the same request. So a dialog that adds first asks for the page of the name. */
-export async function refuseIfFound(page: Reply<{ name: string }>) {
-  const found = await body(page).catch((error: unknown) => {
-    if (!(error instanceof Problem && error.name === "not_found")) throw error;
-  });
-  if (found?.name) throw new Problem("exists", `nothing was done: ${found.name} exists already`, 409);
-}
-
 export const useSession = () => useAnswer(["session"], () => api.GET("/api/session"), 30_000).data;

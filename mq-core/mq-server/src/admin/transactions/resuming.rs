@@ -1,14 +1,11 @@
-//! `mq admin txn resume`: resumes one parked half message, or all of them page by page.
+//! `mq admin txn resume`: resumes one parked half message, or all of them.
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use mq_client::{Admin, Master};
-use mq_protocol::body::{TxnHalf, TxnQuery, TxnResumeAll, TxnShown, TxnState};
+use mq_client::{Admin, ParkedHalves, ResumedHalves};
+use mq_protocol::body::TxnShown;
 
 use super::{Confirm, HalfNumber, Operator, Selected, Sheet};
-
-/// The half messages of one request. A broker with a slow disk, too, resumes as many within a second.
-const PAGE: usize = 100;
 
 #[derive(Debug, Args)]
 pub(crate) struct ResumeOptions {
@@ -50,24 +47,14 @@ async fn one(admin: &Admin, half: HalfNumber, options: &ResumeOptions) -> Result
     Ok(Sheet::done(admin.resume_transaction(&broker, &which.action(confirm, None, &options.by)).await?))
 }
 
-/// Resumes the half messages that are parked when it begins. Each request confirms the number that was read just before, so the
-/// broker refuses it if somebody else resumes at the same time. Another call then continues with the rest.
+/// Resumes the half messages that are parked when it begins.
 async fn all(admin: &Admin, options: &ResumeOptions) -> Result<Sheet> {
     let masters = admin.masters_named(options.broker.as_deref()).await?;
     let mut found = Vec::new();
     for master in &masters {
-        let mut from = Some(0);
-        let mut count = 0;
-        let mut end = 0;
-        while let Some(first) = from {
-            let page = page(admin, master, options, first, TxnQuery::MOST).await?;
-            count += page.waiting.len();
-            end = page.waiting.last().map_or(end, |last| last + 1);
-            from = page.next;
-        }
-        found.push((master, count, end));
+        found.push(ParkedHalves::find(admin, master, options.group.clone(), options.topic.clone()).await?);
     }
-    let count = found.iter().map(|(_, count, _)| count).sum::<usize>();
+    let count = found.iter().map(ParkedHalves::count).sum::<usize>();
     if count == 0 {
         return Ok(Sheet::done("no half message is parked"));
     }
@@ -79,58 +66,10 @@ async fn all(admin: &Admin, options: &ResumeOptions) -> Result<Sheet> {
         "nothing was done: {text} half {} parked, confirm with --confirm {text}",
         if count == 1 { "message is" } else { "messages are" }
     );
-    let mut resumed = 0;
-    let mut refused = Vec::new();
-    for (master, _, end) in found {
-        let mut from = Some(0);
-        while let Some(first) = from.filter(|first| *first < end) {
-            // Half messages that were parked after the count are left out.
-            let limit = PAGE.min((end - first) as usize);
-            let page = page(admin, master, options, first, limit).await?;
-            if page.waiting.is_empty() {
-                from = page.next;
-                continue;
-            }
-            let action = TxnResumeAll {
-                group: options.group.clone(),
-                topic: options.topic.clone(),
-                from: first,
-                limit,
-                confirm: page.waiting.len().to_string(),
-                by: options.by.by.clone(),
-            };
-            let done = admin.resume_transactions(master, &action).await?;
-            resumed += done.resumed;
-            refused.extend(
-                done.refused.into_iter().map(|one| format!("{}: p{}: {}", master.name, one.parked, one.reason)),
-            );
-            from = done.next;
-        }
+    let mut resumed = ResumedHalves::default();
+    for parked in found {
+        parked.resume(options.by.name(), &mut resumed).await?;
     }
-    let done = match resumed {
-        1 => "1 half message is asked about again".to_owned(),
-        resumed => format!("{resumed} half messages are asked about again"),
-    };
-    ensure!(refused.is_empty(), "{done}, but these are not: {}", refused.join("; "));
-    Ok(Sheet::done(done))
-}
-
-struct Page {
-    /// The numbers of parked copies.
-    waiting: Vec<u64>,
-    next: Option<u64>,
-}
-
-async fn page(admin: &Admin, master: &Master, options: &ResumeOptions, from: u64, limit: usize) -> Result<Page> {
-    let query = TxnQuery {
-        parked: true,
-        waiting: false,
-        from,
-        limit,
-        group: options.group.clone(),
-        topic: options.topic.clone(),
-    };
-    let page = admin.transactions(master, &query).await?;
-    let waits = |half: TxnHalf| half.parked.filter(|_| half.state == TxnState::Parked);
-    Ok(Page { waiting: page.rows.into_iter().filter_map(waits).collect(), next: page.next })
+    ensure!(resumed.refused.is_empty(), resumed.sentence());
+    Ok(Sheet::done(resumed.sentence()))
 }

@@ -9,8 +9,6 @@ import { Choice } from "../../ui/fields";
 import { bytes, count, Time } from "../../ui/format";
 import { Facts } from "../../ui/tables";
 
-/** A broker removes no more files for one request. */
-const MOST_FILES = 10;
 const NAMED_GROUPS = 5;
 const HOUR_MS = 3_600_000;
 
@@ -64,8 +62,9 @@ function Forecast({ of, store }: Props) {
   const isForced =
     store.isFull && of.settings.rows.some(({ key, value }) => key === "cleanFileForciblyEnable" && value === "true");
   const until = Date.now() - (isForced ? 0 : (of.retentionHours ?? 0) * HOUR_MS);
-  const files = Math.min(MOST_FILES, (of.files ?? Number.POSITIVE_INFINITY) - 1);
   const figure = (wanted: string) => Number(of.figures.rows.find(({ name }) => name === wanted)?.value ?? 0);
+  // Apache's broker tells no limit.
+  const files = Math.min(figure("maxFilesPerCleaning") || Infinity, (of.files ?? Infinity) - 1);
   const halves = figure("pendingHalfMessages") + figure("parkedHalfMessages");
   const timers = figure("timerCongestNum");
   if (files < 1)

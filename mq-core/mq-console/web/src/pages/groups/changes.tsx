@@ -1,6 +1,6 @@
 // The dialogs that add, change and delete a group, and that take it past one message.
 import { Loaded, useText } from "@checkback/ui";
-import { type Api, api, ONCE, refuseIfFound, useAnswer } from "../../api/client";
+import { type Api, api, ONCE, useAnswer } from "../../api/client";
 import { Change } from "../../ui/Change";
 import { Field } from "../../ui/fields";
 import { Time, text } from "../../ui/format";
@@ -16,13 +16,12 @@ export function PutGroup({ existing }: { existing?: Api["GroupDetails"] }) {
       label={label}
       title={existing ? t(`Change ${existing.name}`, `修改 ${existing.name}`) : label}
       initial={{ name: existing?.name ?? "", retries: String(existing?.retries ?? 16) }}
-      act={async ({ name, retries }) => {
-        if (!existing) await refuseIfFound(api.GET("/api/groups/{group}", { params: { path: { group: name } } }));
-        return translated(
-          api.POST("/api/groups", { body: { name, retries: Number(retries) } }),
+      act={({ name, retries }) =>
+        translated(
+          api.POST("/api/groups", { body: { name, retries: Number(retries), onlyIfNew: !existing } }),
           `已在所有 Broker 上设置消费组 ${name}`,
-        );
-      }}
+        )
+      }
     >
       {(_, bind) => (
         <>

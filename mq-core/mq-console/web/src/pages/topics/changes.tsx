@@ -1,7 +1,7 @@
 // The dialogs that add, change and delete a topic, and that send it a message.
 import { body, useText } from "@checkback/ui";
 import { Checkbox } from "antd";
-import { type Api, api, refuseIfFound } from "../../api/client";
+import { type Api, api } from "../../api/client";
 import { Change } from "../../ui/Change";
 import { Choice, Field, Lines } from "../../ui/fields";
 import { translated } from "../../ui/Outcome";
@@ -27,14 +27,12 @@ export function PutTopic({ existing }: { existing?: Api["TopicDetails"] }) {
       label={label}
       title={existing ? t(`Change ${existing.name}`, `修改 ${existing.name}`) : label}
       initial={{ name: existing?.name ?? "", queues: String(queues || 8), kind, perm }}
-      act={async (values) => {
-        const topic = values.name;
-        if (!existing) await refuseIfFound(api.GET("/api/topics/{topic}", { params: { path: { topic } } }));
-        return translated(
-          api.POST("/api/topics", { body: { ...values, queues: Number(values.queues) } }),
-          `主题 ${topic} 在每个 Broker 上有 ${values.queues} 个队列`,
-        );
-      }}
+      act={(values) =>
+        translated(
+          api.POST("/api/topics", { body: { ...values, queues: Number(values.queues), onlyIfNew: !existing } }),
+          `主题 ${values.name} 在每个 Broker 上有 ${values.queues} 个队列`,
+        )
+      }
     >
       {(_, bind) => (
         <>

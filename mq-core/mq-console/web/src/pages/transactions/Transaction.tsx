@@ -6,7 +6,7 @@ import { api, useAnswer } from "../../api/client";
 import { address } from "../../ui/address";
 import { age, English, Name, State, Time, text } from "../../ui/format";
 import { Facts, TablePanel } from "../../ui/tables";
-import { CheckNow, Resolve, Resume } from "./changes";
+import { CheckNow, Resolve, Resume, ResumeAll } from "./changes";
 import { Checks, type Half, STATES } from "./halves";
 import { Audit } from "./Transactions";
 
@@ -20,6 +20,7 @@ export function Transaction(path: { broker: string; number: string }) {
   const buttons = isUndecided && (
     <>
       {half.state === "open" ? <CheckNow {...path} /> : <Resume path={path} half={half} />}
+      {half.state === "parked" && <ResumeAll broker={path.broker} group={half.group} />}
       <Resolve path={path} half={half} verdict="commit" />
       <Resolve path={path} half={half} verdict="rollback" />
     </>

@@ -47,6 +47,32 @@ export function Resume({ path, half }: { path: Path; half: Half }) {
   );
 }
 
+export function ResumeAll({ broker, group }: { broker: string; group: string }) {
+  const t = useText();
+  const by = useOperator()[0] || undefined;
+  return (
+    <Change
+      label={t("Resume all", "全部恢复回查")}
+      title={t(`Resume all parked half messages of ${group}`, `恢复 ${group} 所有已挂起半消息的回查`)}
+      initial={{}}
+      confirm={group}
+      act={(_, confirm) => body(api.POST("/api/transactions/resume", { body: { broker, group, confirm, by } }))}
+    >
+      {() => (
+        <>
+          <p>
+            {t(
+              `${broker} asks ${group} again about each of the group's parked half messages, in any topic. The producer's database decides.`,
+              `${broker} 将就 ${group} 在所有主题中已挂起的每条半消息重新回查，结果由生产者的数据库决定。`,
+            )}
+          </p>
+          <OperatorField />
+        </>
+      )}
+    </Change>
+  );
+}
+
 export function Resolve({ path, half, verdict }: { path: Path; half: Half; verdict: "commit" | "rollback" }) {
   const t = useText();
   const by = useOperator()[0] || undefined;
