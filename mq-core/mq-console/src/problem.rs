@@ -93,6 +93,11 @@ impl Problem {
         Self { uri, title: name.replace('_', " "), status: status.as_u16(), detail: detail.to_string() }
     }
 
+    /// Says what was done before the problem came.
+    pub(crate) fn after(self, done: &str) -> Self {
+        Self { detail: format!("{done}, and then a request failed: {}", self.detail), ..self }
+    }
+
     pub(crate) fn invalid(detail: impl Display) -> Self {
         Self::new(Kind::Invalid, detail)
     }

@@ -5,6 +5,6 @@ export default {
   outputDir: "../../../target/console-tests",
   // Each of the three files has a worker, and they take about equally long.
   workers: 3,
-  // The tests of a worker share a tab, which keeps its compiled scripts. Playwright empties its storage between them.
+  // Tests that share a console share a tab, which keeps its compiled scripts. Playwright empties its storage between them.
   use: { ...BROWSER_TESTS.use, reuseContext: true },
 };

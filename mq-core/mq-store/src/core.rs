@@ -73,14 +73,14 @@ pub(crate) struct Core {
     pub(crate) checksums: Checksums,
     pub(crate) poison: OnceLock<Poisoned>,
     pub(crate) closed: AtomicBool,
-    /// The disk has refused an append, and has taken none since.
-    pub(crate) is_refused: AtomicBool,
     pub(crate) listeners: RwLock<Vec<Arc<dyn Listener>>>,
     publishing: Mutex<Publishing>,
     /// Store time of the last visible message.
     visible_until: AtomicI64,
     /// The lock lets one thread settle at a time.
     pub(crate) settling: Mutex<Settling>,
+    /// True while [`Settling`] has a write error. It is read without the lock, which is held during syncs.
+    pub(crate) has_write_error: AtomicBool,
 }
 
 /// Buffers that [`Core::publish`] reuses.
@@ -119,7 +119,6 @@ impl Core {
             checksums,
             poison: OnceLock::new(),
             closed: AtomicBool::new(false),
-            is_refused: AtomicBool::new(false),
             listeners: RwLock::default(),
             publishing: Mutex::new(Publishing {
                 announced_durable: end,
@@ -128,6 +127,7 @@ impl Core {
             }),
             visible_until: AtomicI64::new(until.0),
             settling: Mutex::default(),
+            has_write_error: AtomicBool::new(false),
         }
     }
 
@@ -144,16 +144,6 @@ impl Core {
             return Err(error.clone().into());
         }
         Ok(())
-    }
-
-    /// Notes how an append has ended: with this error, or without one.
-    pub(crate) fn note_append(&self, error: Option<&AppendError>) {
-        match error {
-            Some(AppendError::Disk(_)) => self.is_refused.store(true, Ordering::Relaxed),
-            // All appending threads come here, so they only read as long as nothing changes.
-            None if self.is_refused.load(Ordering::Relaxed) => self.is_refused.store(false, Ordering::Relaxed),
-            _ => {}
-        }
     }
 
     /// Group commit: one sync covers everything written before it.
@@ -286,6 +276,7 @@ impl Core {
         let mut settling = self.settling.lock();
         let written = self.queues.write_out();
         settling.write_error = written.as_ref().err().cloned();
+        self.has_write_error.store(written.is_err(), Ordering::Relaxed);
         written
     }
 

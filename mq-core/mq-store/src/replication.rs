@@ -32,13 +32,7 @@ impl Store {
     /// Writes the whole groups of records at the front of `bytes`, within one segment, and returns their length. Call it
     /// again with the rest. After 0, more bytes are needed.
     pub fn receive(&self, at: LogOffset, bytes: &Bytes) -> Result<usize, ReceiveError> {
-        let taken = self.0.core.receive(at, bytes);
-        match &taken {
-            Ok(1..) => self.0.core.note_append(None),
-            Err(ReceiveError::Store(error)) => self.0.core.note_append(Some(error)),
-            Ok(0) | Err(_) => {}
-        }
-        let taken = taken?;
+        let taken = self.0.core.receive(at, bytes)?;
         self.0.written();
         Ok(taken)
     }
@@ -90,14 +84,13 @@ impl Store {
         Ok(sum.finalize())
     }
 
-    /// Returns false if the disk has refused the last append, or has no room for a segment that the log is about to need.
-    ///
-    /// Free space alone does not foretell a refusal. A long message may need the next segment early, a full copy-on-write file
-    /// system refuses writes into reserved files, and a quota or a broken disk refuses them although there is space.
+    /// Returns false if appends will be refused soon: queue files cannot be written, or the log is about to need a segment for
+    /// which the disk has no room.
     #[must_use]
     pub fn has_room(&self) -> bool {
         let core = &self.0.core;
-        !core.is_refused.load(Ordering::Relaxed) && (!core.wants_spare() || core.segments.has_room().unwrap_or(true))
+        let lacks_segment = core.wants_spare() && !core.segments.has_room().unwrap_or(true);
+        !lacks_segment && !core.has_write_error.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes of the durable record at `at`, committed or not. `None`: no record begins there.

@@ -87,14 +87,11 @@ impl Store {
     /// contiguous in the log. A group is acknowledged once [`Store::safe`] reaches its [`Appended::end`].
     pub fn append<G: AsRef<[Message]>>(&self, groups: &[G]) -> Result<Vec<Appended>, AppendError> {
         let core = &self.0.core;
-        let appended = core.check_open().and_then(|()| {
-            if self.is_copy() {
-                return Err(AppendError::IsCopy);
-            }
-            core.appender.append(groups, &core.queues, |end| core.marks.set_written(end))
-        });
-        core.note_append(appended.as_ref().err());
-        let appended = appended?;
+        core.check_open()?;
+        if self.is_copy() {
+            return Err(AppendError::IsCopy);
+        }
+        let appended = core.appender.append(groups, &core.queues, |end| core.marks.set_written(end))?;
         failpoints::hit("store-after-append", core);
         self.0.written();
         self.0.appended.get().inspect(|appended| appended());

@@ -17,6 +17,8 @@ use crate::wire::front::Sessions;
 
 /// The progress of delay levels, timers and pops is recorded every this many ticks.
 const PROGRESS_EVERY: u32 = 10;
+/// A master hands over once its disk has been full for this many ticks, while another replica had room.
+const FULL_FOR_TICKS: u32 = 10;
 
 /// An elected replica gives up if it needs longer than so many times `haMaxTimeSlaveNotCatchup` to note its epoch on disk.
 const OPEN_WITHIN_LAGS: u32 = 2;
@@ -138,9 +140,12 @@ impl ReplicaNode {
     }
 
     async fn reason_to_step_down(&self, leader: &Leader, shutdown: &CancellationToken) -> Reason {
+        // Equal disks fill together, and the news of a slave's disk takes a few heartbeats. So one look is not enough.
         let disk_full = async {
-            while !self.member.is_full() || !self.member.has_successor() {
-                sleep(10 * TICK).await;
+            let mut looks = 0;
+            while looks < FULL_FOR_TICKS {
+                sleep(TICK).await;
+                looks = if self.member.is_full() && self.member.has_successor() { looks + 1 } else { 0 };
             }
         };
         tokio::select! {

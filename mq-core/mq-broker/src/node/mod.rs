@@ -230,17 +230,18 @@ impl ReplicaNode {
 }
 
 /// Saves the committed mark, and tells the controller whether the disk has room.
+///
+/// The mark is also saved while the log stands still, as a test of the disk. Free space does not show that a disk is broken, or
+/// that a full copy-on-write file system refuses writes into reserved files. Slaves test theirs in the same way, so that a master
+/// does not hand over to a replica with the same trouble.
 async fn watch_disk(broker: &Arc<Broker>) -> Infallible {
-    let mut saved = None;
     loop {
-        let safe = broker.store.safe();
-        let has_moved = saved.replace(safe) != Some(safe);
-        let looking = on_lane(broker, move |broker, replica| {
-            if has_moved {
-                replica.committed.write(safe);
+        let looking = on_lane(broker, |broker, replica| {
+            let saved = replica.committed.try_write(broker.store.safe());
+            if let (Err(error), false) = (&saved, replica.member.is_full()) {
+                warn!(%error, "the disk refuses writes, so this replica leads only if no other one can");
             }
-            // Others can fill the disk while the log stands still, and a send that is refused then does not move it.
-            replica.member.set_full(!broker.store.has_room());
+            replica.member.set_full(saved.is_err() || !broker.store.has_room());
         });
         looking.await;
         sleep(TICK).await;

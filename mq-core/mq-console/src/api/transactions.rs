@@ -295,7 +295,8 @@ pub(crate) async fn resume_all(
     let command = console.lines.admin("txn resume --all").option("group", &group).option("broker", &broker).end();
     let parked = ParkedHalves::find(&console.admin, &master, Some(group), None).await?;
     let mut resumed = ResumedHalves::default();
-    parked.resume(&operator(by.as_deref()), &mut resumed).await?;
+    let ended = parked.resume(&operator(by.as_deref()), &mut resumed).await;
+    ended.map_err(|error| Problem::from(error).after(&resumed.sentence()))?;
     if !resumed.refused.is_empty() {
         return Err(Problem::new(Kind::Refused, resumed.sentence()));
     }

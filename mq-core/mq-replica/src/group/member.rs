@@ -71,7 +71,7 @@ impl Member {
         self.membership.send_modify(|_| ());
     }
 
-    /// Says whether the disk lacks room for the next file of the log.
+    /// Says whether the disk refuses writes, or lacks room for the next file of the log.
     pub fn set_full(&self, is_full: bool) {
         self.own.lock().is_full = is_full;
     }

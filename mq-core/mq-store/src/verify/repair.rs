@@ -106,7 +106,7 @@ impl DamagedLog {
 }
 
 /// Returns the bytes of this range that lie in its first file, for the repair of another copy. It needs no open store. Fails if
-/// the bytes differ from a checksum that covers no other bytes. Bytes without one are returned unchecked, because
+/// a whole checksum range within them differs from its checksum. Other bytes are returned unchecked, because
 /// [`DamagedLog::mend`] checks all.
 ///
 /// It corrects nothing. Wider damage sometimes looks like a single wrong byte, and the wrongly corrected range would match the

@@ -265,3 +265,17 @@ fn what_a_slave_has_acknowledged_outlives_a_power_cut_at_any_operation_of_receiv
         }
     }
 }
+
+#[test]
+fn a_store_has_no_room_while_its_queue_files_cannot_be_written_although_its_log_takes_appends() {
+    let disk = CrashBackend::new();
+    let (store, _) = open(&disk, manual());
+    append(&store, vec![message("T", 0, "first")]);
+    let used_bytes = disk.usage().unwrap().used_bytes;
+    for (capacity, has_room) in [(used_bytes, false), (u64::MAX, true)] {
+        disk.set_capacity(capacity);
+        append(&store, vec![message("New", 0, "its queue needs a file")]);
+        store.flush().unwrap();
+        assert_eq!((store.settle().is_ok(), store.has_room()), (has_room, has_room));
+    }
+}

@@ -35,7 +35,7 @@ pub(crate) struct OffsetTable {
     limit: usize,
     table: Mutex<Table>,
     /// The number of queues whose reset is under way. It is usually zero, and then pulls skip the lookup.
-    unheard: AtomicUsize,
+    resets_under_way: AtomicUsize,
     /// Held during the write, so that an older table never replaces a newer one.
     saving: Mutex<Saving>,
 }
@@ -94,7 +94,7 @@ impl OffsetTable {
         }
         table.dirty = changes > 0;
         let saving = Mutex::new(Saving { journal, changes: Vec::new(), failed: false });
-        Ok(Self { file, limit: MAX_OFFSETS, table: Mutex::new(table), unheard: AtomicUsize::new(0), saving })
+        Ok(Self { file, limit: MAX_OFFSETS, table: Mutex::new(table), resets_under_way: AtomicUsize::new(0), saving })
     }
 
     pub(crate) fn get(&self, group: &str, topic: &str, queue: QueueId) -> Option<QueueOffset> {
@@ -153,7 +153,7 @@ impl OffsetTable {
         table.change(Change::Offset { group, topic, queue, offset });
         let resets = table.resets.entry(group.to_owned()).or_default().entry(topic.to_owned()).or_default();
         if resets.insert(queue, offset).is_none() {
-            self.unheard.fetch_add(1, Ordering::Relaxed);
+            self.resets_under_way.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -180,20 +180,26 @@ impl OffsetTable {
         group: &str,
         topic: &str,
         queue: QueueId,
-        is_told: impl Fn(QueueOffset) -> bool,
+        awaits_pull: impl Fn(QueueOffset) -> bool,
     ) -> Option<QueueOffset> {
-        if self.unheard.load(Ordering::Relaxed) == 0 {
+        if self.resets_under_way.load(Ordering::Relaxed) == 0 {
             return None;
         }
         let mut table = self.table.lock();
-        if table::remove(&mut table.told, group, topic, queue).is_some() {
-            self.unheard.fetch_sub(1, Ordering::Relaxed);
+        if table::remove(&mut table.awaiting_pull, group, topic, queue).is_some() {
+            self.resets_under_way.fetch_sub(1, Ordering::Relaxed);
         }
         let offset = table::remove(&mut table.resets, group, topic, queue)?;
-        if is_told(offset) {
-            table.told.entry(group.to_owned()).or_default().entry(topic.to_owned()).or_default().insert(queue, offset);
+        if awaits_pull(offset) {
+            table
+                .awaiting_pull
+                .entry(group.to_owned())
+                .or_default()
+                .entry(topic.to_owned())
+                .or_default()
+                .insert(queue, offset);
         } else {
-            self.unheard.fetch_sub(1, Ordering::Relaxed);
+            self.resets_under_way.fetch_sub(1, Ordering::Relaxed);
         }
         Some(offset)
     }
@@ -253,7 +259,7 @@ impl OffsetTable {
         let mut table = self.table.lock();
         table.change(Change::TopicGone(topic));
         table.resets.values_mut().for_each(|topics| drop(topics.remove(topic)));
-        table.told.values_mut().for_each(|topics| drop(topics.remove(topic)));
+        table.awaiting_pull.values_mut().for_each(|topics| drop(topics.remove(topic)));
         self.recount(&table);
     }
 
@@ -261,13 +267,19 @@ impl OffsetTable {
         let mut table = self.table.lock();
         table.change(Change::GroupGone(group));
         table.resets.remove(group);
-        table.told.remove(group);
+        table.awaiting_pull.remove(group);
         self.recount(&table);
     }
 
     fn recount(&self, table: &Table) {
-        let count = table.resets.values().chain(table.told.values()).flat_map(HashMap::values).map(BTreeMap::len).sum();
-        self.unheard.store(count, Ordering::Relaxed);
+        let count = table
+            .resets
+            .values()
+            .chain(table.awaiting_pull.values())
+            .flat_map(HashMap::values)
+            .map(BTreeMap::len)
+            .sum();
+        self.resets_under_way.store(count, Ordering::Relaxed);
     }
 
     pub(crate) fn snapshot(&self) -> ConsumerOffsetTable {

@@ -36,9 +36,17 @@ impl OffsetTable {
         self.table.lock().unrecorded.as_mut().filter(|unrecorded| !unrecorded.overflowed()).map(take)
     }
 
-    /// Returns the resets that their consumers have not heard of.
+    /// Returns the resets that are under way. The next master takes them all for unheard, so it also ignores a commit that crosses
+    /// this master's answer. It does not redirect a consumer that has arrived.
     pub(crate) fn resets(&self) -> Resets {
-        self.table.lock().resets.clone()
+        let table = self.table.lock();
+        let mut all = table.awaiting_pull.clone();
+        for (group, topics) in &table.resets {
+            for (topic, queues) in topics {
+                all.entry(group.clone()).or_default().entry(topic.clone()).or_default().extend(queues);
+            }
+        }
+        all
     }
 
     pub(crate) fn copy_resets(&self, master: Resets) {

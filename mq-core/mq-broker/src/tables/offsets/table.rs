@@ -40,7 +40,7 @@ pub(super) struct Table {
     /// Offsets that an operator reset and whose consumers do not know of it.
     pub(super) resets: HashMap<String, Topics>,
     /// Resets whose consumers were told, and have not pulled since. Their commits from before may still be on the way.
-    pub(super) told: HashMap<String, Topics>,
+    pub(super) awaiting_pull: HashMap<String, Topics>,
     /// Changes that wait for the journal.
     pub(super) waiting: Waiting,
     /// On a group's master: changes that wait for a control record.
@@ -108,7 +108,7 @@ impl Table {
     /// Returns true if a commit for this queue may stem from before a reset.
     pub(super) fn is_being_reset(&self, group: &str, topic: &str, queue: QueueId) -> bool {
         let has_queue = |resets: &HashMap<String, Topics>| resets.get(group)?.get(topic)?.get(&queue).copied();
-        has_queue(&self.resets).or_else(|| has_queue(&self.told)).is_some()
+        has_queue(&self.resets).or_else(|| has_queue(&self.awaiting_pull)).is_some()
     }
 
     pub(super) fn reset_of(&self, group: &str, topic: &str, queue: QueueId) -> Option<QueueOffset> {

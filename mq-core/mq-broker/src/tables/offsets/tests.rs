@@ -54,6 +54,21 @@ fn a_redirection_is_heard_once_and_until_then_no_commit_counts() {
 }
 
 #[test]
+fn the_next_master_ignores_a_commit_that_crosses_the_news_of_a_reset() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let [master, next] = directories.each_ref().map(in_directory);
+    master.redirect("g", "t", Q0, QueueOffset(2));
+    assert_eq!(master.redirect_pull("g", "t", Q0, 7), Some(QueueOffset(2)));
+    next.replay(true, &master.record_all());
+    next.copy_resets(master.resets());
+    next.commit("g", "t", Q0, QueueOffset(7), QueueOffset(9));
+    assert_eq!(next.get("g", "t", Q0), Some(QueueOffset(2)));
+    assert_eq!(next.redirect_pull("g", "t", Q0, 2), None);
+    next.commit("g", "t", Q0, QueueOffset(4), QueueOffset(9));
+    assert_eq!(next.get("g", "t", Q0), Some(QueueOffset(4)));
+}
+
+#[test]
 fn what_stands_behind_the_end_after_a_crash_is_taken_back() {
     let directory = tempfile::tempdir().expect("a directory");
     let offsets = in_directory(&directory);

@@ -18,7 +18,7 @@ use crate::share::Share;
 
 /// `PROOF_SHARE=all` plays these seeds. `GROUP_SEEDS=FIRST..END` plays any others.
 const ALL_SEEDS: u64 = 300;
-/// `make test` plays so many of them, and others for each commit.
+/// `make test` plays so many of them, which the commit chooses.
 const SEEDS_OF_A_COMMIT: u64 = 6;
 /// With `PROOF_SHARE=all` a seed plays its faults again and again for this long. Otherwise it plays each one once.
 const FULL_LENGTH: Duration = Duration::from_secs(60);
@@ -246,25 +246,40 @@ impl Run {
     }
 }
 
+/// What some seeds have played.
+#[derive(Debug, Default)]
+struct Totals {
+    seeds: usize,
+    faults: usize,
+    masters: u64,
+    acknowledged: usize,
+    failed_seeds: Vec<u64>,
+}
+
 /// Name servers, proxies and producers share several threads. On a crowded machine one thread would answer openraft too late.
 #[expect(clippy::print_stdout, reason = "a failing test shows the faults that it has played")]
 #[tokio::main(worker_threads = 4)]
-async fn play(seed: u64) {
+async fn play(seed: u64, length: Duration, totals: &Mutex<Totals>) {
     let began = Instant::now();
     let mut run = Run::start(seed).await;
-    let length = if matches!(Share::present(), Share::All) { FULL_LENGTH } else { Duration::ZERO };
-    let mut kinds = KINDS;
-    for played in (0..).take_while(|played| *played < KINDS.len() || began.elapsed() < length) {
+    let (mut kinds, mut played) = (KINDS, 0);
+    while played < KINDS.len() || began.elapsed() < length {
         if played % KINDS.len() == 0 {
             run.dice.shuffle(&mut kinds);
         }
         let kind = kinds[played % KINDS.len()];
         println!("seed {seed} at {:.1?}: {kind:?}", began.elapsed());
         run.cause(kind).await;
+        played += 1;
     }
     let masters = run.group.state().await.epoch;
     let acknowledged = run.check().await;
     println!("seed {seed} at {:.1?}: {masters} masters, {acknowledged} acknowledged, none lost", began.elapsed());
+    let mut totals = totals.lock();
+    totals.seeds += 1;
+    totals.faults += played;
+    totals.masters += masters.0;
+    totals.acknowledged += acknowledged;
 }
 
 fn seeds() -> Vec<u64> {
@@ -276,17 +291,25 @@ fn seeds() -> Vec<u64> {
 }
 
 #[test]
+#[expect(clippy::print_stdout, reason = "`make proof-cluster` shows the totals")]
 fn no_fault_of_disks_clocks_or_the_network_loses_or_moves_an_acknowledged_message() {
-    let (waiting, failed) = (Mutex::new(seeds().into_iter()), Mutex::new(Vec::new()));
+    let (share, length) = match Share::present() {
+        Share::All => ("PROOF_SHARE=all ", FULL_LENGTH),
+        Share::Of { .. } => ("", Duration::ZERO),
+    };
+    let (waiting, totals) = (Mutex::new(seeds().into_iter()), Arc::new(Mutex::new(Totals::default())));
     let play_waiting = || {
         for seed in std::iter::from_fn(|| waiting.lock().next()) {
             // A panic prints the name of its thread, which says how to play that seed again.
-            let named = thread::Builder::new().name(format!("GROUP_SEEDS={seed}..{}", seed + 1));
-            if named.spawn(move || play(seed)).unwrap().join().is_err() {
-                failed.lock().push(seed);
+            let named = thread::Builder::new().name(format!("{share}GROUP_SEEDS={seed}..{}", seed + 1));
+            let shared = totals.clone();
+            if named.spawn(move || play(seed, length, &shared)).unwrap().join().is_err() {
+                totals.lock().failed_seeds.push(seed);
             }
         }
     };
     thread::scope(|scope| (0..SIDE_BY_SIDE).for_each(|_| _ = scope.spawn(play_waiting)));
-    assert_eq!(failed.into_inner(), [0u64; 0], "these seeds have failed");
+    let totals = totals.lock();
+    println!("{totals:?}");
+    assert!(totals.failed_seeds.is_empty(), "{totals:?}");
 }

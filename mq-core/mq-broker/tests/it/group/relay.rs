@@ -58,6 +58,7 @@ async fn hold_through_transfer(group: &Group, machine: usize, from: usize, to: u
     let mut client = group.connect(machine).await;
     done(&mut client, heartbeat()).await;
     let end = bodies(&mut client, "T").await.len() as i64;
+    let began = Instant::now();
     let held = client.post(Pull::of("T", 0, end).waiting(HOLD).command()).await;
     // This answer shows that the master has read the pull.
     done(&mut client, Pull::of("T", 0, 0).command()).await;
@@ -70,8 +71,9 @@ async fn hold_through_transfer(group: &Group, machine: usize, from: usize, to: u
     assert_eq!(members.consumer_id_list, ["me"], "without another heartbeat");
     done(&mut client, Send::to("T").body("after").command()).await;
     let (code, .., found) = pulled(&client.answer(held).await);
-    assert!(code == response::PULL_NOT_FOUND || found[0] == "after", "{code}");
-    code != response::PULL_NOT_FOUND
+    let has_message = found.first().is_some_and(|body| body == "after");
+    assert!(has_message || began.elapsed() >= HOLD, "the pull has ended early with code {code}");
+    has_message
 }
 
 #[tokio::test]

@@ -103,18 +103,41 @@ async fn a_master_whose_disk_is_full_hands_over_to_a_replica_with_room() {
 }
 
 #[tokio::test]
-async fn a_master_whose_disk_refuses_a_write_hands_over_although_its_log_file_is_nearly_empty() {
-    // A disk without capacity refuses even writes into reserved files, as a full copy-on-write file system does. A disk with a
-    // little room refuses only the long message, which needs the next file.
-    for (has_some_room, bytes) in [(false, 1), (true, 200 << 10)] {
-        let group = Group::start("").await;
-        done(&mut group.connect(0).await, Send::to("T").body(vec![7; 64 << 10]).command()).await;
-        let refusing = group.in_sync(3).await;
-        let disk = &group.machines[refusing].disk;
-        disk.set_capacity(if has_some_room { disk.usage().unwrap().used_bytes + 200_000 } else { 0 });
-        done(&mut group.connect(others(refusing)[0]).await, Send::to("T").body(vec![7; bytes]).command()).await;
-        assert_ne!(group.master_where(|_| true).await, refusing);
+async fn a_master_whose_disk_refuses_all_writes_hands_over_although_its_log_file_is_nearly_empty() {
+    let group = Group::start("").await;
+    done(&mut group.connect(0).await, Send::to("T").command()).await;
+    let refusing = group.in_sync(3).await;
+    // A disk without capacity refuses even writes into reserved files, as a full copy-on-write file system does.
+    group.machines[refusing].disk.set_capacity(0);
+    done(&mut group.connect(others(refusing)[0]).await, Send::to("T").command()).await;
+    assert_ne!(group.master_where(|_| true).await, refusing);
+}
+
+#[tokio::test]
+async fn a_master_stays_and_serves_pulls_while_all_disks_refuse_all_writes() {
+    until_undisturbed(refuse_writes_everywhere).await;
+}
+
+/// Returns false if the master has changed, which a busy machine can cause, too.
+async fn refuse_writes_everywhere() -> bool {
+    let group = Group::start("").await;
+    let mut client = group.connect(0).await;
+    done(&mut client, Send::to("T").body("before").command()).await;
+    group.assert_equal_logs().await;
+    let epoch = group.state().await.epoch;
+    group.machines.iter().for_each(|machine| machine.disk.set_capacity(0));
+    // A master that is alone with this trouble hands over after one second.
+    for _ in 0..15 {
+        let answer = client.call(Send::to("T").command()).await;
+        assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE, "{:?}", answer.remark);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let state = group.state().await;
+        if state.epoch != epoch || state.master.is_none() {
+            return false;
+        }
     }
+    let (.., found) = pulled(&client.call(Pull::of("T", 0, 0).command()).await);
+    found.first().is_some_and(|body| body == "before")
 }
 
 #[tokio::test]
@@ -134,7 +157,7 @@ async fn fill_the_disk_of_an_idle_master() -> bool {
     while (0..3).filter_map(|machine| group.status(machine)).all(|status| status.end.0 <= file_bytes / 2) {
         done(&mut client, Send::to("T").body(vec![7; 16 << 10]).command()).await;
     }
-    // The master looks at its disk when it saves this mark, and still finds room.
+    // The master has looked at its disk once it has saved this mark, and has still found room.
     let saved = OffsetFile::open(disk, "checkback/replica/committed").unwrap();
     let mut idle = ReplicaStatus::default();
     until(async || {

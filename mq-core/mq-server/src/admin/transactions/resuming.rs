@@ -1,6 +1,6 @@
 //! `mq admin txn resume`: resumes one parked half message, or all of them.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mq_client::{Admin, ParkedHalves, ResumedHalves};
 use mq_protocol::body::TxnShown;
@@ -68,7 +68,8 @@ async fn all(admin: &Admin, options: &ResumeOptions) -> Result<Sheet> {
     );
     let mut resumed = ResumedHalves::default();
     for parked in found {
-        parked.resume(options.by.name(), &mut resumed).await?;
+        let ended = parked.resume(options.by.name(), &mut resumed).await;
+        ended.with_context(|| format!("{}, and then a request failed", resumed.sentence()))?;
     }
     ensure!(resumed.refused.is_empty(), resumed.sentence());
     Ok(Sheet::done(resumed.sentence()))

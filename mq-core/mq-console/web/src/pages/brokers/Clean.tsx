@@ -79,11 +79,11 @@ function Forecast({ of, store }: Props) {
       </p>
     );
   const size = bytes(of.fileBytes && files * of.fileBytes);
+  const most = Number.isFinite(files)
+    ? t(`${files} of ${count(of.files)} files, ${size}`, `${count(of.files)} 个文件中的 ${files} 个，共 ${size}`)
+    : t("all files but the last", "除最后一个之外的所有文件");
   const facts: Parameters<typeof Facts>[0]["of"] = [
-    [
-      t("At most", "最多删除"),
-      t(`${files} of ${count(of.files)} files, ${size}`, `${count(of.files)} 个文件中的 ${files} 个，共 ${size}`),
-    ],
+    [t("At most", "最多删除"), most],
     [t("Messages from", "消息起始时间"), <Time key="from" at={store.oldestAt} />],
     [t("Messages until, at most", "消息最晚截至"), <Time key="until" at={until} />],
     [t("Groups that may lose some", "可能丢失消息的消费组"), <Unconsumed key="groups" until={until} />],

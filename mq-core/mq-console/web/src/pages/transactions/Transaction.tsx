@@ -17,12 +17,14 @@ export function Transaction(path: { broker: string; number: string }) {
   );
   const half = live.data?.half;
   const isUndecided = half?.state === "open" || half?.state === "parked";
-  const buttons = isUndecided && (
+  // The dialog has to outlast this half message's own resumption, because it shows those that stay parked.
+  const wasParked = half?.state === "parked" || half?.state === "resumed";
+  const buttons = (
     <>
-      {half.state === "open" ? <CheckNow {...path} /> : <Resume path={path} half={half} />}
-      {half.state === "parked" && <ResumeAll broker={path.broker} group={half.group} />}
-      <Resolve path={path} half={half} verdict="commit" />
-      <Resolve path={path} half={half} verdict="rollback" />
+      {isUndecided && (half.state === "open" ? <CheckNow {...path} /> : <Resume path={path} half={half} />)}
+      {wasParked && <ResumeAll broker={path.broker} group={half.group} />}
+      {isUndecided && <Resolve path={path} half={half} verdict="commit" />}
+      {isUndecided && <Resolve path={path} half={half} verdict="rollback" />}
     </>
   );
   return (
