@@ -87,7 +87,7 @@ fn repair(store: &StoreOptions, name_servers: Option<&str>) -> Result<()> {
     let config = settings::load_with_name_servers(store, name_servers)?;
     ensure!(
         !config.name_servers.is_empty(),
-        "the name servers know the other replicas; name them with -n or namesrvAddr"
+        "a repair asks the name servers for the other replicas; give the name servers with -n or namesrvAddr"
     );
     let outcome = mq_broker::repair_replica(&config);
     if let Ok(repaired) | Err(DirectoryError::Fetch(FetchError::Incomplete { repaired, .. })) = &outcome {

@@ -120,7 +120,9 @@ pub(crate) struct Cleaned {
 /// Deletes what is due, oldest first.
 pub(crate) fn clean(broker: &Broker, asked: bool) -> Result<Cleaned, ReadError> {
     let mut warned = broker.cleaning.lock();
-    let rules = Rules::of(&broker.config, &broker.live());
+    let mut rules = Rules::of(&broker.config, &broker.live());
+    // A replica that has given up young messages may lead later. So it rather leaves the set, if its group can go on without it.
+    rules.forcibly &= broker.role.replica().is_none_or(|replica| replica.member.is_needed());
     let mut removed = 0;
     let mut is_blocked = false;
     let stopped = loop {

@@ -24,6 +24,8 @@ use crate::wire::{LinkError, heard_within};
 
 /// A slave connects again if its master is silent for this long.
 const MAX_SILENCE: Duration = Duration::from_secs(3);
+/// A slave with a full disk waits this long before it connects again, because each attempt adds lines to two logs.
+const RETRY_FULL_AFTER: Duration = Duration::from_secs(1);
 
 pub struct Follower {
     member: Arc<Member>,
@@ -58,6 +60,9 @@ impl Follower {
                     Err(error) => {
                         let problem = format!("the slave is not connected to replica {master}, its master: {error}");
                         self.member.set_problem(Some(problem));
+                        if self.member.is_full() {
+                            let _ = timeout(RETRY_FULL_AFTER, stop.run_until_cancelled(membership.changed())).await;
+                        }
                         sleep(RETRY_AFTER).await;
                     }
                 },

@@ -46,7 +46,8 @@ struct Own {
     is_empty: Option<bool>,
     /// True if the next registration asks to leave the in-sync set.
     leaves: bool,
-    candidates: BTreeSet<ReplicaId>,
+    /// `None` until the controller's leader has answered a heartbeat.
+    candidates: Option<BTreeSet<ReplicaId>>,
     problem: Option<String>,
 }
 
@@ -145,7 +146,7 @@ impl Member {
     /// Returns the replicas that a name server last took for able to lead.
     #[must_use]
     pub fn candidates(&self) -> BTreeSet<ReplicaId> {
-        self.own.lock().candidates.clone()
+        self.own.lock().candidates.clone().unwrap_or_default()
     }
 
     /// Returns true if another replica of the in-sync set can lead, and has room.
@@ -153,6 +154,15 @@ impl Member {
     pub fn has_successor(&self) -> bool {
         let (own, state) = (self.id(), self.state().unwrap_or_default());
         state.in_sync.intersection(&self.candidates()).any(|id| Some(*id) != own)
+    }
+
+    /// Returns true if the group is known to need this replica's disk: fewer than `min` other replicas of the in-sync set live and
+    /// have room.
+    #[must_use]
+    pub fn is_needed(&self) -> bool {
+        let candidates = self.own.lock().candidates.clone();
+        let (own, Some(state), Some(candidates)) = (self.id(), self.state(), candidates) else { return false };
+        state.in_sync.intersection(&candidates).filter(|id| Some(**id) != own).count() < state.min
     }
 
     /// Returns why the replica neither leads nor follows.
@@ -187,7 +197,7 @@ impl Member {
 
     pub(super) fn heard(&self, news: News) {
         if news.is_leader {
-            self.own.lock().candidates = news.candidates;
+            self.own.lock().candidates = Some(news.candidates);
         }
         if let Some(state) = news.state {
             self.update(|membership| membership.news(state));

@@ -201,7 +201,7 @@ async fn verify(admin: &Admin, which: &WhichGroup) -> Result<Sheet> {
         let sums = state.replicas.keys().zip(checksums).map(|(id, sum)| format!("replica {id} has {:08x}", sum.crc32));
         bail!(
             "the logs of {name} differ first between offsets {} and {}: {}. Stop the replica that differs from the others, \
-             check it with `mq store verify`, and start it with an empty directory",
+             and run `mq store repair` on it. If that does not help, start it with an empty directory",
             range.from,
             range.to,
             sums.collect::<Vec<_>>().join(", ")

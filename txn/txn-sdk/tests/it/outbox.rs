@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use mq_client::{ConsumeFrom, PushConsumer};
 use mq_protocol::codes::response;
-use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
+use mq_testkit::cluster::{Cluster, ClusterOptions, FAST, create_topics};
 use parking_lot::Mutex;
 use txn_sdk::{
     Consumer, Delivered, Effect, Inbox, Message, Msg, OutboxOptions, Outcome, TxnError, TxnProducer, Verdict,
@@ -416,6 +416,7 @@ async fn a_stopped_broker_costs_no_message_and_doubles_none<D: TestDatabase>(eng
     let configuration = format!("{FAST}transactionCheckMax=1000\n");
     let options = ClusterOptions { configuration, ..ClusterOptions::default() };
     let mut cluster = Cluster::start(options).await.unwrap();
+    create_topics(&cluster.name_servers(), &["ORDER_PAID"], 4).await.unwrap();
     let file = Scratch::with_orders(engine).await;
     let txn = TxnProducer::builder(cluster.name_servers())
         .group("order-service")
@@ -428,7 +429,6 @@ async fn a_stopped_broker_costs_no_message_and_doubles_none<D: TestDatabase>(eng
         .build()
         .await
         .unwrap();
-    txn.producer().send(message(1_000)).await.unwrap(); // the topic is there
     for order in 0..ORDERS {
         match order {
             8 => cluster.stop_broker().await.unwrap(),
@@ -455,7 +455,7 @@ async fn a_stopped_broker_costs_no_message_and_doubles_none<D: TestDatabase>(eng
         .await
         .unwrap();
     let all_there = async {
-        while seen.lock().len() <= ORDERS || file.count(WAITING).await > 0 {
+        while seen.lock().len() < ORDERS || file.count(WAITING).await > 0 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -466,7 +466,7 @@ async fn a_stopped_broker_costs_no_message_and_doubles_none<D: TestDatabase>(eng
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     let mut seen: Vec<_> = seen.lock().clone();
     seen.sort();
-    let mut expected = keys((0..ORDERS).chain([1_000]));
+    let mut expected = keys(0..ORDERS);
     expected.sort();
     assert_eq!((seen, file.orders().await), (expected, ORDERS as i64));
     reader.shut_down().await;

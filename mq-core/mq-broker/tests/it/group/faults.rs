@@ -291,7 +291,6 @@ fn seeds() -> Vec<u64> {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "`make proof-cluster` shows the totals")]
 fn no_fault_of_disks_clocks_or_the_network_loses_or_moves_an_acknowledged_message() {
     let (share, length) = match Share::present() {
         Share::All => ("PROOF_SHARE=all ", FULL_LENGTH),

@@ -141,6 +141,37 @@ async fn refuse_writes_everywhere() -> bool {
 }
 
 #[tokio::test]
+async fn a_replica_with_a_full_disk_removes_young_messages_only_once_its_group_needs_it() {
+    until_undisturbed(clean_a_full_slave).await;
+}
+
+/// Returns false if the slave has removed files too early, which it does if a busy machine makes another replica look dead.
+async fn clean_a_full_slave() -> bool {
+    let mut group = Group::start("cleanResourceInterval=86400000\n").await;
+    let mut client = group.connect(0).await;
+    for _ in 0..10 {
+        done(&mut client, Send::to("T").body(vec![7; 60 << 10]).command()).await;
+    }
+    // A new master writes its tables again, so that the first file is no longer needed.
+    let [full, master] = others(group.in_sync(3).await);
+    group.transfer(master).await;
+    group.assert_equal_logs().await;
+    let disk = &group.machines[full].disk;
+    disk.set_capacity(disk.usage().unwrap().used_bytes + 100_000);
+    let mut operator = group.connect(full).await;
+    let mut has_removed = async |group: &Group| {
+        done(&mut operator, Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
+        group.status(full).is_some_and(|status| status.min.0 > 0)
+    };
+    if has_removed(&group).await {
+        return false;
+    }
+    group.kill(master).await;
+    until(async || has_removed(&group).await).await;
+    true
+}
+
+#[tokio::test]
 async fn a_master_hands_over_when_others_fill_its_disk_while_its_log_stands_still() {
     until_undisturbed(fill_the_disk_of_an_idle_master).await;
 }

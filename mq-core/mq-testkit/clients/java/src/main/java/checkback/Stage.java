@@ -77,6 +77,15 @@ final class Stage implements AutoCloseable {
         producer.setSendMsgTimeout(CALL_MILLIS);
         producer.start();
         stops.push(producer::shutdown);
+        connectToNameServer(producer);
+    }
+
+    /**
+     * A client asks for routes in the background at its start, and holds a lock meanwhile. On a busy machine that first call
+     * takes many seconds. A send waits 3 s for the lock, whatever is set, and then fails with "No route info".
+     */
+    static void connectToNameServer(DefaultMQProducer producer) throws Exception {
+        persistently(() -> producer.fetchPublishMessageQueues(producer.getCreateTopicKey()));
     }
 
     /** A consumer that pulls messages itself, from the first one on. */
