@@ -26,14 +26,14 @@ type Reply<T> = Result<Response<T>, Status>;
 type ReplyStream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// Serves one request.
-pub(crate) struct Messaging {
+pub(crate) struct MessagingHandler {
     pub(crate) server: Arc<ServerState>,
     /// `None` only for Telemetry, whose stream finds its broker itself.
     pub(crate) broker: Option<Arc<LocalBroker>>,
     pub(crate) peer: Arc<Peer>,
 }
 
-impl Messaging {
+impl MessagingHandler {
     pub(crate) async fn serve(self, request: http::Request<Body>) -> http::Response<Body> {
         let call = MessagingServiceServer::new(self).max_decoding_message_size(MAX_MESSAGE_BYTES).call(request);
         let Ok(response) = call.await;
@@ -74,7 +74,7 @@ impl Messaging {
 }
 
 #[tonic::async_trait]
-impl MessagingService for Messaging {
+impl MessagingService for MessagingHandler {
     type ReceiveMessageStream = ReplyStream<v2::ReceiveMessageResponse>;
     type PullMessageStream = ReplyStream<v2::PullMessageResponse>;
     type TelemetryStream = ReplyStream<v2::TelemetryCommand>;

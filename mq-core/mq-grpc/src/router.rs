@@ -17,7 +17,7 @@ use tower_service::Service;
 
 use crate::forwarding::{self, REPLICA_SERVICE};
 use crate::local_broker::LocalBroker;
-use crate::messaging::{self, Messaging};
+use crate::messaging::{self, MessagingHandler};
 use crate::server::ServerState;
 use crate::transport::{Peer, Responder};
 
@@ -53,7 +53,7 @@ async fn route_messaging(server: Arc<ServerState>, request: Request<Body>, peer:
     if broker.is_none() && messaging::method(request.uri()) != "Telemetry" {
         return Box::pin(forwarding::forward(server, request, peer)).await;
     }
-    Messaging { server, broker, peer }.serve(request).await
+    MessagingHandler { server, broker, peer }.serve(request).await
 }
 
 async fn local_broker(server: &ServerState) -> Option<Arc<LocalBroker>> {

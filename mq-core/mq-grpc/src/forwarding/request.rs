@@ -22,7 +22,7 @@ use tower_service::Service;
 
 use super::{Destination, MasterConnection, RETRY_INTERVAL, next_destination, until_replaced};
 use crate::call;
-use crate::messaging::{self, Messaging};
+use crate::messaging::{self, MessagingHandler};
 use crate::rejection::Rejection;
 use crate::server::ServerState;
 use crate::transport::{PREFIX_BYTES, Peer};
@@ -97,7 +97,7 @@ impl ForwardedCall {
                 Ok(Destination::Master(master)) => master,
                 Ok(Destination::Local(broker)) => {
                     let request = self.request();
-                    return Messaging { server: self.server, broker: Some(broker), peer: self.peer }
+                    return MessagingHandler { server: self.server, broker: Some(broker), peer: self.peer }
                         .serve(request)
                         .await;
                 }

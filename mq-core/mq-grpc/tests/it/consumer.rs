@@ -86,18 +86,18 @@ pub(crate) struct Consumer {
     pub(crate) request: v2::ReceiveMessageRequest,
 }
 
-/// A received message.
 #[derive(Clone, Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedMessage {
     pub(crate) message: v2::Message,
     pub(crate) system: v2::SystemProperties,
     pub(crate) handle: String,
 }
 
 /// Returns the body and the attempt of each message, such as `a#1 b#2`.
-pub(crate) fn summary(messages: &[Received]) -> String {
-    let describe =
-        |one: &Received| format!("{}#{}", String::from_utf8_lossy(&one.message.body), one.system.delivery_attempt());
+pub(crate) fn summary(messages: &[ReceivedMessage]) -> String {
+    let describe = |one: &ReceivedMessage| {
+        format!("{}#{}", String::from_utf8_lossy(&one.message.body), one.system.delivery_attempt())
+    };
     messages.iter().map(describe).collect::<Vec<_>>().join(" ")
 }
 
@@ -110,7 +110,7 @@ impl Consumer {
     }
 
     /// Makes one receive, and asserts the shape of its stream.
-    pub(crate) async fn try_receive(&mut self) -> Result<Vec<Received>, Code> {
+    pub(crate) async fn try_receive(&mut self) -> Result<Vec<ReceivedMessage>, Code> {
         let mut stream = self.client.receive_message(self.request.clone()).await.unwrap().into_inner();
         let mut next = async || stream.message().await.unwrap().and_then(|response| response.content);
         let Some(Content::Status(status)) = next().await else { panic!("the status comes first") };
@@ -119,7 +119,7 @@ impl Consumer {
             match next().await.expect("the time comes last") {
                 Content::Message(message) => {
                     let system = message.system_properties.clone().unwrap();
-                    messages.push(Received { handle: system.receipt_handle().to_owned(), system, message });
+                    messages.push(ReceivedMessage { handle: system.receipt_handle().to_owned(), system, message });
                 }
                 Content::DeliveryTimestamp(_) => break,
                 Content::Status(second) => panic!("a second status: {second:?}"),
@@ -131,7 +131,7 @@ impl Consumer {
     }
 
     /// Repeats a receive until it returns messages.
-    pub(crate) async fn receive(&mut self) -> Vec<Received> {
+    pub(crate) async fn receive(&mut self) -> Vec<ReceivedMessage> {
         eventually("a message", async || self.try_receive().await.map_err(|code| code.as_str_name())).await
     }
 
@@ -168,7 +168,7 @@ impl Consumer {
     }
 
     /// Reports a failed attempt, and asks for the next one at once.
-    pub(crate) async fn fail(&mut self, received: &Received) {
+    pub(crate) async fn fail(&mut self, received: &ReceivedMessage) {
         self.change(&received.handle, Duration::ZERO, false).await.unwrap();
     }
 
