@@ -36,10 +36,9 @@ pub use node::{
 pub use peers::client_request::{BrokerToClientRequest, ClientResponse, QueuedPushRequest};
 pub use peers::connection::{CheckScope, ClientProtocol, Connection, ConnectionId, Principal};
 pub use service::{
-    AckRequest, BrokerSettingsSnapshot, CallLabels, HeartbeatRequest, ManualLogCleanupReport, MasterQueues,
-    OffsetCommitAckMode, Operation, PendingResult, PopReceipt, PopResult, PopStatus, PullOutcome, PullResult,
-    ReceiveRequest, ReceivedBatch, ReceivedMessage, Route, SendReceipt, Service, TablePage, VerdictRequest,
-    VisibilityChange,
+    BrokerSettingsSnapshot, CallLabels, HeartbeatRequest, ManualLogCleanupReport, MasterQueues, OffsetCommitAckMode,
+    Operation, PendingResult, PopReceipt, PopResult, PopStatus, PullOutcome, PullResult, ReceiveRequest, ReceivedBatch,
+    ReceivedMessage, Route, SendReceipt, Service, TablePage, VerdictRequest, VisibilityChange,
 };
 pub use tables::assignment::MessageRequestModeMap;
 pub use tables::config_file::ConfigSaveError;

@@ -31,11 +31,18 @@ pub struct PullLimits {
 pub struct PullFilter<'w> {
     /// Returns true if the entry's tags code may match.
     pub entry: &'w dyn Fn(i64) -> bool,
-    /// Returns true if the record matches. `None`: the entry alone decides, and no record is read.
+    /// `None`: the entry alone decides, and no record is read.
     pub record: Option<RecordFilter<'w>>,
 }
 
-pub type RecordFilter<'w> = &'w dyn Fn(&[u8]) -> bool;
+/// A filter that reads records. It sees none that differs from its checksums, because a damaged property could hide a
+/// message from its reader. A pull ends before such a record, and fails if it begins there.
+#[derive(Clone, Copy)]
+pub struct RecordFilter<'w> {
+    pub matches: &'w dyn Fn(&[u8]) -> bool,
+    /// Records below this offset may come from the disk, so they are compared at each read.
+    pub cold_below: LogOffset,
+}
 
 /// Apache's `GetMessageStatus`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,7 +192,7 @@ impl StoreCore {
             next = next.plus(examined);
             full |= scanned == 0 || taken.messages == limits.messages;
         }
-        if let Some(error) = failure {
+        if let Some(error) = failure.filter(|_| next == from) {
             return Err(error);
         }
         if taken.messages > 0 {
@@ -201,28 +208,32 @@ impl StoreCore {
     }
 
     fn passes_filter(&self, entry: &QueueEntry, filter: PullFilter<'_>) -> Result<bool, ReadError> {
-        let Some(record) = filter.record else { return Ok(true) };
-        Ok(record(&self.slice(entry.log_offset, entry.size as usize)?))
+        let Some(RecordFilter { matches, cold_below }) = filter.record else { return Ok(true) };
+        let at = entry.log_offset;
+        let mut record = self.slice(at, entry.size as usize)?;
+        let is_trusted = at >= cold_below && self.checksums.is_verified(at.0..entry.end().0);
+        if !is_trusted && self.checksums.check(at.0..entry.end().0)?.is_some() {
+            self.correct(at, &mut record)?;
+        }
+        Ok(matches(&record))
     }
 
     pub(crate) fn check(&self, pulled: &mut PulledRecords) -> Result<(), ReadError> {
         for part in pulled.parts() {
             if self.checksums.check(part)?.is_some() {
-                return self.correct(pulled);
+                let mut slices = pulled.starts.iter().zip(&mut pulled.slices);
+                return slices.try_for_each(|(at, records)| self.correct(*at, records));
             }
         }
         Ok(())
     }
 
-    fn correct(&self, pulled: &mut PulledRecords) -> Result<(), ReadError> {
-        for (at, slice) in pulled.starts.iter().zip(&mut pulled.slices) {
-            if let Some(mismatch) = self.checksums.correct(at.0, slice)?.into_iter().next() {
-                return Err(mismatch.into());
-            }
-            // Wider damage may have looked like a single wrong byte.
-            decode_all(slice).map_err(|reason| ReadError::NotARecord { at: *at, reason })?;
+    fn correct(&self, at: LogOffset, records: &mut Bytes) -> Result<(), ReadError> {
+        if let Some(mismatch) = self.checksums.correct(at.0, records)?.into_iter().next() {
+            return Err(mismatch.into());
         }
-        Ok(())
+        // Wider damage may have looked like a single wrong byte.
+        decode_all(records).map(drop).map_err(|reason| ReadError::NotARecord { at, reason })
     }
 
     pub(crate) fn is_verified(&self, pulled: &PulledRecords) -> bool {

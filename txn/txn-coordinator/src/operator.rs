@@ -75,7 +75,7 @@ pub struct PendingHalf {
     /// `None`: the half message has ended, and the number is not remembered.
     pub checks: Option<u32>,
     pub max_checks: u32,
-    /// How many attempts found no producer since the last delivered check. Only open half messages have it.
+    /// How many attempts did not count since the last delivered check. Only open half messages have it.
     pub undelivered: Option<u32>,
     pub next_check_at: Option<UnixMillis>,
     /// All open half messages of the transaction.

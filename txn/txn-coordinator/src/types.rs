@@ -195,7 +195,7 @@ impl fmt::Display for ParkedCopyOutcome {
 pub enum ParkReason {
     /// Every check that may be made was delivered, and none brought a verdict.
     NoVerdict,
-    /// For the whole of `fileReservedTime` no client of the group was connected.
+    /// For the whole of `fileReservedTime` no check counted: the group had no client with a known checker.
     NoProducer,
 }
 
@@ -205,7 +205,7 @@ impl ParkReason {
     pub fn name(self) -> &'static str {
         match self {
             Self::NoVerdict => "no verdict",
-            Self::NoProducer => "no producer connected",
+            Self::NoProducer => "no known checker connected",
         }
     }
 }
@@ -214,7 +214,7 @@ impl fmt::Display for ParkReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoVerdict => "no check returned a verdict",
-            Self::NoProducer => "no producer was connected",
+            Self::NoProducer => "no producer with a known checker was connected",
         })
     }
 }

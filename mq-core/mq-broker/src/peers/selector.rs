@@ -9,7 +9,7 @@ use std::sync::Arc;
 use mq_filter::{Expression, ParseError};
 use mq_protocol::body::Subscription;
 use mq_protocol::properties::{self, name};
-use mq_protocol::{java, record};
+use mq_protocol::record;
 use parking_lot::Mutex;
 
 /// Limit of cached filters of pulls. Each takes a few times the size of its text, which is limited.
@@ -20,6 +20,8 @@ const MAX_CACHED_FILTERS: usize = 1_024;
 pub(crate) struct MessageSelector {
     subscription: Subscription,
     filter: Option<Arc<Expression>>,
+    /// True if tags with the same hash are told apart.
+    has_exact_tags: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +45,13 @@ impl MessageSelector {
     /// returns the reason.
     pub(crate) fn new(subscription: Subscription) -> Self {
         let filter = compile(&subscription).ok().flatten().map(Arc::new);
-        Self { subscription, filter }
+        Self { subscription, filter, has_exact_tags: false }
+    }
+
+    /// Makes the selector compare the tags themselves, for a client that does not. It then has to read records.
+    pub(crate) fn with_exact_tags(self) -> Self {
+        let has_exact_tags = self.filter.is_none() && !self.subscription.tags_set.is_empty();
+        Self { has_exact_tags, ..self }
     }
 
     pub(crate) fn is_usable(&self) -> bool {
@@ -57,34 +65,16 @@ impl MessageSelector {
 
     /// Returns true if the decision needs the record itself.
     pub(crate) fn reads_records(&self) -> bool {
-        self.filter.is_some()
+        self.filter.is_some() || self.has_exact_tags
     }
 
-    /// Returns true if the record matches. A damaged one does, so that the reader reports it.
+    /// Returns true if the record matches. One without readable properties does, so that the reader reports it.
     pub(crate) fn matches(&self, record: &[u8]) -> bool {
-        let Some(filter) = &self.filter else { return true };
-        record::properties_in(record).is_none_or(|text| filter.matches(|name| properties::find(text, name)))
-    }
-
-    /// Returns true if the selector lets every message pass.
-    pub(crate) fn matches_all(&self) -> bool {
-        self.filter.is_none() && self.subscription.tags_set.is_empty()
-    }
-
-    /// Like [`MessageSelector::matches`], and also tells tags with the same hash apart. It is for a record whose entry
-    /// has passed [`MessageSelector::may_match`].
-    pub(crate) fn matches_exactly(&self, record: &[u8]) -> bool {
-        if self.filter.is_some() {
-            return self.matches(record);
-        }
-        let tag = record::properties_in(record).and_then(|text| properties::find(text, name::TAGS));
-        !tag.is_some_and(|tag| self.is_hash_collision(tag))
-    }
-
-    /// Returns true for an unwanted tag with the hash of a wanted one. A tag with another hash contradicts its entry,
-    /// so it is damaged. Its record has to pass, because only what has passed is corrected or reported.
-    fn is_hash_collision(&self, tag: &str) -> bool {
-        !self.subscription.tags_set.contains(tag) && self.subscription.code_set.contains(&java::string_hash(tag))
+        let is_wanted = |tag: &str| self.subscription.tags_set.contains(tag);
+        record::properties_in(record).is_none_or(|text| match &self.filter {
+            Some(filter) => filter.matches(|name| properties::find(text, name)),
+            None => !self.has_exact_tags || properties::find(text, name::TAGS).is_some_and(is_wanted),
+        })
     }
 }
 
@@ -112,14 +102,14 @@ impl FilterCache {
     pub(crate) fn select(&self, subscription: Subscription) -> Result<MessageSelector, FilterError> {
         if subscription.expression_type != Subscription::SQL92 {
             compile(&subscription)?;
-            return Ok(MessageSelector { subscription, filter: None });
+            return Ok(MessageSelector { subscription, filter: None, has_exact_tags: false });
         }
         let known = self.0.lock().filters.get(&subscription.sub_string).cloned();
         let filter = match known {
             Some(filter) => filter,
             None => self.insert(&subscription.sub_string, Expression::parse(&subscription.sub_string)?),
         };
-        Ok(MessageSelector { subscription, filter: Some(filter) })
+        Ok(MessageSelector { subscription, filter: Some(filter), has_exact_tags: false })
     }
 
     fn insert(&self, text: &str, filter: Expression) -> Arc<Expression> {
@@ -164,9 +154,15 @@ mod tests {
     }
 
     #[test]
-    fn damaged_tag_is_not_taken_for_a_hash_collision() {
-        let selector = MessageSelector::new(Subscription::tags("t", "Aa", 1));
-        assert_eq!(["Aa", "BB", "Ab"].map(|tag| selector.is_hash_collision(tag)), [false, true, false]);
+    fn records_are_read_only_for_sql_and_for_exact_tags() {
+        let tags = |expression: &str| Subscription::tags("t", expression, 1);
+        for (subscription, expected) in
+            [(tags("*"), (false, false)), (tags("a"), (false, true)), (sql("a > 1"), (true, true))]
+        {
+            let selector = MessageSelector::new(subscription.clone());
+            let reads = (selector.reads_records(), selector.with_exact_tags().reads_records());
+            assert_eq!(reads, expected, "{subscription:?}");
+        }
     }
 
     #[test]

@@ -24,17 +24,12 @@ const MAX_BATCH_OFFSETS: usize = MAX_BATCH_ENTRIES * MAX_MESSAGES;
 pub(super) const MAX_BATCH_ENTRIES: usize = 1024;
 
 #[derive(Clone, Debug)]
-pub enum AckRequest {
+pub(crate) enum AckRequest {
     One(AckMessage),
     Batch(BatchAcks),
 }
 
 impl Service {
-    /// Acknowledges popped messages, so that they are not delivered again.
-    pub fn ack(&self, from: &Connection, ack: &AckRequest) -> PendingResult<'_, ()> {
-        self.run(from, Operation::Ack, |broker| append_acks(broker, from, records(broker, ack)?, ()))
-    }
-
     /// Admits an acknowledgement and adds it to a batch for [`Service::append`]. Returns its completion if it has no
     /// records.
     pub(crate) fn add_ack<R>(
@@ -168,7 +163,7 @@ fn change_invisible_time(
     let (changed, end) = change_message(broker, &message, &handle, header.invisible_time, false)?;
     let ReceiptHandle { pop_time, invisible_time, revive_qid, .. } = changed;
     let header = ChangeInvisibleTimeResponse { pop_time, invisible_time, revive_qid };
-    Ok(Completion::after_commit(end.filter(|_| broker.log.durability.responses_wait), header))
+    Ok(Completion::appended(&broker.log, end, header))
 }
 
 /// Hides a message for `invisible_time` milliseconds from now. Returns its new handle, and the end of its records

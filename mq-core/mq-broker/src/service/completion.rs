@@ -46,9 +46,9 @@ impl<T: Send + 'static> Completion<T> {
         }
     }
 
-    /// Waits for the records that end at `at`, unless flushing is asynchronous.
-    pub(super) fn appended(log: &Log, at: LogOffset, value: T) -> Self {
-        Self::after_commit(log.durability.responses_wait.then_some(at), value)
+    /// Waits for the records that end at `at`, unless flushing is asynchronous. `None`: nothing was appended.
+    pub(super) fn appended(log: &Log, at: impl Into<Option<LogOffset>>, value: T) -> Self {
+        Self::after_commit(at.into().filter(|_| log.durability.responses_wait), value)
     }
 
     pub(super) fn blocking(

@@ -36,7 +36,7 @@ mod transaction;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub use self::ack::AckRequest;
+pub(crate) use self::ack::AckRequest;
 pub(crate) use self::append::{AppendBatch, AppendResult};
 pub use self::awaited_send::SendReceipt;
 pub(crate) use self::commit::{CommitResult, CommitWaitQueue, ReplicationOutcome};

@@ -352,8 +352,7 @@ fn attempt(broker: &Broker, poll: &PendingPop, source: PopReadTier) -> Option<Co
             if result.rest > 0 {
                 broker.peers.held.pops.wake(&poll.request.topic, &poll.request.group, poll.request.queue_id);
             }
-            let waits_for = result.waits_for.filter(|_| broker.log.durability.responses_wait);
-            Some(Ok(Completion::after_commit(waits_for, result)))
+            Some(Ok(Completion::appended(&broker.log, result.waits_for, result)))
         }
     }
 }

@@ -12,7 +12,7 @@ use mq_protocol::record::{self, QUEUE_OFFSET_AT, StoredMessage};
 use mq_store::{Clock, PullFilter, PullLimits, PullStatus, PulledRecords, ReadError, Store};
 use parking_lot::MutexGuard;
 
-use super::read_rules::{self, is_cold, is_far_behind, starts_in_memory, touch, transfer_limits};
+use super::read_rules::{self, is_cold, is_far_behind, record_filter, starts_in_memory, touch, transfer_limits};
 use crate::broker::{Broker, Log, MetadataTables};
 use crate::delivery::pop::{DeliveryCounts, GroupQueue, PopState};
 use crate::error::BrokerError;
@@ -36,10 +36,8 @@ pub struct PopResult {
     pub bytes: usize,
     /// The number of messages that remain in the queues that were read.
     pub rest: u64,
-    /// How often each message was delivered, in Apache's form. `None` unless the pop is orderly.
-    pub order_count_info: Option<String>,
-    /// How often the messages of an orderly pop were delivered before. First deliveries have no entry.
-    pub(super) earlier_deliveries: BTreeMap<(QueueId, QueueOffset), i32>,
+    /// How often the messages of each queue were delivered before. It is empty unless the pop is orderly.
+    pub(crate) delivery_counts: BTreeMap<QueueId, DeliveryCounts>,
     /// The log offset that must be durable before the client gets the messages.
     pub(super) waits_for: Option<LogOffset>,
     messages: usize,
@@ -66,8 +64,7 @@ impl PopResult {
             slices: Vec::new(),
             bytes: 0,
             rest: 0,
-            order_count_info: request.order.then(String::new),
-            earlier_deliveries: BTreeMap::new(),
+            delivery_counts: BTreeMap::new(),
             waits_for: None,
             messages: 0,
         }
@@ -215,7 +212,7 @@ fn group_queues(
 }
 
 fn has_priorities(config: &TopicConfig) -> bool {
-    config.attributes.get(TopicKind::ATTRIBUTE).is_some_and(|kind| kind == "PRIORITY")
+    TopicKind::from_attribute(config) == TopicKind::Priority
 }
 
 /// Returns where a pop would read a queue. `None`: the queue is blocked now. The inner `None`: the group has no offset
@@ -344,9 +341,9 @@ impl QueueScan<'_> {
         let is_retry = self.mark != PopTopicKind::Normal;
         let selector = &self.options.selector;
         let accepts = |tags_code| is_retry || selector.may_match(tags_code);
-        // gRPC clients do not compare the tags again, as remoting clients do.
-        let matches = |record: &[u8]| selector.matches_exactly(record);
-        let wanted = PullFilter { entry: &accepts, record: (!is_retry && !selector.matches_all()).then_some(&matches) };
+        let matches = |record: &[u8]| selector.matches(record);
+        let record = (!is_retry && selector.reads_records()).then(|| record_filter(&self.broker.log, &matches));
+        let wanted = PullFilter { entry: &accepts, record };
         let GroupQueue { topic, queue_id, .. } = self.group_queue;
         let store = &self.broker.log.store;
         let mut pulled = store.pull_filtered(topic, *queue_id, from, limits, wanted)?;
@@ -462,24 +459,14 @@ impl QueueScan<'_> {
     fn note_order(&self, offsets: &[QueueOffset], popped: &mut PopResult) {
         let attempt_id = self.request.attempt_id.as_deref();
         let invisible_time = self.options.invisible_time;
-        let DeliveryCounts { by_offset, min } = self.broker.delivery.pops.orders().popped(
+        let counts = self.broker.delivery.pops.orders().popped(
             self.group_queue,
             attempt_id,
             offsets,
             popped.pop_time,
             invisible_time,
         );
-        let mark = self.mark;
-        let queue = self.group_queue.queue_id;
-        popped.earlier_deliveries.extend(by_offset.iter().map(|(offset, times)| ((queue, *offset), *times)));
-        let each = by_offset.iter().map(|(offset, times)| format!("{mark} qo{queue}%{offset} {times}"));
-        let info = popped.order_count_info.get_or_insert_default();
-        for count in each.chain([format!("{mark} {queue} {min}")]) {
-            if !info.is_empty() {
-                info.push(';');
-            }
-            info.push_str(&count);
-        }
+        popped.delivery_counts.insert(self.group_queue.queue_id, counts);
         // The revival thread must learn of the new expiry time.
         self.broker.leader_state.notifiers.revival.notify();
     }

@@ -10,7 +10,7 @@ use mq_protocol::ids::QueueOffset;
 use mq_protocol::sys_flag::pull as flag;
 use mq_store::{PullFilter, PullLimits, PullStatus, PulledRecords, ReadError};
 
-use super::read_rules::{check_restrictions, is_far_behind, touch, transfer_limits};
+use super::read_rules::{check_restrictions, is_far_behind, record_filter, touch, transfer_limits};
 use crate::broker::role::RoleState;
 use crate::broker::{Broker, Log, PeerRegistries, Settings};
 use crate::error::BrokerError;
@@ -223,7 +223,8 @@ fn read_up_to(
 ) -> Result<PulledRecords, ReadError> {
     let accepts = |tags_code| read.wants(tags_code);
     let matches = |record: &[u8]| read.selector.matches(record);
-    let wanted = PullFilter { entry: &accepts, record: read.selector.reads_records().then_some(&matches) };
+    let record = read.selector.reads_records().then(|| record_filter(log, &matches));
+    let wanted = PullFilter { entry: &accepts, record };
     let allowed = transfer_limits(settings, log, &read.topic, read.queue_id, read.from)?;
     let limits = PullLimits { messages: allowed.messages.min(max.messages), bytes: allowed.bytes.min(max.bytes) };
     let mut pulled = log.store.pull_filtered(&read.topic, read.queue_id, read.from, limits, wanted)?;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mq_protocol::body::{MessageModel, SubscriptionGroupConfig, TopicConfig, perm};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
-use mq_store::{BoundaryType, PullLimits, PulledRecords, ReadError, Store};
+use mq_store::{BoundaryType, PullLimits, PulledRecords, ReadError, RecordFilter, Store};
 
 use crate::broker::{Log, MetadataTables, Settings};
 use crate::config::LiveConfig;
@@ -94,7 +94,16 @@ pub(crate) fn is_cold(log: &Log, pulled: &PulledRecords) -> bool {
 
 /// Returns true if the data at this position may be on disk only.
 pub(crate) fn is_far_behind(log: &Log, at: LogOffset) -> bool {
-    log.store.end().0.saturating_sub(at.0) > log.hot_bytes
+    at < cold_below(log)
+}
+
+fn cold_below(log: &Log) -> LogOffset {
+    LogOffset(log.store.end().0.saturating_sub(log.hot_bytes))
+}
+
+/// Makes a filter whose records are compared with their checksums by the rule of [`is_cold`].
+pub(crate) fn record_filter<'f>(log: &Log, matches: &'f dyn Fn(&[u8]) -> bool) -> RecordFilter<'f> {
+    RecordFilter { matches, cold_below: cold_below(log) }
 }
 
 /// Returns the limits of one response from this queue offset on. They depend on whether the messages come from the

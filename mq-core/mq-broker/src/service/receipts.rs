@@ -73,7 +73,7 @@ impl Service {
     ) -> PendingResult<'_, ReceiptHandle> {
         self.run(from, Operation::ChangeInvisibleTime, |broker| {
             let (handle, end) = apply_change(broker, receipt, change)?;
-            Ok(Completion::after_commit(end.filter(|_| broker.log.durability.responses_wait), handle))
+            Ok(Completion::appended(&broker.log, end, handle))
         })
     }
 
@@ -133,7 +133,7 @@ fn store_dead_letter(broker: &Broker, receipt: &PopReceipt) -> CompletionResult<
     let target = verified.target();
     let pops = &broker.delivery.pops;
     pops.catch_up(&broker.metadata.offsets)?;
-    if pops.held(&target.group_queue(), target.offset).is_none_or(|(pop_time, _)| pop_time != handle.pop_time) {
+    if !pops.is_in_flight(target.group_queue(), handle, target.offset) {
         return ready(());
     }
     let ack = if handle.revive_qid == ORDERLY { None } else { ack_message(broker, &target, handle)? };

@@ -104,11 +104,13 @@ impl Service {
 
 fn pop(broker: &Broker, request: &ReceiveRequest, config: &SubscriptionGroupConfig) -> Result<PopRequest, BrokerError> {
     let ReceiveRequest { group, topic, .. } = request;
+    let selector = broker.peers.filters.select(subscription(topic, request.filter_type, &request.filter)?)?;
     let options = PopOptions {
         max_messages: request.max_messages.clamp(1, MAX_MESSAGES),
         invisible_time: millis(invisible_time(request, config)?),
         from_last: true,
-        selector: Arc::new(broker.peers.filters.select(subscription(topic, request.filter_type, &request.filter)?)?),
+        // gRPC clients do not compare the tags again, as remoting clients do.
+        selector: Arc::new(selector.with_exact_tags()),
     };
     Ok(PopRequest {
         order: config.consume_message_orderly,
@@ -174,7 +176,9 @@ impl ReceivedBatch {
             };
             // Outside the retry topic, the count in the record is that of another group, as in a dead letter.
             let failed_attempts = match share.mark {
-                PopTopicKind::Normal => popped.earlier_deliveries.get(&(share.queue_id, offset)).copied().unwrap_or(0),
+                PopTopicKind::Normal => {
+                    popped.delivery_counts.get(&share.queue_id).map_or(0, |counts| counts.get(offset))
+                }
                 _ => stored.message.reconsume_times,
             };
             let receipt = PopReceipt { group: request.group.clone(), topic: request.topic.clone(), handle };

@@ -1,5 +1,8 @@
 //! Where a dead letter goes that an operator sends again. Tools send it to the group's retry topic, which only
 //! consumers that pull read. So a message that was popped goes on to the retry topic of its pops.
+//!
+//! A tool cannot name that topic itself. Its name depends on the broker's settings, and a send to it would count as the
+//! retry of a group named `GROUP_TOPIC`.
 
 use std::sync::Arc;
 
@@ -8,7 +11,6 @@ use mq_protocol::header::SendMessage;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::lite::LiteGroupSettings;
 use mq_protocol::properties::{self, name};
-use mq_protocol::topic;
 
 use crate::broker::MetadataTables;
 use crate::config::BrokerConfig;
@@ -22,9 +24,9 @@ pub(super) struct PoppedDeadLetter<'h> {
 }
 
 impl<'h> PoppedDeadLetter<'h> {
-    /// Returns `None` for any other send. A consumer's own retry differs in its count of attempts.
-    pub(super) fn from_send(header: &'h SendMessage) -> Option<Self> {
-        let group = header.topic.strip_prefix(topic::RETRY_PREFIX)?;
+    /// Returns `None` for any other send to the group's retry topic. A consumer's own retry differs in its count of
+    /// attempts.
+    pub(super) fn from_send(group: &'h str, header: &'h SendMessage) -> Option<Self> {
         let sent = header.properties.as_deref().filter(|_| header.reconsume_times.unwrap_or(0) == 0)?;
         properties::find(sent, name::FIRST_POP_TIME)?;
         Some(Self { group, topic: properties::find(sent, name::RETRY_TOPIC)? })

@@ -137,23 +137,38 @@ fn target(
         return Err(BrokerError::no_such_queue(&header.topic, header.queue_id, queues));
     }
     if let Some(group) = header.topic.strip_prefix(topic::RETRY_PREFIX)
-        && retries_exhausted(metadata, leader_state, clock, group, header)?
+        && let Some(target) = redirect_retry(&settings.config, metadata, leader_state, clock, group, header)?
     {
-        let dead_letters = run_blocking(|| metadata.topics.dead_letter(group, clock.now()))?;
-        if !perm::writable(dead_letters.perm) {
-            return Err(BrokerError::not_writable(&dead_letters.topic_name));
-        }
-        let topic = dead_letters.topic_name.as_str().into();
-        return Ok(SendTarget { topic, queue_id: QueueId(0), last_queue: 0, dead_letter: true, is_new });
-    }
-    if let Some(resent) = PoppedDeadLetter::from_send(header) {
-        let retries = run_blocking(|| resent.retry_topic(&settings.config, metadata, clock.now()))?;
-        let topic = retries.topic_name.as_str().into();
-        return Ok(SendTarget { topic, queue_id: QueueId(0), last_queue: 0, dead_letter: false, is_new });
+        return Ok(SendTarget { is_new, ..target });
     }
     let queue_id = pick_queue(header.queue_id, &config);
     let last_queue = config.write_queue_nums.saturating_sub(1);
     Ok(SendTarget { topic: header.topic.clone(), queue_id, last_queue, dead_letter: false, is_new })
+}
+
+/// Returns where a send to the retry topic of `group` goes instead. `None`: it stays there.
+fn redirect_retry(
+    config: &BrokerConfig,
+    metadata: &MetadataTables,
+    leader_state: &LeaderState,
+    clock: &dyn Clock,
+    group: &str,
+    header: &SendMessage,
+) -> Result<Option<SendTarget>, BrokerError> {
+    let dead_letter = retries_exhausted(metadata, leader_state, clock, group, header)?;
+    let destination = if dead_letter {
+        let dead_letters = run_blocking(|| metadata.topics.dead_letter(group, clock.now()))?;
+        if !perm::writable(dead_letters.perm) {
+            return Err(BrokerError::not_writable(&dead_letters.topic_name));
+        }
+        dead_letters
+    } else if let Some(resent) = PoppedDeadLetter::from_send(group, header) {
+        run_blocking(|| resent.retry_topic(config, metadata, clock.now()))?
+    } else {
+        return Ok(None);
+    };
+    let topic = destination.topic_name.as_str().into();
+    Ok(Some(SendTarget { topic, queue_id: QueueId(0), last_queue: 0, dead_letter, is_new: false }))
 }
 
 fn create_topic(

@@ -54,8 +54,8 @@ impl<R> VerdictBatch<R> {
 }
 
 /// Where a verdict is decided.
-enum VerdictExecutionMode {
-    Inline(EndRequest),
+enum VerdictExecutionMode<V> {
+    Inline(V),
     /// Its half message may have to be read from the disk.
     Blocking(Completion<()>),
 }
@@ -65,16 +65,12 @@ impl Service {
     /// fails. Every verdict counts as the response to a check, because some clients do not say which ones are.
     pub fn end_transaction(&self, from: &Connection, request: VerdictRequest) -> PendingResult<'_, ()> {
         self.run(from, Operation::EndTransaction, |broker| {
-            mq_store::failpoint("end-parsed");
             from.on_check_response();
-            if request.position.is_some_and(|(_, log_offset)| is_in_memory(&broker.log, log_offset)) {
-                return end_one(&broker.log, &broker.transactions, request);
+            let half_at = request.position.map(|(_, log_offset)| log_offset);
+            match dispatch(broker, request, half_at, end_one) {
+                VerdictExecutionMode::Inline(request) => end_one(&broker.log, &broker.transactions, request),
+                VerdictExecutionMode::Blocking(completion) => Ok(completion),
             }
-            Ok(Completion::blocking(broker, move |broker| {
-                let outcome = end_one(&broker.log, &broker.transactions, request);
-                broker.log.request_flush();
-                outcome
-            }))
         })
     }
 
@@ -120,30 +116,39 @@ fn accept(
     broker: &Arc<Broker>,
     from: &Connection,
     request: &EndTransactionRequest,
-) -> Result<VerdictExecutionMode, BrokerError> {
-    mq_store::failpoint("end-parsed");
+) -> Result<VerdictExecutionMode<EndRequest>, BrokerError> {
     if request.header.from_transaction_check == Some(true) {
         from.on_check_response();
     }
     let end = EndRequest::from_header(&request.header)?;
     let in_outage = end.verdict == Verdict::Unknown && request.is_store_unavailable;
-    if !in_outage && is_in_memory(&broker.log, end.log_offset) {
-        return Ok(VerdictExecutionMode::Inline(end));
-    }
+    let half_at = (!in_outage).then_some(end.log_offset);
     let peer = from.peer();
-    Ok(VerdictExecutionMode::Blocking(Completion::blocking(broker, move |broker| {
+    Ok(dispatch(broker, end, half_at, move |log, coordinator, end| {
         if in_outage {
-            broker.transactions.restart_checks(&end);
+            coordinator.restart_checks(&end);
         }
-        let outcome = outcome(&broker.log, broker.transactions.end_by(peer, &[end]).remove(0));
-        broker.log.request_flush();
-        outcome
-    })))
+        outcome(log, coordinator.end_by(peer, &[end]).remove(0))
+    }))
 }
 
-/// Returns true if the half message at this offset can be read without waiting for the disk.
-fn is_in_memory(log: &Log, at: LogOffset) -> bool {
-    !is_far_behind(log, at) && log.store.is_record_verified(at)
+/// Returns the verdict to the caller if its half message can be read without waiting for the disk. Otherwise `decide`
+/// gets it on the blocking pool. `half_at` is `None` for a verdict that needs the disk in any case.
+fn dispatch<V: Send + 'static>(
+    broker: &Arc<Broker>,
+    verdict: V,
+    half_at: Option<LogOffset>,
+    decide: impl FnOnce(&Log, &Coordinator, V) -> CompletionResult<()> + Send + 'static,
+) -> VerdictExecutionMode<V> {
+    mq_store::failpoint("end-parsed");
+    if half_at.is_some_and(|at| !is_far_behind(&broker.log, at) && broker.log.store.is_record_verified(at)) {
+        return VerdictExecutionMode::Inline(verdict);
+    }
+    VerdictExecutionMode::Blocking(Completion::blocking(broker, move |broker| {
+        let outcome = decide(&broker.log, &broker.transactions, verdict);
+        broker.log.request_flush();
+        outcome
+    }))
 }
 
 fn end_one(log: &Log, coordinator: &Coordinator, request: VerdictRequest) -> CompletionResult<()> {

@@ -10,6 +10,7 @@ use mq_test_support::{eventually, matching};
 
 use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, SendBuilder, pulled};
 use crate::pop::{member, pop, popped};
+use crate::sql_filters::inline;
 
 const LOG: &str = "commitlog/00000000000000000000";
 
@@ -150,6 +151,51 @@ async fn pull_returns_no_damaged_message_from_any_offset_after_a_restart() {
     }
     // The messages beside it share its checksum range.
     assert!(rejected.contains(&21) && rejected.iter().all(|offset| (20..=22).contains(offset)), "{rejected:?}");
+}
+
+/// The damage comes before the first read, or after it in messages that are old enough to come from the disk.
+#[tokio::test]
+async fn filter_skips_no_message_for_a_damaged_property() {
+    for is_read_before in [false, true] {
+        let env = BrokerEnv::new();
+        let broker = env.start().await;
+        let mut client = broker.connect().await;
+        for name in ["unwanted", "one-byte", "lost", "last"] {
+            client.send(SendBuilder::to("T").property("KEYS", format!("key-{name}")).body(long(name))).await;
+            client.send(SendBuilder::to("other").body(long("between"))).await;
+        }
+        fill(&mut client).await;
+        broker.stop().await.expect("a clean end");
+        let damage_keys = || {
+            damage(&*env.backend, "key-one-byte", 1);
+            damage(&*env.backend, "key-lost", 2);
+        };
+        if !is_read_before {
+            damage_keys();
+        }
+        let broker = env
+            .start_with(move |config| {
+                config.live.property_filter = true;
+                if is_read_before {
+                    config.memory_hot_percent = 0;
+                }
+            })
+            .await;
+        let mut client = broker.connect().await;
+        if is_read_before {
+            delivered(&mut client, 4).await;
+            damage_keys();
+        }
+        let filter = "KEYS IN ('key-one-byte', 'key-lost', 'key-last')";
+        for (from, expected) in [(0, Some("one-byte")), (2, None), (3, Some("last"))] {
+            let response = client.call(inline(PullBuilder::new("T", 0, from), filter).command()).await;
+            let case = format!("from {from}, read before: {is_read_before}");
+            match expected {
+                Some(name) => assert!(pulled(&response).4 == [long(name)], "{case}"),
+                None => assert_eq!(response.code, response::SYSTEM_ERROR, "{case}"),
+            }
+        }
+    }
 }
 
 #[tokio::test]

@@ -128,7 +128,7 @@ impl LiteClient {
     }
 }
 
-fn delivered(mut batch: ReceivedBatch) -> Vec<ReceivedMessage> {
+pub(crate) fn delivered(mut batch: ReceivedBatch) -> Vec<ReceivedMessage> {
     let messages = batch.messages().to_vec();
     batch.confirm_delivery();
     messages

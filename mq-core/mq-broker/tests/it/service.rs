@@ -4,19 +4,18 @@
 use std::time::Duration;
 
 use mq_broker::{
-    AckRequest, BrokerError, BrokerToClientRequest, Connection, ErrorKind, HeartbeatRequest, NodeHandle, PopStatus,
-    PullOutcome, Service, ServicePermit, Verdict, VerdictRequest,
+    BrokerError, BrokerToClientRequest, Connection, ErrorKind, HeartbeatRequest, NodeHandle, PopStatus, PullOutcome,
+    ReceiveRequest, ReceivedMessage, Service, ServicePermit, Verdict, VerdictRequest,
 };
 use mq_protocol::body::{HeartbeatData, PoppedMessageQuery, ProducerData, SubscriptionGroupConfig};
 use mq_protocol::command::Language;
-use mq_protocol::header::{AckMessage, PollingInfo, PopMessage, SendMessage, SendMessageResponse};
+use mq_protocol::header::{PollingInfo, PopMessage, SendMessage, SendMessageResponse};
 use mq_protocol::message_id::parse_offset_id;
-use mq_protocol::pop::ReceiptHandle;
-use mq_protocol::record;
 use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK};
-use mq_test_support::{equal, eventually, matching};
+use mq_test_support::{equal, eventually};
 
 use crate::harness::{BrokerEnv, PullBuilder, SendBuilder};
+use crate::lite::delivered;
 use crate::pop::{LONG_TIMEOUT, pop, waiting};
 
 const TOPIC: &str = "orders";
@@ -27,12 +26,6 @@ pub(crate) struct ServiceClient {
     service: Service,
     connection: Connection,
     _permit: ServicePermit,
-}
-
-/// A popped message.
-pub(crate) struct PoppedBodyAndHandle {
-    pub(crate) body: String,
-    handle: ReceiptHandle,
 }
 
 /// Repeats a call while it is not admitted, which happens while a group lacks replicas.
@@ -87,48 +80,37 @@ impl ServiceClient {
     }
 
     /// Waits for a message, and asserts that it comes alone.
-    pub(crate) async fn pop_one(&self) -> PoppedBodyAndHandle {
-        let header = waiting(pop(GROUP, TOPIC));
-        let popped = eventually("a message arrives", async || {
-            let popped = admitted(async || self.service.pop(&self.connection, &header).await).await.unwrap();
-            matching(popped, |popped| popped.status == PopStatus::Found)
+    pub(crate) async fn receive_one(&self) -> ReceivedMessage {
+        let request = ReceiveRequest {
+            group: GROUP.into(),
+            topic: TOPIC.into(),
+            filter_type: "TAG",
+            filter: String::new(),
+            max_messages: 32,
+            invisible_time: None,
+            wait: LONG_TIMEOUT,
+            attempt_id: None,
+        };
+        let batch = eventually("a message arrives", async || {
+            let batch = admitted(async || self.service.receive(&self.connection, request.clone()).await).await.unwrap();
+            Some(batch).filter(|batch| !batch.messages().is_empty())
         })
         .await;
-        let messages = record::decode_all(&popped.slices.concat().into()).unwrap();
-        let ([stored], [share]) = (&messages[..], &popped.shares[..]) else { panic!("not one message: {messages:?}") };
-        let handle = ReceiptHandle {
-            start_offset: share.start_offset,
-            pop_time: popped.pop_time,
-            invisible_time: popped.invisible_time,
-            revive_qid: popped.revive_qid,
-            mark: share.mark,
-            broker_name: "broker-a".into(),
-            queue_id: share.queue_id,
-            offset: Some(stored.queue_offset),
-            log_offset: None,
-            lite_topic: None,
-        };
-        PoppedBodyAndHandle { body: String::from_utf8(stored.message.body.to_vec()).unwrap(), handle }
+        let mut messages = delivered(batch);
+        assert_eq!(messages.len(), 1, "{messages:?}");
+        messages.remove(0)
     }
 
     /// Asserts that the message is in flight, acknowledges it, and waits until it no longer is.
-    pub(crate) async fn ack(&self, PoppedBodyAndHandle { handle, .. }: &PoppedBodyAndHandle) {
-        let offset = handle.offset.unwrap().0;
+    pub(crate) async fn ack(&self, ReceivedMessage { stored, receipt, .. }: &ReceivedMessage) {
+        let queue_id = receipt.handle.queue_id.0;
+        let offset = stored.queue_offset.0;
         let is_in_flight = async || {
-            let message =
-                PoppedMessageQuery { group: GROUP.into(), topic: TOPIC.into(), queue_id: handle.queue_id.0, offset };
+            let message = PoppedMessageQuery { group: GROUP.into(), topic: TOPIC.into(), queue_id, offset };
             self.service.is_popped(&self.connection, message).await.unwrap().popped_at.is_some()
         };
         eventually("the message is in flight", async || is_in_flight().await).await;
-        let ack = AckRequest::One(AckMessage {
-            consumer_group: GROUP.into(),
-            topic: TOPIC.into(),
-            queue_id: handle.queue_id.0.cast_signed(),
-            extra_info: handle.to_string().into(),
-            offset: offset.cast_signed(),
-            bname: None,
-        });
-        self.service.ack(&self.connection, &ack).await.unwrap();
+        self.service.ack_receipts(&self.connection, std::slice::from_ref(receipt)).await.unwrap().remove(0).unwrap();
         eventually("the message is acknowledged", async || !is_in_flight().await).await;
     }
 }
@@ -147,8 +129,8 @@ async fn half_message_is_committed_popped_and_acknowledged_without_a_socket() {
         eventually("the pop is held", async || equal(service.waiting_pops(connection, &info).await.unwrap(), 1)).await;
         caller.end(&half, TRANSACTION_COMMIT).await.unwrap();
     };
-    let (delivery, ()) = tokio::join!(caller.pop_one(), commit_once_the_pop_waits);
-    assert_eq!(delivery.body, "paid");
+    let (delivery, ()) = tokio::join!(caller.receive_one(), commit_once_the_pop_waits);
+    assert_eq!(delivery.stored.message.body, "paid");
     caller.ack(&delivery).await;
     assert_eq!(caller.end(&half, TRANSACTION_ROLLBACK).await.unwrap_err().kind(), ErrorKind::FailedPrecondition);
 }

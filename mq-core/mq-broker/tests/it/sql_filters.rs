@@ -23,7 +23,7 @@ fn sql(topic: &str, expression: &str, version: i64) -> Subscription {
     }
 }
 
-fn inline(pull: PullBuilder, expression: &str) -> PullBuilder {
+pub(crate) fn inline(pull: PullBuilder, expression: &str) -> PullBuilder {
     let mut pull = pull.tags(expression);
     pull.0.expression_type = Some("SQL92".into());
     pull

@@ -20,6 +20,13 @@ pub enum ConsumeFrom {
     Time(UnixMillis),
 }
 
+/// Where a group continues in a queue.
+pub(super) struct GroupPosition {
+    pub(super) offset: QueueOffset,
+    /// False if the broker may not have stored it. It starts a new group at 0 in a young queue without storing that.
+    pub(super) is_stored: bool,
+}
+
 impl ConsumeFrom {
     pub(super) fn to_wire(self) -> ConsumeFromWhere {
         match self {
@@ -43,16 +50,17 @@ impl ConsumeFrom {
         }
     }
 
-    /// Returns the group's committed offset, or the one at which it begins.
+    /// Returns the group's committed offset, or the one at which it begins. Unlike `committed`, this query tells the
+    /// broker that the consumer takes the queue.
     pub(super) async fn position(
         self,
         client: &ClientInner,
         group: &ByteString,
         queue: &MessageQueue,
-    ) -> Result<QueueOffset, ClientError> {
-        match client.start_offset(group, queue).await? {
-            Some(committed) => Ok(committed),
-            None => self.first_position(client, queue).await,
-        }
+    ) -> Result<GroupPosition, ClientError> {
+        Ok(match client.start_offset(group, queue).await? {
+            Some(offset) => GroupPosition { offset, is_stored: offset != QueueOffset::ZERO },
+            None => GroupPosition { offset: self.first_position(client, queue).await?, is_stored: false },
+        })
     }
 }

@@ -204,7 +204,7 @@ impl PullConsumer {
     }
 
     async fn first_position(&self, queue: &MessageQueue) -> Result<QueueOffset, ClientError> {
-        self.inner.consume_from.position(&self.inner.client.0, &self.inner.group, queue).await
+        Ok(self.inner.consume_from.position(&self.inner.client.0, &self.inner.group, queue).await?.offset)
     }
 
     /// Returns the assigned queues, sorted.

@@ -12,6 +12,7 @@ use mq_protocol::ids::QueueOffset;
 use tokio::time::Instant;
 
 use super::assigned_queue::AssignedQueue;
+use super::consume_from::GroupPosition;
 use super::local_offsets::LocalOffsets;
 use super::push_consumer::{ConsumeMode, PushConsumerInner};
 use crate::error::{CallError, ClientError};
@@ -158,22 +159,16 @@ impl PushConsumerInner {
 
     async fn group_position(&self, queue: &MessageQueue) -> Result<QueueOffset, ClientError> {
         let client = self.inner();
-        // Unlike `committed`, this query tells the broker that this consumer takes the queue, so it is always sent.
-        let position = match client.start_offset(&self.name, queue).await? {
-            Some(stored) if stored != QueueOffset::ZERO => return Ok(stored),
-            Some(zero) => zero,
-            None => self.options.consume_from.first_position(client, queue).await?,
-        };
+        let GroupPosition { offset, is_stored } = self.options.consume_from.position(client, &self.name, queue).await?;
         // Every consumer begins a retry topic at its oldest message.
-        if mq_protocol::topic::is_retry(&queue.topic) {
-            return Ok(position);
+        if is_stored || mq_protocol::topic::is_retry(&queue.topic) {
+            return Ok(offset);
         }
-        // A broker starts a new group at 0 in a young queue without storing that, so only this query tells.
         if let Some(committed) = client.committed(&self.name, queue).await? {
             return Ok(committed);
         }
-        client.commit(&self.name, queue, position, true).await?;
-        Ok(position)
+        client.commit(&self.name, queue, offset, true).await?;
+        Ok(offset)
     }
 
     async fn local_position(&self, local: &LocalOffsets, queue: &MessageQueue) -> Result<QueueOffset, ClientError> {

@@ -198,7 +198,7 @@ pub(crate) struct NewTopic {
     name: String,
     /// The number of queues on each broker.
     queues: u32,
-    /// One of the five kinds of users.
+    /// One of the kinds of users.
     kind: Option<TopicKind>,
     /// `rw`, `r` or `w`.
     perm: Option<String>,

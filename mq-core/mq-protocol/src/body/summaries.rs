@@ -14,6 +14,7 @@ pub enum TopicKind {
     Fifo,
     Delay,
     Transaction,
+    Priority,
     Unspecified,
     Retry,
     DeadLetter,
@@ -21,7 +22,8 @@ pub enum TopicKind {
 }
 
 impl TopicKind {
-    pub const USER_KINDS: [Self; 5] = [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction, Self::Unspecified];
+    pub const USER_KINDS: [Self; 6] =
+        [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction, Self::Priority, Self::Unspecified];
     pub const ATTRIBUTE: &str = "message.type";
 
     /// Returns the kind of a topic on the broker with this name in this cluster.
@@ -37,6 +39,12 @@ impl TopicKind {
         if topic::is_system(name) || name.starts_with("RMQ_SYS_") || topic::is_named_after(name, cluster, broker) {
             return Self::System;
         }
+        Self::from_attribute(config)
+    }
+
+    /// Returns the kind that a topic's attribute names, whatever the topic's name is.
+    #[must_use]
+    pub fn from_attribute(config: &TopicConfig) -> Self {
         let wanted = config.attributes.get(Self::ATTRIBUTE).map(String::as_str);
         Self::USER_KINDS.into_iter().find(|kind| kind.attribute() == wanted).unwrap_or(Self::Unspecified)
     }
@@ -49,6 +57,7 @@ impl TopicKind {
             Self::Fifo => Some("FIFO"),
             Self::Delay => Some("DELAY"),
             Self::Transaction => Some("TRANSACTION"),
+            Self::Priority => Some("PRIORITY"),
             Self::Unspecified => Some("UNSPECIFIED"),
             Self::Retry | Self::DeadLetter | Self::System => None,
         }
@@ -244,7 +253,8 @@ mod tests {
         for (name, attribute, kind) in [
             ("orders", None, TopicKind::Unspecified),
             ("orders", Some("FIFO"), TopicKind::Fifo),
-            ("orders", Some("PRIORITY"), TopicKind::Unspecified),
+            ("orders", Some("PRIORITY"), TopicKind::Priority),
+            ("orders", Some("MIXED"), TopicKind::Unspecified),
             ("%RETRY%packers", None, TopicKind::Retry),
             ("%DLQ%packers", None, TopicKind::DeadLetter),
             ("TBW102", None, TopicKind::System),

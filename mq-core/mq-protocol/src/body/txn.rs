@@ -96,7 +96,8 @@ pub struct HalfMessageRow {
     pub checks: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_checks: Option<u32>,
-    /// Consecutive checks that found no connected producer. Only for open messages.
+    /// Consecutive checks that did not count, because no producer with a known checker was connected. Only for open
+    /// messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undelivered: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -39,7 +39,7 @@ impl HalfMetadata {
 pub struct CheckCount {
     /// Checks that were delivered.
     pub checks: u16,
-    /// Attempts since the last delivered check that found no producer.
+    /// Attempts since the last delivered check that found no producer with a known checker.
     pub undelivered: u32,
 }
 

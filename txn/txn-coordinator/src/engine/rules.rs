@@ -12,7 +12,7 @@ pub struct CheckSettingsAndLimits {
     pub check_interval: Duration,
     /// Number of delivered checks after which the half message is parked (`transactionCheckMax`).
     pub check_max: u32,
-    /// Time after which a half message is parked if no producer was connected to check it (`fileReservedTime`). It is
+    /// Time after which a half message is parked if none of its checks counts (`fileReservedTime`). It is
     /// measured as the number of undelivered attempts times the interval, so that a clock that leaps three days ahead
     /// parks nothing.
     pub retention: Duration,

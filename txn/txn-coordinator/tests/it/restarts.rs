@@ -218,5 +218,8 @@ fn half_message_without_a_producer_is_parked_despite_restarts() {
     }
     assert!(harness.tick().is_empty());
     assert_eq!(harness.outcomes(), [Some(Outcome::Parked)]);
-    assert_eq!(harness.read_log().parked["a"][0].message.property("CHECKBACK_PARKED"), Some("no producer connected"));
+    assert_eq!(
+        harness.read_log().parked["a"][0].message.property("CHECKBACK_PARKED"),
+        Some("no known checker connected")
+    );
 }

@@ -110,7 +110,10 @@ impl ExplanationBuilder<'_> {
             (format!("producer group {group} {}", event.what), "once that is fixed")
         } else {
             let why = match checks {
-                Some(0) => format!("no client of producer group {group} was online for a check"),
+                Some(0) if had_uncounted_check(half) => format!(
+                    "only clients of producer group {group} that may have no checker were asked; none gave a verdict"
+                ),
+                Some(0) => format!("no client of producer group {group} was online for the last checks"),
                 Some(_) if half.events(|event| has_verdict(event, UNKNOWN)).next().is_some() => {
                     format!("producer group {group} responded, but never with a verdict")
                 }
@@ -155,7 +158,7 @@ impl ExplanationBuilder<'_> {
         } else if half.producers == 0 {
             let why = format!("{so_far}: producer group {group} has no client online{next}");
             self.add_missing(id, Stage::Verdict, why, format!("start a client of {group}; {settle}"));
-        } else if checks == 0 && half.events(|event| event.what == TxnEvent::UNCOUNTED_CHECK).next().is_none() {
+        } else if checks == 0 && !had_uncounted_check(half) {
             let why = format!("{so_far}: the producer has not reported a verdict, and no check was sent yet{next}");
             let text = format!("check now: `mq admin txn check {number}`");
             let remedy = Some(Remedy::Check { broker: half.broker.clone(), half: number });
@@ -177,6 +180,10 @@ impl ExplanationBuilder<'_> {
             self.add_missing(id, Stage::Verdict, why, format!("look at the checker of {group}; {settle}"));
         }
     }
+}
+
+fn had_uncounted_check(half: &TransactionFacts) -> bool {
+    half.events(|event| event.what == TxnEvent::UNCOUNTED_CHECK).next().is_some()
 }
 
 fn is_by_operator(event: &TxnEvent) -> bool {

@@ -238,6 +238,11 @@ impl PopEngine {
         self.group_queues.get(group_queue).copied().unwrap_or(0)
     }
 
+    /// Returns true if the checkpoint still has this message.
+    pub(crate) fn is_open(&self, id: &PopCheckpointId, offset: QueueOffset) -> bool {
+        self.checkpoints.get(id).is_some_and(|checkpoint| checkpoint.open.contains(&offset))
+    }
+
     /// Returns when an unacknowledged message was popped and when its time ends. Scans all checkpoints if the queue has
     /// any.
     pub(crate) fn held(

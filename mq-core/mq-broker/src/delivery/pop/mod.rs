@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytestring::ByteString;
 use mq_protocol::body::{PopAckRecord, PopCheckpointRecord};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::pop::{ORDERLY, ReceiptHandle};
 use mq_protocol::record::Message;
 use mq_protocol::topic;
 use mq_store::{AppendError, Clock, ReadError, Store};
@@ -284,7 +285,18 @@ impl PopState {
         self.journal.lock().engine.in_flight(group_queue)
     }
 
-    /// Returns when an unacknowledged message was popped, and when it is delivered again.
+    /// Returns true if the delivery that a handle names is still open.
+    pub(crate) fn is_in_flight(&self, group_queue: GroupQueue, handle: &ReceiptHandle, offset: QueueOffset) -> bool {
+        let ReceiptHandle { start_offset: start, pop_time, revive_qid, .. } = *handle;
+        if revive_qid == ORDERLY {
+            return self.orders.lock().held(&group_queue, offset).is_some_and(|(popped_at, _)| popped_at == pop_time);
+        }
+        let id = PopCheckpointId { group_queue: Arc::new(group_queue), start, pop_time };
+        self.journal.lock().engine.is_open(&id, offset)
+    }
+
+    /// Returns when an unacknowledged message was popped, and when it is delivered again. It is for operators, who have
+    /// no handle, and scans all checkpoints.
     pub(crate) fn held(
         &self,
         group_queue: &GroupQueue,

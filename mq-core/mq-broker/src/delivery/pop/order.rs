@@ -104,6 +104,12 @@ pub(crate) struct DeliveryCounts {
     pub(crate) min: i32,
 }
 
+impl DeliveryCounts {
+    pub(crate) fn get(&self, offset: QueueOffset) -> i32 {
+        self.by_offset.iter().find(|(known, _)| *known == offset).map_or(0, |(_, times)| *times)
+    }
+}
+
 /// The effect of an acknowledgement on the group's offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OrderlyAckOutcome {

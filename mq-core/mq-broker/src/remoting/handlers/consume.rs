@@ -5,7 +5,7 @@ use mq_protocol::body::from_json;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{NotificationResponse, PollingInfoResponse, PopMessageResponse, PullMessageResponse};
-use mq_protocol::pop::{msg_offset_info, start_offset_info};
+use mq_protocol::pop::{ORDERLY, PoppedQueueOffsets, msg_offset_info, start_offset_info};
 use mq_store::PullStatus;
 
 use crate::error::{BrokerError, ErrorKind};
@@ -110,11 +110,23 @@ pub(crate) fn encode_pop(popped: PopResult) -> ResponseResult {
     let header = PopMessageResponse {
         start_offset_info: Some(start_offset_info(&popped.shares).into()),
         msg_offset_info: Some(msg_offset_info(&popped.shares).into()),
-        order_count_info: popped.order_count_info.as_deref().map(ByteString::from),
+        order_count_info: (popped.revive_qid == ORDERLY).then(|| order_count_info(&popped).into()),
         ..pop_header(&popped)
     };
     let response = pop_status(&popped.status, response::POLLING_TIMEOUT).with_header(&header);
     Ok(response.with_slices(popped.slices, popped.bytes))
+}
+
+/// Writes `orderCountInfo`. A queue has `mark qoQUEUE%OFFSET times` for each message that was delivered before, and
+/// then `mark QUEUE times` with the smallest number.
+fn order_count_info(popped: &PopResult) -> String {
+    let mut parts = Vec::new();
+    for PoppedQueueOffsets { mark, queue_id, .. } in &popped.shares {
+        let Some(counts) = popped.delivery_counts.get(queue_id) else { continue };
+        parts.extend(counts.by_offset.iter().map(|(offset, times)| format!("{mark} qo{queue_id}%{offset} {times}")));
+        parts.push(format!("{mark} {queue_id} {}", counts.min));
+    }
+    parts.join(";")
 }
 
 pub(crate) fn encode_notification(result: PopResult) -> ResponseResult {

@@ -20,8 +20,8 @@ async fn transactions_and_pops_continue_at_the_next_master() {
     caller.create_group().await;
     let committed = caller.send_half("committed").await.unwrap();
     caller.end(&committed, TRANSACTION_COMMIT).await.unwrap();
-    let in_flight = caller.pop_one().await;
-    assert_eq!(in_flight.body, "committed");
+    let in_flight = caller.receive_one().await;
+    assert_eq!(in_flight.stored.message.body, "committed");
     let open = caller.send_half("open").await.unwrap();
     drop(caller);
     group.kill(old).await;
@@ -29,8 +29,8 @@ async fn transactions_and_pops_continue_at_the_next_master() {
     let caller = client_at(&group, group.master_where(|master| master != old).await).await;
     assert_eq!(caller.end(&committed, TRANSACTION_ROLLBACK).await.unwrap_err().kind(), ErrorKind::FailedPrecondition);
     caller.end(&open, TRANSACTION_COMMIT).await.unwrap();
-    let delivery = caller.pop_one().await;
-    assert_eq!(delivery.body, "open");
+    let delivery = caller.receive_one().await;
+    assert_eq!(delivery.stored.message.body, "open");
     caller.ack(&in_flight).await;
     caller.ack(&delivery).await;
 }

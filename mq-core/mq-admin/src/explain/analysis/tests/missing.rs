@@ -7,7 +7,7 @@ use super::*;
 fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
     type FactsChange = fn(&mut MessageKeyFacts);
     type ExpectedStep = (Stage, &'static str, &'static str);
-    let table: [(&str, FactsChange, Option<ExpectedStep>); 56] = [
+    let table: [(&str, FactsChange, Option<ExpectedStep>); 57] = [
         ("all there", |_| {}, None),
         ("rolled back", |facts| status(open(facts)).state = TxnState::RolledBack, None),
         (
@@ -168,6 +168,15 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             "parked, because nobody was there",
             |facts| status(parked(facts)).checks = Some(0),
             Some((Stage::Verdict, "parked: no client of producer group shop was online", "mq admin txn resume p2")),
+        ),
+        (
+            "parked after checks that did not count",
+            |facts| {
+                let half = parked(facts);
+                status(half).checks = Some(0);
+                add_event(half, 11_500, TxnEvent::UNCOUNTED_CHECK);
+            },
+            Some((Stage::Verdict, "parked: only clients of producer group shop that may", "mq admin txn resume p2")),
         ),
         (
             "parked, by the log alone",

@@ -28,7 +28,11 @@ pub(super) fn transactions(coordinator: &Coordinator) -> Vec<MetricFamily> {
             stats.waiting_copies as u64,
         ),
         counter("checkback_checks_sent", "Checks of half messages that reached a client", counts.checks_sent),
-        counter("checkback_nobody_to_ask", "Checks of half messages that found no producer", counts.no_producer),
+        counter(
+            "checkback_nobody_to_ask",
+            "Checks of half messages that found no producer with a known checker",
+            counts.no_producer,
+        ),
         counter(
             "checkback_held_back_checks",
             "Checks of half messages that waited for a client with too many outstanding checks",

@@ -9,6 +9,7 @@ export const KINDS: Record<Kind, Label> = {
   fifo: ["accent", ["FIFO", "顺序"]],
   delay: ["accent", ["Delay", "延时"]],
   transaction: ["accent", ["Transaction", "事务"]],
+  priority: ["accent", ["Priority", "优先级"]],
   unspecified: ["muted", ["Unspecified", "未指定"]],
   retry: ["warn", ["Retry", "重试"]],
   deadLetter: ["bad", ["Dead letter", "死信"]],
@@ -16,7 +17,7 @@ export const KINDS: Record<Kind, Label> = {
 };
 
 /** The kinds that an operator can give a topic. */
-export const USER_KINDS = ["normal", "fifo", "delay", "transaction", "unspecified"] as const;
+export const USER_KINDS = ["normal", "fifo", "delay", "transaction", "priority", "unspecified"] as const;
 
 const PERMISSIONS: Record<string, Text> = {
   rw: ["Read and write", "读写"],

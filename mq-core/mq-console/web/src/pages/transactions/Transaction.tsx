@@ -76,7 +76,7 @@ function Summary({ broker, half, members }: { broker: string; half: Half; member
     ],
   ];
   if (half.nextCheckAt) facts.push([t("Next check", "下次回查"), <Time key="next" at={half.nextCheckAt} />]);
-  if (half.undelivered) facts.push([t("Checks that found no producer", "找不到生产者的回查"), half.undelivered]);
+  if (half.undelivered) facts.push([t("Checks that did not count", "未计入次数的回查"), half.undelivered]);
   if (half.reason) facts.push([t("Why it was parked", "挂起原因"), <English key="why">{half.reason}</English>]);
   if (half.resumedAs != null) facts.push([t("Resumed as", "恢复为"), linkTo(half.resumedAs)]);
   if (members.length > 1)
