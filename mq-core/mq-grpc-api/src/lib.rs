@@ -3,6 +3,7 @@
 
 mod channel;
 mod codec;
+mod entry_limit;
 pub mod time;
 
 pub use channel::Channel;
