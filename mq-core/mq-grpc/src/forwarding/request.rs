@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
@@ -25,7 +25,7 @@ use crate::call;
 use crate::messaging::{self, MessagingHandler};
 use crate::rejection::Rejection;
 use crate::server::ServerState;
-use crate::transport::{PREFIX_BYTES, Peer};
+use crate::transport::{Peer, read_single_message};
 
 /// A failover takes two attempts, or three. The limit ends a call that breaks each connection.
 const MAX_ATTEMPTS: usize = 5;
@@ -37,7 +37,7 @@ pub(crate) async fn forward(server: Arc<ServerState>, request: Request<Body>, pe
     let (head, mut body) = request.into_parts();
     let deadline = call::deadline(&MetadataMap::from_headers(head.headers.clone()));
     let operation = operation(messaging::method(&head.uri));
-    let message = match read_message(&mut body).await {
+    let message = match read_single_message(&mut body).await {
         Ok(message) => message,
         Err(status) => return status.into_http(),
     };
@@ -157,20 +157,6 @@ async fn exchange(mut channel: Channel, request: Request<Body>) -> Result<Respon
     Ok(Response::from_parts(head, Body::new(body)))
 }
 
-/// The transport limits the memory of one message of a call, so a second one is rejected.
-async fn read_message(body: &mut Body) -> Result<Bytes, Status> {
-    let mut message = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        message.extend_from_slice(&frame?.into_data().unwrap_or_default());
-        if let Some(([_, length @ ..], payload)) = message.split_first_chunk::<PREFIX_BYTES>()
-            && payload.len() > u32::from_be_bytes(*length) as usize
-        {
-            return Err(Status::invalid_argument("this call takes one request message"));
-        }
-    }
-    Ok(message.freeze())
-}
-
 /// Every response of the protocol has its status in field 1, so one encoding serves all calls.
 fn rejected(error: BrokerError) -> Response<Body> {
     let payload = v2::HeartbeatResponse { status: Some(Rejection::from(error).into_status()) }.encode_to_vec();
@@ -194,20 +180,4 @@ fn grpc_response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn request_may_arrive_in_chunks_but_has_one_message() {
-        let read = async |chunks: &[&'static [u8]]| {
-            let frames: Vec<_> =
-                chunks.iter().map(|chunk| Ok::<_, Status>(Frame::data(Bytes::from_static(chunk)))).collect();
-            read_message(&mut Body::new(StreamBody::new(stream::iter(frames)))).await.ok()
-        };
-        assert_eq!(read(&[b"\0\0\0", b"\0\x02a", b"b"]).await, Some(Bytes::from_static(b"\0\0\0\0\x02ab")));
-        assert_eq!(read(&[b"\0\0\0\0\x01a", b"\0\0\0\0\x01b"]).await, None);
-    }
 }

@@ -2,6 +2,7 @@
 //! call.
 
 mod request_body;
+mod request_budget;
 mod response_body;
 
 use std::convert::Infallible;
@@ -28,8 +29,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
-pub(crate) use self::request_body::{MAX_MESSAGE_BYTES, PREFIX_BYTES};
-use self::request_body::{RequestBody, RequestMemory, ServerMemory};
+pub(crate) use self::request_body::{MAX_MESSAGE_BYTES, read_single_message};
+use self::request_body::{RequestBody, RequestMemory};
+use self::request_budget::RequestBudget;
 use self::response_body::{ResponseBody, ResponseMeter};
 use crate::forwarding::{Origin, Upstream};
 
@@ -38,6 +40,8 @@ use crate::forwarding::{Origin, Upstream};
 const MAX_CALLS_PER_CONNECTION: u32 = 4096;
 /// Limit of the sessions that one connection has opened, so that it cannot use up those of the broker.
 pub(crate) const MAX_SESSIONS_PER_CONNECTION: usize = 4096;
+/// Limit of the bytes that have arrived of incomplete requests, over all connections.
+const MAX_INCOMPLETE_BYTES: usize = 256 << 20;
 /// A silent peer gets a ping at this interval, which finds a dead one under an open telemetry stream.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -94,12 +98,13 @@ pub(crate) struct Transport {
     tls: Option<TlsAcceptor>,
     /// Cancelled when the connections have to finish their calls and close.
     closing: CancellationToken,
-    request_memory: ServerMemory,
+    request_budget: RequestBudget,
 }
 
 impl Transport {
     pub(crate) fn handler(responder: Responder, tls: Option<TlsAcceptor>, closing: CancellationToken) -> Http2Handler {
-        let transport = Arc::new(Self { responder, tls, closing, request_memory: ServerMemory::new() });
+        let request_budget = RequestBudget::new(MAX_INCOMPLETE_BYTES);
+        let transport = Arc::new(Self { responder, tls, closing, request_budget });
         Http2Handler::new(move |stream, address| {
             let transport = transport.clone();
             async move {
@@ -128,7 +133,7 @@ impl Transport {
 
     async fn serve_http2(self: Arc<Self>, stream: Box<dyn ByteStream>, peer: Arc<Peer>) -> io::Result<()> {
         let closing = self.closing.child_token();
-        let memory = self.request_memory.for_connection();
+        let memory = RequestMemory::new(self.request_budget.clone());
         let meter = Arc::new(ResponseMeter::default());
         let service = ConnectionService { transport: self, peer, memory, meter: meter.clone() };
         let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
@@ -157,16 +162,13 @@ impl Service<Request<Incoming>> for ConnectionService {
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let open_call = self.meter.open_call();
-        let (head, body) = request.into_parts();
-        let (body, reservation) = RequestBody::new(body, self.memory.clone());
-        let response = (self.transport.responder)(Request::from_parts(head, Body::new(body)), self.peer.clone());
+        let request = request.map(|body| Body::new(RequestBody::new(body, self.memory.clone())));
+        let response = (self.transport.responder)(request, self.peer.clone());
         Box::pin(async move {
             let response = mq_panic::catch_async(response).await.unwrap_or_else(|_| {
                 Status::internal("the broker failed to handle this call, see its log; other calls are not affected")
                     .into_http()
             });
-            // tonic drops the body of a unary request early, but the decoded message lives until here.
-            drop(reservation);
             Ok(response.map(|body| ResponseBody::new(body, open_call)))
         })
     }

@@ -1,188 +1,228 @@
-//! Limits the memory of requests. tonic allocates a whole message as soon as it has read its length, so the length is
-//! read here first, and the message is rejected if there is no room for it.
+//! Assembles the messages of a request, and passes each on whole. tonic allocates a message as soon as it has read its
+//! length, so five bytes could otherwise take megabytes.
 
+use std::error::Error;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame};
-use hyper::body::Incoming;
-use parking_lot::Mutex;
+use http_body_util::BodyExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Sleep, sleep};
 use tonic::Status;
+
+use super::request_budget::{Charge, RequestBudget};
 
 /// Limit of one request. It has room for a few messages of the default `maxMessageSize`, which is 4 MiB.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// Limit of all requests that are being read or served.
-const MAX_SERVER_BYTES: usize = 256 << 20;
-/// One connection's share of that.
+/// Limit of the requests of one connection's open calls.
 const MAX_CONNECTION_BYTES: usize = 64 << 20;
-/// A request up to this size does not count, so that heartbeats and acknowledgements go on at the limit.
+/// A request up to this size counts toward no limit, so that heartbeats and acknowledgements always go on.
 const UNCOUNTED_BYTES: usize = 4 << 10;
-/// A request that counts has to arrive within this time. Clients give up much earlier.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each message of a call follows a flag for compression and its length in four bytes.
-pub(crate) const PREFIX_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
-/// The bytes that a server has left for requests.
-pub(super) struct ServerMemory(Arc<Semaphore>);
-
-impl ServerMemory {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_SERVER_BYTES)))
-    }
-
-    pub(super) fn for_connection(&self) -> RequestMemory {
-        RequestMemory { server: self.0.clone(), connection: Arc::new(Semaphore::new(MAX_CONNECTION_BYTES)) }
-    }
-}
-
-/// The bytes that the server and one of its connections have left.
+/// What the requests of one connection may take.
 #[derive(Clone)]
 pub(super) struct RequestMemory {
-    server: Arc<Semaphore>,
+    /// A message is charged here with the bytes that have arrived, until it is complete.
+    server: RequestBudget,
+    /// A call reserves the length of its longest message here until it ends, because tonic keeps a stream's buffer.
     connection: Arc<Semaphore>,
 }
 
-/// The memory of a call's latest message. It is released when the body and the call have both dropped it.
-pub(super) type Reservation = Arc<Mutex<Option<[OwnedSemaphorePermit; 2]>>>;
-
 impl RequestMemory {
+    pub(super) fn new(server: RequestBudget) -> Self {
+        Self { server, connection: Arc::new(Semaphore::new(MAX_CONNECTION_BYTES)) }
+    }
+
     /// A request does not wait for room: its unread bytes would fill the connection's window, and block the requests
     /// that hold the memory.
-    fn reserve(&self, bytes: usize) -> Result<[OwnedSemaphorePermit; 2], Status> {
+    fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
         if bytes > MAX_MESSAGE_BYTES {
             return Err(Status::out_of_range(format!(
                 "the request takes {bytes} bytes, the limit is {MAX_MESSAGE_BYTES}; send fewer messages at once"
             )));
         }
-        let take = |memory: &Arc<Semaphore>, holder: &str, limit: usize| {
-            memory.clone().try_acquire_many_owned(bytes as u32).map_err(|_| {
-                let message = format!("the open requests of {holder} take {limit} bytes, the limit; retry later");
-                Status::resource_exhausted(message)
-            })
-        };
-        let of_connection = take(&self.connection, "this connection", MAX_CONNECTION_BYTES)?;
-        Ok([of_connection, take(&self.server, "all clients", MAX_SERVER_BYTES)?])
+        self.connection.clone().try_acquire_many_owned(bytes as u32).map_err(|_| {
+            Status::resource_exhausted(format!(
+                "the open requests of this connection take {MAX_CONNECTION_BYTES} bytes, the limit; retry later"
+            ))
+        })
     }
 }
 
-/// Finds the lengths of the messages in a body that arrives in arbitrary chunks.
-#[derive(Default)]
-struct MessageScanner {
-    prefix: [u8; PREFIX_BYTES],
-    prefix_bytes: usize,
-    /// The bytes of the current message that have not arrived.
-    missing: usize,
-}
-
-impl MessageScanner {
-    /// Returns the length of the longest message whose prefix ends in this chunk.
-    fn scan(&mut self, mut chunk: &[u8]) -> Option<usize> {
-        let mut longest = None;
-        loop {
-            let skipped = self.missing.min(chunk.len());
-            self.missing -= skipped;
-            let Some((byte, rest)) = chunk[skipped..].split_first() else { return longest };
-            chunk = rest;
-            self.prefix[self.prefix_bytes] = *byte;
-            self.prefix_bytes = (self.prefix_bytes + 1) % PREFIX_BYTES;
-            if self.prefix_bytes == 0 {
-                let [_, length @ ..] = self.prefix;
-                self.missing = u32::from_be_bytes(length) as usize;
-                longest = longest.max(Some(self.missing));
-            }
-        }
-    }
-}
-
-pub(super) struct RequestBody {
-    body: Incoming,
-    scanner: MessageScanner,
+/// Each of its frames is one message with its prefix.
+pub(super) struct RequestBody<B> {
+    body: B,
     memory: RequestMemory,
-    reservation: Reservation,
-    /// Set while a message that counts is incomplete.
-    overdue: Option<Pin<Box<Sleep>>>,
+    /// The rest of the latest chunk.
+    unread: Bytes,
+    /// What has arrived of the current message.
+    message: Vec<u8>,
+    charge: Option<Charge>,
+    reservation: Option<OwnedSemaphorePermit>,
 }
 
-impl RequestBody {
-    pub(super) fn new(body: Incoming, memory: RequestMemory) -> (Self, Reservation) {
-        let reservation = Reservation::default();
-        let scanner = MessageScanner::default();
-        (Self { body, scanner, memory, reservation: reservation.clone(), overdue: None }, reservation)
+impl<B> RequestBody<B> {
+    pub(super) fn new(body: B, memory: RequestMemory) -> Self {
+        Self { body, memory, unread: Bytes::new(), message: Vec::new(), charge: None, reservation: None }
     }
 
-    fn admit(&mut self, chunk: &[u8]) -> Result<(), Status> {
-        if let Some(bytes) = self.scanner.scan(chunk) {
-            let mut reservation = self.reservation.lock();
-            *reservation = None;
-            self.overdue = None;
-            if bytes > UNCOUNTED_BYTES {
-                *reservation = Some(self.memory.reserve(bytes)?);
-                self.overdue = (self.scanner.missing > 0).then(|| Box::pin(sleep(ARRIVAL_TIMEOUT)));
-            }
-        } else if self.scanner.missing == 0 {
-            self.overdue = None;
+    /// Returns the next message, or `None` if it needs another chunk.
+    fn assemble(&mut self) -> Result<Option<Bytes>, Status> {
+        self.fill_to(PREFIX_BYTES);
+        let Some(&[_, length @ ..]) = self.message.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+        let length = u32::from_be_bytes(length) as usize;
+        if length > self.reservation.as_ref().map_or(UNCOUNTED_BYTES, OwnedSemaphorePermit::num_permits) {
+            self.reservation = Some(self.memory.reserve(length)?);
         }
-        Ok(())
+        self.fill_to(PREFIX_BYTES + length);
+        if self.message.len() == PREFIX_BYTES + length {
+            self.charge = None;
+            return Ok(Some(std::mem::take(&mut self.message).into()));
+        }
+        if length > UNCOUNTED_BYTES {
+            self.charge.get_or_insert_with(|| self.memory.server.open_charge()).set_bytes(self.message.len());
+        }
+        Ok(None)
     }
 
-    fn poll_overdue(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        let Some(overdue) = &mut self.overdue else { return Poll::Pending };
-        let late = |()| Status::deadline_exceeded(format!("the request did not arrive within {ARRIVAL_TIMEOUT:?}"));
-        overdue.as_mut().poll(context).map(late)
+    fn fill_to(&mut self, bytes: usize) {
+        let taken = bytes.saturating_sub(self.message.len()).min(self.unread.len());
+        self.message.extend_from_slice(&self.unread.split_to(taken));
+    }
+
+    /// Frees the current message at once, because the call may outlive the error.
+    fn fail(&mut self, status: Status) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        self.message = Vec::new();
+        self.charge = None;
+        Poll::Ready(Some(Err(status)))
     }
 }
 
-impl Body for RequestBody {
+impl<B> Body for RequestBody<B>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: Error + Send + Sync + 'static,
+{
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Poll::Ready(polled) = Pin::new(&mut self.body).poll_frame(context) else {
-            return self.poll_overdue(context).map(|status| Some(Err(status)));
-        };
-        Poll::Ready(polled.map(|frame| {
-            let frame = frame.map_err(|error| Status::from_error(Box::new(error)))?;
-            if let Some(chunk) = frame.data_ref() {
-                self.admit(chunk)?;
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        loop {
+            if let Some(message) = this.assemble()? {
+                return Poll::Ready(Some(Ok(Frame::data(message))));
             }
-            Ok(frame)
-        }))
+            if this.charge.as_mut().is_some_and(|charge| charge.is_evicted(context)) {
+                let text = "the broker has no room for more incomplete requests, and this was the oldest; retry";
+                return this.fail(Status::resource_exhausted(text));
+            }
+            match ready!(Pin::new(&mut this.body).poll_frame(context)) {
+                Some(Ok(frame)) => this.unread = frame.into_data().unwrap_or_default(),
+                Some(Err(error)) => return this.fail(Status::from_error(Box::new(error))),
+                None if this.message.is_empty() => return Poll::Ready(None),
+                None => return this.fail(Status::invalid_argument("the request ends within a message")),
+            }
+        }
     }
+}
 
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+/// Reads a [`RequestBody`] to its end, and returns its only message. Keep the body for as long as the message is in
+/// use, because it holds the reservation.
+pub(crate) async fn read_single_message(body: &mut tonic::body::Body) -> Result<Bytes, Status> {
+    let first = body.frame().await.transpose()?;
+    match (first.map(Frame::into_data), body.frame().await.transpose()?) {
+        (Some(Ok(message)), None) => Ok(message),
+        _ => Err(Status::invalid_argument("this call takes one request message")),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::{FutureExt, StreamExt, stream};
+    use http_body_util::StreamBody;
+    use tokio::sync::mpsc;
+    use tonic::Code;
+
     use super::*;
 
+    type TestBody = tonic::body::Body;
+
+    fn message(length: usize) -> Vec<u8> {
+        [&[0][..], &(length as u32).to_be_bytes(), &vec![0xff; length]].concat()
+    }
+
+    /// Returns a request on a connection of its own, which ends when its sender is dropped.
+    fn request(server: &RequestBudget) -> (impl Fn(&[u8]) + use<>, TestBody) {
+        let (sender, mut chunks) = mpsc::unbounded_channel::<Bytes>();
+        let frames = stream::poll_fn(move |context| chunks.poll_recv(context));
+        let body = TestBody::new(StreamBody::new(frames.map(|chunk| Ok::<_, Status>(Frame::data(chunk)))));
+        let send = move |chunk: &[u8]| sender.send(Bytes::copy_from_slice(chunk)).unwrap();
+        (send, TestBody::new(RequestBody::new(body, RequestMemory::new(server.clone()))))
+    }
+
+    /// Returns the length of the next message. `None`: it is incomplete.
+    fn poll(body: &mut TestBody) -> Option<Result<usize, Code>> {
+        let frame = body.frame().now_or_never()?.unwrap();
+        Some(frame.map(|frame| frame.into_data().unwrap().len() - PREFIX_BYTES).map_err(|status| status.code()))
+    }
+
     #[test]
-    fn each_length_is_found_however_the_body_is_split() {
-        let message = |length: u32| [&[0][..], &length.to_be_bytes(), &vec![0xff; length as usize]].concat();
-        let body = [message(3), message(0), message(300), message(1)].concat();
-        for (chunk_bytes, expected) in [(1, &[3, 0, 300, 1][..]), (4, &[3, 0, 300, 1]), (100, &[300, 1]), (999, &[300])]
-        {
-            let mut scanner = MessageScanner::default();
-            let lengths: Vec<usize> = body.chunks(chunk_bytes).filter_map(|chunk| scanner.scan(chunk)).collect();
-            assert_eq!(lengths, expected, "{chunk_bytes}");
-            assert_eq!((scanner.missing, scanner.prefix_bytes), (0, 0));
+    fn each_message_is_whole_however_the_body_is_split() {
+        for chunk_bytes in [1, 4, 100, 9999] {
+            let (send, mut body) = request(&RequestBudget::new(5005));
+            [3, 0, 5000, 1].map(message).concat().chunks(chunk_bytes).for_each(&send);
+            let lengths: Result<Vec<usize>, Code> = std::iter::from_fn(|| poll(&mut body)).collect();
+            assert_eq!(lengths, Ok(vec![3, 0, 5000, 1]), "{chunk_bytes}");
         }
     }
 
     #[test]
-    fn connections_together_stay_within_the_memory_of_the_server() {
-        let server = ServerMemory::new();
-        let fill = |memory: RequestMemory| std::iter::from_fn(move || memory.reserve(MAX_MESSAGE_BYTES).ok());
-        let mut held: Vec<Vec<_>> = (0..5).map(|_| fill(server.for_connection()).collect()).collect();
-        assert_eq!(held.iter().map(Vec::len).collect::<Vec<_>>(), [4, 4, 4, 4, 0]);
-        held[0].clear();
-        assert!(server.for_connection().reserve(MAX_MESSAGE_BYTES).is_ok());
+    fn only_the_oldest_incomplete_request_makes_room_for_a_new_one() {
+        let server = RequestBudget::new(25_000);
+        let message = message(20_000);
+        let (head, tail) = message.split_at(10_000);
+        let mut requests = [(); 4].map(|()| request(&server));
+        // The first request is an idle stream, whose message is complete.
+        requests[0].0(head);
+        assert_eq!(poll(&mut requests[0].1), None);
+        requests[0].0(tail);
+        assert_eq!(poll(&mut requests[0].1), Some(Ok(20_000)));
+        for (send, body) in &mut requests[1..] {
+            send(head);
+            assert_eq!(poll(body), None);
+        }
+        let outcomes = requests.each_mut().map(|(_, body)| poll(body));
+        assert_eq!(outcomes, [None, Some(Err(Code::ResourceExhausted)), None, None]);
+        for (send, body) in &mut requests[2..] {
+            send(tail);
+            assert_eq!(poll(body), Some(Ok(20_000)));
+        }
+    }
+
+    #[test]
+    fn single_message_is_returned_only_at_the_end_of_its_request() {
+        let one = message(2);
+        let invalid = Err(Code::InvalidArgument);
+        for (bytes, expected) in [(&one[..], Ok(7)), (&[][..], invalid), (&one[..6], invalid)] {
+            let (send, mut body) = request(&RequestBudget::new(0));
+            send(bytes);
+            let mut reading = Box::pin(read_single_message(&mut body));
+            assert!(reading.as_mut().now_or_never().is_none());
+            drop(send);
+            let read = reading.now_or_never().unwrap();
+            assert_eq!(read.map(|message| message.len()).map_err(|status| status.code()), expected);
+        }
+    }
+
+    #[test]
+    fn second_message_is_rejected_where_one_is_expected() {
+        let (send, mut body) = request(&RequestBudget::new(0));
+        send(&message(2).repeat(2));
+        let read = read_single_message(&mut body).now_or_never().unwrap();
+        assert_eq!(read.unwrap_err().code(), Code::InvalidArgument);
     }
 }

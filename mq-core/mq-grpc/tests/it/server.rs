@@ -23,6 +23,7 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tower_service::Service;
 
 use crate::fixture::{Client, Cluster, code, producer_settings};
+use crate::send::{message, send_one};
 
 const MESSAGING: &str = "apache.rocketmq.v2.MessagingService";
 
@@ -103,12 +104,18 @@ async fn request_with_countless_empty_entries_is_rejected_before_it_is_decoded()
 }
 
 #[tokio::test]
-async fn unfinished_requests_meet_a_limit_while_small_ones_are_served() {
+async fn unfinished_requests_hold_up_only_the_large_requests_of_their_own_connection() {
     let cluster = Cluster::start().await;
-    let channel = cluster.channel().await;
-    let mut sends: FuturesUnordered<_> = (0..5).map(|_| announce_send(channel.clone(), 16 << 20)).collect();
-    assert_eq!(sends.next().await.unwrap().code(), tonic::Code::ResourceExhausted);
-    assert_eq!(heartbeat(Client::new(channel.with_client_id("c").unwrap())).await.unwrap(), Code::Ok);
+    let mut unfinished = Vec::new();
+    for _ in 0..5 {
+        let channel = cluster.channel().await;
+        let mut sends: FuturesUnordered<_> = (0..5).map(|_| announce_send(channel.clone(), 16 << 20)).collect();
+        assert_eq!(sends.next().await.unwrap().code(), tonic::Code::ResourceExhausted);
+        assert_eq!(heartbeat(Client::new(channel.with_client_id("c").unwrap())).await.unwrap(), Code::Ok);
+        unfinished.push(sends);
+    }
+    let large = v2::Message { body: vec![0; 100 << 10].into(), ..message("orders", "A", |_| {}) };
+    send_one(&mut cluster.client("p").await, large).await;
 }
 
 #[tokio::test]
