@@ -15,6 +15,7 @@ pub(crate) struct Notifier {
 struct NotifierState {
     notified: bool,
     stopped: bool,
+    abandoned: bool,
 }
 
 impl Notifier {
@@ -26,6 +27,16 @@ impl Notifier {
     pub(crate) fn stop(&self) {
         self.state.lock().stopped = true;
         self.changed.notify_one();
+    }
+
+    /// Stops a thread for whose end nobody waits. It must not save, because its directory may be gone by then.
+    pub(crate) fn abandon(&self) {
+        self.state.lock().abandoned = true;
+        self.stop();
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.state.lock().abandoned
     }
 
     /// Waits for a wake-up, at most `timeout`. Returns false when the thread must stop.

@@ -118,7 +118,9 @@ impl DelayScheduler {
                 break;
             }
         }
-        self.file.save(&self.progress, &self.store);
+        if !notifier.is_abandoned() {
+            self.file.save(&self.progress, &self.store);
+        }
     }
 
     /// Delivers all due messages. Returns the time until the next delivery, if any message waits. A failed level does

@@ -106,14 +106,10 @@ impl TaskGroup {
         self.running.push((name, spawn_blocking(move || run(&broker, &notifier))));
     }
 
-    fn signal(&self) {
-        self.stop.cancel();
-        self.notifiers.iter().for_each(|notifier| notifier.stop());
-    }
-
     /// Stops the tasks, and completes when all have ended.
     pub(super) async fn stop(mut self) {
-        self.signal();
+        self.stop.cancel();
+        self.notifiers.drain(..).for_each(|notifier| notifier.stop());
         for (name, running) in std::mem::take(&mut self.running) {
             if let Err(error) = running.await {
                 error!(%error, "the {name} ended early");
@@ -124,7 +120,8 @@ impl TaskGroup {
 
 impl Drop for TaskGroup {
     fn drop(&mut self) {
-        self.signal();
+        self.stop.cancel();
+        self.notifiers.iter().for_each(|notifier| notifier.abandon());
     }
 }
 
@@ -138,17 +135,20 @@ mod tests {
     use super::*;
     use crate::config::BrokerConfig;
 
-    #[tokio::test]
-    async fn stopping_leader_tasks_leaves_common_tasks_running() {
-        let directory = tempfile::tempdir().expect("a directory");
+    fn open_broker(directory: &tempfile::TempDir) -> Arc<Broker> {
         let config = BrokerConfig {
             store_root: directory.path().to_owned(),
             commit_log_segment_bytes: 32 << 20,
             ..BrokerConfig::default()
         };
         let clock = Arc::new(ManualClock::at(UnixMillis(0)));
-        let broker =
-            Broker::open(None, Arc::new(MemoryBackend::default()), config, clock).expect("an empty store opens");
+        Broker::open(None, Arc::new(MemoryBackend::default()), config, clock).expect("an empty store opens")
+    }
+
+    #[tokio::test]
+    async fn stopping_leader_tasks_leaves_common_tasks_running() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let broker = open_broker(&directory);
         let common_tasks = TaskGroup::common(&broker);
         let leader_tasks = TaskGroup::leader(&broker);
         tokio::time::timeout(Duration::from_secs(60), leader_tasks.stop()).await.expect("the tasks stop");
@@ -157,5 +157,20 @@ mod tests {
             assert!(!running.is_finished(), "the {name} ended with them");
         }
         common_tasks.stop().await;
+    }
+
+    #[tokio::test]
+    async fn dropped_tasks_do_not_save_the_delay_offsets() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let broker = open_broker(&directory);
+        let file = broker.settings.config.config_directory().join("delayOffset.json");
+        std::fs::remove_file(&file).expect("the start has saved it");
+        let mut tasks = TaskGroup::leader(&broker);
+        let running = std::mem::take(&mut tasks.running);
+        drop(tasks);
+        for (name, task) in running {
+            task.await.expect(name);
+        }
+        assert!(!file.exists());
     }
 }
