@@ -63,7 +63,7 @@ fn index(broker: &Broker) -> Result<(), ReadError> {
             parents.remove(&topic);
             continue;
         };
-        match parent.advance(broker.lite_context(&topic), &config) {
+        match broker.advance_lite_index(&parent, &config) {
             Ok(true) => {}
             Ok(false) => parents.unindexed.notify_one(),
             Err(error) => result = Err(error),

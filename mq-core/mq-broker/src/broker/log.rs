@@ -8,7 +8,7 @@ use mq_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::retention_state::RetentionState;
+use super::retention_state::{RetentionState, SharedRetentionClock};
 use crate::config::FlushDiskType;
 use crate::control::TopicDeletionTracker;
 use crate::failure::StoreFailure;
@@ -23,6 +23,7 @@ pub(crate) struct Log {
     pub(crate) hot_bytes: u64,
     /// Allows one round of retention at a time.
     pub(crate) retention: Mutex<RetentionState>,
+    pub(crate) retention_clock: SharedRetentionClock,
     pub(crate) deletions: Arc<TopicDeletionTracker>,
 }
 

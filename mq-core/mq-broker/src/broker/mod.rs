@@ -4,6 +4,7 @@ mod config_update;
 mod control_records;
 mod errors;
 mod leader_state;
+mod lite;
 mod live;
 mod log;
 mod parts;
@@ -32,7 +33,7 @@ use txn_coordinator::Coordinator;
 
 use crate::config::{BrokerConfig, BrokerRole, ConfigError, FlushDiskType};
 use crate::control::TopicDeletionTracker;
-use crate::delivery::lite::{LiteContext, LiteParents};
+use crate::delivery::lite::LiteParents;
 use crate::delivery::placement::DelayedMessageRouter;
 use crate::delivery::pop::{self, GroupQueue, PopState};
 use crate::delivery::schedule::DelayScheduler;
@@ -176,7 +177,7 @@ impl Broker {
             pop::OpenError::Read(error) => error.into(),
         })?;
         let schedule = DelayScheduler::new(store.clone(), clock.clone(), placement.clone(), &config)?;
-        let retention = Mutex::new(RetentionState::new(&store, &*clock, &config));
+        let retention = RetentionState::new(&store, &*clock, &config);
         let stats = Arc::new(Stats::new(&config.cluster_name, now));
         let (timer_state, timers) =
             TimerState::open(&config, &store, backend, clock.clone(), placement, stats.clone())?;
@@ -189,7 +190,8 @@ impl Broker {
                 store,
                 store_host,
                 hot_bytes: hot_bytes(&config),
-                retention,
+                retention_clock: retention.clock.clone(),
+                retention: Mutex::new(retention),
                 deletions,
             },
             replication: ReplicationState::new(role, leads, &config),
@@ -225,11 +227,6 @@ impl Broker {
         log.store.subscribe(Arc::new(leader_state.notifiers.clone()));
         log.store.subscribe(broker.delivery.lite.clone());
         Ok(broker)
-    }
-
-    pub(crate) fn lite_context<'b>(&'b self, parent: &'b str) -> LiteContext<'b> {
-        let offsets = self.metadata.offsets.lite(parent);
-        LiteContext { store: &self.log.store, offsets, now: self.clock.now(), leads: self.replication.leads() }
     }
 
     /// Returns the offset after the last message that a group received. `position` is its committed offset. A group

@@ -1,9 +1,11 @@
 //! The state that retention keeps between its rounds.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_store::{Clock, Store};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -15,7 +17,7 @@ const CLOCK_FILE: &str = "retentionClock.json";
 pub(crate) const MAX_DRIFT: Duration = Duration::from_secs(60);
 
 pub(crate) struct RetentionState {
-    clock: RetentionClock,
+    pub(super) clock: SharedRetentionClock,
     file: ConfigFile,
     /// The wall clock at the last attempt to save.
     saved_at: Option<UnixMillis>,
@@ -44,6 +46,7 @@ impl RetentionState {
         let last_stored = Some(store.visible_until()).filter(|at| at.0 > 0).map_or(wall, |at| at.min(wall));
         let last = saved.unwrap_or_else(|| RetentionClockState::trusting(last_stored));
         let clock = RetentionClock::start(last, wall, clock.uptime(), config.live.file_reserved_time);
+        let clock = SharedRetentionClock(Arc::new(Mutex::new(clock)));
         Self { clock, file, saved_at: None, kept_file: None, unread_scan: None }
     }
 
@@ -51,10 +54,11 @@ impl RetentionState {
     /// the disk.
     pub(crate) fn trusted_now(&mut self, clock: &dyn Clock, retention: Duration) -> UnixMillis {
         let wall = clock.now();
-        let now = self.clock.now(wall, clock.uptime(), retention);
+        let now = self.clock.now(clock, retention);
         if self.saved_at.is_none_or(|at| differ(at, wall)) {
             self.saved_at = Some(wall);
-            if let Err(error) = self.file.save(&self.clock.last) {
+            let last = self.clock.0.lock().last;
+            if let Err(error) = self.file.save(&last) {
                 warn!(%error, "the retention clock could not be saved; this will be retried");
             }
         }
@@ -65,6 +69,16 @@ impl RetentionState {
 /// Returns how long before a file expires the broker warns about its unread messages.
 pub(crate) fn warning_period(retention: Duration) -> Duration {
     retention / 4
+}
+
+/// The [`RetentionClock`], by which lite topics expire too. Reading it never waits for a round of retention.
+#[derive(Clone)]
+pub(crate) struct SharedRetentionClock(Arc<Mutex<RetentionClock>>);
+
+impl SharedRetentionClock {
+    pub(crate) fn now(&self, clock: &dyn Clock, retention: Duration) -> UnixMillis {
+        self.0.lock().now(clock.now(), clock.uptime(), retention)
+    }
 }
 
 /// The time by which files expire. It ignores a jump of the wall clock until the jump has lasted for a whole retention

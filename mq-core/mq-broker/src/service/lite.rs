@@ -11,7 +11,7 @@ use mq_protocol::lite::{self, LiteGroupSettings};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, ReceiptHandle};
 use mq_protocol::record::StoredMessage;
 use tokio::time::{Instant, timeout_at};
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 use super::completion::ready;
 use super::pop::admit_invisible_time;
@@ -77,7 +77,7 @@ pub(super) fn parent_config(broker: &Broker, topic: &str) -> Result<Arc<TopicCon
 pub(super) fn caught_up(broker: &Broker, config: &TopicConfig) -> Result<Arc<LiteParent>, BrokerError> {
     let parent = broker.delivery.lite.get_or_create(&config.topic_name);
     for _ in 0..MAX_CATCH_UP_STEPS {
-        if parent.advance(broker.lite_context(&config.topic_name), config)? {
+        if broker.advance_lite_index(&parent, config)? {
             return Ok(parent);
         }
     }
@@ -110,7 +110,7 @@ fn pop(
     let parent = broker.delivery.lite.get_or_create(&request.topic);
     let context = broker.lite_context(&request.topic);
     // This step lets a pop see the messages whose producers had their receipts before it began.
-    if let Err(error) = parent.advance(context, &config) {
+    if let Err(error) = broker.advance_lite_index(&parent, &config) {
         debug!(%error, "the pop goes on with the messages that are indexed");
     }
     let TakenMessages { messages, offered } = parent.take(context, &from, settings, &request);
@@ -129,7 +129,7 @@ fn pop(
 }
 
 /// Reads the messages that a pop has taken, without the parent's lock. Gives back those that do not fit into the
-/// response, or that would overtake an unreadable one.
+/// response, or that would overtake an unreadable one. A damaged message is skipped.
 fn read(
     broker: &Broker,
     parent: &LiteParent,
@@ -148,6 +148,11 @@ fn read(
             Ok(Some(stored)) => {
                 bytes += stored.size as usize;
                 messages.push(received(broker, request, &name, message, stored));
+            }
+            Err(error) if error.damaged_at().is_some() => {
+                error!(lite_topic = &*name, group = %request.group, %error, "a damaged message is skipped");
+                // If this fails, the next delivery skips the message again.
+                let _ = parent.ack(broker.lite_context(&request.topic), &request.group, &name, message.id);
             }
             // If retention has removed it just now, the next step of the index ends the block.
             missing => {

@@ -45,7 +45,7 @@ impl Service {
     }
 
     pub fn all_offsets(&self, from: &Connection) -> PendingResult<'_, ConsumerOffsetTable> {
-        self.run(from, Operation::DescribeCluster, |broker| ready(broker.metadata.offsets.snapshot()))
+        self.run_blocking(from, Operation::DescribeCluster, |broker| ready(broker.metadata.offsets.snapshot()))
     }
 
     /// Copies the offsets of one group to another.

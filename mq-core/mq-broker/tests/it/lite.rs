@@ -13,7 +13,9 @@ use mq_protocol::body::{
 };
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::header::{GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, SendMessage, TopicName};
+use mq_protocol::header::{
+    BrokerConsumeStats, GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, SendMessage, TopicName,
+};
 use mq_protocol::properties::name;
 use mq_store::Clock;
 use mq_store::backend::{CrashBackend, CrashMode};
@@ -22,7 +24,7 @@ use serde::de::DeserializeOwned;
 
 use crate::harness::{BrokerEnv, Client, PullBuilder, SendBuilder};
 use crate::pop::call_ok;
-use crate::retention::{HOUR, clean, fill, manual_cleanup};
+use crate::retention::{HOUR, clean, fill, manual_cleanup, metric};
 use crate::service::admitted;
 
 const PARENT: &str = "chat";
@@ -334,6 +336,45 @@ async fn expired_lite_topic_begins_again_at_offset_0_also_after_a_restart() {
 }
 
 #[tokio::test]
+async fn clock_that_jumps_ahead_expires_no_lite_topic_also_after_a_restart() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    client.create_parent("60").await;
+    client.send("a0 b0").await;
+    env.clock.set(env.clock.now().plus(HOUR * 1000));
+    client.send("a1").await;
+    let check = async |client: &LiteClient| {
+        client.subscribe(ADD, &["a", "b"]).await.unwrap();
+        assert_eq!(bodies(&client.pop().await), ["a0", "a1", "b0"]);
+    };
+    check(&client).await;
+    drop(client);
+    broker.stop().await.unwrap();
+    let broker = env.start().await;
+    check(&LiteClient::connect(&broker.node).await).await;
+}
+
+#[tokio::test]
+async fn damaged_message_is_skipped_and_does_not_block_its_lite_topic() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    client.send("a0 a-damaged a2").await;
+    // A subscription with a start indexes the messages, which are still intact.
+    client.subscribe(LiteSubscriptionChange::Add(Some(LiteStart::Offset(0))), &["a"]).await.unwrap();
+    let log = env.backend.open("commitlog/00000000000000000000").unwrap();
+    let mut bytes = vec![0; 4096];
+    log.read_at(0, &mut bytes).unwrap();
+    let at = bytes.windows(7).position(|window| window == b"damaged").expect("it is in the log");
+    log.write_at(at as u64, b"DAMAGED").unwrap();
+    client.subscribe(LiteSubscriptionChange::Add(Some(LiteStart::Time(env.clock.now()))), &["a"]).await.unwrap();
+    assert_eq!(bodies(&client.consume().await), ["a0", "a2"]);
+    client.send("a3").await;
+    assert_eq!(bodies(&client.consume().await), ["a3"]);
+}
+
+#[tokio::test]
 async fn positions_and_offsets_survive_retention_and_a_restart() {
     let env = BrokerEnv::new();
     let start = async || env.start_with(manual_cleanup).await;
@@ -485,5 +526,29 @@ async fn tools_read_offsets_subscribers_and_lag() {
     let lag: LiteGroupInfo = read(tool, Command::request_with(request::GET_LITE_GROUP_INFO, &header)).await;
     let (largest, oldest) = (&lag.lag_count_top_k[0], &lag.lag_timestamp_top_k[0]);
     assert_eq!((lag.total_lag_count, &*largest.lite_topic, &*oldest.lite_topic), (3, "b", "a"));
+}
+
+#[tokio::test]
+async fn lag_of_a_lite_group_is_the_sum_of_its_lite_topics() {
+    let broker = BrokerEnv::new().start().await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    client.subscribe(ADD, &["a", "b"]).await.unwrap();
+    client.send("a0 a1 b0 b1 c0").await;
+    client.ack(&client.pop().await[0]).await.unwrap();
+    client.subscribe(LiteSubscriptionChange::Remove, &["a"]).await.unwrap();
+    client.send("a2").await;
+    // This pop indexes the message.
+    assert_eq!(bodies(&client.pop().await), NOTHING);
+
+    let metrics =
+        ["lag", "inflight", "ready"].map(|name| metric(&broker, &format!("rocketmq_consumer_{name}_messages")));
+    assert_eq!(metrics, [4, 3, 1]);
     assert!(!broker.metrics().contains("%LITE%"));
+    let groups = client.service.group_summaries(&client.connection).await.unwrap();
+    let group = groups.iter().find(|group| group.name == GROUP).unwrap();
+    assert_eq!((group.lag, group.in_flight), (4, 3));
+    let header = BrokerConsumeStats { is_order: Some(false) };
+    let stats = client.service.broker_consume_stats(&client.connection, header).await.unwrap();
+    let topics = stats.consume_stats_list.iter().find_map(|group| group.get(GROUP)).unwrap();
+    assert_eq!((topics[0].lag(), topics[0].in_flight()), (4, 3));
 }

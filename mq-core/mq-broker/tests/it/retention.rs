@@ -70,7 +70,7 @@ async fn expired_messages_are_deleted_at_the_set_hour_and_lagging_consumers_are_
 }
 
 /// Returns the sum of a metric over its labels.
-fn metric(broker: &TestBroker, name: &str) -> u64 {
+pub(crate) fn metric(broker: &TestBroker, name: &str) -> u64 {
     let text = broker.metrics();
     let lines = text.lines().filter(|line| line.starts_with(name));
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()

@@ -7,11 +7,12 @@ use clap::{Subcommand, ValueEnum};
 use mq_admin::Admin;
 use mq_client::UnixMillis;
 use mq_protocol::body::{Connection, RequestMode, RequestModeSetting, SubscriptionGroupConfig};
+use mq_protocol::lite::BIND_TOPIC;
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
 use super::timestamp::{self, TimeSpec};
-use super::{ConfirmationFlag, OutputTable, health, parse_key_value, read_json, status};
+use super::{ConfirmationFlag, OutputTable, health, lite, parse_key_value, read_json, status};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupSubcommand {
@@ -215,6 +216,9 @@ async fn progress(admin: &Admin, group: &str, topic: Option<&str>) -> Result<Out
     }
     if !is_empty {
         return Ok(table.remark(format!("lag {lag}, {:.1} messages per second", progress.rate)));
+    }
+    if admin.groups().await?.get(group).is_some_and(|settings| settings.attributes.contains_key(BIND_TOPIC)) {
+        return lite::lag(admin, group, lite::DEFAULT_TOP).await;
     }
     let members = admin.consumers(group).await?;
     let online = members.iter().map(|(_, members)| members.connection_set.len()).max().unwrap_or_default();

@@ -8,6 +8,9 @@ use serde_json::Value;
 
 use super::{OutputTable, timestamp};
 
+/// How many lite topics a table of lags has for each broker.
+pub(super) const DEFAULT_TOP: i32 = 20;
+
 #[derive(Debug, Subcommand)]
 pub(super) enum LiteSubcommand {
     /// Lists the topics that have lite topics, with their number and their groups.
@@ -18,7 +21,7 @@ pub(super) enum LiteSubcommand {
     Lag {
         group: String,
         /// How many to list for each broker.
-        #[arg(long, default_value_t = 20)]
+        #[arg(long, default_value_t = DEFAULT_TOP)]
         top: i32,
     },
 }
@@ -62,7 +65,7 @@ async fn show(admin: &Admin, topic: &str, lite_topic: &str) -> Result<OutputTabl
     Ok(table)
 }
 
-async fn lag(admin: &Admin, group: &str, top: i32) -> Result<OutputTable> {
+pub(super) async fn lag(admin: &Admin, group: &str, top: i32) -> Result<OutputTable> {
     let mut table = OutputTable::new(&["lite topic", "broker", "lag", "oldest message"]).times(&["oldest message"]);
     let mut total = 0;
     for (master, info) in admin.lite_lag(group, top).await? {

@@ -47,7 +47,12 @@ impl Batch {
 
     /// Returns true while a consumer may be working on a message.
     pub(super) fn blocks(&self, now: UnixMillis) -> bool {
-        self.messages.iter().any(|message| message.visible_at > now)
+        self.in_flight(now) > 0
+    }
+
+    /// Returns the number of messages on which a consumer may be working.
+    pub(super) fn in_flight(&self, now: UnixMillis) -> u64 {
+        self.messages.iter().filter(|message| message.visible_at > now).count() as u64
     }
 
     /// Delivers the first `limit` messages. Earlier deliveries of all messages no longer count.

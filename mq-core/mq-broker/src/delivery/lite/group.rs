@@ -1,19 +1,18 @@
 //! What one group does with the lite topics of its parent: its subscriptions and its batches in flight. Both are in
 //! memory only. The group's positions are in the table of offsets.
 
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::lite::LiteGroupSettings;
 
-use super::batch::{Batch, InFlightMessage, LiteDeliveryId};
+use super::batch::{Batch, LiteDeliveryId};
 use super::index::LiteIndex;
 use super::subscriptions::{ReadyQueue, Subscriptions};
 use super::{LiteContext, LiteName, LitePopRequest, LiteSubscriptionChange};
 use crate::error::BrokerError;
 use crate::peers::client_request::BrokerToClientRequest;
-use crate::peers::connection::ConnectionId;
+use crate::peers::connection::{Connection, ConnectionId};
 
 pub(super) struct LiteGroup {
     name: String,
@@ -109,35 +108,24 @@ impl LiteGroup {
         }
     }
 
-    /// Delivers the next messages of one lite topic, unless it is blocked or the client does not subscribe to it.
-    pub(super) fn take(
-        &mut self,
-        context: LiteContext<'_>,
-        index: &LiteIndex,
-        client: ConnectionId,
-        request: &LitePopRequest,
-        name: &LiteName,
-        limit: usize,
-    ) -> Result<&[InFlightMessage], BrokerError> {
-        if !self.settings.is_wildcard && !self.subscriptions.subscribers_of(name).contains(&client) {
-            return Ok(&[]);
-        }
-        let batch = match self.batches.entry(name.clone()) {
-            Entry::Occupied(batch) if batch.get().blocks(context.now) => return Ok(&[]),
-            Entry::Occupied(batch) => batch.into_mut(),
-            Entry::Vacant(vacant) => {
-                let Some(topic) = index.topic(name, context.offsets)? else { return Ok(&[]) };
-                let position = context.offsets.position(&self.name, name);
-                let offset = topic.offset_at(position.unwrap_or_default())?;
-                let Some(batch) = Batch::new(offset, &topic.messages(offset, limit)?) else { return Ok(&[]) };
-                if position.is_none() {
-                    // Without room for it, no acknowledgement would succeed, and dead letters would repeat without end.
-                    context.offsets.set_position(&self.name, name, LogOffset::ZERO)?;
-                }
-                vacant.insert(batch)
+    /// Joins the client. If it repeats its attempt id, the last response was lost, and its messages return.
+    pub(super) fn begin_pop(&mut self, from: &Connection, request: &LitePopRequest, now: UnixMillis) {
+        let subscriber = self.subscriptions.join(from, now);
+        if let Some((_, lost)) = subscriber.last_attempt.take_if(|(id, _)| request.attempt_id.as_ref() == Some(&*id)) {
+            for (name, id) in &lost {
+                self.change(name, *id, UnixMillis(0), true);
             }
-        };
-        Ok(batch.deliver(limit, context.now, context.now.plus(request.invisible_time)))
+        }
+    }
+
+    /// Returns the next lite topic that was offered to the client, and to which it still subscribes.
+    pub(super) fn next_ready(&mut self, client: ConnectionId) -> Option<LiteName> {
+        loop {
+            let name = self.ready_queue(client).pop()?;
+            if self.settings.is_wildcard || self.subscriptions.subscribers_of(&name).contains(&client) {
+                return Some(name);
+            }
+        }
     }
 
     /// Moves the group's position to its first unacknowledged message. Returns false if the delivery is not in flight.

@@ -24,6 +24,8 @@ pub(super) struct LiteIndex {
     pub(super) end: LogOffset,
     /// True once the index has reached the end of the log. Until then it may have lite topics that expired later.
     pub(super) is_loaded: bool,
+    /// The time of the last call of [`Self::expire`].
+    pub(super) expired_at: UnixMillis,
 }
 
 /// One lite topic. Offsets count its messages from 0.
@@ -38,11 +40,14 @@ pub(super) struct LiteTopic<'i> {
 impl LiteIndex {
     pub(super) fn new(directory: PathBuf) -> Self {
         let file = PageFile::new(directory);
-        Self { queues: HashMap::new(), file, floor: LogOffset::ZERO, end: LogOffset::ZERO, is_loaded: false }
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.queues.len()
+        Self {
+            queues: HashMap::new(),
+            file,
+            floor: LogOffset::ZERO,
+            end: LogOffset::ZERO,
+            is_loaded: false,
+            expired_at: UnixMillis(0),
+        }
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
@@ -58,12 +63,18 @@ impl LiteIndex {
         Ok(Some(LiteTopic { queue, index: self, base: base(queue, offsets.anchor(name), &self.file)? }))
     }
 
-    /// Adds messages. One that comes after its lite topic's `expiration` begins it anew.
-    pub(super) fn add(&mut self, messages: &[ScannedMessage], expiration: Option<Duration>) {
+    /// Adds messages. One that comes after its lite topic's `expiration` begins it anew. A store time
+    /// after `latest_trusted` comes from a clock that has jumped, and does not prove that so much time has passed.
+    pub(super) fn add(
+        &mut self,
+        messages: &[ScannedMessage],
+        expiration: Option<Duration>,
+        latest_trusted: UnixMillis,
+    ) {
         let mut written = Ok(());
         for ScannedMessage { name, at, stored } in messages {
             let queue = self.queues.entry(name.clone()).or_default();
-            if queue.last < self.floor || is_expired(queue, expiration, *stored) {
+            if queue.last < self.floor || is_expired(queue, expiration, latest_trusted.min(*stored)) {
                 queue.clear(&mut self.file);
             }
             written = written.and(queue.push(*at, *stored, &mut self.file));
@@ -73,15 +84,18 @@ impl LiteIndex {
         }
     }
 
-    /// Removes the lite topics that have expired, or that have no message left.
-    pub(super) fn expire(&mut self, expiration: Option<Duration>, now: UnixMillis) {
-        self.queues.retain(|_, queue| {
-            let is_gone = queue.last < self.floor || is_expired(queue, expiration, now);
-            if is_gone {
-                queue.clear(&mut self.file);
-            }
-            !is_gone
-        });
+    /// Removes and returns the lite topics that have expired, or that have no message left.
+    pub(super) fn expire(&mut self, expiration: Option<Duration>, now: UnixMillis) -> Vec<LiteName> {
+        self.expired_at = now;
+        let floor = self.floor;
+        let mut removed = Vec::new();
+        for (name, mut queue) in
+            self.queues.extract_if(|_, queue| queue.last < floor || is_expired(queue, expiration, now))
+        {
+            queue.clear(&mut self.file);
+            removed.push(name);
+        }
+        removed
     }
 
     /// Drops the entries below `floor`. A leading broker passes `anchors`, which keep the offsets of the others.

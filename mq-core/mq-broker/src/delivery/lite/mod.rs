@@ -6,6 +6,7 @@ mod batch;
 mod group;
 mod index;
 mod parent;
+mod position;
 mod queue;
 mod report;
 mod scan;
@@ -24,7 +25,7 @@ use tokio::sync::Notify;
 
 pub(crate) use self::batch::{InFlightMessage, LiteDeliveryId};
 pub(crate) use self::parent::{LiteParent, TakenMessages};
-pub(crate) use self::report::LiteProgress;
+pub(crate) use self::report::{LiteBacklog, LiteProgress};
 use crate::error::BrokerError;
 use crate::limits::MAX_LITE_TOPICS;
 use crate::tables::offsets::LiteOffsets;
@@ -126,7 +127,7 @@ impl LiteParents {
         if !mq_protocol::lite::is_valid_name(name) {
             return Err(BrokerError::invalid_lite_topic(name));
         }
-        if self.get(topic).is_some_and(|parent| parent.count() >= MAX_LITE_TOPICS && !parent.contains(name)) {
+        if self.get(topic).is_some_and(|parent| !parent.has_room_for(name)) {
             return Err(BrokerError::too_many_lite_topics(topic, MAX_LITE_TOPICS));
         }
         Ok(())

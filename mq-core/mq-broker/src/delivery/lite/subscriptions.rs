@@ -96,6 +96,10 @@ impl Subscriptions {
         self.all().map(|subscriber| subscriber.names.len()).sum()
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &LiteName> {
+        self.by_name.keys()
+    }
+
     pub(super) fn subscribers_of(&self, name: &str) -> &[ConnectionId] {
         self.by_name.get(name).map_or(&[], SmallVec::as_slice)
     }

@@ -105,8 +105,9 @@ fn group_info(broker: &Broker, header: &GetLiteGroupInfo) -> Result<LiteGroupInf
     let name = header.lite_topic.as_deref().filter(|name| !name.is_empty());
     let mut rows: Vec<LiteProgress> = match name {
         Some(name) => parent.progress(context, group, &LiteName::from(name))?.into_iter().collect(),
-        None => parent.lagging(context, group, settings.is_wildcard)?,
+        None => parent.all_progress(context, group, settings.is_wildcard)?,
     };
+    rows.retain(|row| name.is_some() || row.lag() > 0);
     let lags = |rows: &[LiteProgress]| -> Vec<LiteTopicLag> {
         rows.iter().take(listed(header.top_k)).map(|row| lag(broker, row)).collect()
     };

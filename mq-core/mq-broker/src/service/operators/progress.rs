@@ -84,10 +84,12 @@ impl Service {
                     if header.is_order == Some(true) && !config.order {
                         continue;
                     }
-                    let stats = group_in_topic(broker, &group, &config, config.write_queue_nums)?;
+                    topics.push(group_in_topic(broker, &group, &config, config.write_queue_nums)?);
+                }
+                topics.extend(group_in_lite_topics(broker, &group));
+                for stats in &topics {
                     all.total_diff += stats.lag();
                     all.total_inflight_diff += stats.in_flight();
-                    topics.push(stats);
                 }
                 all.consume_stats_list.push(BTreeMap::from([(group, topics)]));
             }
@@ -141,6 +143,22 @@ fn group_in_topic(broker: &Broker, group: &str, topic: &TopicConfig, queues: u32
         stats.offset_table.insert(key(&broker.settings.config, name, queue), row);
     }
     Ok(stats)
+}
+
+/// Returns the sum of a lite group's lite topics as queue 0 of their parent.
+fn group_in_lite_topics(broker: &Broker, group: &str) -> Option<ConsumeStats> {
+    let (parent, backlog) = broker.lite_backlog(group)?;
+    let row = QueueConsumeProgress {
+        broker_offset: backlog.consumed + backlog.lag,
+        consumer_offset: backlog.consumed,
+        last_timestamp: 0,
+        popped: 0,
+        pull_offset: backlog.consumed + backlog.in_flight,
+    };
+    Some(ConsumeStats {
+        consume_tps: broker.metrics.stats.group_get_tps(group, &parent, broker.clock.now()),
+        offset_table: BTreeMap::from([(key(&broker.settings.config, &parent, 0), row)]),
+    })
 }
 
 fn time_span(

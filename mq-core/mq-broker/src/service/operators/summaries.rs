@@ -60,7 +60,10 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     let members = broker.peers.clients.consumer(name, |group| group.client_ids().len()).unwrap_or(0);
     let mut summary = GroupSummary { name: name.to_owned(), members: Some(members as u32), ..GroupSummary::default() };
     let topics = still_subscribed(&broker.peers.clients, name, broker.metadata.offsets.topics_of(name));
-    let oldest = topics.filter_map(|topic| add_topic(broker, &topic, &mut summary)).min();
+    let lite = broker.lite_backlog(name).map(|(_, backlog)| backlog).unwrap_or_default();
+    summary.lag = lite.lag;
+    summary.in_flight = lite.in_flight;
+    let oldest = topics.filter_map(|topic| add_topic(broker, &topic, &mut summary)).chain(lite.oldest).min();
     // A damaged record leaves its group without this value, and must not hide the other groups.
     let oldest = oldest.and_then(|at| broker.log.store.read(at).ok().flatten());
     summary.waiting_since = oldest.map(|message| message.store_timestamp.0);

@@ -2,6 +2,9 @@
 //!
 //! Their topic is `%LITE%PARENT$NAME`, which no real topic can be. Their values are offsets in the commit log.
 
+use std::collections::HashSet;
+use std::sync::Arc;
+
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 
 use super::changes::OffsetChange;
@@ -69,6 +72,13 @@ impl LiteOffsets<'_> {
     /// Returns the log offset below which the group has consumed a lite topic.
     pub(crate) fn position(&self, group: &str, name: &str) -> Option<LogOffset> {
         self.table.get(group, &self.key(name), POSITION_QUEUE).map(|offset| LogOffset(offset.0))
+    }
+
+    /// Returns the lite topics in which the group has a position.
+    pub(crate) fn begun_by(&self, group: &str) -> HashSet<Arc<str>> {
+        let Some(topics) = self.table.table.lock().offsets.get(group).cloned() else { return HashSet::new() };
+        let keys = topics.iter().filter_map(|(topic, _)| parse_lite_key(topic));
+        keys.filter(|(parent, _)| *parent == self.parent).map(|(_, name)| Arc::from(name)).collect()
     }
 
     pub(crate) fn set_position(&self, group: &str, name: &str, at: LogOffset) -> Result<(), TooManyOffsets> {

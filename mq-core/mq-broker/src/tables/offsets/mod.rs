@@ -7,6 +7,7 @@
 //! the ones that follow.
 
 mod by_queue;
+mod by_topic;
 mod changes;
 mod consumers;
 mod lite;
@@ -30,12 +31,13 @@ use crate::config::BrokerConfig;
 use crate::tables::config_file::{ConfigFile, ConfigSaveError, TableFileVersion};
 use crate::tables::journal::Journal;
 use crate::tables::topics::next_version;
+use by_topic::OffsetsByTopic;
 use changes::OffsetChange;
 use consumers::RecentQueueConsumers;
 pub(crate) use consumers::{ConsumerConnectionId, OffsetCommit, OffsetCommitError, OffsetCommitOutcome, RewindPolicy};
 pub(crate) use lite::{LiteAnchor, LiteOffsets, parse_lite_key};
 use resets::{PendingReset, PendingResets, ResetState, StoredResets};
-use table::{OffsetTableState, OffsetsByTopic};
+use table::OffsetTableState;
 
 pub(crate) struct OffsetTable {
     file: ConfigFile,
@@ -252,7 +254,7 @@ impl OffsetTable {
         let OffsetTableState { offsets, waiting, dirty, .. } = &mut *table;
         let mut clamped = 0;
         for (group, topics) in offsets {
-            for (topic, queues) in Arc::make_mut(topics) {
+            for (topic, queues) in Arc::make_mut(topics).iter_mut() {
                 for (queue, offset) in queues {
                     let end = end_of(topic, *queue);
                     if *offset > end {
@@ -278,7 +280,7 @@ impl OffsetTable {
 
     pub(crate) fn groups_of(&self, topic: &str) -> Vec<String> {
         let table = self.table.lock();
-        table.offsets.iter().filter(|(_, topics)| topics.contains_key(topic)).map(|(group, _)| group.clone()).collect()
+        table.offsets.iter().filter(|(_, topics)| topics.get(topic).is_some()).map(|(group, _)| group.clone()).collect()
     }
 
     pub(crate) fn queue_offsets(&self, group: &str, topic: &str) -> BTreeMap<QueueId, QueueOffset> {
@@ -319,6 +321,11 @@ impl OffsetTable {
     pub(crate) fn snapshot(&self) -> ConsumerOffsetTable {
         let snapshot = self.table.lock().snapshot();
         snapshot.into_body()
+    }
+
+    pub(crate) fn snapshot_without_lite(&self) -> ConsumerOffsetTable {
+        let snapshot = self.table.lock().snapshot();
+        snapshot.body(OffsetsByTopic::real)
     }
 
     /// Returns true if changes wait for the journal.
@@ -400,7 +407,7 @@ impl OffsetTable {
 }
 
 fn real_topics(topics: &OffsetsByTopic) -> impl Iterator<Item = String> {
-    topics.keys().filter(|topic| parse_lite_key(topic).is_none()).cloned()
+    topics.real().map(|(topic, _)| topic.clone())
 }
 
 #[cfg(test)]

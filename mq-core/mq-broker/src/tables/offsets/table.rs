@@ -1,17 +1,15 @@
 //! The offsets in memory and their recent changes. Knows no file.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use mq_protocol::body::{ConsumerOffsetTable, DataVersion};
 use mq_protocol::ids::{QueueId, QueueOffset};
 
+use super::by_topic::{OffsetsByQueue, OffsetsByTopic};
 use super::changes::{OffsetChange, OffsetChangeBuffer};
 use super::consumers::QueueConsumerTable;
 use super::resets::{PendingReset, PendingResets};
-
-pub(super) type OffsetsByQueue = BTreeMap<QueueId, QueueOffset>;
-pub(super) type OffsetsByTopic = HashMap<String, OffsetsByQueue>;
 
 #[derive(Default)]
 pub(super) struct OffsetTableState {
@@ -36,12 +34,12 @@ impl OffsetTableState {
     }
 
     pub(super) fn get_mut(&mut self, group: &str, topic: &str, queue: QueueId) -> Option<&mut QueueOffset> {
-        Arc::make_mut(self.offsets.get_mut(group)?).get_mut(topic)?.get_mut(&queue)
+        Arc::make_mut(self.offsets.get_mut(group)?).shard_mut(topic).get_mut(topic)?.get_mut(&queue)
     }
 
     pub(super) fn insert(&mut self, group: &str, topic: &str, queue: QueueId, offset: QueueOffset) {
         let topics = Arc::make_mut(self.offsets.entry(group.to_owned()).or_default());
-        let held = topics.entry(topic.to_owned()).or_default().insert(queue, offset);
+        let held = topics.shard_mut(topic).entry(topic.to_owned()).or_default().insert(queue, offset);
         self.count += usize::from(held.is_none());
     }
 
@@ -50,14 +48,14 @@ impl OffsetTableState {
             OffsetChange::Offset { group, topic, queue, offset } => self.insert(group, topic, queue, offset),
             OffsetChange::TopicDeleted(topic) => {
                 let Self { offsets, count, .. } = self;
-                for topics in offsets.values_mut().filter(|topics| topics.contains_key(topic)) {
-                    *count -= Arc::make_mut(topics).remove(topic).map_or(0, |queues| queues.len());
+                for topics in offsets.values_mut().filter(|topics| topics.get(topic).is_some()) {
+                    *count -= Arc::make_mut(topics).shard_mut(topic).remove(topic).map_or(0, |queues| queues.len());
                 }
                 offsets.retain(|_, topics| !topics.is_empty());
             }
             OffsetChange::GroupDeleted(group) => {
                 let topics = self.offsets.remove(group).unwrap_or_default();
-                self.count -= topics.values().map(BTreeMap::len).sum::<usize>();
+                self.count -= topics.iter().map(|(_, queues)| queues.len()).sum::<usize>();
             }
             OffsetChange::OffsetDeleted { group, topic, queue } => self.remove(group, topic, queue),
         }
@@ -65,10 +63,11 @@ impl OffsetTableState {
 
     fn remove(&mut self, group: &str, topic: &str, queue: QueueId) {
         let Some(topics) = self.offsets.get_mut(group).map(Arc::make_mut) else { return };
-        let Some(queues) = topics.get_mut(topic) else { return };
+        let shard = topics.shard_mut(topic);
+        let Some(queues) = shard.get_mut(topic) else { return };
         self.count -= usize::from(queues.remove(&queue).is_some());
         if queues.is_empty() {
-            topics.remove(topic);
+            shard.remove(topic);
         }
         if topics.is_empty() {
             self.offsets.remove(group);
@@ -123,8 +122,16 @@ impl OffsetSnapshot {
     }
 
     pub(super) fn into_body(self) -> ConsumerOffsetTable {
+        self.body(OffsetsByTopic::iter)
+    }
+
+    /// Returns the topics that `select` takes from each group.
+    pub(super) fn body<'s, I>(&'s self, select: impl Fn(&'s OffsetsByTopic) -> I) -> ConsumerOffsetTable
+    where
+        I: Iterator<Item = (&'s String, &'s OffsetsByQueue)>,
+    {
         let entries = self.offsets.iter().flat_map(|(group, topics)| {
-            topics.iter().map(move |(topic, queues)| {
+            select(Arc::as_ref(topics)).map(move |(topic, queues)| {
                 (format!("{topic}@{group}"), queues.iter().map(|(queue, offset)| (queue.0, offset.0)).collect())
             })
         });

@@ -1,14 +1,15 @@
 //! The backlog of each group that has consumed before, and its messages in flight.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 
 use super::{counter, gauge, gauge_family, group_labels};
 use crate::background::metrics::MetricFamily;
 use crate::background::unread;
 use crate::broker::Broker;
-use crate::tables::offsets::parse_lite_key;
+use crate::delivery::lite::LiteBacklog;
 
 /// The backlog of one group in one topic.
 #[derive(Default)]
@@ -40,15 +41,8 @@ pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 5] {
     let mut ready = gauge_family("rocketmq_consumer_ready_messages", "Messages that were not delivered to a group yet");
     let now = broker.clock.now();
     let age = |since: Option<UnixMillis>| since.map_or(0, |since| now.since(since).as_millis() as u64);
-    for (key, queues) in broker.metadata.offsets.snapshot().offset_table {
-        // Lite topics are too many to have a series each.
-        let Some((topic, group)) = key.split_once('@').filter(|(topic, _)| parse_lite_key(topic).is_none()) else {
-            continue;
-        };
-        let mut backlog = Backlog::default();
-        for (queue, offset) in queues {
-            backlog.add(broker, topic, group, QueueId(queue), QueueOffset(offset));
-        }
+    for (key, backlog) in backlogs_by_key(broker) {
+        let Some((topic, group)) = key.split_once('@') else { continue };
         for (family, value) in [
             (&mut lag, backlog.unconsumed),
             (&mut latency, age(backlog.unconsumed_since)),
@@ -62,6 +56,24 @@ pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 5] {
     [lag, latency, in_flight, queueing, ready]
 }
 
+/// Returns the backlogs by `TOPIC@GROUP`. Lite topics are too many to have one each, so they count for their parent.
+fn backlogs_by_key(broker: &Broker) -> BTreeMap<String, Backlog> {
+    let mut backlogs = BTreeMap::new();
+    for group in broker.metadata.groups.names() {
+        if let Some((parent, lite)) = broker.lite_backlog(&group) {
+            backlogs.insert(format!("{parent}@{group}"), Backlog::from_lite(broker, &lite));
+        }
+    }
+    for (key, queues) in broker.metadata.offsets.snapshot_without_lite().offset_table {
+        let Some((topic, group)) = key.split_once('@') else { continue };
+        let backlog: &mut Backlog = backlogs.entry(key.clone()).or_default();
+        for (queue, offset) in queues {
+            backlog.add(broker, topic, group, QueueId(queue), QueueOffset(offset));
+        }
+    }
+    backlogs
+}
+
 /// Returns the unread messages that will be deleted soon, and the number of those that were.
 pub(super) fn expiry(broker: &Broker) -> [MetricFamily; 2] {
     let expiring = unread::expiring(broker).unwrap_or_default().iter().map(|unread| unread.count).sum();
@@ -73,6 +85,17 @@ pub(super) fn expiry(broker: &Broker) -> [MetricFamily; 2] {
 }
 
 impl Backlog {
+    fn from_lite(broker: &Broker, lite: &LiteBacklog) -> Self {
+        let stored = |at: LogOffset| Some(broker.log.store.read(at).ok().flatten()?.store_timestamp);
+        Self {
+            unconsumed: lite.lag,
+            in_flight: lite.in_flight,
+            ready: lite.lag - lite.in_flight,
+            unconsumed_since: lite.oldest.and_then(stored),
+            ready_since: lite.oldest_ready.and_then(stored),
+        }
+    }
+
     /// Adds a queue. Messages in flight are after the group's offset, except those of pops that are not orderly.
     fn add(&mut self, broker: &Broker, topic: &str, group: &str, queue_id: QueueId, position: QueueOffset) {
         let bounds = broker.log.store.queue_bounds(topic, queue_id);

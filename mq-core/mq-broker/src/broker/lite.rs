@@ -1,0 +1,32 @@
+//! Gives the parents of lite topics what they need of the broker's other parts.
+
+use mq_protocol::body::TopicConfig;
+use mq_store::ReadError;
+
+use super::Broker;
+use super::retention_state::MAX_DRIFT;
+use crate::delivery::lite::{LiteBacklog, LiteContext, LiteParent};
+
+impl Broker {
+    pub(crate) fn lite_context<'b>(&'b self, parent: &'b str) -> LiteContext<'b> {
+        let offsets = self.metadata.offsets.lite(parent);
+        LiteContext { store: &self.log.store, offsets, now: self.clock.now(), leads: self.replication.leads() }
+    }
+
+    /// Advances a parent's index by one step. Returns true if that has reached the end of the log.
+    pub(crate) fn advance_lite_index(&self, parent: &LiteParent, config: &TopicConfig) -> Result<bool, ReadError> {
+        let retention = self.settings.live().file_reserved_time;
+        // The margin lets a slave whose clock is a little behind decide as its master does.
+        let latest_trusted = || self.log.retention_clock.now(&*self.clock, retention).plus(MAX_DRIFT);
+        parent.advance(self.lite_context(&config.topic_name), config, latest_trusted)
+    }
+
+    /// Returns the parent of a lite group and its backlog there. It visits each of the group's lite topics, and may
+    /// wait for the disk. `None`: the group is an ordinary one, or the index cannot be read.
+    pub(crate) fn lite_backlog(&self, group: &str) -> Option<(String, LiteBacklog)> {
+        let settings = self.metadata.lite_group(group)?;
+        let parent = self.delivery.lite.get(&settings.parent)?;
+        let backlog = parent.backlog(self.lite_context(&settings.parent), group, settings.is_wildcard).ok()?;
+        Some((settings.parent, backlog))
+    }
+}
