@@ -40,13 +40,25 @@ pub struct MasterQueues {
 impl Service {
     /// Returns a topic's route. A topic that no broker has is created here, if `autoCreateTopicEnable` allows it.
     pub fn route(&self, from: &Connection, topic: &str) -> PendingResult<'_, Route> {
+        self.query_route(from, topic, create_topic)
+    }
+
+    /// Returns what [`Service::route`] would return, and creates nothing.
+    pub fn preview_route(&self, from: &Connection, topic: &str) -> PendingResult<'_, Route> {
+        self.query_route(from, topic, preview_topic)
+    }
+
+    fn query_route(&self, from: &Connection, topic: &str, on_missing: MissingTopicHandler) -> PendingResult<'_, Route> {
         self.run(from, Operation::QueryRoute, |broker| {
-            Ok(Completion::from_future(find_route(broker.clone(), topic.to_owned())))
+            Ok(Completion::from_future(find_route(broker.clone(), topic.to_owned(), on_missing)))
         })
     }
 }
 
-async fn find_route(broker: Arc<Broker>, topic: String) -> CompletionResult<Route> {
+/// Returns the route of a topic that no broker has, and that clients may create. It may block.
+type MissingTopicHandler = fn(&Arc<Broker>, &str) -> CompletionResult<Route>;
+
+async fn find_route(broker: Arc<Broker>, topic: String, on_missing: MissingTopicHandler) -> CompletionResult<Route> {
     let config = broker.metadata.topics.get(&topic);
     let is_master = !broker.replication.is_slave();
     let own = config.as_deref().filter(|_| is_master).map(|config| own_queues(&broker.settings, config));
@@ -65,10 +77,11 @@ async fn find_route(broker: Arc<Broker>, topic: String) -> CompletionResult<Rout
         return ready(Route { config, masters });
     }
     broker.replication.check_master()?;
-    if !broker.settings.live().auto_create_topic || topic::is_retry(&topic) || topic::is_dead_letter(&topic) {
+    let may_create = broker.settings.live().auto_create_topic && perm::writable(broker.settings.live().permission);
+    if !may_create || topic::is_retry(&topic) || topic::is_dead_letter(&topic) {
         return Err(BrokerError::no_such_topic(&topic));
     }
-    Ok(Completion::blocking(&broker, move |broker| create_topic(broker, &topic)))
+    Ok(Completion::blocking(&broker, move |broker| on_missing(broker, &topic)))
 }
 
 async fn registered_route(routes: &RouteCache, topic: &str) -> Result<CachedRoute, NameServersUnreachable> {
@@ -76,12 +89,15 @@ async fn registered_route(routes: &RouteCache, topic: &str) -> Result<CachedRout
 }
 
 fn create_topic(broker: &Arc<Broker>, topic: &str) -> CompletionResult<Route> {
-    if !perm::writable(broker.settings.live().permission) {
-        return Err(BrokerError::no_such_topic(topic));
-    }
     let config = broker.metadata.topics.for_route(topic, CREATED_QUEUES, broker.clock.now())?;
     let masters = vec![own_queues(&broker.settings, &config)];
     Ok(once_routed(broker, Completion::Ready(Route { config: Some(config), masters })))
+}
+
+fn preview_topic(broker: &Arc<Broker>, topic: &str) -> CompletionResult<Route> {
+    let config = broker.metadata.topics.config_for_route(topic, CREATED_QUEUES)?;
+    let masters = vec![own_queues(&broker.settings, &config)];
+    ready(Route { config: Some(Arc::new(config)), masters })
 }
 
 fn own_queues(settings: &Settings, config: &TopicConfig) -> MasterQueues {

@@ -223,10 +223,15 @@ impl TopicTable {
         self.create(self.derive_config(topic, seed, queues)?, now)
     }
 
-    /// Creates a topic for a client that asks for its route, under the rules of a send. It takes all kinds of messages.
+    /// Creates a topic for a client that asks for its route.
     pub(crate) fn for_route(&self, topic: &str, queues: u32, now: UnixMillis) -> Result<Arc<TopicConfig>, TopicError> {
+        self.create(self.config_for_route(topic, queues)?, now)
+    }
+
+    /// Returns the settings of such a topic, under the rules of a send. It takes all kinds of messages.
+    pub(crate) fn config_for_route(&self, topic: &str, queues: u32) -> Result<TopicConfig, TopicError> {
         let attributes = [("message.type".to_owned(), "MIXED".to_owned())].into();
-        self.create(TopicConfig { attributes, ..self.derive_config(topic, topic::AUTO_CREATE, queues)? }, now)
+        Ok(TopicConfig { attributes, ..self.derive_config(topic, topic::AUTO_CREATE, queues)? })
     }
 
     /// Returns the settings that a new topic takes from its seed. Fails unless clients may create topics from it.

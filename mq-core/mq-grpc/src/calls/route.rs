@@ -100,9 +100,16 @@ fn check_repeated_size(topic: Option<&v2::Resource>, dialled: Option<&v2::Endpoi
     Ok(())
 }
 
+/// Only a client's first query may create the topic, so that its refreshes do not undo an operator's deletion. These
+/// get a route nevertheless, because Node's client refreshes no further topic after an error.
 async fn find_route(call: &Call, topic: Option<&v2::Resource>) -> Result<Route, Rejection> {
     let topic = topic_name(topic)?;
-    call.service().route(call.connection(), topic).await.map_err(|error| match error.kind() {
+    let route = if call.session.has_route(topic) {
+        call.service().preview_route(call.connection(), topic)
+    } else {
+        call.service().route(call.connection(), topic)
+    };
+    route.await.inspect(|_| call.session.note_route(topic)).map_err(|error| match error.kind() {
         ErrorKind::TopicNotFound => Rejection::new(
             Code::TopicNotFound,
             format!("topic[{topic}] does not exist; check its name, or run: mq admin topic create {topic}"),

@@ -6,6 +6,7 @@
 mod membership;
 mod table;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,6 +25,8 @@ use crate::transport::Peer;
 const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(45);
 /// A connected client expires after this silence, as a remoting client does.
 const CONNECTED_TIMEOUT: Duration = Duration::from_secs(120);
+/// Limit of the topics whose routes a session remembers. A query for a further topic always counts as the first.
+const MAX_ROUTED_TOPICS: usize = 1024;
 
 pub(crate) struct Session {
     client_id: String,
@@ -31,6 +34,8 @@ pub(crate) struct Session {
     pub(crate) leases: Leases,
     last_call: Mutex<LastCall>,
     membership: Mutex<Membership>,
+    /// The topics whose routes the client has got.
+    routed_topics: Mutex<BTreeSet<String>>,
     streams: watch::Sender<StreamState>,
     /// Counts the session toward the limit of the connection that has opened it.
     _slot: OwnedSemaphorePermit,
@@ -67,6 +72,7 @@ impl Session {
             leases: Leases::default(),
             last_call: Mutex::new(LastCall { at: now, peer: Arc::downgrade(&caller.peer) }),
             membership: Mutex::new(Membership::new(caller.library)),
+            routed_topics: Mutex::default(),
             streams: watch::Sender::default(),
             _slot: slot,
         }
@@ -87,6 +93,17 @@ impl Session {
 
     pub(crate) fn note_call(&self, peer: &Arc<Peer>, now: Duration) {
         *self.last_call.lock() = LastCall { at: now, peer: Arc::downgrade(peer) };
+    }
+
+    pub(crate) fn has_route(&self, topic: &str) -> bool {
+        self.routed_topics.lock().contains(topic)
+    }
+
+    pub(crate) fn note_route(&self, topic: &str) {
+        let mut topics = self.routed_topics.lock();
+        if topics.len() < MAX_ROUTED_TOPICS {
+            topics.insert(topic.to_owned());
+        }
     }
 
     pub(crate) fn end(&self, end: SessionEnd) {

@@ -4,6 +4,7 @@ use mq_grpc_api::v2::{self, AddressScheme, ClientType, Code, MessageType};
 use mq_test_support::eventually;
 
 use crate::fixture::{Client, Cluster, code, consumer_settings, producer_settings, resource};
+use crate::send::{message, send_one};
 
 /// An address behind a port mapping, which the broker cannot know.
 fn dialled() -> v2::Endpoints {
@@ -40,6 +41,19 @@ async fn missing_topic_is_created_for_all_kinds_of_messages() {
     assert_eq!(queues[0].accept_message_types, kinds.map(i32::from), "Java's 5.0.5 fails on newer kinds");
     let configs = cluster.admin().topic_configs("orders").await.unwrap();
     assert_eq!(configs[0].1.attributes["message.type"], "MIXED");
+}
+
+#[tokio::test]
+async fn deleted_topic_is_created_again_by_a_send_and_not_by_a_refresh_of_its_route() {
+    let cluster = Cluster::start().await;
+    let mut client = cluster.client("c").await;
+    let first = route(&mut client, "orders").await;
+    cluster.admin().delete_topic("orders").await.unwrap();
+    assert_eq!(route(&mut client, "orders").await, first);
+    let mut consumer = cluster.consumer("c", "g", "orders").await;
+    cluster.create_group("g", |_| {}).await;
+    assert_eq!(consumer.try_receive().await.unwrap_err(), Code::TopicNotFound);
+    send_one(&mut client, message("orders", "A", |_| {})).await;
 }
 
 #[tokio::test]
