@@ -79,3 +79,71 @@ fn too_many_clients(holder: &str, limit: usize) -> Rejection {
     let message = format!("{holder} has {limit} gRPC clients, its limit; reuse clients, and close those that are done");
     Rejection::new(Code::TooManyRequests, message)
 }
+
+/// These limits take too many calls for a test through a socket.
+#[cfg(test)]
+mod tests {
+    use mq_broker::{BrokerConfig, Listeners, Node, NodeOptions};
+    use mq_net::Listener;
+    use mq_store::{MemoryBackend, SystemClock};
+    use tempfile::TempDir;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::session::ClientLibrary;
+    use crate::transport::Peer;
+
+    async fn with_service(test: impl FnOnce(&Service)) {
+        let directory = TempDir::new().unwrap();
+        let mut config = BrokerConfig {
+            broker_name: "broker-a".into(),
+            store_root: directory.path().to_owned(),
+            commit_log_segment_bytes: 32 << 20,
+            ..BrokerConfig::default()
+        };
+        config.apply_changed().unwrap();
+        let options =
+            NodeOptions { config, backend: Some(Arc::new(MemoryBackend::default())), clock: Arc::new(SystemClock) };
+        let node = Node::open(options).unwrap();
+        let handle = node.handle();
+        let listeners = Listeners::from(Listener::bind("127.0.0.1:0").await.unwrap());
+        let shutdown = CancellationToken::new();
+        let testing = async {
+            test(&handle.acquire().await.service());
+            shutdown.cancel();
+        };
+        let (result, ()) = tokio::join!(Box::pin(node.run(listeners, shutdown.clone())), testing);
+        result.unwrap();
+    }
+
+    /// Opens sessions on a new connection until one is rejected. Returns their number, and the rejected caller.
+    fn fill(table: &SessionTable, service: &Service, connection: usize) -> (usize, Caller) {
+        let address = ([127, 0, 0, 1], 1).into();
+        let peer = Arc::new(Peer::new(address, address));
+        let library = ClientLibrary::new("JAVA", "5.0.5");
+        let caller = |number| Caller { client_id: format!("{connection}-{number}"), library, peer: peer.clone() };
+        let opened = (0..=MAX_SESSIONS).take_while(|number| table.open(&caller(*number), service).is_ok()).count();
+        (opened, caller(opened))
+    }
+
+    #[tokio::test]
+    async fn sessions_of_a_connection_and_of_the_broker_are_limited_until_one_ends() {
+        Box::pin(with_service(|service| {
+            let table = SessionTable::default();
+            let filled = [0, 1, 2, 3, 4].map(|connection| fill(&table, service, connection));
+            assert_eq!(filled.each_ref().map(|(opened, _)| *opened), [4096, 4096, 4096, 4096, 3616]);
+            let open = |connection: usize| table.open(&filled[connection].1, service);
+            let end = |client_id: &str| assert!(table.remove(&table.get(client_id).unwrap()));
+            let is_limited_by = |connection: usize, holder: &str| {
+                let rejection = open(connection).err().unwrap();
+                rejection.code == Code::TooManyRequests && rejection.message.starts_with(holder)
+            };
+            assert!(is_limited_by(4, "the broker has 20000"));
+            end("0-0");
+            assert!(is_limited_by(1, "this connection has 4096"));
+            assert!(open(0).is_ok());
+            assert!(open(0).is_ok(), "a client that has a session keeps it at the limit");
+        }))
+        .await;
+    }
+}

@@ -64,7 +64,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    fn new(address: SocketAddr, local_address: SocketAddr) -> Self {
+    pub(crate) fn new(address: SocketAddr, local_address: SocketAddr) -> Self {
         let session_slots = Arc::new(Semaphore::new(MAX_SESSIONS_PER_CONNECTION));
         Self { address, local_address, origin: OnceCell::new(), upstream: Upstream::default(), session_slots }
     }

@@ -30,6 +30,10 @@ async fn routed_address(client: &mut Client) -> String {
     format!("{}:{}", endpoints.addresses[0].host, endpoints.addresses[0].port)
 }
 
+async fn heartbeat(client: &mut Client) -> Code {
+    code(&client.heartbeat(v2::HeartbeatRequest::default()).await.unwrap().into_inner().status)
+}
+
 /// Returns the messages that are there now.
 async fn receive(client: &mut Client, topic: &str) -> Vec<v2::Message> {
     let request = v2::ReceiveMessageRequest {
@@ -143,6 +147,22 @@ async fn clients_of_all_replicas_go_on_after_a_hand_over() {
         stream.sync_settings(producer_settings(&[TOPIC])).await.unwrap();
         send_one(&mut client, message(TOPIC, "A", |_| {})).await;
     }
+}
+
+#[tokio::test]
+async fn call_that_waits_at_a_frozen_master_is_repeated_at_its_successor() {
+    let group = ReplicaGroup::start().await;
+    // One slave will lead, and the other will forward. Both are connected to the master before it freezes.
+    let mut clients = Vec::new();
+    for slave in &group.slaves {
+        let mut client = slave.client(&slave.address).await;
+        assert_eq!(heartbeat(&mut client).await, Code::Ok);
+        clients.push(client);
+    }
+    let _frozen = group.master.freeze().await;
+    let heartbeats = futures_util::future::join_all(clients.iter_mut().map(heartbeat));
+    let (codes, ()) = tokio::join!(heartbeats, group.elect(&group.slaves[0]));
+    assert_eq!(codes, [Code::Ok; 2]);
 }
 
 #[tokio::test]

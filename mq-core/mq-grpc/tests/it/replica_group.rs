@@ -12,7 +12,7 @@ use mq_grpc::GrpcServer;
 use mq_grpc_api::Channel;
 use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
 use mq_net::Listener;
-use mq_protocol::group::ReplicaStatus;
+use mq_protocol::group::{GroupCommand, ReplicaStatus};
 use mq_store::{ManualClock, MemoryBackend};
 use mq_test_support::{ServerThread, TIMEOUT, eventually};
 use tempfile::TempDir;
@@ -78,6 +78,14 @@ impl ReplicaGroup {
     /// Has the master hand over, as an operator does.
     pub(crate) async fn transfer(&self, to: &Replica) {
         self.admin.transfer(NAME, to.status().id.unwrap(), TIMEOUT).await.unwrap();
+    }
+
+    /// Replaces the master without asking it, as the controller does with one that is silent.
+    pub(crate) async fn elect(&self, to: &Replica) {
+        let controller = self.admin.controller().await.unwrap();
+        let state = &controller.groups[NAME].state;
+        let election = GroupCommand::Elect { version: state.version, to: to.status().id.unwrap(), gone: state.master };
+        self.admin.change_group(NAME, election).await.unwrap();
     }
 }
 
