@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::body::{SubscriptionGroupConfig, TopicConfig};
+use crate::body::{SubscriptionGroupConfig, TopicConfig, TopicKind};
 
 /// Limit of a lite topic's name, as in Apache's proxy.
 pub const MAX_NAME_BYTES: usize = 64;
@@ -41,7 +41,7 @@ pub fn qualified_name(parent: &str, name: &str) -> String {
 
 #[must_use]
 pub fn is_parent(topic: &TopicConfig) -> bool {
-    topic.attributes.get("message.type").is_some_and(|kind| kind == "LITE")
+    TopicKind::from_attribute(topic) == TopicKind::Lite
 }
 
 /// Returns the parent's attribute [`EXPIRATION`].

@@ -15,6 +15,8 @@ pub enum TopicKind {
     Delay,
     Transaction,
     Priority,
+    Lite,
+    Mixed,
     Unspecified,
     Retry,
     DeadLetter,
@@ -22,8 +24,16 @@ pub enum TopicKind {
 }
 
 impl TopicKind {
-    pub const USER_KINDS: [Self; 6] =
-        [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction, Self::Priority, Self::Unspecified];
+    pub const USER_KINDS: [Self; 8] = [
+        Self::Normal,
+        Self::Fifo,
+        Self::Delay,
+        Self::Transaction,
+        Self::Priority,
+        Self::Lite,
+        Self::Mixed,
+        Self::Unspecified,
+    ];
     pub const ATTRIBUTE: &str = "message.type";
 
     /// Returns the kind of a topic on the broker with this name in this cluster.
@@ -58,6 +68,8 @@ impl TopicKind {
             Self::Delay => Some("DELAY"),
             Self::Transaction => Some("TRANSACTION"),
             Self::Priority => Some("PRIORITY"),
+            Self::Lite => Some("LITE"),
+            Self::Mixed => Some("MIXED"),
             Self::Unspecified => Some("UNSPECIFIED"),
             Self::Retry | Self::DeadLetter | Self::System => None,
         }
@@ -254,7 +266,8 @@ mod tests {
             ("orders", None, TopicKind::Unspecified),
             ("orders", Some("FIFO"), TopicKind::Fifo),
             ("orders", Some("PRIORITY"), TopicKind::Priority),
-            ("orders", Some("MIXED"), TopicKind::Unspecified),
+            ("orders", Some("LITE"), TopicKind::Lite),
+            ("orders", Some("MIXED"), TopicKind::Mixed),
             ("%RETRY%packers", None, TopicKind::Retry),
             ("%DLQ%packers", None, TopicKind::DeadLetter),
             ("TBW102", None, TopicKind::System),

@@ -10,6 +10,8 @@ export const KINDS: Record<Kind, Label> = {
   delay: ["accent", ["Delay", "延时"]],
   transaction: ["accent", ["Transaction", "事务"]],
   priority: ["accent", ["Priority", "优先级"]],
+  lite: ["accent", ["Lite", "轻量"]],
+  mixed: ["accent", ["Mixed", "混合"]],
   unspecified: ["muted", ["Unspecified", "未指定"]],
   retry: ["warn", ["Retry", "重试"]],
   deadLetter: ["bad", ["Dead letter", "死信"]],
@@ -17,7 +19,7 @@ export const KINDS: Record<Kind, Label> = {
 };
 
 /** The kinds that an operator can give a topic. */
-export const USER_KINDS = ["normal", "fifo", "delay", "transaction", "priority", "unspecified"] as const;
+export const USER_KINDS = ["normal", "fifo", "delay", "transaction", "priority", "lite", "mixed", "unspecified"] as const;
 
 const PERMISSIONS: Record<string, Text> = {
   rw: ["Read and write", "读写"],
