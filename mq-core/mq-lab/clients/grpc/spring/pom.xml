@@ -60,6 +60,8 @@
             <include>checkback/Fixture.java</include>
             <include>checkback/Scenario.java</include>
           </includes>
+          <!-- The roots would otherwise be compiled again as tests. -->
+          <skip>true</skip>
         </configuration>
       </plugin>
       <plugin>
