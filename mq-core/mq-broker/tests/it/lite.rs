@@ -292,9 +292,30 @@ async fn bad_names_and_subscriptions_over_the_quota_are_rejected() {
     assert_eq!(client.subscribe(ADD, &["c"]).await.unwrap_err().kind(), ErrorKind::TooManyLiteSubscriptions);
     client.subscribe(LiteSubscriptionChange::Remove, &["a"]).await.unwrap();
     client.subscribe(ADD, &["c"]).await.unwrap();
-    client.subscribe(LiteSubscriptionChange::Replace, &["c", "d"]).await.unwrap();
+    let listed = client.subscribe(LiteSubscriptionChange::Replace, &["b", "c", "d"]).await;
+    assert_eq!(listed.unwrap_err().kind(), ErrorKind::TooManyLiteSubscriptions);
     client.send("a0 b0 c0 d0").await;
-    assert_eq!(bodies(&client.pop().await), ["c0", "d0"]);
+    assert_eq!(bodies(&client.pop().await), ["b0", "c0"]);
+}
+
+/// The official Node client 1.0.8 sends its first, empty list concurrently with its first addition.
+#[tokio::test]
+async fn list_of_names_keeps_those_that_were_added_since_the_previous_list() {
+    use LiteSubscriptionChange::{RemoveAll, Replace};
+    let broker = BrokerEnv::new().start().await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    let steps: [(_, &[&str], &[&str]); 5] = [
+        (ADD, &["a"], &["a0"]),
+        (Replace, &[], &["a0"]),
+        (Replace, &["b"], &["b0", "b0", "b0"]),
+        (ADD, &["a"], &["a0", "a0", "b0"]),
+        (RemoveAll, &[], &[]),
+    ];
+    for (change, names, expected) in steps {
+        client.subscribe(change, names).await.unwrap();
+        client.send("a0 b0").await;
+        assert_eq!(bodies(&client.consume().await), expected, "after {change:?} {names:?}");
+    }
 }
 
 #[tokio::test]

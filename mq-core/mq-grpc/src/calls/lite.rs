@@ -23,7 +23,7 @@ pub(crate) async fn sync_lite_subscription(
         }
         Ok(LiteSubscriptionAction::PartialRemove) => (LiteSubscriptionChange::Remove, names),
         Ok(LiteSubscriptionAction::CompleteAdd) => (LiteSubscriptionChange::Replace, names),
-        Ok(LiteSubscriptionAction::CompleteRemove) => (LiteSubscriptionChange::Replace, Vec::new()),
+        Ok(LiteSubscriptionAction::CompleteRemove) => (LiteSubscriptionChange::RemoveAll, Vec::new()),
         Err(_) => return Err(Rejection::new(Code::BadRequest, format!("action {} is unknown", request.action))),
     };
     let client_id = call.session.client_id().to_owned();

@@ -59,17 +59,15 @@ impl LiteGroup {
         names: &HashSet<LiteName>,
     ) -> Vec<LiteName> {
         self.subscriptions.remove_closed();
-        if change == LiteSubscriptionChange::Replace {
-            let held = self.subscriptions.get(client).map(|subscriber| &subscriber.names - names).unwrap_or_default();
-            for name in &held {
-                self.subscriptions.remove(client, name);
-            }
+        let omitted = self.subscriptions.get_mut(client).map(|subscriber| subscriber.begin_change(change, names));
+        for name in omitted.iter().flatten() {
+            self.subscriptions.remove(client, name);
         }
         let mut rewound = Vec::new();
         for name in names {
             let rivals = self.rivals(client, name);
             let rewinds = match change {
-                LiteSubscriptionChange::Remove => {
+                LiteSubscriptionChange::Remove | LiteSubscriptionChange::RemoveAll => {
                     self.subscriptions.remove(client, name) && self.settings.rewinds_on_unsubscribe
                 }
                 // Some clients ignore that they have lost a lite topic, and list it again. That must not take it back.

@@ -48,8 +48,10 @@ pub enum LiteSubscriptionChange {
     /// Adds the names, and takes exclusive ones from their subscribers. Without a start, the group continues.
     Add(Option<LiteStart>),
     Remove,
-    /// States all names of the client. It takes no exclusive one from another subscriber.
+    /// States all names of the client. It takes no exclusive one from another subscriber. It keeps the names that were
+    /// added since the previous list, because clients send their lists concurrently with their additions.
     Replace,
+    RemoveAll,
 }
 
 /// The message of a lite topic with which a group continues.

@@ -147,8 +147,8 @@ impl LiteParent {
         let before = held.len();
         let after = match request.change {
             LiteSubscriptionChange::Add(_) => before + names.difference(held).count(),
-            LiteSubscriptionChange::Replace => names.len(),
-            LiteSubscriptionChange::Remove => 0,
+            LiteSubscriptionChange::Replace => names.union(&subscriber.unlisted).count(),
+            LiteSubscriptionChange::Remove | LiteSubscriptionChange::RemoveAll => 0,
         };
         if after > before && after > group.settings.quota {
             return Err(BrokerError::lite_quota(&request.group, group.settings.quota));

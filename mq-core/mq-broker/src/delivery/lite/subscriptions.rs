@@ -8,8 +8,8 @@ use mq_protocol::ids::UnixMillis;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
-use super::LiteName;
 use super::batch::LiteDeliveryId;
+use super::{LiteName, LiteSubscriptionChange};
 use crate::peers::connection::{Connection, ConnectionId};
 
 /// Lite topics that may have a message to deliver, in the order of their turns. A pop checks each name that it takes.
@@ -53,10 +53,29 @@ pub(super) struct Subscriber {
     /// Empty until the client has subscribed.
     pub(super) client_id: String,
     pub(super) names: HashSet<LiteName>,
+    /// The names that the client has added since it last listed all of them.
+    pub(super) unlisted: HashSet<LiteName>,
     pub(super) ready: ReadyQueue,
     pub(super) last_request: UnixMillis,
     /// The attempt id of the client's last successful pop, and what that delivered.
     pub(super) last_attempt: Option<(ByteString, Vec<(LiteName, LiteDeliveryId)>)>,
+}
+
+impl Subscriber {
+    /// Notes which names are unlisted after a change. Returns the names that it removes without naming them.
+    pub(super) fn begin_change(
+        &mut self,
+        change: LiteSubscriptionChange,
+        names: &HashSet<LiteName>,
+    ) -> HashSet<LiteName> {
+        match change {
+            LiteSubscriptionChange::Add(_) => self.unlisted.extend(names.iter().cloned()),
+            LiteSubscriptionChange::Remove => {}
+            LiteSubscriptionChange::Replace => return &(&self.names - names) - &std::mem::take(&mut self.unlisted),
+            LiteSubscriptionChange::RemoveAll => return self.names.clone(),
+        }
+        HashSet::new()
+    }
 }
 
 #[derive(Default)]
@@ -72,6 +91,7 @@ impl Subscriptions {
             connection: from.clone(),
             client_id: String::new(),
             names: HashSet::new(),
+            unlisted: HashSet::new(),
             ready: ReadyQueue::default(),
             last_request: now,
             last_attempt: None,
@@ -118,7 +138,10 @@ impl Subscriptions {
                 self.by_name.remove(name);
             }
         }
-        self.subscribers.get_mut(&id).is_some_and(|subscriber| subscriber.names.remove(name))
+        self.subscribers.get_mut(&id).is_some_and(|subscriber| {
+            subscriber.unlisted.remove(name);
+            subscriber.names.remove(name)
+        })
     }
 
     pub(super) fn remove_closed(&mut self) {

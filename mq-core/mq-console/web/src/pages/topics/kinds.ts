@@ -19,7 +19,16 @@ export const KINDS: Record<Kind, Label> = {
 };
 
 /** The kinds that an operator can give a topic. */
-export const USER_KINDS = ["normal", "fifo", "delay", "transaction", "priority", "lite", "mixed", "unspecified"] as const;
+export const USER_KINDS = [
+  "normal",
+  "fifo",
+  "delay",
+  "transaction",
+  "priority",
+  "lite",
+  "mixed",
+  "unspecified",
+] as const;
 
 const PERMISSIONS: Record<string, Text> = {
   rw: ["Read and write", "读写"],
