@@ -74,7 +74,12 @@ impl MessagingHandler {
         let _open_call = self.broker().tasks.token();
         let call = self.call(request.metadata());
         let response = match call {
-            Ok(call) => handle(call, request.into_inner()).await.unwrap_or_else(R::rejected),
+            Ok(call) => {
+                let session = call.session.clone();
+                let rejected =
+                    |rejection: Rejection| R::rejected(rejection.for_language(session.membership().language()));
+                handle(call, request.into_inner()).await.unwrap_or_else(rejected)
+            }
             Err(rejection) => R::rejected(rejection),
         };
         let labels = CallLabels { request: name, response: response.code().as_str_name(), is_long_polling: false };

@@ -2,6 +2,7 @@
 
 use mq_broker::{BrokerError, ErrorKind};
 use mq_grpc_api::v2::{self, Code};
+use mq_protocol::command::Language;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
@@ -13,6 +14,17 @@ pub(crate) struct Rejection {
 impl Rejection {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
+    }
+
+    /// Gives a client of Rust's official library, 5.0.0, the general code of the class in place of a newer one.
+    pub(crate) fn for_language(self, language: Language) -> Self {
+        let code = match self.code {
+            _ if language != Language::RUST => self.code,
+            Code::IllegalOffset | Code::IllegalLiteTopic | Code::MessageBodyEmpty => Code::BadRequest,
+            Code::LiteTopicQuotaExceeded | Code::LiteSubscriptionQuotaExceeded => Code::TooManyRequests,
+            known => known,
+        };
+        Self { code, ..self }
     }
 
     pub(crate) fn into_status(self) -> v2::Status {
@@ -54,5 +66,22 @@ fn code_of(kind: ErrorKind) -> Code {
         ErrorKind::UnderReplicated => Code::HaNotAvailable,
         ErrorKind::Unsupported => Code::Unsupported,
         ErrorKind::Unavailable | ErrorKind::Internal => Code::InternalServerError,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rust_client_gets_general_codes_for_newer_ones() {
+        for (code, language, expected) in [
+            (Code::IllegalLiteTopic, Language::RUST, Code::BadRequest),
+            (Code::LiteTopicQuotaExceeded, Language::RUST, Code::TooManyRequests),
+            (Code::TopicNotFound, Language::RUST, Code::TopicNotFound),
+            (Code::IllegalLiteTopic, Language::from_name("JAVA"), Code::IllegalLiteTopic),
+        ] {
+            assert_eq!(Rejection::new(code, "text").for_language(language), Rejection::new(expected, "text"));
+        }
     }
 }

@@ -13,6 +13,7 @@ use mq_protocol::command::{Language, release_name, release_version};
 use mq_protocol::header::UnregisterClient;
 use mq_protocol::{ByteString, topic};
 
+use super::ClientSettings;
 use crate::call::Call;
 use crate::rejection::Rejection;
 use crate::resource::{group_name, topic_name};
@@ -48,7 +49,7 @@ impl ClientLibrary {
 pub(crate) struct Membership {
     library: ClientLibrary,
     /// `None` until the client has sent settings to this broker, which takes some clients minutes after a restart.
-    pub(crate) settings: Option<Arc<v2::Settings>>,
+    pub(crate) settings: Option<Arc<ClientSettings>>,
     /// Each topic of a producer, and whether it has sent a half message or a verdict for it. No topic is ever removed,
     /// because the broker disconnects a client that is silent in one of its groups.
     topics: BTreeMap<String, bool>,
@@ -60,8 +61,12 @@ impl Membership {
         Self { library, settings: None, topics: BTreeMap::new(), consumer: None }
     }
 
+    pub(crate) fn language(&self) -> Language {
+        self.library.language
+    }
+
     /// Takes over a client's settings. An invalid topic is skipped: clients keep each topic that they have ever tried.
-    fn apply(&mut self, settings: Arc<v2::Settings>, now_millis: i64) -> Result<(), Rejection> {
+    fn apply(&mut self, settings: Arc<ClientSettings>, now_millis: i64) -> Result<(), Rejection> {
         match &settings.pub_sub {
             Some(PubSub::Publishing(publishing)) => {
                 for topic in publishing.topics.iter().filter_map(|topic| topic_name(Some(topic)).ok()) {
@@ -162,7 +167,7 @@ fn subscribe(entry: &v2::SubscriptionEntry, version: i64) -> Option<Subscription
 
 impl Call {
     /// Makes the client a member of the groups that its settings name.
-    pub(crate) async fn join_with_settings(&self, settings: Arc<v2::Settings>) -> Result<(), Rejection> {
+    pub(crate) async fn join_with_settings(&self, settings: Arc<ClientSettings>) -> Result<(), Rejection> {
         let now = self.service().now();
         self.announce(|membership| membership.apply(settings, now.0)).await
     }

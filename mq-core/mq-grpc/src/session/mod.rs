@@ -4,6 +4,7 @@
 //! survive a restart.
 
 mod membership;
+mod settings;
 mod table;
 
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 pub(crate) use self::membership::{ClientLibrary, Membership};
+pub(crate) use self::settings::ClientSettings;
 pub(crate) use self::table::SessionTable;
 use crate::call::Caller;
 use crate::leases::Leases;

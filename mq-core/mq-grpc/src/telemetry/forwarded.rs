@@ -1,7 +1,6 @@
 //! A telemetry stream on a replica that does not lead. The replica opens a stream of its own to each master, and passes
 //! commands on in both directions.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
@@ -14,9 +13,10 @@ use tokio::time::sleep;
 use tonic::{Code, Status, Streaming};
 use tracing::debug;
 
-use super::{StreamEnd, TelemetryStream, check_size};
+use super::{StreamEnd, TelemetryStream};
 use crate::forwarding::{MasterConnection, until_replaced};
 use crate::server::ServerState;
+use crate::session::ClientSettings;
 
 /// The pause before another stream to the same master, after one has failed.
 const REOPEN_INTERVAL: Duration = Duration::from_millis(200);
@@ -68,7 +68,7 @@ impl TelemetryStream {
     /// An error is that of the stream to the master.
     async fn forward(&mut self, channel: Channel) -> Result<StreamEnd, Status> {
         let mut master = Box::pin(MasterStream::open(channel, &self.caller.client_id)).await?;
-        if let Some(settings) = self.announced.as_deref().cloned() {
+        if let Some(settings) = self.announced.as_deref().map(|announced| v2::Settings::clone(announced)) {
             Box::pin(master.send(v2::TelemetryCommand { status: None, command: Some(Command::Settings(settings)) }))
                 .await;
         }
@@ -95,8 +95,7 @@ impl TelemetryStream {
         master: &mut MasterStream,
     ) -> Result<(), StreamEnd> {
         if let Some(Command::Settings(settings)) = &command.command {
-            check_size(settings)?;
-            self.announced = Some(Arc::new(settings.clone()));
+            self.announced = Some(ClientSettings::new(settings.clone(), &self.caller.peer)?);
             // A client waits for a response, also if nothing has changed.
             self.applied = None;
         }

@@ -16,7 +16,6 @@ use mq_broker::QueuedPushRequest;
 use mq_broker::limits::CLIENT_RESPONSE_TIMEOUT;
 use mq_grpc_api::v2::telemetry_command::Command;
 use mq_grpc_api::v2::{self, Code};
-use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
@@ -27,10 +26,7 @@ use crate::forwarding::{Destination, next_destination};
 use crate::local_broker::LocalBroker;
 use crate::rejection::{Rejection, ok_status};
 use crate::server::ServerState;
-use crate::session::{SessionEnd, StreamRegistration};
-
-/// Limit of a client's settings, which its session keeps in memory. It has room for a thousand topics.
-const MAX_SETTINGS_BYTES: usize = 256 << 10;
+use crate::session::{ClientSettings, SessionEnd, StreamRegistration};
 
 /// Boxed, because a channel allocates room for 32 items at once.
 type Item = Box<Result<v2::TelemetryCommand, Status>>;
@@ -59,7 +55,7 @@ struct TelemetryStream {
     incoming: Streaming<v2::TelemetryCommand>,
     outgoing: mpsc::Sender<Item>,
     /// The client's last settings.
-    announced: Option<Arc<v2::Settings>>,
+    announced: Option<Arc<ClientSettings>>,
     /// The settings that the client has got for them.
     applied: Option<Box<v2::Settings>>,
 }
@@ -164,8 +160,7 @@ impl TelemetryStream {
         }
     }
 
-    /// Leaves the end of the stream to a client that stops. If the broker ends it first, Node's client opens another one
-    /// after its shutdown, and its process never exits.
+    /// Leaves the end of the stream to a client that stops. Node's client needs that to shut down.
     async fn wait_for_close(&mut self) -> StreamEnd {
         self.announced = None;
         while let Ok(Some(_)) = self.incoming.message().await {}
@@ -182,8 +177,7 @@ impl TelemetryStream {
         call.session.note_call(&self.caller.peer, call.service().uptime());
         match command.command {
             Some(Command::Settings(settings)) => {
-                check_size(&settings)?;
-                let settings = Arc::new(settings);
+                let settings = ClientSettings::new(settings, &self.caller.peer)?;
                 self.announced = Some(settings.clone());
                 // A client waits for a response, also if nothing has changed.
                 self.applied = None;
@@ -244,13 +238,4 @@ impl TelemetryStream {
 
 fn stopping() -> StreamEnd {
     StreamEnd(Some(Status::unavailable("the broker stops")))
-}
-
-fn check_size(settings: &v2::Settings) -> Result<(), Rejection> {
-    let bytes = settings.encoded_len();
-    if bytes > MAX_SETTINGS_BYTES {
-        let message = format!("the settings take {bytes} bytes, the limit is {MAX_SETTINGS_BYTES}; use fewer topics");
-        return Err(Rejection::new(Code::PayloadTooLarge, message));
-    }
-    Ok(())
 }

@@ -40,6 +40,8 @@ use crate::forwarding::{Origin, Upstream};
 const MAX_CALLS_PER_CONNECTION: u32 = 4096;
 /// Limit of the sessions that one connection has opened, so that it cannot use up those of the broker.
 pub(crate) const MAX_SESSIONS_PER_CONNECTION: usize = 4096;
+/// Limit of the encoded settings that sessions and streams keep for one connection. Usual ones take a few hundred bytes.
+pub(crate) const MAX_SETTINGS_BYTES_PER_CONNECTION: usize = 2 << 20;
 /// Limit of the bytes that have arrived of incomplete requests, over all connections.
 const MAX_INCOMPLETE_BYTES: usize = 256 << 20;
 /// A silent peer gets a ping at this interval, which finds a dead one under an open telemetry stream.
@@ -61,12 +63,19 @@ pub(crate) struct Peer {
     /// Used while this replica forwards the peer's calls.
     pub(crate) upstream: Upstream,
     session_slots: Arc<Semaphore>,
+    settings_bytes: Arc<Semaphore>,
 }
 
 impl Peer {
     pub(crate) fn new(address: SocketAddr, local_address: SocketAddr) -> Self {
-        let session_slots = Arc::new(Semaphore::new(MAX_SESSIONS_PER_CONNECTION));
-        Self { address, local_address, origin: OnceCell::new(), upstream: Upstream::default(), session_slots }
+        Self {
+            address,
+            local_address,
+            origin: OnceCell::new(),
+            upstream: Upstream::default(),
+            session_slots: Arc::new(Semaphore::new(MAX_SESSIONS_PER_CONNECTION)),
+            settings_bytes: Arc::new(Semaphore::new(MAX_SETTINGS_BYTES_PER_CONNECTION)),
+        }
     }
 
     pub(crate) fn client_address(&self) -> SocketAddr {
@@ -84,6 +93,10 @@ impl Peer {
 
     pub(crate) fn take_session_slot(&self) -> Option<OwnedSemaphorePermit> {
         self.session_slots.clone().try_acquire_owned().ok()
+    }
+
+    pub(crate) fn reserve_settings(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.settings_bytes.clone().try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 }
 

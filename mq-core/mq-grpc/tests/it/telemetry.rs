@@ -135,3 +135,21 @@ async fn operator_has_a_consumer_verify_a_stored_message() {
         assert_eq!(result.consume_result, expected);
     }
 }
+
+#[tokio::test]
+async fn settings_are_limited_for_a_client_and_for_its_connection() {
+    let cluster = Cluster::start().await;
+    let settings_of = |kibibytes: usize| producer_settings(&[&"t".repeat(kibibytes << 10)]);
+    let mut client = cluster.client("p").await;
+    let ended = client.open_stream().await.sync_settings(settings_of(256)).await.unwrap_err();
+    assert!(ended.message().contains("use fewer topics"), "{ended}");
+    let mut streams = Vec::new();
+    for _ in 0..8 {
+        streams.push(client.start(settings_of(250)).await);
+    }
+    let ended = client.open_stream().await.sync_settings(settings_of(250)).await.unwrap_err();
+    assert!(ended.message().contains("use fewer clients"), "{ended}");
+    cluster.client("other").await.start(settings_of(250)).await;
+    streams.remove(0).close().await;
+    client.start(settings_of(250)).await;
+}

@@ -65,7 +65,6 @@ func (on *fixture) message(body string) *rmq.Message {
 }
 
 func (on *fixture) producer(options ...rmq.ProducerOption) rmq.Producer {
-	// Without a topic, Start never returns.
 	return started(rmq.NewProducer(on.config(""), append(options, rmq.WithTopics(on.name))...))
 }
 
