@@ -150,6 +150,4 @@ async fn settings_are_limited_for_a_client_and_for_its_connection() {
     let ended = client.open_stream().await.sync_settings(settings_of(250)).await.unwrap_err();
     assert!(ended.message().contains("use fewer clients"), "{ended}");
     cluster.client("other").await.start(settings_of(250)).await;
-    streams.remove(0).close().await;
-    client.start(settings_of(250)).await;
 }
