@@ -14,12 +14,13 @@ use mq_protocol::header::UncountedDeliveries;
 use mq_protocol::ids::{LogOffset, QueueOffset};
 use mq_protocol::topic;
 use mq_store::timer::TimerCheckpoint;
+use tracing::warn;
 use txn_coordinator::Coordinator;
 
 use super::master::MasterClient;
 use super::{FollowError, TableError, run_blocking, unless_rejected};
 use crate::broker::{Broker, LeaderState};
-use crate::tables::offsets::{OffsetTable, StoredOffsets};
+use crate::tables::offsets::{OffsetTable, StoredOffsets, parse_lite_key};
 
 /// Apache's master does not tell where its uncounted deliveries begin. It has counted those that are older than this.
 const MAX_UNCOUNTED_AGE: Duration = Duration::from_secs(60);
@@ -120,6 +121,10 @@ fn apply_offsets(offsets: &OffsetTable, reported: &StoredOffsets, former: &Store
             // The offset may have gone back, also while this slave was not connected.
             _ => offsets.reset(group, topic, queue, offset),
         }
+    }
+    if reported.omits_lite {
+        warn!("the master has too many positions in lite topics to copy; after a promotion their messages come again");
+        former.retain(|(_, topic, _), _| parse_lite_key(topic).is_none());
     }
     // The master has deleted the rest. Their group or topic may exist again, so the copies of those tables do not show
     // it.

@@ -73,6 +73,8 @@ struct OffsetJournalState {
 pub(crate) struct StoredOffsets {
     data_version: DataVersion,
     offset_table: BTreeMap<String, BTreeMap<String, i64>>,
+    /// True if the master has left out the entries of lite topics, because they do not fit into its response.
+    pub(crate) omits_lite: bool,
 }
 
 impl StoredOffsets {
