@@ -2,6 +2,7 @@
 //! memory only. The group's positions are in the table of offsets.
 
 use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::lite::LiteGroupSettings;
@@ -14,6 +15,9 @@ use crate::error::BrokerError;
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::connection::{Connection, ConnectionId};
 
+/// The pause before another try at the lite topics whose messages could not be taken.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
 pub(super) struct LiteGroup {
     name: String,
     pub(super) settings: LiteGroupSettings,
@@ -21,6 +25,9 @@ pub(super) struct LiteGroup {
     /// The ready queue that all clients of a wildcard group share.
     shared_ready: ReadyQueue,
     pub(super) batches: HashMap<LiteName, Batch>,
+    /// The lite topics that are offered again at `retry_at`.
+    postponed: HashSet<LiteName>,
+    retry_at: UnixMillis,
 }
 
 impl LiteGroup {
@@ -35,12 +42,22 @@ impl LiteGroup {
             subscriptions: Subscriptions::default(),
             shared_ready,
             batches: HashMap::new(),
+            postponed: HashSet::new(),
+            retry_at: UnixMillis(0),
         }
     }
 
     /// Tells the clients that may receive a lite topic to look at it.
     pub(super) fn offer(&mut self, name: &LiteName) {
         if self.settings.is_wildcard { self.shared_ready.push(name) } else { self.subscriptions.offer(name) }
+    }
+
+    /// Offers a lite topic again within [`RETRY_DELAY`]. Without a pause, a lasting error would keep a pop busy.
+    pub(super) fn postpone(&mut self, name: LiteName, now: UnixMillis) {
+        if self.postponed.is_empty() {
+            self.retry_at = now.plus(RETRY_DELAY);
+        }
+        self.postponed.insert(name);
     }
 
     /// Returns the ready queue of a client that has joined.
@@ -160,12 +177,17 @@ impl LiteGroup {
         Ok(())
     }
 
-    /// Forgets closed connections, and offers the batches that no longer block. Returns false if nothing is left.
+    /// Forgets closed connections, and offers the lite topics that no longer wait. Returns false if nothing is left.
     pub(super) fn tick(&mut self, now: UnixMillis) -> bool {
         self.subscriptions.remove_closed();
         let due = self.batches.iter().filter(|(_, batch)| !batch.blocks(now)).map(|(name, _)| name.clone());
         for name in &due.collect::<Vec<_>>() {
             self.offer(name);
+        }
+        if now >= self.retry_at {
+            for name in &std::mem::take(&mut self.postponed) {
+                self.offer(name);
+            }
         }
         // A pop that was woken may have been cancelled before it took anything.
         self.subscriptions.ready_queues().chain([&mut self.shared_ready]).for_each(|ready| ready.wake());
@@ -185,6 +207,31 @@ impl LiteGroup {
         unblocked.iter().for_each(|name| self.offer(name));
         for ready in self.subscriptions.ready_queues().chain([&mut self.shared_ready]) {
             ready.retain(|name| index.contains(name));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+
+    #[test]
+    fn postponed_lite_topic_is_offered_once_after_the_delay() {
+        let settings = LiteGroupSettings {
+            parent: "chat".to_owned(),
+            is_exclusive: false,
+            is_wildcard: true,
+            quota: 1,
+            rewinds_on_takeover: false,
+            rewinds_on_unsubscribe: false,
+        };
+        let mut group = LiteGroup::new("g", settings, &LiteIndex::new(PathBuf::new()));
+        group.postpone("a".into(), UnixMillis(0));
+        for (elapsed, expected) in [(RETRY_DELAY / 2, None), (RETRY_DELAY, Some("a")), (RETRY_DELAY * 2, None)] {
+            group.tick(UnixMillis(0).plus(elapsed));
+            assert_eq!(group.shared_ready.pop().as_deref(), expected, "{elapsed:?}");
         }
     }
 }

@@ -183,7 +183,12 @@ impl LiteParent {
             };
             match self.deliver(context, &index, request, &name, request.max_messages - messages.len()) {
                 Ok(taken) => messages.extend(taken.into_iter().map(|message| (name.clone(), message))),
-                Err(error) => warn!(lite_topic = &*name, %error, "not popped"),
+                Err(error) => {
+                    warn!(lite_topic = &*name, %error, "the messages cannot be taken; this will be retried");
+                    if let Some(mut group) = self.group(&request.group) {
+                        group.postpone(name, context.now);
+                    }
+                }
             }
         }
         let mut group = self.open_group(&index, &request.group, settings);
