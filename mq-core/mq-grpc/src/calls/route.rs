@@ -136,8 +136,7 @@ fn queue_template(
     }
 }
 
-/// Returns the permission of each queue, in the order of Apache's proxy. Clients fail on a route without queues, so a
-/// closed topic lists its queues, too.
+/// Returns the permission of each queue, in the order of Apache's proxy. A closed topic lists its queues, too.
 fn permissions(queues: &QueueData) -> impl Iterator<Item = Permission> {
     let read = if perm::readable(queues.perm) { queues.read_queue_nums } else { 0 };
     let write = if perm::writable(queues.perm) { queues.write_queue_nums } else { 0 };

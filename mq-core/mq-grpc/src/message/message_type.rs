@@ -22,7 +22,7 @@ pub(crate) fn accepted_types(topic: Option<&TopicConfig>) -> &'static [MessageTy
         Some(Lite) => &[Lite],
         // Node's client takes priority 0 for none.
         Some(Priority) => &[Priority, Normal],
-        // Older clients fail on a type that they do not know, so only the topics that need a newer type have it.
+        // For the sake of older clients, only the topics that need a newer type have it.
         Some(Unspecified) | None => &[Normal, Fifo, Delay, Transaction],
     }
 }

@@ -160,7 +160,7 @@ impl TelemetryStream {
         }
     }
 
-    /// Leaves the end of the stream to a client that stops. Node's client needs that to shut down.
+    /// Leaves the end of the stream to a client that stops.
     async fn wait_for_close(&mut self) -> StreamEnd {
         self.announced = None;
         while let Ok(Some(_)) = self.incoming.message().await {}

@@ -1,6 +1,6 @@
 //! The settings that the broker gives a client: its own, with the broker's limits and its group's retry policy.
 //!
-//! Clients fail on settings without a metric, without a back-off strategy, or of another kind than their own.
+//! They are always complete: they have a metric and a back-off strategy, and are of the client's own kind.
 
 use std::time::Duration;
 
