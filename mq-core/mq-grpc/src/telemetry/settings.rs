@@ -24,7 +24,6 @@ const DEFAULT_PAUSES_SECONDS: [u64; 18] =
 
 pub(super) async fn applied_to(call: &Call, announced: &v2::Settings) -> Result<v2::Settings, Rejection> {
     let mut settings = v2::Settings { metric: Some(v2::Metric::default()), ..announced.clone() };
-    let language = announced.user_agent.as_ref().map_or(Language::Unspecified, v2::Ua::language);
     match &mut settings.pub_sub {
         Some(PubSub::Publishing(publishing)) => {
             publishing.max_body_size = call.service().config().max_message_bytes.try_into().unwrap_or(i32::MAX);
@@ -41,7 +40,7 @@ pub(super) async fn applied_to(call: &Call, announced: &v2::Settings) -> Result<
             subscription.fifo = Some(group.consume_message_orderly);
             subscription.receive_batch_size = Some(RECEIVE_BATCH_MESSAGES);
             subscription.long_polling_timeout = Some(to_proto_duration(LONG_POLLING_TIMEOUT));
-            settings.backoff_policy = Some(consumer_policy(&group, language));
+            settings.backoff_policy = Some(consumer_policy(&group, announced.user_agent.as_ref()));
         }
         None => {}
     }
@@ -63,14 +62,19 @@ fn lite_quota(client_type: ClientType, group: &SubscriptionGroupConfig) -> Resul
     Err(Rejection::new(Code::IllegalConsumerGroup, message))
 }
 
-fn consumer_policy(group: &SubscriptionGroupConfig, language: Language) -> v2::RetryPolicy {
+fn consumer_policy(group: &SubscriptionGroupConfig, agent: Option<&v2::Ua>) -> v2::RetryPolicy {
+    let node_version = agent.filter(|agent| agent.language() == Language::NodeJs).map(|agent| agent.version.as_str());
+    let scale = if node_version.is_some_and(reads_seconds_as_millis) { 1000 } else { 1 };
+    let exponential = |initial_ms: u64, max_ms: u64, multiplier| {
+        exponential(initial_ms.saturating_mul(scale), max_ms.saturating_mul(scale), multiplier)
+    };
     let default = || RetryPolicy::Customized { next_ms: DEFAULT_PAUSES_SECONDS.map(|pause| pause * 1000).into() };
     let strategy = match RetryPolicy::from_json(&group.group_retry_policy).unwrap_or_else(default) {
         RetryPolicy::Exponential { initial_ms, max_ms, multiplier } => {
             exponential(initial_ms, max_ms, multiplier as f32)
         }
         // Node's client drops a list of pauses, and then makes a dead letter of a message that has failed once.
-        RetryPolicy::Customized { next_ms } if language == Language::NodeJs => {
+        RetryPolicy::Customized { next_ms } if node_version.is_some() => {
             let pauses = next_ms.into_iter();
             exponential(pauses.clone().min().unwrap_or(0), pauses.max().unwrap_or(0), 2.0)
         }
@@ -79,6 +83,12 @@ fn consumer_policy(group: &SubscriptionGroupConfig, language: Language) -> v2::R
         }
     };
     v2::RetryPolicy { max_attempts: group.retry_max_times.max(0).saturating_add(1), strategy: Some(strategy) }
+}
+
+/// Node's client up to 1.0.8 takes the seconds of a pause for milliseconds (`findings/rocketmq-node-retries-too-soon.sh`).
+/// A later version is not assumed to, because a wrong guess would turn a pause of an hour into weeks.
+fn reads_seconds_as_millis(node_version: &str) -> bool {
+    node_version.strip_prefix("1.0.").and_then(|patch| patch.parse::<u32>().ok()).is_some_and(|patch| patch <= 8)
 }
 
 fn exponential(initial_ms: u64, max_ms: u64, multiplier: f32) -> Strategy {
@@ -97,20 +107,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consumer_gets_the_policy_of_its_group_in_a_form_that_its_language_reads() {
+    fn consumer_gets_the_policy_of_its_group_in_a_form_that_its_library_reads() {
         let unset = json!({"type": "CUSTOMIZED"});
         let listed = json!({"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [100, 900]}});
         let growing =
             json!({"type": "EXPONENTIAL", "exponentialRetryPolicy": {"initial": 5, "max": 50, "multiplier": 3}});
         let list = Strategy::CustomizedBackoff(v2::CustomizedBackoff { next: vec![millis(100), millis(900)] });
-        for (policy, language, expected) in [
-            (&listed, Language::Java, list),
-            (&growing, Language::Java, exponential(5, 50, 3.0)),
-            (&listed, Language::NodeJs, exponential(100, 900, 2.0)),
-            (&unset, Language::NodeJs, exponential(1000, 7_200_000, 2.0)),
+        for (policy, language, version, expected) in [
+            (&listed, Language::Java, "5.2.2", list),
+            (&growing, Language::Java, "1.0.8", exponential(5, 50, 3.0)),
+            (&listed, Language::NodeJs, "1.0.8", exponential(100_000, 900_000, 2.0)),
+            (&growing, Language::NodeJs, "1.0.8", exponential(5000, 50_000, 3.0)),
+            (&listed, Language::NodeJs, "1.0.10", exponential(100, 900, 2.0)),
+            (&unset, Language::NodeJs, "1.1.0", exponential(1000, 7_200_000, 2.0)),
         ] {
             let group = SubscriptionGroupConfig { group_retry_policy: policy.clone(), ..Default::default() };
-            assert_eq!(consumer_policy(&group, language).strategy, Some(expected), "{policy} {language:?}");
+            let agent = v2::Ua { language: language.into(), version: version.into(), ..Default::default() };
+            assert_eq!(consumer_policy(&group, Some(&agent)).strategy, Some(expected), "{policy} {agent:?}");
         }
     }
 }

@@ -93,8 +93,10 @@ module.exports = {
     await on.ask(`group ${on.name} retries=2 backoff=1000`);
     const producer = await on.producer();
     await producer.send(on.message('bad'));
+    const started = performance.now();
     const received = await on.pushConsumer();
     assert.equal(await on.ask(`read %DLQ%${on.name} 1`), 'bad');
+    assert(performance.now() - started > 1900, 'the attempts had no pauses of 1 s between them');
     assert.deepEqual(attempts(received), ['bad 1', 'bad 2', 'bad 3']);
   },
 
