@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream};
 use http_body_util::Full;
 use mq_broker::CallLabels;
@@ -152,17 +153,24 @@ impl MessagingService for MessagingHandler {
 
     async fn receive_message(&self, request: Request<v2::ReceiveMessageRequest>) -> Reply<Self::ReceiveMessageStream> {
         let started = Instant::now();
-        let _open_call = self.broker().tasks.token();
+        let broker = self.broker().clone();
+        let open_call = broker.tasks.token();
+        let peer = Arc::downgrade(&self.peer);
         let call = self.call(request.metadata());
-        let outcome = match call {
-            Ok(call) => calls::receive::receive_message(&call, request.into_inner(), &Arc::downgrade(&self.peer)).await,
-            Err(rejection) => Err(rejection),
+        let read = call.and_then(|call| Ok((calls::receive::read_request(&call, request.into_inner())?, call)));
+        // The response begins at once and its body waits, so that tonic's futures and the request's headers are freed.
+        let responses = async move {
+            let outcome = match read {
+                Ok((request, call)) => calls::receive::receive_message(&call, request, &peer).await,
+                Err(rejection) => Err(rejection),
+            };
+            let code = outcome.as_ref().map_or_else(|rejection| rejection.code, |_| Code::Ok);
+            let labels = CallLabels { request: "receive_message", response: code.as_str_name(), is_long_polling: true };
+            broker.service.record_call(labels, started.elapsed());
+            drop(open_call);
+            stream::iter(calls::receive::responses(outcome, broker.service.now()).map(Ok))
         };
-        let code = outcome.as_ref().map_or_else(|rejection| rejection.code, |_| Code::Ok);
-        let labels = CallLabels { request: "receive_message", response: code.as_str_name(), is_long_polling: true };
-        self.broker().service.record_call(labels, started.elapsed());
-        let responses = calls::receive::responses(outcome, self.broker().service.now());
-        Ok(Response::new(Box::pin(stream::iter(responses.map(Ok)))))
+        Ok(Response::new(Box::pin(responses.flatten_stream())))
     }
 
     async fn ack_message(&self, request: Request<v2::AckMessageRequest>) -> Reply<v2::AckMessageResponse> {

@@ -85,7 +85,8 @@ impl ClientRouter {
                 return serve_http2(&handler, socket, address, &stop).await;
             }
         }
-        self.serve_remoting(socket, address).await;
+        // Boxed, so that the task of a gRPC connection does not keep room for it.
+        Box::pin(self.serve_remoting(socket, address)).await;
     }
 
     async fn serve_remoting(&self, socket: Stream, address: SocketAddr) {

@@ -6,7 +6,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use mq_broker::ReceiveRequest;
-use mq_broker::limits::{MAX_HOLD, MAX_INVISIBLE};
+use mq_broker::limits::{MAX_EXPRESSION_BYTES, MAX_HOLD, MAX_INVISIBLE};
 use mq_grpc_api::time::{ProtoDuration, from_proto_duration, from_unix_millis};
 use mq_grpc_api::v2::receive_message_response::Content;
 use mq_grpc_api::v2::{self, Code, FilterType};
@@ -34,7 +34,7 @@ const MAX_ATTEMPT_ID_BYTES: usize = 128;
 /// Returns at least one message. If the call is dropped, or the [`Delivery`] before its end, the group gets them back.
 pub(crate) async fn receive_message(
     call: &Call,
-    request: v2::ReceiveMessageRequest,
+    request: ReceiveRequest,
     peer: &Weak<Peer>,
 ) -> Result<Delivery, Rejection> {
     let delivery = receive(call, request, peer).await;
@@ -59,10 +59,8 @@ pub(crate) fn responses(
         .map(|content| v2::ReceiveMessageResponse { content: Some(content) })
 }
 
-async fn receive(call: &Call, request: v2::ReceiveMessageRequest, peer: &Weak<Peer>) -> Result<Delivery, Rejection> {
-    let is_leased = request.auto_renew;
-    let time_left = call.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-    let request = read_request(request, time_left)?;
+async fn receive(call: &Call, request: ReceiveRequest, peer: &Weak<Peer>) -> Result<Delivery, Rejection> {
+    let is_leased = request.invisible_time.is_none();
     if is_leased {
         call.session.leases.check_room()?;
     }
@@ -73,7 +71,9 @@ async fn receive(call: &Call, request: v2::ReceiveMessageRequest, peer: &Weak<Pe
     Delivery::new(call.clone(), batch).ok_or_else(|| Rejection::new(Code::MessageNotFound, "no new message"))
 }
 
-fn read_request(request: v2::ReceiveMessageRequest, time_left: Option<Duration>) -> Result<ReceiveRequest, Rejection> {
+/// The result is small, because it waits outside the transport's limits for requests.
+pub(crate) fn read_request(call: &Call, request: v2::ReceiveMessageRequest) -> Result<ReceiveRequest, Rejection> {
+    let time_left = call.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     let topic = topic_name(request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref()))?.into();
     let group = group_name(request.group.as_ref())?.into();
     let attempt_id = request.attempt_id.filter(|id| !id.is_empty());
@@ -83,6 +83,10 @@ fn read_request(request: v2::ReceiveMessageRequest, time_left: Option<Duration>)
     }
     let invisible_time = (!request.auto_renew).then(|| invisible_time(request.invisible_duration, MIN_INVISIBLE));
     let filter = request.filter_expression.unwrap_or_default();
+    if filter.expression.len() > MAX_EXPRESSION_BYTES {
+        let message = format!("the filter takes more than {MAX_EXPRESSION_BYTES} bytes; use a shorter one");
+        return Err(Rejection::new(Code::IllegalFilterExpression, message));
+    }
     Ok(ReceiveRequest {
         group,
         topic,

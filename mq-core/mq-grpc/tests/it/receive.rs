@@ -110,11 +110,15 @@ async fn filter_selects_exact_tags_or_sql_although_property_filters_are_off() {
 async fn wrong_request_gets_the_code_of_its_cause() {
     let cluster = Cluster::start().await;
     let consumer = cluster.set_up_consumer(|_| {}).await;
-    let cases: [(Change, Code); 9] = [
+    let cases: [(Change, Code); 10] = [
         (|request| request.message_queue = None, Code::IllegalTopic),
         (|request| request.message_queue.as_mut().unwrap().topic = resource("missing"), Code::TopicNotFound),
         (|request| request.group = resource("a b"), Code::IllegalConsumerGroup),
         (|request| request.group = resource("missing"), Code::ConsumerGroupNotFound),
+        (
+            |request| request.filter_expression = filter(FilterType::Tag, &"t".repeat(16_385)),
+            Code::IllegalFilterExpression,
+        ),
         (|request| request.filter_expression = filter(FilterType::Sql, "n >"), Code::IllegalFilterExpression),
         (|request| request.invisible_duration = None, Code::IllegalInvisibleTime),
         (|request| request.invisible_duration = Some(to_proto_duration(13 * HOUR)), Code::IllegalInvisibleTime),
@@ -192,7 +196,9 @@ async fn stream_that_breaks_off_returns_its_messages_without_an_attempt() {
         for _ in 0..32 {
             cluster.produce_with(body.clone(), COMPRESSED, &[]).await;
         }
-        drop(consumer.client.receive_message(consumer.request.clone()).await.unwrap());
+        let mut stream = consumer.client.receive_message(consumer.request.clone()).await.unwrap().into_inner();
+        stream.message().await.unwrap().expect("the status follows the pop");
+        drop(stream);
         consumer.request.batch_size = 1;
         assert_eq!(consumer.receive().await[0].system.delivery_attempt, Some(1), "orderly: {is_orderly}");
     }
