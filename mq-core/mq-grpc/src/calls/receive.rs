@@ -9,7 +9,7 @@ use mq_broker::ReceiveRequest;
 use mq_broker::limits::{MAX_EXPRESSION_BYTES, MAX_HOLD, MAX_INVISIBLE};
 use mq_grpc_api::time::{ProtoDuration, from_proto_duration, from_unix_millis};
 use mq_grpc_api::v2::receive_message_response::Content;
-use mq_grpc_api::v2::{self, Code, FilterType};
+use mq_grpc_api::v2::{self, ClientType, Code, FilterType};
 use mq_protocol::body::Subscription;
 use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
@@ -64,11 +64,21 @@ async fn receive(call: &Call, request: ReceiveRequest, peer: &Weak<Peer>) -> Res
     if is_leased {
         call.session.leases.check_room()?;
     }
+    Box::pin(join_if_group_is_missing(call, &request.group, is_leased)).await;
     let batch = call.service().receive(call.connection(), request).await?;
     if is_leased {
         call.session.leases.grant(batch.messages(), peer)?;
     }
     Delivery::new(call.clone(), batch).ok_or_else(|| Rejection::new(Code::MessageNotFound, "no new message"))
+}
+
+/// A client's first receive may overtake its settings, which create its group. The receive reports a group that stays
+/// missing.
+async fn join_if_group_is_missing(call: &Call, group: &str, is_leased: bool) {
+    if call.service().group(call.connection(), group).await.is_err() {
+        let client_type = if is_leased { ClientType::PushConsumer } else { ClientType::SimpleConsumer };
+        let _ = call.renew_membership(Some((group, client_type))).await;
+    }
 }
 
 /// The result is small, because it waits outside the transport's limits for requests.

@@ -106,9 +106,18 @@ async fn filter_selects_exact_tags_or_sql_although_property_filters_are_off() {
     }
 }
 
+/// The official Python client 5.1.2 does not wait for the response to its settings before it receives.
+#[tokio::test]
+async fn first_receive_creates_its_group_without_settings() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 1, "MIXED").await;
+    cluster.produce(&["a"]).await;
+    assert_eq!(summary(&cluster.consumer("c", "new", TOPIC).await.receive().await), "a#1");
+}
+
 #[tokio::test]
 async fn wrong_request_gets_the_code_of_its_cause() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(|config| config.live.auto_create_group = false).await;
     let consumer = cluster.set_up_consumer(|_| {}).await;
     let cases: [(Change, Code); 10] = [
         (|request| request.message_queue = None, Code::IllegalTopic),

@@ -18,7 +18,8 @@ public class Quickstart {
                 // Look the order up in your database here, and return COMMIT or ROLLBACK once you know.
                 .setTransactionChecker(message -> TransactionResolution.UNKNOWN)
                 .build()) {
-            var order = provider.newMessageBuilder().setTopic("orders").setBody("order 42".getBytes(UTF_8)).build();
+            var order = provider.newMessageBuilder().setTopic("orders").setKeys("order-42")
+                .setBody("order 42".getBytes(UTF_8)).build();
             var transaction = producer.beginTransaction();
             producer.send(order, transaction);
             // Commit your database transaction here.

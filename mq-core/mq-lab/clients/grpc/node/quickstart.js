@@ -9,7 +9,7 @@ async function main() {
   const producer = new Producer({ ...options, topic: 'orders', checker });
   await producer.startup();
   const transaction = producer.beginTransaction();
-  await producer.send({ topic: 'orders', body: Buffer.from('order 42') }, transaction);
+  await producer.send({ topic: 'orders', keys: ['order-42'], body: Buffer.from('order 42') }, transaction);
   // Commit your database transaction here.
   await transaction.commit();
 

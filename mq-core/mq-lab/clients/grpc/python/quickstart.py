@@ -16,6 +16,7 @@ producer = Producer(configuration, ["orders"], Checker())
 producer.startup()
 order = Message()
 order.topic = "orders"
+order.keys = "order-42"
 order.body = b"order 42"
 transaction = producer.begin_transaction()
 producer.send(order, transaction)

@@ -20,8 +20,10 @@ func main() {
 	check(err)
 	check(producer.Start())
 	defer producer.GracefulStop()
+	order := &rmq.Message{Topic: "orders", Body: []byte("order 42")}
+	order.SetKeys("order-42")
 	transaction := producer.BeginTransaction()
-	_, err = producer.SendWithTransaction(ctx, &rmq.Message{Topic: "orders", Body: []byte("order 42")}, transaction)
+	_, err = producer.SendWithTransaction(ctx, order, transaction)
 	check(err)
 	// Commit your database transaction here.
 	check(transaction.Commit())

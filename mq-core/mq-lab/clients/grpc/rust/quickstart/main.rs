@@ -15,8 +15,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     publishing.set_topics(vec!["orders"]);
     let mut producer = Producer::new_transaction_producer(publishing, client.clone(), checker)?;
     producer.start().await?;
-    let order = MessageBuilder::transaction_message_builder("orders", b"order 42".to_vec()).build()?;
-    let transaction = producer.send_transaction_message(order).await?;
+    let order = MessageBuilder::transaction_message_builder("orders", b"order 42".to_vec()).set_keys(vec!["order-42"]);
+    let transaction = producer.send_transaction_message(order.build()?).await?;
     // Commit your database transaction here.
     transaction.commit().await?;
 
