@@ -255,6 +255,10 @@ async fn wildcard_group_gets_every_lite_topic_without_a_subscription() {
     client.send("c0").await;
     assert_eq!(bodies(&client.consume().await), ["c0"]);
     assert_eq!(client.subscribe(ADD, &["a"]).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    let header = GetLiteTopicInfo { parent_topic: PARENT.into(), lite_topic: "a".into() };
+    let request = Command::request_with(request::GET_LITE_TOPIC_INFO, &header);
+    let topic: LiteTopicInfo = read(&mut broker.connect().await, request).await;
+    assert_eq!(topic.subscriber[0].client_id, "*");
 }
 
 #[tokio::test]

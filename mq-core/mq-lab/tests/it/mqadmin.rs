@@ -193,7 +193,7 @@ const ROWS: &[MqadminTestCase] = &[
     row("queryCq -t Orders -q $QUEUE -i 0 -c 2", &["Queue data:", "idx: 0"]),
     row("statsAll", &["#InTPS", "Orders", "shop"]),
     row("statsAll -a -t Orders", &["Orders", "shop"]),
-    // Lite topics. `Chat` has two messages for alice and one for bob.
+    // Lite topics. `Chat` has two messages for alice and one for bob, and no client has connected.
     row(
         "updateTopic -b $BROKER -t Chat -r 2 -w 2 -a +message.type=LITE,+lite.topic.expiration=60",
         &["create topic to $BROKER success."],
@@ -204,7 +204,7 @@ const ROWS: &[MqadminTestCase] = &[
     ),
     row("getParentTopicInfo -p Chat", &["#Lite Count", " 60       2 ", "chatters"]),
     row("getBrokerLiteInfo -b $BROKER -d", &[r#"Topic Meta: {"Chat":60}"#, r#"Group Meta: {"Chat":["chatters"]}"#]),
-    row("getLiteTopicInfo -p Chat -l alice -s", &["#MaxOffset", " 0              2 ", "*@chatters"]),
+    row("getLiteTopicInfo -p Chat -l alice -s", &["#MaxOffset", " 0              2 ", "[]"]),
     row("getLiteClientInfo -p Chat -g chatters -c unknown", &["#LiteTopicCount", "N/A"]),
     row("getLiteGroupInfo -p Chat -g chatters", &["Total Lag Count: 3", "alice", "bob"]),
     row("getLiteGroupInfo -p Chat -g chatters -l alice", &["#ConsumeOffset", " 2                0                2 "]),
