@@ -40,7 +40,8 @@ pub(crate) enum LogScanItem {
 /// Reads the record at `at`. `limit` is the end of the readable log.
 pub(crate) fn step(log: &impl LogByteSource, at: LogOffset, limit: u64) -> Result<LogScanItem, DiskError> {
     let not_a_record = |reason| Ok(LogScanItem::Invalid(ReadError::NotARecord { at, reason }));
-    let segment_end = (at.0 / log.segment_bytes() + 1) * log.segment_bytes();
+    // A damaged file may name any offset.
+    let segment_end = (at.0 / log.segment_bytes() + 1).saturating_mul(log.segment_bytes());
     let room = segment_end.min(limit).saturating_sub(at.0);
     let short = |need| RecordError::Short { have: room as usize, need };
     if room < HEAD_BYTES {
@@ -120,4 +121,27 @@ pub(crate) fn has_unwritten_sector(log: &impl LogByteSource, record: &StoredMess
         (start, end) = (end, end + SECTOR_BYTES as usize);
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct EmptyLog;
+
+    impl LogByteSource for EmptyLog {
+        fn segment_bytes(&self) -> u64 {
+            4096
+        }
+        fn bytes(&self, _: u64, _: usize) -> Result<Option<Bytes>, DiskError> {
+            Ok(None)
+        }
+    }
+
+    #[test]
+    fn highest_offsets_are_no_records() {
+        for at in [u64::MAX - 4096, u64::MAX - 100, u64::MAX] {
+            assert!(matches!(step(&EmptyLog, LogOffset(at), u64::MAX), Ok(LogScanItem::Invalid(_))), "{at}");
+        }
+    }
 }
