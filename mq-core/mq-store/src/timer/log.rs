@@ -91,6 +91,11 @@ impl TimerLog {
         limit.is_some_and(|limit| (first..=limit).contains(&end))
     }
 
+    /// Returns true if there are files, and all of them end before `at`.
+    pub(super) fn ends_before(&self, at: u64) -> bool {
+        self.files.last_key_value().is_some_and(|(base, _)| base + self.file_bytes < at)
+    }
+
     fn base_of(&self, at: u64) -> u64 {
         at - at % self.file_bytes
     }

@@ -105,9 +105,13 @@ impl TimerIndex {
     }
 
     /// Apache writes the wheel some time after the log, even when it stops. So entries that the wheel lacks are linked
-    /// here. `None` if the wheel points to missing entries.
+    /// here. `None` if the wheel or the checkpoint points to missing entries.
     fn adopt(&mut self, read_time: UnixMillis) -> Result<Option<TimerRecoveryOutcome>, TimerError> {
         let synced = self.checkpoint.current.log_end;
+        // A damaged checkpoint of ours looks like Apache's, which has no checksum.
+        if self.log.ends_before(synced) {
+            return Ok(None);
+        }
         self.wheel.load(read_time)?;
         let wheel = &mut self.wheel;
         let mut linked = HashSet::new();

@@ -103,3 +103,12 @@ fn no_damage_to_the_timers_goes_unnoticed_and_changes_what_waits() {
         (TimerRecoveryOutcome::Lost, QueueOffset(0), QueueOffset(130))
     );
 }
+
+#[test]
+fn checkpoint_that_points_behind_the_timer_log_makes_the_start_rebuild_the_wheel() {
+    let backend = prepare_timers();
+    let log_end_at = 8;
+    backend.open("config/timercheck").unwrap().write_at(log_end_at, &(1u64 << 40).to_be_bytes()).unwrap();
+    let (_, _, start) = TimerIndex::open(Arc::new(backend), TIMERS, NOW).unwrap();
+    assert_eq!(start, TimerRecoveryOutcome::Lost);
+}
