@@ -24,9 +24,9 @@ mod session;
 use std::io;
 use std::sync::Arc;
 
-use rustls::Connection;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{Connection, NamedGroup};
 
 #[cfg(feature = "tls-server")]
 pub use self::authority::{CertificateAndKey, CertificateAuthority};
@@ -49,10 +49,15 @@ pub const DEFAULT_NODE_NAME: &str = "node.checkback.internal";
 const ALPN_HTTP2: &[u8] = b"h2";
 
 /// Returns the cryptography of all TLS connections.
+///
+/// The ring provider of rustls 0.23.49 prefers P-384 for the key exchange, which takes ten times the CPU of the other groups. Here
+/// it comes last.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc takes minutes to compile")]
 #[must_use]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 /// Runs the handshake on a plain stream. The peer is a node if its verified certificate has `node_name`.

@@ -92,7 +92,10 @@ impl NodeConfigs {
             })?;
         }
         let server_config = |verifier| {
-            let mut config = ServerConfig::builder_with_provider(crypto_provider())
+            // The client chooses the group, so a stranger could make each handshake expensive. RFC 8446 requires P-256 of all clients.
+            let mut provider = Arc::unwrap_or_clone(crypto_provider());
+            provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+            let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
                 .with_safe_default_protocol_versions()
                 .expect("ring supports the default versions")
                 .with_client_cert_verifier(verifier)

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mq_net::{AcceptOptions, Connector, DEFAULT_NODE_NAME, Listener, NodeTls, Protocol, Stream, TlsFiles, TlsMode};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, NamedGroup, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
@@ -29,9 +30,19 @@ fn self_signed(directory: &Path, names: &[&str]) -> (NodeTls, String) {
 
 /// Returns true if a client that trusts only `root` agrees on HTTP/2 with the server that it knows as `name`.
 async fn is_trusted(acceptor: &NodeTls, root: &str, name: &'static str) -> bool {
+    agreed_group(acceptor, root, name, mq_net::crypto_provider()).await.is_some()
+}
+
+/// Returns the key exchange group of such a connection, if the handshake succeeds.
+async fn agreed_group(
+    acceptor: &NodeTls,
+    root: &str,
+    name: &'static str,
+    provider: Arc<CryptoProvider>,
+) -> Option<NamedGroup> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(root.as_bytes()).expect("PEM")).expect("a certificate");
-    let mut config = ClientConfig::builder_with_provider(mq_net::crypto_provider())
+    let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring has them")
         .with_root_certificates(roots)
@@ -45,7 +56,31 @@ async fn is_trusted(acceptor: &NodeTls, root: &str, name: &'static str) -> bool 
         acceptor.accept(server, peer, AcceptOptions::RPC).await
     };
     let (connected, accepted) = tokio::join!(connecting, accepting);
-    accepted.is_ok() && connected.is_ok_and(|stream| stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice()))
+    let stream = accepted.ok().and(connected.ok())?;
+    let session = stream.get_ref().1;
+    let group = session.negotiated_key_exchange_group()?;
+    (session.alpn_protocol() == Some(b"h2".as_slice())).then(|| group.name())
+}
+
+#[tokio::test]
+async fn server_never_agrees_to_the_expensive_key_exchange() {
+    use NamedGroup::{X25519, secp256r1, secp384r1};
+    let directory = tempfile::tempdir().expect("a directory");
+    let (acceptor, root) = self_signed(directory.path(), &["localhost"]);
+    let own = mq_net::crypto_provider();
+    assert_eq!(own.kx_groups[0].name(), X25519, "our clients need no second round trip");
+    let cases: [(&[NamedGroup], _); 4] = [
+        (&[X25519], Some(X25519)),
+        (&[secp256r1], Some(secp256r1)),
+        (&[secp384r1, secp256r1], Some(secp256r1)),
+        (&[secp384r1], None),
+    ];
+    for (offered, expected) in cases {
+        let groups =
+            offered.iter().filter_map(|name| own.kx_groups.iter().copied().find(|group| group.name() == *name));
+        let provider = CryptoProvider { kx_groups: groups.collect(), ..(*own).clone() };
+        assert_eq!(agreed_group(&acceptor, &root, "localhost", Arc::new(provider)).await, expected, "{offered:?}");
+    }
 }
 
 #[tokio::test]
