@@ -347,6 +347,10 @@ bench-builds: ## CPU of a send, a pull and a transaction, alternating with OTHER
 bench-cluster: apache target/java-clients/java-clients.jar $(grpc_java_jar) ## A master with its slave and a replica group, compared with their goals
 	@$(laboratory) cluster --dir target $(ARGS)
 
+.PHONY: bench-topics
+bench-topics: apache ## 10,000 topics: creation, sends, start after kill -9 and failover, compared with their goals; ARGS="--only send"
+	@$(laboratory) topics --dir target $(ARGS)
+
 .PHONY: bench-security
 bench-security: apache ## Sends with TLS and signatures beside Apache's, beside ours without, and with strangers
 	@$(laboratory) security --dir target $(ARGS)

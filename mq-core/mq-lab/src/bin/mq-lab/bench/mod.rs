@@ -14,6 +14,7 @@ mod security;
 mod servers;
 mod suite;
 mod timers;
+mod topics;
 mod txn;
 
 use std::fmt::Display;
@@ -49,6 +50,8 @@ enum BenchSubcommand {
     TxnService(txn::service::TxnServiceBenchOptions),
     /// Measures a master with its slave and a group of three replicas beside Apache's, and prints the table of goals.
     Cluster(cluster::ClusterBenchOptions),
+    /// Measures 10,000 topics: their creation, sends, a start after `kill -9` and a failover, and prints the table of goals.
+    Topics(topics::TopicsBenchOptions),
     /// Measures the console's lists beside RocketMQ Dashboard's calls, and its memory, and prints the table of goals.
     Console(console::ConsoleBenchOptions),
     /// Measures sends with TLS and signatures: beside Apache's, beside ours without, and while strangers try wrong signatures.
@@ -80,6 +83,7 @@ pub(crate) fn run(options: BenchOptions) -> Result<()> {
         BenchSubcommand::Txn(options) => txn::compare(&options),
         BenchSubcommand::TxnService(options) => txn::service::run(&options),
         BenchSubcommand::Cluster(options) => cluster::compare(&options),
+        BenchSubcommand::Topics(options) => topics::compare(&options),
         BenchSubcommand::Console(options) => mq_bench::block_on(console::measure(&options)),
         BenchSubcommand::Security(options) => security::compare(&options),
         BenchSubcommand::Flood(options) => {

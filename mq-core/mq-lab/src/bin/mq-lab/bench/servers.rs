@@ -48,6 +48,8 @@ impl BacklogBenchOptions {
 pub(crate) trait BenchmarkServer {
     fn start(&mut self) -> Result<()>;
     fn stop(&mut self) -> Result<()>;
+    /// Ends it with SIGKILL, so that it saves nothing.
+    fn kill(&mut self) -> Result<()>;
     fn address(&self) -> SocketAddr;
     fn grpc_address(&self) -> Result<SocketAddr>;
     fn process_id(&self) -> Result<u32>;
@@ -117,6 +119,10 @@ impl BenchmarkServer for ApacheServer {
         self.running.take().context("not started")?.stop().map(drop)
     }
 
+    fn kill(&mut self) -> Result<()> {
+        self.running.take().context("not started")?.kill()
+    }
+
     fn address(&self) -> SocketAddr {
         self.running.as_ref().expect("started").broker
     }
@@ -168,11 +174,6 @@ impl CheckbackServer {
         self.process.name_server
     }
 
-    /// Ends it with SIGKILL, so that it saves nothing.
-    pub(crate) fn kill(&mut self) -> Result<()> {
-        self.process.kill()
-    }
-
     pub(crate) fn anonymous_mib(&self) -> Result<f64> {
         usage::anonymous_mib(&[self.process_id()?])
     }
@@ -199,6 +200,10 @@ impl BenchmarkServer for CheckbackServer {
         Ok(())
     }
 
+    fn kill(&mut self) -> Result<()> {
+        self.process.kill()
+    }
+
     fn address(&self) -> SocketAddr {
         self.process.broker
     }
@@ -218,6 +223,19 @@ pub(crate) fn directory(parent: &Path) -> Result<TempDir> {
     let prefix = format!("{DIRECTORY_PREFIX}{}-", std::process::id());
     let made = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent);
     made.with_context(|| format!("cannot write in {}", parent.display()))
+}
+
+/// Fails if the disk of `parent` has too little room. `size_option` is the option that lowers the need.
+pub(crate) fn check_space(parent: &Path, needed_gib: u64, size_option: &str) -> Result<()> {
+    remove_stale_directories(parent)?;
+    let disk = rustix::fs::statvfs(parent)?;
+    let free_gib = (disk.f_bavail * disk.f_frsize) >> 30;
+    ensure!(
+        free_gib >= needed_gib,
+        "{} has {free_gib} GiB free, {needed_gib} are needed; see --dir and {size_option}",
+        parent.display()
+    );
+    Ok(())
 }
 
 /// Removes the directories of runs that were killed.

@@ -159,7 +159,7 @@ pub(crate) fn measure_start(
 }
 
 /// Returns the seconds from the start of the process to the first acknowledged message.
-fn time_to_first_acknowledgement(server: &mut impl BenchmarkServer) -> Result<f64> {
+pub(crate) fn time_to_first_acknowledgement(server: &mut impl BenchmarkServer) -> Result<f64> {
     let began = Instant::now();
     server.start()?;
     let one = LoadOptions { connections: 1, in_flight: 1, ..LOAD };

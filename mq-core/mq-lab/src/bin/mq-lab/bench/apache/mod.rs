@@ -14,9 +14,10 @@ use clap::{Args, ValueEnum};
 use mq_bench::goals::{Measurement, table};
 use mq_bench::statistics::{SamplesByMetric, percentile};
 
+pub(super) use measurement::time_to_first_acknowledgement;
 use measurement::{measure, measure_growth, measure_idle, measure_start};
 
-use crate::bench::servers::{ApacheServer, CheckbackServer, remove_stale_directories};
+use crate::bench::servers::{ApacheServer, CheckbackServer, check_space, remove_stale_directories};
 
 /// Disk space that has to stay free beside the filled log.
 const SPARE_GIB: u64 = 20;
@@ -62,16 +63,21 @@ struct FlushModeSamples {
     ours: SamplesByMetric,
 }
 
-/// The parts that failed. A failure leaves its own rows empty and the other parts continue, because a run takes half an hour.
+/// The parts that failed. A failure leaves its own rows empty and the other parts continue, because a run takes long.
 #[derive(Default)]
-struct Failures(Vec<String>);
+pub(super) struct Failures(Vec<String>);
 
 impl Failures {
-    fn note(&mut self, what: &str, outcome: Result<()>) {
+    pub(super) fn note(&mut self, what: &str, outcome: Result<()>) {
         if let Err(error) = outcome {
             eprintln!("{what} failed: {error:#}");
             self.0.push(format!("{what}: {error:#}"));
         }
+    }
+
+    pub(super) fn check(&self) -> Result<()> {
+        ensure!(self.0.is_empty(), "these parts failed:\n{}", self.0.join("\n"));
+        Ok(())
     }
 }
 
@@ -89,12 +95,11 @@ pub(crate) fn compare(options: &CompareApacheOptions) -> Result<()> {
     eprintln!("done in {:.0} minutes", began.elapsed().as_secs_f64() / 60.0);
     let table = table(&results);
     writeln!(std::io::stdout(), "{table}\n\nThe reference is Apache RocketMQ 5.5. A ratio above 1 favours ours.")?;
-    ensure!(failures.0.is_empty(), "these parts failed:\n{}", failures.0.join("\n"));
-    Ok(())
+    failures.check()
 }
 
 fn compare_remoting(options: &CompareApacheOptions, failures: &mut Failures) -> Result<Vec<Measurement>> {
-    check_space(options)?;
+    check_space(&options.dir, options.clean_gib.max(options.unclean_gib) + SPARE_GIB, "--clean-gib")?;
     let mut modes =
         ["ASYNC_FLUSH", "SYNC_FLUSH"].map(|flush| FlushModeSamples { flush, ..FlushModeSamples::default() });
     for FlushModeSamples { flush, apache, ours } in &mut modes {
@@ -115,16 +120,4 @@ fn compare_remoting(options: &CompareApacheOptions, failures: &mut Failures) -> 
     let sync_ms = [50.0, 99.0].map(|percent| percentile(syncs.clone().copied(), percent));
     let compared = modes.iter().flat_map(|mode| goals::comparison(mode.flush, &mode.ours, &mode.apache, sync_ms));
     Ok(compared.chain(goals::standalone_results(&more, options)).chain(goals::disk(sync_ms)).collect())
-}
-
-fn check_space(options: &CompareApacheOptions) -> Result<()> {
-    let disk = rustix::fs::statvfs(&options.dir)?;
-    let free_gib = (disk.f_bavail * disk.f_frsize) >> 30;
-    let needed = options.clean_gib.max(options.unclean_gib) + SPARE_GIB;
-    ensure!(
-        free_gib >= needed,
-        "{} has {free_gib} GiB free, {needed} are needed; see --dir and --clean-gib",
-        options.dir.display()
-    );
-    Ok(())
 }
