@@ -17,7 +17,7 @@ use crate::failpoints;
 use crate::index::KeyIndex;
 use crate::marks::LogWatermarks;
 use crate::options::{DispatchRules, FlushMode, MAX_WAITING_ENTRIES, StoreOptions};
-use crate::queue::{QueueTable, SavedQueueList};
+use crate::queue::{QueueTable, SavedQueueList, WriteOutScope};
 use crate::recovery::RecoveredState;
 use crate::segments::Segments;
 
@@ -288,10 +288,10 @@ impl StoreCore {
         UnixMillis(self.visible_until.load(Ordering::Acquire))
     }
 
-    /// Writes the queue entries in memory to their files.
-    pub(crate) fn write_out(&self) -> Result<(), DiskError> {
+    /// Writes queue entries in memory to their files.
+    pub(crate) fn write_out(&self, scope: WriteOutScope) -> Result<(), DiskError> {
         let mut checkpoint_state = self.checkpoint_state.lock();
-        let written = self.queues.write_out();
+        let written = self.queues.write_out(scope);
         checkpoint_state.write_error = written.as_ref().err().cloned();
         self.has_write_error.store(written.is_err(), Ordering::Relaxed);
         written
@@ -307,7 +307,7 @@ impl StoreCore {
         if visible > self.marks.durable() && self.flush().is_err() {
             return Ok(false);
         }
-        self.write_out()?;
+        self.write_out(WriteOutScope::All)?;
         let mut checkpoint_state = self.checkpoint_state.lock();
         if let Err(error) = self.queues.sync() {
             tracing::error!(%error, "a queue file could not be synced; the next start derives the queues again");

@@ -14,8 +14,11 @@ pub const QUEUE_ENTRY_BYTES: u64 = 20;
 pub(crate) const OPEN_QUEUE_FILES: u64 = 1280;
 /// Queue files may take this fraction of the process's descriptors: one in four.
 pub(crate) const OPEN_QUEUE_FILES_SHARE: u64 = 4;
-/// Queue entries that recovery collects in memory before it writes them: a few MiB.
-pub(crate) const RECOVERY_WAITING_ENTRIES: usize = 64 * 1024;
+/// Queue entries that may stay in memory so that each write to a queue file carries many: 12 MiB. With thousands of busy
+/// queues, most writes have to open their file.
+pub(crate) const BUFFERED_ENTRIES: usize = 512 * 1024;
+/// The queues that are written at each [`WRITE_OUT_INTERVAL`], unless more than [`BUFFERED_ENTRIES`] would stay in memory.
+pub(crate) const QUEUES_PER_WRITE_OUT: usize = 1024;
 /// Appends are rejected when this many queue entries wait in memory because their files cannot be written.
 pub(crate) const MAX_WAITING_ENTRIES: usize = 1024 * 1024;
 /// How often waiting queue entries are written to their files.

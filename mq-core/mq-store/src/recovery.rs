@@ -12,8 +12,8 @@ use crate::checkpoint::{CheckpointFiles, LastShutdownState};
 use crate::checksums::CommitLogChecksums;
 use crate::error::{ChecksumMismatch, DiskError, IoResultPathExt, OpenError};
 use crate::file_lengths;
-use crate::options::{DispatchRules, RECOVERY_WAITING_ENTRIES, StoreOptions};
-use crate::queue::{self, QueueEntry, QueueFilePool, QueueTable, SavedQueueList};
+use crate::options::{BUFFERED_ENTRIES, DispatchRules, StoreOptions};
+use crate::queue::{self, QueueEntry, QueueFilePool, QueueTable, SavedQueueList, WriteOutScope};
 use crate::receive::{self, ReplicatedRecord};
 use crate::record_reader::{LogScanItem, has_unwritten_sector, step};
 use crate::segments::{self, Segments};
@@ -112,7 +112,7 @@ pub(crate) fn recover(backend: &Arc<dyn Backend>, options: &StoreOptions) -> Res
     }
     // A killed process leaves bytes that are only in the page cache. They must be durable before they become visible.
     segments.sync(from.0, scan.end.0)?;
-    queues.write_out()?;
+    queues.write_out(WriteOutScope::All)?;
     if !intact {
         queues.cut_all()?;
     }
@@ -351,5 +351,5 @@ fn restore(queues: &QueueTable, rules: &dyn DispatchRules, record: &StoredMessag
     let entry = QueueEntry { log_offset: record.log_offset, size: record.size, tags_code };
     let queue = queues.get_or_create(&message.topic, message.queue_id);
     queues.restore(&queue, record.queue_offset, entry)?;
-    if queues.waiting_entries() > RECOVERY_WAITING_ENTRIES { queues.write_out() } else { Ok(()) }
+    if queues.waiting_entries() > BUFFERED_ENTRIES { queues.write_out(WriteOutScope::All) } else { Ok(()) }
 }

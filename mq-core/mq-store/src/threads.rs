@@ -11,6 +11,7 @@ use crate::options::{
     CHECKPOINT_INTERVAL, CHECKSUM_INTERVAL, CHECKSUM_PAUSE, FlushMode, INDEX_IDLE_INTERVAL, INDEX_INTERVAL,
     WRITE_OUT_INTERVAL,
 };
+use crate::queue::WriteOutScope;
 
 #[derive(Default)]
 pub(crate) struct StoreThreads {
@@ -110,7 +111,7 @@ fn maintain(core: &StoreCore, stop: &AtomicBool) {
         if stop.load(Ordering::Acquire) || core.poison.get().is_some() {
             return;
         }
-        let mut work = core.write_out();
+        let mut work = core.write_out(WriteOutScope::Oldest);
         if core.wants_spare() {
             work = work.and(core.segments.prepare_spare());
         }

@@ -18,6 +18,11 @@ use super::files::QueueFilePool;
 use crate::error::DiskError;
 use crate::number_set::SparseBitSet;
 
+/// The room for entries that a queue keeps after a write. It is small, because there may be 100,000 queues.
+const IDLE_TAIL_ENTRIES: usize = 32;
+/// The first distance of an exponential search. Entries at its multiples begin a sector, so a crash does not tear them.
+const FIRST_SEARCH_STEP: u64 = 128;
+
 pub(crate) struct ConsumeQueue {
     pub(crate) topic: ByteString,
     pub(crate) id: QueueId,
@@ -84,7 +89,7 @@ impl ConsumeQueue {
         let mut written = first;
         for file in firsts.into_iter().rev().filter(|file| *file >= first) {
             if keeps(file)? {
-                written = partition_point(file, file + self.files.entries_per_file, keeps)?;
+                written = partition_point_near_start(file, file + self.files.entries_per_file, keeps)?;
                 break;
             }
         }
@@ -92,7 +97,7 @@ impl ConsumeQueue {
             let entry = self.files.read_one(&self.directory, index)?;
             Ok::<_, DiskError>(entry.is_none_or(|entry| entry.is_filler() || entry.log_offset.0 < log_min))
         };
-        let min = partition_point(first, written, gone)?;
+        let min = partition_point_near_start(first, written, gone)?;
         *self.state.lock() = QueueState { min, written, ..QueueState::default() };
         self.next.store(written, Ordering::Release);
         self.loaded.store(written, Ordering::Release);
@@ -301,9 +306,7 @@ impl ConsumeQueue {
         let count = state.tail.len();
         state.written += count as u64;
         state.tail.clear();
-        if state.tail.capacity() > 1024 {
-            state.tail.shrink_to(1024);
-        }
+        state.tail.shrink_to(IDLE_TAIL_ENTRIES);
         Ok(count)
     }
 
@@ -330,6 +333,26 @@ impl ConsumeQueue {
     }
 }
 
+/// Finds the [`partition_point`] by an exponential search. Most queue files are nearly empty, and each read in the unwritten
+/// part of a sparse file makes the kernel fill a page with zeros.
+fn partition_point_near_start<E>(
+    start: u64,
+    end: u64,
+    mut holds: impl FnMut(u64) -> Result<bool, E>,
+) -> Result<u64, E> {
+    let mut low = start;
+    let mut step = FIRST_SEARCH_STEP;
+    while step < end.saturating_sub(start) {
+        let probe = start + step;
+        if !holds(probe)? {
+            return partition_point(low, probe, holds);
+        }
+        low = probe + 1;
+        step = step.saturating_mul(8);
+    }
+    partition_point(low, end, holds)
+}
+
 /// The first index in the range for which `holds` is false. `holds` has to be true for a prefix of the range.
 pub(crate) fn partition_point<E>(
     mut low: u64,
@@ -345,4 +368,19 @@ pub(crate) fn partition_point<E>(
         }
     }
     Ok(low)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exponential_search_finds_every_partition_point() {
+        for length in [0, 1, 128, 129, 1024, 1025, 1500] {
+            for point in 700..=700 + length {
+                let found = partition_point_near_start(700, 700 + length, |index| Ok::<_, ()>(index < point));
+                assert_eq!(found, Ok(point), "in {length} entries");
+            }
+        }
+    }
 }

@@ -11,6 +11,6 @@ pub(crate) use consume_queue::{ConsumeQueue, partition_point};
 pub use entry::QueueEntry;
 pub(crate) use files::QueueFilePool;
 pub(crate) use queue_list::{QUEUE_LIST, SavedQueueList};
-pub(crate) use table::QueueTable;
+pub(crate) use table::{QueueTable, WriteOutScope};
 
 pub(crate) const DIRECTORY: &str = "consumequeue";

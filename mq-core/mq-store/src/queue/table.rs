@@ -1,6 +1,6 @@
 //! All consume queues by topic and number, and the queues that wait to be written.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,17 +15,26 @@ use super::entry::QueueEntry;
 use super::files::QueueFilePool;
 use crate::backend::Backend;
 use crate::error::{DiskError, IoResultPathExt};
+use crate::options::{BUFFERED_ENTRIES, QUEUES_PER_WRITE_OUT};
 use crate::skipped_ranges::SkippedRangeTally;
 
 /// With more queues than this, syncing the whole file system is cheaper.
 const MAX_INDIVIDUAL_SYNCS: usize = 64;
 
+/// Which queues [`QueueTable::write_out`] writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteOutScope {
+    All,
+    /// The queues that have waited longest: see [`QUEUES_PER_WRITE_OUT`].
+    Oldest,
+}
+
 pub(crate) struct QueueTable {
     files: Arc<QueueFilePool>,
     /// The hasher has random keys, because clients choose the names.
     by_topic: RwLock<HashMap<ByteString, TopicQueues, RandomState>>,
-    /// Queues with entries that are only in memory.
-    waiting: Mutex<Vec<Arc<ConsumeQueue>>>,
+    /// Queues with entries that are only in memory, in the order in which they began to wait.
+    waiting: Mutex<VecDeque<Arc<ConsumeQueue>>>,
     waiting_entries: AtomicUsize,
     /// Queues with files that were written since the last sync.
     unsynced: Mutex<Vec<Arc<ConsumeQueue>>>,
@@ -126,7 +135,7 @@ impl QueueTable {
         // Counted first, because another thread may write the entry at once and subtract it.
         self.waiting_entries.fetch_add(1, Ordering::Relaxed);
         if queue.publish(offset, entry) {
-            self.waiting.lock().push(queue.clone());
+            self.waiting.lock().push_back(queue.clone());
         }
     }
 
@@ -140,7 +149,7 @@ impl QueueTable {
         let first = queue.restore(offset, entry)?;
         self.waiting_entries.fetch_add(usize::from(queue.next() != next), Ordering::Relaxed);
         if first {
-            self.waiting.lock().push(queue.clone());
+            self.waiting.lock().push_back(queue.clone());
         }
         Ok(())
     }
@@ -169,18 +178,23 @@ impl QueueTable {
         self.waiting_entries.load(Ordering::Relaxed)
     }
 
-    /// Writes the waiting entries of all queues to their files. Entries that cannot be written keep waiting.
-    pub(crate) fn write_out(&self) -> Result<(), DiskError> {
-        let mut waiting = std::mem::take(&mut *self.waiting.lock());
-        while let Some(queue) = waiting.pop() {
+    /// Writes waiting entries to their files. Entries that cannot be written keep waiting. Calls must not overlap.
+    pub(crate) fn write_out(&self, scope: WriteOutScope) -> Result<(), DiskError> {
+        // Queues that begin to wait during this call are left to the next one.
+        let count = self.waiting.lock().len();
+        for done in 0..count {
+            let is_enough = done >= QUEUES_PER_WRITE_OUT && self.waiting_entries() <= BUFFERED_ENTRIES;
+            if is_enough && scope == WriteOutScope::Oldest {
+                break;
+            }
+            let Some(queue) = self.waiting.lock().pop_front() else { break };
             match queue.write_out() {
                 Ok(written) => {
                     self.waiting_entries.fetch_sub(written, Ordering::Relaxed);
                     self.unsynced.lock().push(queue);
                 }
                 Err(error) => {
-                    waiting.push(queue);
-                    self.waiting.lock().append(&mut waiting);
+                    self.waiting.lock().push_front(queue);
                     return Err(error);
                 }
             }
@@ -221,5 +235,43 @@ impl QueueTable {
             queue.load(settled, log_min).expect("the failpoint can read the queues");
             queue.cut().expect("the failpoint can cut the queues");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mq_protocol::ids::LogOffset;
+
+    use super::*;
+    use crate::backend::MemoryBackend;
+
+    fn publish(queues: &QueueTable, id: usize) {
+        let queue = queues.get_or_create(&"T".into(), QueueId(id as u32));
+        queues.publish(&queue, queue.assign(), QueueEntry { log_offset: LogOffset::ZERO, size: 100, tags_code: 0 });
+    }
+
+    /// Returns a table in which `count` queues wait with one entry each.
+    fn waiting_queues(count: usize) -> QueueTable {
+        let queues = QueueTable::new(QueueFilePool::new(Arc::new(MemoryBackend::new()), 10, false));
+        (0..count).for_each(|id| publish(&queues, id));
+        queues
+    }
+
+    #[test]
+    fn busy_queues_do_not_keep_another_one_waiting() {
+        let queues = waiting_queues(QUEUES_PER_WRITE_OUT + 1);
+        let last_files = || queues.backend().list(&format!("consumequeue/T/{QUEUES_PER_WRITE_OUT}")).unwrap().len();
+        queues.write_out(WriteOutScope::Oldest).unwrap();
+        assert_eq!((queues.waiting_entries(), last_files()), (1, 0));
+        (0..QUEUES_PER_WRITE_OUT).for_each(|id| publish(&queues, id));
+        queues.write_out(WriteOutScope::Oldest).unwrap();
+        assert_eq!((queues.waiting_entries(), last_files()), (1, 1));
+    }
+
+    #[test]
+    fn full_write_out_leaves_no_entry_in_memory() {
+        let queues = waiting_queues(QUEUES_PER_WRITE_OUT + 1);
+        queues.write_out(WriteOutScope::All).unwrap();
+        assert_eq!(queues.waiting_entries(), 0);
     }
 }
