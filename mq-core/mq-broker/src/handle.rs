@@ -8,6 +8,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_net::Readiness;
 use mq_protocol::ids::Epoch;
 use mq_replica::group::{Member, Membership};
 use tokio::sync::watch;
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, STORE_IS_CLOSED};
 use crate::config::BrokerConfig;
 use crate::service::Service;
 
@@ -107,6 +108,11 @@ impl NodeHandle {
     #[must_use]
     pub fn broker(&self) -> Option<Arc<Broker>> {
         self.state.borrow().broker.clone()
+    }
+
+    /// Returns the response to `/readyz`.
+    pub(crate) fn readiness(&self) -> Readiness {
+        self.broker().ok_or(STORE_IS_CLOSED)?.readiness()
     }
 
     /// Waits until the store is open, and returns its broker. It never completes once the node has ended.

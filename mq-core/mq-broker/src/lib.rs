@@ -39,7 +39,7 @@ pub use node::{
 };
 pub use peers::client_request::{BrokerToClientRequest, ClientResponse, QueuedPushRequest};
 pub use peers::connection::{CheckScope, ClientProtocol, Connection, ConnectionId};
-pub use remoting::requirement_of_request;
+pub use remoting::{requirement_of_request, respond_while_opening};
 pub use service::{
     BrokerSettingsSnapshot, CallLabels, HeartbeatRequest, ManualLogCleanupReport, MasterQueues, OffsetCommitAckMode,
     Operation, PendingResult, PopReceipt, PopResult, PopStatus, PullOutcome, PullResult, ReceiveRequest, ReceivedBatch,

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mq_net::Connector;
+use mq_net::{Connector, Readiness};
 use mq_protocol::group::{
     GroupCommand, GroupProposal, GroupState, HeartbeatResponse, ProposalResult, ReplicaGroupReport,
     ReplicaGroupReports, ReplicaHeartbeat,
@@ -71,6 +71,15 @@ impl Controller {
     #[must_use]
     pub fn cut_off(&self) -> watch::Receiver<bool> {
         self.is_cut_off.subscribe()
+    }
+
+    /// A name server is ready while the controller has a leader and this node votes.
+    pub fn readiness(&self) -> Readiness {
+        if self.node.leader().is_none() || !self.node.reaches_majority() {
+            return Err("the controller has no leader that this name server reaches");
+        }
+        let votes = self.node.voters().iter().any(|(id, _)| *id == self.node.id());
+        if votes { Ok(()) } else { Err("this name server does not vote in the controller") }
     }
 
     fn set_cut_off(&self, is_cut_off: bool) {

@@ -115,9 +115,13 @@ pub(crate) async fn serve(
     }
 }
 
-/// Applies the TLS mode, and finds the protocol. `None`: the connection has ended.
+/// Responds to a probe, or applies the TLS mode and finds the protocol. `None`: the connection has ended.
 async fn open(mut socket: Stream, address: SocketAddr, state: &NamesrvState) -> io::Result<Option<(Stream, Protocol)>> {
     let Some(protocol) = first_byte(&mut socket, address, state).await else { return Ok(None) };
+    if protocol == Protocol::Http1 {
+        state.probes.respond(socket, address.ip(), || state.readiness()).await;
+        return Ok(None);
+    }
     let Some(tls) = &state.tls else { return Ok(Some((socket, protocol))) };
     // A handshake takes longer than an eviction waits, so it is not evicted.
     match (tls.accept(socket, address, AcceptOptions::RPC).await?, protocol) {

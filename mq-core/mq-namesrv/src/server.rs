@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use mq_auth::AuthenticationMode;
 use mq_controller::{Controller, ControllerConfig};
 use mq_net::{
-    AcceptLoop, ConnectionLimitPolicy, Connector, Http2Handler, Listener, LogThrottle, NodeTls, Stream,
-    UnauthenticatedConnections, max_connections,
+    AcceptLoop, ConnectionLimitPolicy, Connector, Http2Handler, Listener, LogThrottle, NodeTls, ProbeResponder,
+    Readiness, Stream, UnauthenticatedConnections, max_connections,
 };
 use mq_protocol::command::Command;
 use parking_lot::Mutex;
@@ -106,6 +106,7 @@ pub(crate) struct NamesrvState {
     pub(crate) connector: Connector,
     pub(crate) access: AccessControl,
     pub(crate) unauthenticated: UnauthenticatedConnections,
+    pub(crate) probes: ProbeResponder,
     pub(crate) uptime: UptimeFn,
     pub(crate) idle_timeout: Duration,
     scan_interval: Duration,
@@ -143,6 +144,7 @@ impl NameServer {
                 access: AccessControl::new(config.authentication),
                 // A Java client keeps a silent connection to every name server, and opens a closed one again at once.
                 unauthenticated: UnauthenticatedConnections::new(config.max_connections / 2, config.idle_timeout),
+                probes: ProbeResponder::default(),
                 uptime: config.uptime,
                 idle_timeout: config.idle_timeout,
                 scan_interval: config.scan_interval,
@@ -204,6 +206,10 @@ async fn serve_connection(
 }
 
 impl NamesrvState {
+    pub(crate) fn readiness(&self) -> Readiness {
+        self.controller.as_deref().map_or(Ok(()), Controller::readiness)
+    }
+
     /// Changes the routes, and drops the user tables of the broker names that have left them.
     pub(crate) fn remove_brokers<T>(&self, remove: impl FnOnce(&mut RouteTable) -> T) -> T {
         let mut routes = self.routes.lock();

@@ -6,7 +6,7 @@
 //! knows a request code.
 //!
 //! Remoting, HTTP/2 and TLS share a port: the first byte tells the [`Protocol`], and an [`Http2Handler`] gets the
-//! connections that do not carry frames.
+//! connections that do not carry frames. A [`ProbeResponder`] gets those that begin like a `GET` of HTTP/1.
 //!
 //! A [`Stream`] is in plain text or uses TLS, and everything above it works with both. The feature `tls` has the client's
 //! side, and `tls-server` the server's.
@@ -24,6 +24,7 @@ mod listener;
 mod log_throttle;
 mod output;
 mod ports;
+mod probe;
 mod protocol;
 mod reader;
 mod rpc;
@@ -43,6 +44,7 @@ pub use listener::{BoundPort, Listener, probe_port};
 pub use log_throttle::LogThrottle;
 pub use output::{Encode, WriteQueue};
 pub use ports::PortPicker;
+pub use probe::{Probe, ProbeResponder, Readiness};
 pub use protocol::{Http2Handler, Protocol};
 pub use reader::{FrameReader, FrameTimeouts, MAX_READ_BYTES, MIN_READ_BYTES, ReadError};
 pub use rpc::{RpcClient, RpcError};

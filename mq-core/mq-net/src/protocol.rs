@@ -11,12 +11,16 @@ use crate::stream::Stream;
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The preface of HTTP/2 begins with `PRI`.
 const HTTP2_PREFACE: u8 = b'P';
+/// A probe begins with `GET`.
+const HTTP1_GET: u8 = b'G';
 
 /// What the client of a connection speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// RocketMQ's frames, or anything unknown, which the reader of frames rejects.
     Remoting,
+    /// A `GET` of HTTP/1 in plain text, which only probes use.
+    Http1,
     /// HTTP/2 in plain text.
     Http2,
     Tls,
@@ -29,6 +33,7 @@ impl Protocol {
         const { assert!(mq_protocol::frame::MAX_FRAME_BYTES < (TLS_HANDSHAKE as usize) << 24) };
         match byte {
             TLS_HANDSHAKE => Self::Tls,
+            HTTP1_GET => Self::Http1,
             HTTP2_PREFACE => Self::Http2,
             _ => Self::Remoting,
         }

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mq_net::Connector;
@@ -24,6 +25,7 @@ pub struct ReplicationSlave {
     clock: Arc<dyn Clock>,
     receiver: LogReceiver,
     status: Mutex<(HaClientStatus, RateMeter)>,
+    has_caught_up: AtomicBool,
 }
 
 impl ReplicationSlave {
@@ -33,6 +35,7 @@ impl ReplicationSlave {
         Arc::new(Self {
             receiver: LogReceiver::new(store.clone()),
             status: Mutex::new((status, RateMeter::default())),
+            has_caught_up: AtomicBool::new(false),
             store,
             connector,
             clock,
@@ -121,12 +124,23 @@ impl ReplicationSlave {
     pub fn note_problem(&self, problem: String) -> bool {
         let (status, _) = &mut *self.status.lock();
         status.local_addr = None;
+        self.set_caught_up(false);
         status.problem.replace(problem) != status.problem
     }
 
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.status.lock().0.problem.is_none()
+    }
+
+    /// The caller compares the ends of the two logs, because the frames do not carry the master's.
+    pub fn set_caught_up(&self, has_caught_up: bool) {
+        self.has_caught_up.store(has_caught_up, Ordering::Relaxed);
+    }
+
+    #[must_use]
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Relaxed)
     }
 
     #[must_use]

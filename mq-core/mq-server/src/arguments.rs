@@ -13,6 +13,7 @@ use crate::cert::CertCommand;
 use crate::cluster::ClusterDirectoryCommand;
 use crate::console::{ConsoleArguments, UpConsoleOptions};
 use crate::doctor::DoctorOptions;
+use crate::probe::ProbeOptions;
 use crate::security::{HELP_HEADING, ServerSecurityFlags};
 use crate::store::StoreCommand;
 
@@ -50,6 +51,8 @@ pub(crate) enum Command {
     Explain(ExplainOptions),
     /// Serves the management console for a running cluster, ours or Apache RocketMQ's. `mq up` has one of its own.
     Console(ConsoleArguments),
+    /// Exits with 0 if a broker or a name server is alive or ready, and with 1 otherwise.
+    Probe(ProbeOptions),
     /// Checks ports, disk, limits, certificates and kernel settings of this machine, and says how to fix them.
     Doctor(DoctorOptions),
     /// Bootstraps a replica group from a stopped broker's store, or converts a replica's store to a standalone store.

@@ -6,7 +6,7 @@ use anyhow::Result;
 use mq_broker::{BrokerConfig, BrokerRole, Listeners};
 use mq_net::{Http2Handler, Listener};
 
-use crate::listen::{Exposure, OptionalPort, ReservedPort, reserve};
+use crate::listen::{Exposure, OptionalPort, reserve};
 use crate::{banner, settings};
 
 /// The address under which clients reach a server that listens on `address`.
@@ -18,7 +18,9 @@ pub(crate) fn reachable_at(config: &BrokerConfig, address: SocketAddr) -> String
 }
 
 pub(crate) struct BrokerPorts {
-    main: ReservedPort,
+    /// It listens before the store opens, so that probes get a response during a long recovery.
+    main: Listener,
+    main_address: SocketAddr,
     vip: Option<OptionalPort>,
     /// `None` if gRPC has no port of its own.
     grpc: Option<OptionalPort>,
@@ -46,7 +48,9 @@ impl BrokerPorts {
             let host = config.metrics_host.as_ref().unwrap_or(&config.bind_address);
             OptionalPort::reserve("metrics port", host, config.metrics_port, exposure, "Prometheus gets no metrics")
         });
-        Ok(Self { main, vip: vip.transpose()?, grpc, slaves, metrics: metrics.transpose()? })
+        let vip = vip.transpose()?;
+        let metrics = metrics.transpose()?;
+        Ok(Self { main_address: main.address, main: main.listen()?, vip, grpc, slaves, metrics })
     }
 
     /// The replication port is required only if the settings configure replication.
@@ -79,12 +83,16 @@ impl BrokerPorts {
     }
 
     pub(crate) fn main_address(&self) -> SocketAddr {
-        self.main.address
+        self.main_address
+    }
+
+    pub(crate) fn main_listener(&self) -> &Listener {
+        &self.main
     }
 
     pub(crate) fn print_banner(&self, config: &BrokerConfig) {
-        banner::broker(config, &reachable_at(config, self.main.address));
-        let grpc = self.grpc.as_ref().and_then(OptionalPort::address).unwrap_or(self.main.address);
+        banner::broker(config, &reachable_at(config, self.main_address));
+        let grpc = self.grpc.as_ref().and_then(OptionalPort::address).unwrap_or(self.main_address);
         banner::grpc(&reachable_at(config, grpc));
         if let Some(address) = self.metrics.as_ref().and_then(OptionalPort::address) {
             banner::metrics(address, config.security.tls_mode());
@@ -92,13 +100,12 @@ impl BrokerPorts {
         banner::security(&config.security, Some(&config.trusted_certificate_path()));
     }
 
-    pub(crate) fn listen(self, http2: Http2Handler) -> Result<(Listeners, Option<Listener>)> {
-        let main = self.main.listen()?;
+    pub(crate) fn listen(self, http2: Http2Handler) -> (Listeners, Option<Listener>) {
         let others = [self.vip, self.grpc].into_iter().flatten().filter_map(OptionalPort::listen);
-        let clients = [main].into_iter().chain(others).collect();
-        Ok((
+        let clients = [self.main].into_iter().chain(others).collect();
+        (
             Listeners { clients, slaves: self.slaves.and_then(OptionalPort::listen), http2: Some(http2) },
             self.metrics.and_then(OptionalPort::listen),
-        ))
+        )
     }
 }

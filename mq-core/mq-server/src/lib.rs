@@ -15,6 +15,7 @@ mod listen;
 mod metrics;
 mod nodes;
 mod output;
+mod probe;
 mod security;
 mod servers;
 mod settings;
@@ -41,6 +42,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
         Command::Cert(command) => cert::run(&command),
         Command::Explain(options) => block_on(admin::explain(&options)),
         Command::Console(options) => block_on(console::run(&options)),
+        Command::Probe(options) => block_on(probe::run(&options)),
         Command::Doctor(options) => doctor::run(&options),
         Command::Cluster(command) => cluster::run(&command),
         Command::Store(command) => store::run(&command),

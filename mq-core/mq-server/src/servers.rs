@@ -1,10 +1,13 @@
 //! Starts the servers and stops them in the reverse order. Ports are bound first, then the store opens, then the ports listen.
+//! Only a broker's main port listens earlier.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mq_broker::{BrokerConfig, BrokerRole, Node, NodeHandle, NodeOptions, Security, SecuritySettings};
+use mq_broker::{
+    BrokerConfig, BrokerRole, Node, NodeHandle, NodeOptions, Security, SecuritySettings, respond_while_opening,
+};
 use mq_grpc::{GrpcServer, name_server_handler};
 use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
 use tokio_util::sync::CancellationToken;
@@ -124,7 +127,7 @@ pub(crate) fn dialable(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// A node whose store is open, with its gRPC server and the ports on which nobody listens yet.
+/// A node whose store is open, with its gRPC server and the ports that it does not serve yet.
 struct OpenBroker {
     node: Node,
     grpc: GrpcServer,
@@ -136,7 +139,12 @@ impl OpenBroker {
     async fn open(mut config: BrokerConfig, ports: BrokerPorts) -> Result<Self> {
         config.security = security::resolve_broker(&config)?;
         let store = config.store_root.display().to_string();
-        let opened = tokio::task::spawn_blocking(move || Node::open(NodeOptions::new(config))).await;
+        let responding = Box::pin(respond_while_opening(ports.main_listener(), config.security.tls.clone()));
+        let opening = tokio::task::spawn_blocking(move || Node::open(NodeOptions::new(config)));
+        let opened = tokio::select! {
+            opened = opening => opened,
+            never = responding => match never {},
+        };
         let node = opened.context("opening the store panicked")?.with_context(|| format!("cannot start on {store}"))?;
         let handle = node.handle();
         StoreEndpoint::save(handle.config(), EndpointAddress::Broker(dialable(ports.main_address()).to_string()));
@@ -153,7 +161,7 @@ impl OpenBroker {
     ) -> Result<()> {
         let Self { node, grpc, ports } = self;
         let handle = node.handle();
-        let (listeners, metrics_listener) = ports.listen(grpc.handler())?;
+        let (listeners, metrics_listener) = ports.listen(grpc.handler());
         // The broker listens by now, so the console cannot take one of its ports.
         let BrokerConfig { name_servers, store_root, replication, .. } = handle.config();
         let _console = up.and_then(|up| console::start_embedded(up, handle.config(), name_servers.join(";")));

@@ -9,6 +9,7 @@ mod lite;
 mod live;
 mod log;
 mod parts;
+mod readiness;
 pub(crate) mod replica;
 pub(crate) mod retention_state;
 pub(crate) mod role;
@@ -35,6 +36,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 use txn_coordinator::Coordinator;
 
+pub(crate) use self::readiness::STORE_IS_CLOSED;
 use crate::config::{BrokerConfig, BrokerRole, ConfigError, FlushDiskType};
 use crate::control::TopicDeletionTracker;
 use crate::delivery::lite::LiteParents;

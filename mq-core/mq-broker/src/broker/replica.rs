@@ -20,7 +20,7 @@ use crate::control::{ControlRecordReplayer, ControlRecorder, last_snapshot};
 /// If this file is old or lost, the audit file gets some lines twice.
 const AUDITED: &str = "checkback/replica/audited";
 /// A master without contact to the controller's leader for this long may have a successor without knowing it.
-const CONTROLLER_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONTROLLER_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A master without contact to the controller holds a pull or pop for this long at most. A Java consumer moves to a new
 /// master only between two requests.
 const MAX_HOLD_WITHOUT_CONTROLLER: Duration = Duration::from_secs(1);

@@ -12,6 +12,8 @@ mod reply;
 mod request_table;
 pub(crate) mod router;
 mod session;
+mod startup;
 mod unsynced_responses;
 
 pub use request_table::requirement_of_request;
+pub use startup::respond_while_opening;

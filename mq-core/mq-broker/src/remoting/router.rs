@@ -1,6 +1,6 @@
 //! Gives each connection to a session while the node serves clients, and to the relay otherwise. Connections to a
 //! replica stay open through all changes of its role. Connections of other protocols go to the HTTP/2 handler.
-//! TLS ends here for all of them.
+//! TLS ends here for all of them. Probes get their response here, in plain text and in every role.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use mq_auth::AuthenticationMode;
 use mq_net::{
     AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, Accepted, ConnectionLimitPolicy, Http2Handler, Listener,
-    Protocol, Stream, UnauthenticatedConnections, reject_plain_remoting,
+    ProbeResponder, Protocol, Stream, UnauthenticatedConnections, reject_plain_remoting,
 };
 use mq_protocol::codes::request;
 use mq_protocol::group::{self, RelayedClientAnnouncement};
@@ -40,6 +40,7 @@ pub(crate) struct ClientRouter {
     /// Has a token for each open remoting connection. Only their clients can have this address from a stale route.
     connections: TaskTracker,
     unauthenticated: UnauthenticatedConnections,
+    probes: ProbeResponder,
 }
 
 impl ClientRouter {
@@ -51,6 +52,7 @@ impl ClientRouter {
             last_used: Mutex::default(),
             connections: TaskTracker::new(),
             unauthenticated: UnauthenticatedConnections::new(max_connections() / 2, AUTHENTICATION_TIMEOUT),
+            probes: ProbeResponder::default(),
         })
     }
 
@@ -105,6 +107,9 @@ impl ClientRouter {
             }
             Some(Err(_)) | None => return,
         };
+        if protocol == Protocol::Http1 {
+            return Box::pin(self.probes.respond(socket, address.ip(), || self.node.readiness())).await;
+        }
         let peer = socket.peer_identity();
         let _plain = (is_allowed && !peer.is_tls).then(|| self.node.plain_connections.token());
         match http2.filter(|_| protocol != Protocol::Remoting) {
@@ -135,10 +140,13 @@ impl ClientRouter {
     /// the protocol inside it.
     async fn identify(
         &self,
-        socket: Stream,
+        mut socket: Stream,
         peer: SocketAddr,
         has_http2: bool,
     ) -> io::Result<(Stream, bool, Protocol)> {
+        if socket.peek_protocol().await? == Protocol::Http1 {
+            return Ok((socket, true, Protocol::Http1));
+        }
         let (mut socket, is_allowed) = match &self.node.config().security.tls {
             None => (socket, true),
             Some(tls) => match tls.accept(socket, peer, AcceptOptions::RPC).await? {

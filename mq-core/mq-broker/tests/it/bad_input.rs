@@ -23,7 +23,7 @@ async fn invalid_frame_closes_only_its_own_connection() {
         ("header longer than the frame", &[0, 0, 0, 8, 0, 0, 0, 99, 0, 0, 0, 0]),
         ("unknown header format", &[0, 0, 0, 4, 9, 0, 0, 0]),
         ("no JSON", &[0, 0, 0, 8, 0, 0, 0, 4, b'{', b'x', b'}', b' ']),
-        ("HTTP", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
+        ("HTTP", b"DELETE / HTTP/1.1\r\nHost: x\r\n\r\n"),
     ];
     for (name, bytes) in cases {
         let mut bad = broker.connect().await;

@@ -28,6 +28,7 @@ mod node_certificates;
 mod other_languages;
 mod pop;
 mod pop_simulation;
+mod probes;
 mod pulls;
 mod queries;
 mod registration;

@@ -165,7 +165,7 @@ impl Transport {
         let Some(tls) = &self.security.tls else {
             return match stream.peek_protocol().await? {
                 Protocol::Tls => Err(io::Error::other("the client uses TLS, and this server has no certificate")),
-                Protocol::Http2 | Protocol::Remoting => Ok(Accepted::Stream(stream)),
+                Protocol::Http1 | Protocol::Http2 | Protocol::Remoting => Ok(Accepted::Stream(stream)),
             };
         };
         tls.accept(stream, address, AcceptOptions::RPC).await

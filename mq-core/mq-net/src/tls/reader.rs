@@ -68,7 +68,7 @@ impl TlsReader {
         match self.peeked.map(Protocol::from_first_byte) {
             None => Err(io::ErrorKind::UnexpectedEof.into()),
             Some(Protocol::Http2) => Ok(Protocol::Http2),
-            Some(Protocol::Remoting | Protocol::Tls) => Ok(Protocol::Remoting),
+            Some(Protocol::Remoting | Protocol::Http1 | Protocol::Tls) => Ok(Protocol::Remoting),
         }
     }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_types, reason = "tests play peers on raw sockets")]
 
 mod accept;
+mod probes;
 mod protocols;
 mod rpc;
 mod tls;

@@ -88,7 +88,7 @@ async fn protocol_is_recognised_without_consuming_a_byte() {
     let cases: [(&[u8], Protocol); 5] = [
         (b"\x00\x00\x00\x40", Protocol::Remoting),
         (b"\x01\x00\x00\x00", Protocol::Remoting),
-        (b"GET / HTTP/1.1", Protocol::Remoting),
+        (b"GET / HTTP/1.1", Protocol::Http1),
         (b"PRI * HTTP/2.0", Protocol::Http2),
         (b"\x16\x03\x01", Protocol::Tls),
     ];

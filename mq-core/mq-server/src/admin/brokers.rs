@@ -16,9 +16,10 @@ pub(super) enum BrokerSubcommand {
         #[arg(long)]
         broker: Option<String>,
     },
-    /// Shows the most important stats: lag, messages in flight, timers, half messages, dead letters, disk.
+    /// Shows the most important stats: lag, messages in flight, timers, half messages, dead letters, disk. Fails if a replica is
+    /// not ready.
     Health {
-        /// A broker's name or address [default: all masters].
+        /// A broker's name, or the address of one master, slave or replica [default: all].
         #[arg(long)]
         broker: Option<String>,
         /// Include the brokers' own groups.

@@ -2,17 +2,36 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use mq_admin::{Admin, DeadLetterStats, RuntimeStats};
 use mq_protocol::body::{BrokerConsumeStats, ConsumeStats};
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
-use super::{OutputTable, timestamp};
+use super::{OutputTable, readiness, timestamp};
+
+/// Returns the stats of the masters. The command fails if a master, slave or replica is not ready. An address as `broker`
+/// checks only that process, also if the name servers do not know it.
+pub(super) async fn brokers(admin: &Admin, broker: Option<&str>, all: bool) -> Result<OutputTable> {
+    let names = readiness::names_by_address(admin).await?;
+    if let Some(address) = broker.filter(|broker| broker.contains(':')) {
+        if let Some(problem) = readiness::problem(admin, address).await {
+            bail!("{problem}");
+        }
+        return master_stats(admin, Some(names.get(address).map_or(address, String::as_str)), all).await;
+    }
+    let mut problems = Vec::new();
+    for (address, name) in &names {
+        if broker.is_none_or(|broker| broker == name.as_str()) {
+            problems.extend(readiness::problem(admin, address).await);
+        }
+    }
+    Ok(master_stats(admin, broker, all).await?.failures(problems))
+}
 
 /// A row for each broker. Stats that it does not report stay empty: Apache's brokers have none for half messages and pops. With
 /// `all`, the broker's own groups count, too.
-pub(super) async fn brokers(admin: &Admin, broker: Option<&str>, all: bool) -> Result<OutputTable> {
+async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<OutputTable> {
     let mut table = OutputTable::new(&[
         "broker",
         "lag",

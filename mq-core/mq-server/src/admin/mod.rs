@@ -20,6 +20,7 @@ mod offsets;
 mod output_table;
 mod rates;
 mod reader;
+mod readiness;
 mod repeat;
 mod replicas;
 mod sender;
@@ -195,8 +196,12 @@ pub(crate) async fn run(options: &AdminOptions) -> Result<()> {
     }
     loop {
         let result = execute(&admin, &options.command).await;
-        result.map_err(|error| options.common.with_hint(error))?.print(options.common.output)?;
-        let Some(seconds) = options.watch else { return Ok(()) };
+        let table = result.map_err(|error| options.common.with_hint(error))?;
+        table.print(options.common.output)?;
+        let Some(seconds) = options.watch else { return table.outcome() };
+        if let Err(failure) = table.outcome() {
+            let _ = writeln!(std::io::stderr(), "error: {failure}");
+        }
         tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
 }

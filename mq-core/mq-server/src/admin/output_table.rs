@@ -26,6 +26,8 @@ pub(crate) struct OutputTable {
     indent: usize,
     /// JSON that replaces the rows.
     document: Option<Value>,
+    /// Why the command fails although it has rows to print.
+    failures: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +54,19 @@ impl OutputTable {
             remark: String::new(),
             indent: 0,
             document: None,
+            failures: Vec::new(),
         }
+    }
+
+    pub(super) fn failures(mut self, failures: Vec<String>) -> Self {
+        self.failures = failures;
+        self
+    }
+
+    /// Returns the result of the command, for after the table is printed.
+    pub(super) fn outcome(&self) -> Result<()> {
+        anyhow::ensure!(self.failures.is_empty(), "{}", self.failures.join("; "));
+        Ok(())
     }
 
     /// Sets the title of a column in tables. `None` keeps its name.

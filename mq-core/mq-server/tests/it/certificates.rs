@@ -79,6 +79,9 @@ fn a_node_certificate_adds_the_first_user_of_separate_servers() {
     for server in [&names, &broker] {
         assert!(banner_line(server, "security").starts_with("authentication enforcing, TLS enforcing"));
     }
+    for address in [at, broker.broker()] {
+        operator.eventually_succeed(&format!("probe ready {address}"));
+    }
     operator.eventually_succeed(&format!("user list -n {at} {NODE}"));
     operator.fail(&format!("user add intruder --super -n {at} --tls-ca @certs/ca.pem"));
     let secret = operator.succeed(&format!("user add admin --super -n {at} {NODE}"));

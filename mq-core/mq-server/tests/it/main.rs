@@ -16,6 +16,7 @@ mod grpc;
 mod inboxes;
 mod metrics;
 mod nodes;
+mod probes;
 mod process;
 mod security;
 mod separate_processes;

@@ -155,6 +155,7 @@ fn status_commands_work(nodes: &LocalCluster) {
     }
     assert!(nodes.retry_until_success("cluster verify").contains("replicas 1, 2, 3 of broker-a have the same log"));
     assert_eq!(nodes.cli.wait_for_json("broker health").as_array().unwrap().len(), 1, "a group counts once");
+    nodes.retry_until_success(&format!("broker health --broker {}", rows[1]["address"].as_str().unwrap()));
     nodes.retry_until_success("cluster list");
     ConsoleClient::from_process(&nodes.mq).wait_until("/api/brokers", |brokers| {
         let role_and_sync = |row: &Value| format!("{} {}", row["role"], row["inSync"]);

@@ -112,7 +112,8 @@ async fn follow(
     log_comparison::compare_logs(&broker.log.store, &mut master).await?;
     queues::copy_starts(&broker.log, &broker.replication, &mut master).await?;
     let tables = async {
-        let ended = copy_tables(broker, &mut master).await;
+        let ended = copy_tables(broker, slave, &mut master).await;
+        slave.set_caught_up(false);
         sleep(LOG_DRAIN_TIMEOUT).await;
         ended
     };
@@ -164,7 +165,11 @@ async fn copy_only_log(
     }
 }
 
-async fn copy_tables(broker: &Arc<Broker>, master: &mut MasterClient) -> Result<Infallible, FollowError> {
+async fn copy_tables(
+    broker: &Arc<Broker>,
+    slave: &ReplicationSlave,
+    master: &mut MasterClient,
+) -> Result<Infallible, FollowError> {
     let mut progress = SlaveProgressSync::default();
     let mut users = SlaveUserSync::default();
     loop {
@@ -174,6 +179,7 @@ async fn copy_tables(broker: &Arc<Broker>, master: &mut MasterClient) -> Result<
         tables::copy_settings(broker, master).await?;
         unless_rejected(tables::copy_groups(broker, master).await)?;
         unless_rejected(progress.advance(broker, master).await)?;
+        slave.set_caught_up(progress.has_caught_up(broker.log.store.visible()));
         sleep((began.elapsed() * 10).clamp(COPY_INTERVAL_BOUNDS.0, COPY_INTERVAL_BOUNDS.1)).await;
     }
 }

@@ -24,6 +24,8 @@ use crate::tables::offsets::{OffsetTable, StoredOffsets, parse_lite_key};
 
 /// Apache's master does not tell where its uncounted deliveries begin. It has counted those that are older than this.
 const MAX_UNCOUNTED_AGE: Duration = Duration::from_secs(60);
+/// A slave has caught up if it has the log that its master had this long ago. It exceeds the pause between two copies.
+const MAX_CAUGHT_UP_LAG: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub(super) struct SlaveProgressSync {
@@ -54,6 +56,10 @@ impl SlaveProgressSync {
             self.apply_if_due(broker).await;
         }
         Ok(())
+    }
+
+    pub(super) fn has_caught_up(&self, visible: LogOffset) -> bool {
+        self.ends.iter().any(|(at, end)| at.elapsed() < MAX_CAUGHT_UP_LAG && *end <= visible)
     }
 
     async fn apply_if_due(&mut self, broker: &Arc<Broker>) {

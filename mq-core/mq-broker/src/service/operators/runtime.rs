@@ -229,6 +229,9 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     if let (false, Err(rejection)) = (broker.replication.is_slave(), broker.replication.check_replicas()) {
         put(table, "replicationWarning", rejection.message);
     }
+    if let Err(reason) = broker.readiness() {
+        put(table, "notReady", reason);
+    }
     if let Some(warning) = broker.peers.registration_warning() {
         put(table, "registrationWarning", warning);
     }

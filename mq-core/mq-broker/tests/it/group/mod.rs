@@ -10,6 +10,7 @@ mod handshake;
 mod migration;
 mod name_servers;
 mod network;
+mod probes;
 mod relay;
 mod repair;
 mod roles;

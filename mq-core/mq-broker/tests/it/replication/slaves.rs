@@ -11,6 +11,7 @@ use mq_test_support::{equal, eventually};
 
 use super::*;
 use crate::harness::SendBuilder;
+use crate::probes::{wait_until_ready, wait_until_unready};
 use crate::stalled_disk::StalledDisk;
 use crate::topics_and_groups::group;
 use crate::{pop, retention};
@@ -34,6 +35,17 @@ async fn slave_serves_reads_with_and_without_its_master_and_rejects_writes() {
     {
         assert_rejected(&client.call(Command::request(code)).await, SERVICE_NOT_AVAILABLE, "slave 1 of broker-a");
     }
+}
+
+#[tokio::test]
+async fn slave_is_ready_only_while_it_follows_its_master() {
+    let master = master(&BrokerEnv::new(), SYNC).await;
+    master.connect().await.send(SendBuilder::to("T")).await;
+    let env = BrokerEnv::new();
+    let slave = start_slave(&env, &master, "").await;
+    wait_until_ready(slave.address).await;
+    master.abandon().await;
+    wait_until_unready(slave.address, "master").await;
 }
 
 #[tokio::test]

@@ -1,0 +1,73 @@
+//! Serves a broker's client port while its store opens. The broker is alive and not ready, and requests get an error
+//! that clients retry.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mq_net::{
+    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, Accepted, ConnectionLimitPolicy, FrameTimeouts, FramedStream,
+    Listener, NodeTls, ProbeResponder, Protocol, Stream, UnauthenticatedConnections, reject_plain_remoting,
+};
+use tokio::time::{sleep, timeout_at};
+
+use super::reply::RequestHead;
+use crate::broker::STORE_IS_CLOSED;
+use crate::error::{BrokerError, ErrorKind};
+use crate::limits::max_connections;
+
+/// Connections wait in the listener's backlog for this long, so that a quick start rejects nobody. A kubelet waits for
+/// one second by default.
+const ACCEPT_DELAY: Duration = Duration::from_millis(500);
+
+/// Runs beside [`Node::open`](crate::Node::open). Dropping it closes the connections that it has accepted.
+pub async fn respond_while_opening(listener: &Listener, tls: Option<NodeTls>) -> Infallible {
+    sleep(ACCEPT_DELAY).await;
+    let accept =
+        AcceptLoop { name: "broker", max_connections: max_connections(), overflow: ConnectionLimitPolicy::Close };
+    let unauthenticated = UnauthenticatedConnections::new(max_connections() / 2, AUTHENTICATION_TIMEOUT);
+    let probes = ProbeResponder::default();
+    let serve = move |socket: Stream, peer: SocketAddr| {
+        let permit = unauthenticated.admit(peer.ip());
+        let responding = Box::pin(respond(socket, peer, tls.clone(), probes.clone()));
+        async move {
+            if let Some(permit) = permit {
+                let _ = timeout_at(permit.deadline, responding).await;
+            }
+        }
+    };
+    accept.run(listener, pending::<()>(), serve).await;
+    pending().await
+}
+
+/// A gRPC connection is closed, which its client reports as UNAVAILABLE.
+async fn respond(mut socket: Stream, peer: SocketAddr, tls: Option<NodeTls>, probes: ProbeResponder) -> Option<()> {
+    if socket.peek_protocol().await.ok()? == Protocol::Http1 {
+        probes.respond(socket, peer.ip(), || Err(STORE_IS_CLOSED)).await;
+        return Some(());
+    }
+    let accepted = match tls {
+        Some(tls) => tls.accept(socket, peer, AcceptOptions::RPC).await.ok()?,
+        None => Accepted::Stream(socket),
+    };
+    match accepted {
+        Accepted::Stream(socket) => reject_requests(socket).await,
+        Accepted::TlsRequired(socket) => {
+            reject_plain_remoting(socket).await;
+            Some(())
+        }
+    }
+}
+
+/// A one-way request closes the connection, because its sender could not notice the rejection otherwise.
+async fn reject_requests(socket: Stream) -> Option<()> {
+    let mut stream = FramedStream::new(socket, FrameTimeouts::FROM_CLIENTS);
+    stream.reader.set_authenticated(false);
+    loop {
+        let request = stream.reader.next().await.ok().filter(|request| !request.is_oneway())?;
+        let error = BrokerError::new(ErrorKind::Unavailable, "this broker is opening its store; retry the request");
+        let response = RequestHead::new(&request).error(&error);
+        stream.writer.write(&response).await.ok()?;
+    }
+}
