@@ -308,7 +308,12 @@ fn register(state: &NamesrvState, connection: ConnectionId, command: &Command) -
     let registration = registration::read(&request, &command.body)?;
     let broker = registration.broker.name.clone();
     let count = registration.topics.len();
-    let registered = state.routes.lock().register(registration, connection, (state.uptime)())?;
+    let now = (state.uptime)();
+    let registered = if request.is_increment == Some(true) {
+        state.routes.lock().register_increment(registration, connection, now)?
+    } else {
+        state.routes.lock().register(registration, connection, now)?
+    };
     tracing::debug!(broker, topics = count, "broker registered");
     let rival = registered.rival.map(|rival| rival.to_string());
     if let Some(rival) = &rival {
@@ -319,6 +324,7 @@ fn register(state: &NamesrvState, connection: ConnectionId, command: &Command) -
         &RegisterBrokerResponse {
             ha_server_addr: registered.ha_addr.map(ByteString::from),
             master_addr: registered.master_addr.map(ByteString::from),
+            accepts_increments: Some(true),
         },
     )?;
     // The broker logs the remark.

@@ -61,6 +61,8 @@ pub(crate) struct BrokerIdConflict {
 pub(crate) enum RegistrationRejection {
     #[error("register broker failed: {0} must register its whole topic table before single topics")]
     SingleTopicFirst(String),
+    #[error("register broker failed: an increment does not suffice, {0} must register its whole topic table")]
+    WholeTableNeeded(String),
     #[error("register broker failed: {addr} holds broker id {id} of {name} with a newer state")]
     Outdated { name: String, id: u64, addr: String },
     #[error("register broker failed: {limit} brokers are registered here, the limit; use another name server")]
@@ -86,6 +88,8 @@ struct LiveBroker {
     connection: ConnectionId,
     ha_addr: Option<String>,
     broker: BrokerNodeIdentity,
+    /// True if a tool deleted one of its routes since its last whole registration. The broker may still have the topic.
+    lacks_routes: bool,
 }
 
 #[derive(Debug)]
@@ -144,6 +148,31 @@ impl RouteTable {
         let is_slave = registration.broker.id != MASTER_ID;
         let result = if is_slave { self.master_of(&registration.broker) } else { RegistrationResult::default() };
         Ok(RegistrationResult { rival, ..result })
+    }
+
+    /// Registers only the topics that changed since the broker's last registration over this connection.
+    pub(crate) fn register_increment(
+        &mut self,
+        registration: BrokerRegistration,
+        connection: ConnectionId,
+        now: Duration,
+    ) -> Result<RegistrationResult, RegistrationRejection> {
+        let broker = &registration.broker;
+        let key = key(broker);
+        let holder = self.brokers.get(&broker.name).and_then(|held| held.broker_addrs.get(&broker.id));
+        let is_base = |last: &&LiveBroker| {
+            // A periodic registration restores deleted routes. Doing so at each change would make deletions slow.
+            let restores_routes = last.lacks_routes && last.version == registration.version;
+            last.connection == connection && last.broker == *broker && holder == Some(&broker.addr) && !restores_routes
+        };
+        let Some(lacks_routes) = self.alive.get(&key).filter(is_base).map(|last| last.lacks_routes) else {
+            return Err(RegistrationRejection::WholeTableNeeded(broker.name.clone()));
+        };
+        let result = self.register(registration, connection, now)?;
+        if let Some(alive) = self.alive.get_mut(&key) {
+            alive.lacks_routes = lacks_routes;
+        }
+        Ok(result)
     }
 
     /// Finds the broker that replaced this one since its last registration. A broker that restarts at another address
@@ -239,6 +268,7 @@ impl RouteTable {
             connection,
             ha_addr: registration.ha_addr.clone(),
             broker: registration.broker.clone(),
+            lacks_routes: false,
         }
     }
 
@@ -368,6 +398,9 @@ impl RouteTable {
 
     pub(crate) fn delete_topic(&mut self, topic: &str, cluster: Option<&str>) {
         let Some(queues) = self.topics.get_mut(topic) else { return };
+        for alive in self.alive.values_mut() {
+            alive.lacks_routes |= queues.contains_key(&alive.broker.name);
+        }
         let before = queues.len();
         queues.retain(|name, _| {
             cluster.is_some_and(|cluster| self.brokers.get(name).is_some_and(|broker| broker.cluster != cluster))

@@ -52,6 +52,46 @@ fn a_new_broker_must_register_its_whole_table_and_may_then_add_single_topics() {
 }
 
 #[test]
+fn increment_is_accepted_only_on_top_of_the_same_registration() {
+    type Event = fn(&mut RouteTable);
+    let cases: [(&str, Event, u64, bool); 5] = [
+        ("nothing", |_| {}, 1, true),
+        ("another connection", |_| {}, 2, false),
+        ("an expiry", |routes| assert_eq!(routes.expire(seconds(500)).len(), 1), 1, false),
+        ("a deleted route", |routes| routes.delete_topic("T", None), 1, true),
+        (
+            "a rival",
+            |routes| {
+                let rival = registration(identity("a", 0, "a:2"), 1, &["T", "U"]);
+                routes.register(rival, ConnectionId(3), seconds(0)).expect("registers");
+            },
+            1,
+            false,
+        ),
+    ];
+    for (name, event, connection, is_accepted) in cases {
+        let mut routes = with_master();
+        event(&mut routes);
+        let increment = registration(identity("a", 0, "a:1"), 2, &["X", "Y"]);
+        let outcome = routes.register_increment(increment, ConnectionId(connection), seconds(1));
+        assert_eq!((outcome.is_ok(), routes.route("X").is_some()), (is_accepted, is_accepted), "after {name}");
+    }
+}
+
+#[test]
+fn periodic_registration_must_be_whole_after_a_route_was_deleted() {
+    let mut routes = with_master();
+    let increment = |routes: &mut RouteTable, counter| {
+        let empty = registration(identity("a", 0, "a:1"), counter, &[]);
+        routes.register_increment(empty, ConnectionId(1), seconds(1)).is_ok()
+    };
+    assert!(increment(&mut routes, 1));
+    routes.delete_topic("T", None);
+    assert!(increment(&mut routes, 2), "a change");
+    assert!(!increment(&mut routes, 2), "no change");
+}
+
+#[test]
 fn a_silent_broker_leaves_the_routes_after_its_timeout_and_not_before() {
     for (timeout, at, alive) in [
         (None, 120, true),

@@ -1,5 +1,5 @@
-//! The broker's periodic work on its tables: removes silent clients and stale locks, saves offsets, samples
-//! statistics.
+//! The broker's periodic work on its tables: removes silent clients and stale locks, saves offsets, compacts
+//! journals, samples statistics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,11 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
                     write_journal(&broker).await;
                 }
             }
-            _ = save.tick() => save_offsets(&broker).await,
+            _ = save.tick() => {
+                save_offsets(&broker).await;
+                let compacting = broker.clone();
+                let _ = tokio::task::spawn_blocking(move || compacting.compact_tables()).await;
+            }
             () = stop.cancelled() => return,
         }
     }

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::broker::Broker;
+use crate::tables::topics::TopicTableVersion;
 
 /// A message whose invisible time has ended is delivered again at most this much later.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,17 +27,21 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     let parents = &broker.delivery.lite;
     let mut topics = broker.metadata.topics.changes();
     topics.mark_changed();
+    let mut known = None;
     let [mut ticks, mut cleanups] = [TICK_INTERVAL, CLEANUP_INTERVAL].map(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     cleanups.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let step = tokio::select! {
-            () = stop.cancelled() => return,
-            Ok(()) = topics.changed() => add_parents as Step,
-            () = parents.unindexed.notified() => index as Step,
-            _ = ticks.tick(), if !parents.is_empty() => tick as Step,
-            _ = cleanups.tick() => clean_offsets as Step,
-        };
+                   () = stop.cancelled() => return,
+                   Ok(()) = topics.changed() => {
+        known = Some(add_parents(&broker, known.as_ref()));
+        index as Step
+        }
+                   () = parents.unindexed.notified() => index as Step,
+                   _ = ticks.tick(), if !parents.is_empty() => tick as Step,
+                   _ = cleanups.tick() => clean_offsets as Step,
+               };
         let shared = broker.clone();
         if let Ok(Err(error)) = spawn_blocking(move || step(&shared)).await {
             warn!(%error, "the newest messages of lite topics cannot be indexed; retrying");
@@ -45,13 +50,13 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     }
 }
 
-fn add_parents(broker: &Broker) -> Result<(), ReadError> {
-    broker.metadata.topics.scan(|topics| {
-        for config in topics.filter(|config| lite::is_parent(config)) {
-            broker.delivery.lite.get_or_create(&config.topic_name);
-        }
-    });
-    index(broker)
+/// Adds the parents among the topics that changed since the version `known`, and returns the current version.
+fn add_parents(broker: &Broker, known: Option<&TopicTableVersion>) -> TopicTableVersion {
+    let topics = broker.metadata.topics.version();
+    for config in topics.changed_since(known).into_iter().filter(|config| lite::is_parent(config)) {
+        broker.delivery.lite.get_or_create(&config.topic_name);
+    }
+    topics
 }
 
 /// Advances each index by one step. An error of one parent does not stop the others.

@@ -4,7 +4,7 @@
 //! topic, but takes its queues only at the next rebalance, and rebalances at most once a second. So each notification
 //! is repeated a little later.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +12,14 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::broker::{Broker, MetadataTables, PeerRegistries};
+use crate::tables::topics::TopicTableVersion;
 
 /// Longer than Java's client waits between two rebalances (a second) plus a route query.
 const REMINDER_DELAY: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     let mut routed = broker.peers.name_servers.registrations.changes();
-    let mut known = broker.metadata.topics.read_queues();
+    let mut known = broker.metadata.topics.version();
     let mut due: Option<Instant> = None;
     loop {
         tokio::select! {
@@ -36,11 +37,13 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
 }
 
 /// Notifies the groups that wait for a topic, or for more queues of one, once the name servers have its route.
-fn announce_topics(metadata: &MetadataTables, peers: &PeerRegistries, known: &mut HashMap<String, u32>, routed: u64) {
+fn announce_topics(metadata: &MetadataTables, peers: &PeerRegistries, known: &mut TopicTableVersion, routed: u64) {
     let newest = *metadata.topics.changes().borrow();
-    let topics = metadata.topics.read_queues();
-    let changed = topics.iter().filter(|(topic, queues)| known.get(*topic) != Some(queues));
-    let groups: BTreeSet<String> = changed.flat_map(|(topic, _)| peers.clients.groups_of_topic(topic)).collect();
+    let topics = metadata.topics.version();
+    let mut changed = topics.changed_since(Some(&*known));
+    changed.retain(|new| known.get(&new.topic_name).is_none_or(|old| old.read_queue_nums != new.read_queue_nums));
+    let groups: BTreeSet<String> =
+        changed.into_iter().flat_map(|topic| peers.clients.groups_of_topic(&topic.topic_name)).collect();
     let groups: Vec<String> = groups.into_iter().collect();
     peers.notify_members(&metadata.groups, &groups);
     peers.reminders.add(groups);

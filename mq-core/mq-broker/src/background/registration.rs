@@ -2,13 +2,14 @@
 //! users. Unregisters it at the end.
 //!
 //! Each name server has one task and one connection. While it is open, the name server considers the broker alive.
+//! After the first registration, our name server gets only the topics that changed. Apache's always gets all.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_auth::{AuthenticationMode, UserTable};
 use mq_net::{Connector, RpcClient, RpcError};
-use mq_protocol::body::{self, RegisterBrokerBody};
+use mq_protocol::body::{self, RegisterBrokerBody, TopicConfigTable};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{
@@ -23,7 +24,7 @@ use crate::broker::settings::{address_for_slaves, advertised_host};
 use crate::config::BrokerConfig;
 use crate::peers::name_servers::{MasterAddresses, RegistrationRole, RegistrationState};
 use crate::peers::rpc;
-use crate::tables::topics::TopicTable;
+use crate::tables::topics::{TopicTable, TopicTableVersion};
 use crate::tables::users::DurableUserTable;
 
 /// How long a stopping broker waits for a name server: for a pending response, and again for the response to its
@@ -102,6 +103,12 @@ struct UserTableOffers {
     has_warned: bool,
 }
 
+/// The last registration over a connection to a name server that accepts increments.
+struct RegisteredTopics {
+    role: RegistrationRole,
+    topics: TopicTableVersion,
+}
+
 impl NameServerLink {
     async fn run(self, shutdown: CancellationToken) {
         let mut backoff = MIN_BACKOFF;
@@ -130,6 +137,7 @@ impl NameServerLink {
         let mut changes = self.topics.changes();
         let mut user_changes = self.users.changes();
         let mut offers = UserTableOffers::default();
+        let mut last = None;
         let mut roles = self.registrations.role();
         let connecting = async {
             let _ = roles.wait_for(Option::is_some).await;
@@ -142,7 +150,7 @@ impl NameServerLink {
             role = roles.borrow_and_update().unwrap_or(role);
             let user_revision = *user_changes.borrow_and_update();
             let registering = async {
-                let response = client.call(self.registration(role)).await?;
+                let response = self.register(&mut client, role, &mut last).await?;
                 // A name server keeps users only for a broker name that is registered.
                 self.offer_users(&mut client, role, &mut offers).await.map(|()| response)
             };
@@ -150,7 +158,7 @@ impl NameServerLink {
                 registered = registering => registered?,
                 () = async { shutdown.cancelled().await; sleep(UNREGISTER_TIMEOUT).await } => return Ok(()),
             };
-            if let Ok(RegisterBrokerResponse { master_addr: Some(clients), ha_server_addr: Some(slaves) }) =
+            if let Ok(RegisterBrokerResponse { master_addr: Some(clients), ha_server_addr: Some(slaves), .. }) =
                 response.header()
             {
                 self.registrations
@@ -187,6 +195,29 @@ impl NameServerLink {
             debug!(name_server = self.addr, %error, "the broker could not unregister at the name server");
         }
         Ok(())
+    }
+
+    /// Sends the changes since the `last` registration, or all topics if the name server does not take them.
+    async fn register(
+        &self,
+        client: &mut RpcClient,
+        role: RegistrationRole,
+        last: &mut Option<RegisteredTopics>,
+    ) -> Result<Command, RpcError> {
+        let topics = self.topics.version();
+        let mut accepted = None;
+        if let Some(last) = last.take().filter(|last| last.role == role) {
+            let increment = self.registration(role, topics.registration(Some(&last.topics)), true);
+            accepted = Some(client.exchange(increment).await?).filter(|reply| reply.code == response::SUCCESS);
+        }
+        let response = match accepted {
+            Some(response) => response,
+            None => client.call(self.registration(role, topics.registration(None), false)).await?,
+        };
+        if let Ok(RegisterBrokerResponse { accepts_increments: Some(true), .. }) = response.header() {
+            *last = Some(RegisteredTopics { role, topics });
+        }
+        Ok(response)
     }
 
     /// Makes sure that the name server has the users. A rejection does not end the registration.
@@ -243,8 +274,12 @@ impl NameServerLink {
         Ok(())
     }
 
-    fn registration(&self, RegistrationRole { broker_id, epoch }: RegistrationRole) -> Command {
-        let mut topics = self.topics.registration();
+    fn registration(
+        &self,
+        RegistrationRole { broker_id, epoch }: RegistrationRole,
+        mut topics: TopicConfigTable,
+        is_increment: bool,
+    ) -> Command {
         if let Some(epoch) = epoch {
             topics.data_version.state_version = epoch.0.cast_signed();
         }
@@ -264,6 +299,7 @@ impl NameServerLink {
             compressed: Some(false),
             body_crc32: Some(crc32fast::hash(&body) & 0x7FFF_FFFF),
             zone_name: None,
+            is_increment: is_increment.then_some(true),
         };
         Command::request_with(request::REGISTER_BROKER, &header).with_body(body)
     }

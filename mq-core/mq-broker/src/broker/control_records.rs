@@ -100,7 +100,7 @@ impl Broker {
     fn observe_tables(&self, recorder: &Arc<ControlRecorder>, keeps_observing: bool) {
         let observer = |name| -> TableObserver {
             let recorder = recorder.clone();
-            Box::new(move |table| recorder.table(name, &table))
+            Box::new(move |update| recorder.update(name, update))
         };
         self.metadata.users.observe(observer(ReplicatedTableName::Users), keeps_observing);
         self.metadata.topics.saved().observe(observer(ReplicatedTableName::Topics), keeps_observing);

@@ -291,6 +291,16 @@ impl Broker {
         self.leader_state.schedule.lock().recover()
     }
 
+    /// Brings the JSON files of the tables up to date with their journals. A failure loses nothing.
+    pub(crate) fn compact_tables(&self) {
+        let tables = &self.metadata;
+        for outcome in [tables.topics.compact(), tables.groups.compact(), tables.request_modes.compact()] {
+            if let Err(error) = outcome {
+                warn!(%error, "a table's latest changes are only in its journal, which Apache RocketMQ does not read");
+            }
+        }
+    }
+
     /// Saves the consumer offsets, together with the progress of pops.
     pub(crate) fn save_offsets(&self) -> Result<(), ConfigSaveError> {
         let now = self.clock.now();

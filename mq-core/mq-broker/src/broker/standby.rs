@@ -7,6 +7,7 @@ use mq_protocol::body;
 use mq_store::ReadError;
 use mq_store::timer::TimerCheckpoint;
 use parking_lot::MutexGuard;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tracing::error;
@@ -80,11 +81,14 @@ impl Broker {
     }
 
     fn apply(&self, replica: &GroupReplicaState, replayed: ControlReplayBatch) -> Result<(), TableError> {
-        let ControlReplayBatch { tables, has_all_offsets, offsets, queue_ends, checks, audit } = replayed;
+        let ControlReplayBatch { tables, entries, has_all_offsets, offsets, queue_ends, checks, audit } = replayed;
         // The progress of delay levels and timers refers to these offsets.
         self.log.store.continue_queues(&queue_ends)?;
         for (name, table) in tables {
             self.install(name, &table)?;
+        }
+        for (name, changed) in entries {
+            self.install_entries(name, &changed)?;
         }
         self.metadata.offsets.replay(has_all_offsets, &offsets);
         if !checks.is_empty() {
@@ -96,6 +100,21 @@ impl Broker {
                 self.metadata.audit.write(&line)?;
                 replica.audited.write(at);
             }
+        }
+        Ok(())
+    }
+
+    fn install_entries(&self, name: ReplicatedTableName, entries: &Value) -> Result<(), TableError> {
+        let now = self.clock.now();
+        match name {
+            ReplicatedTableName::Topics => {
+                let gone = self.metadata.topics.copy_entries(Deserialize::deserialize(entries)?, now)?;
+                gone.iter().for_each(|topic| self.metrics.stats.forget_topic(topic));
+            }
+            ReplicatedTableName::Groups => {
+                self.metadata.groups.copy_entries(Deserialize::deserialize(entries)?, now)?
+            }
+            other => unreachable!("{other:?} is replayed as a whole"),
         }
         Ok(())
     }

@@ -4,7 +4,6 @@
 //! Deletions of topics are recorded by every master, also outside of a group.
 
 mod deletions;
-mod merge_patch;
 mod record;
 mod recorder;
 mod replay;

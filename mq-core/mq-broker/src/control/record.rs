@@ -50,6 +50,17 @@ pub(crate) enum ReplicatedTableName {
     Settings,
 }
 
+impl ReplicatedTableName {
+    /// Returns the key of the entries of a table that can be large. A slave applies their changes one by one.
+    pub(super) fn entries_key(self) -> Option<&'static str> {
+        match self {
+            Self::Topics => Some("topicConfigTable"),
+            Self::Groups => Some("subscriptionGroupTable"),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum ControlRecord {
@@ -74,6 +85,9 @@ pub(crate) enum ControlRecord {
     TopicDeleted(String, Vec<QueueEnd>),
     /// A line of the audit file of this replica.
     Audit(ReplicaId, Value),
+    /// A `Table` that is JSON already. It is read as a `Table`.
+    #[serde(skip)]
+    SerializedTable(ReplicatedTableName, Bytes),
     #[serde(skip)]
     OffsetChanges(Bytes),
     #[serde(skip)]
@@ -85,6 +99,11 @@ impl ControlRecord {
         let (flag, body) = match self {
             Self::OffsetChanges(bytes) => (OFFSET_CHANGES, bytes.clone()),
             Self::AllOffsets(bytes) => (ALL_OFFSETS, bytes.clone()),
+            Self::SerializedTable(name, table) => {
+                let name = body::to_json(name);
+                let parts: [&[u8]; 5] = [br#"{"table":["#, &name, b",", table, b"]}"];
+                (JSON, Bytes::from(parts.concat()))
+            }
             other => (JSON, body::to_json(other)),
         };
         Message {

@@ -12,8 +12,9 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::merge_patch;
 use super::record::{AUDIT, ControlRecord, RECORDS, ReplicatedTableName, SNAPSHOTS};
+use crate::tables::durable_table::{LazyTableJson, TableUpdate};
+use crate::tables::merge_patch;
 
 /// A snapshot follows this many records, because a start replays all since the last one.
 const RECORDS_PER_SNAPSHOT: usize = 4096;
@@ -30,6 +31,8 @@ pub(crate) struct ControlRecorder {
 #[derive(Default)]
 struct ControlRecorderState {
     tables: BTreeMap<ReplicatedTableName, Value>,
+    /// The tables that report their own patches.
+    patched_tables: BTreeMap<ReplicatedTableName, LazyTableJson>,
     /// The end of the last snapshot. `None`: the log lacks changes, or has no snapshot of this master.
     snapshot_end: Option<LogOffset>,
     since_snapshot: usize,
@@ -45,9 +48,23 @@ impl ControlRecorder {
     /// Records how a table has changed. Before the first snapshot it only keeps the table.
     pub(crate) fn table(&self, name: ReplicatedTableName, table: &impl Serialize) {
         let table = serde_json::to_value(table).expect("tables have text keys and printable values");
+        self.update(name, TableUpdate::Whole(table));
+    }
+
+    /// Like [`Self::table`], for a table that may know its own change.
+    pub(crate) fn update(&self, name: ReplicatedTableName, update: TableUpdate) {
         let mut state = self.state.lock();
-        let patch = state.tables.get(&name).and_then(|former| merge_patch::between(former, &table));
-        state.tables.insert(name, table);
+        let patch = match update {
+            TableUpdate::Whole(table) => {
+                let patch = state.tables.get(&name).and_then(|former| merge_patch::between(former, &table));
+                state.tables.insert(name, table);
+                patch
+            }
+            TableUpdate::Patched { table, patch } => {
+                state.patched_tables.insert(name, table);
+                patch
+            }
+        };
         if let Some(patch) = patch.filter(|_| state.snapshot_end.is_some()) {
             let _ = self.append(&mut state, &ControlRecord::Patch(name, patch));
         }
@@ -78,7 +95,8 @@ impl ControlRecorder {
         let mut state = self.state.lock();
         state.snapshot_end = None;
         let tables = state.tables.iter().map(|(name, table)| ControlRecord::Table(*name, table.clone()));
-        let parts = tables.chain(offsets.into_iter().map(ControlRecord::AllOffsets)).chain(others);
+        let patched = state.patched_tables.iter().map(|(name, json)| ControlRecord::SerializedTable(*name, json()));
+        let parts = tables.chain(patched).chain(offsets.into_iter().map(ControlRecord::AllOffsets)).chain(others);
         let ends = ControlRecord::SnapshotEnd(self.store.queue_end(topic::CONTROL, RECORDS));
         let now = self.clock.now();
         let message = |record: ControlRecord| [record.message(RECORDS, self.host, now)];

@@ -9,8 +9,8 @@ use mq_protocol::topic;
 use mq_store::{QueueEnd, ReadError, Store};
 use serde_json::Value;
 
-use super::merge_patch;
 use super::record::{AUDIT, ControlRecord, RECORDS, ReplicatedTableName, SNAPSHOTS};
+use crate::tables::merge_patch;
 
 /// Limit of records whose changes are returned together.
 const MAX_BATCH_RECORDS: usize = 4096;
@@ -32,6 +32,8 @@ pub(crate) enum ControlReplayError {
 pub(crate) struct ControlReplayBatch {
     /// The changed tables, each as a whole.
     pub(crate) tables: Vec<(ReplicatedTableName, Value)>,
+    /// The changed entries of large tables that are not in `tables`, each as an object. A removed entry is null.
+    pub(crate) entries: Vec<(ReplicatedTableName, Value)>,
     /// True if `offsets` replace all consumer offsets.
     pub(crate) has_all_offsets: bool,
     pub(crate) offsets: Vec<Bytes>,
@@ -47,6 +49,7 @@ pub(crate) struct ControlRecordReplayer {
     next_audit: QueueOffset,
     tables: BTreeMap<ReplicatedTableName, Value>,
     changed: BTreeSet<ReplicatedTableName>,
+    changed_entries: BTreeMap<ReplicatedTableName, BTreeSet<String>>,
     /// The consumer offsets of a snapshot that has not ended.
     all_offsets: Option<Vec<Bytes>>,
 }
@@ -79,13 +82,28 @@ impl ControlRecordReplayer {
             }
         }
         let changed = std::mem::take(&mut self.changed);
+        let mut changed_entries = std::mem::take(&mut self.changed_entries);
+        changed_entries.retain(|name, _| !changed.contains(name));
+        let entries =
+            changed_entries.into_iter().filter_map(|(name, keys)| Some((name, self.entries(name, keys)?))).collect();
         let tables = changed.into_iter().filter_map(|name| Some((name, self.tables.get(&name)?.clone()))).collect();
-        Ok(replayed.map(|replayed| ControlReplayBatch { tables, ..replayed }))
+        Ok(replayed.map(|replayed| ControlReplayBatch { tables, entries, ..replayed }))
+    }
+
+    fn entries(&self, name: ReplicatedTableName, keys: BTreeSet<String>) -> Option<Value> {
+        let all = self.tables.get(&name)?.get(name.entries_key()?)?;
+        let with_value = |key: String| {
+            let value = all.get(&key).cloned().unwrap_or_default();
+            (key, value)
+        };
+        Some(Value::Object(keys.into_iter().map(with_value).collect()))
     }
 
     fn take(&mut self, at: LogOffset, record: ControlRecord, replayed: &mut ControlReplayBatch) {
         match record {
-            ControlRecord::EpochOpened { .. } | ControlRecord::TopicDeleted(..) => {}
+            ControlRecord::EpochOpened { .. }
+            | ControlRecord::TopicDeleted(..)
+            | ControlRecord::SerializedTable(..) => {}
             ControlRecord::SnapshotBegin => self.all_offsets = Some(Vec::new()),
             ControlRecord::AllOffsets(part) => self.all_offsets.iter_mut().for_each(|parts| parts.push(part.clone())),
             ControlRecord::SnapshotEnd(_) => {
@@ -101,8 +119,12 @@ impl ControlRecordReplayer {
             ControlRecord::Patch(name, patch) => {
                 // A new replica may see patches before its first snapshot, which includes them.
                 if let Some(table) = self.tables.get_mut(&name) {
+                    if let Some(keys) = patched_entries(name, &patch) {
+                        self.changed_entries.entry(name).or_default().extend(keys);
+                    } else {
+                        self.changed.insert(name);
+                    }
                     merge_patch::apply(table, patch);
-                    self.changed.insert(name);
                 }
             }
             ControlRecord::QueueEnds(ends) => replayed.queue_ends.extend(ends),
@@ -110,6 +132,14 @@ impl ControlRecordReplayer {
             ControlRecord::Audit(writer, line) => replayed.audit.push((at, writer, line)),
         }
     }
+}
+
+/// Returns the entries that a patch changes, if it changes nothing else but the table's version.
+fn patched_entries(name: ReplicatedTableName, patch: &Value) -> Option<Vec<String>> {
+    let entries_key = name.entries_key()?;
+    let entries = patch.get(entries_key)?.as_object()?;
+    let has_only_entries = patch.as_object()?.keys().all(|key| key == entries_key || key == "dataVersion");
+    has_only_entries.then(|| entries.keys().cloned().collect())
 }
 
 /// Where a snapshot begins.

@@ -139,6 +139,7 @@ async fn close(broker: Arc<Broker>) -> Result<(), RunError> {
     let closing = spawn_blocking(move || -> Result<(), RunError> {
         transactions::save(&broker.metadata.offsets, &broker.transactions);
         let saved = broker.save_offsets();
+        broker.compact_tables();
         broker.log.store.close()?;
         Ok(saved?)
     });

@@ -9,8 +9,9 @@ use mq_protocol::body::{AssignedQueue, MessageQueue, RequestModeSetting};
 use serde::{Deserialize, Serialize};
 
 use crate::config::BrokerConfig;
-use crate::tables::config_file::{ConfigFile, ConfigSaveError};
+use crate::tables::config_file::ConfigSaveError;
 use crate::tables::durable_table::{DurableTable, ObservableTable, TableContents};
+use crate::tables::table_file::TableFile;
 
 /// Limit of the modes in a broker, because every change writes the whole file.
 const MAX_MODES: usize = 100_000;
@@ -131,9 +132,13 @@ pub(crate) struct MessageRequestModeTable {
 
 impl MessageRequestModeTable {
     pub(crate) fn open(config: &BrokerConfig) -> io::Result<Self> {
-        let file = ConfigFile::new(&config.config_directory(), "messageRequestMode.json");
-        let modes = file.load()?.unwrap_or_default();
-        Ok(Self { modes: DurableTable::new(file, modes) })
+        let (file, modes) =
+            TableFile::open::<MessageRequestModeMap>(&config.config_directory(), "messageRequestMode.json")?;
+        Ok(Self { modes: DurableTable::new(file, modes.unwrap_or_default()) })
+    }
+
+    pub(crate) fn compact(&self) -> Result<(), ConfigSaveError> {
+        self.modes.compact()
     }
 
     pub(crate) fn saved(&self) -> &dyn ObservableTable {

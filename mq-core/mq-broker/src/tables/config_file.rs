@@ -31,6 +31,12 @@ pub struct ConfigSaveError {
     error: io::Error,
 }
 
+impl ConfigSaveError {
+    pub(super) fn new(path: &Path, error: io::Error) -> Self {
+        Self { path: path.to_owned(), error }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct ConfigFile {
     path: PathBuf,
@@ -40,6 +46,10 @@ pub(crate) struct ConfigFile {
 pub(crate) struct SerializedTable(Vec<u8>);
 
 impl SerializedTable {
+    pub(super) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns a value that distinguishes versions of the file.
     pub(crate) fn stamp(&self) -> u32 {
         crc32fast::hash(&self.0)
@@ -82,6 +92,12 @@ impl ConfigFile {
         mq_files::replace_table(&self.path, &rendered.0).map_err(|error| self.save_error(error))
     }
 
+    /// Replaces the `.bak`, which otherwise has the version before the last write.
+    pub(super) fn write_backup(&self, rendered: &SerializedTable) -> Result<(), ConfigSaveError> {
+        let backup = mq_files::backup_of(&self.path);
+        mq_files::replace(&backup, &rendered.0).map_err(|error| ConfigSaveError::new(&backup, error))
+    }
+
     /// Reads a file of [`Self::save_private`]. `parse` gets the JSON without the checksum, and returns why it is damaged.
     pub(crate) fn load_private<T>(&self, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> io::Result<Option<T>> {
         let path = self.path.display();
@@ -102,7 +118,7 @@ impl ConfigFile {
     }
 
     fn save_error(&self, error: io::Error) -> ConfigSaveError {
-        ConfigSaveError { path: self.path.clone(), error }
+        ConfigSaveError::new(&self.path, error)
     }
 }
 

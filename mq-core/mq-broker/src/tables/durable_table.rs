@@ -1,25 +1,54 @@
-//! A table in one file, whose changes are on disk before they are visible.
+//! A table whose changes are on disk before they are visible.
 //!
-//! Every write has the whole table. Changes that arrive during a write share the next one, and one of the waiting
-//! callers writes for all. Readers never wait for the disk. Knows nothing of the contents.
+//! Changes that arrive during a write share the next one, and one of the waiting callers writes for all. Readers never
+//! wait for the disk. Knows nothing of the contents.
 
+use std::cell::LazyCell;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, Guard};
+use bytes::Bytes;
+use mq_protocol::body;
 use parking_lot::{Condvar, Mutex};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::tables::config_file::{ConfigFile, ConfigSaveError};
+use crate::tables::config_file::ConfigSaveError;
+use crate::tables::merge_patch;
+use crate::tables::table_file::TableFile;
 
 /// A table in memory. Each write clones it, so clones should be cheap.
-pub(crate) trait TableContents: Clone {
+pub(crate) trait TableContents: Clone + Send + Sync + 'static {
     /// Returns the form for the file.
     fn file_form(&self) -> impl Serialize;
+
+    /// Returns the JSON Merge Patch that turns the file form of `former` into this one. A table that can be large
+    /// compares only its changed entries.
+    fn patch_since(&self, former: &Self) -> Option<Value> {
+        merge_patch::between(&as_json(&former.file_form()), &as_json(&self.file_form()))
+    }
 }
 
-/// Gets a table in the form of its file.
-pub(crate) type TableObserver = Box<dyn Fn(Value) + Send + Sync>;
+/// Returns one version of a table as JSON. Most versions are never serialized.
+pub(crate) type LazyTableJson = Box<dyn Fn() -> Bytes + Send>;
+
+/// A version of a table, in the form of its file.
+pub(crate) enum TableUpdate {
+    Whole(Value),
+    /// The `patch` leads to it from the version that the observer got before, if there is one and it differs.
+    Patched {
+        table: LazyTableJson,
+        patch: Option<Value>,
+    },
+}
+
+impl TableUpdate {
+    fn patched<T: TableContents>(table: Arc<T>, patch: Option<Value>) -> Self {
+        Self::Patched { table: Box::new(move || body::to_json(&table.file_form())), patch }
+    }
+}
+
+pub(crate) type TableObserver = Box<dyn Fn(TableUpdate) + Send + Sync>;
 
 /// A table of any kind that can be shown to a [`TableObserver`].
 pub(crate) trait ObservableTable {
@@ -31,7 +60,7 @@ pub(crate) trait ObservableTable {
 impl<T: TableContents> ObservableTable for DurableTable<T> {
     fn observe(&self, observer: TableObserver, keeps_observing: bool) {
         let _no_write = self.acquire_unless(|| false);
-        observer(as_json(&self.current().file_form()));
+        observer(TableUpdate::patched(self.current.load_full(), None));
         *self.observer.lock() = keeps_observing.then_some(observer);
     }
 }
@@ -41,7 +70,8 @@ pub(super) fn as_json(table: &impl Serialize) -> Value {
 }
 
 pub(crate) struct DurableTable<T> {
-    file: ConfigFile,
+    /// Locked until `current` has what was written.
+    file: Mutex<TableFile>,
     observer: Mutex<Option<TableObserver>>,
     /// The table that is on disk.
     current: ArcSwap<T>,
@@ -61,14 +91,22 @@ struct StagedTableChanges<T> {
 type SharedSaveResult = OnceLock<Result<(), Arc<ConfigSaveError>>>;
 
 impl<T: TableContents> DurableTable<T> {
-    pub(crate) fn new(file: ConfigFile, table: T) -> Self {
+    pub(crate) fn new(file: TableFile, table: T) -> Self {
         let table = Arc::new(table);
         let staged = Mutex::new(StagedTableChanges { table: table.clone(), next: Arc::default(), has_writer: false });
+        let file = Mutex::new(file);
         Self { file, observer: Mutex::default(), current: ArcSwap::new(table), staged, written: Condvar::new() }
     }
 
     pub(crate) fn current(&self) -> Guard<Arc<T>> {
         self.current.load()
+    }
+
+    /// Moves the changes in the table's journal into its JSON file. Changes wait meanwhile.
+    pub(crate) fn compact(&self) -> Result<(), ConfigSaveError> {
+        let mut file = self.file.lock();
+        let table = self.current.load_full();
+        file.compact(&table.file_form())
     }
 
     /// Changes the table and returns once the change is on disk and visible. `edit` returns what it changed, if
@@ -142,10 +180,14 @@ impl<T: TableContents> TableWritePermit<'_, T> {
             let mut staged = saved.staged.lock();
             (staged.table.clone(), std::mem::take(&mut staged.next))
         };
-        let outcome = saved.file.save(&table.file_form()).map_err(Arc::new);
+        let mut file = saved.file.lock();
+        let former = saved.current.load_full();
+        let patch = LazyCell::new(|| table.patch_since(&former));
+        let outcome = file.save(&former.file_form(), &table.file_form(), || (*patch).clone()).map_err(Arc::new);
         if let (Ok(()), Some(observer)) = (&outcome, &*saved.observer.lock()) {
-            observer(as_json(&table.file_form()));
+            observer(TableUpdate::patched(table.clone(), (*patch).clone()));
         }
+        drop(patch);
         let mut staged = saved.staged.lock();
         if outcome.is_ok() {
             saved.current.store(table);
@@ -171,7 +213,10 @@ mod tests {
     use std::sync::mpsc::{Receiver, Sender, channel};
     use std::thread;
 
+    use serde::Serializer;
+
     use super::*;
+    use crate::tables::config_file::ConfigFile;
 
     /// A test table. Each write reports its start and waits until it may continue.
     #[derive(Clone)]
@@ -184,10 +229,16 @@ mod tests {
 
     impl TableContents for GatedTestTable {
         fn file_form(&self) -> impl Serialize {
+            self
+        }
+    }
+
+    impl Serialize for GatedTestTable {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
             self.writes.fetch_add(1, Ordering::SeqCst);
             let _ = self.begins.send(());
             self.goes_on.lock().recv().expect("the test goes on");
-            &self.numbers
+            self.numbers.serialize(serializer)
         }
     }
 
@@ -209,7 +260,8 @@ mod tests {
         let ((begins, begun), (go_on, goes_on)) = (channel(), channel());
         let goes_on = Arc::new(Mutex::new(goes_on));
         let table = GatedTestTable { numbers: Vec::new(), writes: Arc::default(), begins, goes_on };
-        let saved = DurableTable::new(ConfigFile::new(directory, "numbers.json"), table);
+        let (file, _) = TableFile::open::<Vec<usize>>(directory, "numbers.json").expect("opened");
+        let saved = DurableTable::new(file, table);
         let outcomes = thread::scope(|scope| {
             let saved = &saved;
             let first = scope.spawn(|| add(saved, 0));

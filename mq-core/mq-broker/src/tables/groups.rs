@@ -2,7 +2,7 @@
 
 mod start;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,17 +10,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mq_protocol::body::{DataVersion, SubscriptionGroupConfig, SubscriptionGroupTable};
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::topic::{self, TopicOrGroupNameError};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::config::{BrokerConfig, LiveConfig, MAX_QUEUES_PER_TOPIC};
-use crate::tables::config_file::{ConfigFile, ConfigSaveError};
+use crate::tables::config_file::ConfigSaveError;
 use crate::tables::durable_table::{DurableTable, ObservableTable, TableContents};
+use crate::tables::merge_patch;
+use crate::tables::shared_map::SharedMap;
+use crate::tables::table_file::TableFile;
 use crate::tables::topics::next_version;
 pub(crate) use start::ConsumeStart;
 use start::GroupAttributeError;
 
-/// Limit of groups in a broker, because every change writes the whole file.
+/// Limit of groups in a broker, because clients can create them.
 const MAX_GROUPS: usize = 100_000;
 /// Apache's bit for a forbidden read of a topic.
 const FORBIDDEN_READ: i32 = 4;
@@ -41,7 +45,9 @@ pub(crate) enum SubscriptionGroupError {
     Save(#[from] Arc<ConfigSaveError>),
 }
 
-type GroupsByName = HashMap<Arc<str>, Arc<SubscriptionGroupConfig>>;
+type GroupsByName = SharedMap<SubscriptionGroupConfig>;
+
+type GroupEntries = BTreeMap<String, Option<SubscriptionGroupConfig>>;
 
 /// A group, or why it does not exist.
 pub(crate) type GroupLookupResult = Result<Arc<SubscriptionGroupConfig>, SubscriptionGroupError>;
@@ -53,7 +59,7 @@ type ForbiddenTopics = BTreeMap<String, BTreeMap<String, i32>>;
 struct GroupTableContents {
     version: DataVersion,
     by_name: GroupsByName,
-    forbidden: ForbiddenTopics,
+    forbidden: Arc<ForbiddenTopics>,
 }
 
 impl GroupTableContents {
@@ -65,7 +71,7 @@ impl GroupTableContents {
         if changed.is_empty() {
             return Ok(None);
         }
-        let new = changed.iter().filter(|group| !self.by_name.contains_key(&*group.group_name)).count();
+        let new = changed.iter().filter(|group| !self.by_name.contains_key(&group.group_name)).count();
         if new > 0 && self.by_name.len() + new > MAX_GROUPS {
             return Err(SubscriptionGroupError::TooMany);
         }
@@ -75,13 +81,37 @@ impl GroupTableContents {
     }
 
     fn set_readable(&mut self, group: &str, topic: &str, readable: bool) {
-        let topics = self.forbidden.entry(group.to_owned()).or_default();
+        let forbidden = Arc::make_mut(&mut self.forbidden);
+        let topics = forbidden.entry(group.to_owned()).or_default();
         let bits = topics.entry(topic.to_owned()).or_default();
         *bits = if readable { *bits & !FORBIDDEN_READ } else { *bits | FORBIDDEN_READ };
         topics.retain(|_, bits| *bits != 0);
         if topics.is_empty() {
-            self.forbidden.remove(group);
+            forbidden.remove(group);
         }
+    }
+
+    /// Takes these groups from a master, which lacks those with `None`. Returns the names of the removed ones, if
+    /// anything changed.
+    fn copy_entries(&mut self, master: GroupEntries, now: UnixMillis) -> Option<Vec<Arc<str>>> {
+        let mut gone: Vec<Arc<str>> = Vec::new();
+        let mut is_changed = false;
+        for (name, group) in master {
+            if let Some(group) = group {
+                let (name, group) = named((name, group));
+                if self.by_name.get(&name) != Some(&group) {
+                    self.by_name.insert(name, group);
+                    is_changed = true;
+                }
+            } else if self.by_name.remove(&name).is_some() {
+                gone.push(name.into());
+                is_changed = true;
+            }
+        }
+        if is_changed {
+            self.version = next_version(self.version, now);
+        }
+        is_changed.then_some(gone)
     }
 }
 
@@ -92,19 +122,22 @@ impl TableContents for GroupTableContents {
         struct GroupTableJson<'t> {
             data_version: DataVersion,
             forbidden_table: &'t ForbiddenTopics,
-            #[serde(serialize_with = "in_order")]
             subscription_group_table: &'t GroupsByName,
         }
         let Self { version, by_name, forbidden } = self;
         GroupTableJson { data_version: *version, forbidden_table: forbidden, subscription_group_table: by_name }
     }
-}
 
-fn in_order<S: Serializer>(groups: &GroupsByName, serializer: S) -> Result<S::Ok, S::Error> {
-    let mut groups: Vec<(&str, &SubscriptionGroupConfig)> =
-        groups.iter().map(|(name, group)| (&**name, &**group)).collect();
-    groups.sort_unstable_by_key(|(name, _)| *name);
-    serializer.collect_map(groups)
+    fn patch_since(&self, former: &Self) -> Option<Value> {
+        let names = self.by_name.changed_since(&former.by_name);
+        let has_other_restrictions = !Arc::ptr_eq(&self.forbidden, &former.forbidden);
+        let part = |table: &Self| {
+            let forbidden = has_other_restrictions.then_some(&*table.forbidden);
+            let groups = table.by_name.select(&names);
+            json!({"dataVersion": table.version, "forbiddenTable": forbidden, "subscriptionGroupTable": groups})
+        };
+        merge_patch::between(&part(former), &part(self))
+    }
 }
 
 pub(crate) struct GroupTable {
@@ -115,23 +148,31 @@ pub(crate) struct GroupTable {
 
 impl GroupTable {
     pub(crate) fn open(config: &BrokerConfig, now: UnixMillis) -> io::Result<Self> {
-        let file = ConfigFile::new(&config.config_directory(), "subscriptionGroup.json");
-        let stored: SubscriptionGroupTable = file.load()?.unwrap_or_default();
+        let (file, stored) =
+            TableFile::open::<SubscriptionGroupTable>(&config.config_directory(), "subscriptionGroup.json")?;
+        let stored = stored.unwrap_or_default();
         let first = DataVersion { timestamp: now.0, ..DataVersion::default() };
         let version = if stored.data_version == DataVersion::default() { first } else { stored.data_version };
         let mut by_name: GroupsByName = stored.subscription_group_table.into_iter().map(named).collect();
         for name in topic::SYSTEM_GROUPS {
-            by_name.entry(name.into()).or_insert_with(|| Arc::new(new_group(name)));
+            if !by_name.contains_key(name) {
+                by_name.insert(name.into(), Arc::new(new_group(name)));
+            }
         }
+        let forbidden = Arc::new(stored.forbidden_table);
         Ok(Self {
             auto_create: AtomicBool::new(config.live.auto_create_group),
-            groups: DurableTable::new(file, GroupTableContents { version, by_name, forbidden: stored.forbidden_table }),
+            groups: DurableTable::new(file, GroupTableContents { version, by_name, forbidden }),
             changes: watch::Sender::default(),
         })
     }
 
     pub(crate) fn saved(&self) -> &dyn ObservableTable {
         &self.groups
+    }
+
+    pub(crate) fn compact(&self) -> Result<(), ConfigSaveError> {
+        self.groups.compact()
     }
 
     /// Applies changed settings.
@@ -171,7 +212,7 @@ impl GroupTable {
         }
         if !missing.is_empty() {
             let created = self.groups.change(|groups| {
-                missing.retain(|name| !groups.by_name.contains_key(*name));
+                missing.retain(|name| !groups.by_name.contains_key(name));
                 groups.put(missing.iter().copied().map(new_group).collect(), now)
             })?;
             if created.is_some() {
@@ -200,7 +241,7 @@ impl GroupTable {
         self.groups.change(|groups| {
             let mut changed = Vec::new();
             for mut config in configs {
-                let known = groups.by_name.get(&*config.group_name);
+                let known = groups.by_name.get(&config.group_name);
                 let held = known.map(|known| known.attributes.clone()).unwrap_or_default();
                 config.attributes = start::altered(&held, &config.attributes, now)
                     .map_err(|error| SubscriptionGroupError::Attribute { group: config.group_name.clone(), error })?;
@@ -229,20 +270,24 @@ impl GroupTable {
         master: SubscriptionGroupTable,
         now: UnixMillis,
     ) -> Result<Vec<Arc<str>>, SubscriptionGroupError> {
-        let by_name: GroupsByName = master.subscription_group_table.into_iter().map(named).collect();
+        let SubscriptionGroupTable { subscription_group_table, forbidden_table, .. } = master;
         let gone = self.groups.change(|groups| {
-            if groups.by_name == by_name && groups.forbidden == master.forbidden_table {
-                return Ok::<_, SubscriptionGroupError>(None);
+            let mut entries: GroupEntries = groups.by_name.keys().map(|name| (name.to_string(), None)).collect();
+            entries.extend(subscription_group_table.into_iter().map(|(name, group)| (name, Some(group))));
+            let mut gone = groups.copy_entries(entries, now);
+            if *groups.forbidden != forbidden_table {
+                groups.forbidden = Arc::new(forbidden_table);
+                groups.version = next_version(groups.version, now);
+                gone = gone.or(Some(Vec::new()));
             }
-            let gone = groups.by_name.keys().filter(|name| !by_name.contains_key(*name)).cloned().collect();
-            *groups = GroupTableContents {
-                version: next_version(groups.version, now),
-                by_name,
-                forbidden: master.forbidden_table,
-            };
-            Ok(Some(gone))
+            Ok::<_, SubscriptionGroupError>(gone)
         })?;
         Ok(gone.unwrap_or_default())
+    }
+
+    /// Like [`Self::copy`], for some groups. `None` stands for a group that the master does not have.
+    pub(crate) fn copy_entries(&self, master: GroupEntries, now: UnixMillis) -> Result<(), SubscriptionGroupError> {
+        self.groups.change(|groups| Ok::<_, SubscriptionGroupError>(groups.copy_entries(master, now))).map(drop)
     }
 
     /// Adds another broker's groups and their restrictions. A group that has other than the default settings here keeps
@@ -302,7 +347,7 @@ impl GroupTable {
         let table = groups.by_name.iter().map(|(name, group)| (name.to_string(), (**group).clone()));
         SubscriptionGroupTable {
             data_version: groups.version,
-            forbidden_table: groups.forbidden.clone(),
+            forbidden_table: ForbiddenTopics::clone(&groups.forbidden),
             subscription_group_table: table.collect(),
         }
     }

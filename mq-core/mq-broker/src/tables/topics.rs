@@ -9,25 +9,28 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::Arc;
 
-use foldhash::quality::RandomState;
 use mq_protocol::body::{self, DataVersion, SubscriptionGroupConfig, TopicConfig, TopicConfigTable, TopicKind, perm};
 use mq_protocol::frame::MAX_FRAME_BYTES;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::pop::PopTopicKind;
 use mq_protocol::topic::{self, TopicOrGroupNameError, is_system};
 use parking_lot::RwLock;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::config::{BrokerConfig, LiveConfig, MAX_QUEUES_PER_TOPIC};
-use crate::tables::config_file::{ConfigFile, ConfigSaveError};
+use crate::tables::config_file::ConfigSaveError;
 use crate::tables::durable_table::{DurableTable, ObservableTable, TableContents};
+use crate::tables::merge_patch;
+use crate::tables::shared_map::SharedMap;
+use crate::tables::table_file::TableFile;
 pub(crate) use request::CreateTopicRequest;
 use request::{AllowedAttributeValues, attribute_names};
 pub(crate) use system::system_names;
 use system::system_topics;
 
-/// Limit of topics in a broker, because every change writes the whole file, and used topics have queue files.
+/// Limit of topics in a broker, because used topics have queue files.
 const MAX_TOPICS: usize = 100_000;
 /// Limit of all topics' bytes. A registration sends them in one frame, and if a name server cannot read it, the broker
 /// is missing there. The rest of the frame is for the registration's other fields.
@@ -81,8 +84,7 @@ impl TopicCreationSettings {
     }
 }
 
-/// Every send reads this map. Its hasher has random keys, because clients choose the names.
-type TopicsByName = HashMap<Arc<str>, Arc<TopicConfig>, RandomState>;
+type TopicsByName = SharedMap<TopicConfig>;
 
 #[derive(Clone)]
 struct TopicTableContents {
@@ -100,7 +102,7 @@ impl TopicTableContents {
         let mut count = self.by_name.len();
         for config in changed {
             bytes += entry_bytes(config);
-            match self.by_name.get(&*config.topic_name) {
+            match self.by_name.get(&config.topic_name) {
                 Some(held) => bytes -= entry_bytes(held),
                 None => count += 1,
             }
@@ -123,7 +125,7 @@ impl TopicTableContents {
     }
 
     fn remove(&mut self, names: &[&str], now: UnixMillis) -> Option<()> {
-        let removed: Vec<_> = names.iter().filter_map(|name| self.by_name.remove(*name)).collect();
+        let removed: Vec<_> = names.iter().filter_map(|name| self.by_name.remove(name)).collect();
         if removed.is_empty() {
             return None;
         }
@@ -149,17 +151,54 @@ impl TableContents for TopicTableContents {
         #[serde(rename_all = "camelCase")]
         struct TopicTableJson<'t> {
             data_version: DataVersion,
-            #[serde(serialize_with = "in_order")]
             topic_config_table: &'t TopicsByName,
         }
         TopicTableJson { data_version: self.version, topic_config_table: &self.by_name }
     }
+
+    fn patch_since(&self, former: &Self) -> Option<Value> {
+        let names = self.by_name.changed_since(&former.by_name);
+        let part =
+            |table: &Self| json!({"dataVersion": table.version, "topicConfigTable": table.by_name.select(&names)});
+        merge_patch::between(&part(former), &part(self))
+    }
 }
 
-fn in_order<S: Serializer>(topics: &TopicsByName, serializer: S) -> Result<S::Ok, S::Error> {
-    let mut topics: Vec<(&str, &TopicConfig)> = topics.iter().map(|(name, config)| (&**name, &**config)).collect();
-    topics.sort_unstable_by_key(|(name, _)| *name);
-    serializer.collect_map(topics)
+/// The topics at one moment. Taking it copies nothing, and two of them give the changes in between.
+pub(crate) struct TopicTableVersion {
+    contents: Arc<TopicTableContents>,
+    /// The permissions that the broker lacks.
+    denied: u32,
+}
+
+impl TopicTableVersion {
+    pub(crate) fn get(&self, topic: &str) -> Option<&TopicConfig> {
+        self.contents.by_name.get(topic).map(|config| &**config)
+    }
+
+    /// Returns the topics that were created or updated since `former`, or all without it.
+    pub(crate) fn changed_since(&self, former: Option<&Self>) -> Vec<&TopicConfig> {
+        let topics = &self.contents.by_name;
+        let Some(former) = former else { return topics.values().map(|config| &**config).collect() };
+        topics.changed_since(&former.contents.by_name).iter().filter_map(|name| self.get(name)).collect()
+    }
+
+    /// Returns the topics for a name server that has the version `known`. Their permissions are limited to the
+    /// broker's.
+    pub(crate) fn registration(&self, known: Option<&Self>) -> TopicConfigTable {
+        let changed = self.changed_since(known.filter(|known| known.denied == self.denied));
+        let limited = |topic: &TopicConfig| {
+            (topic.topic_name.clone(), TopicConfig { perm: topic.perm & !self.denied, ..topic.clone() })
+        };
+        let data_version = self.contents.version;
+        TopicConfigTable {
+            data_version,
+            mapping_data_version: Some(DataVersion { timestamp: data_version.timestamp, ..DataVersion::default() }),
+            topic_config_table: changed.into_iter().map(limited).collect(),
+            topic_queue_mapping_detail_map: Some(json!({})),
+            topic_queue_mapping_info_map: Some(json!({})),
+        }
+    }
 }
 
 /// Returns the size of a topic in the table: name, colon, settings, comma.
@@ -175,13 +214,15 @@ pub(crate) struct TopicTable {
 
 impl TopicTable {
     pub(crate) fn open(config: &BrokerConfig, now: UnixMillis) -> io::Result<Self> {
-        let file = ConfigFile::new(&config.config_directory(), "topics.json");
-        let stored: TopicConfigTable = file.load()?.unwrap_or_default();
+        let (file, stored) = TableFile::open::<TopicConfigTable>(&config.config_directory(), "topics.json")?;
+        let stored = stored.unwrap_or_default();
         let first = DataVersion { timestamp: now.0, ..DataVersion::default() };
         let version = if stored.data_version == DataVersion::default() { first } else { stored.data_version };
         let mut by_name: TopicsByName = stored.topic_config_table.into_iter().map(named).collect();
         for system in system_topics(config, &config.live) {
-            by_name.entry(system.topic_name.as_str().into()).or_insert_with(|| Arc::new(system));
+            if !by_name.contains_key(&system.topic_name) {
+                by_name.insert(system.topic_name.as_str().into(), Arc::new(system));
+            }
         }
         let bytes = by_name.values().map(|config| entry_bytes(config)).sum();
         Ok(Self {
@@ -193,6 +234,10 @@ impl TopicTable {
 
     pub(crate) fn saved(&self) -> &dyn ObservableTable {
         &self.topics
+    }
+
+    pub(crate) fn compact(&self) -> Result<(), ConfigSaveError> {
+        self.topics.compact()
     }
 
     pub(crate) fn get(&self, topic: &str) -> Option<Arc<TopicConfig>> {
@@ -273,7 +318,7 @@ impl TopicTable {
             return Ok(());
         }
         let created = self.change(|topics| {
-            missing.retain(|topic, _| !topics.by_name.contains_key(&**topic));
+            missing.retain(|topic, _| !topics.by_name.contains_key(topic));
             topics.put(missing.values().cloned().collect(), now)
         })?;
         if created {
@@ -312,7 +357,7 @@ impl TopicTable {
     fn make(&self, config: TopicConfig, now: UnixMillis) -> Result<Arc<TopicConfig>, TopicError> {
         let config = Arc::new(config);
         let mut made = config.clone();
-        let created = self.change(|topics| match topics.by_name.get(&*config.topic_name) {
+        let created = self.change(|topics| match topics.by_name.get(&config.topic_name) {
             Some(known) => {
                 made = known.clone();
                 Ok(None)
@@ -356,7 +401,7 @@ impl TopicTable {
             return Ok(());
         }
         self.change(|topics| {
-            let missing = |system: &TopicConfig| !topics.by_name.contains_key(&*system.topic_name);
+            let missing = |system: &TopicConfig| !topics.by_name.contains_key(&system.topic_name);
             let missing: Vec<_> = system_topics(config, live).into_iter().filter(missing).map(Arc::new).collect();
             if topics.put(missing, now)?.is_none() {
                 topics.version = next_version(topics.version, now);
@@ -399,12 +444,30 @@ impl TopicTable {
 
     /// Makes a slave's topics those of its master. System topics stay. Returns the names of the removed ones.
     pub(crate) fn copy(&self, master: TopicConfigTable, now: UnixMillis) -> Result<Vec<Arc<str>>, TopicError> {
-        let master: TopicsByName = master.topic_config_table.into_iter().map(named).collect();
-        let mut gone = Vec::new();
+        let mut changes: BTreeMap<String, Option<TopicConfig>> =
+            self.topics.current().by_name.keys().map(|name| (name.to_string(), None)).collect();
+        changes.extend(master.topic_config_table.into_iter().map(|(name, config)| (name, Some(config))));
+        self.copy_entries(changes, now)
+    }
+
+    /// Like [`Self::copy`], for some topics. `None` stands for a topic that the master does not have.
+    pub(crate) fn copy_entries(
+        &self,
+        master: BTreeMap<String, Option<TopicConfig>>,
+        now: UnixMillis,
+    ) -> Result<Vec<Arc<str>>, TopicError> {
+        let mut gone: Vec<Arc<str>> = Vec::new();
         self.change(|topics| {
-            let changed = master.iter().filter(|(name, config)| topics.by_name.get(*name) != Some(config));
-            let put = topics.put(changed.map(|(_, config)| config.clone()).collect(), now)?;
-            gone.extend(topics.by_name.keys().filter(|name| !master.contains_key(*name) && !is_system(name)).cloned());
+            let mut changed = Vec::new();
+            for (name, config) in master {
+                let held = topics.by_name.get(&name);
+                match config {
+                    Some(config) => changed.extend(Some(named((name, config)).1).filter(|config| held != Some(config))),
+                    None if held.is_some() && !is_system(&name) => gone.push(name.into()),
+                    None => {}
+                }
+            }
+            let put = topics.put(changed, now)?;
             Ok(topics.remove(&gone.iter().map(Arc::as_ref).collect::<Vec<_>>(), now).or(put))
         })?;
         Ok(gone)
@@ -446,16 +509,9 @@ impl TopicTable {
         visit(&mut self.topics.current().by_name.values().map(|config| &**config))
     }
 
-    /// Returns all topics for name servers. Their permissions are limited to the broker's.
-    pub(crate) fn registration(&self) -> TopicConfigTable {
-        let mut table = self.snapshot();
-        let denied = perm::READ_WRITE & !self.rules.read().permission;
-        table.topic_config_table.values_mut().for_each(|topic| topic.perm &= !denied);
-        table.mapping_data_version =
-            Some(DataVersion { timestamp: table.data_version.timestamp, ..DataVersion::default() });
-        table.topic_queue_mapping_detail_map = Some(serde_json::json!({}));
-        table.topic_queue_mapping_info_map = Some(serde_json::json!({}));
-        table
+    pub(crate) fn version(&self) -> TopicTableVersion {
+        let contents = Arc::clone(&self.topics.current());
+        TopicTableVersion { contents, denied: perm::READ_WRITE & !self.rules.read().permission }
     }
 }
 

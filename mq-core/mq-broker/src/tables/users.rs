@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::tables::config_file::{ConfigFile, ConfigSaveError};
-use crate::tables::durable_table::{ObservableTable, TableObserver, as_json};
+use crate::tables::durable_table::{ObservableTable, TableObserver, TableUpdate, as_json};
 
 /// The path below the store directory.
 pub(crate) const FILE: &str = "config/auth/users.json";
@@ -100,7 +100,7 @@ impl DurableUserTable {
         if table != **self.load() {
             self.save(&table)?;
             writer.is_unsaved = false;
-            writer.observer.iter().for_each(|observer| observer(as_json(&table)));
+            writer.observer.iter().for_each(|observer| observer(TableUpdate::Whole(as_json(&table))));
             self.publish(table);
         }
         Ok(outcome)
@@ -142,7 +142,7 @@ impl DurableUserTable {
 impl ObservableTable for DurableUserTable {
     fn observe(&self, observer: TableObserver, keeps_observing: bool) {
         let mut writer = self.writer.lock();
-        observer(as_json(&**self.load()));
+        observer(TableUpdate::Whole(as_json(&**self.load())));
         writer.observer = keeps_observing.then_some(observer);
     }
 }

@@ -6,7 +6,7 @@ use mq_auth::UserTable;
 use mq_protocol::body::{self, RegisterBrokerBody};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
-use mq_protocol::header::{BrokerIdentity, CreateTopic, RegisterBroker, RegisterUserTable};
+use mq_protocol::header::{BrokerIdentity, CreateTopic, RegisterBroker, RegisterBrokerResponse, RegisterUserTable};
 use mq_test_support::{FrameClient, TIMEOUT};
 use tokio::net::TcpListener;
 
@@ -212,6 +212,25 @@ async fn a_new_topic_is_acknowledged_once_every_name_server_that_knows_the_broke
         second.expect_topic(topic).await;
         assert_eq!(client.response(opaque).await.code, response::SUCCESS, "{topic}");
     }
+}
+
+#[tokio::test]
+async fn rejected_increment_is_followed_by_the_whole_table() {
+    let (name_server, address) = FakeNameServer::open().await;
+    let env = BrokerEnv::new();
+    let broker = env.start_with(|config| config.name_servers = vec![address]).await;
+    let mut accepted = name_server.accept().await;
+    let header = RegisterBrokerResponse { ha_server_addr: None, master_addr: None, accepts_increments: Some(true) };
+    let first = accepted.first.take().unwrap();
+    accepted.connection.respond(first.response(response::SUCCESS).with_header(&header)).await;
+    let mut client = broker.connect().await;
+    client.post(create("orders")).await;
+    let (header, body) = accepted.registration(response::SYSTEM_ERROR).await;
+    let topics: Vec<_> = body.topic_config_serialize_wrapper.topic_config_table.into_keys().collect();
+    assert_eq!((header.is_increment, topics), (Some(true), vec!["orders".to_owned()]));
+    let (header, body) = accepted.registration(response::SUCCESS).await;
+    let topics = body.topic_config_serialize_wrapper.topic_config_table;
+    assert!(header.is_increment.is_none() && topics.contains_key("orders") && topics.contains_key("TBW102"));
 }
 
 #[tokio::test]

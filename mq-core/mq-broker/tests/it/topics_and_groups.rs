@@ -176,7 +176,8 @@ async fn tools_see_who_is_connected_and_who_reads_what() {
 /// A save keeps the previous state as `.bak`. After a single save this is the state before the request.
 #[tokio::test]
 async fn a_request_that_changes_many_topics_or_groups_saves_each_table_once() {
-    const MANY: usize = 1024;
+    // Tables of this size have no journal.
+    const MANY: usize = 32;
     let env = BrokerEnv::new();
     let broker = env.start().await;
     let mut client = broker.connect().await;

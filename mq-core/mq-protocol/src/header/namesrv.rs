@@ -18,12 +18,16 @@ headers! {
         /// CRC-32 of the body as sent, `& 0x7FFFFFFF`. 0 disables the check.
         body_crc32: Option<u32> = "bodyCrc32",
         zone_name: Option<ByteString> = "__ZONE_NAME",
+        /// Ours: the body has only the topics that changed since the last registration on this connection.
+        is_increment: Option<bool> = "isIncrement",
     }
 
-    /// The response to 103 for a slave.
+    /// The response to 103. Only a slave gets the addresses.
     RegisterBrokerResponse {
         ha_server_addr: Option<ByteString> = "haServerAddr",
         master_addr: Option<ByteString> = "masterAddr",
+        /// Ours: the name server knows `isIncrement`.
+        accepts_increments: Option<bool> = "acceptsIncrements",
     }
 
     /// UNREGISTER_BROKER (104) and QUERY_DATA_VERSION (322).

@@ -88,6 +88,40 @@ fn topics_survive_a_restart_and_every_change_moves_the_version() {
 }
 
 #[test]
+fn journaled_changes_of_a_large_table_survive_a_restart() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let config = config(&directory);
+    let topics = open(&config);
+    let names: Vec<String> = (0..500).map(|n| format!("t{n}")).collect();
+    let requests: Vec<_> =
+        names.iter().map(|name| CreateTopicRequest { attributes: "+reserve.time=1", ..request(name) }).collect();
+    topics.put(&requests, NOW).expect("created");
+    let json = || std::fs::read(directory.path().join("config/topics.json")).expect("a file");
+    let before = json();
+    topics.put(&[request("new")], NOW).expect("created");
+    topics.put(&[CreateTopicRequest { perm: 4, attributes: "-reserve.time", ..request("t1") }], NOW).expect("updated");
+    topics.delete(&["t2"], NOW, || Ok::<_, TopicError>(())).expect("deleted");
+    assert!(json() == before, "the whole table was written");
+    assert_eq!(open(&config).snapshot(), topics.snapshot());
+}
+
+#[test]
+fn incremental_registration_has_the_topics_whose_routes_changed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let config = config(&directory);
+    let topics = open(&config);
+    let known = topics.version();
+    let increment = || topics.version().registration(Some(&known)).topic_config_table;
+    assert!(increment().is_empty());
+    topics.put(&[request("new")], NOW).expect("created");
+    assert_eq!(increment().into_keys().collect::<Vec<_>>(), ["new"]);
+    topics
+        .apply_settings(&config, &LiveConfig { permission: perm::READ, ..LiveConfig::default() }, NOW)
+        .expect("saved");
+    assert_eq!(increment().len(), topics.snapshot().topic_config_table.len());
+}
+
+#[test]
 fn invalid_topic_request_is_rejected_with_its_reason() {
     let directory = tempfile::tempdir().expect("a directory");
     let topics = open(&config(&directory));
@@ -167,7 +201,7 @@ fn system_topics_are_registered_read_only_on_a_read_only_broker() {
     ] {
         let topic = topics.get(name).expect(name);
         assert_eq!((topic.write_queue_nums, topic.perm), (queues, perm), "{name}");
-        assert_eq!(topics.registration().topic_config_table[name].perm, perm & !2, "{name}");
+        assert_eq!(topics.version().registration(None).topic_config_table[name].perm, perm & !2, "{name}");
     }
 }
 
@@ -192,7 +226,7 @@ fn topic_is_rejected_when_the_table_would_exceed_a_frame() {
     let error = topics.put(&[large("second")], NOW).expect_err("too much");
     assert!(matches!(error, TopicError::TableTooLarge { .. }), "{error}");
     assert!(topics.get("second").is_none());
-    assert!(body::to_json(&topics.registration()).len() < MAX_FRAME_BYTES);
+    assert!(body::to_json(&topics.version().registration(None)).len() < MAX_FRAME_BYTES);
     topics.delete(&["first"], NOW, || Ok::<_, TopicError>(())).expect("deleted");
     topics.put(&[large("second")], NOW).expect("fits now");
 }

@@ -13,7 +13,7 @@ const UPSTREAM: &str = "mq-core/mq-broker/src/remoting/relay/upstream.rs";
 const CLIENT: &str = "mq-core/mq-broker/src/remoting/client.rs";
 const ROUTER: &str = "mq-core/mq-broker/src/remoting/router.rs";
 const BARRIER: &str = "mq-core/mq-broker/src/service/barrier.rs";
-const MERGE_PATCH: &str = "mq-core/mq-broker/src/control/merge_patch.rs";
+const MERGE_PATCH: &str = "mq-core/mq-broker/src/tables/merge_patch.rs";
 const REPLAY: &str = "mq-core/mq-broker/src/control/replay.rs";
 const STANDBY: &str = "mq-core/mq-broker/src/broker/standby.rs";
 

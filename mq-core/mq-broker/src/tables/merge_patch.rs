@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 /// Returns the patch that turns `old` into `new`. `None`: they are equal.
-pub(super) fn between(old: &Value, new: &Value) -> Option<Value> {
+pub(crate) fn between(old: &Value, new: &Value) -> Option<Value> {
     let (Value::Object(old), Value::Object(new)) = (old, new) else { return (old != new).then(|| new.clone()) };
     let removed = old.keys().filter(|key| !new.contains_key(*key)).map(|key| (key.clone(), Value::Null));
     let changed = new
@@ -13,7 +13,7 @@ pub(super) fn between(old: &Value, new: &Value) -> Option<Value> {
     (!patch.is_empty()).then_some(Value::Object(patch))
 }
 
-pub(super) fn apply(target: &mut Value, patch: Value) {
+pub(crate) fn apply(target: &mut Value, patch: Value) {
     let Value::Object(patch) = patch else { return *target = patch };
     let mut fields = if let Value::Object(fields) = target.take() { fields } else { Map::new() };
     for (key, value) in patch {
