@@ -10,7 +10,7 @@ use mq_protocol::ids::{QueueOffset, UnixMillis};
 use crate::Admin;
 
 /// Limit of the messages in one pull.
-const BATCH: u32 = 32;
+pub(crate) const BATCH: u32 = 32;
 
 impl Admin {
     /// Shows `each` the messages from this offset on, until it breaks or the queue ends. `expected` is the number of

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use mq_net::round_timeout;
 use mq_protocol::ByteString;
 use mq_protocol::codes::{request, response};
 use mq_protocol::rejections;
@@ -31,7 +32,7 @@ pub enum RequestError {
         reason: String,
     },
     /// The connection had too many requests in flight until the timeout. The request was not sent.
-    #[error("{address} could not take {} within {timeout:?}, because too many requests are in flight; send slower", request_name(*.code))]
+    #[error("{address} could not take {} within {:?}, because too many requests are in flight; send slower", request_name(*.code), round_timeout(*.timeout))]
     TooManyInFlight {
         /// The server's address.
         address: ByteString,
@@ -41,7 +42,7 @@ pub enum RequestError {
         timeout: Duration,
     },
     /// No response came in time. The server may have received the request.
-    #[error("{address} did not respond to {} within {timeout:?}", request_name(*.code))]
+    #[error("{address} did not respond to {} within {:?}", request_name(*.code), round_timeout(*.timeout))]
     Timeout {
         /// The server's address.
         address: ByteString,

@@ -42,6 +42,12 @@ impl CommandLine<'_> {
         self
     }
 
+    /// Adds a flag after the arguments, where one with an optional value cannot take an argument as that value.
+    pub(crate) fn flag(mut self, name: &str) -> Self {
+        self.options += &format!(" --{name}");
+        self
+    }
+
     pub(crate) fn optional(self, name: &str, value: Option<impl Display>) -> Self {
         value.into_iter().fold(self, |line, value| line.option(name, value))
     }

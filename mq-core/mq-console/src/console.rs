@@ -12,6 +12,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::command_lines::CommandLineFactory;
+use crate::error_text::sentence;
 use crate::problem::{ApiError, ProblemKind, is_denial};
 
 /// A broker in trouble is slow, and a change waits for its disk.
@@ -94,7 +95,7 @@ impl Console {
     pub(crate) async fn masters(&self) -> Result<Vec<Master>, ApiError> {
         self.admin.masters().await.map_err(|error| match is_denial(&error) {
             true => ApiError::from(error),
-            false => ApiError::new(ProblemKind::Unreachable, error),
+            false => ApiError::new(ProblemKind::Unreachable, sentence(&error)),
         })
     }
 

@@ -7,6 +7,7 @@ mod api;
 mod command_lines;
 mod console;
 mod cookie;
+mod error_text;
 mod guard;
 mod json_body;
 mod login_limiter;

@@ -16,6 +16,8 @@ use mq_client::{CallError, ClientError, RouteError, SendError, SendFailure};
 use mq_http::Problem;
 use mq_protocol::codes::response;
 
+use crate::error_text::sentence;
+
 /// The text of a rejection is one sentence, which may quote a part of the request.
 const MAX_REJECTION_BYTES: usize = 4096;
 
@@ -145,7 +147,7 @@ impl From<ClientError> for ApiError {
             (ProblemKind::NeedsCheckback, ClientError::Call(CallError::Rejected(rejection))) => {
                 Self::new(kind, format!("only Checkback's broker supports this, and {} is not one", rejection.address))
             }
-            _ => Self::new(kind, error),
+            _ => Self::new(kind, sentence(&error)),
         }
     }
 }

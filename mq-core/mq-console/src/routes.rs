@@ -6,8 +6,8 @@ use aide::openapi::{Info, OpenApi};
 use axum::Router;
 
 use crate::api::{
-    brokers, dead_letters, groups, message_list, messages, overview, producers, resets, session, timers, topics,
-    traces, transactions, users,
+    brokers, dead_letters, groups, history, message_list, messages, overview, producers, resets, search, session,
+    timers, topics, traces, transactions, users,
 };
 use crate::state::AppState;
 
@@ -28,6 +28,7 @@ routes! {
     post "/api/login" => session::log_in,
     post "/api/logout" => session::log_out,
     get "/api/overview" => overview::overview,
+    get "/api/history" => history::history,
 
     get "/api/brokers" => brokers::list,
     get "/api/brokers/{name}" => brokers::details,
@@ -37,6 +38,7 @@ routes! {
     get "/api/topics" => topics::list,
     post "/api/topics" => topics::put,
     get "/api/topics/{topic}" => topics::details,
+    get "/api/topics/{topic}/search" => search::search,
     post "/api/topics/{topic}/send" => messages::send,
     post "/api/topics/{topic}/delete" => topics::delete,
 

@@ -70,7 +70,8 @@ impl Connector {
 
     pub async fn connect(&self, address: impl ServerAddress) -> io::Result<Stream> {
         let Some(limit) = self.timeout else { return self.open(address).await };
-        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("connecting timed out after {limit:?}"));
+        let shown = round_timeout(limit);
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("connecting timed out after {shown:?}"));
         timeout(limit, self.open(address)).await.map_err(timed_out)?
     }
 
@@ -97,4 +98,13 @@ pub(crate) async fn connect_tcp(address: &str, source: Option<IpAddr>) -> io::Re
     let socket = if source.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.bind(SocketAddr::new(source, 0))?;
     socket.connect(server).await.map(Stream::from)
+}
+
+/// Rounds a timeout for an error message, because the time that is left of a deadline has nine digits. From one second on it
+/// rounds to tenths, and below to milliseconds.
+#[must_use]
+pub fn round_timeout(time: Duration) -> Duration {
+    let unit_ms = if time < Duration::from_secs(1) { 1 } else { 100 };
+    let rounded_ms = (time.as_micros() + unit_ms * 500) / (unit_ms * 1000) * unit_ms;
+    Duration::from_millis(u64::try_from(rounded_ms).unwrap_or(u64::MAX))
 }

@@ -36,7 +36,7 @@ mod unauthenticated;
 
 pub use accept::{AcceptLoop, ConnectionLimitPolicy};
 pub use address_limit::{AddressLimit, AddressPermit};
-pub use connector::{Connector, ServerAddress};
+pub use connector::{Connector, ServerAddress, round_timeout};
 #[cfg(feature = "server")]
 pub use descriptors::max_connections;
 pub use framed::{FrameWriter, FramedStream};

@@ -185,6 +185,7 @@ codes! {
         EXPLAIN_ACCESS = 7015,
         GET_USER_TABLE = 7016,
         REGISTER_USER_TABLE = 7017,
+        GET_HISTORY = 7018,
         REPLICA_HEARTBEAT = 7101,
         GROUP_COMMAND = 7102,
         GET_GROUPS = 7103,

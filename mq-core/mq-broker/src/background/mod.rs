@@ -5,6 +5,7 @@ pub(crate) mod deletions;
 pub(crate) mod disk_space;
 pub(crate) mod expansion;
 pub(crate) mod follower;
+pub(crate) mod history;
 pub(crate) mod housekeeping;
 pub(crate) mod lite;
 mod metrics;

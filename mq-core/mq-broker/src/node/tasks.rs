@@ -9,7 +9,7 @@ use tracing::error;
 
 use crate::background::registration::{self, RegistrationSettings};
 use crate::background::{
-    checkback, deletions, expansion, housekeeping, lite, rebalance, retention, revival, transactions,
+    checkback, deletions, expansion, history, housekeeping, lite, rebalance, retention, revival, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -56,6 +56,7 @@ impl TaskGroup {
         });
         tasks.task("loading and saving of transactions", transactions::run);
         tasks.task("housekeeping", housekeeping::run);
+        tasks.task("history of rates and lag", history::run);
         tasks.task("retention", retention::run);
         tasks.task("deletion of topics", deletions::run);
         tasks.task("indexing of lite topics", lite::run);

@@ -96,6 +96,8 @@ fn find(code: i32) -> Option<RequestTableRow> {
         GET_ALL_MESSAGE_REQUEST_MODE => single(List, describe::request_modes),
         LIST_TOPICS => single(List, describe::topic_summaries),
         LIST_GROUPS => single(List, describe::group_summaries),
+        // The subject in the body decides which right the caller needs.
+        GET_HISTORY => single(List, describe::history),
         GET_TOPIC_CONFIG => single(DescribeTopic, describe::topic),
         GET_TOPIC_STATS_INFO => single(DescribeTopic, describe::topic_stats),
         QUERY_TOPIC_CONSUME_BY_WHO => single(DescribeTopic, describe::groups_of_topic),

@@ -46,6 +46,8 @@ pub(crate) struct ThroughputMeter {
     times: AtomicU64,
     messages: AtomicU64,
     bytes: AtomicU64,
+    /// The value of `messages` at the last call of [`ThroughputMeter::take_new_messages`].
+    taken_messages: AtomicU64,
     history: Mutex<MeterHistory>,
 }
 
@@ -66,6 +68,7 @@ impl ThroughputMeter {
             times: AtomicU64::new(0),
             messages: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
+            taken_messages: AtomicU64::new(0),
             history: Mutex::new(MeterHistory { minute: start(), hour: start(), day: start(), changed: now }),
         }
     }
@@ -82,6 +85,12 @@ impl ThroughputMeter {
             messages: self.messages.load(Relaxed),
             bytes: self.bytes.load(Relaxed),
         }
+    }
+
+    /// Returns the number of messages since the previous call.
+    pub(super) fn take_new_messages(&self) -> u32 {
+        let messages = self.messages.load(Relaxed);
+        u32::try_from(messages.saturating_sub(self.taken_messages.swap(messages, Relaxed))).unwrap_or(u32::MAX)
     }
 
     pub(super) fn sample(&self, now: UnixMillis) {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mq_protocol::body::{
-    self, BrokerConsumeStats, BrokerStatsData, ConsumeStats, ConsumeTimeSpans, KvTable, QueueKey, TopicStats,
+    self, BrokerConsumeStats, BrokerStatsData, ConsumeStats, ConsumeTimeSpans, HistorySample, HistorySubject, KvTable,
+    QueueKey, TopicStats,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -38,6 +39,36 @@ async fn commit(client: &mut Client, group: &str, topic: &str, offset: i64) {
     };
     let response = client.call(Command::request_with(request::UPDATE_CONSUMER_OFFSET, &header)).await;
     assert_eq!(response.code, response::SUCCESS, "{:?}", response.remark);
+}
+
+async fn history(tool: &mut Client, subject: &HistorySubject) -> Vec<HistorySample> {
+    let response = tool.call(Command::request(request::GET_HISTORY).with_body(body::to_json(subject))).await;
+    assert_eq!(response.code, response::SUCCESS, "{:?}", response.remark);
+    body::from_json("history", &response.body).unwrap()
+}
+
+#[tokio::test]
+async fn history_has_the_rates_and_the_lag_of_broker_topic_and_group() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let mut client = broker.connect().await;
+    client.heartbeat("c", &["p"], &[("g", "orders", "*")]).await;
+    for _ in 0..3 {
+        client.send(SendBuilder::to("orders")).await;
+    }
+    assert_eq!(client.pull(PullBuilder::new("orders", 0, 1).by("g")).await.len(), 2);
+    commit(&mut client, "g", "orders", 2).await;
+    eventually("the sends are counted", async || runtime(&mut client).await["msgPutTotalTodayNow"] == "3").await;
+    env.clock.advance(Duration::from_secs(30));
+    eventually("a sample is taken", async || !history(&mut client, &HistorySubject::broker()).await.is_empty()).await;
+
+    for subject in [HistorySubject::broker(), HistorySubject::topic("orders"), HistorySubject::group("g")] {
+        let samples = history(&mut client, &subject).await;
+        let messages = |rate: f64| (rate * 30.0).round() as u64;
+        let counts: Vec<[u64; 3]> =
+            samples.iter().map(|it| [messages(it.in_per_second), messages(it.out_per_second), it.lag]).collect();
+        assert_eq!(counts, [[3, 2, 1]], "{subject:?}");
+    }
 }
 
 #[tokio::test]

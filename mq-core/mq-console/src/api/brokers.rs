@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::nodes::{self, BrokerNodeRow, NodeStatus};
 use crate::console::{Console, SettingEffectTime};
+use crate::error_text;
 use crate::json_body::JsonBody;
 use crate::problem::{ApiError, ApiResult, ProblemKind, confirmed};
 use crate::tables::Table;
@@ -223,7 +224,7 @@ fn outcome(
     let sentence = |(node, response): (&NodeStatus, Result<String, ClientError>)| match response {
         Ok(remark) if remark.is_empty() => format!("{}: {done}", node.row.address),
         Ok(remark) => format!("{}: {done}; {remark}", node.row.address),
-        Err(error) => format!("{}: failed: {error}", node.row.address),
+        Err(error) => format!("{}: failed: {}", node.row.address, error_text::sentence(&error)),
     };
     let is_partial = responses.iter().any(Result::is_err);
     let done = nodes.iter().zip(responses).map(sentence).collect::<Vec<_>>().join(". ");

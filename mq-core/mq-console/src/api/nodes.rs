@@ -10,6 +10,7 @@ use mq_protocol::group::{ReplicaGroupReports, ReplicaRole, ReplicaStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::error_text::sentence;
 use crate::problem::is_denial;
 
 /// By default Apache's broker rejects sends on a disk that is this full.
@@ -145,7 +146,7 @@ async fn query_node(admin: &Admin, mut node: NodeStatus) -> Result<NodeStatus, C
         // A row would report the node as down.
         Err(error) if is_denial(&error) => return Err(error),
         Err(error) => {
-            node.row.problem = Some(error.to_string());
+            node.row.problem = Some(sentence(&error));
             return Ok(node);
         }
     }

@@ -17,6 +17,7 @@ use super::attention::{AttentionInputs, AttentionItem, MAX_ITEMS_PER_KIND, atten
 use super::brokers;
 use super::nodes::{self, BrokerNodeRow, ClusterNodes, NodeStatus};
 use crate::console::Console;
+use crate::error_text::sentence;
 use crate::problem::ApiResult;
 use crate::tables::Table;
 
@@ -66,12 +67,15 @@ pub(crate) async fn overview(
     let mut facts = AttentionInputs {
         threshold: Duration::from_secs(query.threshold.unwrap_or(DEFAULT_THRESHOLD_SECONDS)),
         nodes: all,
-        errors: controller_error.iter().map(|error| format!("the controller has no leader: {error}")).collect(),
+        errors: controller_error
+            .iter()
+            .map(|error| format!("the controller has no leader: {}", sentence(error)))
+            .collect(),
         ..AttentionInputs::default()
     };
     let topics = add_tables(&console.admin, &masters, &mut facts).await;
     if let Err(error) = &topics {
-        facts.errors.push(format!("groups, transactions and the retention may be missing here: {error}"));
+        facts.errors.push(format!("groups, transactions and the retention may be missing here: {}", sentence(error)));
     }
     let topics = topics.ok().filter(|_| is_complete);
     facts.now = mq_client::now().0;

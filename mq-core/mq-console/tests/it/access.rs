@@ -41,7 +41,7 @@ async fn no_path_changes_anything_for_another_site_another_host_or_a_read_only_c
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_cannot_be_read_gets_a_problem_and_any_other_path_the_page() {
+async fn unreadable_request_or_unknown_path_gets_a_problem() {
     let (console, _cluster) = TestConsole::start(ClusterOptions::default(), 1).await;
     for (path, name) in [
         ("/api/topics?kind=blue", "invalid"),
@@ -51,12 +51,25 @@ async fn a_request_that_cannot_be_read_gets_a_problem_and_any_other_path_the_pag
         ("/api/messages?topic=orders&since=0&from=x", "invalid"),
         ("/api/messages/no-id", "invalid"),
         ("/api/topics/orders/delete", "invalid"),
+        ("/api/topics/orders/search?from=x", "invalid"),
+        ("/api/topics/orders/search?tail=true&since=0", "invalid"),
+        ("/api/history?topic=orders&group=packers", "invalid"),
+        ("/api/history?topic=unknown", "not_found"),
+        ("/api/history?group=unknown", "not_found"),
+        ("/api/history?broker=unknown", "not_found"),
         ("/api/nothing", "not_found"),
+        ("/livez", "not_found"),
+        ("/metrics", "not_found"),
+        ("/topics/orders/more", "not_found"),
+        ("/transactions/broker-a", "not_found"),
         ("/assets/nothing.js", "not_found"),
     ] {
         assert_eq!(problem(console.request(Method::GET, path)).await, name, "{path}");
     }
     assert_eq!(console.rejected("/api/groups", json!({"name": "g", "retrys": 1})).await, "invalid");
+    for path in ["/", "/groups/", "/topics/%25DLQ%25a%2Fb", "/transactions/broker-a/7", "/messages?topic=orders"] {
+        assert_eq!(console.request(Method::GET, path).send().await.unwrap().status(), 200, "{path}");
+    }
     let page = console.request(Method::GET, "/topics").send().await.unwrap();
     assert!(page.headers()["content-security-policy"].to_str().unwrap().contains("frame-ancestors 'none'"));
     assert_eq!(page.text().await.unwrap().contains("pages are missing"), !mq_console::has_pages());

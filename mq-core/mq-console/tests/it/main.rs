@@ -11,4 +11,5 @@ mod incidents;
 mod lists;
 mod login;
 mod messages;
+mod search;
 mod test_console;

@@ -9,6 +9,28 @@ const MAX_BYTES = 700 * 1024;
 
 testCommonPages(test, inspect);
 
+test("the charts show a lag from before the page was opened", async ({ page }) => {
+  const lag = async () => (await (await page.request.get("/api/history?group=shipping")).json()).samples.at(-1)?.lag;
+  // A broker takes a sample every 30 s.
+  await expect.poll(lag, { timeout: 60_000 }).toBe(10);
+  await page.goto("/groups/shipping");
+  await expect(page.getByRole("img", { name: /^Lag: at most 1\d$/ })).toBeVisible();
+  await inspect(page, "console-history");
+  for (const path of ["/", "/brokers/broker-a", "/topics/PARCEL_DUE"]) {
+    await page.goto(path);
+    await expect(page.getByRole("img", { name: /^Lag: at most [1-9]/ })).toBeVisible();
+  }
+});
+
+test("the server has the address of every section, and no other", async ({ page }) => {
+  await page.goto("/");
+  const links = page.getByRole("navigation", { name: "Main" }).getByRole("link");
+  await expect(links).not.toHaveCount(0);
+  for (const link of await links.all())
+    await expect(await page.request.get(`${await link.getAttribute("href")}`)).toBeOK();
+  expect((await page.request.get("/livez")).status()).toBe(404);
+});
+
 test("the timers say what is due when", async ({ page }) => {
   await page.goto("/timers");
   await expect(cells(row(panel(page, "Timers by topic"), "CLOSE_DUE"), "Messages")).toHaveText("11");

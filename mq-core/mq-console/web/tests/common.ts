@@ -136,6 +136,36 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await inspect(page, "console-producers");
   });
 
+  test("messages are filtered by tag, property and body", async ({ page, testbed: { cluster } }) => {
+    await cluster.admin("topic create FILTERED");
+    await cluster.admin("message send FILTERED red-lamp --tags paid --property shop=a");
+    await cluster.admin("message send FILTERED red-chair --tags paid --property shop=b");
+    await cluster.admin("message send FILTERED blue-lamp --tags refunded --property shop=a");
+    await page.goto("/messages?topic=FILTERED&tags=paid");
+    await expect(cells(page, "Body")).toHaveText(["red-lamp", "red-chair"]);
+    await page.getByLabel("Tag").fill("");
+    await page.getByLabel("Property").fill("shop=a");
+    await press(page, "Find");
+    await expect(cells(page, "Body")).toHaveText(["red-lamp", "blue-lamp"]);
+    await page.getByLabel("Body contains").fill("blue");
+    await press(page, "Find");
+    await expect(cells(page, "Body")).toHaveText(["blue-lamp"]);
+    await inspect(page, "console-filter");
+  });
+
+  test("the live tail also shows what arrives during a pause", async ({ page, testbed: { cluster } }) => {
+    await cluster.admin("topic create TAILED");
+    await cluster.admin("message send TAILED paid-before");
+    await page.goto("/messages?topic=TAILED&tail=true&body=paid");
+    await expect(page.getByText("No matching message has arrived yet")).toBeVisible();
+    await cluster.admin("message send TAILED paid-1");
+    await expect(cells(page, "Body")).toHaveText(["paid-1"]);
+    await press(page, "Pause");
+    for (const text of ["cancelled", "paid-2"]) await cluster.admin(`message send TAILED ${text}`);
+    await press(page, "Resume");
+    await expect(cells(page, "Body")).toHaveText(["paid-2", "paid-1"]);
+  });
+
   test("a key is explained, and dead letters are resent, exported and dismissed", async ({
     page,
     testbed: { cluster },

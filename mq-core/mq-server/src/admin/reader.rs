@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use anyhow::Result;
 use clap::Args;
-use mq_admin::{Admin, OffsetResetTarget};
+use mq_admin::{Admin, MessageFilter, OffsetResetTarget};
 use mq_client::{ClientError, Filter, MessageQueue, PullConsumer, QueueOffset, ReceivedMessage, UnixMillis};
 use mq_protocol::topic::TOOLS_GROUP;
 
@@ -39,6 +39,12 @@ pub(super) struct ReadMessagesOptions {
     /// Only these tags, joined by `||`.
     #[arg(long, default_value = "*")]
     tags: String,
+    /// Only messages with this property. Without `=VALUE`, any value matches.
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    property: Option<String>,
+    /// Only messages whose body contains this text.
+    #[arg(long, value_name = "TEXT")]
+    body: Option<String>,
     /// Stop after this many messages [default: 32; with --watch: no limit].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=MAX_MESSAGES))]
     pub(super) count: Option<u32>,
@@ -87,6 +93,8 @@ impl ReadMessagesOptions {
             from: Some(from),
             until: Some(until),
             tags: "*".to_owned(),
+            property: None,
+            body: None,
             count: Some(count),
         }
     }
@@ -107,6 +115,11 @@ pub(super) async fn read(admin: &Admin, options: &ReadMessagesOptions) -> Result
 }
 
 impl ReadMessagesOptions {
+    /// Returns the conditions that this process checks. The broker filters by tag.
+    pub(super) fn filter(&self) -> MessageFilter {
+        MessageFilter { tags: None, property: self.property.clone(), body: self.body.clone() }
+    }
+
     fn limit(&self) -> usize {
         self.count.unwrap_or(DEFAULT_COUNT) as usize
     }
@@ -124,14 +137,18 @@ async fn read_queue(
     };
     let from = position(consumer, queue, options, TimeSpec::Start).await?;
     let limit = options.limit();
+    let filter = options.filter();
     let mut found = Vec::new();
     let keep = |message: ReceivedMessage| {
         if message.store_timestamp > until {
             return ControlFlow::Break(());
         }
-        found.push(message);
+        if filter.matches(&message) {
+            found.push(message);
+        }
         if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    admin.scan(queue, from, &Filter::tags(options.tags.as_str()), limit as u32, keep).await?;
+    let expected = if filter == MessageFilter::default() { limit as u32 } else { PULL_BATCH_SIZE };
+    admin.scan(queue, from, &Filter::tags(options.tags.as_str()), expected, keep).await?;
     Ok(found)
 }

@@ -39,6 +39,7 @@ pub(super) async fn follow(admin: &Admin, options: &ReadMessagesOptions, output:
     let (sender, mut arrivals) = mpsc::channel(1);
     let watching = watch_queues(admin.clone(), consumer, options.clone(), sender);
     tokio::pin!(watching);
+    let filter = options.filter();
     let mut printed = 0;
     while options.count.is_none_or(|count| printed < count) {
         let message = tokio::select! {
@@ -46,6 +47,9 @@ pub(super) async fn follow(admin: &Admin, options: &ReadMessagesOptions, output:
             message = arrivals.recv() => message,
         };
         let Some(message) = message else { break };
+        if !filter.matches(&message) {
+            continue;
+        }
         printed += 1;
         match print(&message, printed, output) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,

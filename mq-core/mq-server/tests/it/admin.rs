@@ -222,6 +222,8 @@ fn manual_operations(cli: &AdminCli, directory: &Path) {
     cli.json("message send parcels two --property colour=blue --queue 0");
     assert!(cli.expect_error("message send parcels lost --queue 7").contains("has no such queue"));
     assert_eq!(column(&cli.json("message read parcels"), "body"), ["one", "one", "one", "two"]);
+    assert_eq!(column(&cli.json("message read parcels --property colour=blue --count 1"), "body"), ["two"]);
+    assert_eq!(column(&cli.json("message read parcels --body wo"), "body"), ["two"]);
     let heavy = cli.json("message read parcels --tags heavy --queue 1 --offset 1");
     assert_eq!(
         (column(&heavy, "offset"), column(&heavy, "keys")),

@@ -165,7 +165,7 @@ fn fill(console: &ConsoleClient, names: &str) -> Vec<String> {
          messages?topic=-a%7Cb&broker=broker-a&queue=0&offset=0 messages?topic=-a%7Cb&key=it%27s%3B%24x \
          messages?topic=-a%7Cb&id={id} messages/{offset_id} dead-letters dead-letters/-g traces?key=it%27s%3B%24x \
          explain?key=it%27s%3B%24x transactions?group=shop&topic=-a%7Cb&from=0 transactions?state=parked transactions/broker-a/0 \
-         audit timers producers producers?search=shop"
+         topics/-a%7Cb/search?tags=a%7C%7Cb&property=-p%3D1&body=it%27s&since=0 audit timers producers producers?search=shop"
     );
     paths.split_whitespace().map(|path| format!("/api/{path}")).collect()
 }

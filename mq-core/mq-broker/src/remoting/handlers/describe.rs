@@ -56,6 +56,10 @@ pub(crate) fn group_summaries(service: &Service, from: &Connection, _: &Command)
     service.group_summaries(from).and_then(json)
 }
 
+pub(crate) fn history(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.history(from, from_json("history subject", &request.body)?).and_then(json)
+}
+
 pub(crate) fn group(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     let GroupName { group } = request.header()?;
     service.group(from, &group).and_then(|config| json(&*config))

@@ -1,7 +1,9 @@
-//! Lists for operators: topics, groups and the audit. They visit whole tables or read the disk, so they run on the
-//! blocking pool.
+//! Lists for operators: topics, groups, their history and the audit. They visit whole tables or read the disk, so they run
+//! on the blocking pool.
 
-use mq_protocol::body::{AuditLine, GroupSummary, TopicListQuery, TopicSummaries};
+use mq_protocol::body::{
+    AuditLine, GroupSummary, HistoryKind, HistorySample, HistorySubject, TopicListQuery, TopicSummaries,
+};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
 use mq_store::Store;
@@ -49,6 +51,24 @@ impl Service {
             let listed = names.iter().filter(|name| is_listed(Target::Group(name)));
             let groups: Vec<GroupSummary> = listed.map(|name| group(broker, name, expiring_until)).collect();
             ready(groups)
+        })
+    }
+
+    /// Returns the last hour of rates and lag. The caller needs the right to describe the subject.
+    pub fn history(&self, from: &Connection, subject: HistorySubject) -> PendingResult<'_, Vec<HistorySample>> {
+        let admission = match subject.kind {
+            HistoryKind::Broker => self.begin(from, Operation::DescribeCluster, [Target::Cluster]),
+            HistoryKind::Topic => self.begin(from, Operation::DescribeTopic, [Target::Topic(&subject.name)]),
+            HistoryKind::Group => self.begin(from, Operation::DescribeGroup, [Target::Group(&subject.name)]),
+        };
+        admission.run_blocking(move |broker| {
+            let subject = match subject.kind {
+                HistoryKind::Broker => HistorySubject::broker(),
+                HistoryKind::Topic => broker.metadata.topic(&subject.name).map(|_| subject)?,
+                HistoryKind::Group => broker.metadata.group(&subject.name).map(|_| subject)?,
+            };
+            let samples = broker.metrics.stats.history.lock().samples(&subject, broker.clock.now());
+            ready(samples)
         })
     }
 

@@ -7,7 +7,7 @@ import { useQuery } from "../ui/address";
 import { BrokerChoice } from "../ui/fields";
 import { age, count, Meter, Name, Time } from "../ui/format";
 import { TablePanel } from "../ui/tables";
-import { MessageLink } from "./messages/Messages";
+import { MessageLink } from "./messages/columns";
 
 const whole = (ms: number) => duration(ms).replace(".0 ", " ");
 

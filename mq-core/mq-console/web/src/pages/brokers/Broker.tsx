@@ -3,6 +3,7 @@ import { Loaded, Page, useText } from "@checkback/ui";
 import { type Api, api, type Table, useResponse } from "../../api/client";
 import { useQuery } from "../../ui/address";
 import { Filter, Tabs } from "../../ui/fields";
+import { History } from "../../ui/History";
 import { TablePanel } from "../../ui/tables";
 import { BrokerTable } from "./Brokers";
 import { matching, Settings } from "./Settings";
@@ -30,6 +31,7 @@ export function Broker({ name }: { name: string }) {
           return (
             <>
               <Store broker={name} of={details} />
+              <History of={{ broker: name }} />
               <BrokerTable title={t("Replicas", "副本")} of={details.replicas} />
             </>
           );

@@ -5,6 +5,7 @@ import { Link } from "wouter";
 import { type Api, api, useResponse } from "../../api/client";
 import { address } from "../../ui/address";
 import { AlertCount, age, count, Name, text } from "../../ui/format";
+import { History } from "../../ui/History";
 import { TablePanel } from "../../ui/tables";
 import { DeleteGroup, PutGroup, Skip } from "./changes";
 import { Members } from "./Members";
@@ -30,6 +31,7 @@ export function Group({ group }: { group: string }) {
         {(details) => (
           <>
             <Summary of={details} />
+            <History of={{ group }} />
             <Queues of={details} />
             <Members of={details.members} />
           </>

@@ -9,8 +9,8 @@ import { Filter, Tabs } from "../../ui/fields";
 import { AlertCount, count, English, type Label, Name, State, Time, text } from "../../ui/format";
 import { translated } from "../../ui/Outcome";
 import { PagePanel } from "../../ui/tables";
+import { MessageLink } from "./columns";
 import { Export } from "./Export";
-import { MessageLink } from "./Messages";
 import { resend } from "./resend";
 
 const STATES: Record<Api["DeadLetter"]["state"], Label> = {

@@ -1,11 +1,13 @@
-// Finds messages by time, by key or by id.
+// Finds messages by time and content, by key or by id, or shows them as they arrive.
 import { Page, useText } from "@checkback/ui";
-import { Link } from "wouter";
-import { type Api, api, ONCE, usePage } from "../../api/client";
-import { address, useQuery } from "../../ui/address";
+import { api, ONCE, usePage } from "../../api/client";
+import { useQuery } from "../../ui/address";
 import { Choice, Field, Search, TopicField, useValues } from "../../ui/fields";
-import { bytes, localTime, Time, text } from "../../ui/format";
+import { localTime } from "../../ui/format";
 import { PagePanel } from "../../ui/tables";
+import { useMessageColumns } from "./columns";
+import { Matches } from "./Matches";
+import { Tail } from "./Tail";
 
 type Query = ReturnType<typeof useQuery>["query"];
 
@@ -17,28 +19,40 @@ export function Messages() {
   return (
     <Page title={t("Messages", "消息")} lead={t("Looking at a message does not consume it.", "查看消息不会消费它。")}>
       <Form key={JSON.stringify(query)} of={query} />
-      {(query.topic || query.id) && <SearchResults by={query} />}
+      {(query.topic || query.id) && <Results by={query} />}
     </Page>
   );
+}
+
+function Results({ by }: { by: Query }) {
+  const { topic, tags, property, body } = by;
+  if (!topic || by.key || by.id) return <SearchResults by={by} />;
+  if (by.tail) return <Tail key={JSON.stringify(by)} topic={topic} filter={{ tags, property, body }} />;
+  if (!(tags || property || body)) return <SearchResults by={by} />;
+  return <Matches topic={topic} filter={{ tags, property, body, since: number(by.since), until: number(by.until) }} />;
 }
 
 function Form({ of }: { of: Query }) {
   const t = useText();
   const shown = (ms?: string) => (Number(ms) ? localTime(Number(ms)) : "");
   const ms = (time: string, within = 0) => (time ? String(Date.parse(time) + within) : "");
-  const [{ by, topic, key, id, since, until }, bind] = useValues({
-    by: ["key", "id"].find((name) => of[name]) ?? "time",
+  const [{ by, topic, key, id, since, until, tags, property, body }, bind] = useValues({
+    by: ["key", "id", "tail"].find((name) => of[name]) ?? "time",
     topic: of.topic ?? "",
     key: of.key ?? "",
     id: of.id ?? "",
     since: shown(of.since),
     until: shown(of.until),
+    tags: of.tags ?? "",
+    property: of.property ?? "",
+    body: of.body ?? "",
   });
   const wanted: Record<string, Record<string, string>> = {
     key: { key },
     id: { id },
     // The last second belongs to the span.
-    time: { since: ms(since), until: ms(until, 999) },
+    time: { since: ms(since), until: ms(until, 999), tags, property, body },
+    tail: { tail: "true", tags, property, body },
   };
   return (
     <Search values={{ topic, ...wanted[by] }} label={t("Find", "查询")}>
@@ -49,6 +63,7 @@ function Form({ of }: { of: Query }) {
           ["time", t("time", "时间")],
           ["key", t("key", "Key")],
           ["id", t("id", "消息 ID")],
+          ["tail", t("live tail", "实时跟踪")],
         ]}
       />
       <TopicField label={t("Topic", "主题")} required={by !== "id"} {...bind("topic")} />
@@ -64,6 +79,13 @@ function Form({ of }: { of: Query }) {
         <>
           <Field label={t("From", "开始时间")} type="datetime-local" step={1} {...bind("since")} />
           <Field label={t("Until", "结束时间")} type="datetime-local" step={1} {...bind("until")} />
+        </>
+      )}
+      {(by === "time" || by === "tail") && (
+        <>
+          <Field label={t("Tag", "Tag")} placeholder="paid || refunded" {...bind("tags")} />
+          <Field label={t("Property", "属性")} placeholder={t("name=value", "名称=值")} {...bind("property")} />
+          <Field label={t("Body contains", "消息体包含")} {...bind("body")} />
         </>
       )}
     </Search>
@@ -88,6 +110,7 @@ function SearchResults({ by }: { by: Query }) {
     (from) => api.GET("/api/messages", { params: { query: { ...query, from } } }),
     ONCE,
   );
+  const columns = useMessageColumns();
   const isNewest = !(key || id || by.since || by.until || by.offset);
   return (
     <PagePanel
@@ -95,31 +118,7 @@ function SearchResults({ by }: { by: Query }) {
       of={page}
       id={({ offsetId }) => offsetId}
       empty={t("No message was found.", "没有找到消息。")}
-      columns={[
-        [t("Message", "消息"), (message) => <MessageLink to={message} />],
-        [t("Tag", "Tag"), ({ tags }) => text(tags)],
-        [t("Body", "消息体"), ({ preview }) => <code className="preview">{preview}</code>],
-        [t("Size", "大小"), ({ bodyBytes }) => <span className="unbroken">{bytes(bodyBytes)}</span>, "right"],
-        [
-          t("Stored", "存储时间"),
-          ({ storedAt, queue, offset }) => (
-            <>
-              <Time at={storedAt} />
-              <small>{t(`queue ${queue}, offset ${offset}`, `队列 ${queue}，位点 ${offset}`)}</small>
-            </>
-          ),
-          "right",
-        ],
-      ]}
+      columns={columns}
     />
-  );
-}
-
-/** Operators know a message by its keys. Without keys the link has its id. */
-export function MessageLink({ to }: { to: Pick<Api["Message"], "id" | "offsetId" | "keys"> }) {
-  return (
-    <Link href={address(["messages", to.offsetId])} className="name" title={to.id}>
-      {to.keys || <code>{to.id}</code>}
-    </Link>
   );
 }

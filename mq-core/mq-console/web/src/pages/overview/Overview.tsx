@@ -1,14 +1,14 @@
 // The first page: what needs attention, then the rates.
-import { LivePanel, Page, Panel, usePreference, useText } from "@checkback/ui";
+import { LivePanel, Page, Panel, StatList, usePreference, useText } from "@checkback/ui";
 import type { ReactNode } from "react";
 import { Link } from "wouter";
 import { type Api, api, useResponse } from "../../api/client";
 import { BesideApache } from "../../ui/Apache";
 import { Choice } from "../../ui/fields";
 import { AlertCount, count, English } from "../../ui/format";
+import { History } from "../../ui/History";
 import { BrokerTable } from "../brokers/Brokers";
 import { AttentionList } from "./Attention";
-import { Rates } from "./Rates";
 
 export function Overview() {
   const t = useText();
@@ -63,7 +63,14 @@ export function Overview() {
         <>
           {/* The numbers of an old response are no longer known. */}
           <Totals of={live.problem ? {} : live.data} />
-          <Rates latest={live.problem ? { at: live.data.at } : live.data} />
+          <History of={{}}>
+            <StatList
+              of={[
+                [t("In per second now", "当前每秒写入"), count(live.problem ? null : live.data.inPerSecond)],
+                [t("Out per second now", "当前每秒消费"), count(live.problem ? null : live.data.outPerSecond)],
+              ]}
+            />
+          </History>
           <BrokerTable title={t("Brokers", "Broker")} of={live.data.brokers} />
         </>
       )}

@@ -4,6 +4,7 @@ import { Link } from "wouter";
 import { type Api, api, useResponse } from "../../api/client";
 import { address } from "../../ui/address";
 import { AlertCount, count, Name, State, Time, text } from "../../ui/format";
+import { History } from "../../ui/History";
 import { TablePanel } from "../../ui/tables";
 import { Reset } from "../groups/Reset";
 import { DeleteTopic, PutTopic, Send } from "./changes";
@@ -42,6 +43,7 @@ function Details({ of }: { of: Api["TopicDetails"] }) {
           ]}
         />
       </div>
+      <History of={{ topic }} />
       <TablePanel
         title={t("Groups that read it", "订阅的消费组")}
         of={of.groups}
@@ -55,7 +57,12 @@ function Details({ of }: { of: Api["TopicDetails"] }) {
       />
       <TablePanel
         title={t("Queues", "队列")}
-        extra={<Link href={address(["messages"], { topic })}>{t("Show the newest messages", "查看最新消息")}</Link>}
+        extra={
+          <span className="row">
+            <Link href={address(["messages"], { topic })}>{t("Show the newest messages", "查看最新消息")}</Link>
+            <Link href={address(["messages"], { topic, tail: "true" })}>{t("Live tail", "实时跟踪")}</Link>
+          </span>
+        }
         of={of.queues}
         id={({ broker, queue }) => `${broker}/${queue}`}
         columns={[

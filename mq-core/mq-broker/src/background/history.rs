@@ -1,0 +1,79 @@
+//! Measures the rates and the lag of the broker, its topics and its groups for `stats/history.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mq_protocol::body::{HISTORY_STEP_MS, HistorySubject};
+use mq_protocol::ids::{QueueId, UnixMillis};
+use mq_protocol::topic::is_system_group;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::unread::still_subscribed;
+use crate::broker::Broker;
+use crate::stats::Activities;
+
+/// How often the task looks whether the broker's clock has reached the next step.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
+    let mut last_step = step_of(broker.metrics.started_at);
+    let mut last_uptime = broker.clock.uptime();
+    while stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
+        let step = step_of(broker.clock.now());
+        if step == last_step {
+            continue;
+        }
+        let uptime = broker.clock.uptime();
+        let elapsed = uptime.saturating_sub(last_uptime);
+        last_step = step;
+        last_uptime = uptime;
+        let broker = broker.clone();
+        // This visits every queue of every group, and the lag in lite topics may need the disk.
+        let recording = spawn_blocking(move || {
+            let activities = measure(&broker);
+            broker.metrics.stats.history.lock().record(step, elapsed, activities);
+        });
+        if recording.await.is_err() {
+            return;
+        }
+    }
+}
+
+fn step_of(time: UnixMillis) -> i64 {
+    time.0 - time.0.rem_euclid(HISTORY_STEP_MS)
+}
+
+fn measure(broker: &Broker) -> Activities {
+    let mut activities = broker.metrics.stats.take_activities();
+    for group in broker.metadata.groups.names() {
+        let topics = still_subscribed(&broker.peers.clients, &group, broker.metadata.offsets.topics_of(&group));
+        let mut lags: Vec<(u64, String)> = topics.map(|topic| (lag_in(broker, &group, &topic), topic)).collect();
+        lags.extend(broker.lite_backlog(&group).map(|(parent, backlog)| (backlog.lag, parent)));
+        for (lag, topic) in lags {
+            let topic = HistorySubject::topic(&topic);
+            let arrived = activities.get(&topic).map_or(0, |activity| activity.arrived);
+            let of_group = activities.entry(HistorySubject::group(&group)).or_default();
+            of_group.arrived = of_group.arrived.saturating_add(arrived);
+            of_group.lag += lag;
+            if !is_system_group(&group) {
+                activities.entry(topic).or_default().lag += lag;
+                activities.entry(HistorySubject::broker()).or_default().lag += lag;
+            }
+        }
+    }
+    activities
+}
+
+/// Returns the messages of a topic that a group has not committed or acknowledged.
+fn lag_in(broker: &Broker, group: &str, topic: &str) -> u64 {
+    let Some(config) = broker.metadata.topics.get(topic) else { return 0 };
+    let offsets = broker.metadata.offsets.queue_offsets(group, topic);
+    let lag = |queue: QueueId| {
+        let consumed = offsets.get(&queue).map_or(0, |offset| offset.0);
+        let end = broker.log.store.queue_bounds(topic, queue).max.0;
+        end.saturating_sub(consumed) + broker.popped_before_offset(group, topic, queue)
+    };
+    (0..config.read_queue_nums).map(QueueId).map(lag).sum()
+}
