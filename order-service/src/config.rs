@@ -19,6 +19,8 @@ use crate::schemas::ServiceName;
 #[derive(Debug, Parser)]
 #[command(name = "order-service", version)]
 pub struct Cli {
+    #[command(flatten)]
+    pub log: shop_platform::process::LogOptions,
     #[command(subcommand)]
     pub command: ServiceCommand,
 }

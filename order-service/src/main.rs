@@ -1,5 +1,6 @@
 //! The binary `order-service`: reads the command line and runs one of its processes until a signal.
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -20,10 +21,14 @@ use shop_platform::partners::{CarrierClient, NotificationClient};
 use shop_platform::{database, health_check, process};
 use tokio_util::sync::CancellationToken;
 
+fn main() -> ExitCode {
+    run().map_or_else(|error| process::fail(&error), |()| ExitCode::SUCCESS)
+}
+
 #[tokio::main]
-async fn main() -> anyhow::Result<()> {
+async fn run() -> anyhow::Result<()> {
     let cli: Cli = process::parse_arguments();
-    process::start();
+    process::start(&cli.log);
     let _guard = mq_panic::exit_on_panic();
     let shutdown = process::shutdown_on_signals()?;
     let stopping = shutdown.clone();

@@ -17,6 +17,8 @@ use crate::stack::walk;
 #[derive(Debug, Parser)]
 #[command(name = "seckill-demo", version)]
 pub struct Cli {
+    #[command(flatten)]
+    pub log: shop_platform::process::LogOptions,
     #[command(subcommand)]
     pub command: Command,
 }

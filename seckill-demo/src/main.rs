@@ -14,15 +14,12 @@ use shop_platform::{health_check, process};
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    run().await.unwrap_or_else(|error| {
-        eprintln!("error: {error:#}");
-        ExitCode::FAILURE
-    })
+    run().await.unwrap_or_else(|error| process::fail(&error))
 }
 
 async fn run() -> anyhow::Result<ExitCode> {
     let cli: Cli = process::parse_arguments();
-    process::start();
+    process::start(&cli.log);
     // The other commands unwind, so that they remove their temporary files and servers.
     let _guard = matches!(cli.command, Command::Up(_) | Command::Simulator(_)).then(mq_panic::exit_on_panic);
     let shutdown = process::shutdown_on_signals()?;

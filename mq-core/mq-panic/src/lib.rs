@@ -11,12 +11,14 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::Write;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 /// The exit status after a panic. Rust uses the same one for a panic of the main thread.
 pub const EXIT_STATUS: i32 = 101;
+
+static ERROR_PRINTER: OnceLock<fn(&str)> = OnceLock::new();
 
 thread_local! {
     /// True while this thread runs inside [`catch`].
@@ -85,9 +87,18 @@ pub fn catch_async<F: Future>(work: F) -> impl Future<Output = Result<F::Output,
     })
 }
 
+/// Makes `print` write the last line of a process that a panic ends. Only the first call has an effect.
+pub fn set_error_printer(print: fn(&str)) {
+    ERROR_PRINTER.get_or_init(|| print);
+}
+
 fn exit(name: &str) -> ! {
+    let message = format!("{name} panicked, so the process exits; restart it, and report this bug");
     // The logger is bypassed, because the panic may have come from it.
-    let _ =
-        writeln!(std::io::stderr(), "error: {name} panicked, so the process exits; restart it, and report this bug");
+    if let Some(print) = ERROR_PRINTER.get() {
+        print(&message);
+    } else {
+        let _ = writeln!(std::io::stderr(), "error: {message}");
+    }
     std::process::exit(EXIT_STATUS)
 }

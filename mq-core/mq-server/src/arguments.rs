@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap_complete::aot::Shell;
 use mq_broker::Host;
+use mq_log::LogOptions;
 use mq_namesrv::ControllerConfig;
 
 use crate::admin::{AclCommand, AdminOptions, ExplainOptions, UserCommand};
@@ -13,6 +15,7 @@ use crate::cert::CertCommand;
 use crate::cluster::ClusterDirectoryCommand;
 use crate::console::{ConsoleArguments, UpConsoleOptions};
 use crate::doctor::DoctorOptions;
+use crate::environment;
 use crate::probe::ProbeOptions;
 use crate::security::{HELP_HEADING, ServerSecurityFlags};
 use crate::store::StoreCommand;
@@ -29,6 +32,25 @@ pub struct Arguments {
     /// End at once when stdin closes. `mq up --nodes` starts its children with this flag.
     #[arg(long, hide = true)]
     pub(crate) end_with_parent: bool,
+    #[command(flatten)]
+    pub log: LogOptions,
+}
+
+impl Arguments {
+    /// Returns all commands, with the variables of their flags.
+    pub(crate) fn definition() -> clap::Command {
+        environment::with_variables(Self::command(), &[])
+    }
+
+    /// Parses the command line and the environment of this process.
+    pub fn from_process() -> Result<Self, clap::Error> {
+        let matches = Self::definition().try_get_matches()?;
+        let set_keys = environment::set_keys(&matches);
+        if set_keys.is_empty() {
+            return Self::from_arg_matches(&matches);
+        }
+        Self::from_arg_matches(&environment::with_variables(Self::command(), &set_keys).try_get_matches()?)
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -61,6 +83,10 @@ pub(crate) enum Command {
     Store(StoreCommand),
     /// Puts load on any RocketMQ broker and measures throughput and latency.
     Bench(BenchOptions),
+    /// Prints a script that completes the commands and flags of `mq` in a shell.
+    Completions { shell: Shell },
+    /// Writes a man page for each command into a directory.
+    Manpages { directory: PathBuf },
 }
 
 #[derive(Debug, Args)]
@@ -121,9 +147,12 @@ pub(crate) struct UpOptions {
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct BrokerConfigOptions {
-    /// A file of settings under RocketMQ's names. The command line overrides it.
+    /// A file of settings under RocketMQ's names. Flags and environment variables override it.
     #[arg(short, long, value_name = "broker.conf")]
     pub(crate) config: Option<PathBuf>,
+    /// A setting of broker.conf; may be given several times. It overrides the variable MQ_CONF_KEY, the file, and changes by tools.
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(crate) set: Vec<String>,
     /// The directory of messages and tables (storePathRootDir) [default: ~/store].
     #[arg(long, value_name = "DIR")]
     pub(crate) store: Option<PathBuf>,
@@ -149,8 +178,6 @@ pub(crate) struct InsecureFlag {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-
-    use clap::CommandFactory;
 
     use super::*;
 
@@ -260,6 +287,6 @@ mod tests {
 
     #[test]
     fn clap_definition_is_valid() {
-        Arguments::command().debug_assert();
+        Arguments::definition().debug_assert();
     }
 }

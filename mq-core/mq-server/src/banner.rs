@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use mq_auth::AuthenticationMode;
 use mq_broker::{BrokerConfig, BrokerRole, FlushDiskType, Security};
@@ -10,10 +11,21 @@ use mq_net::TlsMode;
 
 use crate::cert::date;
 
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Makes stdout follow `--log-format`. Only servers call it, because the stdout of other commands is their result.
+pub(crate) fn use_log_format() {
+    IS_JSON.store(mq_log::is_json(), Ordering::Relaxed);
+}
+
 /// Prints a line on stdout. A closed stdout does not stop the program.
 pub(crate) fn print_line(line: impl std::fmt::Display) {
     let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{line}");
+    let _ = if IS_JSON.load(Ordering::Relaxed) {
+        writeln!(out, "{}", mq_log::json_line(tracing::Level::INFO, "banner", &line.to_string()))
+    } else {
+        writeln!(out, "{line}")
+    };
     let _ = out.flush();
 }
 

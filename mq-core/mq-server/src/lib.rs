@@ -9,9 +9,12 @@ mod cert;
 mod cluster;
 mod console;
 mod credentials;
+mod dns;
 mod doctor;
 mod endpoint;
+mod environment;
 mod listen;
+mod manual;
 mod metrics;
 mod nodes;
 mod output;
@@ -32,6 +35,9 @@ pub fn run(arguments: Arguments) -> Result<()> {
     if arguments.end_with_parent {
         nodes::end_with_parent();
     }
+    if matches!(arguments.command, Command::Namesrv(_) | Command::Broker(_) | Command::Up(_) | Command::Console(_)) {
+        banner::use_log_format();
+    }
     match arguments.command {
         Command::Namesrv(options) => block_on(servers::name_server(&options)),
         Command::Broker(options) => block_on(servers::broker(&options)),
@@ -40,6 +46,8 @@ pub fn run(arguments: Arguments) -> Result<()> {
         Command::User(command) => block_on(admin::user(&command)),
         Command::Acl(command) => block_on(admin::acl(&command)),
         Command::Cert(command) => cert::run(&command),
+        Command::Completions { shell } => manual::print_completions(shell),
+        Command::Manpages { directory } => manual::write_man_pages(&directory),
         Command::Explain(options) => block_on(admin::explain(&options)),
         Command::Console(options) => block_on(console::run(&options)),
         Command::Probe(options) => block_on(probe::run(&options)),

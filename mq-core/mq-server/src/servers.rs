@@ -17,7 +17,7 @@ use crate::arguments::{BrokerOptions, NamesrvOptions, UpOptions};
 use crate::broker_ports::{BrokerPorts, reachable_at};
 use crate::endpoint::{EndpointAddress, StoreEndpoint};
 use crate::listen::reserve;
-use crate::{banner, console, metrics, security, settings, signals};
+use crate::{banner, console, dns, metrics, security, settings, signals};
 
 /// How long `ready` waits for a name server on another machine. Without one, the broker still serves clients that know its
 /// address.
@@ -30,6 +30,9 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
     let mut settings = SecuritySettings::default();
     options.security.apply(&mut settings);
     security::require_ca(&settings, false)?;
+    if shutdown.run_until_cancelled(dns::wait_for("--bind", &options.bind)).await.is_none() {
+        return Ok(());
+    }
     let port =
         reserve("name server", &options.bind, options.port, &options.security.cluster_exposure(&settings, false)?)?;
     let security = security::resolve_name_server(&settings, &options.bind)?;
@@ -74,6 +77,9 @@ pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
         security::require_ca(&config.security_settings, has_users)?;
     }
     let exposure = options.security.cluster_exposure(&config.security_settings, has_users)?;
+    if shutdown.run_until_cancelled(dns::wait_for_broker_names(&mut config)).await.is_none() {
+        return Ok(());
+    }
     let ports = BrokerPorts::reserve(&mut config, &exposure)?;
     OpenBroker::open(config, ports).await?.serve(REGISTRATION_TIMEOUT, None, shutdown).await
 }
@@ -92,6 +98,9 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     );
     options.security.apply(&mut config.security_settings);
     let exposure = security::up_exposure(options, &config, security::has_users(&config)?)?;
+    if shutdown.run_until_cancelled(dns::wait_for_broker_names(&mut config)).await.is_none() {
+        return Ok(());
+    }
     let name_server = reserve("name server", &config.bind_address, options.namesrv_port, &exposure)?;
     let ports = BrokerPorts::reserve(&mut config, &exposure)?;
     config.name_servers = vec![dialable(name_server.address).to_string()];

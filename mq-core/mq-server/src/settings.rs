@@ -1,15 +1,29 @@
-//! Loads the broker's settings. Each source overrides the one before it: defaults, `broker.conf`, changes by tools, command line.
+//! Loads the broker's settings. Each source overrides the one before it: defaults, `broker.conf`, changes by tools,
+//! environment, command line.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
-use anyhow::{Context, Result};
-use mq_broker::{BrokerConfig, Host};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use mq_broker::config::{is_secret, key_of_variable};
+use mq_broker::{BrokerConfig, ConfigWarning, Host};
 use mq_client::local_ip_for;
 
 use crate::arguments::BrokerConfigOptions;
+use crate::environment::{self, SETTING_PREFIX};
+
+const PINNED_SOURCES: &str = "invalid setting in a flag or an MQ_CONF_ variable";
 
 pub(crate) fn load(options: &BrokerConfigOptions) -> Result<BrokerConfig> {
+    load_with_name_servers(options, None)
+}
+
+/// Loads the settings for a command that has `-n`, whose value overrides `namesrvAddr`.
+pub(crate) fn load_with_name_servers(
+    options: &BrokerConfigOptions,
+    name_servers: Option<&str>,
+) -> Result<BrokerConfig> {
     let mut config = BrokerConfig::default();
     if let Some(path) = &options.config {
         let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -17,6 +31,14 @@ pub(crate) fn load(options: &BrokerConfigOptions) -> Result<BrokerConfig> {
         for warning in warnings {
             tracing::warn!(file = %path.display(), "{warning}");
         }
+    }
+    let mut pinned = pinned(options)?;
+    pinned.extend(name_servers.map(|addresses| ("namesrvAddr".to_owned(), addresses.to_owned())));
+    for warning in config.pin(pinned).context(PINNED_SOURCES)? {
+        if matches!(warning, ConfigWarning::Unknown { .. }) {
+            bail!("{PINNED_SOURCES}: {warning}");
+        }
+        tracing::warn!("{warning}");
     }
     if let Some(store) = &options.store {
         config.store_root.clone_from(store);
@@ -32,16 +54,31 @@ pub(crate) fn load(options: &BrokerConfigOptions) -> Result<BrokerConfig> {
     Ok(config)
 }
 
-/// Loads the settings for a command that has `-n`, whose value overrides `namesrvAddr`.
-pub(crate) fn load_with_name_servers(
-    options: &BrokerConfigOptions,
-    name_servers: Option<&str>,
-) -> Result<BrokerConfig> {
-    let mut config = load(options)?;
-    if let Some(addresses) = name_servers {
-        config.apply(&format!("namesrvAddr={addresses}"))?;
+/// Returns the settings of `MQ_CONF_` variables and of `--set`.
+pub(crate) fn pinned(options: &BrokerConfigOptions) -> Result<BTreeMap<String, String>> {
+    merge(&environment::variables(), &options.set)
+}
+
+/// No error quotes a value, which may be a secret.
+fn merge(variables: &BTreeMap<String, String>, assignments: &[String]) -> Result<BTreeMap<String, String>> {
+    let mut settings = BTreeMap::new();
+    for (variable, value) in variables {
+        let Some(name) = variable.strip_prefix(SETTING_PREFIX) else { continue };
+        let key = key_of_variable(name).map_err(|unknown| anyhow!("{variable}: {unknown}"))?;
+        let is_new = settings.insert(key.to_owned(), value.trim().to_owned()).is_none();
+        ensure!(is_new, "{variable} and another {SETTING_PREFIX} variable both set {key}: remove one");
     }
-    Ok(config)
+    let is_key = |key: &str| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    for assignment in assignments {
+        let (key, value) =
+            assignment.split_once('=').filter(|(key, _)| is_key(key)).context("--set needs KEY=VALUE")?;
+        ensure!(
+            !is_secret(key),
+            "--set {key} shows a password to everybody who lists processes: use {SETTING_PREFIX}{key} or broker.conf"
+        );
+        settings.insert(key.to_owned(), value.trim().to_owned());
+    }
+    Ok(settings)
 }
 
 /// An address that nobody has (RFC 5737). The route to it tells which address this machine uses in the network.
@@ -96,6 +133,34 @@ mod tests {
             ("grpcServerPort=10911", None, None),
         ] {
             assert_eq!(with_conf(text, port).expect("valid").port_for_grpc(), expected, "{text} {port:?}");
+        }
+    }
+
+    fn merged(variables: &[(&str, &str)], assignment: &str) -> String {
+        let variables = variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        merge(&variables, &[assignment.to_owned()])
+            .map_or_else(|error| error.to_string(), mq_broker::config::java_properties::print)
+    }
+
+    #[test]
+    fn set_overrides_variables_of_either_spelling() {
+        let variables = [("MQ_CONF_BROKER_IP1", "pod-0"), ("MQ_CONF_brokerName", "a"), ("MQ_PORT", "1")];
+        assert_eq!(merged(&variables, "brokerName=b"), "brokerIP1=pod-0\nbrokerName=b\n");
+    }
+
+    #[test]
+    fn misspelt_variable_is_rejected_with_a_suggestion() {
+        assert_eq!(
+            merged(&[("MQ_CONF_FLUSH_DISK_TYP", "x")], "brokerName=b"),
+            "MQ_CONF_FLUSH_DISK_TYP: unknown key FLUSH_DISK_TYP; did you mean flushDiskType?"
+        );
+    }
+
+    #[test]
+    fn password_in_a_flag_is_rejected_without_quoting_it() {
+        for assignment in ["initAuthenticationUser=hunter2", "initAuthenticationUser:hunter2="] {
+            let error = merged(&[], assignment);
+            assert!(error.starts_with("--set ") && !error.contains("hunter2"), "{error}");
         }
     }
 

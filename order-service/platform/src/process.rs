@@ -1,18 +1,15 @@
 //! The common start of all processes of the shop: arguments, logging, the limit of file descriptors, failpoints from
 //! the environment, and a clean stop on signals.
 
-use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+pub use mq_log::LogOptions;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
-use tracing::Level;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::prelude::*;
 
 use crate::database;
 
@@ -24,9 +21,6 @@ const MAX_DESCRIPTORS: u64 = 1 << 16;
 /// The delay before a program restarts.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
-/// At the level TRACE, the spans of this target contain the database URL with its password.
-const DATABASE_DRIVER_TARGET: &str = "sea_orm::driver";
-
 /// Parses the command line and the environment, or exits like [`Parser::parse`]. Neither the help nor an error repeats a
 /// value, because it may be a secret or a URL with a password.
 pub fn parse_arguments<T: Parser>() -> T {
@@ -35,7 +29,7 @@ pub fn parse_arguments<T: Parser>() -> T {
         if error.kind() == ErrorKind::ValueValidation {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
         }
-        error.exit()
+        mq_log::exit_with_usage(&error)
     })
 }
 
@@ -43,18 +37,15 @@ fn hide_env_values(command: clap::Command) -> clap::Command {
     command.mut_args(|argument| argument.hide_env_values(true)).mut_subcommands(hide_env_values)
 }
 
-/// Logs to standard error (`RUST_LOG`, otherwise `info`), and arms the crash points that `FAILPOINTS` names.
-pub fn start() {
-    let wanted = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse().ok());
-    let mut targets = wanted.unwrap_or_else(|| Targets::new().with_default(Level::INFO));
-    if targets.would_enable(DATABASE_DRIVER_TARGET, &Level::TRACE) {
-        targets = targets.with_target(DATABASE_DRIVER_TARGET, Level::DEBUG);
-    }
-    let colour = std::io::stderr().is_terminal();
-    let lines = tracing_subscriber::fmt().with_max_level(Level::TRACE).with_ansi(colour).with_writer(std::io::stderr);
-    // By default a failed write is reported with `eprintln!`, which panics if stderr is closed or its disk is full.
-    let lines = lines.log_internal_errors(false);
-    lines.finish().with(targets).init();
+/// Prints the error that ends a program, and returns the exit status.
+pub fn fail(error: &anyhow::Error) -> ExitCode {
+    mq_log::print_error(&format!("{error:#}"));
+    ExitCode::FAILURE
+}
+
+/// Logs to standard error, and arms the crash points that `FAILPOINTS` names.
+pub fn start(log: &LogOptions) {
+    log.init();
     if let Err(error) = rlimit::increase_nofile_limit(MAX_DESCRIPTORS) {
         tracing::warn!(%error, "the limit of open files could not be raised");
     }

@@ -14,6 +14,8 @@ use crate::soak;
 #[derive(Debug, Parser)]
 #[command(name = "shop-lab", version)]
 pub struct Cli {
+    #[command(flatten)]
+    pub log: shop_platform::process::LogOptions,
     #[command(subcommand)]
     pub command: Command,
 }

@@ -14,16 +14,13 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    run().await.unwrap_or_else(|error| {
-        eprintln!("error: {error:#}");
-        ExitCode::FAILURE
-    })
+    run().await.unwrap_or_else(|error| process::fail(&error))
 }
 
 /// A panic unwinds here, so that the command removes its temporary files and stops its servers.
 async fn run() -> anyhow::Result<ExitCode> {
     let cli: Cli = process::parse_arguments();
-    process::start();
+    process::start(&cli.log);
     let shutdown = process::shutdown_on_signals()?;
     match cli.command {
         Command::Soak(args) => soak::command::execute(args, shutdown).await,

@@ -14,6 +14,8 @@ use crate::admission::AdmissionOptions;
 #[derive(Debug, Parser)]
 #[command(name = "flash-sale", version)]
 pub struct Cli {
+    #[command(flatten)]
+    pub log: shop_platform::process::LogOptions,
     #[command(subcommand)]
     pub command: Command,
 }

@@ -16,15 +16,12 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    run().await.unwrap_or_else(|error| {
-        eprintln!("error: {error:#}");
-        ExitCode::FAILURE
-    })
+    run().await.unwrap_or_else(|error| process::fail(&error))
 }
 
 async fn run() -> anyhow::Result<ExitCode> {
     let cli: Cli = process::parse_arguments();
-    process::start();
+    process::start(&cli.log);
     let _guard = mq_panic::exit_on_panic();
     let shutdown = process::shutdown_on_signals()?;
     match cli.command {

@@ -1,8 +1,8 @@
 //! Changes settings for a tool while the broker runs (25). They are checked together, saved in
 //! `config/broker.properties`, and applied at once where that is possible.
 //!
-//! The file has only the changed settings. At a start they take precedence over `broker.conf`, but not over the
-//! command line.
+//! The file has only the changed settings. At a start they take precedence over `broker.conf`, but not over flags
+//! and environment variables, which pin their keys.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use mq_store::DiskError;
 use mq_store::backend::DiskUsage;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::config::{BrokerConfig, ConfigError, ConfigWarning, SettingChangePolicy, change_of, java_properties};
 use crate::tables::topics::TopicError;
@@ -36,6 +36,8 @@ pub fn is_replicated(key: &str) -> bool {
 pub(crate) enum ConfigUpdateError {
     #[error("{0} can only be set in broker.conf or on the command line; restart the broker with it")]
     Forbidden(String),
+    #[error("{0} is set by a flag or an environment variable of the broker; change it there and restart the broker")]
+    Pinned(String),
     #[error(transparent)]
     Value(#[from] ConfigError),
     #[error(
@@ -66,7 +68,7 @@ pub(crate) struct ValidatedConfigUpdate {
 }
 
 /// Checks an update of `current` for a disk with this usage, without applying it. The next start accepts whatever this
-/// accepts.
+/// accepts. A pinned key keeps its value.
 pub(crate) fn plan(
     current: &BrokerConfig,
     text: &str,
@@ -80,7 +82,7 @@ pub(crate) fn plan(
         return Err(ConfigUpdateError::Forbidden(key.clone()));
     }
     let mut config = current.clone();
-    let warnings = config.apply_pairs(pairs.clone())?;
+    let warnings = config.apply_pairs(pairs.iter().filter(|(key, _)| !current.pinned.contains(key)).cloned())?;
     config.check(disk.limit_bytes)?;
     check_free_space(current, &config, disk)?;
     let mut remarks = Vec::new();
@@ -118,12 +120,14 @@ pub enum SettingOverridesError {
 }
 
 impl BrokerConfig {
-    /// Overwrites these settings with those that tools changed while earlier brokers ran on this store. Apply the
-    /// command line after it.
+    /// Overwrites these settings with those that tools changed while earlier brokers ran on this store. A pinned
+    /// key keeps its value.
     pub fn apply_changed(&mut self) -> Result<(), SettingOverridesError> {
         let changed = SettingOverridesFile::in_directory(&self.config_directory());
         let path = || changed.path.display().to_string();
-        let pairs = changed.load().map_err(|error| SettingOverridesError::Read { path: path(), error })?;
+        let mut pairs = changed.load().map_err(|error| SettingOverridesError::Read { path: path(), error })?;
+        self.warn_of_pinned(&pairs);
+        pairs.retain(|key, _| !self.pinned.contains(key));
         for (key, value) in &pairs {
             info!(
                 key,
@@ -136,6 +140,16 @@ impl BrokerConfig {
         self.apply_pairs(former.into_iter().chain(pairs))
             .map_err(|error| SettingOverridesError::Value { path: path(), error })?;
         Ok(())
+    }
+
+    /// Logs the changes of tools that have no effect, because their keys are pinned.
+    pub(super) fn warn_of_pinned(&self, changes: &BTreeMap<String, String>) {
+        for key in changes.keys().filter(|key| self.pinned.contains(*key)) {
+            warn!(
+                key,
+                "a flag or an environment variable overrides a tool's change of this setting (config/broker.properties)"
+            );
+        }
     }
 
     /// Returns the values that the selected restrictions have without the changes of tools.

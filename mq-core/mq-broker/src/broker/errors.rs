@@ -162,7 +162,7 @@ impl From<TopicError> for BrokerError {
 impl From<ConfigUpdateError> for BrokerError {
     fn from(error: ConfigUpdateError) -> Self {
         let kind = match &error {
-            ConfigUpdateError::Forbidden(_) => ErrorKind::PermissionDenied,
+            ConfigUpdateError::Forbidden(_) | ConfigUpdateError::Pinned(_) => ErrorKind::PermissionDenied,
             ConfigUpdateError::Value(_)
             | ConfigUpdateError::Unknown(_)
             | ConfigUpdateError::TooLarge(_)

@@ -85,8 +85,12 @@ fn describe(pairs: &[(String, String)]) -> String {
 impl Broker {
     /// Changes settings for a tool: saves them, then applies them. Returns a message for the tool's user.
     pub(crate) fn change_settings(&self, by: &str, text: &str) -> Result<Option<String>, ConfigUpdateError> {
+        let pairs = java_properties::parse(text);
+        if let Some((key, _)) = pairs.iter().find(|(key, _)| self.settings.config.pinned.contains(key)) {
+            return Err(ConfigUpdateError::Pinned(key.clone()));
+        }
         let remark = self.update_settings(text, &[])?;
-        self.audit_completed(by, &AuditEntry::new("change settings", &describe(&java_properties::parse(text))));
+        self.audit_completed(by, &AuditEntry::new("change settings", &describe(&pairs)));
         Ok(remark)
     }
 
@@ -123,6 +127,7 @@ impl Broker {
         if master == own {
             return Ok(());
         }
+        self.settings.config.warn_of_pinned(&master);
         let restored =
             self.settings.config.configured_restrictions(|key| own.contains_key(key) && !master.contains_key(key));
         let removed: Vec<String> = restored.keys().cloned().collect();

@@ -12,7 +12,7 @@ use tracing::warn;
 use txn_coordinator::{CheckTimingSettings, CoordinatorOptions, DelayedDeliveryPolicy};
 
 use super::store_listener::BrokerRecordRules;
-use crate::config::{BrokerConfig, BrokerRole, FlushDiskType, Host, LiveConfig};
+use crate::config::{BrokerConfig, BrokerRole, FlushDiskType, Host, LiveConfig, usable_memory_bytes};
 use crate::delivery::timers::LiveTimerSettings;
 
 /// Slots between the last used one and the first, so that the wheel never overwrites a used slot.
@@ -20,8 +20,7 @@ const TIMER_BLANK_SLOTS: u64 = 60;
 
 /// Returns how many of the newest bytes count as being in memory (`accessMessageInMemoryMaxRatio`).
 pub(crate) fn hot_bytes(config: &BrokerConfig) -> u64 {
-    let memory = rustix::system::sysinfo();
-    memory.totalram * u64::from(memory.mem_unit) / 100 * u64::from(config.memory_hot_percent.min(100))
+    usable_memory_bytes() / 100 * u64::from(config.memory_hot_percent.min(100))
 }
 
 /// Returns the broker's address for clients.
@@ -42,7 +41,7 @@ pub(crate) fn replication_port(config: &BrokerConfig) -> Arc<ReplicationPort> {
 /// Returns the address for message ids, which tools use to find a message. Resolves a host name.
 pub(crate) fn store_host(config: &BrokerConfig) -> SocketAddr {
     let host = advertised_host(config);
-    let ip = host.resolve().unwrap_or_else(|error| {
+    let ip = host.resolve().or_else(|error| config.advertised_ip.ok_or(error)).unwrap_or_else(|error| {
         let instead = IpAddr::V4(Ipv4Addr::LOCALHOST);
         warn!(
             %host, %error, %instead,

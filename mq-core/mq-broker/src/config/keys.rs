@@ -55,16 +55,33 @@ fn instead_of(key: &str) -> Option<&'static str> {
     })
 }
 
+/// Returns true if the value of this setting contains a password.
+#[must_use]
+pub fn is_secret(key: &str) -> bool {
+    ["initAuthenticationUser", "innerClientAuthenticationCredentials"].contains(&key) || key.ends_with("Password")
+}
+
+/// Returns the key that the name of an environment variable spells, such as `brokerIP1` for `BROKER_IP1`.
+pub fn key_of_variable(name: &str) -> Result<&'static str, ConfigWarning> {
+    let letters = name.replace('_', "");
+    let mut known = table::settings().map(|setting| setting.key).chain(apache_keys());
+    let key = known.find(|key| key.eq_ignore_ascii_case(&letters));
+    key.ok_or_else(|| ConfigWarning::Unknown { key: name.into(), nearest: nearest_key(&letters) })
+}
+
 /// Explains why a key is ignored.
 pub(super) fn explain(key: &str) -> ConfigWarning {
     if key.starts_with(TLS_PREFIX) || apache_keys().any(|known| known == key) {
         return ConfigWarning::NoEffect { key: key.into(), instead: instead_of(key) };
     }
+    ConfigWarning::Unknown { key: key.into(), nearest: nearest_key(key) }
+}
+
+fn nearest_key(key: &str) -> Option<&'static str> {
     let known = table::settings().map(|setting| setting.key).chain(apache_keys());
-    let lowercase = key.to_lowercase();
+    let lowercase = key.replace('_', "").to_lowercase();
     let nearest = known.map(|name| (strsim::levenshtein(&lowercase, &name.to_lowercase()), name)).min();
-    let nearest = nearest.filter(|(distance, _)| *distance <= MAX_TYPO_DISTANCE).map(|(_, name)| name);
-    ConfigWarning::Unknown { key: key.into(), nearest }
+    nearest.filter(|(distance, _)| *distance <= MAX_TYPO_DISTANCE).map(|(_, name)| name)
 }
 
 #[cfg(test)]

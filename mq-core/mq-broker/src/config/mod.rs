@@ -32,6 +32,7 @@ mod hours;
 mod keys;
 mod kinds;
 mod live;
+mod memory;
 mod pop;
 mod replication;
 mod security;
@@ -39,7 +40,8 @@ mod setting;
 mod table;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -49,8 +51,11 @@ use delay_levels::DelayLevels;
 pub use host::{Host, HostError};
 pub(crate) use hours::DeleteHours;
 pub(crate) use keys::change_of;
+pub use keys::{is_secret, key_of_variable};
 pub use live::LiveConfig;
 pub(crate) use live::UNLIMITED_SLOT;
+pub use memory::memory_limit_bytes;
+pub(crate) use memory::usable_memory_bytes;
 pub use pop::PopConfig;
 pub use replication::{BrokerRole, ReplicationConfig};
 pub use security::{Security, SecurityError, SecuritySettings};
@@ -82,6 +87,8 @@ fields! {
         pub broker_name: String = host_name(),
         /// The broker's address for clients, if it differs from the listening one.
         pub advertised_host: Option<Host>,
+        /// The address that the advertised name had at the start. Message ids carry it if a later lookup fails.
+        pub advertised_ip: Option<IpAddr>,
         pub bind_address: Host = Host::LOOPBACK,
         pub listen_port: u16,
         /// 0: gRPC has no port of its own. Every port for clients serves it. See [`BrokerConfig::port_for_grpc`].
@@ -103,7 +110,7 @@ fields! {
         pub max_message_bytes: usize,
         /// True if the whole log has checksums in extra files. RocketMQ does not have this setting.
         pub range_checksums: bool,
-        /// The share of the machine's memory that counts as holding the newest messages.
+        /// The share of the machine's or container's memory that counts as holding the newest messages.
         pub memory_hot_percent: u8,
         pub trace_topic: bool,
         /// Sends are rejected while earlier ones of their connection have waited longer for the disk, because clients
@@ -134,6 +141,8 @@ fields! {
         pub pop: PopConfig = PopConfig::empty(),
         /// The values from `broker.conf` of the restrictions that [`BrokerConfig::apply_changed`] has overwritten.
         pub overridden: BTreeMap<String, String>,
+        /// The keys that a flag or an environment variable has set. Tools cannot change them.
+        pub pinned: BTreeSet<String>,
     }
 }
 
@@ -218,6 +227,13 @@ impl BrokerConfig {
     /// Applies the lines of a `broker.conf`. If a key occurs twice, the last one counts, as in Java.
     pub fn apply(&mut self, text: &str) -> Result<Vec<ConfigWarning>, ConfigError> {
         self.apply_pairs(java_properties::parse(text))
+    }
+
+    /// Applies the settings of flags and environment variables. They override the changes of tools, so call this before
+    /// [`BrokerConfig::apply_changed`].
+    pub fn pin(&mut self, settings: BTreeMap<String, String>) -> Result<Vec<ConfigWarning>, ConfigError> {
+        self.pinned.extend(settings.keys().cloned());
+        self.apply_pairs(settings)
     }
 
     pub(crate) fn apply_pairs(

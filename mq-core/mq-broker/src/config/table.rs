@@ -411,7 +411,7 @@ const FILES: &[Setting] = &[
          RocketMQ does not have this setting.",
     ),
     setting("accessMessageInMemoryMaxRatio", "40", NextStart, &ConfigField(|c| &mut c.memory_hot_percent, PERCENTAGE))
-        .help("The newest messages count as being in memory, up to this part of the machine's memory."),
+        .help("The newest messages count as being in memory, up to this part of the machine's memory, or of a cgroup's limit."),
     setting("osPageCacheBusyTimeOutMills", "10000", NextStart, &ConfigField(|c| &mut c.disk_busy_after, MILLISECONDS))
         .help("The broker rejects a connection's sends while earlier ones have waited longer for the disk."),
     setting(

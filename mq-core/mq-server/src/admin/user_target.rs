@@ -94,9 +94,10 @@ impl UserTargetOptions {
             names_store || !self.security.are_given(),
             "credentials and TLS flags need a server: give its name servers with -n (--namesrv) or NAMESRV_ADDR"
         );
+        let path_in = |variable: &str| std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from);
         let options = BrokerConfigOptions {
-            config: self.config.clone(),
-            store: self.store.clone(),
+            config: self.config.clone().or_else(|| path_in("MQ_CONFIG")),
+            store: self.store.clone().or_else(|| path_in("MQ_STORE")),
             ..BrokerConfigOptions::default()
         };
         let BrokerConfig { store_root: store, security_settings, .. } = settings::load(&options)?;

@@ -211,8 +211,13 @@ fn swappiness(facts: &SystemFacts) -> CheckResult {
 
 fn memory(facts: &SystemFacts) -> CheckResult {
     let Some(available) = facts.available_bytes else { return unknown("memory") };
-    let found = format!("{} available", bytes(available));
-    if available < MIN_MEMORY_BYTES {
+    let mut found = format!("{} available", bytes(available));
+    if let Some(limit) = facts.memory_limit_bytes {
+        found = format!("limited to {} by a cgroup; the machine has {found}", bytes(limit));
+    }
+    if facts.memory_limit_bytes.is_some_and(|limit| limit < MIN_MEMORY_BYTES) {
+        CheckResult::warn("memory", found, "raise the limit to at least 512 MiB, because it includes the page cache")
+    } else if available < MIN_MEMORY_BYTES {
         CheckResult::warn("memory", found, "free at least 512 MiB, because the page cache serves the consumers")
     } else {
         CheckResult::ok("memory", found)
@@ -303,6 +308,7 @@ mod tests {
             swappiness: Some(10),
             swap_bytes: Some(GIB),
             available_bytes: Some(8 * GIB),
+            memory_limit_bytes: None,
         }
     }
 
@@ -316,7 +322,7 @@ mod tests {
     #[test]
     fn each_fault_yields_one_finding_with_its_fix() {
         type InjectFault = fn(&mut SystemFacts);
-        let table: [(InjectFault, CheckStatus, &str, &str); 23] = [
+        let table: [(InjectFault, CheckStatus, &str, &str); 24] = [
             (|facts| facts.settings = Err(config_error()), CheckStatus::Fail, "settings", "broker.conf"),
             (
                 |facts| facts.ports[1].state = PortState::BindFailed("no".into()),
@@ -368,6 +374,7 @@ mod tests {
             (|facts| facts.overcommit = Some(2), CheckStatus::Warn, "vm.overcommit_memory", "vm.overcommit_memory=1"),
             (|facts| facts.swappiness = Some(60), CheckStatus::Warn, "vm.swappiness", "vm.swappiness=10"),
             (|facts| facts.available_bytes = Some(MIB), CheckStatus::Warn, "memory", "page cache"),
+            (|facts| facts.memory_limit_bytes = Some(MIB), CheckStatus::Warn, "memory", "raise the limit"),
             (|facts| add_lag(facts), CheckStatus::Warn, "consumers", "mq admin group status packers"),
             (|facts| duplicate_broker_name(facts), CheckStatus::Warn, "registration", "another brokerName"),
         ];

@@ -93,6 +93,8 @@ pub(super) struct SystemFacts {
     pub(super) swappiness: Option<u64>,
     pub(super) swap_bytes: Option<u64>,
     pub(super) available_bytes: Option<u64>,
+    /// The limit of the container or service, if it is below the machine's memory.
+    pub(super) memory_limit_bytes: Option<u64>,
 }
 
 impl SystemFacts {
@@ -129,6 +131,7 @@ impl SystemFacts {
             swappiness: number("/proc/sys/vm/swappiness"),
             swap_bytes: memory("SwapTotal:"),
             available_bytes: memory("MemAvailable:"),
+            memory_limit_bytes: mq_broker::config::memory_limit_bytes(),
             store_root,
         }
     }

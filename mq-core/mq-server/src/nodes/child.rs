@@ -2,7 +2,6 @@
 //! replica groups.
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use tokio::process::Command;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::banner;
+use crate::{banner, environment};
 
 /// Pause before a server that died starts again. It leaves time to watch the failover.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -25,6 +24,7 @@ pub(super) struct ChildServerSpec {
     pub(super) name: String,
     pub(super) address: String,
     pub(super) arguments: Vec<OsString>,
+    pub(super) variables: Vec<(String, String)>,
 }
 
 #[derive(Clone)]
@@ -40,7 +40,7 @@ impl ChildServerSpec {
         let name = &self.name;
         while let Some(status) = self.run_once(&signals.stop).await? {
             ensure!(signals.is_ready.is_cancelled(), "{name} ended at its start ({status}); its log is above");
-            tracing::warn!("{name} ended ({status}), and starts again in {RESTART_DELAY:?}");
+            tracing::warn!("{name} ended ({status}), and starts again in {} s", RESTART_DELAY.as_secs());
             if signals.stop.run_until_cancelled(sleep(RESTART_DELAY)).await.is_none() {
                 break;
             }
@@ -58,15 +58,24 @@ impl ChildServerSpec {
     }
 
     fn spawn(&self) -> std::io::Result<Process> {
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::from(own_program()?);
+        command.envs(self.variables.iter().cloned());
         command.arg("--end-with-parent").args(&self.arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let name = self.name.clone();
-        Process::spawn(&self.name, &mut command, STOP_TIMEOUT, move |line| {
-            // A closed stderr does not stop the servers.
-            let _ = writeln!(std::io::stderr().lock(), "{name}: {line}");
-        })
+        Process::spawn(&self.name, &mut command, STOP_TIMEOUT, move |line| mq_log::forward(&name, line))
     }
+}
+
+/// Returns a command that runs this program with the same log settings. It inherits no other variable of `mq`, because each
+/// child has its own ports and directories.
+pub(super) fn own_program() -> std::io::Result<std::process::Command> {
+    let mut command = std::process::Command::new(std::env::current_exe()?);
+    for name in environment::variables().into_keys() {
+        command.env_remove(name);
+    }
+    command.envs(mq_log::child_environment());
+    Ok(command)
 }
 
 /// Ends this process when its stdin closes. The system closes that pipe when the parent ends, also by `kill -9`.

@@ -8,6 +8,7 @@
 //! STORE/node1/controller/   the name server's part of the controller
 //! ```
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -16,12 +17,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use mq_broker::BrokerConfig;
+use mq_broker::config::java_properties;
 use mq_net::{PortPicker, probe_port};
 use serde::{Deserialize, Serialize};
 
 use super::child::ChildServerSpec;
 use crate::arguments::UpOptions;
 use crate::endpoint::NodeFiles;
+use crate::environment::SETTING_PREFIX;
 use crate::servers::dialable;
 
 pub(super) const PORTS_FILE: &str = "nodes.json";
@@ -55,6 +58,8 @@ pub(super) struct NodeLayout {
     metrics_port: u16,
     is_insecure: bool,
     shared_settings: Vec<SharedSetting>,
+    /// For each replica, the variables that pin the keys of `--set` and `MQ_CONF_` there, too.
+    replica_variables: Vec<Vec<(String, String)>>,
     pub(super) is_first_use: bool,
     _picker: PortPicker,
 }
@@ -103,6 +108,7 @@ impl NodeLayout {
                 flag: "--bind",
                 value: config.bind_address.to_string(),
             }],
+            replica_variables: Vec::new(),
             is_first_use,
             _picker: picker,
         })
@@ -141,10 +147,15 @@ impl NodeLayout {
         saved().with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Writes each node's `broker.conf`: the user's file, and after it the lines that make the node a replica. Returns the
-    /// broker name.
-    pub(super) fn write_configurations(&self, user_config: Option<&Path>) -> Result<String> {
+    /// Writes each node's `broker.conf`: the user's file, the `pinned` settings, and the lines that make the node a replica.
+    /// Returns the broker name.
+    pub(super) fn write_configurations(
+        &mut self,
+        user_config: Option<&Path>,
+        pinned: &BTreeMap<String, String>,
+    ) -> Result<String> {
         let user_config = user_config.map(fs::read_to_string).transpose()?.unwrap_or_default();
+        let user_config = format!("{user_config}\n\n{}", java_properties::print(pinned));
         let mut named = BrokerConfig { broker_name: BROKER_NAME.into(), ..BrokerConfig::default() };
         named.apply(&user_config)?;
         let shared: Vec<String> =
@@ -159,6 +170,10 @@ impl NodeLayout {
                  metricsPromExporterPort={metrics}\n{shared}\n",
                 port.saturating_add(1)
             );
+            let mut values: BTreeMap<String, String> = java_properties::parse(&text).into_iter().collect();
+            values.retain(|key, _| pinned.contains_key(key));
+            let variables = values.into_iter().map(|(key, value)| (format!("{SETTING_PREFIX}{key}"), value));
+            self.replica_variables.push(variables.collect());
             let directory = self.directory(node.into());
             // The user's settings may have a password.
             let written = mq_files::replace_private(&directory.join("broker.conf"), text.as_bytes());
@@ -199,7 +214,12 @@ impl NodeLayout {
         );
         arguments.extend(["--controller".into(), directory.join("controller").into()]);
         arguments.extend(["--kv-config".into(), directory.join("kvConfig.json").into()]);
-        ChildServerSpec { name: format!("namesrv {}", node + 1), address: self.address(port), arguments }
+        ChildServerSpec {
+            name: format!("namesrv {}", node + 1),
+            address: self.address(port),
+            arguments,
+            variables: Vec::new(),
+        }
     }
 
     pub(super) fn replica(&self, node: usize) -> ChildServerSpec {
@@ -209,6 +229,7 @@ impl NodeLayout {
             name: format!("broker {}", node + 1),
             address: self.address(self.ports.replicas[node]),
             arguments,
+            variables: self.replica_variables[node].clone(),
         }
     }
 

@@ -5,7 +5,6 @@ mod child;
 mod layout;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -18,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::arguments::UpOptions;
 use crate::endpoint::{EndpointAddress, NodeFiles, StoreEndpoint};
-use crate::{banner, console, security, servers, settings, signals};
+use crate::{banner, console, dns, security, servers, settings, signals};
 pub(crate) use child::end_with_parent;
 use child::{ChildServerSpec, ReadyAndStopTokens};
 use layout::NodeLayout;
@@ -36,6 +35,9 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     let shutdown = signals::shutdown()?;
     let mut config = settings::load(&options.store)?;
     options.security.apply(&mut config.security_settings);
+    if shutdown.run_until_cancelled(dns::wait_for_broker_names(&mut config)).await.is_none() {
+        return Ok(());
+    }
     let has_users = has_users(&config.store_root)?;
     security::up_exposure(options, &config, has_users)?.allowed("replica group", &config.bind_address)?;
     let mut layout = NodeLayout::new(&config, options)?;
@@ -44,7 +46,7 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     settings::find_own_address(&mut config);
     config.security = security::resolve_local_group(&config, has_users)?;
     layout.share_security(&config);
-    let group = layout.write_configurations(options.store.config.as_deref())?;
+    let group = layout.write_configurations(options.store.config.as_deref(), &settings::pinned(&options.store)?)?;
     if layout.is_first_use {
         bootstrap_group(&layout, &config.store_root)?;
     }
@@ -109,7 +111,7 @@ pub(crate) fn has_users(root: &Path) -> Result<bool> {
 
 /// Makes the first node's directory the group's first replica, with the users that `mq user` has put into `root`.
 fn bootstrap_group(layout: &NodeLayout, root: &Path) -> Result<()> {
-    let mut init = Command::new(std::env::current_exe()?);
+    let mut init = child::own_program()?;
     let output = init.args(["cluster", "init"]).args(layout.store_arguments(0)).output();
     let output = output.context("cannot run `mq cluster init`")?;
     ensure!(output.status.success(), "`mq cluster init` failed: {}", String::from_utf8_lossy(&output.stderr).trim());

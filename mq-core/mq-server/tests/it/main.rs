@@ -8,6 +8,7 @@ mod advice;
 mod bad_input;
 mod bench;
 mod certificates;
+mod configuration;
 mod console;
 mod descriptors;
 mod doctor;

@@ -49,6 +49,11 @@ impl MqProcess {
         Self::ready(up_command(store).env("MIMALLOC_PURGE_DELAY", "0"))
     }
 
+    /// Started with these variables, and ready.
+    pub(crate) fn ready_with_environment(arguments: &[&str], variables: &[(&str, &str)]) -> Self {
+        Self::ready(command(arguments).envs(variables.iter().copied()))
+    }
+
     fn ready(command: &mut Command) -> Self {
         let mut mq = Self::spawn(command, Stdio::inherit());
         mq.wait_until_ready();
