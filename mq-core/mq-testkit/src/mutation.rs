@@ -81,6 +81,8 @@ fn read(file: &str) -> String {
 fn manifest_of_copy(name: &str) -> String {
     let manifest = read("Cargo.toml");
     assert!(manifest.contains(BEFORE_VERSION), "Cargo.toml no longer has {BEFORE_VERSION:?}");
+    // The published crates require each other's real version.
+    let manifest = manifest.replace(concat!(", version = \"=", env!("CARGO_PKG_VERSION"), "\""), "");
     manifest.replace(BEFORE_VERSION, &format!("{BEFORE_VERSION}99.0.0-{name}+"))
 }
 

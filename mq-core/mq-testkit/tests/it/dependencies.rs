@@ -282,3 +282,24 @@ fn development_crate_is_found_when_shipped_crate_depends_on_it() {
     ];
     assert_eq!(shipped_development_crates(edges.into_iter()), ["mq-server -> mq-lab", "mq-client -> mq-testkit"]);
 }
+
+#[test]
+fn published_crates_depend_only_on_published_versions() {
+    let metadata = metadata();
+    // `publish = false` is an empty list of registries.
+    let published = metadata.workspace_packages().into_iter().filter(|package| package.publish.is_none());
+    let published: BTreeMap<String, _> = published.map(|package| (package.name.to_string(), package)).collect();
+    assert!(published.contains_key("txn-sdk") && published.contains_key(EMBEDDED));
+    for (name, package) in &published {
+        let needed =
+            package.dependencies.iter().filter(|it| it.path.is_some() && it.kind != DependencyKind::Development);
+        for dependency in needed {
+            let is_pinned = dependency.req.to_string() == format!("={}", package.version);
+            assert!(
+                is_pinned && published.contains_key(&dependency.name),
+                "{name} needs {}: give it `publish = true`, and a version in the workspace's Cargo.toml",
+                dependency.name
+            );
+        }
+    }
+}
