@@ -47,8 +47,8 @@ mq: rust ## Only the broker, optimised: target/release/mq
 build: rust pages-if-possible ## All programs, optimised: target/release/{mq,order-service,flash-sale,seckill-demo}
 	$(release) $(addprefix --bin ,$(programs))
 
-.PHONY: dist
-dist: rust pages-if-possible ## All programs with link-time optimisation and debug info, for releases and benchmarks: target/dist
+.PHONY: build-dist
+build-dist: rust pages-if-possible ## All programs with link-time optimisation and debug info, for images and benchmarks: target/dist
 	$(dist) $(addprefix --bin ,$(programs))
 
 include .ci/parts.mk
@@ -147,7 +147,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	cargo clippy $(with_faults) --all-targets -- -D warnings
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := test $(addprefix test-,lints clients grpc-clients apache images pages console databases shop soaks proof mutants) \
+PARTS := test $(addprefix test-,lints clients grpc-clients apache images packages pages console databases shop soaks proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -190,7 +190,7 @@ test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) 
 	$(call run_part,$(call filterset,$(apache_tests)),,$(with_faults))
 
 .PHONY: test-images
-test-images: servers image-tools test-build ## Builds the images, and runs the shop of the compose file from them
+test-images: servers image-tools test-build ## Builds the images, and runs the demo and the shop of the compose files from them
 	$(call run_part,$(call filterset,$(images_tests)),,$(with_faults))
 
 .PHONY: test-databases
@@ -236,21 +236,6 @@ proof-cluster: rust $(nextest_program) ## A replica group under faults: 80,000 r
 proof-long-life: rust $(nextest_program) ## 1,000 seeds that age a broker, a pair or a group by weeks; LONG_LIFE_SEEDS=FIRST..END runs others
 	$(call run_part,$(call filterset,$(long_life_tests)),LONG_LIFE_SEEDS=$${LONG_LIFE_SEEDS:-0..1000},$(optimised_tests))
 
-# Replaces the official image `debian`: the C library, and the commands that the Dockerfile needs.
-target/images/debian.tar:
-	@$(require) mmdebstrap
-	@mkdir -p $(@D)
-	mmdebstrap --quiet --variant=extract --include=base-files,coreutils,dash,libc-bin,libgcc-s1 \
-		$$(. /etc/os-release; echo $$VERSION_CODENAME) $@ $(mirror)
-
-.PHONY: image-tools
-image-tools: target/images/debian.tar
-	@$(require) buildah
-
-.PHONY: images
-images: dist image-tools ## Images of all programs for podman, without a registry; see docs/how-to/images.md
-	docker/build-images target/dist
-
 # Only what the demo starts, in a profile that compiles fast. It has crash points for replays and fault switches; `make build` leaves
 # them out.
 demo_targets := --package mq-server --package order-service --package flash-sale --package seckill-demo --bins \
@@ -264,6 +249,8 @@ demo: ## Starts a shop and prints the address of its pages; CHECK=1 tries all it
 	@$(MAKE) pages-if-possible
 	$(demo_build)
 	target/demo/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(ARGS)
+
+include docker/dist.mk
 
 .PHONY: pages
 pages: $(addsuffix /built/pages/index.html,$(console_web) $(shop_web)) ## The pages of the console and the shop, which the next build embeds in mq and seckill-demo

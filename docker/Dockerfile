@@ -1,16 +1,66 @@
-# The images of all programs. `docker compose -f docker/compose.yaml build` makes them; docs/how-to/images.md says more.
+# The images of all programs. `docker compose build` makes them; docs/how-to/images.md says more.
 #
-# With `--build-context compiled=DIRECTORY`, the programs come from DIRECTORY/programs, and nothing is compiled.
+# docker/build-images replaces the stages `compiled*` with programs that are already built.
 
-# The release of Debian that compiles the programs also runs them, because they need its C library.
+# The release of Debian that compiles the shop's programs also runs them, because they need its C library.
 ARG DEBIAN=trixie
 
-FROM docker.io/library/rust:1-${DEBIAN} AS compiled
+FROM docker.io/library/rust:1-${DEBIAN} AS compiled-mq
 WORKDIR /source
 COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    make node dist && install --strip -D --target-directory=/programs \
-        target/dist/mq target/dist/order-service target/dist/flash-sale target/dist/seckill-demo
+RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
+    make node pages static-mq && install --strip -D --target-directory=/programs target/static/mq && \
+    install --directory /empty && install --directory --mode=1777 /skeleton/tmp
+
+FROM docker.io/library/rust:1-${DEBIAN} AS compiled-shop
+WORKDIR /source
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
+    make node build-dist programs="order-service flash-sale seckill-demo" && install --strip -D --target-directory=/programs \
+        target/dist/order-service target/dist/flash-sale target/dist/seckill-demo
+
+# The demo's programs have crash points, which its pages need.
+FROM docker.io/library/rust:1-${DEBIAN} AS compiled-demo
+WORKDIR /source
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
+    make node demo-programs && install --strip -D --target-directory=/programs \
+        target/demo/mq target/demo/order-service target/demo/flash-sale target/demo/seckill-demo
+
+FROM scratch AS mq
+COPY --from=compiled-mq /skeleton/ /
+# A new named volume takes over the owner of the directory.
+COPY --from=compiled-mq --chown=10001:10001 /empty /var/lib/checkback
+COPY docker/broker.conf /etc/checkback/broker.conf
+COPY --from=compiled-mq /programs/mq /usr/local/bin/
+ENV PATH=/usr/local/bin HOME=/var/lib/checkback
+USER 10001:10001
+WORKDIR /var/lib/checkback
+LABEL org.opencontainers.image.vendor="Checkback" \
+      org.opencontainers.image.licenses="Apache-2.0" \
+      org.opencontainers.image.title="mq" \
+      org.opencontainers.image.description="A message broker with transactional messages, for Apache RocketMQ's clients and tools"
+EXPOSE 8081 9876 9886 10909 10911
+HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["mq", "probe", "ready"]
+ENTRYPOINT ["mq"]
+# --insecure is for a trial with ports that are published on loopback only. compose.secure.yaml has a user and TLS instead.
+CMD ["up", "--config", "/etc/checkback/broker.conf", "--insecure"]
+
+FROM docker.io/library/debian:${DEBIAN}-slim AS demo-servers
+RUN apt-get update && apt-get install --yes --no-install-recommends curl nginx redis-server && rm -rf /var/lib/apt/lists
+
+FROM demo-servers AS demo
+COPY --from=compiled-demo /programs/ /usr/local/bin/
+ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin:/bin HOME=/tmp
+USER 10001:10001
+WORKDIR /tmp
+LABEL org.opencontainers.image.vendor="Checkback" \
+      org.opencontainers.image.licenses="Apache-2.0" \
+      org.opencontainers.image.title="demo" \
+      org.opencontainers.image.description="Checkback's demo: the broker, the shop, and pages that break them"
+EXPOSE 8080 9886
+HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["curl", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:8080/demo"]
+ENTRYPOINT ["seckill-demo", "up", "--insecure"]
 
 FROM docker.io/library/debian:${DEBIAN}-slim AS base
 # A new named volume takes over the owner of the directory.
@@ -20,19 +70,8 @@ WORKDIR /var/lib/checkback
 LABEL org.opencontainers.image.vendor="Checkback" \
       org.opencontainers.image.licenses="Apache-2.0"
 
-FROM base AS mq
-COPY docker/broker.conf /etc/checkback/broker.conf
-COPY --from=compiled /programs/mq /usr/local/bin/
-LABEL org.opencontainers.image.title="mq" \
-      org.opencontainers.image.description="A message broker with transactional messages, for Apache RocketMQ's clients and tools"
-EXPOSE 8081 9876 9886 10909 10911
-HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["mq", "admin", "broker", "health"]
-ENTRYPOINT ["mq"]
-# --insecure is for a trial with ports that are published on loopback only. compose.secure.yaml has a user and TLS instead.
-CMD ["up", "--config", "/etc/checkback/broker.conf", "--insecure"]
-
 FROM base AS order-service
-COPY --from=compiled /programs/order-service /usr/local/bin/
+COPY --from=compiled-shop /programs/order-service /usr/local/bin/
 LABEL org.opencontainers.image.title="order-service" \
       org.opencontainers.image.description="Orders, payments and what follows a payment, in Checkback's reference shop"
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["order-service", "ready"]
@@ -40,7 +79,7 @@ ENTRYPOINT ["order-service"]
 CMD ["--help"]
 
 FROM base AS flash-sale
-COPY --from=compiled /programs/flash-sale /usr/local/bin/
+COPY --from=compiled-shop /programs/flash-sale /usr/local/bin/
 LABEL org.opencontainers.image.title="flash-sale" \
       org.opencontainers.image.description="The flash sale of Checkback's reference shop"
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["flash-sale", "ready"]
@@ -49,7 +88,7 @@ CMD ["--help"]
 
 # Most of its commands end by themselves, so only the compose file has a health check, for the simulators.
 FROM base AS seckill-demo
-COPY --from=compiled /programs/seckill-demo /usr/local/bin/
+COPY --from=compiled-shop /programs/seckill-demo /usr/local/bin/
 LABEL org.opencontainers.image.title="seckill-demo" \
       org.opencontainers.image.description="Prepares Checkback's reference shop, simulates its third parties and tries its workflows"
 ENTRYPOINT ["seckill-demo"]

@@ -1,6 +1,6 @@
 # The shop with a user and TLS between its services and the broker; docs/how-to/images.md has the steps:
 #
-#   docker compose -f docker/compose.yaml -f docker/compose.secure.yaml up
+#   docker compose -f docker/compose.shop.yaml -f docker/compose.secure.yaml up
 
 # A service gets the CA's certificate and no key.
 x-client: &client
@@ -18,7 +18,7 @@ services:
       - --tls-ca=/etc/checkback/ca.pem
       - --tls-cert=/etc/checkback/broker.pem
       - --tls-key=/etc/checkback/broker-key.pem
-    # The health check and other commands in this container act as a node.
+    # Commands in this container act as a node.
     environment:
       MQ_CA_FILE: /etc/checkback/ca.pem
       MQ_CERT_FILE: /etc/checkback/broker.pem

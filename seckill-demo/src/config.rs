@@ -68,6 +68,10 @@ pub struct UpArgs {
     /// How many processes the broker has.
     #[arg(long, default_value = "1", conflicts_with = "name_server")]
     pub nodes: BrokerNodeCount,
+    /// Serve the pages and the console on all addresses, as a container's published ports need it. Every visitor gets the
+    /// operator's token and can kill the shop's processes.
+    #[arg(long)]
+    pub insecure: bool,
     #[command(flatten)]
     pub walk: WalkArgs,
 }

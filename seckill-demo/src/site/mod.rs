@@ -1,5 +1,5 @@
 //! What the demo's supervisor serves: the pages, and what they need beyond the shop's own services. It hands the demo's secrets to
-//! every visitor, so only `seckill-demo up` runs it, and only on loopback.
+//! every visitor, so only `seckill-demo up` runs it, and only on loopback unless it has `--insecure`.
 //!
 //! `pages` embeds the built files, `consumers` asks the broker, and `http` only translates. A `comparison` of loads and a replay
 //! each run as a `job`.

@@ -31,6 +31,7 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
         time_to_pay,
         // Only the walk on the shop's own broker waits for a packet to expire.
         packet_seconds: (args.check && args.name_server.is_none()).then_some(walk::PACKET_SECONDS),
+        is_exposed: args.insecure,
         log: LogSink::Terminal,
     };
     let starting = ShopProcessStack::start(data, options);

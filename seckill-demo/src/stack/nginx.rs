@@ -1,5 +1,6 @@
-//! nginx in front of the services. The images use the same configuration.
+//! nginx in front of the services. `docker/compose.shop.yaml` uses the same configuration.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -12,9 +13,9 @@ const DEBIAN_NGINX_PATH: &str = "/usr/sbin/nginx";
 const CONFIGURATION: &str = include_str!("../../../docker/nginx/nginx.conf");
 
 /// Creates nginx with its files in `directory`.
-pub(super) fn program(directory: &Path, at: &StackAddresses) -> Result<ProcessSpec> {
+pub(super) fn program(directory: &Path, listen: SocketAddr, at: &StackAddresses) -> Result<ProcessSpec> {
     std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
-    for (name, text) in [("nginx.conf", configuration(at)?), ("demo.conf", demo_locations(at))] {
+    for (name, text) in [("nginx.conf", configuration(listen, at)?), ("demo.conf", demo_locations(at))] {
         let file = directory.join(name);
         std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     }
@@ -26,14 +27,14 @@ pub(super) fn program(directory: &Path, at: &StackAddresses) -> Result<ProcessSp
 }
 
 /// Replaces the usual addresses by those of this stack.
-fn configuration(at: &StackAddresses) -> Result<String> {
+fn configuration(listen: SocketAddr, at: &StackAddresses) -> Result<String> {
     let usual = StackAddresses::usual()?;
     let services = |at: &StackAddresses| {
         [at.orders, at.red_packets, at.sale, at.points, at.logistics, at.notifications, at.analytics]
             .map(|at| format!("server {at};"))
     };
-    let listen = CONFIGURATION.replace("listen 8080;", &format!("listen {};", at.proxy));
-    Ok(services(&usual).iter().zip(services(at)).fold(listen, |text, (usual, now)| text.replace(usual, &now)))
+    let text = CONFIGURATION.replace("listen 8080;", &format!("listen {listen};"));
+    Ok(services(&usual).iter().zip(services(at)).fold(text, |text, (usual, now)| text.replace(usual, &now)))
 }
 
 /// The paths that only a demo has: those of the supervisor, and the faults of the simulated payment gateway. The scripts are

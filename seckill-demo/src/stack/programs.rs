@@ -91,6 +91,8 @@ pub struct ProcessSpecFactory {
     at: StackAddresses,
     /// The MariaDB server with the databases of all services. Without one, each service has an SQLite file.
     pub mariadb: Option<SocketAddr>,
+    /// Whether nginx and the console listen on all addresses, and not only on loopback.
+    pub(super) is_exposed: bool,
 }
 
 impl ProcessSpecFactory {
@@ -103,7 +105,7 @@ impl ProcessSpecFactory {
     /// Takes the programs from the directory `bin`.
     pub fn from_directory(bin: &Path, data: &Path, at: StackAddresses) -> Result<Self> {
         std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
-        Ok(Self { bin: bin.to_owned(), data: data.to_owned(), at, mariadb: None })
+        Ok(Self { bin: bin.to_owned(), data: data.to_owned(), at, mariadb: None, is_exposed: false })
     }
 
     fn program(&self, name: &'static str, file: &str) -> ProcessSpec {
@@ -170,7 +172,9 @@ impl ProcessSpecFactory {
     }
 
     pub(super) fn console(&self, port: u16) -> ProcessSpec {
-        self.mq("console").args(["console", "-n", &self.at.name_server.to_string(), "--port", &port.to_string()])
+        let console =
+            self.mq("console").args(["console", "-n", &self.at.name_server.to_string(), "--port", &port.to_string()]);
+        if self.is_exposed { console.args(["--bind", "0.0.0.0", "--insecure"]) } else { console }
     }
 
     /// Reservations are stored only in Redis, so every write is logged and nothing is evicted.
@@ -184,7 +188,8 @@ impl ProcessSpecFactory {
     }
 
     pub fn nginx(&self) -> Result<ProcessSpec> {
-        nginx::program(&self.data.join("nginx"), &self.at)
+        let listen = if self.is_exposed { (Ipv4Addr::UNSPECIFIED, self.at.proxy.port()).into() } else { self.at.proxy };
+        nginx::program(&self.data.join("nginx"), listen, &self.at)
     }
 
     #[must_use]

@@ -44,6 +44,8 @@ pub struct StackOptions {
     pub time_to_pay: TimeToPay,
     /// The time in which friends can open a red packet. `None` leaves the service's default.
     pub packet_seconds: Option<u32>,
+    /// Whether nginx and the console listen on all addresses, and not only on loopback.
+    pub is_exposed: bool,
     pub log: LogSink,
 }
 
@@ -129,7 +131,8 @@ impl SupervisedProcess {
 impl ShopProcessStack {
     /// Starts every part and waits until it is ready.
     pub async fn start(data: &Path, options: StackOptions) -> Result<Self> {
-        let StackOptions { redis_url, name_server, nodes, database, time_to_pay, packet_seconds, log } = options;
+        let StackOptions { redis_url, name_server, nodes, database, time_to_pay, packet_seconds, is_exposed, log } =
+            options;
         let mut ports =
             PortAllocator::reserving([NAME_SERVER_PORT].into_iter().chain(REPLICA_PORTS).chain(8080..=8091));
         let at = StackAddresses::choose(|name, usual, offsets| ports.pick(name, usual, offsets))?;
@@ -137,6 +140,7 @@ impl ShopProcessStack {
         // The shell commands name files there and run in any directory, so the path must be absolute.
         let data = std::path::absolute(data)?;
         let mut programs = ProcessSpecFactory::new(&data, at)?;
+        programs.is_exposed = is_exposed;
         let (group, mut first) = match (name_server, nodes) {
             (Some(_), _) => (None, Vec::new()),
             (None, BrokerNodeCount::One) => {

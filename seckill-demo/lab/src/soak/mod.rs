@@ -50,6 +50,7 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
     let SoakOptions { time, settle_timeout, seed, database } = options;
     let log = LogSink::file(&data.join("log"));
     let parts = StackOptions {
+        is_exposed: false,
         redis_url: None,
         name_server: None,
         nodes: BrokerNodeCount::One,

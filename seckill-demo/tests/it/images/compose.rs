@@ -48,6 +48,11 @@ impl ComposeFile {
         compose
     }
 
+    /// The images that our Dockerfile builds for this file.
+    pub(super) fn own_images(&self) -> Vec<&'static str> {
+        IMAGES.into_iter().filter(|image| self.services.values().any(|service| service.image == *image)).collect()
+    }
+
     /// The services that can start once `started` have.
     pub(super) fn next(&self, started: &BTreeSet<String>) -> BTreeMap<String, ComposeService> {
         let is_next = |(name, service): &(&String, &ComposeService)| {
@@ -58,7 +63,7 @@ impl ComposeFile {
 
     /// Fails if a service is in another network, waits for the end of one that never ends, or for the health of one that ends.
     fn check(&self) {
-        for image in IMAGES.into_iter().filter(|image| self.services.values().any(|service| service.image == *image)) {
+        for image in self.own_images() {
             let builds = self.services.values().filter(|service| service.image == image && service.build.is_some());
             assert_eq!(builds.count(), 1, "docker builds {image} several times at once, and fails");
         }

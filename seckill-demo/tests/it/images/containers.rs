@@ -10,10 +10,10 @@ use seckill_demo::stack::process::{LogSink, Process, ProcessSpec};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::compose::ComposeService;
+use super::compose::{ComposeFile, ComposeService};
 
-pub(super) const IMAGES: [&str; 4] =
-    ["checkback/mq", "checkback/order-service", "checkback/flash-sale", "checkback/seckill-demo"];
+pub(super) const IMAGES: [&str; 5] =
+    ["checkback/demo", "checkback/mq", "checkback/order-service", "checkback/flash-sale", "checkback/seckill-demo"];
 
 pub(super) struct UnpackedImages {
     directory: TempDir,
@@ -21,8 +21,8 @@ pub(super) struct UnpackedImages {
 }
 
 impl UnpackedImages {
-    /// Builds all images in a storage of their own.
-    pub(super) fn build() -> Self {
+    /// Builds our images of a compose file in a storage of their own.
+    pub(super) fn build(compose: &ComposeFile) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let at = directory.path().display();
         // Other drivers need a kernel or a file system that CI may not have.
@@ -33,8 +33,10 @@ impl UnpackedImages {
         for program in ["order-service", "flash-sale", "seckill-demo"] {
             workspace_binary(program).unwrap();
         }
-        images.run(workspace().join("docker/build-images"), &[programs.parent().unwrap().to_str().unwrap()]);
-        for image in IMAGES {
+        let mut arguments = vec![programs.parent().unwrap().to_str().unwrap()];
+        arguments.extend(compose.own_images().into_iter().map(|image| image.trim_start_matches("checkback/")));
+        images.run(workspace().join("docker/build-images"), &arguments);
+        for image in compose.own_images() {
             images.run("buildah", &["from", "--pull-never", "--name", &container(image), image]);
             let described = images.run("buildah", &["inspect", "--type", "image", image]);
             images.configurations.insert(image, serde_json::from_slice(&described.stdout).unwrap());
@@ -68,10 +70,10 @@ impl UnpackedImages {
         &self.configurations[image]["Docker"]["config"]
     }
 
-    /// The bytes that an image adds to its base.
+    /// The bytes of an image's last layer, which has all that the Dockerfile adds to a base.
     pub(super) fn added_bytes(&self, image: &str) -> u64 {
         let manifest: Value = serde_json::from_str(self.configurations[image]["Manifest"].as_str().unwrap()).unwrap();
-        manifest["layers"].as_array().unwrap()[1..].iter().map(|layer| layer["size"].as_u64().unwrap()).sum()
+        manifest["layers"].as_array().unwrap().last().unwrap()["size"].as_u64().unwrap()
     }
 
     /// Starts a service with the command and the variables of the compose file.
@@ -103,7 +105,7 @@ impl UnpackedImages {
         self.until(process, async || check.start(self.log()).unwrap().wait().await.unwrap().success()).await;
     }
 
-    async fn until(&self, process: &mut Process, is_healthy: impl AsyncFn() -> bool) {
+    pub(super) async fn until(&self, process: &mut Process, is_healthy: impl AsyncFn() -> bool) {
         let waited = try_eventually(format!("{} is healthy", process.name), async || {
             if is_healthy().await {
                 return true;

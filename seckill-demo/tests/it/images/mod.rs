@@ -1,4 +1,4 @@
-//! Builds the images of all programs, starts the shop of `docker/compose.yaml` from them, and walks through it.
+//! Builds the images of all programs, and starts the demo and the shop of the compose files from them.
 
 mod compose;
 mod containers;
@@ -21,22 +21,55 @@ const NETWORK: &str = "network";
 
 #[test]
 fn the_shop_of_the_compose_file_starts_from_its_images_and_works() {
+    in_own_network("docker/compose.shop.yaml", start_and_walk);
+}
+
+#[test]
+fn the_demo_image_serves_its_pages_on_published_ports() {
+    in_own_network("docker/compose.yaml", visit_demo);
+}
+
+fn in_own_network(file: &'static str, test: impl AsyncFnOnce(&ComposeFile) + Send + 'static) {
     let network = ComposeNetworkNamespace::create();
     // Only this thread enters it, so that other tests keep their network.
-    let shop = std::thread::spawn(move || {
+    let containers = std::thread::spawn(move || {
         network.enter();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(start_and_walk(&ComposeFile::read(&workspace().join("docker/compose.yaml"))));
+        runtime.block_on(test(&ComposeFile::read(&workspace().join(file))));
     });
-    shop.join().unwrap();
+    containers.join().unwrap();
+}
+
+async fn visit_demo(compose: &ComposeFile) {
+    let images = UnpackedImages::build(compose);
+    let service = &compose.services["demo"];
+    let mut demo = images.start("demo".to_owned(), service);
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let get = async |port: u16, path: &str| {
+        let response = client.get(format!("http://{OUTSIDE}:{port}{path}")).send().await.ok()?;
+        response.error_for_status().ok()?.text().await.ok()
+    };
+    // A health check starts a program, so many of them would slow down what they wait for.
+    images.until(&mut demo, async || get(8080, "/demo").await.is_some()).await;
+    images.until_others_can_start(&mut demo, service).await;
+    for port in service.published_ports() {
+        let page = get(port, "/").await.unwrap_or_else(|| panic!("port {port} has no page\n{}", images.logged()));
+        assert!(page.contains("<script"), "port {port} serves a program without pages: {page}");
+    }
+    // The home page's commands need the image's shell and curl.
+    let settings: serde_json::Value = serde_json::from_str(&get(8080, "/demo").await.unwrap()).unwrap();
+    let commands = ["sh", "-ec", settings["paying_commands"].as_str().unwrap()].map(Into::into).to_vec();
+    let status =
+        images.program("paste".to_owned(), service, commands).start(images.log()).unwrap().wait().await.unwrap();
+    assert!(status.success(), "{}", images.logged());
 }
 
 async fn start_and_walk(compose: &ComposeFile) {
     // The shop's broker stands for the one of the small file, so that this needs no start of its own.
     let alone = &ComposeFile::read(&workspace().join("docker/compose.broker.yaml")).services["broker"];
     assert!(alone.runs_like(&compose.services["broker"]), "the two compose files start different brokers");
-    let images = UnpackedImages::build();
-    for image in IMAGES {
+    let images = UnpackedImages::build(compose);
+    for image in compose.own_images() {
         check_image(&images, image);
     }
     // The containers' files may be in memory. Reserving 1 GiB there takes longer than the first send waits.

@@ -1,0 +1,28 @@
+# Runs the gate on every change. The release workflow calls it, too.
+name: ci
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The Makefile installs its tools on Debian. Tests create network namespaces, and keep their stores in /dev/shm.
+    container:
+      image: rust:1-trixie
+      options: --privileged --init --tmpfs /dev/shm:exec,size=6g
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      # The Makefile finds Debian's mirror in the package lists.
+      - run: apt-get update
+      - run: .ci/run
