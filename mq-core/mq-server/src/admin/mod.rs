@@ -31,6 +31,7 @@ mod timers;
 mod timestamp;
 mod topics;
 mod transactions;
+mod user_manifest;
 mod user_target;
 mod users;
 

@@ -13,7 +13,7 @@ use mq_protocol::body::{Quotas, UserChange, UserInfo};
 use serde_json::Value;
 
 use super::user_target::{UserEdit, UserTarget, UserTargetOptions, note};
-use super::{ConfirmationFlag, OutputTable, timestamp};
+use super::{ConfirmationFlag, OutputTable, timestamp, user_manifest};
 use crate::credentials::SavedCredentials;
 use crate::output::OutputFormat;
 
@@ -39,6 +39,13 @@ enum UserSubcommand {
         is_super: bool,
         #[command(flatten)]
         secret: SecretSource,
+    },
+    /// Creates or changes the users of a JSON file, with their secret keys, access lists and quotas. Other users stay.
+    Apply {
+        file: PathBuf,
+        /// Accept a replaced secret, too, for this long, such as 1h [default: it ends at once].
+        #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
+        keep: Option<Duration>,
     },
     /// Lists the users with their type, status and quotas.
     List,
@@ -95,6 +102,7 @@ pub(crate) async fn user(command: &UserCommand) -> Result<()> {
     let output = command.target.output;
     match &command.command {
         UserSubcommand::Add { name, is_super, secret } => add(&target, name, *is_super, secret, output).await,
+        UserSubcommand::Apply { file, keep } => user_manifest::apply(&target, file, keep.unwrap_or_default()).await,
         UserSubcommand::List => list(&target).await?.print(output),
         UserSubcommand::Disable { name } => set_status(&target, name, UserStatus::Disabled, "disabled").await,
         UserSubcommand::Enable { name } => set_status(&target, name, UserStatus::Enabled, "enabled").await,
@@ -191,7 +199,7 @@ async fn list(target: &UserTarget) -> Result<OutputTable> {
 
 /// Saves or forgets the credentials of the target's store, if `is_due` says so of the user that is saved now. The change itself is
 /// done by then, so a failure is only a warning.
-fn update_saved_credentials(
+pub(super) fn update_saved_credentials(
     target: &UserTarget,
     user: Option<(&str, &Secret)>,
     is_due: impl FnOnce(Option<&str>) -> bool,
@@ -218,14 +226,7 @@ fn update_saved_credentials(
 impl SecretSource {
     fn read(&self) -> Result<Secret> {
         let Some(path) = &self.secret_file else { return Ok(Secret::generate()) };
-        // No error quotes the path, because a user may have given the secret itself.
-        let text = read_limited(path).context("cannot read the file of --secret-file")?;
-        let secret = text.trim_end_matches(['\r', '\n']);
-        ensure!(
-            !secret.trim().is_empty() && !secret.contains('\n') && text.len() <= MAX_SECRET_BYTES,
-            "--secret-file must have one line of at most {MAX_SECRET_BYTES} bytes"
-        );
-        Ok(secret.into())
+        read_secret(path, "the file of --secret-file")
     }
 
     /// Prints a generated secret if some broker may have taken it, and returns the outcome of the change.
@@ -245,6 +246,17 @@ impl SecretSource {
             "some brokers may lack this secret key: repeat the command for them with --broker and --secret-file",
         )
     }
+}
+
+/// Errors name the file by `description` and not by its path, because a user may have given the secret itself.
+pub(super) fn read_secret(path: &Path, description: &str) -> Result<Secret> {
+    let text = read_limited(path).with_context(|| format!("cannot read {description}"))?;
+    let secret = text.trim_end_matches(['\r', '\n']);
+    ensure!(
+        !secret.trim().is_empty() && !secret.contains('\n') && text.len() <= MAX_SECRET_BYTES,
+        "{description} must have one line of at most {MAX_SECRET_BYTES} bytes"
+    );
+    Ok(secret.into())
 }
 
 /// Reads one byte more than a secret may have.

@@ -134,3 +134,61 @@ fn import_adds_the_accounts_that_are_missing() {
     assert_eq!(operator.json("acl explain legacy Pub Topic:orders --store @store")[0]["decision"], "allowed");
     assert!(!fs::read_to_string(operator.path(USERS_FILE)).unwrap().contains("old-legacy-secret"));
 }
+
+/// Writes the file `users.json`, which declares the user `shop` with these fields.
+fn declare_shop(operator: &Operator, secret: &str, mut fields: Value) {
+    fs::write(operator.path("shop.secret"), secret).unwrap();
+    fields["secretFile"] = "shop.secret".into();
+    fs::write(operator.path("users.json"), json!({"users": {"shop": fields}}).to_string()).unwrap();
+}
+
+#[test]
+fn apply_makes_a_changed_user_equal_to_a_new_one() {
+    let [changed, new] = [Operator::new(), Operator::new()];
+    let before = json!({
+        "disabled": true,
+        "quotas": {"connections": 5},
+        "acl": [{"actions": ["Sub"], "resources": ["Topic:orders", "Group:shop"]}],
+    });
+    declare_shop(&changed, "first", before);
+    changed.succeed("user apply @users.json --store @store");
+    changed.succeed("acl allow shop Get Cluster:* --default --store @store");
+    let after = json!({"quotas": {"bytesPerSecond": 9}, "acl": [{"actions": ["Pub"], "resources": ["Topic:orders"]}]});
+    for operator in [&changed, &new] {
+        declare_shop(operator, "second", after.clone());
+        operator.succeed("user apply @users.json --store @store");
+    }
+    let table = |operator: &Operator| fs::read_to_string(operator.path(USERS_FILE)).unwrap();
+    assert_eq!(table(&changed), table(&new));
+    assert_eq!(changed.json("acl explain shop Pub Topic:orders --store @store")[0]["decision"], "allowed");
+}
+
+#[test]
+fn repeated_apply_changes_nothing() {
+    let operator = Operator::new();
+    operator.add_admin();
+    let apply = |secret: &str| {
+        declare_shop(&operator, secret, json!({"acl": [{"actions": ["Sub", "Pub"], "resources": ["Topic:orders"]}]}));
+        operator.succeed("user apply @users.json --keep 1h --store @store");
+        fs::read_to_string(operator.path(USERS_FILE)).unwrap()
+    };
+    apply("first");
+    let rotated = apply("second");
+    assert!(rotated.contains("previousKey") && rotated.contains("admin"), "{rotated}");
+    assert_eq!(apply("second"), rotated);
+}
+
+#[test]
+fn apply_does_nothing_when_the_file_is_invalid() {
+    let operator = Operator::new();
+    let entry = |action: &str| json!({"actions": [action], "resources": ["Topic:orders"]});
+    for (fields, expected) in [
+        (json!({"acls": []}), "unknown field"),
+        (json!({"acl": [entry("Publish")]}), "user shop is invalid"),
+        (json!({"acl": [entry("Pub"), entry("Sub")]}), "names a resource twice"),
+    ] {
+        declare_shop(&operator, "secret", fields);
+        let error = operator.fail("user apply @users.json --store @store");
+        assert!(error.contains(expected) && !operator.path("store").exists(), "{error}");
+    }
+}
