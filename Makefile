@@ -52,6 +52,7 @@ build-dist: rust pages-if-possible ## All programs with link-time optimisation a
 	$(dist) $(addprefix --bin ,$(programs))
 
 include .ci/parts.mk
+include docker/chart.mk
 
 # One set of features for all tests, so that nothing is compiled twice. Crash points do nothing until a test arms them. The tests
 # themselves build programs with the same set: mq-testkit/src/process.rs.

@@ -1,0 +1,98 @@
+{{- define "checkback.brokerConf" -}}
+brokerName={{ .Values.broker.name }}
+enableControllerMode={{ eq .Values.mode "group" }}
+bindAddress=0.0.0.0
+grpcServerPort=8081
+storePathRootDir=/var/lib/checkback/store
+metricsExporterType=PROM
+{{- range $key, $value := .Values.broker.settings }}
+{{- /* Helm reads numbers as floats, and would print 16777216 with an exponent. */}}
+{{ $key }}={{ kindIs "string" $value | ternary $value (toJson $value) }}
+{{- end }}
+{{- end }}
+
+{{- $component := list . "broker" .Values.broker -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "checkback.metadata" (list . "broker") | nindent 2 }}
+  annotations:
+    checkback/mode: {{ .Values.mode }}
+    checkback/broker-name: {{ quote .Values.broker.name }}
+data:
+  broker.conf: |
+    {{- include "checkback.brokerConf" . | nindent 4 }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "checkback.metadata" (list . "broker") | nindent 2 }}
+spec:
+  {{- include "checkback.headlessServiceSpec" $component | nindent 2 }}
+  ports:
+    - {name: remoting, port: 10911}
+---
+{{- /* Every replica forwards gRPC calls to the master, and a route names the address that the client has dialled. */}}
+apiVersion: v1
+kind: Service
+{{- with .Values.grpc.service }}
+metadata:
+  {{- include "checkback.metadata" (list $ "broker" "grpc") | nindent 2 }}
+  annotations: {{ toJson .annotations }}
+spec:
+  type: {{ .type }}
+  {{- with .loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
+  selector:
+    {{- include "checkback.selector" $component | nindent 4 }}
+  ports:
+    - name: grpc
+      port: {{ .port }}
+      targetPort: grpc
+      {{- with .nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
+{{- end }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "checkback.metadata" (list . "broker") | nindent 2 }}
+spec:
+  replicas: {{ eq .Values.mode "group" | ternary .Values.broker.replicas 1 }}
+  {{- include "checkback.statefulSetSpec" $component | nindent 2 }}
+  template:
+    metadata:
+      labels:
+        {{- include "checkback.labels" $component | nindent 8 }}
+      {{- $checksum := dict "checksum/config" (include "checkback.brokerConf" . | sha256sum) }}
+      annotations: {{ merge $checksum .Values.broker.podAnnotations | toJson }}
+    spec:
+      {{- include "checkback.podSpec" $component | nindent 6 }}
+      {{- include "checkback.antiAffinity" $component | nindent 6 }}
+      {{- /* A former master relays for up to 35 s. */}}
+      terminationGracePeriodSeconds: 45
+      containers:
+        - {{- include "checkback.nodeContainer" $component | nindent 10 }}
+            - {name: config, mountPath: /etc/checkback/config, readOnly: true}
+            - {name: data, mountPath: /var/lib/checkback}
+          args:
+            - broker
+            - --config=/etc/checkback/config/broker.conf
+            {{- /* A replica is known by its address, and another pod may get its IP address. */}}
+            - --set=brokerIP1=$(POD_NAME).{{ include "checkback.host" (list . "broker") }}
+            {{- include "checkback.securityFlags" . | nindent 12 }}
+          ports:
+            - {name: remoting, containerPort: 10911}
+            - {name: replication, containerPort: 10912}
+            - {name: grpc, containerPort: 8081}
+            - {name: metrics, containerPort: 5557}
+          {{- include "checkback.probes" $component | nindent 10 }}
+      {{- include "checkback.nodeVolumes" . | nindent 6 }}
+        - name: config
+          configMap: {name: {{ .Release.Name }}-broker}
+{{- if eq .Values.mode "group" }}
+---
+{{ include "checkback.disruptionBudget" $component }}
+{{- end }}

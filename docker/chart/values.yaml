@@ -1,0 +1,125 @@
+# docs/how-to/kubernetes.md explains the chart, and values.schema.json checks these values.
+
+# `group` is three name servers and a replica group that fails over by itself. `single` is one name server and one broker.
+# An upgrade cannot change the mode.
+mode: group
+
+image:
+  repository: checkback/mq
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+clusterDomain: cluster.local
+
+log:
+  format: json
+  level: info
+
+# With `required`, two replicas or two name servers never share a node, so a group needs three nodes.
+antiAffinity:
+  type: preferred
+  topologyKey: kubernetes.io/hostname
+
+broker:
+  # An upgrade cannot change the name.
+  name: broker-a
+  # The size of a group. The mode `single` has one broker.
+  replicas: 3
+  # The keys of broker.conf: docs/reference/settings.md.
+  settings: {}
+  storage:
+    size: 50Gi
+    # The default is the cluster's default class.
+    className: ""
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+nameServer:
+  storage:
+    size: 1Gi
+    className: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# The one address of gRPC clients. LoadBalancer or NodePort opens it to clients outside the cluster.
+grpc:
+  service:
+    type: ClusterIP
+    port: 8081
+    # 0 lets Kubernetes choose.
+    nodePort: 0
+    annotations: {}
+    loadBalancerSourceRanges: []
+
+console:
+  enabled: true
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# The Jobs that bootstrap the group and apply the users.
+jobs:
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+security:
+  # Without users and TLS, whoever reaches a port has all rights.
+  enabled: true
+  tls:
+    # Further DNS names and IP addresses for the generated certificates, such as those of a load balancer.
+    dnsNames: []
+    ipAddresses: []
+    # The lifetime of the generated certificates. Their CA lasts ten years.
+    days: 1095
+    # A Secret with a node certificate in tls.crt and tls.key, and its CA in ca.crt. The chart then generates no certificate.
+    existingSecret: ""
+    # With existingSecret, a Secret with the console's tls.crt and tls.key.
+    existingConsoleSecret: ""
+  # Each user has the fields of `mq user apply`, without secretFile. The chart generates its secret key, unless `existingSecret`
+  # names a Secret that has one under `secretKey`.
+  users:
+    admin: {super: true}
+    # shop:
+    #   acl:
+    #     - {actions: [Pub, Sub], resources: ["Topic:orders*", "Group:shop-*"]}
+  # How long a replaced secret key stays valid.
+  keepOldSecret: 1h
+
+# Each list has peers of a NetworkPolicy. An empty list admits nobody.
+networkPolicy:
+  enabled: true
+  # These reach the name servers, the brokers and the console. The default is the release's namespace.
+  clients:
+    - podSelector: {}
+  # These reach the metrics. The default is every namespace.
+  monitoring:
+    - namespaceSelector: {}
+
+# Both need the Prometheus Operator.
+monitoring:
+  podMonitor:
+    enabled: false
+    labels: {}
+    interval: 30s
+    # With security, a Secret with `accessKey` and `secretKey` for the user `prometheus`. The default is a generated one.
+    existingSecret: ""
+  prometheusRule:
+    enabled: false
+    labels: {}
