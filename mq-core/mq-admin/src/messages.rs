@@ -32,16 +32,18 @@ impl Admin {
         let (address, offset) = parse_offset_id(id)?;
         let mut masters = self.masters().await?;
         masters.sort_by_key(|master| *master.address != *address.to_string());
+        let mut unreachable = None;
         for master in masters {
             match self.0.message_at(&master.address, &master.name, offset).await {
                 Ok(Some(message)) if message.offset_message_id.eq_ignore_ascii_case(id) => return Ok(Some(message)),
-                Err(error @ CallError::Request(_)) => return Err(error.into()),
+                // Another master may have the message.
+                Err(error @ CallError::Request(_)) => unreachable = Some(error),
                 Err(error) if error.is_denied() && *master.address == *address.to_string() => return Err(error.into()),
                 // Another message is at this offset of the broker's log, or none.
                 _ => {}
             }
         }
-        Ok(None)
+        unreachable.map_or(Ok(None), |error| Err(error.into()))
     }
 
     /// Returns messages with this key or unique key: the newest 32 of every broker, newest last.

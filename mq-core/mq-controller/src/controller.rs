@@ -144,13 +144,16 @@ impl Controller {
     async fn propose(&self, proposal: GroupProposal) -> Result<ProposalResult, ControllerError> {
         let decision = self.node.propose(proposal.clone()).await?;
         let GroupProposal { group, command } = proposal;
+        let command = serde_json::to_string(&command).unwrap_or_default();
         match (&decision.rejection, &decision.state) {
             (None, Some(GroupState { epoch, master, in_sync, .. })) => {
                 let master = master.map(|id| id.0);
-                let in_sync: Vec<u64> = in_sync.iter().map(|id| id.0).collect();
-                tracing::info!(group, %epoch, master, ?in_sync, ?command, "the controller has changed a group");
+                let in_sync = in_sync.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+                tracing::info!(group, %epoch, master, in_sync, command, "the controller has changed a group");
             }
-            (reason, _) => tracing::debug!(group, ?command, reason, "the controller has rejected a command"),
+            (reason, _) => {
+                tracing::debug!(group, command, reason, "the controller has rejected a command")
+            }
         }
         Ok(decision)
     }

@@ -80,7 +80,11 @@ impl LocalBroker {
         if !self.sessions.remove(&session) {
             return;
         }
-        debug!(client = session.client_id(), ?end, "the session of a gRPC client has ended");
+        debug!(
+            client = session.client_id(),
+            expired = matches!(end, SessionEnd::Expired),
+            "the session of a gRPC client has ended"
+        );
         session.end(end);
         let call = Call { broker: self.clone(), session, deadline: None };
         call.service().disconnect(call.connection());

@@ -65,7 +65,15 @@ impl PaymentReconciler {
                         since_ms = began_ms - OVERLAP_MS;
                     }
                     if report != (ReconciliationReport { charges: report.charges, ..ReconciliationReport::default() }) {
-                        tracing::warn!(?report, "reconciliation found differences from the gateway's statement");
+                        tracing::warn!(
+                            charges = report.charges,
+                            settled = report.settled,
+                            refunded = report.refunded,
+                            repeated = report.repeated,
+                            failed = report.failed,
+                            problems = report.problems.join("; "),
+                            "reconciliation found differences from the gateway's statement"
+                        );
                     }
                 }
                 Err(error) => tracing::warn!(%error, "payments could not be compared with the gateway; retrying"),

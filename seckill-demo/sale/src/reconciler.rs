@@ -235,7 +235,13 @@ impl GateReconciler {
         };
         let phase = phase(&plan.sale, self.clock.now_ms()).unwrap_or(GatePhase::Warm);
         self.gate.build(claim, &plan, phase).await?;
-        tracing::info!(sale.id, epoch = plan.sale.epoch, left = plan.sale.left_units, ?phase, "the gate was built");
+        tracing::info!(
+            sale.id,
+            epoch = plan.sale.epoch,
+            left = plan.sale.left_units,
+            open = matches!(phase, GatePhase::Open),
+            "the gate was built"
+        );
         Ok(())
     }
 

@@ -71,7 +71,7 @@ impl CheckJournal {
             counts.extend(batch);
             rest = behind;
         }
-        tracing::debug!(?anchor, half_messages = counts.len(), "check counts loaded");
+        tracing::debug!(anchor = anchor.at.0, half_messages = counts.len(), "check counts loaded");
         journal.end = (bytes.len() - rest.len()) as u64;
         journal.file = Some(file);
         Ok((journal, counts))

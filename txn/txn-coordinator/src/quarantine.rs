@@ -39,7 +39,7 @@ impl Quarantine {
             let QuarantinedHalf { half, log_offset, reason, .. } = &bad;
             tracing::error!(
                 half = half.0,
-                ?log_offset,
+                log_offset = log_offset.map(|offset| offset.0),
                 reason,
                 "a record of the half topic is damaged and quarantined; other half messages are not affected"
             );

@@ -145,7 +145,8 @@ impl CoordinatorInner {
             }
             for plan in chunk {
                 if let Err(error) = self.write(state, std::slice::from_ref(plan), now) {
-                    tracing::error!(ends = ?plan.ends, %error, "half messages could not be ended; the broker tries again");
+                    let offsets: Vec<String> = plan.ends.iter().map(|half| half.0.to_string()).collect();
+                    tracing::error!(half_offsets = offsets.join(","), %error, "half messages could not be ended; the broker tries again");
                 }
             }
         }

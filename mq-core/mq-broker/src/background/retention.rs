@@ -148,7 +148,7 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
                 let has_jumped =
                     now.plus(MAX_DRIFT) < input.now && decide(&rules, &input, segment) == RetentionDecision::Expired;
                 if has_jumped && state.kept_file.replace(segment.base) != Some(segment.base) {
-                    warn!(file = %segment.base, ahead = ?input.now.since(now), "{CLOCK_JUMPED}");
+                    warn!(file = %segment.base, ahead_seconds = input.now.since(now).as_secs(), "{CLOCK_JUMPED}");
                 }
                 break Ok(());
             }
@@ -179,7 +179,7 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
                 info!(file = %segment.base, %until, "messages older than fileReservedTime are removed")
             }
             RetentionDecision::Forced => warn!(
-                file = %segment.base, %until, usage = ?input.usage,
+                file = %segment.base, %until, used_bytes = input.usage.used_bytes, limit_bytes = input.usage.limit_bytes,
                 "the disk is nearly full: messages younger than fileReservedTime are removed (minFreeDiskBytes, \
                  cleanFileForciblyEnable)"
             ),

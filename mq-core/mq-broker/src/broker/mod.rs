@@ -386,7 +386,16 @@ fn open_store(
         ..config
     };
     config.check(disk.limit_bytes)?;
-    info!(?report, "store opened");
+    info!(
+        clean_shutdown = report.clean,
+        scanned_from = report.scanned_from.0,
+        scanned_records = report.scanned_records,
+        end = report.end.0,
+        visible = report.visible.0,
+        durable_mark = report.durable_mark.map(|offset| offset.0),
+        torn_group = report.torn_group.map(|offset| offset.0),
+        "store opened"
+    );
     let has_messages = |queue| store.queue_end(topic::SCHEDULE, queue) > QueueOffset::ZERO;
     let role = RoleState::new(&config, member, &store, &*backend, file, clock);
     let role = role.map_err(|error| StartError::Config { directory: config.store_root.clone(), error })?;

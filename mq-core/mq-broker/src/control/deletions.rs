@@ -101,11 +101,8 @@ fn read(store: &Store, offset: QueueOffset) -> Result<Option<TopicDeletion>, Rea
     match record {
         Ok((at, ControlRecord::TopicDeleted(topic, ends))) => Ok(Some(TopicDeletion { at, topic, ends })),
         other => {
-            error!(
-                %offset,
-                record = ?other,
-                "the deletion of a topic is unreadable, so its old messages may be served"
-            );
+            let error = other.err().unwrap_or_else(|| "the record has another type".to_owned());
+            error!(%offset, error, "the deletion of a topic is unreadable, so its old messages may be served");
             Ok(None)
         }
     }

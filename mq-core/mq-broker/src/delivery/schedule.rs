@@ -196,7 +196,7 @@ impl DelayScheduler {
                     real => real.map(|real| self.placement.immediate(real)),
                 };
                 if copy.is_none() {
-                    error!(level, at = %entry.log_offset, "a delayed message without its real topic is dropped");
+                    error!(delay_level = level, at = %entry.log_offset, "a delayed message without its real topic is dropped");
                 }
                 bytes += copy.as_ref().map_or(0, Message::record_bytes);
                 groups.extend(copy.map(|copy| [copy]));
@@ -219,7 +219,7 @@ impl DelayScheduler {
                 // This message can never be delivered, and must not block the ones after it.
                 Err(error) if let Some(group) = error.invalid_group() => {
                     let [message] = groups.remove(group);
-                    error!(level, topic = %message.topic, %error, "a delayed message is dropped");
+                    error!(delay_level = level, topic = %message.topic, %error, "a delayed message is dropped");
                 }
                 Err(error) => return Err(error),
             }

@@ -105,7 +105,12 @@ async fn query(connector: &Connector, addr: &str, topic: &str) -> io::Result<Cac
     match response.code {
         response::SUCCESS => {}
         response::TOPIC_NOT_EXIST => return Ok(None),
-        code => return Err(io::Error::other(format!("rejected with code {code}: {:?}", response.remark))),
+        code => {
+            return Err(io::Error::other(format!(
+                "rejected with code {code}: {}",
+                response.remark.unwrap_or_default()
+            )));
+        }
     }
     let route: TopicRoute = body::from_json("route", &response.body).map_err(io::Error::other)?;
     Ok(Some(Arc::new(route)))

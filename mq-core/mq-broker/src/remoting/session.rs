@@ -118,7 +118,7 @@ impl<'c> Session<'c> {
         let connection = client.new_connection();
         let AcceptedClientStream { stream, authentication, pending_requests, cached_heartbeat, .. } = client;
         let service = Service::new(broker.clone());
-        debug!(?connection, "connected");
+        debug!(%connection, "connected");
         Self {
             responses: UnsentResponses::new(
                 &service,
@@ -148,8 +148,8 @@ impl<'c> Session<'c> {
     pub(super) async fn run(mut self) -> ServeOutcome {
         let end = self.run_loop().await;
         match end {
-            SessionEndReason::Read(ReadError::Frame(_)) => info!(connection = ?self.connection, "closed: {end}"),
-            _ => debug!(connection = ?self.connection, "closed: {end}"),
+            SessionEndReason::Read(ReadError::Frame(_)) => info!(connection = %self.connection, "closed: {end}"),
+            _ => debug!(connection = %self.connection, "closed: {end}"),
         }
         if let Some(HandoverState { held, .. }) = self.handover.take() {
             self.input.requeue(held.into_values());

@@ -158,8 +158,8 @@ fn read(
             }
             // If retention has removed it just now, the next step of the index ends the block.
             missing => {
-                let error = missing.err();
-                warn!(lite_topic = &*name, at = %message.id.log_offset, ?error, "a message cannot be read");
+                let error = missing.err().map(|error| error.to_string());
+                warn!(lite_topic = &*name, at = %message.id.log_offset, error = error.as_deref(), "a message cannot be read");
                 parent.change(&request.group, &name, message.id, broker.clock.now().plus(UNREADABLE_DELAY), true);
                 unreadable = Some(name);
             }

@@ -216,7 +216,8 @@ impl GroupTable {
                 groups.put(missing.iter().copied().map(new_group).collect(), now)
             })?;
             if created.is_some() {
-                tracing::info!(groups = ?missing, "consumer groups created");
+                let names: Vec<String> = missing.iter().map(ToString::to_string).collect();
+                tracing::info!(groups = names.join(","), "consumer groups created");
             }
         }
         // Another request may have deleted a group meanwhile.

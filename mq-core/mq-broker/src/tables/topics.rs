@@ -322,7 +322,8 @@ impl TopicTable {
             topics.put(missing.values().cloned().collect(), now)
         })?;
         if created {
-            tracing::info!(topics = ?missing.keys(), "retry topics created");
+            let names: Vec<String> = missing.keys().map(ToString::to_string).collect();
+            tracing::info!(topics = names.join(","), "retry topics created");
         }
         Ok(())
     }

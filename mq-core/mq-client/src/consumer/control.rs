@@ -53,7 +53,7 @@ impl RegisteredConsumer for PushConsumerInner {
         let assigned = self.assigned.lock().clone();
         for (JsonObjectKey(queue), offset) in offsets.offset_table {
             let (Some(assigned), Ok(offset)) = (assigned.get(&queue).cloned(), u64::try_from(offset)) else { continue };
-            tracing::info!(group = %self.name, ?queue, offset, "an operator reset the offset");
+            tracing::info!(group = %self.name, %queue, offset, "an operator reset the offset");
             let group = self.clone();
             self.tasks.spawn(async move { group.seek(&assigned, QueueOffset(offset)).await });
         }

@@ -41,7 +41,7 @@ impl PushConsumerInner {
         if self.broadcast.is_some() || assigned.is_locked() {
             return !self.has_ended(assigned);
         }
-        tracing::warn!(group = %self.name, queue = ?assigned.queue, "this consumer lost the lock of a queue and waits for it");
+        tracing::warn!(group = %self.name, queue = %assigned.queue, "this consumer lost the lock of a queue and waits for it");
         tokio::select! {
             () = self.ended(assigned) => return false,
             () = assigned.wait_for_lock() => {}

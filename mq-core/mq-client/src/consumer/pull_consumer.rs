@@ -303,7 +303,7 @@ impl PullConsumer {
     pub fn seek(&self, queue: &MessageQueue, to: QueueOffset) -> Result<(), ClientError> {
         let mut assigned = self.assigned.lock();
         let Some(position) = assigned.get_mut(queue) else {
-            return Err(ClientError::Invalid(format!("{queue:?} is not assigned")));
+            return Err(ClientError::Invalid(format!("queue {queue} is not assigned")));
         };
         position.abort_pull();
         position.next = to;
@@ -439,7 +439,7 @@ impl PullConsumerInner {
         let request = PullRequest { group, queue, from, max_messages, subscription: &subscription, hold, broker_id };
         let pulled = self.client.0.pull(request).await?;
         if pulled.status == PullStatus::OffsetIllegal {
-            tracing::warn!(%group, ?queue, %from, to = %pulled.next, "the offset is outside of the queue, or was reset; reading continues at `to`");
+            tracing::warn!(%group, %queue, %from, to = %pulled.next, "the offset is outside of the queue, or was reset; reading continues at `to`");
         }
         Ok(pulled)
     }

@@ -154,7 +154,7 @@ impl PushConsumerInner {
                     if is_idle && began.elapsed() < MIN_HOLD_TIME { NOT_HELD_BACKOFF } else { Duration::ZERO }
                 }
                 Err(error) => {
-                    tracing::warn!(group = %self.name, queue = ?assigned.queue, %error, "pull failed");
+                    tracing::warn!(group = %self.name, queue = %assigned.queue, %error, "pull failed");
                     *broker_id = 0;
                     let topic = assigned.queue.topic.as_str().into();
                     let _ = self.inner().routes.refresh(&topic).await;
@@ -191,7 +191,7 @@ impl PushConsumerInner {
         let queue = &assigned.queue;
         let from = assigned.next();
         let to = pulled.next;
-        tracing::warn!(group = %self.name, ?queue, %from, %to, "the offset is outside of the queue, or was reset; reading continues at `to`");
+        tracing::warn!(group = %self.name, %queue, %from, %to, "the offset is outside of the queue, or was reset; reading continues at `to`");
         self.seek(assigned, to).await;
     }
 

@@ -103,7 +103,7 @@ impl PushConsumerInner {
     async fn apply_assignment(self: &Arc<Self>, topic: &str, assignment: Vec<QueueRef>) -> bool {
         let assignment: BTreeSet<QueueRef> = assignment.into_iter().collect();
         for assigned in self.revoked_queues(topic, &assignment) {
-            tracing::info!(group = %self.name, queue = ?assigned.queue, "another member reads this queue now");
+            tracing::info!(group = %self.name, queue = %assigned.queue, "another member reads this queue now");
             self.drop_queue(&assigned);
             self.commit(&assigned, false).await;
         }
@@ -136,11 +136,11 @@ impl PushConsumerInner {
         let position = match self.position(&queue).await {
             Ok(position) => position,
             Err(error) => {
-                tracing::warn!(group = %self.name, ?queue, %error, "the start offset of a queue could not be read or committed");
+                tracing::warn!(group = %self.name, %queue, %error, "the start offset of a queue could not be read or committed");
                 return false;
             }
         };
-        tracing::info!(group = %self.name, ?queue, %position, "this consumer reads the queue now");
+        tracing::info!(group = %self.name, %queue, %position, "this consumer reads the queue now");
         let assigned = Arc::new(AssignedQueue::new(queue.clone(), position));
         assigned.set_locked(true);
         self.assigned.lock().insert(queue, assigned.clone());

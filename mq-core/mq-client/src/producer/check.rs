@@ -153,13 +153,13 @@ pub(crate) fn on_check(client: &Arc<ClientInner>, connection: &Connection, comma
         };
         match sent {
             Ok(()) => {
-                tracing::debug!(message_id = %receipt.message_id, ?verdict, "checkback response sent");
+                tracing::debug!(message_id = %receipt.message_id, %verdict, "checkback response sent");
                 if let Some(tracer) = client.tracer(&receipt.group) {
                     trace_end(&tracer, &client, &receipt, Some(&properties), verdict);
                 }
             }
             Err(error) => {
-                tracing::warn!(message_id = %receipt.message_id, ?verdict, %error, "the broker did not accept the response to a checkback");
+                tracing::warn!(message_id = %receipt.message_id, %verdict, %error, "the broker did not accept the response to a checkback");
             }
         }
     });

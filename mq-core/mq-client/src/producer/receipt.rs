@@ -79,3 +79,13 @@ pub enum Verdict {
     /// The outcome is not known yet. The broker asks again later.
     Unknown,
 }
+
+impl std::fmt::Display for Verdict {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Commit => "commit",
+            Self::Rollback => "rollback",
+            Self::Unknown => "unknown",
+        })
+    }
+}

@@ -18,6 +18,12 @@ pub struct MessageQueue {
     pub queue_id: u32,
 }
 
+impl std::fmt::Display for MessageQueue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}/{}", self.topic, self.broker_name, self.queue_id)
+    }
+}
+
 /// HEART_BEAT (34).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

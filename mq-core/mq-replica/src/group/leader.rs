@@ -168,7 +168,8 @@ impl Leader {
                 Ok(decision) => {
                     let Some(state) = decision.state else { continue };
                     if decision.rejection.is_none() {
-                        info!(in_sync = ?state.in_sync, min = state.min, "the in-sync set has changed");
+                        let ids: Vec<String> = state.in_sync.iter().map(ToString::to_string).collect();
+                        info!(in_sync = ids.join(","), min = state.min, "the in-sync set has changed");
                         if state.in_sync.len() == 1 {
                             warn!("the master is alone in the in-sync set, so new messages have one copy");
                         }

@@ -147,7 +147,12 @@ impl LogRepair<'_> {
                 });
             }
             if tried != reported {
-                warn!(ranges, limit = ?REPAIR_TIMEOUT, "the repair of the log waits: {}", tried.join("; "));
+                warn!(
+                    ranges,
+                    limit_seconds = REPAIR_TIMEOUT.as_secs(),
+                    "the repair of the log waits: {}",
+                    tried.join("; ")
+                );
                 reported = tried;
             }
             sleep(REPAIR_RETRY_DELAY).await;

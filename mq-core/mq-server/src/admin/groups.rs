@@ -1,5 +1,6 @@
 //! `mq admin group` and `producer`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
@@ -16,7 +17,7 @@ use super::{ConfirmationFlag, OutputTable, health, lite, parse_key_value, read_j
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupSubcommand {
-    /// Lists groups with their settings.
+    /// Lists groups with their members, lag, rate, dead letters and settings.
     List {
         /// Also list the brokers' own groups.
         #[arg(long)]
@@ -178,11 +179,25 @@ async fn show(admin: &Admin, group: &str) -> Result<OutputTable> {
 }
 
 async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
-    let columns = ["group", "may consume", "broadcast", "orderly", "retries", "retry queues", "starts from"];
-    let mut table = OutputTable::new(&columns).times(&["starts from"]);
+    let stats = ["group", "members", "lag", "in flight", "waiting since", "out per s", "dead letters"];
+    let settings = ["may consume", "broadcast", "orderly", "retries", "retry queues", "starts from"];
+    let mut table = OutputTable::new(&[&stats[..], &settings[..]].concat())
+        .times(&["waiting since", "starts from"])
+        .optional(&["retry queues", "broadcast", "starts from", "may consume", "orderly", "retries", "in flight"]);
+    let summaries = admin.group_summaries(&admin.masters().await?).await?;
+    let mut summaries: BTreeMap<_, _> = summaries.into_iter().map(|summary| (summary.name.clone(), summary)).collect();
     for (name, group) in admin.groups().await?.into_iter().filter(|(name, _)| all || !is_system_group(name)) {
+        let mut summary = summaries.remove(&name).unwrap_or_default();
+        summary.name.clone_from(&name);
+        admin.complete_summary(&mut summary).await?;
         table.row([
             name.into(),
+            summary.members.into(),
+            summary.lag.into(),
+            summary.in_flight.into(),
+            summary.waiting_since.map_or(Value::Null, |since| timestamp::format(UnixMillis(since))),
+            health::rounded_rate(summary.rate),
+            summary.open_dead_letters.into(),
             group.consume_enable.into(),
             group.consume_broadcast_enable.into(),
             group.consume_message_orderly.into(),

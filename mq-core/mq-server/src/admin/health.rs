@@ -80,9 +80,14 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
 }
 
 /// Returns a warning if a broker name is left out because it has no master.
-async fn missing_masters_warning(admin: &Admin) -> Result<Option<String>> {
+pub(super) async fn missing_masters_warning(admin: &Admin) -> Result<Option<String>> {
     let names = admin.brokers_without_master().await?.join(", ");
     Ok((!names.is_empty()).then(|| format!("incomplete: no master reports the stats of {names}")))
+}
+
+/// Rounds messages a second to two decimal places.
+pub(super) fn rounded_rate(rate: f64) -> Value {
+    ((rate * 100.0).round() / 100.0).into()
 }
 
 /// The lag of a group in a topic, and its messages in flight.

@@ -1,11 +1,15 @@
 //! `mq admin message send` and `mq admin cluster latency`: send messages by hand and measure the time.
 
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mq_admin::Admin;
 use mq_client::{Message, MessageQueue, Producer, SendReceipt, TRACE_TOPIC};
+use mq_protocol::frame::MAX_FRAME_BYTES;
 
 use super::{OutputTable, parse_key_value, timestamp};
 
@@ -16,7 +20,12 @@ const GROUP: &str = "mq-admin";
 #[derive(Debug, Args)]
 pub(super) struct SendOptions {
     topic: String,
-    body: String,
+    /// The body as text; `-` reads it from standard input.
+    #[arg(required_unless_present = "body_file")]
+    body: Option<String>,
+    /// Send the bytes of this file as the body; `-` is standard input.
+    #[arg(long, value_name = "FILE", conflicts_with = "body")]
+    body_file: Option<PathBuf>,
     #[arg(long)]
     tags: Option<String>,
     /// A key by which the message can be found; may be given several times.
@@ -42,8 +51,19 @@ pub(super) struct SendOptions {
 }
 
 impl SendOptions {
-    fn message(&self) -> Message {
-        let mut message = Message::new(self.topic.as_str(), self.body.clone());
+    fn read_body(&self) -> Result<Vec<u8>> {
+        match (self.body.as_deref(), &self.body_file) {
+            (Some(text), _) if text != "-" => Ok(text.as_bytes().to_vec()),
+            (_, Some(path)) if path.as_os_str() != "-" => {
+                let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+                read_limited(file).with_context(|| format!("cannot read the body from {}", path.display()))
+            }
+            _ => read_limited(std::io::stdin()).context("cannot read the body from standard input"),
+        }
+    }
+
+    fn message(&self, body: &[u8]) -> Message {
+        let mut message = Message::new(self.topic.as_str(), body.to_vec());
         if let Some(tags) = &self.tags {
             message = message.tags(tags.as_str());
         }
@@ -73,8 +93,17 @@ impl SendOptions {
     }
 }
 
+/// Stops at the size of a frame, which no message can exceed. The broker's own limit is usually lower.
+fn read_limited(source: impl Read) -> Result<Vec<u8>> {
+    let mut body = Vec::new();
+    source.take(MAX_FRAME_BYTES as u64 + 1).read_to_end(&mut body)?;
+    ensure!(body.len() <= MAX_FRAME_BYTES, "it has more than {MAX_FRAME_BYTES} bytes");
+    Ok(body)
+}
+
 /// Returns a row for each send.
 pub(super) async fn send(admin: &Admin, options: &SendOptions) -> Result<OutputTable> {
+    let body = options.read_body()?;
     let trace = options.trace.then(|| TRACE_TOPIC.into());
     let builder =
         Producer::builder("").client(admin.client().clone()).group(GROUP).options(|settings| settings.trace = trace);
@@ -85,7 +114,7 @@ pub(super) async fn send(admin: &Admin, options: &SendOptions) -> Result<OutputT
     let mut stats = LatencyStats::default();
     for index in 0..options.count as usize {
         let queue = queues.as_ref().map(|queues| &queues[index % queues.len()]);
-        let (receipt, took) = match timed_send(&producer, options.message(), queue).await {
+        let (receipt, took) = match timed_send(&producer, options.message(&body), queue).await {
             Err(error) if index > 0 => {
                 return Err(
                     error.context(format!("{index} of {} messages were stored before a send failed", options.count))

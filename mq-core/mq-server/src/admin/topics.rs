@@ -7,16 +7,16 @@ use anyhow::{Result, ensure};
 use clap::Subcommand;
 use mq_admin::{Admin, TopicSettings};
 use mq_client::{AllocationStrategy, MessageQueue};
-use mq_protocol::body::{TopicConfig, perm};
+use mq_protocol::body::{TopicConfig, TopicKind, TopicListQuery, perm};
 use mq_protocol::header::QueryConsumeQueue;
 use mq_protocol::ids::{QueueId, UnixMillis};
 use serde_json::Value;
 
-use super::{ConfirmationFlag, OutputTable, kv, rates, read_json, timestamp};
+use super::{ConfirmationFlag, OutputTable, health, kv, rates, read_json, timestamp};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TopicSubcommand {
-    /// Lists the topics that the name servers know.
+    /// Lists topics with their kind, queues, messages on disk and rate.
     List {
         /// Also list system, retry and dead-letter topics.
         #[arg(long)]
@@ -225,12 +225,20 @@ async fn entries(admin: &Admin, broker: Option<&str>, query: &QueryConsumeQueue)
 }
 
 async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
-    let mut table = OutputTable::new(&["topic"]);
-    let topics = if all { admin.topics().await? } else { admin.user_topics().await? };
-    for name in topics {
-        table.row([name.into()]);
+    let kinds = if all { Vec::new() } else { TopicKind::USER_KINDS.to_vec() };
+    let query = TopicListQuery { kinds, limit: u32::MAX, ..TopicListQuery::default() };
+    let mut table = OutputTable::new(&["topic", "kind", "queues", "perm", "messages", "in per s"]);
+    for topic in admin.topic_page(&admin.masters().await?, &query).await?.rows {
+        table.row([
+            topic.name.into(),
+            serde_json::to_value(topic.kind)?,
+            topic.queues.into(),
+            perm::letters(topic.perm).into(),
+            topic.messages.into(),
+            topic.rate.map_or(Value::Null, health::rounded_rate),
+        ]);
     }
-    Ok(table)
+    Ok(table.remark(health::missing_masters_warning(admin).await?.unwrap_or_default()))
 }
 
 async fn status(admin: &Admin, topic: &str) -> Result<OutputTable> {

@@ -173,7 +173,12 @@ fn invalid_commands(cli: &AdminCli, mq: &MqProcess) {
 
 fn topics(cli: &AdminCli) {
     cli.json("topic create orders --queues 2");
-    assert_eq!(cli.json("topic list"), json!([{"topic": "orders"}]));
+    let listed = cli.json("topic list");
+    assert_eq!(column(&listed, "topic"), [json!("orders")]);
+    assert_eq!(
+        [&listed[0]["queues"], &listed[0]["perm"], &listed[0]["messages"]],
+        [&json!(2), &json!("rw"), &json!(0)]
+    );
     assert!(column(&cli.json("topic list --all"), "topic").contains(&"TBW102".into()));
     let route = cli.json("topic route orders");
     assert_eq!((column(&route, "perm"), column(&route, "read_queues")), (vec!["rw".into()], vec![2.into()]));
@@ -324,6 +329,7 @@ fn groups(cli: &AdminCli, runtime: &tokio::runtime::Runtime) {
     let groups = cli.json("group list");
     let ours = groups.as_array().expect("rows").iter().find(|row| row["group"] == "packers").expect("listed");
     assert_eq!((&ours["retries"], &ours["starts_from"]), (&json!(3), &json!("first")));
+    assert_eq!((&ours["members"], &ours["dead_letters"]), (&json!(0), &json!(0)));
     let consumer = runtime.block_on(async {
         let builder = PushConsumer::builder(&cli.name_server).group("packers");
         let builder = builder.subscribe("orders", Filter::all()).consume_from(ConsumeFrom::First);

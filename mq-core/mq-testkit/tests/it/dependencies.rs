@@ -73,6 +73,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "mq-panic",
             "mq-net",
             "mq-http",
+            "mq-log",
             "mq-process",
             "mq-client",
             "mq-admin",

@@ -124,7 +124,8 @@ impl CallbackSender {
         match self.post(charge).await {
             Ok(status) if status == reqwest::StatusCode::OK => self.charges.acknowledge(charge).await,
             outcome => {
-                tracing::debug!(pay_id = charge.pay_id, ?outcome, "a callback was not accepted; retrying");
+                let outcome = outcome.map_or_else(|error| error.to_string(), |status| status.to_string());
+                tracing::debug!(pay_id = charge.pay_id, outcome, "a callback was not accepted; retrying");
                 self.charges.retry_later(charge).await
             }
         }

@@ -255,7 +255,7 @@ impl<D: Database> Relay<D> {
 
     async fn postpone(&self, row: &PendingOutboxMessage, topic: &str, error: &TxnError) -> Result<(), DatabaseError> {
         let pause = decision::retry_delay(row.attempts);
-        tracing::error!(topic, attempts = row.attempts + 1, ?pause, %error, "no broker takes a message of the outbox");
+        tracing::error!(topic, attempts = row.attempts + 1, pause_ms = pause.as_millis() as u64, %error, "no broker takes a message of the outbox");
         let values = [SqlValue::Number(clock::now().plus(pause).0), SqlValue::Bytes(&row.id)];
         self.maintenance_pool.execute(self.maintenance_pool.dialect().postpone_outbox, &values).await.map(drop)
     }

@@ -54,7 +54,7 @@ impl CustomChecker {
     pub(crate) async fn verdict(&self, request: CheckRequest) -> Verdict {
         let id = request.transaction_id;
         tokio::time::timeout(self.check_timeout, (self.check)(request)).await.unwrap_or_else(|_| {
-            tracing::warn!(%id, "checkback verdict is unknown: the service's own check took longer than {:?}", self.check_timeout);
+            tracing::warn!(%id, "checkback verdict is unknown: the service's own check took longer than {} ms", self.check_timeout.as_millis());
             Verdict::Unknown
         })
     }

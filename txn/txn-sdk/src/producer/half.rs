@@ -263,11 +263,11 @@ impl ProducerState {
 
     /// Tells the broker how a transaction ended. If that fails, a checkback asks for it.
     async fn end(&self, receipt: &HalfReceipt, id: TransactionId, verdict: Verdict) {
-        let span = tracing::info_span!("txn.end", %id, ?verdict);
+        let span = tracing::info_span!("txn.end", %id, %verdict);
         let Some(result) = self.await_response(self.producer.end(receipt, verdict).instrument(span)).await else {
             self.counters.end_lost.add_one();
             tracing::warn!(
-                %id, ?verdict,
+                %id, %verdict,
                 "the service stopped before the broker confirmed the verdict; a checkback will resolve the transaction"
             );
             return;
@@ -292,7 +292,7 @@ impl ProducerState {
             }
             Err(error) => {
                 self.counters.end_lost.add_one();
-                tracing::warn!(%id, ?verdict, %error, "the broker did not confirm the verdict; a checkback will resolve the transaction");
+                tracing::warn!(%id, %verdict, %error, "the broker did not confirm the verdict; a checkback will resolve the transaction");
             }
         }
     }

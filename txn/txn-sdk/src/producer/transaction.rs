@@ -248,7 +248,8 @@ fn to_result(outcome: CommitOutcome<DatabaseError>, receipts: Vec<PublishReceipt
         CommitOutcome::Unknown(error) => error,
     };
     let transaction_ids: Vec<_> = receipts.iter().map(|receipt| receipt.transaction_id).collect();
-    tracing::error!(ids = ?transaction_ids, error = %cause, "outcome in doubt; a checkback will resolve the transaction");
+    let ids = transaction_ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    tracing::error!(ids, error = %cause, "outcome in doubt; a checkback will resolve the transaction");
     Err(CommitError::InDoubt(InDoubtError { transaction_ids, cause }))
 }
 

@@ -52,7 +52,7 @@ impl Session<'_> {
         if command.is_response() {
             let code = command.code;
             if !self.connection.respond(command.opaque, pushes::decode(command)) {
-                debug!(connection = ?self.connection, code, "unexpected response");
+                debug!(connection = %self.connection, code, "unexpected response");
             }
             return;
         }

@@ -318,7 +318,7 @@ impl<'d> AuditedTxnAction<'d> {
                 %error,
                 by = self.by,
                 action,
-                target = ?self.target,
+                transaction = &*summary.transaction_id,
                 outcome,
                 "the outcome of an operator's action could not be audited"
             );
