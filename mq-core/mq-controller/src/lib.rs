@@ -11,6 +11,7 @@ pub mod failover;
 pub mod liveness;
 mod members;
 mod node;
+mod raft_error;
 mod raft_net;
 mod raft_store;
 mod requests;

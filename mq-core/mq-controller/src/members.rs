@@ -90,7 +90,10 @@ pub(crate) async fn reconcile(
         {
             Ok(()) if others.is_empty() => return std::future::pending().await,
             Ok(()) => {}
-            Err(error) => tracing::warn!(%error, "the voters of the controller are not changed yet"),
+            Err(error) => {
+                let error = crate::raft_error::describe(&*error);
+                tracing::warn!(error, "the voters of the controller are not changed yet");
+            }
         }
         sleep(if is_blank { BOOTSTRAP_IDENTIFY_INTERVAL } else { IDENTIFY_INTERVAL }).await;
     }

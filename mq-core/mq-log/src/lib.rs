@@ -98,12 +98,17 @@ pub fn child_environment() -> Vec<(&'static str, String)> {
 }
 
 /// Returns an object with the fields that every JSON line has.
-#[must_use]
-pub fn json_line(level: Level, target: &str, message: &str) -> Value {
+fn json_line(level: Level, target: &str, message: &str) -> Value {
     let mut timestamp = String::new();
     // Writing to a string cannot fail.
     let _ = SystemTime.format_time(&mut Writer::new(&mut timestamp));
     json!({ "timestamp": timestamp, "level": level.as_str(), "target": target, "message": message })
+}
+
+/// Prints a server's start-up text on stdout, whatever the level is. A closed stdout does not stop the program.
+pub fn print_banner(text: &str) {
+    let line = if is_json() { json_line(Level::INFO, "banner", text.trim()).to_string() } else { text.to_owned() };
+    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// Prints the error that ends the program, whatever the level is.

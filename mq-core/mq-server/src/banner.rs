@@ -20,12 +20,11 @@ pub(crate) fn use_log_format() {
 
 /// Prints a line on stdout. A closed stdout does not stop the program.
 pub(crate) fn print_line(line: impl std::fmt::Display) {
+    if IS_JSON.load(Ordering::Relaxed) {
+        return mq_log::print_banner(&line.to_string());
+    }
     let mut out = std::io::stdout().lock();
-    let _ = if IS_JSON.load(Ordering::Relaxed) {
-        writeln!(out, "{}", mq_log::json_line(tracing::Level::INFO, "banner", &line.to_string()))
-    } else {
-        writeln!(out, "{line}")
-    };
+    let _ = writeln!(out, "{line}");
     let _ = out.flush();
 }
 
