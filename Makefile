@@ -148,7 +148,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	cargo clippy $(with_faults) --all-targets -- -D warnings
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := test $(addprefix test-,lints clients grpc-clients apache images packages pages console databases shop soaks proof mutants) \
+PARTS := test $(addprefix test-,lints clients grpc-clients apache monitoring images packages pages console databases shop soaks proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -193,6 +193,17 @@ test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) 
 .PHONY: test-images
 test-images: servers image-tools test-build ## Builds the images, and runs the demo and the shop of the compose files from them
 	$(call run_part,$(call filterset,$(images_tests)),,$(with_faults))
+
+.PHONY: test-alerts
+test-alerts:
+	@$(require) promtool
+	promtool check rules docker/monitoring/alerts.yaml
+	promtool test rules docker/monitoring/alerts_test.yaml
+
+.PHONY: test-monitoring
+test-monitoring: test-alerts test-build ## The alerts with promtool, and the dashboard's queries on a replica group; MQ=/path/to/mq tests that program
+	@$(require) prometheus
+	$(call run_part,$(call filterset,$(monitoring_tests)),$(if $(MQ),MQ_BIN=$(MQ)),$(with_faults))
 
 .PHONY: test-databases
 test-databases: databases pgbouncer test-build ## All suites of the SDK and the order service on MariaDB, MySQL and PostgreSQL

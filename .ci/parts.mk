@@ -12,6 +12,8 @@ grpc_clients_tests := mq-lab/grpc_clients::
 apache_tests := $(addprefix mq-lab/,apache:: replication:: replay::half_message_that_no_replica) \
 	mq-console/apache:: txn-sdk/apache:: order-service/workflows::.*apache seckill-demo/walk::.*apache
 
+monitoring_tests := mq-lab/monitoring::prometheus
+
 images_tests := seckill-demo/images::
 
 databases_tests := \
@@ -30,7 +32,7 @@ proof_tests := $(addprefix mq-lab/,proof::simulation:: proof::real::rows kill:: 
 
 mutants_tests := mq-lab/proof::mutants::.*_is_caught mq-lab/group_mutants::proof:: shop-lab/soak::mutants::proof::
 
-part_tests := $(foreach part,lints clients grpc_clients apache images databases shop soaks proof mutants,$($(part)_tests))
+part_tests := $(foreach part,lints clients grpc_clients apache monitoring images databases shop soaks proof mutants,$($(part)_tests))
 
 # These two parts use an optimised build. `make test-rest` runs a few of their seeds with debug assertions.
 cluster_tests := mq-broker/group::faults:: mq-replica/model::

@@ -25,6 +25,16 @@ use crate::node::RaftNode;
 /// The time between two checks while an election may be due.
 const URGENT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The controller as one name server sees it. The counts may be old while it has no leader.
+#[derive(Clone, Copy, Debug)]
+pub struct ControllerStats {
+    pub has_leader: bool,
+    pub is_leader: bool,
+    pub voters: usize,
+    pub groups: usize,
+    pub groups_without_master: usize,
+}
+
 pub struct Controller {
     pub(crate) config: ControllerConfig,
     pub(crate) node: RaftNode,
@@ -80,6 +90,21 @@ impl Controller {
         }
         let votes = self.node.voters().iter().any(|(id, _)| *id == self.node.id());
         if votes { Ok(()) } else { Err("this name server does not vote in the controller") }
+    }
+
+    #[must_use]
+    pub fn stats(&self) -> ControllerStats {
+        let leader = self.node.leader();
+        let state = self.node.state();
+        let groups = state.groups().count();
+        let groups_without_master = state.groups().filter(|(_, _, group)| group.master.is_none()).count();
+        ControllerStats {
+            has_leader: leader.is_some(),
+            is_leader: leader.is_some_and(|leader| leader.id == self.node.id()),
+            voters: self.node.voters().len(),
+            groups,
+            groups_without_master,
+        }
     }
 
     fn set_cut_off(&self, is_cut_off: bool) {

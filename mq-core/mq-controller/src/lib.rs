@@ -19,7 +19,7 @@ pub mod state;
 mod tools;
 
 pub use config::ControllerConfig;
-pub use controller::Controller;
+pub use controller::{Controller, ControllerStats};
 pub use liveness::ConnectionId;
 pub use requests::{ReadyOrDeferredResponse, is_for_controller};
 pub use state::ControllerState;

@@ -15,7 +15,9 @@ mod requests;
 mod routes;
 mod server;
 mod settings;
+mod stats;
 mod users;
 
 pub use mq_controller::ControllerConfig;
 pub use server::{NameServer, NamesrvConfig, UptimeFn};
+pub use stats::{NameServerHandle, NameServerStats};

@@ -387,6 +387,10 @@ impl RouteTable {
         Some((&alive.broker, master == Some(&alive.broker.addr)))
     }
 
+    pub(crate) fn broker_and_topic_counts(&self) -> (usize, usize) {
+        (self.alive.len(), self.topics.len())
+    }
+
     pub(crate) fn topics(&self) -> Vec<String> {
         self.topics.keys().cloned().collect()
     }

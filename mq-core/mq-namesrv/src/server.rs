@@ -23,6 +23,7 @@ use crate::eviction::ConnectionEvictor;
 use crate::kv::KvTable;
 use crate::routes::{ConnectionId, RouteTable};
 use crate::settings::Settings;
+use crate::stats::NameServerHandle;
 
 /// Returns the time since some moment. Brokers expire by it, so that a change of the system clock expires none.
 pub type UptimeFn = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -152,6 +153,11 @@ impl NameServer {
                 failed_connections: LogThrottle::default(),
             }),
         })
+    }
+
+    #[must_use]
+    pub fn handle(&self) -> NameServerHandle {
+        NameServerHandle(Arc::clone(&self.state))
     }
 
     /// Serves until `shutdown`, then closes every connection. It ends with an error if its controller fails.

@@ -1,5 +1,6 @@
 //! The command line of `mq`.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -113,6 +114,9 @@ pub(crate) struct NamesrvOptions {
     #[arg(long, value_name = "MS", default_value_t = ControllerConfig::DEFAULT_PEER_TIMEOUT_MS)]
     #[arg(requires = "controller", value_parser = clap::value_parser!(u64).range(50..=2000))]
     pub(crate) peer_timeout: u64,
+    /// Serve metrics for Prometheus at this `IP:PORT`, such as 127.0.0.1:5558 [default: no metrics].
+    #[arg(long, value_name = "ADDRESS", env = "MQ_METRICS")]
+    pub(crate) metrics: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) security: ServerSecurityFlags,
 }

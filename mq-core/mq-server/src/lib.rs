@@ -16,6 +16,7 @@ mod environment;
 mod listen;
 mod manual;
 mod metrics;
+mod name_server_metrics;
 mod nodes;
 mod output;
 mod probe;

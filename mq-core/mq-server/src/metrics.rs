@@ -18,11 +18,11 @@ use mq_net::Listener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Concurrent scrapes. The limit is low because a scrape may read the log.
 const MAX_SCRAPES: usize = 2;
 /// Concurrent connections, each for one request. Further connections are closed.
-const MAX_CONNECTIONS: usize = 16;
+pub(crate) const MAX_CONNECTIONS: usize = 16;
 
 #[derive(Clone)]
 struct MetricsEndpointState {

@@ -17,7 +17,7 @@ use crate::arguments::{BrokerOptions, NamesrvOptions, UpOptions};
 use crate::broker_ports::{BrokerPorts, reachable_at};
 use crate::endpoint::{EndpointAddress, StoreEndpoint};
 use crate::listen::reserve;
-use crate::{banner, console, dns, metrics, security, settings, signals};
+use crate::{banner, console, dns, metrics, name_server_metrics, security, settings, signals};
 
 /// How long `ready` waits for a name server on another machine. Without one, the broker still serves clients that know its
 /// address.
@@ -52,6 +52,7 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
         peer_timeout: Duration::from_millis(options.peer_timeout),
         ..ControllerConfig::default()
     });
+    let tls_mode = security.tls_mode();
     let Security { authentication, tls } = security;
     let http2 = Some(name_server_handler(tls.clone()));
     let config = NamesrvConfig {
@@ -59,11 +60,17 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
         controller,
         http2,
         authentication,
-        tls,
+        tls: tls.clone(),
         ..NamesrvConfig::default()
     };
     let server = NameServer::new(config).context("the name server cannot start")?;
     let listener = port.listen()?;
+    if let Some(address) = options.metrics {
+        let exposure = options.security.cluster_exposure(&settings, false)?;
+        let port = reserve("metrics port", &address.ip().into(), address.port(), &exposure)?;
+        banner::metrics(port.address, tls_mode);
+        tokio::spawn(name_server_metrics::serve(server.handle(), port.listen()?, tls, shutdown.clone()));
+    }
     banner::print_line("ready");
     server.run(listener, shutdown).await.context("the name server failed")
 }

@@ -10,12 +10,21 @@ use mq_protocol::record::{MAGIC_V1, MAGIC_V2, PHYSICAL_OFFSET_AT, RecordError, S
 use crate::core::StoreCore;
 use crate::error::{ChecksumMismatch, DiskError, ReadError};
 use crate::record_reader::{LogByteSource, LogScanItem, step};
+use crate::store::Store;
 
 /// The head of a record, up to and including its log offset. It must be intact for the record to be found.
 const HEAD_BYTES: usize = PHYSICAL_OFFSET_AT + 8;
 /// How far before a damaged range to look for the record that reaches into it: twice the longest message with the
 /// default `maxMessageSize`.
 const MAX_SEARCH_BYTES: u64 = 8 << 20;
+
+impl Store {
+    /// Counts the ranges of the log in which reads have found damage since the store was opened, corrected or not.
+    #[must_use]
+    pub fn damaged_ranges(&self) -> u64 {
+        self.0.core.checksums.damaged_count()
+    }
+}
 
 impl StoreCore {
     /// Reads the record at `at`. `limit` is the end of the readable log. Wider damage is an error for all records that

@@ -26,6 +26,27 @@ pub(crate) struct UnreadMessageCount {
     pub(crate) count: u64,
 }
 
+/// The dead letters of one group.
+#[derive(Default)]
+pub(crate) struct DeadLetterCount {
+    pub(crate) stored: u64,
+    /// Those that no operator has closed.
+    pub(crate) open: u64,
+}
+
+pub(crate) fn dead_letters(store: &Store, metadata: &MetadataTables, group: &str) -> DeadLetterCount {
+    let topic = topic::dead_letter_topic(group);
+    let queues = metadata.topics.get(&topic).map_or(0, |config| config.read_queue_nums);
+    let mut count = DeadLetterCount::default();
+    for queue in (0..queues).map(QueueId) {
+        let bounds = store.queue_bounds(&topic, queue);
+        let closed = metadata.offsets.get(topic::TOOLS_GROUP, &topic, queue).unwrap_or(QueueOffset::ZERO);
+        count.stored += bounds.max.0.saturating_sub(bounds.min.0);
+        count.open += bounds.max.0.saturating_sub(closed.max(bounds.min).0);
+    }
+    count
+}
+
 /// Returns the topics to which the group still subscribes. Offsets of other topics are old, unless no member is
 /// connected.
 pub(crate) fn still_subscribed(

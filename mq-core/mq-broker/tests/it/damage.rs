@@ -68,6 +68,9 @@ async fn damaged_delayed_message_blocks_no_other_after_a_restart() {
         let mut client = broker.connect().await;
         env.clock.advance(Duration::from_secs(after));
         assert_eq!(delivered(&mut client, 3).await, ["whole", "one-byte", "last"], "{name}");
+        let metrics = broker.metrics();
+        let damaged = metrics.lines().find(|line| line.starts_with("checkback_damaged_log_ranges{")).unwrap();
+        assert!(!damaged.ends_with(" 0"), "{name}: {damaged}");
     }
 }
 

@@ -14,7 +14,7 @@ use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, SendBuilder, 
 use crate::pop::{pop, popped};
 use crate::{retries, topics_and_groups};
 
-const NODE: &str = r#"cluster="DefaultCluster",node_type="broker",node_id="broker-a""#;
+const NODE: &str = r#"cluster="DefaultCluster",node_type="broker",node_id="broker-a",broker_role="master""#;
 
 #[tokio::test]
 async fn metrics_use_rocketmqs_names_and_labels() {
@@ -66,6 +66,9 @@ async fn metrics_use_rocketmqs_names_and_labels() {
             "rocketmq_consumer_connections{{{NODE},consumer_group=\"g\",consume_mode=\"push\",{client},is_system=\"false\"}} 1"
         ),
         format!("rocketmq_dropped_series{{{NODE}}} 0"),
+        format!("checkback_oldest_unconsumed_message_age_seconds{{{NODE},consumer_group=\"g\"}} 5"),
+        format!("checkback_ready{{{NODE}}} 1"),
+        format!("checkback_damaged_log_ranges{{{NODE}}} 0"),
     ] {
         assert!(text.lines().any(|exported| exported == line), "{line}\nis not in\n{text}");
     }
@@ -155,6 +158,7 @@ async fn metrics_doc_covers_all_apache_names_and_all_served_metrics() {
     for row in [
         format!(r#"rocketmq_rollback_messages_total{{{NODE},topic="orders"}} 2"#),
         format!(r#"rocketmq_send_to_dlq_messages_total{{{NODE},consumer_group="g",is_system="false"}} 1"#),
+        format!(r#"checkback_open_dead_letters{{{NODE},consumer_group="g"}} 1"#),
     ] {
         assert!(text.lines().any(|line| line == row), "{row}\nis not in\n{text}");
     }

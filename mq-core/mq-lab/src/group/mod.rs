@@ -200,6 +200,14 @@ impl ReplicaGroup {
         self.processes[self.host(node)].address
     }
 
+    /// Returns the `host:port` of a process's metrics. A replica has them only if the configuration asks for them.
+    pub fn metrics_address(&self, node: GroupNodeId) -> Result<String> {
+        let log = std::fs::read_to_string(self.folder(node).join("mq.log"))?;
+        let url = log.lines().rev().find_map(|line| line.strip_prefix("metrics ")?.strip_suffix("/metrics"));
+        let (_, address) = url.and_then(|url| url.split_once("://")).context("the process serves no metrics")?;
+        Ok(address.to_owned())
+    }
+
     #[must_use]
     pub fn store(&self, replica: usize) -> PathBuf {
         self.folder(GroupNodeId::Replica(replica)).join("store")
@@ -228,6 +236,7 @@ impl ReplicaGroup {
             GroupNodeId::NameServer(_) => {
                 command.args(["namesrv", "--bind", &address.ip().to_string(), "--controller"]);
                 command.arg(self.folder(node).join("controller"));
+                command.args(["--metrics", &format!("{}:0", address.ip())]);
                 command.args(name_servers.contains(';').then_some(["--peers", &name_servers]).into_iter().flatten());
             }
             GroupNodeId::Replica(number) => {

@@ -15,6 +15,7 @@ mod group_mutants;
 mod group_tools;
 mod grpc_clients;
 mod kill;
+mod monitoring;
 mod mqadmin;
 mod own_client;
 mod panics;

@@ -78,3 +78,23 @@ fn metrics_are_served_only_when_enabled() {
     assert!(!mq.stdout_lines.iter().any(|line| line.starts_with("metrics")));
     assert!(mq.stop().success());
 }
+
+#[test]
+fn name_server_has_the_metrics_of_the_reference() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let controller = directory.path().to_str().expect("plain");
+    let mut mq = MqProcess::start(&["namesrv", "--port", "0", "--controller", controller, "--metrics", "127.0.0.1:0"]);
+    mq.wait_until_ready();
+    let url = mq.stdout_lines.iter().find_map(|line| line.strip_prefix("metrics      http://")).expect("it says where");
+    let address = url.trim_end_matches("/metrics").parse().expect("an address");
+    eventually_blocking("the name server leads", || {
+        get(address, "/metrics").contains("checkback_controller_is_leader{node_type=\"namesrv\"} 1\n")
+    });
+    let response = get(address, "/metrics");
+    let served: Vec<&str> =
+        response.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" gauge")).collect();
+    let page = include_str!("../../../../docs/reference/metrics.md");
+    let section = page.split_once("\n## Name servers\n").expect("the section").1;
+    let names = section.lines().filter_map(|line| line.strip_prefix("| ")?.split(' ').next());
+    assert_eq!(served, names.filter(|name| name.starts_with("checkback_")).collect::<Vec<_>>());
+}

@@ -22,6 +22,7 @@ mod single_byte;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use crc32fast::Hasher;
@@ -56,6 +57,9 @@ pub(crate) struct CommitLogChecksums {
     verified: Mutex<SparseBitSet>,
     /// Ranges in which a wrong byte was corrected, counted from the log's first byte. Each is logged once.
     corrected: Mutex<SparseBitSet>,
+    /// Ranges that differed from their checksums since the store was opened, counted in the same way.
+    damaged: Mutex<SparseBitSet>,
+    damaged_count: AtomicU64,
 }
 
 struct ChecksumProgress {
@@ -90,6 +94,8 @@ impl CommitLogChecksums {
             opened_at: u64::MAX,
             verified: Mutex::default(),
             corrected: Mutex::default(),
+            damaged: Mutex::default(),
+            damaged_count: AtomicU64::new(0),
         };
         let sealed = checksums.first_without_sum()?;
         *checksums.progress.get_mut() = ChecksumProgress { sealed, hasher: Hasher::new(), on_disk: sealed };
@@ -187,6 +193,10 @@ impl CommitLogChecksums {
         first + (piece.start - base) / RANGE_BYTES..first + (piece.end - base).div_ceil(RANGE_BYTES)
     }
 
+    pub(crate) fn damaged_count(&self) -> u64 {
+        self.damaged_count.load(Ordering::Relaxed)
+    }
+
     /// Compares this part of the log unless that happened since the start.
     pub(crate) fn check_once(&self, log: Range<u64>) -> Result<Option<ChecksumMismatch>, DiskError> {
         if self.is_verified(log.clone()) { Ok(None) } else { self.check(log) }
@@ -276,6 +286,10 @@ impl CommitLogChecksums {
                 continue;
             }
             is_whole = false;
+            // A recovery may still cut the range off.
+            if self.opened_at != u64::MAX && self.damaged.lock().insert(start / RANGE_BYTES) {
+                self.damaged_count.fetch_add(1, Ordering::Relaxed);
+            }
             let wrong = wrong_byte(bytes.len(), found, crc);
             let (from, to) = match wrong {
                 Some(wrong) => (start + wrong.index as u64, start + wrong.index as u64 + 1),

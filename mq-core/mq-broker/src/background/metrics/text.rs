@@ -44,8 +44,17 @@ impl Collector for MetricFamilies {
     }
 }
 
+/// prometheus-client prints values as they are, and Prometheus rejects the whole response for one stray quote.
+fn escape(labels: &mut [(&'static str, String)]) {
+    for (_, value) in labels.iter_mut().filter(|(_, value)| value.contains(['\\', '"', '\n'])) {
+        *value = value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+    }
+}
+
 /// Prints metrics. Each row gets the labels of `node`.
-pub(super) fn print(node: Labels, families: Vec<MetricFamily>) -> String {
+pub(super) fn print(mut node: Labels, mut families: Vec<MetricFamily>) -> String {
+    escape(&mut node);
+    families.iter_mut().flat_map(|family| &mut family.rows).for_each(|(labels, _)| escape(labels));
     let labels = node.into_iter().map(|(name, value)| (Cow::Borrowed(name), Cow::Owned(value)));
     let mut registry = Registry::with_labels(labels);
     registry.register_collector(Box::new(MetricFamilies(families)));

@@ -6,10 +6,9 @@ use mq_protocol::body::{
 };
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
-use mq_store::Store;
 
 use crate::background::unread::{self, still_subscribed};
-use crate::broker::{Broker, MetadataTables, Target};
+use crate::broker::{Broker, Target};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 use crate::service::access::list_filter;
@@ -95,7 +94,9 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     // A damaged record leaves its group without this value, and must not hide the other groups.
     let oldest = oldest.and_then(|at| broker.log.store.read(at).ok().flatten());
     summary.waiting_since = oldest.map(|message| message.store_timestamp.0);
-    add_dead_letters(&broker.log.store, &broker.metadata, &mut summary);
+    let dead_letters = unread::dead_letters(&broker.log.store, &broker.metadata, name);
+    summary.dead_letters = dead_letters.stored;
+    summary.open_dead_letters = dead_letters.open;
     for unread in unread::for_group(
         &broker.log.store,
         &broker.replication,
@@ -135,15 +136,4 @@ fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option
         }
     }
     oldest
-}
-
-fn add_dead_letters(store: &Store, metadata: &MetadataTables, summary: &mut GroupSummary) {
-    let topic = topic::dead_letter_topic(&summary.name);
-    let Some(config) = metadata.topics.get(&topic) else { return };
-    for queue in (0..config.read_queue_nums).map(QueueId) {
-        let bounds = store.queue_bounds(&topic, queue);
-        let closed = metadata.offsets.get(topic::TOOLS_GROUP, &topic, queue).unwrap_or(QueueOffset::ZERO);
-        summary.dead_letters += bounds.max.0.saturating_sub(bounds.min.0);
-        summary.open_dead_letters += bounds.max.0.saturating_sub(closed.max(bounds.min).0);
-    }
 }

@@ -44,6 +44,7 @@ async fn slave_is_ready_only_while_it_follows_its_master() {
     let env = BrokerEnv::new();
     let slave = start_slave(&env, &master, "").await;
     wait_until_ready(slave.address).await;
+    assert!(!slave.metrics().contains(r#"broker_role="master""#));
     master.abandon().await;
     wait_until_unready(slave.address, "master").await;
 }

@@ -83,6 +83,12 @@ pub(super) fn storage(
         MetricFamily::new(MetricKind::Histogram, "checkback_log_sync_latency_milliseconds", "Syncs of the commit log");
     let mut families = vec![
         gauge("checkback_durable_lag_bytes", "Bytes of the log that are not on disk yet", end.0 - durable.0.min(end.0)),
+        gauge(
+            "checkback_damaged_log_ranges",
+            "Ranges of the log in which reads have found damage since the store was opened",
+            store.damaged_ranges(),
+        ),
+        gauge("checkback_disk_full", "1 while the store has no room for more messages", (!store.has_room()).into()),
         syncs.with(Vec::new(), instruments.log_syncs.distribution()),
         gauge("checkback_requests_waiting_for_disk", "Requests whose responses wait for the disk", waiting as u64),
         gauge("checkback_blocking_requests", "Requests on the blocking pool", blocking_requests as u64),

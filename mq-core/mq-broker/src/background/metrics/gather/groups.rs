@@ -1,11 +1,13 @@
 //! The backlog of each group that has consumed before, and its messages in flight.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::topic::is_system_group;
 
-use super::{counter, gauge, gauge_family, group_labels};
+use super::{counter, gauge, gauge_family, group_labels, label};
 use crate::background::metrics::MetricFamily;
 use crate::background::unread;
 use crate::broker::Broker;
@@ -23,7 +25,7 @@ struct Backlog {
 }
 
 /// Returns the backlogs. Reads a message or two from each queue with a backlog.
-pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 5] {
+pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 6] {
     let mut lag = gauge_family("rocketmq_consumer_lag_messages", "Messages that a group has not consumed");
     let mut latency = gauge_family(
         "rocketmq_consumer_lag_latency_milliseconds",
@@ -41,7 +43,8 @@ pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 5] {
     let mut ready = gauge_family("rocketmq_consumer_ready_messages", "Messages that were not delivered to a group yet");
     let now = broker.clock.now();
     let age = |since: Option<UnixMillis>| since.map_or(0, |since| now.since(since).as_millis() as u64);
-    for (key, backlog) in backlogs_by_key(broker) {
+    let backlogs = backlogs_by_key(broker);
+    for (key, backlog) in &backlogs {
         let Some((topic, group)) = key.split_once('@') else { continue };
         for (family, value) in [
             (&mut lag, backlog.unconsumed),
@@ -53,7 +56,41 @@ pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 5] {
             family.push(group_labels(group, topic), value);
         }
     }
-    [lag, latency, in_flight, queueing, ready]
+    [lag, latency, in_flight, queueing, ready, oldest_unconsumed(broker, &backlogs, now)]
+}
+
+/// Has one row for each group, so that an alert needs no row for each topic.
+fn oldest_unconsumed(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now: UnixMillis) -> MetricFamily {
+    let mut waiting: BTreeMap<&str, BTreeMap<String, UnixMillis>> = BTreeMap::new();
+    for (key, backlog) in backlogs {
+        if let Some(((topic, group), since)) = key.split_once('@').zip(backlog.unconsumed_since) {
+            waiting.entry(group).or_default().insert(topic.to_owned(), since);
+        }
+    }
+    let mut family = gauge_family(
+        "checkback_oldest_unconsumed_message_age_seconds",
+        "Age of the oldest message that a group has not consumed, in all its topics",
+    );
+    for group in &user_groups(broker) {
+        let topics = waiting.remove(&**group).unwrap_or_default();
+        let subscribed = unread::still_subscribed(&broker.peers.clients, group, topics.keys().cloned().collect());
+        let oldest = subscribed.filter_map(|topic| topics.get(&topic).copied()).min();
+        family.push(vec![label("consumer_group", group)], oldest.map_or(0, |since| now.since(since).as_secs()));
+    }
+    family
+}
+
+pub(super) fn open_dead_letters(broker: &Broker) -> MetricFamily {
+    let mut family = gauge_family("checkback_open_dead_letters", "Dead letters that no operator has closed");
+    for group in &user_groups(broker) {
+        let count = unread::dead_letters(&broker.log.store, &broker.metadata, group);
+        family.push(vec![label("consumer_group", group)], count.open);
+    }
+    family
+}
+
+fn user_groups(broker: &Broker) -> Vec<Arc<str>> {
+    broker.metadata.groups.names().into_iter().filter(|group| !is_system_group(group)).collect()
 }
 
 /// Returns the backlogs by `TOPIC@GROUP`. Lite topics are too many to have one each, so they count for their parent.

@@ -33,6 +33,7 @@ pub(super) fn all(broker: &Broker) -> Vec<MetricFamily> {
     families.extend(connections(&broker.peers.clients));
     families.extend(groups::backlogs(broker));
     families.extend(groups::expiry(broker));
+    families.push(groups::open_dead_letters(broker));
     families.extend(timers::timers(&broker.log.store, &broker.delivery, &*broker.clock));
     families.extend(pops::pops(&broker.delivery.pops, &*broker.clock));
     families.extend(extensions::transactions(&broker.transactions));
@@ -44,6 +45,7 @@ pub(super) fn all(broker: &Broker) -> Vec<MetricFamily> {
     ));
     families.extend(extensions::access(&broker.access));
     families.extend(replication::replication(&broker.log.store, &broker.replication));
+    families.push(gauge("checkback_ready", "1 while /readyz succeeds", broker.readiness().is_ok().into()));
     families.push(certificate_expiry(&broker.settings));
     families
 }

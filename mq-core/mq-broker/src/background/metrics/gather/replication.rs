@@ -14,7 +14,14 @@ pub(super) fn replication(store: &Store, replication: &ReplicationState) -> Vec<
     let lag_ms = slaves().filter_map(|slave| slave.lag_ms).max().unwrap_or(0);
     let uncommitted = store.durable().0.saturating_sub(store.high_watermark().0);
     let group = replication.role.replica().and_then(|replica| replica.member.state()).unwrap_or_default();
+    let min_replicas = replication.role.master().map_or(group.min, |master| master.rules().min_replicas);
     vec![
+        gauge(
+            "checkback_group_replicas",
+            "Replicas that the controller knows in this group",
+            group.replicas.len() as u64,
+        ),
+        gauge("checkback_min_in_sync_replicas", "Sends fail with fewer replicas in sync", min_replicas as u64),
         gauge("checkback_group_epoch", "Counts the masters that this replica's group has had", group.epoch.0),
         gauge("checkback_group_version", "Counts the controller's commands for this replica's group", group.version.0),
         gauge("checkback_broker_id", "0 on a master, a slave's number otherwise", replication.broker_id()),

@@ -1,0 +1,288 @@
+# Tests of alerts.yaml for `promtool test rules`. Each alert fires in a test, and none fires on a healthy group.
+rule_files: [alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - name: CheckbackServerDown fires
+    interval: 1m
+    input_series:
+      - series: 'up{job="mq", instance="a"}'
+        values: 1 0x30
+      - series: 'checkback_ready{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 1 stale
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackServerDown
+        exp_alerts:
+          - exp_labels: {job: mq, instance: a, severity: critical}
+            exp_annotations: {summary: "a does not respond to scrapes."}
+
+  - name: CheckbackMetricsMissing fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_ready{job="mq", instance="n", node_type="namesrv"}'
+        values: 1x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackMetricsMissing
+        exp_alerts:
+          - exp_labels: {node_type: broker, severity: critical}
+            exp_annotations: {summary: "Prometheus has no metrics of any broker."}
+
+  - name: CheckbackNotReady fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_ready{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 0x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackNotReady
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: "a is not ready."}
+
+  - name: CheckbackNoMaster fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_ready{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 0x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackNoMaster
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: critical}
+            exp_annotations: {summary: "b has no master and accepts no messages."}
+
+  - name: CheckbackTooFewReplicas fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_connected_slaves{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x30
+      - series: 'checkback_min_in_sync_replicas{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 2x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackTooFewReplicas
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: critical}
+            exp_annotations: {summary: "b has too few replicas to acknowledge a send."}
+
+  - name: CheckbackReplicaOutOfSync fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_in_sync_replicas{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 2x30
+      - series: 'checkback_group_replicas{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 3x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackReplicaOutOfSync
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: warning}
+            exp_annotations: {summary: "A replica of b is not in the in-sync set."}
+
+  - name: CheckbackFrequentFailovers fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_group_epoch{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 1+1x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackFrequentFailovers
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: warning}
+            exp_annotations: {summary: "b has changed its master more than five times in 30 minutes."}
+
+  - name: CheckbackControllerHasNoLeader fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_controller_has_leader{job="mq", instance="n", node_type="namesrv"}'
+        values: 0x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackControllerHasNoLeader
+        exp_alerts:
+          - exp_labels: {job: mq, severity: critical}
+            exp_annotations: {summary: "The controller has no leader, so no replica can take over."}
+
+  - name: CheckbackDiskLow fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_disk_free_bytes{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 10x30
+      - series: 'checkback_disk_size_bytes{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 100x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackDiskLow
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, instance: a, severity: warning}
+            exp_annotations: {summary: "Less than 15% of the disk of a is free."}
+
+  - name: CheckbackDiskFull fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_disk_full{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 1x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackDiskFull
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, instance: a, severity: critical}
+            exp_annotations: {summary: "a has no room for more messages."}
+
+  - name: CheckbackDiskSlow fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_log_sync_latency_milliseconds_sum{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0+2000x30
+      - series: 'checkback_log_sync_latency_milliseconds_count{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0+10x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackDiskSlow
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, instance: a, severity: warning}
+            exp_annotations: {summary: "A sync of the log on a takes more than 100 ms on average."}
+
+  - name: CheckbackLogDamaged fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_damaged_log_ranges{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 1x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackLogDamaged
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, instance: a, severity: critical}
+            exp_annotations: {summary: "a has read damaged bytes from its log."}
+
+  - name: CheckbackConsumerStalled fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_oldest_unconsumed_message_age_seconds{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master", consumer_group="g"}'
+        values: 1000x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackConsumerStalled
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, consumer_group: g, severity: warning}
+            exp_annotations: {summary: "g has not consumed a message of b that is older than 15 minutes."}
+
+  - name: CheckbackDeadLetters fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_open_dead_letters{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master", consumer_group="g"}'
+        values: 2x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackDeadLetters
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, consumer_group: g, severity: warning}
+            exp_annotations: {summary: "g has dead letters on b."}
+
+  - name: CheckbackParkedTransactions fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_parked_waiting{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 1x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackParkedTransactions
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: warning}
+            exp_annotations: {summary: "b has parked half messages."}
+
+  - name: CheckbackMessagesExpireUnread fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_expiring_messages{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 7x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackMessagesExpireUnread
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: critical}
+            exp_annotations: {summary: "b will soon delete messages that are not consumed."}
+
+  - name: CheckbackCertificateExpires fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_certificate_expiry_timestamp_seconds{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 86400x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackCertificateExpires
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, instance: a, severity: warning}
+            exp_annotations: {summary: "The certificate of a expires within 14 days."}
+
+  # The slave's view of consumers and transactions is stale here, and it has no TLS.
+  - name: no alert is pending or fires on a healthy group
+    interval: 1m
+    input_series:
+      - series: 'up{job="mq", instance="a"}'
+        values: 1x30
+      - series: 'up{job="other", instance="x"}'
+        values: 0x30
+      - series: 'checkback_ready{job="mq", instance="n", node_type="namesrv"}'
+        values: 1x30
+      - series: 'checkback_controller_has_leader{job="mq", instance="n", node_type="namesrv"}'
+        values: 1x30
+      - series: 'checkback_ready{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 1x30
+      - series: 'checkback_ready{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 1x30
+      - series: 'checkback_connected_slaves{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 2x30
+      - series: 'checkback_connected_slaves{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 0x30
+      - series: 'checkback_in_sync_replicas{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 3x30
+      - series: 'checkback_in_sync_replicas{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 0x30
+      - series: 'checkback_min_in_sync_replicas{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 2x30
+      - series: 'checkback_min_in_sync_replicas{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 2x30
+      - series: 'checkback_group_replicas{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 3x30
+      - series: 'checkback_group_replicas{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 3x30
+      - series: 'checkback_group_epoch{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 4x30
+      - series: 'checkback_group_epoch{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 4x30
+      - series: 'checkback_disk_free_bytes{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 50x30
+      - series: 'checkback_disk_size_bytes{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 100x30
+      - series: 'checkback_disk_full{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x30
+      - series: 'checkback_damaged_log_ranges{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x30
+      - series: 'checkback_log_sync_latency_milliseconds_sum{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0+20x30
+      - series: 'checkback_log_sync_latency_milliseconds_count{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0+10x30
+      - series: 'checkback_oldest_unconsumed_message_age_seconds{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master", consumer_group="g"}'
+        values: 3x30
+      - series: 'checkback_oldest_unconsumed_message_age_seconds{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave", consumer_group="g"}'
+        values: 1000x30
+      - series: 'checkback_open_dead_letters{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master", consumer_group="g"}'
+        values: 0x30
+      - series: 'checkback_open_dead_letters{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave", consumer_group="g"}'
+        values: 1x30
+      - series: 'checkback_parked_waiting{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x30
+      - series: 'checkback_parked_waiting{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 1x30
+      - series: 'checkback_expiring_messages{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x30
+      - series: 'checkback_certificate_expiry_timestamp_seconds{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 31536000x30
+      - series: 'checkback_certificate_expiry_timestamp_seconds{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
+        values: 0x30
+    promql_expr_test:
+      - expr: count_over_time(ALERTS[30m])
+        eval_time: 30m
+        exp_samples: []
