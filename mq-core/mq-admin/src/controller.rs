@@ -9,10 +9,12 @@ use mq_protocol::body::{self, MASTER_ID};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::group::{
-    GroupCommand, GroupProposal, GroupState, ProposalResult, ReplicaGroupReport, ReplicaGroupReports, ReplicaRole,
+    ControllerMemberChange, ControllerMembers, GroupCommand, GroupProposal, GroupState, ProposalResult,
+    ReplicaGroupReport, ReplicaGroupReports, ReplicaRole,
 };
 use mq_protocol::ids::ReplicaId;
 use mq_protocol::rejections::NOT_LEADER_REMARK;
+use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -40,7 +42,9 @@ impl ControllerStatus {
         }
         let names = self.groups.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         Err(ClientError::Invalid(match wanted {
-            _ if self.groups.is_empty() => "the controller has no replica group; `mq cluster init` begins one".into(),
+            _ if self.groups.is_empty() => {
+                "the controller has no replica group; `mq admin cluster bootstrap` creates one".into()
+            }
             Some(wanted) => format!("there is no replica group {wanted}; there are {names}"),
             None => format!("there are several replica groups; name one of {names}"),
         }))
@@ -111,6 +115,11 @@ impl Admin {
             Ok(ProposalResult { state: Some(state), .. }) if is_in_doubt && is_in_effect(&proposal.command, &state) => {
                 return Ok(state);
             }
+            Ok(ProposalResult { state: None, .. })
+                if is_in_doubt && matches!(proposal.command, GroupCommand::Delete { .. }) =>
+            {
+                return Ok(GroupState::default());
+            }
             Ok(ProposalResult { rejection: Some(reason), .. }) => format!("{group} stays as it is: {reason}"),
             Err(error) if is_in_doubt => {
                 format!("the command may have changed {group}; see `mq admin cluster status`: {error}")
@@ -120,10 +129,75 @@ impl Admin {
         Err(ClientError::Invalid(problem))
     }
 
-    /// Sends a command until a leader decides it. Sets `is_in_doubt` if an attempt without a decision may have taken
-    /// effect.
+    /// Has the controller create a group from this many empty replicas. Returns false if the group exists already.
+    ///
+    /// It tries again for `within` while name servers or replicas are missing. A replica with data is an error at once.
+    pub async fn bootstrap_group(&self, group: &str, replicas: usize, within: Duration) -> Result<bool, ClientError> {
+        let began = Instant::now();
+        let proposal = GroupProposal { group: group.into(), command: GroupCommand::Bootstrap { replicas } };
+        let mut is_in_doubt = false;
+        loop {
+            match self.propose(&proposal, &mut is_in_doubt).await {
+                Ok(ProposalResult { rejection: None, .. }) => return Ok(true),
+                Ok(ProposalResult { state: Some(_), .. }) => return Ok(is_in_doubt),
+                Ok(ProposalResult { rejection: Some(reason), .. }) => {
+                    return Err(ClientError::Invalid(format!("{group} is not created: {reason}")));
+                }
+                Err(error) if error.is_denied() || began.elapsed() >= within => return Err(error),
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Waits until this many replicas of a group run and are in sync, and clients find its master.
+    pub async fn wait_in_sync(
+        &self,
+        group: &str,
+        replicas: usize,
+        within: Duration,
+    ) -> Result<GroupState, ClientError> {
+        let began = Instant::now();
+        loop {
+            // The controller may be between two leaders.
+            let report = self.controller().await.ok().and_then(|mut controller| controller.groups.remove(group));
+            let ReplicaGroupReport { state, alive, .. } = report.unwrap_or_default();
+            let in_sync = state.in_sync.intersection(&alive).count();
+            if in_sync >= replicas && self.is_served(group, &state).await {
+                return Ok(state);
+            }
+            if began.elapsed() >= within {
+                return Err(ClientError::Invalid(format!(
+                    "{group} is not ready in time: {in_sync} of {replicas} replicas are in sync; see `mq admin cluster status`"
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Adds a name server to the controller, or removes one. Returns once the change is committed.
+    pub async fn change_controller_members(
+        &self,
+        change: &ControllerMemberChange,
+    ) -> Result<ControllerMembers, ClientError> {
+        let command = Command::request(request::CHANGE_CONTROLLER_MEMBERS).with_body(body::to_json(change));
+        let mut is_in_doubt = false;
+        let mut members: ControllerMembers = self.call_leader(command, &mut is_in_doubt).await?;
+        members.has_changed |= is_in_doubt;
+        Ok(members)
+    }
+
     async fn propose(&self, proposal: &GroupProposal, is_in_doubt: &mut bool) -> Result<ProposalResult, ClientError> {
         let command = Command::request(request::GROUP_COMMAND).with_body(body::to_json(proposal));
+        self.call_leader(command, is_in_doubt).await
+    }
+
+    /// Sends a command until a leader decides it. Sets `is_in_doubt` if an attempt without a decision may have taken
+    /// effect.
+    async fn call_leader<T: DeserializeOwned>(
+        &self,
+        command: Command,
+        is_in_doubt: &mut bool,
+    ) -> Result<T, ClientError> {
         let mut attempt = 1;
         loop {
             let leader = self.controller().await?.leader;
@@ -170,7 +244,7 @@ impl Admin {
     pub async fn is_served(&self, group: &str, state: &GroupState) -> bool {
         let Some(master) = state.master.and_then(|id| state.replicas.get(&id)) else { return false };
         let address = &master.addresses.clients;
-        let (status, clusters) = tokio::join!(self.replica_status(address), self.clusters());
+        let (status, clusters) = tokio::join!(self.status_of(master), self.clusters());
         let brokers = clusters.unwrap_or_default().broker_addr_table;
         status.is_ok_and(|status| status.role == ReplicaRole::Master)
             && brokers.get(group).and_then(|broker| broker.broker_addrs.get(&MASTER_ID)) == Some(address)
@@ -184,7 +258,11 @@ fn is_in_effect(command: &GroupCommand, state: &GroupState) -> bool {
         GroupCommand::SetMin { min } => state.min == *min,
         GroupCommand::Transfer { to: Some(to) } | GroupCommand::AcceptLoss { to, .. } => state.master == Some(*to),
         GroupCommand::Transfer { to: None } => state.successor.is_none(),
-        GroupCommand::Register(_) | GroupCommand::Elect { .. } | GroupCommand::Change { .. } => false,
+        GroupCommand::Bootstrap { .. } => true,
+        GroupCommand::Register(_)
+        | GroupCommand::Elect { .. }
+        | GroupCommand::Change { .. }
+        | GroupCommand::Delete { .. } => false,
     }
 }
 

@@ -40,7 +40,7 @@ pub use dead_letters::{DeadLetterQueue, DeadLetterStats};
 pub use groups::{GroupProgress, OffsetResetTarget, QueueOffsetReset, QueueProgress};
 pub use inboxes::{GroupConsumers, InboxRepeatOutcome, InboxSkipCounts};
 pub use parked_messages::{HalfMessageResumeSummary, ParkedHalfMessages};
-pub use replicas::{ReplicaLogMismatch, ReplicaQueueEndMismatch};
+pub use replicas::{ReplicaLogMismatch, ReplicaQueueEndMismatch, verify_replica_status};
 pub use resend::{DeadLetterIdentity, DeadLetterSummary, ResendError, ResentDeadLetter};
 pub use runtime_stats::RuntimeStats;
 pub use search::{MessageFilter, MessageSearch, SearchCursor, SearchPage};

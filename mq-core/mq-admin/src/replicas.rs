@@ -8,7 +8,7 @@ use mq_protocol::ByteString;
 use mq_protocol::body;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::group::{LogChecksum, LogRange, QueueRange, ReplicaStatus};
+use mq_protocol::group::{LogChecksum, LogRange, QueueRange, Replica, ReplicaStatus};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 
 use crate::{Admin, from_json};
@@ -35,7 +35,23 @@ pub struct ReplicaQueueEndMismatch {
     pub ends: Vec<QueueOffset>,
 }
 
+/// Returns the status that came from a replica's address, unless another replica has that address now.
+pub fn verify_replica_status(replica: &Replica, status: ReplicaStatus) -> Result<ReplicaStatus, ClientError> {
+    if status.token == replica.token {
+        return Ok(status);
+    }
+    Err(ClientError::Invalid(format!(
+        "another replica has its address {} now; start it again, or remove it with `mq admin cluster forget`",
+        replica.addresses.clients
+    )))
+}
+
 impl Admin {
+    /// Returns the status of this replica. A response of another replica on its address is an error.
+    pub async fn status_of(&self, replica: &Replica) -> Result<ReplicaStatus, ClientError> {
+        verify_replica_status(replica, self.replica_status(&replica.addresses.clients).await?)
+    }
+
     /// Returns the role and the log's marks of the replica at this address.
     pub async fn replica_status(&self, address: &str) -> Result<ReplicaStatus, ClientError> {
         self.read_at(address, request::GET_REPLICA_STATUS).await

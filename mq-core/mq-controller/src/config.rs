@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::liveness::HEARTBEAT_TIMEOUT;
 
 /// More name servers make every command slower, and the last one's election timeout too long.
-const MAX_PEERS: usize = 7;
+pub(crate) const MAX_PEERS: usize = 7;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerConfig {
@@ -16,7 +16,7 @@ pub struct ControllerConfig {
     /// The `host:port` at which peers and tools reach this name server.
     pub address: String,
     /// The addresses of all name servers of the controller, `address` included, in any order. Empty: a controller of
-    /// one.
+    /// one. The list forms a new controller. From then on the controller's own log says who its members are.
     pub peers: Vec<String>,
     /// How long a peer has to respond to an append or a vote request. It has to cover two round trips and a sync of the
     /// peer's disk. A follower starts an election after about twice this long without a leader. Use the same value on
@@ -87,7 +87,7 @@ impl PeerList {
         self.all.iter().filter(|peer| **peer != self.own)
     }
 
-    /// Name servers with different lists could form two controllers, so they reject each other by this number.
+    /// Name servers with different lists could form two controllers, so blank ones reject each other by this number.
     pub(crate) fn hash(&self) -> u32 {
         crc32fast::hash(self.all.join(";").as_bytes())
     }

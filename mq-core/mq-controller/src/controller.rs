@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::bootstrap::{BootstrapError, WaitingReplicas};
 use crate::config::ControllerConfig;
 use crate::error::ControllerError;
 use crate::failover;
@@ -41,6 +42,7 @@ pub struct Controller {
     /// Whoever follows the node's state in this table reads the state under this lock, so that the table never goes
     /// back.
     alive: Mutex<HeartbeatTable>,
+    waiting: Mutex<WaitingReplicas>,
     started: Instant,
     /// Wakes the watch when the connection of a replica ends.
     closed: Notify,
@@ -56,6 +58,7 @@ impl Controller {
             config,
             node,
             alive,
+            waiting: Mutex::default(),
             started: Instant::now(),
             closed: Notify::new(),
             is_cut_off: watch::Sender::new(false),
@@ -126,6 +129,9 @@ impl Controller {
     pub(crate) fn heartbeat(&self, heartbeat: &ReplicaHeartbeat, connection: ConnectionId) -> HeartbeatResponse {
         self.alive.lock().on_heartbeat(&self.node.state(), heartbeat, connection, self.started.elapsed());
         let (state, observed) = self.observe(&heartbeat.group).unzip();
+        if state.is_none() {
+            self.waiting.lock().on_heartbeat(heartbeat, self.started.elapsed());
+        }
         let observed = observed.unwrap_or_default();
         let leading = self.node.require_leading();
         let is_leader = leading.is_ok();
@@ -143,6 +149,9 @@ impl Controller {
     /// Decides the command of a replica or an operator.
     pub(crate) async fn decide(&self, mut proposal: GroupProposal) -> Result<ProposalResult, ControllerError> {
         self.node.require_leading()?;
+        if let GroupCommand::Bootstrap { replicas } = proposal.command {
+            return self.bootstrap(proposal, replicas).await;
+        }
         // A rejected replica tries again ten times a second, and each entry of the log costs a sync on every name
         // server.
         if matches!(proposal.command, GroupCommand::Register(_))
@@ -156,6 +165,11 @@ impl Controller {
                 Ok(command) => proposal.command = command,
                 Err(reason) => return Ok(ProposalResult { state: Some(group), rejection: Some(reason) }),
             },
+            // A group that the leader has not applied yet must not be deleted without a look at its heartbeats.
+            None if matches!(proposal.command, GroupCommand::Delete { .. }) => {
+                let rejection = self.node.confirmed_state().await?.rejection(&proposal);
+                return rejection.ok_or(ControllerError::NoLeader);
+            }
             // A leader that has just started may not have applied the group yet, and knows nobody who has been up.
             None => {
                 if let GroupCommand::Register(register) = &mut proposal.command {
@@ -164,6 +178,21 @@ impl Controller {
             }
         }
         self.propose(proposal).await
+    }
+
+    /// A rejection is final. An error says that the replicas are not there yet.
+    async fn bootstrap(&self, proposal: GroupProposal, replicas: usize) -> Result<ProposalResult, ControllerError> {
+        if let Some(rejection) = self.node.confirmed_state().await?.rejection(&proposal) {
+            return Ok(rejection);
+        }
+        let checked = self.waiting.lock().check(&proposal.group, replicas, self.started.elapsed());
+        match checked {
+            Ok(()) => self.propose(proposal).await,
+            Err(reason @ BootstrapError::HasData) => {
+                Ok(ProposalResult { state: None, rejection: Some(reason.to_string()) })
+            }
+            Err(reason) => Err(ControllerError::NotBootstrapped(reason)),
+        }
     }
 
     async fn propose(&self, proposal: GroupProposal) -> Result<ProposalResult, ControllerError> {
@@ -176,6 +205,7 @@ impl Controller {
                 let in_sync = in_sync.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
                 tracing::info!(group, %epoch, master, in_sync, command, "the controller has changed a group");
             }
+            (None, None) => tracing::info!(group, "the controller has deleted a group"),
             (reason, _) => {
                 tracing::debug!(group, command, reason, "the controller has rejected a command")
             }
@@ -226,6 +256,7 @@ impl Controller {
     fn check_groups(&self) -> (Vec<GroupProposal>, Option<Duration>) {
         let leads = self.node.require_leading().is_ok();
         let mut alive = self.alive.lock();
+        alive.retain_groups(&self.node.state());
         let mut due = Vec::new();
         let mut pause = None;
         let mut misses_replica = false;

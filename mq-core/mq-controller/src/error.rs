@@ -5,6 +5,7 @@ use mq_protocol::header::HeaderError;
 use mq_protocol::ids::ReplicaId;
 use mq_protocol::rejections::{IN_DOUBT, NOT_LEADER_REMARK};
 
+use crate::bootstrap::BootstrapError;
 use crate::raft_store::NodeId;
 
 #[derive(Debug, thiserror::Error)]
@@ -33,6 +34,14 @@ pub(crate) enum ControllerError {
     Stopped(String),
     #[error("the two name servers have different lists of peers; start all of them with the same --peers")]
     OtherPeers,
+    #[error("this name server belongs to another controller")]
+    OtherController,
+    #[error("this name server has the address {0}")]
+    OtherAddress(String),
+    #[error("{0}")]
+    MembersUnchanged(String),
+    #[error("the group is not created: {0}")]
+    NotBootstrapped(BootstrapError),
     #[error("the request is for another node than {0}, which this name server is")]
     OtherNode(NodeId),
     #[error("the controller has no group {0}")]
@@ -52,9 +61,15 @@ pub(crate) enum ControllerError {
 impl ControllerError {
     pub(crate) fn code(&self) -> i32 {
         match self {
-            Self::Header(_) | Self::Body(_) | Self::TooLarge { .. } | Self::OtherPeers | Self::OtherNode(_) => {
-                response::CONTROLLER_INVALID_REQUEST
-            }
+            Self::Header(_)
+            | Self::Body(_)
+            | Self::TooLarge { .. }
+            | Self::OtherPeers
+            | Self::OtherController
+            | Self::OtherAddress(_)
+            | Self::OtherNode(_)
+            | Self::MembersUnchanged(_)
+            | Self::NotBootstrapped(_) => response::CONTROLLER_INVALID_REQUEST,
             // After this code the sender tries another name server.
             Self::NotLeader(_)
             | Self::NoLeader

@@ -86,6 +86,11 @@ pub fn validate(
                 return Err(format!("replica {to} is not alive, so it could not lead; start it first"));
             }
         }
+        GroupCommand::Delete { .. } => {
+            if let Some(id) = group.replicas.keys().find(|id| may_live(id)) {
+                return Err(format!("replica {id} is alive, or was so a moment ago; stop all replicas first"));
+            }
+        }
         _ => {}
     }
     Ok(command)

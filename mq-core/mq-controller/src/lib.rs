@@ -1,15 +1,18 @@
 //! The controller decides which replica of a broker name is the master. The name servers agree on it through openraft.
 //! No message passes through it, and it knows no routes.
 //!
-//! [`state`], [`alive`] and [`failover`] are pure and hold the rules. `node`, `members`, `raft_store` and `raft_net`
-//! run openraft. `controller` joins the two, and `requests` and `tools` translate the protocol.
+//! [`state`], [`liveness`], [`failover`] and `bootstrap` are pure and hold the rules. `node`, `members`,
+//! `membership_change`, `raft_store` and `raft_net` run openraft. `controller` joins the two, and `requests` and `tools`
+//! translate the protocol.
 
+mod bootstrap;
 mod config;
 mod controller;
 mod error;
 pub mod failover;
 pub mod liveness;
 mod members;
+mod membership_change;
 mod node;
 mod raft_error;
 mod raft_net;

@@ -187,6 +187,11 @@ impl HeartbeatTable {
         has_carried_one
     }
 
+    /// Drops the rows of deleted groups.
+    pub fn retain_groups(&mut self, state: &ControllerState) {
+        self.groups.retain(|name, _| state.group(name).is_some());
+    }
+
     pub fn observe(&mut self, name: &str, group: &GroupState, now: Duration) -> GroupLiveness {
         let now = self.advance(now);
         let timeout = self.heartbeat_timeout;

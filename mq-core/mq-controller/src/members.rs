@@ -3,6 +3,7 @@
 //! The first peer of the list forms the controller, once all peers have said that they are blank. A majority would not
 //! do: a peer with a lost disk and a peer that has never run could form a second controller. Later the leader replaces
 //! the voter of a peer that responds with a new id. That needs a majority of the former voters, so no decision is lost.
+//! Once the controller is formed, its log says who the peers are, and the configured list does not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -11,12 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mq_protocol::codes::request;
+use openraft::error::Fatal;
 use openraft::{BasicNode, ChangeMembers, Membership, Raft};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::config::PeerList;
-use crate::raft_net::{LocalRaftEndpoint, PeerConnection, PeerIdentity};
+use crate::raft_net::{IdentifyRequest, LocalRaftEndpoint, PeerConnection, PeerIdentity};
 use crate::raft_store::{NodeId, RaftTypes};
 
 /// A partition is noticed within this interval plus [`IDENTIFY_TIMEOUT`].
@@ -25,9 +27,9 @@ const IDENTIFY_INTERVAL: Duration = Duration::from_millis(500);
 const BOOTSTRAP_IDENTIFY_INTERVAL: Duration = Duration::from_millis(100);
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A change that takes longer is continued in the next round.
-const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Voters = BTreeMap<NodeId, BasicNode>;
+pub(crate) type Voters = BTreeMap<NodeId, BasicNode>;
 
 struct PeerReachability {
     address: String,
@@ -44,8 +46,8 @@ impl PeerReachability {
         Self { address: address.to_owned(), link: endpoint.link(address, None), problem: None, is_reachable: true }
     }
 
-    async fn identify(mut self) -> (Self, Option<PeerIdentity>) {
-        let response = timeout(IDENTIFY_TIMEOUT, self.link.call(request::RAFT_IDENTIFY, ())).await;
+    async fn identify(mut self, identify: IdentifyRequest) -> (Self, Option<PeerIdentity>) {
+        let response = timeout(IDENTIFY_TIMEOUT, self.link.call(request::RAFT_IDENTIFY, identify)).await;
         let response = response.unwrap_or_else(|late| Err(late.into()));
         self.is_reachable = response.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::Other);
         let problem = response.as_ref().err().map(ToString::to_string);
@@ -69,34 +71,64 @@ pub(crate) async fn reconcile(
     peers: &PeerList,
     reaches_majority: &AtomicBool,
 ) {
-    let mut others: Vec<PeerReachability> =
-        peers.others().map(|address| PeerReachability::new(address, endpoint)).collect();
+    let listed: BTreeSet<String> = peers.others().cloned().collect();
+    let connect = |addresses: &BTreeSet<String>| -> Vec<PeerReachability> {
+        addresses.iter().map(|address| PeerReachability::new(address, endpoint)).collect()
+    };
+    let mut addresses = listed.clone();
+    let mut others = connect(&addresses);
     if !others.is_empty() && is_blank(raft).await {
         tracing::info!("this name server has no data of the controller yet; a new controller forms once all peers run");
     }
     loop {
         let is_blank = is_blank(raft).await;
+        if let Some(voters) = other_voters(raft, endpoint).filter(|voters| *voters != addresses) {
+            if voters != listed {
+                let peers = Vec::from_iter(voters.iter().map(String::as_str)).join(";");
+                tracing::warn!(peers, "the controller's other members differ from --peers; make the two equal");
+            }
+            others = connect(&voters);
+            addresses = voters;
+        }
         let mut identities = BTreeMap::from([(peers.own.clone(), PeerIdentity { id: endpoint.id, is_blank })]);
-        let requests: JoinSet<_> = others.drain(..).map(PeerReachability::identify).collect();
+        let identify = |peer: PeerReachability| {
+            let request = endpoint.identify_request(&peer.address, is_blank);
+            peer.identify(request)
+        };
+        let requests: JoinSet<_> = others.drain(..).map(identify).collect();
         for (peer, identity) in requests.join_all().await {
             identities.extend(identity.map(|identity| (peer.address.clone(), identity)));
             others.push(peer);
         }
         let reachable = 1 + others.iter().filter(|peer| peer.is_reachable).count();
-        reaches_majority.store(2 * reachable > peers.all.len(), Ordering::Relaxed);
-        match timeout(MEMBERSHIP_CHANGE_TIMEOUT, adjust(raft, peers, &identities))
-            .await
-            .unwrap_or_else(|late| Err(late.into()))
-        {
-            Ok(()) if others.is_empty() => return std::future::pending().await,
-            Ok(()) => {}
-            Err(error) => {
-                let error = crate::raft_error::describe(&*error);
-                tracing::warn!(error, "the voters of the controller are not changed yet");
-            }
+        reaches_majority.store(2 * reachable > 1 + others.len(), Ordering::Relaxed);
+        let adjusted = timeout(MEMBERSHIP_CHANGE_TIMEOUT, adjust(raft, endpoint, peers, &identities)).await;
+        if let Err(error) = adjusted.unwrap_or_else(|late| Err(late.into())) {
+            let error = crate::raft_error::describe(&*error);
+            tracing::warn!(error, "the voters of the controller are not changed yet");
         }
         sleep(if is_blank { BOOTSTRAP_IDENTIFY_INTERVAL } else { IDENTIFY_INTERVAL }).await;
     }
+}
+
+/// Returns the addresses of the other voters, or `None` while this name server knows no voter.
+fn other_voters(raft: &Raft<RaftTypes>, endpoint: &LocalRaftEndpoint) -> Option<BTreeSet<String>> {
+    let metrics = raft.server_metrics().borrow().clone();
+    let voters = newest_voters(metrics.membership_config.membership());
+    let others = voters.iter().filter(|(id, node)| **id != endpoint.id && node.addr != endpoint.address);
+    let addresses: BTreeSet<String> = others.map(|(_, node)| node.addr.clone()).collect();
+    (!voters.is_empty()).then_some(addresses)
+}
+
+/// Asks openraft itself, because its metrics may lag behind a change that has just ended.
+pub(crate) async fn current_membership(raft: &Raft<RaftTypes>) -> Result<Membership<NodeId, BasicNode>, Fatal<NodeId>> {
+    raft.with_raft_state(|state| state.membership_state.effective().membership().clone()).await
+}
+
+/// Returns the voters, or during a change those that it leads to.
+pub(crate) fn newest_voters(membership: &Membership<NodeId, BasicNode>) -> Voters {
+    let newest = membership.get_joint_config().last().into_iter().flatten();
+    newest.filter_map(|id| Some((*id, membership.get_node(id)?.clone()))).collect()
 }
 
 async fn is_blank(raft: &Raft<RaftTypes>) -> bool {
@@ -105,18 +137,20 @@ async fn is_blank(raft: &Raft<RaftTypes>) -> bool {
 
 async fn adjust(
     raft: &Raft<RaftTypes>,
+    endpoint: &LocalRaftEndpoint,
     peers: &PeerList,
     identities: &BTreeMap<String, PeerIdentity>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     if let Some(voters) = first_voters(peers, identities) {
         return Ok(raft.initialize(voters).await?);
     }
-    let metrics = raft.server_metrics().borrow().clone();
-    let membership = metrics.membership_config.membership();
-    if !metrics.state.is_leader() || peers.all.is_empty() {
+    if !raft.server_metrics().borrow().state.is_leader() {
         return Ok(());
     }
-    let wanted = wanted_voters(membership, identities);
+    // An operator's change has a learner that must stay.
+    let Ok(_turn) = endpoint.membership_lock.try_lock() else { return Ok(()) };
+    let membership = current_membership(raft).await?;
+    let wanted = wanted_voters(&membership, identities);
     let ids: BTreeSet<NodeId> = wanted.keys().copied().collect();
     if *membership.get_joint_config() != [ids.clone()] {
         for (id, node) in wanted.into_iter().filter(|(id, _)| membership.get_node(id).is_none()) {
@@ -130,7 +164,7 @@ async fn adjust(
         raft.change_membership(ChangeMembers::ReplaceAllVoters(ids), false).await?;
         tracing::info!("the controller has all its voters again");
     } else if membership.learner_ids().next().is_some() {
-        // The directory of such a learner was lost before it became a voter.
+        // The directory of such a learner was lost before it became a voter, or its addition was interrupted.
         raft.change_membership(ChangeMembers::RemoveNodes(membership.learner_ids().collect()), false).await?;
     }
     Ok(())
@@ -145,9 +179,8 @@ fn first_voters(peers: &PeerList, identities: &BTreeMap<String, PeerIdentity>) -
 
 /// Gives each address the id that its name server has told. A silent one keeps its newest voter.
 fn wanted_voters(membership: &Membership<NodeId, BasicNode>, identities: &BTreeMap<String, PeerIdentity>) -> Voters {
-    let newest = membership.get_joint_config().last().into_iter().flatten();
-    let nodes = newest.filter_map(|id| Some((*id, membership.get_node(id)?)));
-    nodes.map(|(id, node)| (identities.get(&node.addr).map_or(id, |peer| peer.id), node.clone())).collect()
+    let nodes = newest_voters(membership).into_iter();
+    nodes.map(|(id, node)| (identities.get(&node.addr).map_or(id, |peer| peer.id), node)).collect()
 }
 
 #[cfg(test)]

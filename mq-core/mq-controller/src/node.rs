@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mq_net::Connector;
 use mq_protocol::command::Command;
-use mq_protocol::group::{GroupProposal, ProposalResult};
+use mq_protocol::group::{ControllerMemberChange, ControllerMembers, GroupProposal, ProposalResult};
 use openraft::error::Fatal;
 use openraft::{Config, Raft, SnapshotPolicy};
 use tokio::sync::watch;
@@ -20,7 +20,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::config::{ControllerConfig, PeerList};
 use crate::error::ControllerError;
-use crate::members;
+use crate::members::{self, MEMBERSHIP_CHANGE_TIMEOUT};
+use crate::membership_change;
 use crate::raft_net::LocalRaftEndpoint;
 use crate::raft_store::{FILE_NAME, NodeId, RaftStore, RaftTypes};
 use crate::state::ControllerState;
@@ -60,8 +61,15 @@ impl RaftNode {
         let in_directory =
             |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", config.directory.display()));
         let lock = take_directory(&config.directory).map_err(in_directory)?;
-        let store = RaftStore::open(&config.directory, &peers.all)?;
-        let endpoint = LocalRaftEndpoint { id: store.id(), peers: peers.hash(), connector };
+        let store = RaftStore::open(&config.directory)?;
+        let endpoint = LocalRaftEndpoint {
+            id: store.id(),
+            peers: peers.hash(),
+            address: peers.own.clone(),
+            connector,
+            store: store.clone(),
+            membership_lock: Arc::default(),
+        };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
@@ -171,6 +179,20 @@ impl RaftNode {
             Ok(Ok(written)) => Ok(written.data),
             // A leader that was replaced may have sent the entry to a peer, which can still commit it.
             Ok(Err(_)) | Err(_) => Err(ControllerError::Undecided),
+        }
+    }
+
+    /// The change goes on in a task, so that the retry of a request that has timed out finds it done.
+    pub(crate) async fn change_members(
+        &self,
+        change: ControllerMemberChange,
+    ) -> Result<ControllerMembers, ControllerError> {
+        self.require_leading()?;
+        let applying = Box::pin(membership_change::apply(self.raft.clone(), self.endpoint.clone(), change));
+        let task = tokio::spawn(timeout(MEMBERSHIP_CHANGE_TIMEOUT, applying));
+        match timeout(RESPONSE_TIMEOUT, task).await {
+            Ok(Ok(Ok(outcome))) => outcome,
+            _ => Err(ControllerError::Undecided),
         }
     }
 

@@ -1,10 +1,11 @@
 //! Carries openraft's requests between name servers, as JSON in frames on their ordinary port.
 //!
-//! Each request names the sender's list of peers and the node that it is meant for. So a name server with another list,
-//! or with a new disk, never responds in another one's place.
+//! Each request names the node that it is meant for. So a name server with a new disk, or on a reused address, never
+//! responds in another one's place.
 
 use std::future::Future;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,9 +19,10 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::{BasicNode, Raft, RaftNetwork, RaftNetworkFactory, Snapshot, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 
 use crate::error::ControllerError;
-use crate::raft_store::{AppliedState, NodeId, RaftTypes};
+use crate::raft_store::{AppliedState, NodeId, RaftStore, RaftTypes};
 
 /// The pause before the next request to an unreachable peer. A peer that restarts learns of the leader before its own
 /// election timeout.
@@ -31,11 +33,19 @@ const MAX_OUTSTANDING: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 struct RaftRequestEnvelope<T> {
-    /// The hash of the sender's list of peers.
-    peers: u32,
     /// `None` only in RAFT_IDENTIFY.
     to: Option<NodeId>,
     request: T,
+}
+
+/// RAFT_IDENTIFY. The receiver rejects it unless it can be the sender's peer at this address.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct IdentifyRequest {
+    /// The address that the sender has dialled. A stale DNS record may lead to another name server.
+    address: String,
+    /// The hash of the sender's list of peers, if the sender is blank.
+    peers: Option<u32>,
+    controller: Option<NodeId>,
 }
 
 /// The response to RAFT_IDENTIFY.
@@ -53,7 +63,11 @@ pub(crate) struct LocalRaftEndpoint {
     pub(crate) id: NodeId,
     /// The hash of its list of peers.
     pub(crate) peers: u32,
+    pub(crate) address: String,
     pub(crate) connector: Connector,
+    pub(crate) store: RaftStore,
+    /// Held from reading the voters until a change of them has ended.
+    pub(crate) membership_lock: Arc<Mutex<()>>,
 }
 
 impl LocalRaftEndpoint {
@@ -61,11 +75,31 @@ impl LocalRaftEndpoint {
         PeerConnection {
             address: address.to_owned(),
             connector: self.connector.clone(),
-            peers: self.peers,
             to,
             client: None,
             outstanding: 0,
         }
+    }
+
+    pub(crate) fn identify_request(&self, address: &str, is_blank: bool) -> IdentifyRequest {
+        IdentifyRequest {
+            address: address.to_owned(),
+            peers: is_blank.then_some(self.peers),
+            controller: self.store.controller_id(),
+        }
+    }
+
+    fn identify(&self, request: &IdentifyRequest, is_blank: bool) -> Result<PeerIdentity, ControllerError> {
+        if request.address != self.address {
+            return Err(ControllerError::OtherAddress(self.address.clone()));
+        }
+        if is_blank && request.peers.is_some_and(|peers| peers != self.peers) {
+            return Err(ControllerError::OtherPeers);
+        }
+        if request.controller.zip(self.store.controller_id()).is_some_and(|(theirs, own)| theirs != own) {
+            return Err(ControllerError::OtherController);
+        }
+        Ok(PeerIdentity { id: self.id, is_blank })
     }
 
     /// Serves a peer's request and returns the body of the response.
@@ -78,17 +112,14 @@ impl LocalRaftEndpoint {
                 to_json(&raft.install_full_snapshot(vote, applied.into_snapshot()).await.map_err(stopped)?)
             }
             _ => {
-                self.open::<()>(command)?;
-                to_json(&PeerIdentity { id: self.id, is_blank: !raft.is_initialized().await.map_err(stopped)? })
+                let is_blank = !raft.is_initialized().await.map_err(stopped)?;
+                to_json(&self.identify(&self.open::<IdentifyRequest>(command)?, is_blank)?)
             }
         })
     }
 
     fn open<T: DeserializeOwned>(&self, command: &Command) -> Result<T, ControllerError> {
         let envelope: RaftRequestEnvelope<T> = serde_json::from_slice(&command.body)?;
-        if envelope.peers != self.peers {
-            return Err(ControllerError::OtherPeers);
-        }
         if envelope.to != Some(self.id) && command.code != request::RAFT_IDENTIFY {
             return Err(ControllerError::OtherNode(self.id));
         }
@@ -104,7 +135,6 @@ fn stopped(error: impl std::error::Error) -> ControllerError {
 pub(crate) struct PeerConnection {
     address: String,
     connector: Connector,
-    peers: u32,
     to: Option<NodeId>,
     client: Option<RpcClient>,
     outstanding: u32,
@@ -113,7 +143,7 @@ pub(crate) struct PeerConnection {
 impl PeerConnection {
     /// The caller sets the time limit by dropping the future.
     pub(crate) async fn call<A: DeserializeOwned>(&mut self, code: i32, request: impl Serialize) -> io::Result<A> {
-        let body = to_json(&RaftRequestEnvelope { peers: self.peers, to: self.to, request });
+        let body = to_json(&RaftRequestEnvelope { to: self.to, request });
         let request = Command::request(code).with_body(body);
         let response = self.exchange(request).await.inspect_err(|_| self.client = None)?;
         if response.code != response::SUCCESS {

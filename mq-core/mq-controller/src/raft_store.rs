@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -40,6 +40,8 @@ type StorageResult<T> = Result<T, StorageError<NodeId>>;
 pub(crate) struct AppliedState {
     last: Option<LogId<NodeId>>,
     membership: StoredMembership<NodeId, BasicNode>,
+    /// The lowest id of the first voters. It tells this controller from any other one.
+    controller_id: Option<NodeId>,
     groups: ControllerState,
 }
 
@@ -54,7 +56,10 @@ impl AppliedState {
         self.last = Some(entry.log_id);
         match entry.payload {
             EntryPayload::Normal(proposal) => return self.groups.apply(&proposal),
-            EntryPayload::Membership(members) => self.membership = StoredMembership::new(self.last, members),
+            EntryPayload::Membership(members) => {
+                self.controller_id = self.controller_id.or(members.voter_ids().min());
+                self.membership = StoredMembership::new(self.last, members);
+            }
             EntryPayload::Blank => {}
         }
         ProposalResult::default()
@@ -65,7 +70,6 @@ impl AppliedState {
 struct RaftStoreContents {
     format: u32,
     id: NodeId,
-    peers: Vec<String>,
     vote: Option<Vote<NodeId>>,
     purged: Option<LogId<NodeId>>,
     log: BTreeMap<u64, Entry<RaftTypes>>,
@@ -99,16 +103,17 @@ struct RaftStoreInner {
     /// Locked during a write, so only the thread of openraft may take it.
     contents: Mutex<RaftStoreContents>,
     groups: watch::Sender<Arc<ControllerState>>,
+    controller_id: OnceLock<NodeId>,
     writing_since: Mutex<Option<Instant>>,
 }
 
 impl RaftStore {
     /// Reads the directory's file, or creates it with a new id.
-    pub(crate) fn open(directory: &Path, peers: &[String]) -> io::Result<Self> {
+    pub(crate) fn open(directory: &Path) -> io::Result<Self> {
         let path = directory.join(FILE_NAME);
         let contents = match fs::read(&path) {
-            Ok(bytes) => parse(&bytes, peers),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => create(&path, peers),
+            Ok(bytes) => parse(&bytes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => create(&path),
             Err(error) => Err(error),
         };
         let contents =
@@ -117,6 +122,7 @@ impl RaftStore {
             path,
             id: contents.id,
             groups: watch::Sender::new(Arc::new(contents.applied.groups.clone())),
+            controller_id: contents.applied.controller_id.map_or_else(OnceLock::new, OnceLock::from),
             contents: Mutex::new(contents),
             writing_since: Mutex::new(None),
         })))
@@ -124,6 +130,11 @@ impl RaftStore {
 
     pub(crate) fn id(&self) -> NodeId {
         self.0.id
+    }
+
+    /// `None` until this name server has applied the first entry of a controller. It never waits for the disk.
+    pub(crate) fn controller_id(&self) -> Option<NodeId> {
+        self.0.controller_id.get().copied()
     }
 
     /// The groups as this name server has applied them. Reading them never waits for the disk.
@@ -155,12 +166,15 @@ impl RaftStore {
     }
 
     fn publish(&self) {
-        let groups = self.0.contents.lock().applied.groups.clone();
+        let AppliedState { controller_id, groups, .. } = self.applied();
+        if let Some(id) = controller_id {
+            self.0.controller_id.get_or_init(|| id);
+        }
         self.0.groups.send_replace(Arc::new(groups));
     }
 }
 
-fn parse(bytes: &[u8], peers: &[String]) -> io::Result<RaftStoreContents> {
+fn parse(bytes: &[u8]) -> io::Result<RaftStoreContents> {
     let wrong = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     let contents: RaftStoreContents = serde_json::from_slice(bytes).map_err(|error| {
         wrong(format!(
@@ -173,19 +187,13 @@ fn parse(bytes: &[u8], peers: &[String]) -> io::Result<RaftStoreContents> {
             contents.format
         )));
     }
-    if contents.peers != peers {
-        let (before, now) = (contents.peers.join(";"), peers.join(";"));
-        return Err(wrong(format!(
-            "the controller was formed with the peers '{before}', not '{now}'; start it with those"
-        )));
-    }
     Ok(contents)
 }
 
-fn create(path: &Path, peers: &[String]) -> io::Result<RaftStoreContents> {
+fn create(path: &Path) -> io::Result<RaftStoreContents> {
     // Tools that read JSON numbers as doubles show an id below 2^53 exactly.
     let id = (random_u64() % (1 << 53)).max(1);
-    let contents = RaftStoreContents { format: FORMAT, id, peers: peers.to_vec(), ..RaftStoreContents::default() };
+    let contents = RaftStoreContents { format: FORMAT, id, ..RaftStoreContents::default() };
     write(path, &contents)?;
     Ok(contents)
 }

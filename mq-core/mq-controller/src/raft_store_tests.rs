@@ -18,7 +18,7 @@ struct TempStoreBuilder;
 impl StoreBuilder<RaftTypes, RaftStore, RaftStore, TempDir> for TempStoreBuilder {
     async fn build(&self) -> StorageResult<(TempDir, RaftStore, RaftStore)> {
         let directory = TempDir::new().unwrap();
-        let store = RaftStore::open(directory.path(), &[]).unwrap();
+        let store = RaftStore::open(directory.path()).unwrap();
         Ok((directory, store.clone(), store))
     }
 }
@@ -28,7 +28,7 @@ fn node_ids_differ_when_fastrand_has_the_same_seed() {
     let [first, second] = [(); 2].map(|()| {
         fastrand::seed(7);
         let directory = TempDir::new().unwrap();
-        create(&directory.path().join(FILE_NAME), &[]).unwrap().id
+        create(&directory.path().join(FILE_NAME)).unwrap().id
     });
     assert_ne!(first, second);
 }
@@ -74,7 +74,7 @@ impl RaftStoreModel {
     async fn check_after_power_cut(&self, store: &RaftStore, case: &str) {
         let copy = TempDir::new().unwrap();
         fs::copy(&store.0.path, copy.path().join(FILE_NAME)).unwrap();
-        let mut opened = RaftStore::open(copy.path(), &[]).unwrap();
+        let mut opened = RaftStore::open(copy.path()).unwrap();
         StorageHelper::new(&mut opened.clone(), &mut opened.clone()).get_initial_state().await.unwrap();
         assert_eq!((opened.id(), opened.read_vote().await.unwrap()), (store.id(), self.vote), "{case}");
         let next = opened.applied().last.map_or(0, |last| last.index + 1);

@@ -34,6 +34,7 @@ pub fn is_for_controller(code: i32) -> bool {
         request::REPLICA_HEARTBEAT
             | request::GROUP_COMMAND
             | request::GET_GROUPS
+            | request::CHANGE_CONTROLLER_MEMBERS
             | request::RAFT_APPEND
             | request::RAFT_VOTE
             | request::RAFT_SNAPSHOT
@@ -73,6 +74,10 @@ async fn dispatch(controller: &Controller, command: &Command) -> Result<Command,
             Ok(ok(command, to_json(&controller.decide(group::decode(&command.body)?).await?)))
         }
         request::GET_GROUPS => Ok(ok(command, to_json(&controller.groups().await?))),
+        request::CHANGE_CONTROLLER_MEMBERS => {
+            let change = group::decode(&command.body)?;
+            Ok(ok(command, to_json(&controller.node.change_members(change).await?)))
+        }
         request::CONTROLLER_ELECT_MASTER => tools::elect_master(controller, command).await,
         request::CONTROLLER_GET_REPLICA_INFO => tools::replica_info(controller, command).await,
         request::CONTROLLER_GET_METADATA_INFO => tools::metadata(controller, command),

@@ -23,8 +23,8 @@ const MAX_LISTED: usize = 8;
 #[derive(Debug, thiserror::Error)]
 enum CommandError {
     #[error(
-        "the controller has no group of this broker name (its groups: {0}); correct brokerName, or run `mq cluster init` on \
-         the directory of a new group's first replica"
+        "the controller has no group of this broker name (its groups: {0}); correct brokerName, or create the \
+         group with `mq admin cluster bootstrap`"
     )]
     NoGroup(String),
     #[error(
@@ -32,6 +32,10 @@ enum CommandError {
          replica with an empty directory, or give it another brokerName"
     )]
     GroupExists,
+    #[error("the group exists already")]
+    AlreadyBootstrapped,
+    #[error("a group has 1 to {MAX_REPLICAS} replicas, not {0}")]
+    ReplicaCount(usize),
     #[error("the group belongs to the cluster {0}; correct brokerClusterName or brokerName")]
     OtherCluster(String),
     #[error("the controller has {MAX_GROUPS} groups, which is the limit; use other name servers")]
@@ -77,9 +81,13 @@ enum CommandError {
 
 /// All groups, by broker name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
+#[serde(rename_all = "camelCase")]
 pub struct ControllerState {
     groups: BTreeMap<String, GroupRecord>,
+    /// The highest epoch and version of any deleted group. A new group counts on from them, so that it outranks a master
+    /// of a deleted group with its name, and rejects late commands for that group.
+    deleted_epoch: Epoch,
+    deleted_version: GroupVersion,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,12 +99,20 @@ struct GroupRecord {
     last_id: ReplicaId,
     /// An operator has set `min`, so the controller leaves it alone.
     is_min_fixed: bool,
+    /// True from a bootstrap until a master can commit. An empty replica lacks nothing during that time.
+    is_new: bool,
 }
 
 impl ControllerState {
     /// Takes the command whole and raises the group's version, or rejects it and changes nothing.
     pub fn apply(&mut self, proposal: &GroupProposal) -> ProposalResult {
         let rejection = match self.group_after(proposal) {
+            Ok(group) if matches!(proposal.command, GroupCommand::Delete { .. }) => {
+                self.groups.remove(&proposal.group);
+                self.deleted_epoch = self.deleted_epoch.max(group.state.epoch);
+                self.deleted_version = self.deleted_version.max(group.state.version);
+                None
+            }
             Ok(group) => {
                 self.groups.insert(proposal.group.clone(), group);
                 None
@@ -134,11 +150,13 @@ impl ControllerState {
                 group
             }
             (None, GroupCommand::Register(register)) => self.bootstrap_group(register)?,
+            (None, GroupCommand::Bootstrap { replicas }) => self.empty_group(&proposal.group, *replicas)?,
             (None, _) => return Err(self.no_group()),
         };
         let state = &mut group.state;
         state.version.0 += 1;
         state.successor = state.successor.filter(|id| state.in_sync.contains(id));
+        group.is_new &= state.master.is_none() || state.in_sync.len() < state.min;
         Ok(group)
     }
 
@@ -153,14 +171,29 @@ impl ControllerState {
         if epoch > MAX_BOOTSTRAP_EPOCH {
             return Err(CommandError::EpochTooHigh(epoch));
         }
-        if self.groups.len() >= MAX_GROUPS {
-            return Err(CommandError::TooManyGroups);
-        }
-        let state = GroupState { epoch, min: 1, ..GroupState::default() };
+        let state = self.first_state(epoch, 1)?;
         let mut group = GroupRecord { cluster: register.cluster.clone(), state, ..GroupRecord::default() };
         let first = group.add(register);
         group.state.in_sync.insert(first);
         Ok(group)
+    }
+
+    /// Returns a group without replicas. Unless it is to have only one, it commits nothing before two are in sync.
+    fn empty_group(&self, name: &str, replicas: usize) -> Result<GroupRecord, CommandError> {
+        require(name.len() <= MAX_NAME_BYTES, CommandError::NameTooLong { what: "broker name", bytes: name.len() })?;
+        require((1..=MAX_REPLICAS).contains(&replicas), CommandError::ReplicaCount(replicas))?;
+        let state = self.first_state(Epoch(0), replicas.min(2))?;
+        Ok(GroupRecord { state, is_new: true, ..GroupRecord::default() })
+    }
+
+    fn first_state(&self, epoch: Epoch, min: usize) -> Result<GroupState, CommandError> {
+        require(self.groups.len() < MAX_GROUPS, CommandError::TooManyGroups)?;
+        Ok(GroupState {
+            epoch: epoch.max(self.deleted_epoch),
+            version: self.deleted_version,
+            min,
+            ..GroupState::default()
+        })
     }
 }
 
@@ -191,6 +224,8 @@ impl GroupRecord {
             GroupCommand::SetMin { min } => self.set_min(*min),
             GroupCommand::Forget { id } => self.forget(*id),
             GroupCommand::AcceptLoss { version, to } => self.accept_loss(*version, *to),
+            GroupCommand::Bootstrap { .. } => Err(CommandError::AlreadyBootstrapped),
+            GroupCommand::Delete { version } => self.require_version(*version),
         }
     }
 
@@ -198,8 +233,16 @@ impl GroupRecord {
         let state = &self.state;
         let predecessor = state.predecessor(register.token, &register.addresses.clients);
         require(register.replaces == predecessor, CommandError::Overtaken)?;
-        let Some((id, _)) = state.replica_with(register.token) else { return self.admit(register) };
-        self.restart(id, register);
+        let id = match state.replica_with(register.token) {
+            Some((id, _)) => {
+                self.restart(id, register);
+                id
+            }
+            None => self.admit(register)?,
+        };
+        if self.is_new && register.is_empty && self.state.in_sync.is_empty() {
+            self.state.in_sync.insert(id);
+        }
         Ok(())
     }
 
@@ -219,16 +262,20 @@ impl GroupRecord {
         }
     }
 
-    /// Adds a directory that the controller does not know. A replica that had its address has lost its disk.
-    fn admit(&mut self, register: &ReplicaRegistration) -> Result<(), CommandError> {
+    /// Adds a directory that the controller does not know. A replica that had its address has lost its disk, unless
+    /// the address is a dynamic one.
+    fn admit(&mut self, register: &ReplicaRegistration) -> Result<ReplicaId, CommandError> {
         require(register.bootstrap.is_none(), CommandError::GroupExists)?;
+        // The first replica of a bootstrapped group names its cluster.
+        if self.last_id == ReplicaId(0) {
+            self.cluster.clone_from(&register.cluster);
+        }
         require(register.cluster == self.cluster, CommandError::OtherCluster(self.cluster.clone()))?;
-        if let Some((replaced, _)) = register.replaces {
+        if let Some((replaced, _)) = register.replaces.filter(|_| !register.has_dynamic_address) {
             self.remove(replaced);
         }
         require(self.state.replicas.len() < MAX_REPLICAS, CommandError::TooManyReplicas)?;
-        self.add(register);
-        Ok(())
+        Ok(self.add(register))
     }
 
     fn add(&mut self, register: &ReplicaRegistration) -> ReplicaId {
@@ -320,6 +367,7 @@ impl GroupRecord {
         self.replica(to)?;
         require(!self.state.in_sync.contains(&to), CommandError::InSync(to))?;
         self.state.in_sync = [to].into();
+        self.is_new = false;
         self.begin_epoch(to);
         Ok(())
     }

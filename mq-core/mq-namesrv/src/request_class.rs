@@ -47,6 +47,7 @@ impl RequestClass {
             | request::UPDATE_NAMESRV_CONFIG
             | request::CONTROLLER_ELECT_MASTER
             | request::UPDATE_CONTROLLER_CONFIG
+            | request::CHANGE_CONTROLLER_MEMBERS
             | request::CLEAN_BROKER_DATA => Self::ClusterUpdate,
             request::GROUP_COMMAND => Self::of_group_command(&command.body),
             request::REGISTER_BROKER
@@ -72,6 +73,8 @@ impl RequestClass {
             GroupCommand::Transfer { .. }
             | GroupCommand::SetMin { .. }
             | GroupCommand::Forget { .. }
+            | GroupCommand::Bootstrap { .. }
+            | GroupCommand::Delete { .. }
             | GroupCommand::AcceptLoss { .. } => Self::ClusterUpdate,
         }
     }

@@ -6,6 +6,7 @@
 //! | REPLICA_HEARTBEAT | every name server | [`ReplicaHeartbeat`] | [`HeartbeatResponse`] |
 //! | GROUP_COMMAND | the controller's leader | [`GroupProposal`] | [`ProposalResult`] |
 //! | GET_GROUPS | the controller's leader | none | [`ReplicaGroupReports`] |
+//! | CHANGE_CONTROLLER_MEMBERS | the controller's leader | [`ControllerMemberChange`] | [`ControllerMembers`] |
 //! | GET_REPLICA_STATUS | a replica | none | [`ReplicaStatus`] |
 //! | GET_LOG_CHECKSUM | a replica | [`LogRange`] | [`LogChecksum`] |
 //! | GET_LOG_BYTES | a replica | [`LogRange`] | the bytes, up to the end of their file |
@@ -107,6 +108,10 @@ pub struct ReplicaRegistration {
     /// An unknown token gets a new id, and replaces a replica that had the same address for clients.
     pub token: DirectoryToken,
     pub addresses: ReplicaAddresses,
+    /// The address is an IP that another replica may have had before, as in a container. Such a registration replaces
+    /// nobody.
+    #[serde(default)]
+    pub has_dynamic_address: bool,
     /// The replica's log has no byte.
     pub is_empty: bool,
     /// This is the first registration of its process, so its disk may be an older one. The controller's leader clears
@@ -154,6 +159,31 @@ pub enum GroupCommand {
         version: GroupVersion,
         to: ReplicaId,
     },
+    /// An operator creates the group. The controller's leader proposes it once this many empty replicas wait for it.
+    Bootstrap {
+        replicas: usize,
+    },
+    /// An operator deletes a group of which no replica is alive.
+    Delete {
+        version: GroupVersion,
+    },
+}
+
+/// An operator's change of the name servers that are the controller. Each value is a `host:port`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ControllerMemberChange {
+    Add(String),
+    Remove(String),
+}
+
+/// The name servers that vote after a [`ControllerMemberChange`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ControllerMembers {
+    pub addresses: BTreeSet<String>,
+    /// False if they were the same before.
+    pub has_changed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,6 +273,8 @@ pub enum ReplicaRole {
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaStatus {
     pub group: String,
+    /// Tells this replica from another one that had its address.
+    pub token: DirectoryToken,
     pub id: Option<ReplicaId>,
     pub role: ReplicaRole,
     /// The highest epoch that it has seen.

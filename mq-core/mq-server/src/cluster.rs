@@ -15,8 +15,8 @@ pub(crate) struct ClusterDirectoryCommand {
 
 #[derive(Debug, Subcommand)]
 enum ClusterDirectorySubcommand {
-    /// Bootstraps a replica group from this store at its next start. The store may be empty, or hold a standalone broker's
-    /// messages. All other replicas start empty.
+    /// Bootstraps a replica group from this store at its next start. The group keeps the store's messages, and all
+    /// other replicas start empty. `mq admin cluster bootstrap` creates a group without messages.
     Init(BrokerConfigOptions),
     /// Converts a replica's store to a standalone store, and keeps its whole log.
     Release(BrokerConfigOptions),

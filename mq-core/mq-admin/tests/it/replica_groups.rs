@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use mq_admin::Admin;
 use mq_broker::{BrokerConfig, Listeners, Node, NodeOptions, bootstrap_group_on};
@@ -125,6 +126,24 @@ async fn commands_reach_the_named_group_and_the_other_group_keeps_its_replicas_a
     assert_eq!((addresses(&after), after.min), (addresses(&before), 2));
     // A stalled machine may add an election, so the epochs are not compared.
     println!("{b} was in epoch {} before the failover of {a}, and is in epoch {} after it", before.epoch, after.epoch);
+}
+
+#[tokio::test]
+async fn bootstrap_creates_a_group_once_that_needs_two_copies() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let name_server = controller(&directory).await;
+    let admin = Admin::new(ClientOptions::new(name_server.address())).expect("valid");
+    let [name, _] = NAMES;
+    let _first = replica(name, false, &name_server.address()).await;
+    eventually("the controller to miss a replica", async || {
+        let error = admin.bootstrap_group(name, 2, Duration::ZERO).await.expect_err("one replica runs");
+        error.to_string().contains("1 of 2 empty replicas").then_some(())
+    })
+    .await;
+    let _second = replica(name, false, &name_server.address()).await;
+    assert!(admin.bootstrap_group(name, 2, TIMEOUT).await.expect("two replicas run"));
+    assert_eq!(admin.wait_in_sync(name, 2, TIMEOUT).await.expect("both join").min, 2);
+    assert!(!admin.bootstrap_group(name, 2, TIMEOUT).await.expect("the group exists"));
 }
 
 /// Starts a proxy for a name server. If `loses` is set, it clears it at the next accepted command, and closes the

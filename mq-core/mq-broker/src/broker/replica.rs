@@ -143,6 +143,7 @@ impl Broker {
             (self.log.store.high_watermark(), self.log.store.durable(), self.log.store.end());
         Some(ReplicaStatus {
             group: self.settings.config.broker_name.clone(),
+            token: member.token(),
             id: member.id(),
             role,
             epoch,

@@ -27,7 +27,7 @@ use super::{Listeners, Node, close, directory, registration_role, wait_for_role_
 use crate::broker::replica::GroupReplicaState;
 use crate::broker::settings::{address_for_slaves, advertised_host, replication_port};
 use crate::broker::{Broker, RunError, StartError};
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, Host};
 use crate::handle::RequestTarget;
 
 /// How often a slave applies control records, and a master records its changes.
@@ -48,6 +48,8 @@ pub(super) fn member(config: &BrokerConfig, backend: Arc<dyn Backend>) -> Result
     let options = MemberOptions {
         cluster: config.cluster_name.clone(),
         addresses: ReplicaAddresses { clients: host.with_port(config.listen_port), slaves: address_for_slaves(config) },
+        // A replica that is bound to one IP, or has a host name, was given that address on purpose.
+        has_dynamic_address: config.bind_address.is_unspecified() && matches!(host, Host::Ip(_)),
         name_servers: config.name_servers.clone(),
         shared_settings: vec![
             format!("brokerClusterName={}", config.cluster_name),

@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use mq_admin::{Admin, Master, RuntimeStats};
 use mq_client::ClientError;
 use mq_protocol::body::{ClusterInfo, MASTER_ID, ReplicationStatus};
-use mq_protocol::group::{ReplicaGroupReports, ReplicaRole, ReplicaStatus};
+use mq_protocol::group::{Replica, ReplicaGroupReports, ReplicaRole};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -66,8 +66,8 @@ pub(crate) struct StoreStatus {
 pub(super) struct NodeStatus {
     pub(super) row: BrokerNodeRow,
     pub(super) stats: BTreeMap<String, String>,
-    /// True if a controller decides its role.
-    is_replica: bool,
+    /// The controller's entry, if a controller decides its role.
+    replica: Option<Replica>,
     replication: Option<ReplicationStatus>,
 }
 
@@ -125,7 +125,7 @@ fn known(clusters: &ClusterInfo, groups: &ReplicaGroupReports) -> Vec<NodeStatus
             let in_sync = (!is_master).then(|| group.state.in_sync.contains(id));
             let row =
                 BrokerNodeRow { is_master, in_sync, ..row(&group.cluster, name, id.0, &replica.addresses.clients) };
-            nodes.push(NodeStatus { row, is_replica: true, ..NodeStatus::default() });
+            nodes.push(NodeStatus { row, replica: Some(replica.clone()), ..NodeStatus::default() });
         }
     }
     for broker in clusters.broker_addr_table.values().filter(|broker| !groups.contains_key(&broker.broker_name)) {
@@ -141,23 +141,34 @@ fn known(clusters: &ClusterInfo, groups: &ReplicaGroupReports) -> Vec<NodeStatus
 }
 
 async fn query_node(admin: &Admin, mut node: NodeStatus) -> Result<NodeStatus, ClientError> {
-    match admin.runtime_at(&node.row.address).await {
-        Ok(stats) => node.stats = stats,
+    let responses = async {
+        let stats = admin.runtime_at(&node.row.address).await?;
+        // This fails if another broker has the replica's address now.
+        let status = match &node.replica {
+            Some(replica) => Some(admin.status_of(replica).await?),
+            None => None,
+        };
+        Ok::<_, ClientError>((stats, status))
+    }
+    .await;
+    let (stats, status) = match responses {
+        Ok(responses) => responses,
         // A row would report the node as down.
         Err(error) if is_denial(&error) => return Err(error),
         Err(error) => {
-            node.row.problem = Some(sentence(&error));
+            node.row.problem = Some(error.to_string());
             return Ok(node);
         }
-    }
+    };
+    node.stats = stats;
     node.row = with_stats(node.row, RuntimeStats(&node.stats));
-    if !node.is_replica {
+    if let Some(status) = status {
+        node.row.role = Some(role_name(status.role).to_owned());
+        node.row.problem = status.problem.or(node.row.problem);
+    } else {
         node.replication = admin.replication_at(&node.row.address).await.ok();
         let following = node.replication.as_ref().and_then(|status| status.ha_client_runtime_info.problem.clone());
         node.row.problem = following.or(node.row.problem);
-    } else if let Ok(ReplicaStatus { role, problem, .. }) = admin.replica_status(&node.row.address).await {
-        node.row.role = Some(role_name(role).to_owned());
-        node.row.problem = problem.or(node.row.problem);
     }
     Ok(node)
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `given N` | replicas 1 to N are in the set, and 1 is the master |
 //! | `register TOKEN`, `elect ID`, `change MASTER`, `transfer ID`, `min N`, `forget ID`, `accept-loss ID` | a command |
+//! | `bootstrap REPLICAS`, `delete -` | a command that creates or deletes the group |
 //! | `stale`, `old=ID` | the command has the version before, or the incarnation before for that replica |
 //! | `again N` | the Nth registration of the case arrives once more |
 //! | `ask COMMAND` | the leader validates the command first |
@@ -113,6 +114,7 @@ impl ControllerSimulation {
                 cluster: value("cluster").unwrap_or("C").into(),
                 token: DirectoryToken(number(words[1])),
                 addresses: ReplicaAddresses { clients: address.into(), slaves: String::new() },
+                has_dynamic_address: words.contains(&"dynamic"),
                 is_empty: words.contains(&"empty"),
                 leaves: words.contains(&"leaves"),
                 bootstrap: value("bootstrap").map(number).map(Epoch),
@@ -127,6 +129,8 @@ impl ControllerSimulation {
             "min" => GroupCommand::SetMin { min: words[1].parse().expect("a number") },
             "forget" => GroupCommand::Forget { id: id() },
             "accept-loss" => GroupCommand::AcceptLoss { version, to: id() },
+            "bootstrap" => GroupCommand::Bootstrap { replicas: words[1].parse().expect("a number") },
+            "delete" => GroupCommand::Delete { version },
             other => panic!("{other} is no step"),
         }
     }
@@ -142,8 +146,11 @@ impl ControllerSimulation {
             assert_eq!(self.state, before, "a rejected command changes nothing");
             return format!("rejected: {reason}");
         }
+        if decision.state.is_none() {
+            return "deleted".into();
+        }
         let GroupState { epoch, master, in_sync, min, successor, replicas, version: after, .. } = self.group();
-        assert_eq!(after.0, version.0 + 1);
+        assert!(after.0 == version.0 + 1 || before.group(GROUP).is_none());
         self.observe();
         let successor = successor.map(|id| format!(" successor {id}")).unwrap_or_default();
         let all = list(replicas.into_keys());

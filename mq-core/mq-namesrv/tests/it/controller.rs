@@ -8,8 +8,8 @@ use mq_protocol::body::to_json;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::group::{
-    self, GroupCommand, GroupProposal, GroupState, HEARTBEAT_INTERVAL, HeartbeatResponse, ProposalResult,
-    ReplicaAddresses, ReplicaGroupReports, ReplicaHeartbeat, ReplicaRegistration,
+    self, ControllerMemberChange, ControllerMembers, GroupCommand, GroupProposal, GroupState, HEARTBEAT_INTERVAL,
+    HeartbeatResponse, ProposalResult, ReplicaAddresses, ReplicaGroupReports, ReplicaHeartbeat, ReplicaRegistration,
 };
 use mq_protocol::header::{ControllerMetadata, GetReplicaInfo, MasterOfGroup};
 use mq_protocol::ids::{DirectoryToken, Epoch, Incarnation, LogOffset, ReplicaId};
@@ -60,10 +60,14 @@ impl ControllerCluster {
     }
 
     fn start(&mut self, node: usize) {
+        self.start_with_peers(node, self.config(node).peers);
+    }
+
+    fn start_with_peers(&mut self, node: usize, peers: Vec<String>) {
         let port = self.ports[node].try_clone().expect("a descriptor");
         port.set_nonblocking(true).expect("a socket");
         let port = tokio::net::TcpListener::from_std(port).expect("a runtime");
-        self.running[node] = Some(TestNameServer::on(port, with(self.config(node))));
+        self.running[node] = Some(TestNameServer::on(port, with(ControllerConfig { peers, ..self.config(node) })));
     }
 
     fn file(&self, node: usize) -> serde_json::Value {
@@ -163,6 +167,22 @@ impl ControllerCluster {
         replicas
     }
 
+    /// Returns the number of members after the change.
+    async fn change_members(&self, change: ControllerMemberChange) -> usize {
+        let response = self.call_leader(member_change(&change)).await.1;
+        group::decode::<ControllerMembers>(&response.body).expect("members").addresses.len()
+    }
+
+    /// Waits until this name server rejects the change with these words.
+    async fn until_change_is_rejected(&self, node: usize, change: ControllerMemberChange, words: &str) {
+        eventually(words, async || {
+            let response = self.call(node, member_change(&change)).await;
+            assert_ne!(response.code, response::SUCCESS);
+            remark(&response).contains(words).then_some(())
+        })
+        .await;
+    }
+
     /// The voters as one name server knows them, each as `id:address`.
     async fn voters(&self, node: usize) -> Vec<String> {
         let ask = async || self.call(node, Command::request(request::CONTROLLER_GET_METADATA_INFO)).await.header().ok();
@@ -187,6 +207,10 @@ fn register(token: u64) -> GroupCommand {
 
 fn proposal(command: GroupCommand) -> Command {
     Command::request(request::GROUP_COMMAND).with_body(to_json(&GroupProposal { group: GROUP.into(), command }))
+}
+
+fn member_change(change: &ControllerMemberChange) -> Command {
+    Command::request(request::CHANGE_CONTROLLER_MEMBERS).with_body(to_json(change))
 }
 
 fn heartbeat(token: u64, incarnation: Option<Incarnation>) -> Command {
@@ -278,10 +302,70 @@ async fn a_name_server_with_an_empty_directory_replaces_its_former_voter() {
 }
 
 #[tokio::test]
+async fn controller_keeps_its_groups_when_added_name_servers_replace_its_first_one() {
+    let mut nodes = ControllerCluster::stopped(3);
+    nodes.start_with_peers(0, Vec::new());
+    let state = nodes.take(register(1)).await;
+    nodes.until_change_is_rejected(0, ControllerMemberChange::Remove(nodes.address(0)), "only name server").await;
+    for node in [1, 2] {
+        nodes.start(node);
+        assert_eq!(nodes.change_members(ControllerMemberChange::Add(nodes.address(node))).await, node + 1);
+    }
+    assert_eq!(nodes.change_members(ControllerMemberChange::Remove(nodes.address(0))).await, 2);
+    nodes.stop(0).await;
+    nodes.stop(1).await;
+    nodes.start(1);
+    assert_eq!(nodes.take(GroupCommand::SetMin { min: 1 }).await.replicas, state.replicas);
+}
+
+#[tokio::test]
+async fn name_server_of_another_controller_is_not_added() {
+    let mut nodes = ControllerCluster::stopped(2);
+    for node in 0..2 {
+        nodes.start_with_peers(node, Vec::new());
+        let is_formed =
+            async || nodes.call(node, Command::request(request::GET_GROUPS)).await.code == response::SUCCESS;
+        eventually("it forms a controller", async || is_formed().await.then_some(())).await;
+    }
+    nodes.until_change_is_rejected(0, ControllerMemberChange::Add(nodes.address(1)), "another controller").await;
+}
+
+#[tokio::test]
+async fn name_server_is_not_removed_when_the_others_would_have_no_majority() {
+    let mut nodes = ControllerCluster::started(3);
+    nodes.take(register(1)).await;
+    nodes.stop(2).await;
+    let change = member_change(&ControllerMemberChange::Remove(nodes.address(1)));
+    eventually("the leader rejects it", async || {
+        for node in 0..2 {
+            let response = nodes.call(node, change.clone()).await;
+            assert_ne!(response.code, response::SUCCESS);
+            if remark(&response).contains("no majority of the remaining") {
+                return Some(());
+            }
+        }
+        None
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn bootstrap_is_rejected_while_a_replica_has_data() {
+    let nodes = ControllerCluster::started(1);
+    let reason = eventually("the rejection", async || {
+        nodes.call(0, heartbeat(1, Some(Incarnation(1)))).await;
+        let response = nodes.call(0, proposal(GroupCommand::Bootstrap { replicas: 1 })).await;
+        group::decode::<ProposalResult>(&response.body).ok()?.rejection
+    })
+    .await;
+    assert!(reason.contains("has data"), "{reason}");
+}
+
+#[tokio::test]
 async fn rejected_registration_returns_reason_without_a_write() {
     let nodes = ControllerCluster::started(1);
     let reason = nodes.decide(register(2)).await.rejection.expect("there is no group");
-    assert!(reason.contains("mq cluster init"), "{reason}");
+    assert!(reason.contains("mq admin cluster bootstrap"), "{reason}");
     let before = nodes.file(0);
     nodes.decide(register(2)).await;
     assert_eq!(nodes.file(0), before);
@@ -312,9 +396,14 @@ async fn peer_request_is_rejected_when_peer_list_or_target_differs() {
     peers.sort();
     let hash = crc32fast::hash(peers.join(";").as_bytes());
     let vote = serde_json::json!({ "vote": { "leader_id": { "term": 1, "node_id": 1 }, "committed": false } });
-    for (peers, words) in [(hash ^ 1, "different lists of peers"), (hash, "another node")] {
-        let body = to_json(&serde_json::json!({ "peers": peers, "to": 0, "request": vote }));
-        let response = nodes.call(0, Command::request(request::RAFT_VOTE).with_body(body)).await;
+    let identify = |address: &str, peers: u32| serde_json::json!({ "address": address, "peers": peers });
+    for (code, payload, words) in [
+        (request::RAFT_IDENTIFY, identify(&nodes.address(0), hash ^ 1), "different lists of peers"),
+        (request::RAFT_IDENTIFY, identify(&nodes.address(1), hash), "has the address"),
+        (request::RAFT_VOTE, vote, "another node"),
+    ] {
+        let body = to_json(&serde_json::json!({ "to": 0, "request": payload }));
+        let response = nodes.call(0, Command::request(code).with_body(body)).await;
         assert!(remark(&response).contains(words), "{}", remark(&response));
     }
 }
@@ -329,9 +418,7 @@ async fn a_name_server_does_not_start_on_a_used_directory_or_with_wrong_peers() 
     nodes.stop(0).await;
     let own = config.address.as_str();
     for (peers, words) in [
-        (&[own, "other:1", "other:2"][..], "was formed with the peers"),
-        (&[], "was formed with the peers"),
-        (&["other:1", "other:2"], "lacks this name server"),
+        (&["other:1", "other:2"][..], "lacks this name server"),
         (&[own, own], "twice"),
         (&[own, "other"], "host:port"),
     ] {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use mq_net::Connector;
 use mq_protocol::group::{GroupState, HeartbeatResponse, ReplicaAddresses, ReplicaHeartbeat, ReplicaRegistration};
-use mq_protocol::ids::{LogOffset, ReplicaId};
+use mq_protocol::ids::{DirectoryToken, LogOffset, ReplicaId};
 use mq_store::{Backend, Store};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -26,6 +26,8 @@ const CANDIDATES_TTL: Duration = Duration::from_secs(1);
 pub struct MemberOptions {
     pub cluster: String,
     pub addresses: ReplicaAddresses,
+    /// See [`ReplicaRegistration::has_dynamic_address`].
+    pub has_dynamic_address: bool,
     /// The name servers, which are the controller.
     pub name_servers: Vec<String>,
     /// The settings that all replicas of the group have to share, as `key=value`.
@@ -125,10 +127,15 @@ impl Member {
         self.membership.borrow().state().cloned()
     }
 
+    #[must_use]
+    pub fn token(&self) -> DirectoryToken {
+        self.identity.read(|identity| identity.token)
+    }
+
     /// Returns the replica's id, once it knows it.
     #[must_use]
     pub fn id(&self) -> Option<ReplicaId> {
-        let token = self.identity.read(|identity| identity.token);
+        let token = self.token();
         Some(self.membership.borrow().state()?.replica_with(token)?.0)
     }
 
@@ -249,11 +256,20 @@ impl Member {
     pub(super) fn register_command(&self) -> Option<ReplicaRegistration> {
         let (token, bootstrap) =
             self.identity.read(|identity| (identity.token, identity.bootstrap.then(|| identity.epochs.last())));
-        let MemberOptions { cluster, addresses, .. } = self.options.clone();
+        let MemberOptions { cluster, addresses, has_dynamic_address, .. } = self.options.clone();
         let replaces = self.membership.borrow().state().and_then(|state| state.predecessor(token, &addresses.clients));
         let own = self.own.lock();
         let is_empty = own.store.as_ref().map(|store| store.end() == store.min_local()).or(own.is_empty)?;
-        Some(ReplicaRegistration { cluster, token, addresses, is_empty, leaves: own.leaves, bootstrap, replaces })
+        Some(ReplicaRegistration {
+            cluster,
+            token,
+            addresses,
+            has_dynamic_address,
+            is_empty,
+            leaves: own.leaves,
+            bootstrap,
+            replaces,
+        })
     }
 
     pub(super) fn registered(&self, state: GroupState) {

@@ -1,15 +1,15 @@
 //! `mq admin cluster`: its subcommands, and the code of those that change or verify a replica group.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
-use mq_admin::{Admin, ReplicaLogMismatch, ReplicaQueueEndMismatch};
-use mq_protocol::group::{GroupCommand, GroupState, LogRange, ReplicaGroupReport, ReplicaStatus};
+use mq_admin::{Admin, ReplicaLogMismatch, ReplicaQueueEndMismatch, verify_replica_status};
+use mq_protocol::group::{GroupCommand, GroupState, LogRange, Replica, ReplicaGroupReport, ReplicaStatus};
 use mq_protocol::ids::ReplicaId;
 
 use super::group_status::join_ids;
-use super::{ConfirmationFlag, OutputTable, brokers, replicas, sender};
+use super::{ConfirmationFlag, OutputTable, brokers, parse_duration, replicas, sender};
 
 /// How long `transfer` waits. A leadership transfer takes less than a second, unless the disks are very slow.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,6 +29,15 @@ pub(super) enum ClusterSubcommand {
         /// The number of messages to send to each broker.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
         count: u32,
+    },
+    /// Creates a replica group from empty replicas that are running. Fails if the group exists, or a replica has data.
+    Bootstrap(BootstrapOptions),
+    /// Deletes a replica group from the controller. All its replicas must be stopped. Their directories stay as they are.
+    Delete {
+        /// The brokerName of the group.
+        broker_name: String,
+        #[command(flatten)]
+        confirmation: ConfirmationFlag,
     },
     /// Transfers the leadership of a replica group, and waits until the new master leads.
     Transfer {
@@ -61,6 +70,21 @@ pub(super) enum ClusterSubcommand {
     },
 }
 
+#[derive(Debug, Args)]
+pub(super) struct BootstrapOptions {
+    /// The brokerName of the replicas.
+    broker_name: String,
+    /// How many empty replicas must be running. With two or more, every acknowledged message has at least two copies.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    replicas: u8,
+    /// Succeed if the group exists already.
+    #[arg(long)]
+    if_missing: bool,
+    /// Wait this long, such as 90s or 5m, for the name servers and the replicas, and until the replicas are in sync.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
+}
+
 #[derive(Debug, Subcommand)]
 pub(super) enum ReplicaGroupSetSubcommand {
     /// Sets how many replicas must have a message before it is acknowledged.
@@ -88,7 +112,15 @@ impl ReplicaGroupSelector {
 
 impl ClusterSubcommand {
     pub(super) fn is_mutating(&self) -> bool {
-        matches!(self, Self::Transfer { .. } | Self::Set(_) | Self::Forget { .. } | Self::AcceptLoss { .. })
+        matches!(
+            self,
+            Self::Bootstrap(_)
+                | Self::Delete { .. }
+                | Self::Transfer { .. }
+                | Self::Set(_)
+                | Self::Forget { .. }
+                | Self::AcceptLoss { .. }
+        )
     }
 }
 
@@ -97,6 +129,8 @@ pub(super) async fn cluster(admin: &Admin, command: &ClusterSubcommand) -> Resul
         ClusterSubcommand::List => brokers::clusters(admin).await,
         ClusterSubcommand::Status { replica } => replicas::status(admin, replica).await,
         ClusterSubcommand::Latency { count } => sender::latency(admin, *count).await,
+        ClusterSubcommand::Bootstrap(options) => bootstrap(admin, options).await,
+        ClusterSubcommand::Delete { broker_name, confirmation } => delete(admin, broker_name, confirmation).await,
         ClusterSubcommand::Transfer { id, group } => transfer(admin, group, *id).await,
         ClusterSubcommand::Set(ReplicaGroupSetSubcommand::Min { count, group }) => set_min(admin, group, *count).await,
         ClusterSubcommand::Forget { id, group } => forget(admin, group, *id).await,
@@ -105,13 +139,32 @@ pub(super) async fn cluster(admin: &Admin, command: &ClusterSubcommand) -> Resul
     }
 }
 
+async fn bootstrap(admin: &Admin, options: &BootstrapOptions) -> Result<OutputTable> {
+    let began = Instant::now();
+    let name = &options.broker_name;
+    let replicas = usize::from(options.replicas);
+    let is_created = admin.bootstrap_group(name, replicas, options.wait.unwrap_or_default()).await?;
+    ensure!(is_created || options.if_missing, "{name} exists already, so nothing was done; --if-missing accepts that");
+    let outcome = if is_created { "is created" } else { "exists already" };
+    let Some(wait) = options.wait else { return Ok(OutputTable::done(format!("{name} {outcome}"))) };
+    let state = admin.wait_in_sync(name, replicas, wait.saturating_sub(began.elapsed())).await?;
+    Ok(OutputTable::done(format!("{name} {outcome}: in sync {}, min {}", join_ids(&state.in_sync), state.min)))
+}
+
+async fn delete(admin: &Admin, name: &str, confirmation: &ConfirmationFlag) -> Result<OutputTable> {
+    let version = admin.controller().await?.group(Some(name))?.1.state.version;
+    confirmation.wait_for(&format!("The controller will forget {name} and which of its replicas are in sync"), name)?;
+    admin.change_group(name, GroupCommand::Delete { version }).await?;
+    Ok(OutputTable::done(format!("{name} is deleted; the directories of its replicas still have its messages")))
+}
+
 async fn transfer(admin: &Admin, selector: &ReplicaGroupSelector, to: Option<ReplicaId>) -> Result<OutputTable> {
     let (name, ReplicaGroupReport { state, alive, .. }) = selector.find(admin).await?;
     let other = state.in_sync.intersection(&alive).copied().find(|id| state.master != Some(*id));
     let to = to
         .or(other)
         .with_context(|| format!("no other replica of {name} runs and is in sync, so none can take over"))?;
-    replica_address(&name, &state, to)?;
+    find_replica(&name, &state, to)?;
     ensure!(alive.contains(&to), "replica {to} of {name} is not running, so it cannot take over; start it");
     if state.master == Some(to) {
         return Ok(OutputTable::done(format!("replica {to} is the master of {name} already")));
@@ -133,7 +186,7 @@ async fn set_min(admin: &Admin, selector: &ReplicaGroupSelector, min: usize) -> 
 
 async fn forget(admin: &Admin, selector: &ReplicaGroupSelector, id: ReplicaId) -> Result<OutputTable> {
     let (name, before) = selector.find(admin).await?;
-    replica_address(&name, &before.state, id)?;
+    find_replica(&name, &before.state, id)?;
     let state = admin.change_group(&name, GroupCommand::Forget { id }).await?;
     Ok(OutputTable::done(format!(
         "replica {id} is forgotten; the replicas of {name} are {}",
@@ -148,7 +201,7 @@ async fn accept_loss(
     confirmation: &ConfirmationFlag,
 ) -> Result<OutputTable> {
     let (name, ReplicaGroupReport { state, alive, .. }) = selector.find(admin).await?;
-    let address = replica_address(&name, &state, to)?;
+    let replica = find_replica(&name, &state, to)?;
     ensure!(
         !state.in_sync.contains(&to),
         "replica {to} of {name} is in sync, so it can lead without a loss; nothing was done"
@@ -158,10 +211,8 @@ async fn accept_loss(
             "replica {complete} of {name} runs and has every acknowledged message, so no loss is needed; nothing was done"
         );
     }
-    let status = admin
-        .replica_status(address)
-        .await
-        .with_context(|| format!("replica {to} must be running to become the master"))?;
+    let status =
+        admin.status_of(replica).await.with_context(|| format!("replica {to} must be running to become the master"))?;
     let loss = describe_loss(&state, &status);
     confirmation.wait_for(&format!("Replica {to} becomes the master of {name}. {loss}"), &name)?;
     let state = admin.change_group(&name, GroupCommand::AcceptLoss { version: state.version, to }).await?;
@@ -188,16 +239,17 @@ fn describe_loss(state: &GroupState, status: &ReplicaStatus) -> String {
     text
 }
 
-fn replica_address<'s>(name: &str, state: &'s GroupState, id: ReplicaId) -> Result<&'s str> {
+fn find_replica<'s>(name: &str, state: &'s GroupState, id: ReplicaId) -> Result<&'s Replica> {
     let missing = || format!("{name} has no replica {id}; its replicas are {}", join_ids(state.replicas.keys()));
-    Ok(&state.replicas.get(&id).with_context(missing)?.addresses.clients)
+    state.replicas.get(&id).with_context(missing)
 }
 
 async fn verify(admin: &Admin, selector: &ReplicaGroupSelector) -> Result<OutputTable> {
     let (name, ReplicaGroupReport { state, .. }) = selector.find(admin).await?;
     let addresses: Vec<String> = state.replicas.values().map(|replica| replica.addresses.clients.clone()).collect();
     let mut statuses = Vec::new();
-    for (id, status) in state.replicas.keys().zip(admin.replica_statuses(&addresses).await) {
+    for ((id, replica), status) in state.replicas.iter().zip(admin.replica_statuses(&addresses).await) {
+        let status = status.and_then(|status| verify_replica_status(replica, status));
         statuses
             .push(status.with_context(|| format!("cannot compare the logs: replica {id} of {name} does not respond"))?);
     }

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mq_admin::Admin;
+use mq_admin::{Admin, verify_replica_status};
 use mq_client::ClientError;
 use mq_protocol::group::{ReplicaGroupReport, ReplicaGroupReports, ReplicaRole, ReplicaStatus};
 use mq_protocol::ids::{Epoch, ReplicaId};
@@ -34,26 +34,45 @@ pub(super) async fn gather(
     reports: ReplicaGroupReports,
     mut other: BTreeSet<String>,
 ) -> (BTreeMap<String, ReplicaGroupStatus>, BTreeMap<String, ClientError>) {
-    let mut known = BTreeMap::new();
-    let mut groups: BTreeMap<String, ReplicaGroupStatus> = BTreeMap::new();
-    for (name, report) in reports {
-        known.extend(report.state.replicas.iter().map(|(id, it)| (it.addresses.clients.clone(), (name.clone(), *id))));
-        groups.entry(name).or_default().report = Some(report);
-    }
-    other.extend(known.keys().cloned());
+    let replicas = reports.values().flat_map(|report| report.state.replicas.values());
+    other.extend(replicas.map(|replica| replica.addresses.clients.clone()));
     let addresses: Vec<String> = other.into_iter().collect();
     let statuses = admin.replica_statuses(&addresses).await;
-    let mut errors = BTreeMap::new();
-    for (address, status) in addresses.into_iter().zip(statuses) {
-        let (name, id) = match (known.remove(&address), &status) {
-            (Some((name, id)), _) => (name, Some(id)),
-            (None, Ok(status)) => (status.group.clone(), status.id),
-            (None, Err(error)) => {
-                errors.insert(address, error.clone());
-                continue;
+    join(reports, addresses.into_iter().zip(statuses).collect())
+}
+
+/// Gives each replica of the controller its own response. Any other response gets a row of its own. `responses` has
+/// the address of every replica.
+fn join(
+    reports: ReplicaGroupReports,
+    responses: BTreeMap<String, Result<ReplicaStatus, ClientError>>,
+) -> (BTreeMap<String, ReplicaGroupStatus>, BTreeMap<String, ClientError>) {
+    let mut groups: BTreeMap<String, ReplicaGroupStatus> = BTreeMap::new();
+    let mut shown = BTreeSet::new();
+    for (name, report) in reports {
+        let mut members = Vec::new();
+        for (id, replica) in &report.state.replicas {
+            let address = replica.addresses.clients.clone();
+            let response = &responses[&address];
+            let status = response.clone().and_then(|status| verify_replica_status(replica, status));
+            if status.is_ok() || response.is_err() {
+                shown.insert(address.clone());
             }
-        };
-        groups.entry(name).or_default().members.push(ReplicaStatusResult { id, address, status });
+            members.push(ReplicaStatusResult { id: Some(*id), address, status });
+        }
+        groups.insert(name, ReplicaGroupStatus { report: Some(report), members });
+    }
+    let mut errors = BTreeMap::new();
+    for (address, response) in responses.into_iter().filter(|(address, _)| !shown.contains(address)) {
+        match response {
+            Ok(status) => {
+                let members = &mut groups.entry(status.group.clone()).or_default().members;
+                members.push(ReplicaStatusResult { id: status.id, address, status: Ok(status) });
+            }
+            Err(error) => {
+                errors.insert(address, error);
+            }
+        }
     }
     groups.values_mut().for_each(|group| group.members.sort_by_key(|member| member.id));
     (groups, errors)
@@ -131,8 +150,9 @@ impl ReplicaGroupStatus {
                 vec![format!("{name} has moved on to epoch {} since the controller responded: try again", self.epoch())]
             }
             None if has_controller => vec![format!(
-                "the controller does not know {name}, so no replica can take over: run `mq cluster init` on the replica with the \
-                 highest log epoch and end (docs/how-to/operations.md)"
+                "the controller does not know {name}, so no replica can take over. If the replicas are empty, run \
+                 `mq admin cluster bootstrap`. Otherwise run `mq cluster init` on the replica with the highest log epoch and \
+                 end (docs/how-to/operations.md)"
             )],
             None => Vec::new(),
         };
@@ -187,7 +207,8 @@ pub(super) fn join_ids<'i>(ids: impl IntoIterator<Item = &'i ReplicaId>) -> Stri
 
 #[cfg(test)]
 mod tests {
-    use mq_protocol::group::GroupState;
+    use mq_protocol::group::{GroupState, Replica, ReplicaAddresses};
+    use mq_protocol::ids::DirectoryToken;
 
     use super::*;
 
@@ -202,6 +223,18 @@ mod tests {
         };
         let report = ReplicaGroupReport { state, alive: ids.into(), ..ReplicaGroupReport::default() };
         ReplicaGroupStatus { report: Some(report), members: ids.into_iter().zip(reported).map(member).collect() }
+    }
+
+    #[test]
+    fn response_from_a_reused_address_does_not_count_for_the_former_replica() {
+        let addresses = ReplicaAddresses { clients: "host:1".into(), slaves: String::new() };
+        let stopped = Replica { token: DirectoryToken(1), addresses, ..Replica::default() };
+        let state = GroupState { replicas: [(ReplicaId(1), stopped)].into(), ..GroupState::default() };
+        let report = ReplicaGroupReport { state, ..ReplicaGroupReport::default() };
+        let status = ReplicaStatus { group: "a".into(), token: DirectoryToken(2), ..ReplicaStatus::default() };
+        let (groups, _) = join([("a".to_owned(), report)].into(), [("host:1".to_owned(), Ok(status))].into());
+        let members: Vec<_> = groups["a"].members.iter().map(|member| (member.id, member.status.is_ok())).collect();
+        assert_eq!(members, [(None, true), (Some(ReplicaId(1)), false)]);
     }
 
     #[test]

@@ -126,7 +126,7 @@ enum AdminSubcommand {
     /// Transactions: half messages without a verdict, and parked ones.
     #[command(subcommand)]
     Txn(transactions::TxnSubcommand),
-    /// The name servers' own settings.
+    /// The name servers' own settings, and which of them are the controller.
     #[command(subcommand)]
     Namesrv(name_servers::NamesrvSubcommand),
 }
@@ -178,7 +178,7 @@ impl AdminSubcommand {
             Self::Message(command) => command.is_mutating(),
             Self::Kv(command) => !matches!(command, kv::KvSubcommand::List { .. }),
             Self::Txn(command) => command.is_mutating(),
-            Self::Namesrv(command) => matches!(command, name_servers::NamesrvSubcommand::Set { .. }),
+            Self::Namesrv(command) => !matches!(command, name_servers::NamesrvSubcommand::Config { .. }),
         }
     }
 }

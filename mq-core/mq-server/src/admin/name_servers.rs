@@ -1,8 +1,9 @@
-//! `mq admin namesrv`: settings of the name servers.
+//! `mq admin namesrv`: settings of the name servers, and the members of their controller.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Subcommand;
 use mq_admin::Admin;
+use mq_protocol::group::ControllerMemberChange;
 
 use super::{OutputTable, parse_key_value};
 
@@ -17,6 +18,16 @@ pub(super) enum NamesrvSubcommand {
     Set {
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = parse_key_value)]
         settings: Vec<(String, String)>,
+    },
+    /// Adds a running name server to the controller. It gets a copy of the state, and then votes.
+    Add {
+        /// The `host:port` of the name server, as in its --peers.
+        address: String,
+    },
+    /// Removes a name server from the controller. It need not be running.
+    Remove {
+        /// The `host:port` of the name server, as in --peers.
+        address: String,
     },
 }
 
@@ -37,5 +48,21 @@ pub(super) async fn namesrv(admin: &Admin, command: &NamesrvSubcommand) -> Resul
             let line = |(address, remark)| format!("{address}: changed. {remark}").trim_end().to_owned();
             Ok(OutputTable::done(responses.into_iter().map(line).collect::<Vec<_>>().join("\n")))
         }
+        NamesrvSubcommand::Add { address } => {
+            let (has_changed, members) = change_members(admin, ControllerMemberChange::Add(address.clone())).await?;
+            let outcome = if has_changed { "is added" } else { "is a member already" };
+            Ok(OutputTable::done(format!("{address} {outcome}; every name server needs --peers '{members}'")))
+        }
+        NamesrvSubcommand::Remove { address } => {
+            let (has_changed, members) = change_members(admin, ControllerMemberChange::Remove(address.clone())).await?;
+            ensure!(has_changed, "{address} is not a member of the controller; its members are {members}");
+            Ok(OutputTable::done(format!("{address} is removed; stop it, and give the others --peers '{members}'")))
+        }
     }
+}
+
+/// Returns whether the members have changed, and their list in the form of `--peers`.
+async fn change_members(admin: &Admin, change: ControllerMemberChange) -> Result<(bool, String)> {
+    let members = admin.change_controller_members(&change).await?;
+    Ok((members.has_changed, Vec::from_iter(members.addresses).join(";")))
 }

@@ -15,7 +15,7 @@ const COLUMNS: [&str; 11] =
     ["broker", "id", "address", "role", "state", "end", "durable", "committed", "lag bytes", "lag ms", "version"];
 
 const NO_BROKER_REMARK: &str = "no broker is registered at these name servers: start one, and check its namesrvAddr. A \
-    replica group begins with `mq cluster init`. `--replica ADDRESS` asks a running replica why it is not registered";
+    replica group begins with `mq admin cluster bootstrap`. `--replica ADDRESS` asks a running replica why it is not registered";
 
 /// What a master or slave reports about itself.
 struct ReplicaReport {

@@ -174,11 +174,16 @@ fn invalid_commands_fail(nodes: &LocalCluster) {
         ("cluster transfer --watch", "--watch cannot repeat"),
         ("cluster set min 0", "at least 1"),
         ("cluster set min 4", "nothing could be committed"),
+        ("cluster bootstrap broker-a", "exists already"),
+        ("cluster bootstrap other", "0 of 3 empty replicas"),
+        ("cluster delete broker-a --yes", "stop all replicas first"),
+        ("namesrv remove other:1", "is not a member"),
         ("cluster forget 9", "no replica 9"),
         ("cluster accept-loss 1", "can lead without a loss"),
     ] {
         nodes.expect_error(words, reason);
     }
+    assert!(nodes.retry_until_success("cluster bootstrap broker-a --if-missing --wait 1m").contains("in sync 1, 2, 3"));
     assert!(nodes.retry_until_success("cluster set min 1").contains("one copy"));
     assert_eq!(nodes.in_sync()[0]["min"], 1);
     nodes.retry_until_success("cluster set min 2");

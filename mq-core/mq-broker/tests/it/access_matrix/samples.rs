@@ -241,6 +241,9 @@ pub(super) const NAME_SERVER: &[Sample] = &[
     (GROUP_COMMAND, UPDATE_CLUSTER, "", r#"{"group":"spare","command":{"transfer":{"to":1}}}"#),
     (GROUP_COMMAND, UPDATE_CLUSTER, "", r#"{"group":"spare","command":{"forget":{"id":1}}}"#),
     (GROUP_COMMAND, UPDATE_CLUSTER, "", r#"{"group":"spare","command":{"acceptLoss":{"version":0,"to":1}}}"#),
+    (GROUP_COMMAND, UPDATE_CLUSTER, "", r#"{"group":"spare","command":{"bootstrap":{"replicas":0}}}"#),
+    (GROUP_COMMAND, UPDATE_CLUSTER, "", r#"{"group":"spare","command":{"delete":{"version":0}}}"#),
+    (CHANGE_CONTROLLER_MEMBERS, UPDATE_CLUSTER, "", r#"{"remove":"spare:1"}"#),
 
     (GROUP_COMMAND, Node, "", r#"{"group":"spare","command":{"elect":{"version":0,"to":1}}}"#),
     (GROUP_COMMAND, Node, "", r#"{"group":"spare","command":{"change":{"version":0,"master":1,"inSync":{}}}}"#),

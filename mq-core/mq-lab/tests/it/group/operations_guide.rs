@@ -80,7 +80,7 @@ impl Site {
 fn three_machines_set_up_by_the_guide_serve_only_their_users() -> Result<()> {
     let blocks = code_blocks();
     assert!(blocks.iter().all(|block| !block.contains("--insecure")));
-    let [certificates, configuration, init, servers, operator, users, client] = blocks[..] else {
+    let [certificates, configuration, servers, operator, bootstrap, users, client] = blocks[..] else {
         panic!("the guide has other steps: {blocks:#?}");
     };
     let directory = tempfile::tempdir()?;
@@ -97,12 +97,13 @@ fn three_machines_set_up_by_the_guide_serve_only_their_users() -> Result<()> {
         )?;
         fs::write(site.home(machine).join("broker.conf"), site.adapt(configuration, machine))?;
     }
-    site.run(0, init)?;
     let servers = servers.replace("\\\n", "");
     let commands = servers.lines().flat_map(|command| (0..MACHINES).map(move |machine| (machine, command)));
     let _running: Vec<_> = commands.map(|(machine, command)| site.start(machine, command)).collect::<Result<_>>()?;
+    site.run(OPERATOR, &format!("{operator}{bootstrap}"))?;
     eventually_blocking("three replicas are in sync", || {
-        let status = site.run(OPERATOR, operator).map_err(|error| error.to_string())?;
+        let status =
+            site.run(OPERATOR, &format!("{operator}mq admin cluster status")).map_err(|error| error.to_string())?;
         let is_in_sync = |row: &&str| row.contains(":10911") && row.contains("in sync");
         equal(status.lines().filter(is_in_sync).count(), MACHINES).map_err(|_| status)
     });
