@@ -60,6 +60,13 @@ impl AnalyticsService {
         Ok(AnalyticsService { feed, app: AppState { db, clock, access, store, watermark, interruption } })
     }
 
+    /// Reports why the store does not follow the source, or `None` while it does. The text can name the database's user
+    /// and host, so it belongs in no response.
+    #[must_use]
+    pub fn interruption(&self) -> watch::Receiver<Option<String>> {
+        self.app.interruption.clone()
+    }
+
     /// Serves and feeds until shutdown. Fails if no retry can help, for example with a malformed URL.
     pub async fn run(self, listener: Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
         let AnalyticsService { feed, app } = self;

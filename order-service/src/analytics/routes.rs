@@ -57,11 +57,12 @@ pub fn routes() -> ApiRouter<AppState> {
 
 async fn ready(State(app): State<AppState>) -> Result<&'static str, Problem> {
     check_database(&app.db, &schemas::ANALYTICS).await?;
-    let interruption = app.interruption.borrow().clone();
-    match interruption {
-        Some(cause) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_following", cause)),
-        None => Ok("ok: following\n"),
+    if app.interruption.borrow().is_none() {
+        return Ok("ok: following\n");
     }
+    // Anybody may ask, and the cause can name the database's user and host. The feed has logged it.
+    let detail = "the feed has not caught up with the orders' database; the log names any error";
+    Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_following", detail))
 }
 
 #[derive(Deserialize, JsonSchema)]

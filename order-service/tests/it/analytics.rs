@@ -23,6 +23,7 @@ use shop_platform::events::OrderItem;
 use shop_platform::http::{ADMIN_HEADER, Problem};
 use shop_platform::signature::Secret;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -168,6 +169,7 @@ impl OrderGenerator {
 /// The analytics process.
 pub(crate) struct AnalyticsProcess {
     feed: JoinHandle<anyhow::Result<()>>,
+    interruption: watch::Receiver<Option<String>>,
     url: String,
     http: Client,
 }
@@ -184,8 +186,9 @@ impl AnalyticsProcess {
             clock,
         };
         let analytics = AnalyticsService::open(options).await.unwrap();
+        let interruption = analytics.interruption();
         let feed = tokio::spawn(Box::pin(analytics.run(listener.into(), CancellationToken::new())));
-        AnalyticsProcess { feed, url, http: Client::new() }
+        AnalyticsProcess { feed, interruption, url, http: Client::new() }
     }
 
     async fn get(&self, path: &str) -> Response {
@@ -212,10 +215,14 @@ impl AnalyticsProcess {
         .await;
     }
 
-    /// Waits until the process is not ready, and names this cause.
+    /// Waits until the process is not ready for this cause, which `/readyz` must not reveal.
     pub(crate) async fn wait_until_interrupted(&self, cause: &str) {
-        let _ = eventually(format!("/readyz names {cause}"), async || {
-            matching(self.readiness().await, |readiness| readiness.as_ref().is_err_and(|detail| detail.contains(cause)))
+        let _ = eventually(format!("the feed is interrupted by {cause}, and /readyz hides it"), async || {
+            let interruption = self.interruption.borrow().clone();
+            matching((interruption, self.readiness().await), |(interruption, readiness)| {
+                interruption.as_ref().is_some_and(|text| text.contains(cause))
+                    && readiness.as_ref().is_err_and(|detail| detail.ends_with("the log names any error"))
+            })
         })
         .await;
     }
