@@ -494,17 +494,26 @@ async fn progress_of_a_group_has_no_offsets_of_a_foreign_topic() {
 }
 
 #[tokio::test]
-async fn audit_names_who_changed_settings_or_reset_offsets() {
-    let (broker, ..) = start_enforcing(&BrokerEnv::new()).await;
+async fn audit_names_who_changed_settings_offsets_or_quotas() {
+    let env = BrokerEnv::new();
+    let (broker, ..) = start_enforcing(&env).await;
     let mut admin = UserClient::connect(&broker, "admin").await;
     admin.send(SendBuilder::to("orders")).await;
     admin.call_ok(heartbeat("a", "billing")).await;
     admin.call_ok(Command::request(request::UPDATE_BROKER_CONFIG).with_body("transactionCheckMax=7")).await;
     let reset = [("group", "billing"), ("topic", "orders"), ("timestamp", "0"), ("isForce", "true")];
     admin.call_ok(command(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
+    let quotas = Quotas { messages_per_second: Some(5), connections: Some(0), ..Quotas::default() };
+    let change = UserChange { username: "bob".into(), quotas, ..UserChange::default() };
+    admin.call_ok(Command::request(request::CHANGE_USER).with_body(to_json(&change))).await;
     let audit: Vec<AuditLine> =
         from_json("audit", &admin.call_ok(Command::request(request::LIST_AUDIT)).await.body).unwrap();
     let actions: Vec<_> = audit.iter().map(|line| line.action.as_str()).collect();
-    assert_eq!(actions, ["reset offsets billing in orders", "change settings transactionCheckMax=7"]);
+    assert_eq!(
+        actions,
+        ["change user bob", "reset offsets billing in orders", "change settings transactionCheckMax=7"]
+    );
     assert!(audit.iter().all(|line| line.by.starts_with("User:admin (")), "{audit:?}");
+    let file = std::fs::read_to_string(env.directory.path().join("checkback/audit.jsonl")).unwrap();
+    assert!(file.contains(r#""at most 5 messages per second, no limit of connections""#), "{file}");
 }

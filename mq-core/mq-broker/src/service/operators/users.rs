@@ -28,9 +28,7 @@ impl Service {
 
     /// Rotates the password, or sets quotas.
     pub fn change_user(&self, from: &Connection, change: UserChange) -> PendingResult<'_, ()> {
-        let rotation = change.password.as_ref().map(|_| format!("new password, grace {} ms, ", change.grace_period_ms));
-        let text = format!("{}{:?}", rotation.unwrap_or_default(), change.quotas);
-        let entry = AuditEntry::new("change user", &change.username).with_change(text);
+        let entry = AuditEntry::new("change user", &change.username).with_change(describe_change(&change));
         let now = self.broker.clock.now();
         self.change_users(from, entry, move |users| users.change_user(&change, now))
     }
@@ -171,5 +169,19 @@ fn once_name_servers_know<T: Send + 'static>(broker: &Arc<Broker>, value: T) -> 
 fn describe_user(user: &UserInfo) -> String {
     let password = user.password.as_ref().map(|_| "new password");
     let parts = [password, user.user_type.as_deref(), user.user_status.as_deref()];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+/// Says what a request changes, without the password.
+fn describe_change(change: &UserChange) -> String {
+    let quota = |limit: Option<u64>, unit: &str| {
+        limit.map(|limit| if limit == 0 { format!("no limit of {unit}") } else { format!("at most {limit} {unit}") })
+    };
+    let parts = [
+        change.password.as_ref().map(|_| format!("new password, grace {} ms", change.grace_period_ms)),
+        quota(change.quotas.messages_per_second, "messages per second"),
+        quota(change.quotas.bytes_per_second, "bytes per second"),
+        quota(change.quotas.connections, "connections"),
+    ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
