@@ -230,7 +230,13 @@ impl Store {
     /// The visible records from `from` on that are `wanted`. Skips the others quickly.
     #[must_use]
     pub fn scan_for(&self, from: LogOffset, wanted: fn(&RecordView<'_>) -> bool) -> RecordIter {
-        RecordIter { core: self.0.core.clone(), at: Some(from.max(self.min_local())), wanted }
+        RecordIter { core: self.0.core.clone(), at: Some(from.max(self.min_local())), wanted, until: None }
+    }
+
+    /// Like [`Store::scan_for`], up to the present end of the log. The records that are not committed may be cut later.
+    #[must_use]
+    pub fn scan_written(&self, from: LogOffset, wanted: fn(&RecordView<'_>) -> bool) -> RecordIter {
+        RecordIter { until: Some(self.end()), ..self.scan_for(from, wanted) }
     }
 
     pub fn entry(&self, topic: &str, queue_id: QueueId, offset: QueueOffset) -> Result<Option<QueueEntry>, ReadError> {
@@ -410,6 +416,8 @@ pub struct RecordIter {
     core: Arc<StoreCore>,
     at: Option<LogOffset>,
     wanted: fn(&RecordView<'_>) -> bool,
+    /// `None`: up to the visible mark, wherever it moves.
+    until: Option<LogOffset>,
 }
 
 impl Iterator for RecordIter {
@@ -418,19 +426,19 @@ impl Iterator for RecordIter {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let at = self.at?;
-            let visible = self.core.marks.visible();
-            if at >= visible {
+            let limit = self.until.unwrap_or_else(|| self.core.marks.visible());
+            if at >= limit {
                 return None;
             }
-            if let Some(next) = skip_unwanted(&*self.core.segments, at, visible.0, self.wanted) {
+            if let Some(next) = skip_unwanted(&*self.core.segments, at, limit.0, self.wanted) {
                 self.at = Some(next);
                 continue;
             }
             // After an error the start of the next record is unknown.
             self.at = None;
-            let found = match step(&*self.core.segments, at, visible.0) {
+            let found = match step(&*self.core.segments, at, limit.0) {
                 // `step` can correct a single wrong byte.
-                Ok(LogScanItem::Invalid(_)) => self.core.step(at, visible),
+                Ok(LogScanItem::Invalid(_)) => self.core.step(at, limit),
                 found => found,
             };
             match found {

@@ -15,7 +15,7 @@ pub(crate) mod retention_state;
 pub(crate) mod role;
 mod security;
 pub(crate) mod settings;
-mod standby;
+pub(crate) mod standby;
 mod store_listener;
 mod timer_state;
 mod topic_copy;

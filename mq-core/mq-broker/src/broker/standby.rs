@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use mq_auth::UserTable;
+use mq_auth::{AuthenticationMode, UserTable};
 use mq_protocol::body;
 use mq_store::ReadError;
 use mq_store::timer::TimerCheckpoint;
@@ -16,7 +16,7 @@ use txn_coordinator::{CheckCount, HalfOffset};
 use super::Broker;
 use super::control_records::DelayAndTimerProgress;
 use super::replica::GroupReplicaState;
-use crate::control::{ControlRecordReplayer, ControlReplayBatch, ControlReplayError, ReplicatedTableName};
+use crate::control::{ControlRecordReplayer, ControlReplayBatch, ControlReplayError, ReplicatedTableName, has_users};
 
 type TableError = Box<dyn Error + Send + Sync>;
 
@@ -61,6 +61,19 @@ impl Broker {
             Ok(())
         };
         apply_all().inspect_err(|_| *replay = ControlRecordReplayer::default())
+    }
+
+    /// Restricts the port for slaves to nodes if the log has a user that is not applied yet. An elected replica serves
+    /// that port before it takes over, because it needs slaves to commit its log. It may wait for the disk.
+    pub(crate) fn protect_copied_log(&self, replica: &GroupReplicaState) -> Result<(), StandbyError> {
+        let port = replica.member.port();
+        if self.authentication_mode() != AuthenticationMode::Disabled
+            && !port.is_nodes_only()
+            && has_users(&self.log.store, replica.start_of_group())?
+        {
+            port.restrict_to_nodes();
+        }
+        Ok(())
     }
 
     /// Makes an elected replica ready to lead, once its whole log is committed. It may wait for the disk.

@@ -11,4 +11,6 @@ mod replay;
 pub(crate) use deletions::TopicDeletionTracker;
 pub(crate) use record::{ControlRecord, RECORDS, ReplicatedTableName};
 pub(crate) use recorder::ControlRecorder;
-pub(crate) use replay::{ControlRecordReplayer, ControlReplayBatch, ControlReplayError, has_snapshot, last_snapshot};
+pub(crate) use replay::{
+    ControlRecordReplayer, ControlReplayBatch, ControlReplayError, has_snapshot, has_users, last_snapshot,
+};

@@ -167,6 +167,42 @@ pub(crate) fn has_snapshot(store: &Store, start_of_group: LogOffset) -> Result<b
     Ok(is_pending || last_snapshot(store, start_of_group)?.is_some())
 }
 
+/// Returns true if a record from the last snapshot on names a user, committed or not.
+pub(crate) fn has_users(store: &Store, start_of_group: LogOffset) -> Result<bool, ControlReplayError> {
+    // The mark may move meanwhile. Taken first, it leaves no gap between the queue and the scan.
+    let visible = store.visible();
+    let first = last_snapshot(store, start_of_group)?.map_or(QueueOffset::ZERO, |snapshot| snapshot.first);
+    let mut next = first.max(store.queue_bounds(topic::CONTROL, RECORDS).min);
+    while let Some((_, record)) = read(store, RECORDS, next)? {
+        if names_user(&record) {
+            return Ok(true);
+        }
+        next = next.plus(1);
+    }
+    for stored in store.scan_written(visible, |record| record.topic == topic::CONTROL) {
+        let stored = stored?;
+        let at = stored.log_offset;
+        // A scan may also return a record of another topic, after it has corrected it.
+        if &*stored.message.topic == topic::CONTROL {
+            let record = ControlRecord::read(&stored.message);
+            if names_user(&record.map_err(|reason| ControlReplayError::Unknown { at, reason })?) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn names_user(record: &ControlRecord) -> bool {
+    match record {
+        ControlRecord::Table(ReplicatedTableName::Users, json)
+        | ControlRecord::Patch(ReplicatedTableName::Users, json) => {
+            json.get("users").and_then(Value::as_object).is_some_and(|users| !users.is_empty())
+        }
+        _ => false,
+    }
+}
+
 fn read(
     store: &Store,
     queue: QueueId,
@@ -176,4 +212,44 @@ fn read(
     let Some(stored) = store.read(entry.log_offset)? else { return Ok(None) };
     let at = stored.log_offset;
     Ok(Some((at, ControlRecord::read(&stored.message).map_err(|reason| ControlReplayError::Unknown { at, reason })?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use mq_auth::{UserTable, UserType};
+    use mq_protocol::ids::UnixMillis;
+    use mq_store::{ManualClock, MemoryBackend, StoreOptions};
+
+    use super::*;
+    use crate::control::ControlRecorder;
+
+    #[test]
+    fn first_user_is_found_before_and_after_its_record_is_committed() {
+        let clock = Arc::new(ManualClock::at(UnixMillis(1)));
+        let committed = Some(LogOffset::ZERO);
+        let options = StoreOptions { segment_bytes: 64 << 10, committed, ..StoreOptions::default() };
+        let (store, _) = Store::open(Arc::new(MemoryBackend::default()), options, clock.clone()).unwrap();
+        let recorder = ControlRecorder::new(store.clone(), SocketAddr::from(([127, 0, 0, 1], 1)), clock);
+        let before_and_after_commit = || {
+            let before = has_users(&store, LogOffset::ZERO).unwrap();
+            store.set_committed(store.end());
+            store.wait_for_high_watermark(store.end(), Duration::from_secs(60)).unwrap();
+            [before, has_users(&store, LogOffset::ZERO).unwrap()]
+        };
+        let mut users = UserTable::default();
+        recorder.table(ReplicatedTableName::Users, &users);
+        recorder.snapshot(Vec::new(), Vec::new()).unwrap();
+        assert_eq!(before_and_after_commit(), [false, false]);
+
+        users.add_user("alice", "correct-horse-battery", UserType::Super).unwrap();
+        recorder.table(ReplicatedTableName::Users, &users);
+        assert_eq!(before_and_after_commit(), [true, true]);
+
+        recorder.snapshot(Vec::new(), Vec::new()).unwrap();
+        assert_eq!(before_and_after_commit(), [true, true]);
+    }
 }

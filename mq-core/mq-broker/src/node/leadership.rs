@@ -14,6 +14,7 @@ use super::interruption::{LogDamage, RoleTaskFailure};
 use super::tasks::TaskGroup;
 use super::{Node, wait_committed};
 use crate::broker::replica::GroupReplicaState;
+use crate::broker::standby::StandbyError;
 use crate::broker::{Broker, RunError};
 
 /// The progress of delay levels, timers and pops is recorded every this many ticks.
@@ -55,6 +56,9 @@ impl Node {
         slaves: &Listener,
         shutdown: &CancellationToken,
     ) -> Result<(), RoleTaskFailure> {
+        let protecting = run_blocking(broker, Broker::protect_copied_log);
+        let protected = self.resign_after(&replica.member, TAKEOVER_TIMEOUT_LAGS, protecting).await;
+        protected.map_err(|error| takeover_failure(&error))?;
         let member = replica.member.clone();
         let opening = run_blocking(broker, move |broker, replica| {
             Leader::open(member, broker.log.store.clone(), epoch, || broker.record_epoch_start(replica, epoch))
@@ -91,10 +95,7 @@ impl Node {
             }
         }
         let taking_over = self.resign_after(member, TAKEOVER_TIMEOUT_LAGS, run_blocking(broker, Broker::take_over));
-        taking_over.await.map_err(|error| match error.failed_read().and_then(LogDamage::from_read_error) {
-            Some(damage) => RoleTaskFailure::Damaged(damage),
-            None => RunError::TakingOver(error.to_string()).into(),
-        })?;
+        taking_over.await.map_err(|error| takeover_failure(&error))?;
         let tasks = TaskGroup::leader(broker);
         self.handle.issue_permits(CancellationToken::new());
         info!(epoch = %leader.epoch(), "this replica is the master");
@@ -138,6 +139,13 @@ impl Node {
         warn!("the elected replica resigns, because its disk takes too long");
         member.resign(false);
         work.await
+    }
+}
+
+fn takeover_failure(error: &StandbyError) -> RoleTaskFailure {
+    match error.failed_read().and_then(LogDamage::from_read_error) {
+        Some(damage) => RoleTaskFailure::Damaged(damage),
+        None => RunError::TakingOver(error.to_string()).into(),
     }
 }
 
