@@ -65,7 +65,7 @@ impl TestSecurity {
         format!("tlsCaPath={ca}\ntlsCertPath={certificate}\ntlsKeyPath={key}\n")
     }
 
-    /// The same files as flags of `mq namesrv`, `mq broker` and `mq up`.
+    /// The flags that give the CA, the certificate and the key to `mq namesrv`, `mq broker` or `mq up`.
     #[must_use]
     pub fn server_arguments(&self) -> Vec<String> {
         let flags = [("--tls-ca", &self.ca), ("--tls-cert", &self.certificate), ("--tls-key", &self.key)];
