@@ -15,7 +15,8 @@ use hyper::{Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use mq_net::{
-    AcceptLoop, AcceptOptions, Accepted, AddressLimit, AddressPermit, ConnectionLimitPolicy, Listener, NodeTls, Stream,
+    AcceptLoop, AcceptOptions, AcceptedStream, AddressLimit, AddressPermit, ConnectionLimitPolicy, Listener, NodeTls,
+    Stream,
 };
 use tokio::time::{sleep, timeout};
 use tokio_io_timeout::TimeoutStream;
@@ -126,8 +127,8 @@ impl HttpServer {
             return;
         };
         let (stream, router) = match self.apply_tls_mode(stream, peer, &shutdown).await {
-            Ok(Accepted::Stream(stream)) => (stream, router),
-            Ok(Accepted::TlsRequired(stream)) => {
+            Ok(AcceptedStream::Stream(stream)) => (stream, router),
+            Ok(AcceptedStream::TlsRequired(stream)) => {
                 (stream, Router::new().fallback(async || (StatusCode::BAD_REQUEST, HTTPS_REQUIRED)))
             }
             Err(error) => {
@@ -164,8 +165,8 @@ impl HttpServer {
         stream: Stream,
         peer: SocketAddr,
         shutdown: &CancellationToken,
-    ) -> io::Result<Accepted> {
-        let Some(tls) = &self.tls else { return Ok(Accepted::Stream(stream)) };
+    ) -> io::Result<AcceptedStream> {
+        let Some(tls) = &self.tls else { return Ok(AcceptedStream::Stream(stream)) };
         let accepted = timeout(self.head_timeout, tls.accept(stream, peer, AcceptOptions::HTTP));
         shutdown.run_until_cancelled(accepted).await.ok_or_else(|| io::Error::other("the server stops"))??
     }

@@ -8,7 +8,7 @@ use std::pin::pin;
 use bytes::BytesMut;
 use mq_controller::ReadyOrDeferredResponse;
 use mq_net::{
-    AcceptOptions, Accepted, FrameReader, FrameTimeouts, FramedStream, Protocol, ReadError, Stream,
+    AcceptOptions, AcceptedStream, FrameReader, FrameTimeouts, FramedStream, Protocol, ReadError, Stream,
     reject_plain_remoting,
 };
 use mq_protocol::codes::response;
@@ -125,15 +125,15 @@ async fn open(mut socket: Stream, address: SocketAddr, state: &NamesrvState) -> 
     let Some(tls) = &state.tls else { return Ok(Some((socket, protocol))) };
     // A handshake takes longer than an eviction waits, so it is not evicted.
     match (tls.accept(socket, address, AcceptOptions::RPC).await?, protocol) {
-        (Accepted::Stream(mut socket), Protocol::Tls) => {
+        (AcceptedStream::Stream(mut socket), Protocol::Tls) => {
             Ok(first_byte(&mut socket, address, state).await.map(|inner| (socket, inner)))
         }
-        (Accepted::TlsRequired(socket), Protocol::Remoting) => {
+        (AcceptedStream::TlsRequired(socket), Protocol::Remoting) => {
             reject_plain_remoting(socket).await;
             Ok(None)
         }
         // The handler of HTTP/2 applies the mode again, and rejects plain text in its own protocol.
-        (Accepted::Stream(socket) | Accepted::TlsRequired(socket), _) => Ok(Some((socket, protocol))),
+        (AcceptedStream::Stream(socket) | AcceptedStream::TlsRequired(socket), _) => Ok(Some((socket, protocol))),
     }
 }
 

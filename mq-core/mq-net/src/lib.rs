@@ -51,7 +51,7 @@ pub use rpc::{RpcClient, RpcError};
 pub use stream::{PeerIdentity, Stream, StreamCloser};
 #[cfg(feature = "tls-server")]
 pub use tls::{
-    AcceptOptions, Accepted, CertificateAndKey, CertificateAuthority, CertificateInfo, NodeTls, TlsFiles,
+    AcceptOptions, AcceptedStream, CertificateAndKey, CertificateAuthority, CertificateInfo, NodeTls, TlsFiles,
     reject_plain_remoting,
 };
 #[cfg(feature = "tls")]

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use mq_net::{
-    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, Accepted, ConnectionLimitPolicy, Listener, LogThrottle, NodeTls,
-    Stream, StreamCloser, UnauthenticatedConnections,
+    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, AcceptedStream, ConnectionLimitPolicy, Listener, LogThrottle,
+    NodeTls, Stream, StreamCloser, UnauthenticatedConnections,
 };
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -99,8 +99,8 @@ impl ReplicationPort {
         let stream = match &self.tls {
             None => stream,
             Some(tls) => match timeout(AUTHENTICATION_TIMEOUT, tls.accept(stream, peer, AcceptOptions::RPC)).await?? {
-                Accepted::Stream(stream) => stream,
-                Accepted::TlsRequired(_) => return Err(denied("it uses plain text, and tlsMode is enforcing")),
+                AcceptedStream::Stream(stream) => stream,
+                AcceptedStream::TlsRequired(_) => return Err(denied("it uses plain text, and tlsMode is enforcing")),
             },
         };
         if stream.peer_identity().is_node {

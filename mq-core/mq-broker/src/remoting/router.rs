@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mq_auth::AuthenticationMode;
 use mq_net::{
-    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, Accepted, ConnectionLimitPolicy, Http2Handler, Listener,
+    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, AcceptedStream, ConnectionLimitPolicy, Http2Handler, Listener,
     ProbeResponder, Protocol, Stream, UnauthenticatedConnections, reject_plain_remoting,
 };
 use mq_protocol::codes::request;
@@ -150,8 +150,8 @@ impl ClientRouter {
         let (mut socket, is_allowed) = match &self.node.config().security.tls {
             None => (socket, true),
             Some(tls) => match tls.accept(socket, peer, AcceptOptions::RPC).await? {
-                Accepted::Stream(socket) => (socket, true),
-                Accepted::TlsRequired(socket) => (socket, false),
+                AcceptedStream::Stream(socket) => (socket, true),
+                AcceptedStream::TlsRequired(socket) => (socket, false),
             },
         };
         let protocol = if has_http2 { socket.peek_protocol().await? } else { Protocol::Remoting };

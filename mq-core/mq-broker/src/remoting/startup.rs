@@ -7,8 +7,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use mq_net::{
-    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, Accepted, ConnectionLimitPolicy, FrameTimeouts, FramedStream,
-    Listener, NodeTls, ProbeResponder, Protocol, Stream, UnauthenticatedConnections, reject_plain_remoting,
+    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, AcceptedStream, ConnectionLimitPolicy, FrameTimeouts,
+    FramedStream, Listener, NodeTls, ProbeResponder, Protocol, Stream, UnauthenticatedConnections,
+    reject_plain_remoting,
 };
 use tokio::time::{sleep, timeout_at};
 
@@ -49,11 +50,11 @@ async fn respond(mut socket: Stream, peer: SocketAddr, tls: Option<NodeTls>, pro
     }
     let accepted = match tls {
         Some(tls) => tls.accept(socket, peer, AcceptOptions::RPC).await.ok()?,
-        None => Accepted::Stream(socket),
+        None => AcceptedStream::Stream(socket),
     };
     match accepted {
-        Accepted::Stream(socket) => reject_requests(socket).await,
-        Accepted::TlsRequired(socket) => {
+        AcceptedStream::Stream(socket) => reject_requests(socket).await,
+        AcceptedStream::TlsRequired(socket) => {
             reject_plain_remoting(socket).await;
             Some(())
         }

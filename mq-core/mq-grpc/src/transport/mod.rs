@@ -22,7 +22,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use mq_auth::AuthenticationMode;
 use mq_broker::Security;
 use mq_broker::limits::DRAIN_TIMEOUT;
-use mq_net::{AcceptOptions, Accepted, Http2Handler, Protocol, Stream, TLS_REQUIRED, UnauthenticatedConnections};
+use mq_net::{AcceptOptions, AcceptedStream, Http2Handler, Protocol, Stream, TLS_REQUIRED, UnauthenticatedConnections};
 use mq_protocol::ids::Epoch;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -146,8 +146,8 @@ impl Transport {
             return Ok(());
         };
         let (stream, needs_tls) = match accepted? {
-            Accepted::Stream(stream) => (stream, false),
-            Accepted::TlsRequired(stream) => (stream, true),
+            AcceptedStream::Stream(stream) => (stream, false),
+            AcceptedStream::TlsRequired(stream) => (stream, true),
         };
         let is_node = stream.peer_identity().is_node;
         // A replica limits the clients whose calls it forwards, and they all arrive from its address.
@@ -161,11 +161,11 @@ impl Transport {
         self.serve_http2(stream, peer, needs_tls).await
     }
 
-    async fn accept(&self, mut stream: Stream, address: SocketAddr) -> io::Result<Accepted> {
+    async fn accept(&self, mut stream: Stream, address: SocketAddr) -> io::Result<AcceptedStream> {
         let Some(tls) = &self.security.tls else {
             return match stream.peek_protocol().await? {
                 Protocol::Tls => Err(io::Error::other("the client uses TLS, and this server has no certificate")),
-                Protocol::Http1 | Protocol::Http2 | Protocol::Remoting => Ok(Accepted::Stream(stream)),
+                Protocol::Http1 | Protocol::Http2 | Protocol::Remoting => Ok(AcceptedStream::Stream(stream)),
             };
         };
         tls.accept(stream, address, AcceptOptions::RPC).await

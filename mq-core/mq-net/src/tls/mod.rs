@@ -35,7 +35,7 @@ pub use self::certificate_info::CertificateInfo;
 pub use self::client::TlsConnector;
 pub use self::error::TlsError;
 #[cfg(feature = "tls-server")]
-pub use self::node::{AcceptOptions, Accepted, NodeTls, reject_plain_remoting};
+pub use self::node::{AcceptOptions, AcceptedStream, NodeTls, reject_plain_remoting};
 #[cfg(feature = "tls-server")]
 pub use self::node_configs::TlsFiles;
 pub(crate) use self::reader::TlsReader;

@@ -43,7 +43,7 @@ impl AcceptOptions {
 /// A connection to which the mode has been applied.
 #[derive(Debug)]
 #[must_use]
-pub enum Accepted {
+pub enum AcceptedStream {
     /// It may be served.
     Stream(Stream),
     /// It is in plain text, which the mode rejects. Reply with [`TLS_REQUIRED`] in its protocol, and serve nothing.
@@ -52,9 +52,9 @@ pub enum Accepted {
 
 /// A server's certificate, CA and mode. Clones share the certificates and the limits of handshakes, and are equal.
 #[derive(Clone)]
-pub struct NodeTls(Arc<Shared>);
+pub struct NodeTls(Arc<NodeTlsState>);
 
-struct Shared {
+struct NodeTlsState {
     mode: TlsMode,
     node_name: String,
     /// `None` for a self-signed certificate, which changes only at a start.
@@ -91,7 +91,7 @@ impl NodeTls {
     }
 
     fn new(configs: NodeConfigs, files: Option<TlsFiles>, mode: TlsMode, node_name: &str) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(NodeTlsState {
             mode,
             node_name: node_name.to_owned(),
             files,
@@ -149,13 +149,18 @@ impl NodeTls {
     ///
     /// Fails if the connection ends, TLS is disabled, the address is far above its rate of handshakes, or the handshake
     /// fails or takes more than 10 s.
-    pub async fn accept(&self, mut stream: Stream, peer: SocketAddr, options: AcceptOptions) -> io::Result<Accepted> {
+    pub async fn accept(
+        &self,
+        mut stream: Stream,
+        peer: SocketAddr,
+        options: AcceptOptions,
+    ) -> io::Result<AcceptedStream> {
         if stream.peer_identity().is_tls {
-            return Ok(Accepted::Stream(stream));
+            return Ok(AcceptedStream::Stream(stream));
         }
         if stream.peek_protocol().await? != Protocol::Tls {
             let is_allowed = self.mode().accepts_plain_text_from(peer.ip());
-            return Ok(if is_allowed { Accepted::Stream(stream) } else { Accepted::TlsRequired(stream) });
+            return Ok(if is_allowed { AcceptedStream::Stream(stream) } else { AcceptedStream::TlsRequired(stream) });
         }
         if self.mode() == TlsMode::Disabled {
             return Err(io::Error::other("the client uses TLS, and tlsMode is disabled"));
@@ -164,7 +169,7 @@ impl NodeTls {
         let finished = Box::pin(timeout(HANDSHAKE_TIMEOUT, self.handshake(stream, peer, options))).await;
         finished
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"))?
-            .map(Accepted::Stream)
+            .map(AcceptedStream::Stream)
     }
 
     async fn handshake(&self, stream: Stream, peer: SocketAddr, options: AcceptOptions) -> io::Result<Stream> {
@@ -216,7 +221,7 @@ impl Eq for NodeTls {}
 
 impl fmt::Debug for NodeTls {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shared { mode, node_name, files, .. } = &*self.0;
+        let NodeTlsState { mode, node_name, files, .. } = &*self.0;
         formatter
             .debug_struct("NodeTls")
             .field("mode", mode)

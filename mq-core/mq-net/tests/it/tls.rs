@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use mq_net::{
-    AcceptOptions, Accepted, CertificateAndKey, CertificateAuthority, Connector, DEFAULT_NODE_NAME, FrameTimeouts,
-    FramedStream, Listener, NodeTls, PeerIdentity, Protocol, Stream, TLS_REQUIRED, TlsConnector, TlsFiles, TlsMode,
-    WriteQueue, reject_plain_remoting,
+    AcceptOptions, AcceptedStream, CertificateAndKey, CertificateAuthority, Connector, DEFAULT_NODE_NAME,
+    FrameTimeouts, FramedStream, Listener, NodeTls, PeerIdentity, Protocol, Stream, TLS_REQUIRED, TlsConnector,
+    TlsFiles, TlsMode, WriteQueue, reject_plain_remoting,
 };
 use mq_protocol::command::Command;
 use tempfile::TempDir;
@@ -80,7 +80,7 @@ async fn attempt(
     server: &NodeTls,
     peer: &str,
     options: AcceptOptions,
-) -> (io::Result<Stream>, io::Result<Accepted>) {
+) -> (io::Result<Stream>, io::Result<AcceptedStream>) {
     let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
     let connecting = async {
         let mut stream = client.connect(listener.local_addr()?).await?;
@@ -97,8 +97,8 @@ async fn attempt(
 /// `None`: the server does not serve the client.
 async fn identity(client: &Connector, server: &NodeTls, peer: &str) -> Option<PeerIdentity> {
     match attempt(client, server, peer, AcceptOptions::RPC).await.1 {
-        Ok(Accepted::Stream(stream)) => Some(stream.peer_identity()),
-        Ok(Accepted::TlsRequired(_)) | Err(_) => None,
+        Ok(AcceptedStream::Stream(stream)) => Some(stream.peer_identity()),
+        Ok(AcceptedStream::TlsRequired(_)) | Err(_) => None,
     }
 }
 
@@ -106,7 +106,7 @@ async fn identity(client: &Connector, server: &NodeTls, peer: &str) -> Option<Pe
 async fn connected(client: impl FnOnce(&Cluster) -> Connector) -> (Stream, Stream) {
     let cluster = Cluster::new();
     match attempt(&client(&cluster), &cluster.server(TlsMode::Enforcing), STRANGER, AcceptOptions::RPC).await {
-        (Ok(client), Ok(Accepted::Stream(server))) => (client, server),
+        (Ok(client), Ok(AcceptedStream::Stream(server))) => (client, server),
         failed => panic!("{failed:?}"),
     }
 }
@@ -152,7 +152,7 @@ async fn self_signed_server_is_a_node_only_to_itself() {
 async fn http_port_asks_for_no_certificate() {
     let server = Cluster::new().server(TlsMode::Enforcing);
     let (_client, accepted) = attempt(&server.connector(), &server, STRANGER, AcceptOptions::HTTP).await;
-    assert!(matches!(accepted, Ok(Accepted::Stream(stream)) if stream.peer_identity() == CLIENT));
+    assert!(matches!(accepted, Ok(AcceptedStream::Stream(stream)) if stream.peer_identity() == CLIENT));
 }
 
 #[tokio::test]
@@ -175,7 +175,7 @@ async fn client_is_told_what_is_wrong_with_the_server() {
 async fn plain_client_is_told_that_tls_is_required() {
     let server = Cluster::new().server(TlsMode::Enforcing);
     let (client, accepted) = attempt(&Connector::default(), &server, STRANGER, AcceptOptions::RPC).await;
-    let Ok(Accepted::TlsRequired(stream)) = accepted else { panic!("{accepted:?}") };
+    let Ok(AcceptedStream::TlsRequired(stream)) = accepted else { panic!("{accepted:?}") };
     reject_plain_remoting(stream).await;
     let mut client = FramedStream::new(client.expect("connected"), FrameTimeouts::FROM_SERVERS);
     assert_eq!(client.reader.next().await.expect("a response").remark.as_deref(), Some(TLS_REQUIRED));
