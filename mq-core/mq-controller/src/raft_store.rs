@@ -174,20 +174,27 @@ impl RaftStore {
     }
 }
 
+/// It is read before the rest. Otherwise a newer layout would count as damage, whose remedy is to empty the directory.
+#[derive(Deserialize)]
+struct FormatField {
+    format: u32,
+}
+
 fn parse(bytes: &[u8]) -> io::Result<RaftStoreContents> {
     let wrong = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
-    let contents: RaftStoreContents = serde_json::from_slice(bytes).map_err(|error| {
+    let damaged = |error: serde_json::Error| {
         wrong(format!(
             "the file is damaged ({error}); see \"A name server has lost its disk\" in docs/how-to/operations.md"
         ))
-    })?;
-    if contents.format != FORMAT {
+    };
+    let FormatField { format } = serde_json::from_slice(bytes).map_err(damaged)?;
+    if format > FORMAT {
         return Err(wrong(format!(
-            "the file has format {}, and this program reads {FORMAT}; upgrade it",
-            contents.format
+            "the file has format {format}, and this release reads formats up to {FORMAT}; nothing was changed: start the \
+             newer release that wrote it, or see \"Downgrade\" in docs/how-to/upgrade.md"
         )));
     }
-    Ok(contents)
+    serde_json::from_slice(bytes).map_err(damaged)
 }
 
 fn create(path: &Path) -> io::Result<RaftStoreContents> {

@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use mq_broker::config::{is_secret, key_of_variable};
 use mq_broker::{BrokerConfig, ConfigWarning, Host};
 use mq_client::local_ip_for;
+use mq_store::{FileBackend, OpenError, check_compatibility};
 
 use crate::arguments::BrokerConfigOptions;
 use crate::environment::{self, SETTING_PREFIX};
@@ -43,6 +45,7 @@ pub(crate) fn load_with_name_servers(
     if let Some(store) = &options.store {
         config.store_root.clone_from(store);
     }
+    reject_incompatible_store(&config.store_root)?;
     config.apply_changed()?;
     if let Some(host) = &options.bind {
         config.bind_address = host.clone();
@@ -79,6 +82,17 @@ fn merge(variables: &BTreeMap<String, String>, assignments: &[String]) -> Result
         settings.insert(key.to_owned(), value.trim().to_owned());
     }
     Ok(settings)
+}
+
+/// Runs before a command reads or writes any file of the store, such as its users or certificates. The command itself
+/// reports a directory that it cannot read.
+fn reject_incompatible_store(root: &Path) -> Result<(), OpenError> {
+    // A backend creates a missing directory.
+    let Some(Ok(backend)) = root.is_dir().then(|| FileBackend::new(root)) else { return Ok(()) };
+    match check_compatibility(&backend) {
+        Err(OpenError::Disk(_)) => Ok(()),
+        checked => checked,
+    }
 }
 
 /// An address that nobody has (RFC 5737). The route to it tells which address this machine uses in the network.

@@ -90,6 +90,12 @@ pub enum OpenError {
     Damaged { path: String, at: LogOffset, durable: LogOffset, reason: String },
     #[error("the part of the log that is not committed does not continue the queues: {0}; run `mq store rebuild`")]
     Uncommitted(#[from] ReplicaAppendError),
+    #[error(
+        "{path}: the store has format {found}, and this release reads formats up to {known}; nothing was changed: start the \
+         newer release that wrote it, or see \"Downgrade\" in docs/how-to/upgrade.md",
+        known = crate::compatibility::FORMAT
+    )]
+    NewerFormat { path: String, found: u32 },
     #[error("{path}: {reason}")]
     Unsupported { path: String, reason: &'static str },
 }

@@ -12,6 +12,7 @@ pub mod backend;
 mod checkpoint;
 mod checksums;
 mod clock;
+mod compatibility;
 mod core;
 mod correction;
 mod entries;
@@ -44,6 +45,7 @@ pub use append::AppendedRecordOffsets;
 pub use backend::MemoryBackend;
 pub use backend::{Backend, FileBackend};
 pub use clock::{CLOCK_TOLERANCE, Clock, ManualClock, SystemClock};
+pub use compatibility::check_compatibility;
 pub use core::{MessageArrival, StoreListener};
 pub use error::{
     AppendError, ChecksumMismatch, CloseError, DiskError, DiskFull, FlushWaitError, OpenError, PoisonedError,

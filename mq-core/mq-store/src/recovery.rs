@@ -49,7 +49,6 @@ pub(crate) struct RecoveredState {
 }
 
 pub(crate) fn recover(backend: &Arc<dyn Backend>, options: &StoreOptions) -> Result<RecoveredState, OpenError> {
-    reject_unsupported(&**backend)?;
     let options = &file_lengths::detect(&**backend, options)?;
     let segments = Arc::new(Segments::load(backend.clone(), options.segment_bytes, options.min_free_bytes)?);
     let (mut checkpoints, last_run) = CheckpointFiles::load(backend.clone())?;
@@ -158,19 +157,6 @@ fn locate_damage(
         }
     }
     Ok((mismatch.at, mismatch.to_string()))
-}
-
-/// Rejects store directories that Apache can write and this store cannot continue.
-fn reject_unsupported(backend: &dyn Backend) -> Result<(), OpenError> {
-    let list = |directory: &str| backend.list(directory).at_path(backend, directory);
-    let unsupported = |path: &str, reason| Err(OpenError::Unsupported { path: backend.locate(path), reason });
-    if let Some(entry) = list("")?.iter().find(|entry| entry.name.starts_with("dledger-")) {
-        return unsupported(&entry.name, "a DLedger log cannot be continued");
-    }
-    if list(queue::DIRECTORY)?.iter().any(|entry| entry.name == "CURRENT") {
-        return unsupported(queue::DIRECTORY, "consume queues in RocksDB cannot be read");
-    }
-    Ok(())
 }
 
 fn no_queues(backend: &dyn Backend) -> Result<bool, DiskError> {

@@ -15,6 +15,7 @@ use crate::append::{AppendedRecordOffsets, Appender};
 use crate::backend::{Backend, DiskUsage, LockGuard};
 use crate::checksums::RANGE_BYTES;
 use crate::clock::Clock;
+use crate::compatibility::check_compatibility;
 use crate::core::{StoreCore, StoreListener};
 use crate::error::{AppendError, CloseError, DiskError, FlushWaitError, OpenError, PoisonedError, ReadError};
 use crate::failpoints;
@@ -45,12 +46,14 @@ pub(crate) struct StoreInner {
     lock: Mutex<Option<LockGuard>>,
 }
 
-/// Takes the lock that keeps other processes off the directory.
+/// Takes the lock that keeps other processes off the directory. Fails if this release cannot continue the directory.
 pub(crate) fn lock(backend: &dyn Backend) -> Result<LockGuard, OpenError> {
-    backend.lock("lock").map_err(|error| match error.kind() {
+    let lock = backend.lock("lock").map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => OpenError::Locked { path: backend.locate("lock") },
         _ => DiskError::new(backend, "lock", error).into(),
-    })
+    })?;
+    check_compatibility(backend)?;
+    Ok(lock)
 }
 
 impl Store {

@@ -2,6 +2,7 @@
 //! other, in both orders, after a clean stop and after SIGKILL. The second broker has to continue with the first one's
 //! data.
 
+mod migration_guide;
 mod pop;
 
 use std::collections::BTreeMap;
@@ -169,22 +170,8 @@ impl TestBroker {
         PullConsumer::builder(&self.namesrv).group("readers").build().await.unwrap()
     }
 
-    /// All messages of a topic, queue by queue.
     async fn messages(&self, topic: &str) -> Vec<ReceivedMessage> {
-        let reader = self.reader().await;
-        let mut messages = Vec::new();
-        let Ok(mut queues) = reader.queues(topic).await else { return messages };
-        queues.sort_by_key(|queue| queue.queue_id);
-        for queue in queues {
-            let mut next = reader.min_offset(&queue).await.unwrap();
-            while next < reader.max_offset(&queue).await.unwrap() {
-                let pulled = reader.pull(&queue, next, 32, Duration::ZERO).await.unwrap();
-                assert!(pulled.next > next, "{queue:?} at {next}: {:?}", pulled.status);
-                next = pulled.next;
-                messages.extend(pulled.messages);
-            }
-        }
-        messages
+        read_topic(&self.reader().await, topic).await
     }
 
     /// Counts the bodies in a topic, once it has as many messages as `expected`.
@@ -230,6 +217,23 @@ impl TestBroker {
         let stored = record::decode_all(&response.body).unwrap();
         stored.into_iter().map(|stored| String::from_utf8(stored.message.body.to_vec()).unwrap()).collect()
     }
+}
+
+/// All messages of a topic, queue by queue.
+async fn read_topic(reader: &PullConsumer, topic: &str) -> Vec<ReceivedMessage> {
+    let mut messages = Vec::new();
+    let Ok(mut queues) = reader.queues(topic).await else { return messages };
+    queues.sort_by_key(|queue| queue.queue_id);
+    for queue in queues {
+        let mut next = reader.min_offset(&queue).await.unwrap();
+        while next < reader.max_offset(&queue).await.unwrap() {
+            let pulled = reader.pull(&queue, next, 32, Duration::ZERO).await.unwrap();
+            assert!(pulled.next > next, "{queue:?} at {next}: {:?}", pulled.status);
+            next = pulled.next;
+            messages.extend(pulled.messages);
+        }
+    }
+    messages
 }
 
 fn tuned() -> SubscriptionGroupConfig {

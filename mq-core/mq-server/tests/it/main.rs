@@ -28,5 +28,6 @@ mod store;
 mod transactions;
 mod unfinished_frames;
 mod up;
+mod upgrade;
 mod users;
 mod wire;

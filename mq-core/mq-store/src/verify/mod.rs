@@ -115,7 +115,7 @@ pub fn verify(backend: Arc<dyn Backend>, options: &StoreOptions) -> Result<Verif
 /// Takes the lock of a running store, if its file exists. A store that never ran has no such file, and gets none.
 fn lock_if_exists(backend: &dyn Backend) -> Result<Option<crate::backend::LockGuard>, OpenError> {
     let there = backend.list("").at_path(backend, "")?.iter().any(|entry| entry.name == "lock");
-    there.then(|| crate::store::lock(backend)).transpose()
+    if there { crate::store::lock(backend).map(Some) } else { crate::check_compatibility(backend).map(|()| None) }
 }
 
 /// What [`rebuild`] changed in the log.

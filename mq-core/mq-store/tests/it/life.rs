@@ -97,13 +97,39 @@ fn a_restart_reads_no_more_than_the_last_segments() {
     assert_eq!(store.queue_bounds("T", QueueId(0)).max, QueueOffset(101));
 }
 
+/// Opens a directory that has only this file, and returns the error.
+fn error_with_file(path: &str, contents: &str) -> Option<String> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join(path);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, contents).unwrap();
+    let backend = Arc::new(FileBackend::new(directory.path()).unwrap());
+    Store::open(backend, small(), Arc::new(mq_store::SystemClock)).err().map(|error| error.to_string())
+}
+
 #[test]
-fn open_fails_when_apache_store_format_is_unsupported() {
-    for (path, reason) in [("dledger-n0/data", "DLedger"), ("consumequeue/CURRENT", "RocksDB")] {
-        let directory = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(directory.path().join(path)).unwrap();
-        let backend = Arc::new(FileBackend::new(directory.path()).unwrap());
-        let rejected = Store::open(backend, small(), Arc::new(mq_store::SystemClock)).err().unwrap();
-        assert!(rejected.to_string().contains(reason), "{rejected}");
+fn open_fails_when_the_directory_has_data_that_this_release_cannot_read() {
+    for (path, contents, reason) in [
+        ("checkback/format", "2\n", "has format 2, and this release reads formats up to 1"),
+        ("checkback/format", "", "no format number"),
+        ("dledger-n0/data", "", "DLedger"),
+        ("consumequeue/CURRENT", "", "consume queues in RocksDB"),
+        ("config/topics/000004.log", "data", "topics, groups and offsets in RocksDB"),
+        ("config/rdb/000009.sst", "data", "topics, groups and offsets in RocksDB"),
+        ("config/users/000004.log", "data", "users and access lists in RocksDB"),
+        ("rocksdbstore/000013.sst", "data", "timers, transactions and keys in RocksDB"),
+        ("kvStore/000004.log", "data", "popped messages in RocksDB"),
+    ] {
+        let error = error_with_file(path, contents);
+        assert!(error.as_ref().is_some_and(|error| error.contains(reason)), "{path}: {error:?}");
+    }
+}
+
+#[test]
+fn open_accepts_its_own_format_and_the_unused_database_of_a_default_apache_broker() {
+    for (path, contents) in
+        [("checkback/format", "1\n"), ("rocksdbstore/000004.log", ""), ("rocksdbstore/MANIFEST-000005", "families")]
+    {
+        assert_eq!(error_with_file(path, contents), None, "{path}");
     }
 }
