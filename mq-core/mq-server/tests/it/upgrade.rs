@@ -130,11 +130,8 @@ fn tar(operator: &Operator, operation: &str, archive: &Path) -> Command {
 fn move_to_free_ports(root: &Path, picker: &mut PortPicker) {
     let mut nodes: BTreeMap<String, Vec<u16>> =
         serde_json::from_slice(&fs::read(root.join("nodes.json")).unwrap()).unwrap();
-    let mut old: Vec<u16> = nodes.values().flatten().copied().collect();
-    let mut new: Vec<u16> = old.iter().map(|_| picker.pick().unwrap()).collect();
-    // The controller's list of peers has to stay sorted.
-    old.sort_unstable();
-    new.sort_unstable();
+    let old: Vec<u16> = nodes.values().flatten().copied().collect();
+    let new: Vec<u16> = old.iter().map(|_| picker.pick().unwrap()).collect();
     // A replica serves its slaves on the port above its own.
     let moved: BTreeMap<u16, u16> =
         old.into_iter().zip(new).flat_map(|(old, new)| [(old, new), (old + 1, new + 1)]).collect();
