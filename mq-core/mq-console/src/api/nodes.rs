@@ -156,7 +156,7 @@ async fn query_node(admin: &Admin, mut node: NodeStatus) -> Result<NodeStatus, C
         // A row would report the node as down.
         Err(error) if is_denial(&error) => return Err(error),
         Err(error) => {
-            node.row.problem = Some(error.to_string());
+            node.row.problem = Some(sentence(&error));
             return Ok(node);
         }
     };

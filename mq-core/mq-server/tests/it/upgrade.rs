@@ -114,7 +114,7 @@ impl Topology {
         assert!(current.exists(), "{} is missing; run this test with BLESS=1", current.display());
         let archives: Vec<PathBuf> = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().path()).collect();
         for archive in archives.iter().filter(|path| path.to_string_lossy().ends_with(&suffix)) {
-            println!("continuing {}", archive.display());
+            eprintln!("continuing {}", archive.display());
             self.continue_fixture(archive);
         }
     }
