@@ -10,6 +10,8 @@ use mq_protocol::ids::Epoch;
 
 /// Queues of the retry topic that a broker creates for a new group.
 const RETRY_QUEUES: u32 = 1;
+/// After this time a deleted route needs a whole registration, even if the broker's topics never stop changing.
+const ROUTE_RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The connection over which a broker registered. The broker expires when it closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -88,8 +90,9 @@ struct LiveBroker {
     connection: ConnectionId,
     ha_addr: Option<String>,
     broker: BrokerNodeIdentity,
-    /// True if a tool deleted one of its routes since its last whole registration. The broker may still have the topic.
-    lacks_routes: bool,
+    /// Its last heartbeat before a tool deleted one of its routes, until its next whole registration. The broker may still
+    /// have the topic.
+    lacks_routes_since: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -162,15 +165,17 @@ impl RouteTable {
         let holder = self.brokers.get(&broker.name).and_then(|held| held.broker_addrs.get(&broker.id));
         let is_base = |last: &&LiveBroker| {
             // A periodic registration restores deleted routes. Doing so at each change would make deletions slow.
-            let restores_routes = last.lacks_routes && last.version == registration.version;
+            let restores_routes = last
+                .lacks_routes_since
+                .is_some_and(|since| last.version == registration.version || now >= since + ROUTE_RESTORE_TIMEOUT);
             last.connection == connection && last.broker == *broker && holder == Some(&broker.addr) && !restores_routes
         };
-        let Some(lacks_routes) = self.alive.get(&key).filter(is_base).map(|last| last.lacks_routes) else {
+        let Some(since) = self.alive.get(&key).filter(is_base).map(|last| last.lacks_routes_since) else {
             return Err(RegistrationRejection::WholeTableNeeded(broker.name.clone()));
         };
         let result = self.register(registration, connection, now)?;
         if let Some(alive) = self.alive.get_mut(&key) {
-            alive.lacks_routes = lacks_routes;
+            alive.lacks_routes_since = since;
         }
         Ok(result)
     }
@@ -268,7 +273,7 @@ impl RouteTable {
             connection,
             ha_addr: registration.ha_addr.clone(),
             broker: registration.broker.clone(),
-            lacks_routes: false,
+            lacks_routes_since: None,
         }
     }
 
@@ -402,8 +407,8 @@ impl RouteTable {
 
     pub(crate) fn delete_topic(&mut self, topic: &str, cluster: Option<&str>) {
         let Some(queues) = self.topics.get_mut(topic) else { return };
-        for alive in self.alive.values_mut() {
-            alive.lacks_routes |= queues.contains_key(&alive.broker.name);
+        for alive in self.alive.values_mut().filter(|alive| queues.contains_key(&alive.broker.name)) {
+            alive.lacks_routes_since.get_or_insert(alive.last_heartbeat);
         }
         let before = queues.len();
         queues.retain(|name, _| {

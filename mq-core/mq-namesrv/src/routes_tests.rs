@@ -92,6 +92,16 @@ fn periodic_registration_must_be_whole_after_a_route_was_deleted() {
 }
 
 #[test]
+fn deleted_route_is_restored_although_topics_keep_changing() {
+    let mut routes = with_master();
+    routes.delete_topic("T", None);
+    for (counter, at, is_accepted) in [(2, 30, true), (3, 59, true), (4, 60, false)] {
+        let change = registration(identity("a", 0, "a:1"), counter, &["X"]);
+        assert_eq!(routes.register_increment(change, ConnectionId(1), seconds(at)).is_ok(), is_accepted, "at {at} s");
+    }
+}
+
+#[test]
 fn a_silent_broker_leaves_the_routes_after_its_timeout_and_not_before() {
     for (timeout, at, alive) in [
         (None, 120, true),

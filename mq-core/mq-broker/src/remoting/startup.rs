@@ -11,6 +11,7 @@ use mq_net::{
     FramedStream, Listener, NodeTls, ProbeResponder, Protocol, Stream, UnauthenticatedConnections,
     reject_plain_remoting,
 };
+use mq_protocol::codes::request::QUERY_CONSUMER_OFFSET;
 use tokio::time::{sleep, timeout_at};
 
 use super::reply::RequestHead;
@@ -61,12 +62,18 @@ async fn respond(mut socket: Stream, peer: SocketAddr, tls: Option<NodeTls>, pro
     }
 }
 
-/// A one-way request closes the connection, because its sender could not notice the rejection otherwise.
+/// A one-way request closes the connection, because its sender could not notice the rejection otherwise. So does a query of an
+/// offset: Apache's 4.x Java client takes any error response to it for a missing offset, and would consume the queue again.
 async fn reject_requests(socket: Stream) -> Option<()> {
     let mut stream = FramedStream::new(socket, FrameTimeouts::FROM_CLIENTS);
     stream.reader.set_authenticated(false);
     loop {
-        let request = stream.reader.next().await.ok().filter(|request| !request.is_oneway())?;
+        let request = stream
+            .reader
+            .next()
+            .await
+            .ok()
+            .filter(|request| !request.is_oneway() && request.code != QUERY_CONSUMER_OFFSET)?;
         let error = BrokerError::new(ErrorKind::Unavailable, "this broker is opening its store; retry the request");
         let response = RequestHead::new(&request).error(&error);
         stream.writer.write(&response).await.ok()?;

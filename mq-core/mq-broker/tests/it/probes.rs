@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use mq_broker::respond_while_opening;
 use mq_net::{Listener, Probe};
-use mq_protocol::codes::response;
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
 use mq_test_support::eventually;
 
 use crate::harness::{BrokerEnv, Client, SendBuilder};
@@ -43,4 +44,13 @@ async fn opening_broker_is_alive_and_rejects_requests_as_retryable() {
     wait_until_unready(address, "opening its store").await;
     let rejection = Client::connect(address).await.call(SendBuilder::to("T").command()).await;
     assert_eq!(rejection.code, response::SERVICE_NOT_AVAILABLE);
+}
+
+#[tokio::test]
+async fn opening_broker_gives_no_response_that_could_be_taken_for_a_missing_offset() {
+    let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+    let mut client = Client::connect(listener.local_addr().unwrap()).await;
+    tokio::spawn(async move { respond_while_opening(&listener, None).await });
+    client.post(Command::request(request::QUERY_CONSUMER_OFFSET)).await;
+    assert!(client.read().await.is_none());
 }
