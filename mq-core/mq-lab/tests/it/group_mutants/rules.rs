@@ -93,7 +93,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "EmptyDiskStays",
-        edits: &[SourceEdit { file: STATE, code: "register.is_empty && ", change: "!MUTANT && CODE" }],
+        edits: &[SourceEdit { file: STATE, code: "register.is_empty && !is_bootstrapping_alone", change: "!MUTANT && CODE" }],
         test: MIN_2,
         message: BROKEN,
     },
