@@ -62,6 +62,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("txn-sdk", &["mq-protocol", "mq-auth", "mq-panic", "mq-client"]),
+    ("txn-checker", &["mq-panic", "mq-log", "mq-net", "mq-http", "txn-sdk"]),
     ("shop-platform", &["mq-log", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("shop-simulators", &["mq-net", "shop-platform"]),
     ("order-service", &["mq-protocol", "mq-panic", "mq-net", "mq-client", "mq-admin", "txn-sdk", "shop-platform"]),
@@ -129,7 +130,7 @@ const LAB: &str = "mq-lab";
 
 /// Dependencies of tests that intentionally point the other way: the tests of both clients use a broker in their process, and
 /// the model of a replica group uses the controller's rules. The console's tests give their broker a small disk.
-/// The tests of the client and of the SDK inspect the broker with the admin client.
+/// The tests of the client, the SDK and the checker inspect the broker with the admin client.
 /// The tests of the gRPC front end share topics with the remoting client.
 /// The tests of the program `mq` call it through gRPC.
 /// The order service's tests run the simulated third parties.
@@ -138,6 +139,7 @@ const TEST_EDGES: &[(&str, &[&str])] = &[
     ("mq-client", &["mq-broker", "mq-namesrv", "mq-store", "mq-admin"]),
     ("mq-admin", &["mq-broker", "mq-namesrv", "mq-net", "mq-store"]),
     ("txn-sdk", &["mq-net", "mq-admin"]),
+    ("txn-checker", &["mq-protocol", "mq-client", "mq-admin"]),
     ("mq-console", &["mq-store"]),
     ("mq-server", &["mq-grpc-api"]),
     ("mq-replica", &["mq-controller"]),

@@ -1,0 +1,3 @@
+//! The program `txn-checker`: responds to the checkbacks of a producer group from its database.
+
+fn main() {}
