@@ -138,6 +138,7 @@ pub(crate) struct ClientInner {
 /// A producer group that this client registers at brokers.
 #[derive(Default)]
 pub(crate) struct RegisteredProducer {
+    pub(crate) is_dedicated_checker: bool,
     pub(crate) topics: Vec<ByteString>,
     pub(crate) checks: Option<Arc<CheckDispatcher>>,
     /// The tracer, which belongs to the producer. The reference is weak, because a strong one would keep this client
@@ -405,6 +406,7 @@ impl ClientInner {
         let producer_data = producers.iter().map(|(group, producer)| ProducerData {
             group_name: group.to_string(),
             checkback_topics: producer.topics.iter().map(ToString::to_string).collect(),
+            checkback_dedicated_checker: producer.is_dedicated_checker,
         });
         let consumers = self.consumers.lock();
         HeartbeatData {

@@ -117,7 +117,7 @@ impl Clients {
     /// Applies a heartbeat that passed `check`. Returns the groups to notify.
     pub(crate) fn heartbeat(&self, heartbeat: &Heartbeat<'_>) -> Result<ChangedGroups, HeartbeatError> {
         let mut registry = self.0.lock();
-        for ProducerData { group_name, checkback_topics } in &heartbeat.data.producer_data_set {
+        for ProducerData { group_name, checkback_topics, .. } in &heartbeat.data.producer_data_set {
             if !registry.producers.register(group_name, heartbeat.client(), checkback_topics) {
                 return Err(HeartbeatError::ProducerGroups);
             }

@@ -23,6 +23,7 @@ pub struct ProducerBuilder {
     options: ProducerOptions,
     topics: Vec<ByteString>,
     checks: Option<Arc<CheckDispatcher>>,
+    is_dedicated_checker: bool,
 }
 
 impl ProducerBuilder {
@@ -33,6 +34,7 @@ impl ProducerBuilder {
             options: ProducerOptions::default(),
             topics: Vec::new(),
             checks: None,
+            is_dedicated_checker: false,
         }
     }
 
@@ -92,6 +94,14 @@ impl ProducerBuilder {
         self
     }
 
+    /// Tells Checkback brokers that this producer exists to respond to checks. They ask it first about half messages
+    /// that name its group in `CHECKBACK_CHECKER_GROUP`. Apache's brokers ignore this.
+    #[must_use]
+    pub fn dedicated_checker(mut self, is_dedicated: bool) -> Self {
+        self.is_dedicated_checker = is_dedicated;
+        self
+    }
+
     /// Registers the group and its topics at the brokers. If a server cannot be reached, this is not an error, and the
     /// producer tries again.
     ///
@@ -113,6 +123,7 @@ impl ProducerBuilder {
         let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
         let tracer = self.options.trace.clone().map(start);
         let registered = RegisteredProducer {
+            is_dedicated_checker: self.is_dedicated_checker,
             topics: self.topics,
             checks: self.checks,
             tracer: tracer.as_ref().map(Tracer::downgrade),

@@ -44,6 +44,9 @@ pub struct ProducerData {
     /// Our own field, which Apache ignores: the topics for which this client can respond to checks of half messages.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub checkback_topics: Vec<String>,
+    /// Our own field, which Apache ignores: this client exists to respond to the group's checks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checkback_dedicated_checker: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

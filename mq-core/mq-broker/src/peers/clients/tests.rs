@@ -31,7 +31,7 @@ fn producer(client: &str, group: &str, topics: &[&str]) -> HeartbeatData {
     let checkback_topics = topics.iter().map(|topic| (*topic).to_owned()).collect();
     HeartbeatData {
         client_id: client.into(),
-        producer_data_set: vec![ProducerData { group_name: group.into(), checkback_topics }],
+        producer_data_set: vec![ProducerData { group_name: group.into(), checkback_topics, ..ProducerData::default() }],
         ..HeartbeatData::default()
     }
 }
