@@ -6,9 +6,11 @@
 
 pub mod apache;
 pub mod certificate;
+pub mod checker;
 pub mod child;
 pub mod cluster;
 pub mod database;
+pub mod database_proxy;
 pub mod mutation;
 pub mod pgbouncer;
 pub mod process;

@@ -1,15 +1,11 @@
 //! The network to the database, cut between COMMIT and its response or anywhere else, by a proxy: who called is told
 //! "in doubt" or "nothing", and rows and message agree in the end.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use mq_test_support::{equal, eventually};
-use parking_lot::Mutex;
+use mq_testkit::database_proxy::{ConnectionCutPoint, CuttingProxy};
 use serde_json::Value;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream, UnixStream},
-};
 use txn_sdk::{CommitError, Consumer, DeliveryResult, Inbox, Msg, Transaction, TxnError, Verdict};
 
 use crate::{
@@ -40,114 +36,12 @@ mod on_sqlx_only {
     );
 }
 
-/// Where the connection is cut, once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ConnectionCutPoint {
-    /// The server never sees the COMMIT.
-    BeforeCommit,
-    /// The server has committed, and its response is lost.
-    AfterCommit,
-    /// After so many more writes that the client sends.
-    AfterWrites(u32),
-    /// Before the statement with this text. The connection stays open and silent, like one to a host that has vanished.
-    HangAt(&'static str),
-}
-
-/// Between a client and the server's Unix socket.
-#[derive(Clone)]
-struct CuttingProxy(Arc<ProxyState>);
-
-struct ProxyState {
-    server: PathBuf,
-    armed: Mutex<Option<ConnectionCutPoint>>,
-}
-
-impl CuttingProxy {
-    /// The proxy, and the URL that leads through it. `None` where there is no network.
-    async fn before(place: &ScratchDatabase) -> Option<(Self, String)> {
-        let (base, query) = place.url().split_once('?')?;
-        let option = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)).map(PathBuf::from);
-        let server = match place.engine {
-            DatabaseEngine::Sqlite => return None,
-            DatabaseEngine::MariaDb | DatabaseEngine::MySql => option("socket=")?,
-            DatabaseEngine::Postgres => option("host=")?.join(".s.PGSQL.5432"),
-        };
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let rest = query.split('&').filter(|pair| !pair.starts_with("socket=") && !pair.starts_with("host="));
-        let rest: Vec<_> = rest.collect();
-        let url = format!("{}?{}", base.replace("localhost", &address.to_string()), rest.join("&"));
-        let proxy = Self(Arc::new(ProxyState { server, armed: Mutex::new(None) }));
-        let accepting = proxy.clone();
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                let proxy = accepting.clone();
-                // However it ends, both sides are closed then.
-                tokio::spawn(async move { drop(proxy.carry(client).await) });
-            }
-        });
-        Some((proxy, url))
+/// Returns `None` for a database without a network.
+async fn proxy_before(place: &ScratchDatabase) -> Option<CuttingProxy> {
+    if place.engine == DatabaseEngine::Sqlite {
+        return None;
     }
-
-    fn arm(&self, cut: ConnectionCutPoint) {
-        *self.0.armed.lock() = Some(cut);
-    }
-
-    fn disarm(&self) {
-        *self.0.armed.lock() = None;
-    }
-
-    /// What to do with a chunk that the client sends.
-    fn cuts(&self, piece: &[u8]) -> Option<ConnectionCutPoint> {
-        let has = |word: &[u8]| piece.windows(word.len()).any(|text| text == word);
-        let is_commit = has(b"COMMIT") && !has(b"READ COMMITTED");
-        let mut armed = self.0.armed.lock();
-        match *armed {
-            Some(ConnectionCutPoint::BeforeCommit | ConnectionCutPoint::AfterCommit) if is_commit => armed.take(),
-            Some(ConnectionCutPoint::HangAt(sql)) if has(sql.as_bytes()) => armed.take(),
-            Some(ConnectionCutPoint::AfterWrites(0)) => armed.take(),
-            Some(ConnectionCutPoint::AfterWrites(left)) => {
-                *armed = Some(ConnectionCutPoint::AfterWrites(left - 1));
-                None
-            }
-            _ => None,
-        }
-    }
-
-    async fn carry(self, client: TcpStream) -> std::io::Result<()> {
-        let server = UnixStream::connect(&self.0.server).await?;
-        client.set_nodelay(true)?;
-        let (mut from_client, mut to_client) = client.into_split();
-        let (mut from_server, mut to_server) = server.into_split();
-        let (mut sent, mut output_text) = (vec![0; 64 * 1024], vec![0; 64 * 1024]);
-        loop {
-            tokio::select! {
-                bytes = from_client.read(&mut sent) => {
-                    let piece = &sent[..bytes?];
-                    if piece.is_empty() {
-                        return Ok(());
-                    }
-                    match self.cuts(piece) {
-                        None => to_server.write_all(piece).await?,
-                        Some(ConnectionCutPoint::AfterCommit) => {
-                            to_server.write_all(piece).await?;
-                            from_server.readable().await?;
-                            return Ok(());
-                        }
-                        Some(ConnectionCutPoint::HangAt(_)) => return std::future::pending().await,
-                        Some(_) => return Ok(()),
-                    }
-                }
-                bytes = from_server.read(&mut output_text) => {
-                    let piece = &output_text[..bytes?];
-                    if piece.is_empty() {
-                        return Ok(());
-                    }
-                    to_client.write_all(piece).await?;
-                }
-            }
-        }
-    }
+    Some(CuttingProxy::start(place.url()).await.unwrap())
 }
 
 async fn a_cut_within_the_commit_is_in_doubt_and_settled_by_the_checkback<D: TestDatabase>(engine: DatabaseEngine) {
@@ -156,8 +50,8 @@ async fn a_cut_within_the_commit_is_in_doubt_and_settled_by_the_checkback<D: Tes
         (ConnectionCutPoint::AfterCommit, Verdict::Commit, 1),
     ] {
         let (broker, place) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-        let Some((proxy, url)) = CuttingProxy::before(&place).await else { return };
-        let txn = producer(&broker, D::open(&url, POOL).await, Duration::ZERO).await;
+        let Some(proxy) = proxy_before(&place).await else { return };
+        let txn = producer(&broker, D::open(&proxy.url, POOL).await, Duration::ZERO).await;
         let mut transaction = txn.begin_with(message()).await.unwrap();
         D::run(&mut transaction, INSERT_ORDER).await.unwrap();
         proxy.arm(cut);
@@ -180,8 +74,8 @@ async fn a_delivery_that_is_cut_within_its_commit_has_one_effect_and_publishes_o
         (ConnectionCutPoint::AfterCommit, DeliveryResult::Duplicate),
     ] {
         let (broker, place) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-        let Some((proxy, url)) = CuttingProxy::before(&place).await else { return };
-        let txn = producer(&broker, D::open(&url, POOL).await, Duration::ZERO).await;
+        let Some(proxy) = proxy_before(&place).await else { return };
+        let txn = producer(&broker, D::open(&proxy.url, POOL).await, Duration::ZERO).await;
         let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(Inbox::for_producer(&txn)).on(
             "ORDER_PAID",
             async |tx: &mut Transaction<D>, _: Msg<Value>| {
@@ -203,8 +97,8 @@ async fn a_delivery_that_is_cut_within_its_commit_has_one_effect_and_publishes_o
 /// The connection ends before each chunk that a transaction sends, one after the other, until one comes through whole.
 async fn rows_and_message_agree_wherever_the_cut_falls<D: TestDatabase>(engine: DatabaseEngine) {
     let (broker, place) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-    let Some((proxy, url)) = CuttingProxy::before(&place).await else { return };
-    let txn = producer(&broker, D::open(&url, POOL).await, Duration::ZERO).await;
+    let Some(proxy) = proxy_before(&place).await else { return };
+    let txn = producer(&broker, D::open(&proxy.url, POOL).await, Duration::ZERO).await;
     let (mut orders, mut outcomes) = (0, [0, 0, 0]);
     // False: the statement has failed.
     let work = async || -> Result<bool, CommitError> {
@@ -217,7 +111,7 @@ async fn rows_and_message_agree_wherever_the_cut_falls<D: TestDatabase>(engine: 
     for (index, pieces) in (0..).enumerate() {
         proxy.arm(ConnectionCutPoint::AfterWrites(pieces));
         let sent = work().await;
-        let came_through = proxy.0.armed.lock().is_some();
+        let came_through = proxy.is_armed();
         proxy.disarm();
         broker.half(index).await;
         let verdict = broker.settle(index).await;
@@ -249,12 +143,12 @@ async fn verdicts_around_a_hang<D: CallerDatabase>(
     end: TransactionEnd,
 ) -> Vec<Verdict> {
     let (broker, place) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-    let (proxy, url) = CuttingProxy::before(&place).await.unwrap();
-    let pool = D::open(&url, POOL).await;
+    let proxy = proxy_before(&place).await.unwrap();
+    let pool = D::open(&proxy.url, POOL).await;
     let txn = producer(&broker, pool.clone(), LONG).await;
     proxy.arm(ConnectionCutPoint::HangAt(sql));
     caller_transactions::pay(&pool, &txn, "before", end).await;
-    eventually("the statement hangs", async || proxy.0.armed.lock().is_none()).await;
+    eventually("the statement hangs", async || !proxy.is_armed()).await;
     caller_transactions::pay(&pool, &txn, "meanwhile", end).await;
     caller_transactions::verdicts(&broker, 2).await
 }

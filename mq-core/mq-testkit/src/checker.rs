@@ -1,0 +1,74 @@
+//! Runs the real `txn-checker` binary with its probes on a free port. Dropping it kills it with SIGKILL.
+
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::child::LoggedChild;
+use crate::process::{START_TIMEOUT, free_ports, workspace_binary};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// It can be restarted on the same port.
+pub struct CheckerProcess {
+    /// The address of its probes and metrics.
+    pub listen: SocketAddr,
+    command: Command,
+    child: LoggedChild,
+}
+
+impl CheckerProcess {
+    /// Prepares a checker that logs into `directory`. `arguments` are all but `--listen`. [`CheckerProcess::start`] runs it.
+    pub fn new(directory: &Path, arguments: &[&str]) -> Result<Self> {
+        let [port] = free_ports()?;
+        let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let mut command = Command::new(workspace_binary("txn-checker")?);
+        command.args(arguments).args(["--listen", &listen.to_string()]);
+        let child = LoggedChild::new("txn-checker", directory.join(format!("txn-checker-{port}.log")));
+        Ok(Self { listen, command, child })
+    }
+
+    /// Starts it and waits until its readiness probe succeeds. If it ends instead, the error contains its output.
+    pub fn start(&mut self) -> Result<()> {
+        let listen = self.listen;
+        self.child.start(&mut self.command, START_TIMEOUT, |_| Ok(is_ready(listen).unwrap_or(false)))
+    }
+
+    /// Kills it with SIGKILL and waits for its end.
+    pub fn kill(&mut self) -> Result<()> {
+        self.child.kill()
+    }
+
+    /// The process id, for measurements.
+    #[must_use]
+    pub fn process_id(&self) -> Option<u32> {
+        self.child.id()
+    }
+
+    /// The output of all its starts. Long output is cut at the front.
+    #[must_use]
+    pub fn log(&self) -> String {
+        self.child.log()
+    }
+}
+
+impl Drop for CheckerProcess {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("==== txn-checker at {}\n{}", self.listen, self.log());
+        }
+    }
+}
+
+fn is_ready(address: SocketAddr) -> io::Result<bool> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
+    stream.write_all(format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())?;
+    let mut status = [0; 10];
+    stream.read_exact(&mut status)?;
+    Ok(&status == b"HTTP/1.1 2")
+}
