@@ -1,0 +1,57 @@
+package io.checkback.spring;
+
+import java.sql.Connection;
+import javax.sql.DataSource;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.Assert;
+import org.springframework.util.ClassUtils;
+
+/** The database behind a transaction manager. It connects only when it is used. */
+final class Database {
+    private static final boolean HAS_JPA =
+            ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", Database.class.getClassLoader());
+
+    private final DataSource dataSource;
+    private final JdbcTemplate jdbc;
+    private volatile Dialect dialect;
+
+    Database(PlatformTransactionManager transactions) {
+        dataSource = dataSourceOf(transactions);
+        Assert.notNull(dataSource, "Checkback needs a JDBC or JPA transaction manager with a DataSource, but got "
+                + transactions.getClass().getName());
+        jdbc = new JdbcTemplate(dataSource);
+    }
+
+    /** Returns a template whose statements run in the current transaction, and rejects them if they would not. */
+    JdbcTemplate inTransaction() {
+        if (!TransactionSynchronizationManager.hasResource(dataSource)) {
+            throw new CheckbackException("the transaction does not expose its JDBC connection: configure a JpaDialect");
+        }
+        if (Boolean.TRUE.equals(jdbc.execute(Connection::getAutoCommit))) {
+            throw new CheckbackException("the transaction's connection is in autocommit mode: turn autocommit off");
+        }
+        return jdbc;
+    }
+
+    JdbcTemplate jdbc() {
+        return jdbc;
+    }
+
+    Dialect dialect() {
+        if (dialect == null) {
+            dialect = Dialect.of(jdbc.execute((Connection it) -> it.getMetaData().getDatabaseProductName()));
+        }
+        return dialect;
+    }
+
+    private static DataSource dataSourceOf(PlatformTransactionManager transactions) {
+        if (transactions instanceof DataSourceTransactionManager plain) {
+            return plain.getDataSource();
+        }
+        return HAS_JPA && transactions instanceof JpaTransactionManager jpa ? jpa.getDataSource() : null;
+    }
+}

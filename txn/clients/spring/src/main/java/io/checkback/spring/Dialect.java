@@ -1,0 +1,33 @@
+package io.checkback.spring;
+
+/** The statements of the SQL contract that differ between databases. */
+enum Dialect {
+    POSTGRESQL(
+            " WHERE current_setting('fsync') = 'on' AND set_config('synchronous_commit',"
+                    + " CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END,"
+                    + " true) <> 'off'",
+            "SELECT %s",
+            " ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING"),
+    MYSQL("", "VALUES (%s)", "");
+
+    /** Inserts no row if the commit would not be durable. */
+    final String insertMarker;
+    /** If the key is taken, PostgreSQL inserts no row and MySQL reports a duplicate key. */
+    final String insertInbox;
+
+    Dialect(String ifDurable, String row, String onConflict) {
+        insertMarker = "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms) "
+                + row.formatted("?, ?, ?, 1, 0, ?") + ifDurable;
+        insertInbox = "INSERT INTO checkback_inbox"
+                + " (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms) "
+                + row.formatted("?, ?, ?, ?, ?, ?, ?") + ifDurable + onConflict;
+    }
+
+    static Dialect of(String product) {
+        return switch (product) {
+            case "PostgreSQL" -> POSTGRESQL;
+            case "MySQL", "MariaDB" -> MYSQL;
+            default -> throw new CheckbackException(product + " is not supported: use PostgreSQL, MySQL or MariaDB");
+        };
+    }
+}

@@ -1,0 +1,27 @@
+package io.checkback.spring;
+
+import java.lang.annotation.Documented;
+import java.lang.annotation.ElementType;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
+import java.lang.annotation.Target;
+
+/**
+ * Consumes a topic through the {@link Inbox}. The method runs in the inbox's transaction and may publish. If it throws,
+ * the transaction rolls back and the broker delivers the message again.
+ *
+ * <p>The method returns void and has one parameter: a {@code byte[]}, a {@code String}, the official client's
+ * {@code MessageExt}, or a type that is read from JSON. All attributes may contain {@code ${placeholders}}.
+ */
+@Documented
+@Retention(RetentionPolicy.RUNTIME)
+@Target(ElementType.METHOD)
+public @interface InboxListener {
+    String topic();
+
+    /** The consumer group. It may have one method for each topic. */
+    String group();
+
+    /** The tags to consume, such as {@code "gift || sale"}. */
+    String tags() default "*";
+}

@@ -1,0 +1,86 @@
+package io.checkback.spring;
+
+import static org.springframework.transaction.support.TransactionSynchronizationManager.getSynchronizations;
+import static org.springframework.transaction.support.TransactionSynchronizationManager.isActualTransactionActive;
+import static org.springframework.transaction.support.TransactionSynchronizationManager.isCurrentTransactionReadOnly;
+import static org.springframework.transaction.support.TransactionSynchronizationManager.isSynchronizationActive;
+import static org.springframework.transaction.support.TransactionSynchronizationManager.registerSynchronization;
+
+import java.util.List;
+import org.springframework.transaction.TransactionExecution;
+import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.UnexpectedRollbackException;
+import org.springframework.transaction.support.TransactionSynchronization;
+
+/**
+ * Decides whether the current transaction may publish, and prevents its commit after a failed publish.
+ *
+ * <p>{@code Propagation.MANDATORY} is not enough. It also accepts a transaction that has already committed, and one
+ * that encloses a transaction on another DataSource. So the guard listens to one transaction manager and tags its
+ * transactions with synchronizations, which Spring suspends and clears together with their transaction.
+ */
+final class TransactionGuard implements TransactionExecutionListener {
+    private final TransactionSynchronization begun = new TransactionSynchronization() {};
+    private final TransactionSynchronization committing = new TransactionSynchronization() {};
+
+    @Override
+    public void afterBegin(TransactionExecution transaction, Throwable failure) {
+        if (failure == null) {
+            tag(transaction, begun);
+        }
+    }
+
+    @Override
+    public void beforeCommit(TransactionExecution transaction) {
+        if (transaction.isNewTransaction()) {
+            // Spring does not call a veto that was registered during the beforeCommit callbacks.
+            for (var synchronization : synchronizations()) {
+                if (synchronization instanceof Veto veto) {
+                    veto.beforeCommit(false);
+                }
+            }
+        }
+        tag(transaction, committing);
+    }
+
+    void requireWritableTransaction() {
+        if (!isActualTransactionActive()) {
+            throw new CheckbackException("there is no transaction: call publish in a @Transactional method");
+        }
+        var tags = synchronizations();
+        if (!isSynchronizationActive() || tags.contains(committing)) {
+            throw new CheckbackException("the transaction has already ended: call publish before the commit");
+        }
+        if (!tags.contains(begun)) {
+            throw new CheckbackException("the transaction is not on Checkback's DataSource:"
+                    + " create a Checkback bean with this transaction's manager");
+        }
+        if (isCurrentTransactionReadOnly()) {
+            throw new CheckbackException("the transaction is read-only: remove readOnly = true");
+        }
+    }
+
+    /** Makes the commit of the current transaction fail, whichever transaction manager began it. */
+    void preventCommit(Throwable cause) {
+        if (isActualTransactionActive() && isSynchronizationActive()) {
+            registerSynchronization(new Veto(cause));
+        }
+    }
+
+    private static void tag(TransactionExecution transaction, TransactionSynchronization tag) {
+        if (transaction.isNewTransaction() && isSynchronizationActive()) {
+            registerSynchronization(tag);
+        }
+    }
+
+    private static List<TransactionSynchronization> synchronizations() {
+        return isSynchronizationActive() ? getSynchronizations() : List.of();
+    }
+
+    private record Veto(Throwable cause) implements TransactionSynchronization {
+        @Override
+        public void beforeCommit(boolean readOnly) {
+            throw new UnexpectedRollbackException("the transaction was rolled back: " + cause.getMessage(), cause);
+        }
+    }
+}
