@@ -18,6 +18,7 @@ use crate::config::{BrokerConfig, LiveConfig, MAX_QUEUES_PER_TOPIC};
 use crate::tables::config_file::ConfigSaveError;
 use crate::tables::durable_table::{DurableTable, ObservableTable, TableContents};
 use crate::tables::merge_patch;
+use crate::tables::named_entry::{EntryDifference, MasterEntries, NamedEntry, keyed, with_system_entries};
 use crate::tables::shared_map::SharedMap;
 use crate::tables::table_file::TableFile;
 use crate::tables::topics::next_version;
@@ -47,6 +48,16 @@ pub(crate) enum SubscriptionGroupError {
 
 type GroupsByName = SharedMap<SubscriptionGroupConfig>;
 
+impl NamedEntry for SubscriptionGroupConfig {
+    fn name(&self) -> &str {
+        &self.group_name
+    }
+
+    fn with_name(self, group_name: String) -> Self {
+        Self { group_name, ..self }
+    }
+}
+
 type GroupEntries = BTreeMap<String, Option<SubscriptionGroupConfig>>;
 
 /// A group, or why it does not exist.
@@ -75,7 +86,7 @@ impl GroupTableContents {
         if new > 0 && self.by_name.len() + new > MAX_GROUPS {
             return Err(SubscriptionGroupError::TooMany);
         }
-        self.by_name.extend(changed.into_iter().map(|group| (group.group_name.as_str().into(), Arc::new(group))));
+        self.by_name.extend(changed.into_iter().map(Arc::new).map(keyed));
         self.version = next_version(self.version, now);
         Ok(Some(()))
     }
@@ -91,27 +102,18 @@ impl GroupTableContents {
         }
     }
 
-    /// Takes these groups from a master, which lacks those with `None`. Returns the names of the removed ones, if
-    /// anything changed.
-    fn copy_entries(&mut self, master: GroupEntries, now: UnixMillis) -> Option<Vec<Arc<str>>> {
-        let mut gone: Vec<Arc<str>> = Vec::new();
-        let mut is_changed = false;
-        for (name, group) in master {
-            if let Some(group) = group {
-                let (name, group) = named((name, group));
-                if self.by_name.get(&name) != Some(&group) {
-                    self.by_name.insert(name, group);
-                    is_changed = true;
-                }
-            } else if self.by_name.remove(&name).is_some() {
-                gone.push(name.into());
-                is_changed = true;
-            }
+    /// Takes these groups from a master. Returns the names of the removed ones, if anything changed.
+    fn copy_from(&mut self, master: MasterEntries<SubscriptionGroupConfig>, now: UnixMillis) -> Option<Vec<Arc<str>>> {
+        let EntryDifference { changed, removed } = master.difference_from(&self.by_name);
+        if changed.is_empty() && removed.is_empty() {
+            return None;
         }
-        if is_changed {
-            self.version = next_version(self.version, now);
+        self.by_name.extend(changed.into_iter().map(keyed));
+        for name in &removed {
+            self.by_name.remove(name);
         }
-        is_changed.then_some(gone)
+        self.version = next_version(self.version, now);
+        Some(removed)
     }
 }
 
@@ -153,12 +155,7 @@ impl GroupTable {
         let stored = stored.unwrap_or_default();
         let first = DataVersion { timestamp: now.0, ..DataVersion::default() };
         let version = if stored.data_version == DataVersion::default() { first } else { stored.data_version };
-        let mut by_name: GroupsByName = stored.subscription_group_table.into_iter().map(named).collect();
-        for name in topic::SYSTEM_GROUPS {
-            if !by_name.contains_key(name) {
-                by_name.insert(name.into(), Arc::new(new_group(name)));
-            }
-        }
+        let by_name = with_system_entries(stored.subscription_group_table, topic::SYSTEM_GROUPS.map(new_group));
         let forbidden = Arc::new(stored.forbidden_table);
         Ok(Self {
             auto_create: AtomicBool::new(config.live.auto_create_group),
@@ -273,9 +270,7 @@ impl GroupTable {
     ) -> Result<Vec<Arc<str>>, SubscriptionGroupError> {
         let SubscriptionGroupTable { subscription_group_table, forbidden_table, .. } = master;
         let gone = self.groups.change(|groups| {
-            let mut entries: GroupEntries = groups.by_name.keys().map(|name| (name.to_string(), None)).collect();
-            entries.extend(subscription_group_table.into_iter().map(|(name, group)| (name, Some(group))));
-            let mut gone = groups.copy_entries(entries, now);
+            let mut gone = groups.copy_from(MasterEntries::Whole(subscription_group_table), now);
             if *groups.forbidden != forbidden_table {
                 groups.forbidden = Arc::new(forbidden_table);
                 groups.version = next_version(groups.version, now);
@@ -288,7 +283,8 @@ impl GroupTable {
 
     /// Like [`Self::copy`], for some groups. `None` stands for a group that the master does not have.
     pub(crate) fn copy_entries(&self, master: GroupEntries, now: UnixMillis) -> Result<(), SubscriptionGroupError> {
-        self.groups.change(|groups| Ok::<_, SubscriptionGroupError>(groups.copy_entries(master, now))).map(drop)
+        let master = MasterEntries::Partial(master);
+        self.groups.change(|groups| Ok::<_, SubscriptionGroupError>(groups.copy_from(master, now))).map(drop)
     }
 
     /// Adds another broker's groups and their restrictions. A group that has other than the default settings here keeps
@@ -356,10 +352,6 @@ impl GroupTable {
 
 fn new_group(name: &str) -> SubscriptionGroupConfig {
     SubscriptionGroupConfig { group_name: name.to_owned(), ..SubscriptionGroupConfig::default() }
-}
-
-fn named((name, group): (String, SubscriptionGroupConfig)) -> (Arc<str>, Arc<SubscriptionGroupConfig>) {
-    (name.as_str().into(), Arc::new(SubscriptionGroupConfig { group_name: name, ..group }))
 }
 
 #[cfg(test)]

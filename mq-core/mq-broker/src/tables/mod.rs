@@ -9,6 +9,7 @@ pub(crate) mod groups;
 mod journal;
 pub(crate) mod locks;
 pub(crate) mod merge_patch;
+mod named_entry;
 pub(crate) mod offsets;
 mod shared_map;
 mod table_file;

@@ -1,5 +1,7 @@
 //! A map by name whose clones share their memory, so that a table can publish a new version after each change. A
 //! clone, a change and a comparison of two versions take about the same time at any size that a table may have.
+//!
+//! The maps of `rpds` cannot compare two versions without visiting every entry, and `imbl` is under the MPL.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -24,6 +26,12 @@ struct MapEntry<V> {
     value: Arc<V>,
 }
 
+impl<V> MapEntry<V> {
+    fn has_name(&self, hash: u64, name: &str) -> bool {
+        self.hash == hash && *self.name == *name
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct SharedMap<V> {
     root: Children<Children<Leaf<V>>>,
@@ -41,12 +49,12 @@ impl<V: Clone> SharedMap<V> {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Arc<V>> {
-        let hash = HASHER.hash_one(name);
+        self.find(HASHER.hash_one(name), name)
+    }
+
+    fn find(&self, hash: u64, name: &str) -> Option<&Arc<V>> {
         let (branch, leaf) = path_of(hash);
-        self.root[branch][leaf]
-            .iter()
-            .find(|entry| entry.hash == hash && *entry.name == *name)
-            .map(|entry| &entry.value)
+        self.root[branch][leaf].iter().find(|entry| entry.has_name(hash, name)).map(|entry| &entry.value)
     }
 
     pub(super) fn contains_key(&self, name: &str) -> bool {
@@ -54,15 +62,20 @@ impl<V: Clone> SharedMap<V> {
     }
 
     pub(super) fn insert(&mut self, name: Arc<str>, value: Arc<V>) {
-        self.remove(&name);
         let hash = HASHER.hash_one(&*name);
-        self.leaf_mut(hash).push(MapEntry { hash, name, value });
-        self.len += 1;
+        let leaf = self.leaf_mut(hash);
+        if let Some(index) = leaf.iter().position(|entry| entry.has_name(hash, &name)) {
+            leaf[index].value = value;
+        } else {
+            leaf.push(MapEntry { hash, name, value });
+            self.len += 1;
+        }
     }
 
     pub(super) fn remove(&mut self, name: &str) -> Option<Arc<V>> {
-        let value = self.get(name)?.clone();
-        self.leaf_mut(HASHER.hash_one(name)).retain(|entry| *entry.name != *name);
+        let hash = HASHER.hash_one(name);
+        let value = self.find(hash, name)?.clone();
+        self.leaf_mut(hash).retain(|entry| !entry.has_name(hash, name));
         self.len -= 1;
         Some(value)
     }

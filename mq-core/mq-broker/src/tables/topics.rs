@@ -4,6 +4,7 @@
 
 mod request;
 mod system;
+mod version;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -23,12 +24,14 @@ use crate::config::{BrokerConfig, LiveConfig, MAX_QUEUES_PER_TOPIC};
 use crate::tables::config_file::ConfigSaveError;
 use crate::tables::durable_table::{DurableTable, ObservableTable, TableContents};
 use crate::tables::merge_patch;
+use crate::tables::named_entry::{EntryDifference, MasterEntries, NamedEntry, keyed, with_system_entries};
 use crate::tables::shared_map::SharedMap;
 use crate::tables::table_file::TableFile;
 pub(crate) use request::CreateTopicRequest;
 use request::{AllowedAttributeValues, attribute_names};
 pub(crate) use system::system_names;
 use system::system_topics;
+pub(crate) use version::TopicTableVersion;
 
 /// Limit of topics in a broker, because used topics have queue files.
 const MAX_TOPICS: usize = 100_000;
@@ -86,6 +89,16 @@ impl TopicCreationSettings {
 
 type TopicsByName = SharedMap<TopicConfig>;
 
+impl NamedEntry for TopicConfig {
+    fn name(&self) -> &str {
+        &self.topic_name
+    }
+
+    fn with_name(self, topic_name: String) -> Self {
+        Self { topic_name, ..self }
+    }
+}
+
 #[derive(Clone)]
 struct TopicTableContents {
     version: DataVersion,
@@ -119,7 +132,7 @@ impl TopicTableContents {
             return Ok(None);
         }
         self.bytes = self.with_room_for(&changed)?;
-        self.by_name.extend(changed.into_iter().map(|config| (config.topic_name.as_str().into(), config)));
+        self.by_name.extend(changed.into_iter().map(keyed));
         self.version = next_version(self.version, now);
         Ok(Some(()))
     }
@@ -164,43 +177,6 @@ impl TableContents for TopicTableContents {
     }
 }
 
-/// The topics at one moment. Taking it copies nothing, and two of them give the changes in between.
-pub(crate) struct TopicTableVersion {
-    contents: Arc<TopicTableContents>,
-    /// The permissions that the broker lacks.
-    denied: u32,
-}
-
-impl TopicTableVersion {
-    pub(crate) fn get(&self, topic: &str) -> Option<&TopicConfig> {
-        self.contents.by_name.get(topic).map(|config| &**config)
-    }
-
-    /// Returns the topics that were created or updated since `former`, or all without it.
-    pub(crate) fn changed_since(&self, former: Option<&Self>) -> Vec<&TopicConfig> {
-        let topics = &self.contents.by_name;
-        let Some(former) = former else { return topics.values().map(|config| &**config).collect() };
-        topics.changed_since(&former.contents.by_name).iter().filter_map(|name| self.get(name)).collect()
-    }
-
-    /// Returns the topics for a name server that has the version `known`. Their permissions are limited to the
-    /// broker's.
-    pub(crate) fn registration(&self, known: Option<&Self>) -> TopicConfigTable {
-        let changed = self.changed_since(known.filter(|known| known.denied == self.denied));
-        let limited = |topic: &TopicConfig| {
-            (topic.topic_name.clone(), TopicConfig { perm: topic.perm & !self.denied, ..topic.clone() })
-        };
-        let data_version = self.contents.version;
-        TopicConfigTable {
-            data_version,
-            mapping_data_version: Some(DataVersion { timestamp: data_version.timestamp, ..DataVersion::default() }),
-            topic_config_table: changed.into_iter().map(limited).collect(),
-            topic_queue_mapping_detail_map: Some(json!({})),
-            topic_queue_mapping_info_map: Some(json!({})),
-        }
-    }
-}
-
 /// Returns the size of a topic in the table: name, colon, settings, comma.
 fn entry_bytes(config: &TopicConfig) -> usize {
     body::to_json(&config.topic_name).len() + body::to_json(config).len() + 2
@@ -218,12 +194,7 @@ impl TopicTable {
         let stored = stored.unwrap_or_default();
         let first = DataVersion { timestamp: now.0, ..DataVersion::default() };
         let version = if stored.data_version == DataVersion::default() { first } else { stored.data_version };
-        let mut by_name: TopicsByName = stored.topic_config_table.into_iter().map(named).collect();
-        for system in system_topics(config, &config.live) {
-            if !by_name.contains_key(&system.topic_name) {
-                by_name.insert(system.topic_name.as_str().into(), Arc::new(system));
-            }
-        }
+        let by_name = with_system_entries(stored.topic_config_table, system_topics(config, &config.live));
         let bytes = by_name.values().map(|config| entry_bytes(config)).sum();
         Ok(Self {
             rules: RwLock::new(TopicCreationSettings::new(&config.live)),
@@ -445,10 +416,7 @@ impl TopicTable {
 
     /// Makes a slave's topics those of its master. System topics stay. Returns the names of the removed ones.
     pub(crate) fn copy(&self, master: TopicConfigTable, now: UnixMillis) -> Result<Vec<Arc<str>>, TopicError> {
-        let mut changes: BTreeMap<String, Option<TopicConfig>> =
-            self.topics.current().by_name.keys().map(|name| (name.to_string(), None)).collect();
-        changes.extend(master.topic_config_table.into_iter().map(|(name, config)| (name, Some(config))));
-        self.copy_entries(changes, now)
+        self.copy_from(MasterEntries::Whole(master.topic_config_table), now)
     }
 
     /// Like [`Self::copy`], for some topics. `None` stands for a topic that the master does not have.
@@ -457,17 +425,14 @@ impl TopicTable {
         master: BTreeMap<String, Option<TopicConfig>>,
         now: UnixMillis,
     ) -> Result<Vec<Arc<str>>, TopicError> {
+        self.copy_from(MasterEntries::Partial(master), now)
+    }
+
+    fn copy_from(&self, master: MasterEntries<TopicConfig>, now: UnixMillis) -> Result<Vec<Arc<str>>, TopicError> {
         let mut gone: Vec<Arc<str>> = Vec::new();
         self.change(|topics| {
-            let mut changed = Vec::new();
-            for (name, config) in master {
-                let held = topics.by_name.get(&name);
-                match config {
-                    Some(config) => changed.extend(Some(named((name, config)).1).filter(|config| held != Some(config))),
-                    None if held.is_some() && !is_system(&name) => gone.push(name.into()),
-                    None => {}
-                }
-            }
+            let EntryDifference { changed, removed } = master.difference_from(&topics.by_name);
+            gone.extend(removed.into_iter().filter(|name| !is_system(name)));
             let put = topics.put(changed, now)?;
             Ok(topics.remove(&gone.iter().map(Arc::as_ref).collect::<Vec<_>>(), now).or(put))
         })?;
@@ -514,10 +479,6 @@ impl TopicTable {
         let contents = Arc::clone(&self.topics.current());
         TopicTableVersion { contents, denied: perm::READ_WRITE & !self.rules.read().permission }
     }
-}
-
-fn named((name, config): (String, TopicConfig)) -> (Arc<str>, Arc<TopicConfig>) {
-    (name.as_str().into(), Arc::new(TopicConfig { topic_name: name, ..config }))
 }
 
 fn retry_queues(of_group: u32) -> u32 {

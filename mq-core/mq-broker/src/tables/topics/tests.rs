@@ -230,3 +230,19 @@ fn topic_is_rejected_when_the_table_would_exceed_a_frame() {
     topics.delete(&["first"], NOW, || Ok::<_, TopicError>(())).expect("deleted");
     topics.put(&[large("second")], NOW).expect("fits now");
 }
+
+#[test]
+fn copy_takes_the_topics_of_the_master_except_system_topics() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let topics = open(&config(&directory));
+    topics.put(&[request("changed"), request("deleted")], NOW).expect("created");
+    let entries = ["changed", "new"].map(|name| (name.to_owned(), TopicConfig::new(name, 2, perm::READ_WRITE)));
+    let master = TopicConfigTable { topic_config_table: entries.into(), ..TopicConfigTable::default() };
+    assert!(topics.copy(master.clone(), NOW).expect("copied").contains(&Arc::from("deleted")));
+    let queues = ["changed", "new", "deleted"].map(|name| topics.get(name).map(|topic| topic.read_queue_nums));
+    assert_eq!(queues, [Some(2), Some(2), None]);
+    assert!(topics.get(topic::AUTO_CREATE).is_some());
+    let copied = topics.snapshot();
+    assert!(topics.copy(master, NOW).expect("copied").is_empty());
+    assert_eq!(topics.snapshot(), copied, "an equal table is no change");
+}
