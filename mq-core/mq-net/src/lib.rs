@@ -16,6 +16,8 @@
 mod accept;
 mod address_limit;
 mod budget;
+#[cfg(feature = "tls-server")]
+mod client_port;
 mod connector;
 #[cfg(feature = "server")]
 mod descriptors;
@@ -36,6 +38,8 @@ mod unauthenticated;
 
 pub use accept::{AcceptLoop, ConnectionLimitPolicy};
 pub use address_limit::{AddressLimit, AddressPermit};
+#[cfg(feature = "tls-server")]
+pub use client_port::accept_client;
 pub use connector::{Connector, ServerAddress, round_timeout};
 #[cfg(feature = "server")]
 pub use descriptors::max_connections;

@@ -2,15 +2,14 @@
 //! replica stay open through all changes of its role. Connections of other protocols go to the HTTP/2 handler.
 //! TLS ends here for all of them. Probes get their response here, in plain text and in every role.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_auth::AuthenticationMode;
 use mq_net::{
-    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, AcceptedStream, ConnectionLimitPolicy, Http2Handler, Listener,
-    ProbeResponder, Protocol, Stream, UnauthenticatedConnections, reject_plain_remoting,
+    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptedStream, ConnectionLimitPolicy, Http2Handler, Listener, ProbeResponder,
+    Protocol, Stream, UnauthenticatedConnections, accept_client,
 };
 use mq_protocol::codes::request;
 use mq_protocol::group::{self, RelayedClientAnnouncement};
@@ -97,19 +96,19 @@ impl ClientRouter {
             None
         };
         let deadline = self.first_request_deadline(permit.as_ref().map(|permit| permit.deadline));
+        let tls = self.node.config().security.tls.as_ref();
+        let readiness = || self.node.readiness();
         // Boxed, so that the task of an open connection does not keep room for it.
-        let identified = Box::pin(timeout_at(deadline, self.identify(socket, address, http2.is_some())));
-        let (socket, is_allowed, protocol) = match stop.run_until_cancelled(identified).await {
-            Some(Ok(Ok(identified))) => identified,
+        let accepting = Box::pin(timeout_at(deadline, accept_client(socket, address, tls, &self.probes, readiness)));
+        let (socket, is_allowed, protocol) = match stop.run_until_cancelled(accepting).await {
+            Some(Ok(Ok(Some((AcceptedStream::Stream(socket), protocol))))) => (socket, true, protocol),
+            Some(Ok(Ok(Some((AcceptedStream::TlsRequired(socket), protocol))))) => (socket, false, protocol),
             Some(Ok(Err(error))) => {
                 debug!(%address, "closed before its first request: {error}");
                 return;
             }
-            Some(Err(_)) | None => return,
+            Some(Ok(Ok(None)) | Err(_)) | None => return,
         };
-        if protocol == Protocol::Http1 {
-            return Box::pin(self.probes.respond(socket, address.ip(), || self.node.readiness())).await;
-        }
         let peer = socket.peer_identity();
         let _plain = (is_allowed && !peer.is_tls).then(|| self.node.plain_connections.token());
         match http2.filter(|_| protocol != Protocol::Remoting) {
@@ -123,7 +122,7 @@ impl ClientRouter {
                 let authentication = ClientAuthentication::new(peer.is_node, permit);
                 Box::pin(self.serve_remoting(socket, address, authentication)).await;
             }
-            None => _ = stop.run_until_cancelled(Box::pin(reject_plain_remoting(socket))).await,
+            None => {}
         }
     }
 
@@ -134,28 +133,6 @@ impl ClientRouter {
     /// Returns when a connection that stays silent from now on is closed.
     fn first_request_deadline(&self, authentication_deadline: Option<Instant>) -> Instant {
         authentication_deadline.into_iter().fold(Instant::now() + self.node.max_idle(), Ord::min)
-    }
-
-    /// Completes the TLS handshake if the peer begins one. Also returns whether `tlsMode` allows the connection, and
-    /// the protocol inside it.
-    async fn identify(
-        &self,
-        mut socket: Stream,
-        peer: SocketAddr,
-        has_http2: bool,
-    ) -> io::Result<(Stream, bool, Protocol)> {
-        if socket.peek_protocol().await? == Protocol::Http1 {
-            return Ok((socket, true, Protocol::Http1));
-        }
-        let (mut socket, is_allowed) = match &self.node.config().security.tls {
-            None => (socket, true),
-            Some(tls) => match tls.accept(socket, peer, AcceptOptions::RPC).await? {
-                AcceptedStream::Stream(socket) => (socket, true),
-                AcceptedStream::TlsRequired(socket) => (socket, false),
-            },
-        };
-        let protocol = if has_http2 { socket.peek_protocol().await? } else { Protocol::Remoting };
-        Ok((socket, is_allowed, protocol))
     }
 
     async fn serve_remoting(&self, socket: Stream, address: SocketAddr, authentication: ClientAuthentication) {

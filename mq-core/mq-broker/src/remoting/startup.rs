@@ -7,9 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use mq_net::{
-    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptOptions, AcceptedStream, ConnectionLimitPolicy, FrameTimeouts,
-    FramedStream, Listener, NodeTls, ProbeResponder, Protocol, Stream, UnauthenticatedConnections,
-    reject_plain_remoting,
+    AUTHENTICATION_TIMEOUT, AcceptLoop, AcceptedStream, ConnectionLimitPolicy, FrameTimeouts, FramedStream, Listener,
+    NodeTls, ProbeResponder, Stream, UnauthenticatedConnections, accept_client,
 };
 use mq_protocol::codes::request::QUERY_CONSUMER_OFFSET;
 use tokio::time::{sleep, timeout_at};
@@ -44,22 +43,10 @@ pub async fn respond_while_opening(listener: &Listener, tls: Option<NodeTls>) ->
 }
 
 /// A gRPC connection is closed, which its client reports as UNAVAILABLE.
-async fn respond(mut socket: Stream, peer: SocketAddr, tls: Option<NodeTls>, probes: ProbeResponder) -> Option<()> {
-    if socket.peek_protocol().await.ok()? == Protocol::Http1 {
-        probes.respond(socket, peer.ip(), || Err(STORE_IS_CLOSED)).await;
-        return Some(());
-    }
-    let accepted = match tls {
-        Some(tls) => tls.accept(socket, peer, AcceptOptions::RPC).await.ok()?,
-        None => AcceptedStream::Stream(socket),
-    };
-    match accepted {
-        AcceptedStream::Stream(socket) => reject_requests(socket).await,
-        AcceptedStream::TlsRequired(socket) => {
-            reject_plain_remoting(socket).await;
-            Some(())
-        }
-    }
+async fn respond(socket: Stream, peer: SocketAddr, tls: Option<NodeTls>, probes: ProbeResponder) -> Option<()> {
+    let (accepted, _) = accept_client(socket, peer, tls.as_ref(), &probes, || Err(STORE_IS_CLOSED)).await.ok()??;
+    let AcceptedStream::Stream(socket) = accepted else { return None };
+    reject_requests(socket).await
 }
 
 /// A one-way request closes the connection, because its sender could not notice the rejection otherwise. So does a query of an
