@@ -81,6 +81,13 @@ pub(crate) enum RegistrationRejection {
 /// The limit for each name or address. It leaves room for the prefixes of retry topics.
 const MAX_NAME_BYTES: usize = 1024;
 
+#[derive(Clone, Copy, Debug)]
+enum RegistrationKind {
+    Whole,
+    /// It has only the changed topics, so it does not restore deleted routes.
+    Increment,
+}
+
 #[derive(Clone, Debug)]
 struct LiveBroker {
     /// The last heartbeat, in the name server's uptime.
@@ -123,18 +130,28 @@ impl RouteTable {
         connection: ConnectionId,
         now: Duration,
     ) -> Result<RegistrationResult, RegistrationRejection> {
+        self.register_as(RegistrationKind::Whole, &registration, connection, now)
+    }
+
+    fn register_as(
+        &mut self,
+        kind: RegistrationKind,
+        registration: &BrokerRegistration,
+        connection: ConnectionId,
+        now: Duration,
+    ) -> Result<RegistrationResult, RegistrationRejection> {
         let broker = &registration.broker;
-        self.check_not_outdated(&registration)?;
+        self.check_not_outdated(registration)?;
         if let Some(before) = self.alive.get(&key(broker)).filter(|alive| alive.broker.name != broker.name) {
             // Without this, its former name would stay in the table.
             self.unregister(&before.broker.clone());
         }
-        self.check_limits(&registration)?;
+        self.check_limits(registration)?;
         let known = self.brokers.get(&broker.name).is_some_and(|held| held.broker_addrs.contains_key(&broker.id));
         if !known && registration.topics.len() == 1 {
             return Err(RegistrationRejection::SingleTopicFirst(broker.name.clone()));
         }
-        let rival = self.rival_of(&registration);
+        let rival = self.rival_of(registration);
         let held = self.brokers.entry(broker.name.clone()).or_default();
         // A slave that became the master keeps one entry.
         held.broker_addrs.retain(|id, addr| *id == broker.id || *addr != broker.addr);
@@ -145,9 +162,9 @@ impl RouteTable {
         held.enable_acting_master = registration.acting_master;
         let smallest = held.broker_addrs.keys().next() == Some(&broker.id);
         if broker.id == MASTER_ID || (registration.acting_master && smallest) {
-            self.take_topics(&registration);
+            self.take_topics(registration);
         }
-        self.alive.insert(key(broker), self.live_broker(&registration, connection, now));
+        self.alive.insert(key(broker), self.live_broker(kind, registration, connection, now));
         let is_slave = registration.broker.id != MASTER_ID;
         let result = if is_slave { self.master_of(&registration.broker) } else { RegistrationResult::default() };
         Ok(RegistrationResult { rival, ..result })
@@ -161,23 +178,18 @@ impl RouteTable {
         now: Duration,
     ) -> Result<RegistrationResult, RegistrationRejection> {
         let broker = &registration.broker;
-        let key = key(broker);
         let holder = self.brokers.get(&broker.name).and_then(|held| held.broker_addrs.get(&broker.id));
-        let is_base = |last: &&LiveBroker| {
+        let is_base = |last: &LiveBroker| {
             // A periodic registration restores deleted routes. Doing so at each change would make deletions slow.
             let restores_routes = last
                 .lacks_routes_since
                 .is_some_and(|since| last.version == registration.version || now >= since + ROUTE_RESTORE_TIMEOUT);
             last.connection == connection && last.broker == *broker && holder == Some(&broker.addr) && !restores_routes
         };
-        let Some(since) = self.alive.get(&key).filter(is_base).map(|last| last.lacks_routes_since) else {
+        if !self.alive.get(&key(broker)).is_some_and(is_base) {
             return Err(RegistrationRejection::WholeTableNeeded(broker.name.clone()));
-        };
-        let result = self.register(registration, connection, now)?;
-        if let Some(alive) = self.alive.get_mut(&key) {
-            alive.lacks_routes_since = since;
         }
-        Ok(result)
+        self.register_as(RegistrationKind::Increment, &registration, connection, now)
     }
 
     /// Finds the broker that replaced this one since its last registration. A broker that restarts at another address
@@ -265,7 +277,19 @@ impl RouteTable {
         self.topics.iter().filter(|(_, queues)| flagged(queues)).map(|(topic, _)| topic.clone()).collect()
     }
 
-    fn live_broker(&self, registration: &BrokerRegistration, connection: ConnectionId, now: Duration) -> LiveBroker {
+    fn live_broker(
+        &self,
+        kind: RegistrationKind,
+        registration: &BrokerRegistration,
+        connection: ConnectionId,
+        now: Duration,
+    ) -> LiveBroker {
+        let lacks_routes_since = match kind {
+            RegistrationKind::Whole => None,
+            RegistrationKind::Increment => {
+                self.alive.get(&key(&registration.broker)).and_then(|last| last.lacks_routes_since)
+            }
+        };
         LiveBroker {
             last_heartbeat: now,
             timeout: registration.timeout.unwrap_or(self.default_timeout),
@@ -273,7 +297,7 @@ impl RouteTable {
             connection,
             ha_addr: registration.ha_addr.clone(),
             broker: registration.broker.clone(),
-            lacks_routes_since: None,
+            lacks_routes_since,
         }
     }
 
