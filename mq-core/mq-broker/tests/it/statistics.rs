@@ -13,7 +13,7 @@ use mq_protocol::header::{self, TopicName, UpdateConsumerOffset, ViewBrokerStats
 use mq_protocol::ids::QueueId;
 use mq_test_support::eventually;
 
-use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder};
+use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, TestBroker};
 
 async fn runtime(tool: &mut Client) -> BTreeMap<String, String> {
     let response = tool.call(Command::request(request::GET_BROKER_RUNTIME_INFO)).await;
@@ -47,18 +47,29 @@ async fn history(tool: &mut Client, subject: &HistorySubject) -> Vec<HistorySamp
     body::from_json("history", &response.body).unwrap()
 }
 
-#[tokio::test]
-async fn history_has_the_rates_and_the_lag_of_broker_topic_and_group() {
-    let env = BrokerEnv::new();
+/// The store's own thread counts a send, a moment after the response.
+async fn wait_for_three_sends(client: &mut Client) {
+    eventually("the sends are counted", async || runtime(client).await["msgPutTotalTodayNow"] == "3").await;
+}
+
+/// Starts a broker that has counted three messages in `orders`. The client is a consumer of the group `g`.
+async fn with_three_orders(env: &BrokerEnv) -> (TestBroker, Client) {
     let broker = env.start().await;
     let mut client = broker.connect().await;
     client.heartbeat("c", &["p"], &[("g", "orders", "*")]).await;
     for _ in 0..3 {
         client.send(SendBuilder::to("orders")).await;
     }
+    wait_for_three_sends(&mut client).await;
+    (broker, client)
+}
+
+#[tokio::test]
+async fn history_has_the_rates_and_the_lag_of_broker_topic_and_group() {
+    let env = BrokerEnv::new();
+    let (_broker, mut client) = with_three_orders(&env).await;
     assert_eq!(client.pull(PullBuilder::new("orders", 0, 1).by("g")).await.len(), 2);
     commit(&mut client, "g", "orders", 2).await;
-    eventually("the sends are counted", async || runtime(&mut client).await["msgPutTotalTodayNow"] == "3").await;
     env.clock.advance(Duration::from_secs(30));
     eventually("a sample is taken", async || !history(&mut client, &HistorySubject::broker()).await.is_empty()).await;
 
@@ -74,16 +85,9 @@ async fn history_has_the_rates_and_the_lag_of_broker_topic_and_group() {
 #[tokio::test]
 async fn sent_and_read_messages_are_counted_by_topic_group_and_day() {
     let env = BrokerEnv::new();
-    let broker = env.start().await;
-    let mut client = broker.connect().await;
-    client.heartbeat("c", &["p"], &[("g", "orders", "*")]).await;
-    for _ in 0..3 {
-        client.send(SendBuilder::to("orders")).await;
-    }
+    let (broker, mut client) = with_three_orders(&env).await;
     assert_eq!(client.pull(PullBuilder::new("orders", 0, 0).by("g")).await.len(), 3);
     client.call(PullBuilder::new("orders", 0, 3).by("g").command()).await;
-    // The store's own thread counts this, a moment after the response to the send.
-    eventually("the sends are counted", async || runtime(&mut client).await["msgPutTotalTodayNow"] == "3").await;
     env.clock.advance(Duration::from_secs(20));
 
     for (name, key, sum, avgpt) in [
@@ -169,7 +173,7 @@ async fn offsets_of_topics_and_groups_are_reported_per_queue() {
         env.clock.set(START.plus(Duration::from_secs(seconds)));
         client.send(SendBuilder::to("orders")).await;
     }
-    eventually("the sends are counted", async || runtime(&mut client).await["msgPutTotalTodayNow"] == "3").await;
+    wait_for_three_sends(&mut client).await;
     env.clock.set(START.plus(Duration::from_secs(60)));
     client.heartbeat("c", &[], &[("g", "orders", "*")]).await;
     commit(&mut client, "g", "orders", 2).await;
