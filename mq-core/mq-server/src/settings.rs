@@ -96,7 +96,7 @@ fn reject_incompatible_store(root: &Path) -> Result<(), OpenError> {
 }
 
 /// An address that nobody has (RFC 5737). The route to it tells which address this machine uses in the network.
-const NETWORK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+pub(crate) const NETWORK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// Chooses the advertised address of a broker that listens on every address and has no `brokerIP1`: the one from which this
 /// machine reaches its name servers, or else the network. Apache RocketMQ takes the address of a network card.

@@ -87,7 +87,7 @@ fields! {
         pub broker_name: String = host_name(),
         /// The broker's address for clients, if it differs from the listening one.
         pub advertised_host: Option<Host>,
-        /// The address that the advertised name had at the start. Message ids carry it if a later lookup fails.
+        /// The address in message ids if a lookup of the advertised name fails: the name's address at the start, or the machine's.
         pub advertised_ip: Option<IpAddr>,
         pub bind_address: Host = Host::LOOPBACK,
         pub listen_port: u16,
