@@ -66,6 +66,10 @@ pub enum SecurityError {
 }
 
 impl SecurityOptions {
+    /// The variables that [`from_env`](Self::from_env) reads.
+    pub const VARIABLES: [&str; 8] =
+        [ACCESS_KEY, SECRET_KEY, SECRET_KEY_FILE, CA_FILE, CERT_FILE, KEY_FILE, NODE_NAME, ALLOW_PLAINTEXT];
+
     /// Reads the options from the environment. A variable that is empty counts as not set.
     ///
     /// | variable | meaning |

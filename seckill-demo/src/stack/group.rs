@@ -6,9 +6,8 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result, ensure};
 use mq_admin::Admin;
 use mq_client::ClientOptions;
-use tokio::process::Command;
 
-use super::process::ProcessSpec;
+use super::process::{ProcessSpec, child_command};
 use super::programs::{BROKER_PORT, BROKER_PORT_OFFSETS, ProcessSpecFactory, StackAddresses, loopback};
 use super::ready::ReadinessProbe;
 use super::shop::until;
@@ -116,7 +115,7 @@ impl ReplicaGroup {
 /// Runs a program to its end.
 async fn run(ProcessSpec { path, args, .. }: ProcessSpec) -> Result<()> {
     let command = format!("{} {}", path.display(), args.join(" "));
-    let output = Command::new(path).args(args).kill_on_drop(true).output().await;
+    let output = child_command(path).args(args).kill_on_drop(true).output().await;
     let output = output.with_context(|| format!("cannot start `{command}`"))?;
     ensure!(output.status.success(), "`{command}` failed: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())

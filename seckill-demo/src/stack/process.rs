@@ -1,11 +1,13 @@
 //! How the stack starts a program: its command line, its privileges, and where its log goes. Knows no services and no addresses.
 
+use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use mq_client::SecurityOptions;
 pub use mq_process::Process;
 use mq_process::Signal;
 use tokio::process::Command;
@@ -66,7 +68,7 @@ impl ProcessSpec {
 
     /// Starts the program. The kernel ends it when the parent dies, even by kill -9.
     pub fn start(&self, log: LogSink) -> Result<Process> {
-        let mut command = Command::new("setpriv");
+        let mut command = child_command("setpriv");
         command.args(["--pdeathsig", "TERM"]).args(self.is_unprivileged.then(drop_privileges).into_iter().flatten());
         command.arg("--").arg(&self.path).args(&self.args);
         command.envs(mq_log::child_environment());
@@ -81,6 +83,22 @@ impl ProcessSpec {
         let process = Process::spawn(name, &mut command, STOP_TIMEOUT, on_line);
         process.with_context(|| format!("cannot start {name}: {}", self.path.display()))
     }
+}
+
+/// Returns a command that inherits no setting of `mq`, because the stack chooses the ports and directories itself. A
+/// client's credentials stay: the stack may use a broker that it has not started.
+pub(super) fn child_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(is_mq_setting) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+fn is_mq_setting(variable: &str) -> bool {
+    variable.starts_with("MQ_") && !SecurityOptions::VARIABLES.contains(&variable)
 }
 
 /// Arguments of `setpriv` that make a program of root one of `nobody`.
@@ -127,4 +145,15 @@ impl LogSink {
 pub fn was_killed(status: ExitStatus) -> bool {
     let signals = [Signal::KILL, Signal::TERM, Signal::INT, Signal::HUP];
     status.success() || signals.iter().any(|signal| status.signal() == Some(signal.as_raw()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn children_inherit_credentials_but_no_setting_of_mq() {
+        let variables = ["MQ_CONSOLE_PORT", "MQ_CONF_listenPort", "MQ_ACCESS_KEY", "PATH"];
+        assert_eq!(variables.map(is_mq_setting), [true, true, false, false]);
+    }
 }
