@@ -12,6 +12,7 @@ use crate::broker::settings::{store_options, timer_options};
 use crate::config::BrokerConfig;
 use crate::delivery::timers;
 use crate::tables::config_file::damaged_tables;
+use crate::tables::table_file::damaged_journals;
 use crate::tables::users::{self, read_user_table};
 
 /// A store has at least one of these, even if it is damaged.
@@ -66,7 +67,7 @@ fn stopped_store(config: &BrokerConfig) -> Result<(FileBackend, StoreOptions), S
     Ok((backend, store_options(config)))
 }
 
-/// Reports damaged tables. It does not check the meaning of their contents.
+/// Reports damaged tables and journals. It does not check the meaning of their contents.
 fn check_tables(directory: &Path, report: &mut VerifyReport) -> io::Result<()> {
     let damaged = damaged_tables(directory)?;
     for (path, what) in &damaged {
@@ -81,6 +82,16 @@ fn check_tables(directory: &Path, report: &mut VerifyReport) -> io::Result<()> {
         let path = path.display().to_string();
         let what = what.clone();
         report.add(VerifyFinding { severity, path, bytes: None, what, affects: Vec::new(), advice });
+    }
+    for (path, what) in damaged_journals(directory)? {
+        report.add(VerifyFinding {
+            severity: Severity::Lost,
+            path: path.display().to_string(),
+            bytes: None,
+            what,
+            affects: Vec::new(),
+            advice: RepairAdvice::RestoreOrRemoveJournal,
+        });
     }
     Ok(())
 }

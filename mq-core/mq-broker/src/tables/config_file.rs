@@ -80,6 +80,13 @@ impl ConfigFile {
         Ok(found.map(|LoadedTable { table: (value, stamp), is_backup }| (value, TableFileVersion { stamp, is_backup })))
     }
 
+    /// Returns the stamp of the file that a start would read. Unlike a start, it does not set a damaged file aside.
+    pub(super) fn intact_stamp(&self) -> Option<u32> {
+        let paths = [self.path.clone(), mq_files::backup_of(&self.path)];
+        let mut files = paths.iter().filter_map(|path| fs::read(path).ok());
+        files.find(|bytes| parse::<serde::de::IgnoredAny>(bytes).is_ok()).map(|bytes| crc32fast::hash(&bytes))
+    }
+
     pub(crate) fn save(&self, value: &impl Serialize) -> Result<(), ConfigSaveError> {
         self.write(&self.render(value)?)
     }

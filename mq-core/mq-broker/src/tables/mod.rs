@@ -12,6 +12,6 @@ pub(crate) mod merge_patch;
 mod named_entry;
 pub(crate) mod offsets;
 mod shared_map;
-mod table_file;
+pub(crate) mod table_file;
 pub(crate) mod topics;
 pub(crate) mod users;

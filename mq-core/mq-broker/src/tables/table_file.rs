@@ -184,18 +184,53 @@ fn read_lines(path: &Path) -> io::Result<(Vec<Value>, u64)> {
 
 /// Applies the changes that follow the stamp of the `stored` table.
 fn replay<T: DeserializeOwned>(stored: Option<(Value, u32)>, lines: Vec<Value>) -> io::Result<T> {
-    let start_of = |stamp: u32| lines.iter().rposition(|line| line.as_u64() == Some(u64::from(stamp)));
-    let Some((start, mut table)) = stored.and_then(|(table, stamp)| Some((start_of(stamp)?, table))) else {
-        return Err(invalid(
-            "its changes belong to a table that was replaced or removed; restore that table, or remove the journal to \
-             start without its changes"
-                .to_owned(),
-        ));
-    };
+    let (mut table, stamp) = stored.ok_or_else(table_replaced)?;
+    let start = line_of_stamp(&lines, stamp).ok_or_else(table_replaced)?;
     for patch in lines.into_iter().skip(start).filter(Value::is_object) {
         merge_patch::apply(&mut table, patch);
     }
     body::from_json("table", &body::to_json(&table)).map_err(|error| invalid(error.to_string()))
+}
+
+fn line_of_stamp(lines: &[Value], stamp: u32) -> Option<usize> {
+    lines.iter().rposition(|line| line.as_u64() == Some(u64::from(stamp)))
+}
+
+fn table_replaced() -> io::Error {
+    invalid(
+        "its changes belong to a table that was replaced or removed; restore that table, or remove the journal to \
+         start without its changes"
+            .to_owned(),
+    )
+}
+
+/// Returns the journals that would stop a start, each with the reason. Writes nothing.
+pub(crate) fn damaged_journals(directory: &Path) -> io::Result<Vec<(PathBuf, String)>> {
+    let mut damaged = Vec::new();
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(damaged),
+        entries => entries?,
+    };
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name();
+        let Some(table) = name.to_str().and_then(|name| name.strip_suffix(".journal")) else { continue };
+        match check_journal(&entry.path(), &ConfigFile::new(directory, table)) {
+            Err(error) if error.kind() == ErrorKind::InvalidData => damaged.push((entry.path(), error.to_string())),
+            checked => checked?,
+        }
+    }
+    damaged.sort();
+    Ok(damaged)
+}
+
+fn check_journal(path: &Path, table: &ConfigFile) -> io::Result<()> {
+    let (lines, _) = read_lines(path)?;
+    let has_changes = lines.iter().any(Value::is_object);
+    if has_changes && table.intact_stamp().and_then(|stamp| line_of_stamp(&lines, stamp)).is_none() {
+        return Err(table_replaced());
+    }
+    Ok(())
 }
 
 fn invalid(message: String) -> io::Error {
@@ -272,6 +307,25 @@ mod tests {
         edit(&directory, JOURNAL, |bytes| bytes[25] ^= 1);
         let error = count_at_start(&directory).expect_err("a change is lost").to_string();
         assert!(error.contains("table.json.journal: line 2 is damaged"), "{error}");
+    }
+
+    #[test]
+    fn check_reports_exactly_the_journals_that_stop_a_start() {
+        type Damage = fn(&mut Vec<u8>);
+        let cases: [(&str, Damage, bool); 5] = [
+            (JOURNAL, |_| (), false),
+            (JOURNAL, |bytes| bytes.truncate(bytes.len() - 3), false),
+            (JOURNAL, |bytes| bytes[25] ^= 1, true),
+            (NAME, |bytes| bytes.truncate(10), false),
+            (NAME, |bytes| *bytes = br#"{"count":9}"#.to_vec(), true),
+        ];
+        for (index, (name, damage, stops)) in cases.into_iter().enumerate() {
+            let (directory, _) = journaled();
+            edit(&directory, name, damage);
+            let damaged = damaged_journals(directory.path()).expect("checked");
+            assert!(directory.path().join(NAME).exists(), "case {index}");
+            assert_eq!((!damaged.is_empty(), count_at_start(&directory).is_err()), (stops, stops), "case {index}");
+        }
     }
 
     #[test]

@@ -188,7 +188,7 @@ fn remedies(advice: RepairAdvice) -> &'static [RepairProcedure] {
         RepairProcedure { follow: |fixture, _, _| rebuild(fixture, &["--skip-damaged"]), loses_messages: true };
     match advice {
         RepairAdvice::Start => &[START],
-        RepairAdvice::Remove => &[REMOVE],
+        RepairAdvice::Remove | RepairAdvice::RestoreOrRemoveJournal => &[REMOVE],
         RepairAdvice::StartOrRebuild => &[START, REBUILD],
         RepairAdvice::Rebuild | RepairAdvice::Correct => &[REBUILD],
         RepairAdvice::RestoreLog => &[RESTORE, SKIP_DAMAGED],
@@ -200,7 +200,7 @@ fn remedies(advice: RepairAdvice) -> &'static [RepairProcedure] {
 #[test]
 fn advice_of_verify_restores_a_working_broker() {
     type Corruption = fn(&Path);
-    let corruptions: [(&str, Corruption); 22] = [
+    let corruptions: [(&str, Corruption); 23] = [
         ("a byte of a message", |store| flip(&store.join(LOG), 700)),
         ("a byte of a message's size", |store| flip(&store.join("commitlog/00000000000000000000"), 2)),
         ("a byte at the end of the log", |store| flip(&last_segment(store), 60)),
@@ -226,6 +226,7 @@ fn advice_of_verify_restores_a_working_broker() {
         ("an entry of the timers", |store| flip(&first_in(&store.join("timerlog")), 30)),
         ("the length of the wheel", |store| truncate(&store.join("timerwheel"))),
         ("a table", |store| flip(&store.join("config/topics.json"), 90)),
+        ("a table's journal", |store| fs::write(store.join("config/topics.json.journal"), "x\nx\n").expect("written")),
         ("a table and its .bak", |store| {
             ["topics.json", "topics.json.bak"].iter().for_each(|name| truncate(&store.join("config").join(name)));
         }),

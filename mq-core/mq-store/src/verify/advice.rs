@@ -18,10 +18,11 @@ pub enum RepairAdvice {
     /// An intact `.bak` stands beside the table.
     RestoreTableOrStart,
     RestoreTable,
+    RestoreOrRemoveJournal,
 }
 
 impl RepairAdvice {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Start,
         Self::Remove,
         Self::StartOrRebuild,
@@ -30,6 +31,7 @@ impl RepairAdvice {
         Self::RestoreLog,
         Self::RestoreTableOrStart,
         Self::RestoreTable,
+        Self::RestoreOrRemoveJournal,
     ];
 }
 
@@ -53,6 +55,10 @@ impl fmt::Display for RepairAdvice {
             }
             Self::RestoreTable => {
                 "restore this file from a copy, or remove it and its .bak: the broker then starts with an empty table"
+            }
+            Self::RestoreOrRemoveJournal => {
+                "restore this journal and its table from one copy, or remove the journal: the broker then starts without \
+                 its changes"
             }
         })
     }
