@@ -514,6 +514,24 @@ async fn audit_names_who_changed_settings_offsets_or_quotas() {
         ["change user bob", "reset offsets billing in orders", "change settings transactionCheckMax=7"]
     );
     assert!(audit.iter().all(|line| line.by.starts_with("User:admin (")), "{audit:?}");
-    let file = std::fs::read_to_string(env.directory.path().join("checkback/audit.jsonl")).unwrap();
-    assert!(file.contains(r#""at most 5 messages per second, no limit of connections""#), "{file}");
+    assert_eq!(audit[0].change.as_deref(), Some("at most 5 messages per second, no limit of connections"));
+}
+
+#[tokio::test]
+async fn audit_shows_changes_of_users_only_to_super_users() {
+    let env = BrokerEnv::new();
+    edit_user_table(env.directory.path(), |users| {
+        users.add_user("auditor", PASSWORD, UserType::Normal)?;
+        users.allow("auditor", "Cluster:DefaultCluster", &[Get])
+    })
+    .unwrap();
+    let (broker, ..) = start_enforcing(&env).await;
+    let mut admin = UserClient::connect(&broker, "admin").await;
+    let quotas = Quotas { messages_per_second: Some(5), ..Quotas::default() };
+    let change = UserChange { username: "bob".into(), quotas, ..UserChange::default() };
+    admin.call_ok(Command::request(request::CHANGE_USER).with_body(to_json(&change))).await;
+    let mut auditor = UserClient::connect(&broker, "auditor").await;
+    let audit: Vec<AuditLine> =
+        from_json("audit", &auditor.call_ok(Command::request(request::LIST_AUDIT)).await.body).unwrap();
+    assert_eq!((audit[0].action.as_str(), audit[0].change.as_deref()), ("change user bob", None));
 }

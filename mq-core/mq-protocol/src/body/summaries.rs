@@ -246,6 +246,8 @@ pub struct AuditLine {
     /// The operator's name and address.
     pub by: String,
     pub action: String,
+    /// What the action changed in a user or an access list. Only a Super user gets it.
+    pub change: Option<String>,
     pub group: Option<String>,
     pub transaction: Option<String>,
     pub outcome: Option<String>,

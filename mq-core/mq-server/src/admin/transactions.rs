@@ -206,8 +206,8 @@ pub(super) async fn txn(admin: &Admin, command: &TxnSubcommand) -> Result<Output
 }
 
 async fn audit(admin: &Admin, broker: Option<&str>) -> Result<OutputTable> {
-    let columns = ["broker", "at", "by", "action", "group", "transaction", "outcome"];
-    let mut table = OutputTable::new(&columns).times(&["at"]).optional(&["broker", "group", "transaction"]);
+    let columns = ["broker", "at", "by", "action", "change", "group", "transaction", "outcome"];
+    let mut table = OutputTable::new(&columns).times(&["at"]).optional(&["broker", "change", "group", "transaction"]);
     for master in admin.masters_named(broker).await? {
         for line in admin.audit(&master).await? {
             table.row([
@@ -215,6 +215,7 @@ async fn audit(admin: &Admin, broker: Option<&str>) -> Result<OutputTable> {
                 timestamp::format(UnixMillis(line.at)),
                 line.by.into(),
                 line.action.into(),
+                line.change.into(),
                 line.group.into(),
                 line.transaction.into(),
                 line.outcome.into(),

@@ -73,12 +73,14 @@ impl Service {
 
     /// Returns the newest lines of the audit, the newest first.
     pub fn audit(&self, from: &Connection) -> PendingResult<'_, Vec<AuditLine>> {
-        self.run_blocking(from, Operation::DescribeCluster, |broker| {
+        let may_read_users = self.broker.allows(from, Operation::ReadUsers.requirement(), Target::Cluster);
+        self.run_blocking(from, Operation::DescribeCluster, move |broker| {
             let unreadable =
                 |error| BrokerError::new(ErrorKind::Internal, format!("checkback/audit.jsonl cannot be read: {error}"));
             let lines = broker.metadata.audit.tail().map_err(unreadable)?;
-            let newest = lines.iter().rev().filter_map(|line| serde_json::from_str(line).ok());
-            ready(newest.take(MAX_AUDIT_LINES).collect::<Vec<AuditLine>>())
+            let newest = lines.iter().rev().filter_map(|line| serde_json::from_str::<AuditLine>(line).ok());
+            let redact = |line: AuditLine| AuditLine { change: line.change.filter(|_| may_read_users), ..line };
+            ready(newest.take(MAX_AUDIT_LINES).map(redact).collect::<Vec<AuditLine>>())
         })
     }
 }

@@ -132,9 +132,9 @@ export function Audit({ broker, transaction }: { broker: string; transaction?: s
             [t("Operator", "操作人"), ({ by }) => by],
             [
               t("Action", "操作"),
-              ({ action, transaction }) => (
+              ({ action, change, transaction }) => (
                 <>
-                  <English>{action}</English>
+                  <English>{change ? `${action}: ${change}` : action}</English>
                   <small>
                     <code>{transaction}</code>
                   </small>
