@@ -306,7 +306,7 @@ pub enum SendFailure {
         address: ByteString,
     },
     /// For half messages: the message is stored but not durable yet, so no transaction may rely on it.
-    #[error("the broker stored the message, but it is not durable yet: {0:?}")]
+    #[error("the broker stored the message, but it is not durable yet: {0}")]
     NotDurable(crate::SendStatus),
 }
 

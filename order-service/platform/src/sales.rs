@@ -32,6 +32,13 @@ pub enum OrderState {
     Refunded,
 }
 
+/// Writes the name that the API and the database use.
+impl std::fmt::Display for OrderState {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&sea_orm::ActiveEnum::to_value(self))
+    }
+}
+
 impl OrderState {
     /// Returns true once the order was paid, also if the money went back later.
     pub fn was_paid(self) -> bool {

@@ -27,11 +27,9 @@ const MAX_REPEATED: u64 = 100;
 pub enum RefundError {
     #[error(transparent)]
     Read(#[from] ReadOrderError),
-    #[error(
-        "order {order_id} is {state:?}: you get a refund while it is paid and not yet shipped; later, ask the shop"
-    )]
+    #[error("order {order_id} is {state}: you get a refund while it is paid and not yet shipped; later, ask the shop")]
     NotPaid { order_id: String, state: OrderState },
-    #[error("order {order_id} is {state:?}: nobody has paid it")]
+    #[error("order {order_id} is {state}: nobody has paid it")]
     NeverPaid { order_id: String, state: OrderState },
     #[error(
         "order {order_id} earned a coupon that order {used_by} uses: cancel that order first, or refund it if it is paid"

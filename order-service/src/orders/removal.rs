@@ -11,7 +11,7 @@ use super::tables::{OrderState, order, order_item};
 pub enum RemoveOrderError {
     #[error(transparent)]
     Read(#[from] ReadOrderError),
-    #[error("order {order_id} is {state:?}: only a closed order can be removed")]
+    #[error("order {order_id} is {state}: only a closed order can be removed")]
     NotClosed { order_id: String, state: OrderState },
     #[error("order {0} belongs to a flash sale, which gives each user one order: it stays")]
     OfSale(String),

@@ -16,7 +16,7 @@ use super::workflow::{self, OrderTransition};
 pub enum CompleteOrderError {
     #[error(transparent)]
     Read(#[from] ReadOrderError),
-    #[error("order {order_id} is {state:?}: only a shipped order can be completed")]
+    #[error("order {order_id} is {state}: only a shipped order can be completed")]
     NotShipped { order_id: String, state: OrderState },
 }
 

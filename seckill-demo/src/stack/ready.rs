@@ -24,7 +24,7 @@ impl ReadinessProbe {
     }
 
     pub async fn wait(&self) -> Result<()> {
-        let what = format!("{self:?} to become ready");
+        let what = format!("{} to become ready", self.address());
         until(&what, || async move { self.is_ready().await.then_some(()) }).await
     }
 

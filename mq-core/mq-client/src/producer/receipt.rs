@@ -1,5 +1,6 @@
 //! The receipts of sent messages.
 
+use std::fmt;
 use std::sync::Arc;
 
 use mq_protocol::ByteString;
@@ -29,6 +30,18 @@ impl SendStatus {
             response::SLAVE_NOT_AVAILABLE => Some(Self::SlaveNotAvailable),
             _ => None,
         }
+    }
+}
+
+/// Writes the name that Apache's clients and tools use.
+impl fmt::Display for SendStatus {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::SendOk => "SEND_OK",
+            Self::FlushDiskTimeout => "FLUSH_DISK_TIMEOUT",
+            Self::FlushSlaveTimeout => "FLUSH_SLAVE_TIMEOUT",
+            Self::SlaveNotAvailable => "SLAVE_NOT_AVAILABLE",
+        })
     }
 }
 

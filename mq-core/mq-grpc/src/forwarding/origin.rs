@@ -55,7 +55,10 @@ impl Origin {
         let response = channel.call(request).await.map_err(io::Error::other)?;
         match Status::from_header_map(response.headers()) {
             Some(status) if status.code() == Code::Ok => Ok(()),
-            status => Err(io::Error::other(format!("the master has rejected the connection: {status:?}"))),
+            Some(status) => {
+                Err(io::Error::other(format!("the master has rejected the connection: {}", status.message())))
+            }
+            None => Err(io::Error::other("the master has responded to the connection without a gRPC status")),
         }
     }
 

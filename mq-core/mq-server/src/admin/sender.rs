@@ -129,7 +129,7 @@ pub(super) async fn send(admin: &Admin, options: &SendOptions) -> Result<OutputT
             receipt.queue_offset.0.into(),
             receipt.message_id.to_string().into(),
             receipt.offset_message_id.to_string().into(),
-            format!("{:?}", receipt.status).into(),
+            receipt.status.to_string().into(),
             millis(took),
         ]);
     }

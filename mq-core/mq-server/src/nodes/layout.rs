@@ -86,9 +86,9 @@ impl NodeLayout {
         let replicas = choose(config.listen_port, REPLICA_DISTANCE, &saved.replicas)?;
         ensure!(
             is_first_use || (name_servers == saved.name_servers && name_servers.len() == options.nodes),
-            "the controller in {} has its name servers on the ports {:?}: pass --nodes {} and --namesrv-port 0",
+            "the controller in {} has its name servers on the ports {}: pass --nodes {} and --namesrv-port 0",
             root.display(),
-            saved.name_servers,
+            saved.name_servers.iter().map(u16::to_string).collect::<Vec<_>>().join(", "),
             saved.name_servers.len()
         );
         let ports = NodePorts { name_servers, replicas };

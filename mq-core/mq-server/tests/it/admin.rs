@@ -223,7 +223,7 @@ fn manual_operations(cli: &AdminCli, directory: &Path) {
         (column(&sent, "queue"), column(&sent, "offset")),
         (vec![json!(1); 3], vec![json!(0), json!(1), json!(2)])
     );
-    assert_eq!(column(&sent, "outcome"), ["SendOk"; 3]);
+    assert_eq!(column(&sent, "outcome"), ["SEND_OK"; 3]);
     cli.json("message send parcels two --property colour=blue --queue 0");
     assert!(cli.expect_error("message send parcels lost --queue 7").contains("has no such queue"));
     assert_eq!(column(&cli.json("message read parcels"), "body"), ["one", "one", "one", "two"]);

@@ -26,7 +26,7 @@ use super::workflow::{self, OrderTransition};
 pub enum StartPaymentError {
     #[error(transparent)]
     Read(#[from] ReadOrderError),
-    #[error("order {order_id} is {state:?}: only an unpaid order can be paid")]
+    #[error("order {order_id} is {state}: only an unpaid order can be paid")]
     NotPayable { order_id: String, state: OrderState },
     #[error("the gateway has returned the money for order {0}: place a new order")]
     Returned(String),
