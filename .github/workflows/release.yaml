@@ -1,4 +1,4 @@
-# Builds, tests and publishes a release from a tag such as v0.1.0: the files of `make dist`, the images, and the crates.
+# Builds, tests and publishes a release from a tag such as v0.1.0: the files of `make dist`, the images, the Helm chart and the crates.
 # The environment `release` needs the secret CARGO_REGISTRY_TOKEN.
 name: release
 
@@ -68,6 +68,29 @@ jobs:
             docker push "$published"
           done
 
+  chart:
+    needs: [images]
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Push the chart, with the published image as its default
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          registry=ghcr.io/${GITHUB_REPOSITORY,,}
+          version=${GITHUB_REF_NAME#v}
+          sed --in-place "s|repository: checkback/mq$|repository: $registry/mq|" docker/chart/values.yaml
+          grep --quiet "repository: $registry/mq" docker/chart/values.yaml
+          helm package docker/chart --version "$version" --app-version "$version"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          helm push "checkback-$version.tgz" "oci://$registry/charts"
+
   crates:
     needs: [gate, build]
     runs-on: ubuntu-24.04
@@ -83,7 +106,7 @@ jobs:
 
   # The release appears last, when everything that it refers to exists.
   release:
-    needs: [images, crates]
+    needs: [chart, crates]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -1,1 +1,110 @@
-../monitoring/alerts.yaml
+# Alert rules for Prometheus. docs/how-to/monitoring.md says what to do about each alert, and alerts_test.yaml has their tests.
+groups:
+  - name: checkback
+    rules:
+      - alert: CheckbackServerDown
+        expr: up == 0 and on (job, instance) last_over_time(checkback_ready[1d])
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not respond to scrapes."
+      - alert: CheckbackMetricsMissing
+        expr: absent(checkback_ready{node_type="broker"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no metrics of any broker."
+      - alert: CheckbackNotReady
+        expr: max by (instance) (checkback_ready) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready."
+      - alert: CheckbackNoMaster
+        expr: >-
+          max by (cluster, node_id) (checkback_ready{node_type="broker"})
+          unless max by (cluster, node_id) (checkback_ready{broker_role="master"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} has no master and accepts no messages."
+      - alert: CheckbackTooFewReplicas
+        expr: max by (cluster, node_id) (checkback_connected_slaves{broker_role="master"} + 1 < checkback_min_in_sync_replicas)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} has too few replicas to acknowledge a send."
+      - alert: CheckbackReplicaOutOfSync
+        expr: max by (cluster, node_id) (checkback_in_sync_replicas{broker_role="master"} < checkback_group_replicas)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica of {{ $labels.node_id }} is not in the in-sync set."
+      - alert: CheckbackFrequentFailovers
+        expr: >-
+          max by (cluster, node_id) (max_over_time(checkback_group_epoch[30m]))
+          - min by (cluster, node_id) (min_over_time(checkback_group_epoch{broker_role="master"}[30m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} has changed its master more than five times in 30 minutes."
+      - alert: CheckbackControllerHasNoLeader
+        expr: max by (job, namespace) (checkback_controller_has_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The controller has no leader, so no replica can take over."
+      - alert: CheckbackDiskLow
+        expr: min by (cluster, node_id, instance) (checkback_disk_free_bytes / checkback_disk_size_bytes) < 0.15
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Less than 15% of the disk of {{ $labels.instance }} is free."
+      - alert: CheckbackDiskFull
+        expr: max by (cluster, node_id, instance) (checkback_disk_full) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no room for more messages."
+      - alert: CheckbackDiskSlow
+        expr: >-
+          sum by (cluster, node_id, instance) (rate(checkback_log_sync_latency_milliseconds_sum[5m]))
+          / sum by (cluster, node_id, instance) (rate(checkback_log_sync_latency_milliseconds_count[5m])) > 100
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A sync of the log on {{ $labels.instance }} takes more than 100 ms on average."
+      - alert: CheckbackLogDamaged
+        expr: max by (cluster, node_id, instance) (checkback_damaged_log_ranges) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has read damaged bytes from its log."
+      - alert: CheckbackConsumerStalled
+        expr: max by (cluster, node_id, consumer_group) (checkback_oldest_unconsumed_message_age_seconds{broker_role="master"}) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer_group }} has not consumed a message of {{ $labels.node_id }} that is older than 15 minutes."
+      - alert: CheckbackDeadLetters
+        expr: max by (cluster, node_id, consumer_group) (checkback_open_dead_letters{broker_role="master"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer_group }} has dead letters on {{ $labels.node_id }}."
+      - alert: CheckbackParkedTransactions
+        expr: max by (cluster, node_id) (checkback_parked_waiting{broker_role="master"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} has parked half messages."
+      - alert: CheckbackMessagesExpireUnread
+        expr: max by (cluster, node_id) (checkback_expiring_messages{broker_role="master"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} will soon delete messages that are not consumed."
+      - alert: CheckbackCertificateExpires
+        expr: min by (cluster, node_id, instance) (checkback_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 14 days."
