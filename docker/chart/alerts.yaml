@@ -96,6 +96,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node_id }} has parked half messages."
+      - alert: CheckbackNoChecker
+        expr: max by (cluster, node_id, producer_group) (checkback_halves_without_checker{broker_role="master"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.producer_group }} has half messages on {{ $labels.node_id }} and no checker."
       - alert: CheckbackMessagesExpireUnread
         expr: max by (cluster, node_id) (checkback_expiring_messages{broker_role="master"}) > 0
         for: 5m

@@ -192,6 +192,21 @@ tests:
           - exp_labels: {cluster: c, node_id: b, severity: warning}
             exp_annotations: {summary: "b has parked half messages."}
 
+  - name: CheckbackNoChecker fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_halves_without_checker{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master", producer_group="g"}'
+        values: 3x30
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: CheckbackNoChecker
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: CheckbackNoChecker
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, producer_group: g, severity: critical}
+            exp_annotations: {summary: "g has half messages on b and no checker."}
+
   - name: CheckbackMessagesExpireUnread fires
     interval: 1m
     input_series:

@@ -1,5 +1,6 @@
 //! The interface of transactions for the broker. `driver` runs them on the store, and the engine decides about them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -115,16 +116,33 @@ impl StoredHalf {
     /// broker asks `client` first.
     #[must_use]
     pub fn new(new: HalfTransactionFields, appended: &AppendedRecordOffsets, client: Option<ClientId>) -> Self {
-        let HalfTransactionFields { transaction, part, immunity, check_max } = new;
+        let HalfTransactionFields { transaction, part, immunity, check_max, is_for_checker } = new;
         let (log_offset, offset) = appended.records[0];
         let stored_at = appended.store_timestamp;
         let offset = offset.into();
-        Self(HalfMetadata { offset, log_offset, transaction, part, stored_at, immunity, check_max, checks: 0, client })
+        Self(HalfMetadata {
+            offset,
+            log_offset,
+            transaction,
+            part,
+            stored_at,
+            immunity,
+            check_max,
+            checks: 0,
+            client,
+            is_for_checker,
+        })
     }
 
     #[must_use]
     pub fn offset(&self) -> HalfOffset {
         self.0.offset
+    }
+
+    /// Returns true if its first check is due at once, because its sender gives no verdict.
+    #[must_use]
+    pub fn is_for_checker(&self) -> bool {
+        self.0.is_for_checker
     }
 }
 
@@ -137,6 +155,8 @@ pub struct DueCheck {
     pub topic: ByteString,
     /// The client that sent the half message. Any other client of the group may respond as well.
     pub prefer_client: Option<ClientId>,
+    /// The sender gives no verdict. Only a client that reads the markers of the group may get the check.
+    pub is_for_checker: bool,
     pub attempt: u32,
     pub request: CheckRequest,
 }
@@ -295,6 +315,18 @@ impl Coordinator {
         let participant =
             |client: Option<ClientId>| client.map_or(HistoryEventActor::Broker, HistoryEventActor::Client);
         self.0.checked(results.into_iter().map(|(half, result, client)| (half, result, participant(client))))
+    }
+
+    /// Makes the checks of the half messages due that are for the checkers of `group`. Call it when one of them
+    /// connects or disconnects.
+    pub fn checkers_changed(&self, group: String) {
+        self.0.state.lock().apply(self.0.clock.now(), StateMachineInput::CheckersChanged(group));
+    }
+
+    /// Counts the transactions of each group that are for a checker, and whose last check found none.
+    #[must_use]
+    pub fn groups_without_checker(&self) -> BTreeMap<Arc<str>, u64> {
+        self.0.state.lock().engine.groups_without_checker()
     }
 
     /// Changes the schedule. A check that is planned already keeps its time, and the one after it follows the new schedule.

@@ -8,6 +8,9 @@
 //! of them. They are either copies of one message or the parts of a set. A commit ends all of them, and publishes each
 //! message once. A rollback ends the whole set, but only the copy that it names, because another copy may be a new
 //! attempt. A half message that follows a verdict in the log begins a new transaction.
+//!
+//! A half message that is for a checker gets no verdict from its sender. Its first check is due at once, and a check
+//! counts only when the response is "unknown".
 
 mod ended_cache;
 mod half_map;
@@ -75,6 +78,7 @@ impl TransactionStateMachine {
             StateMachineInput::Due => return self.due(now),
             StateMachineInput::CheckSent(half, result) => self.check_sent(half, result, now),
             StateMachineInput::CheckNow(half) => self.check_now(half, now),
+            StateMachineInput::CheckersChanged(group) => self.checkers_changed(&group, now),
             StateMachineInput::StoreUnavailable { half, age } => self.store_unavailable(half, age),
             StateMachineInput::Counted(half, count) => self.counted(half, count, now),
             StateMachineInput::Decided(half, outcome, at) => self.decided(half, outcome, at, now),
@@ -115,6 +119,7 @@ impl TransactionStateMachine {
         let group = self.names.intern(half.transaction.group());
         let mut open = OpenTransaction::new(group, half.transaction.digest(), half.offset, half.part, due);
         (open.checks, open.check_max) = (count(half.checks), half.check_max.unwrap_or(0));
+        open.is_for_checker = half.is_for_checker;
         if let Some(ended) = ended {
             open.decided = Some(ended.outcome);
             open.add_done(ended.done);
@@ -169,10 +174,16 @@ impl TransactionStateMachine {
             // An Apache broker sent the last check already, and its response may still come.
             return self.rules.check_interval;
         }
+        if half.is_for_checker {
+            return std::time::Duration::ZERO;
+        }
         half.immunity.max(self.rules.timeout).saturating_sub(now.since(half.stored_at))
     }
 
     fn end(&mut self, end: EndInput) -> Option<StateMachineAction> {
+        if end.verdict == Verdict::Unknown && end.on_disk.is_ok() {
+            self.count_unknown(end.half);
+        }
         match self.decide_verdict(end) {
             Ok(action) => {
                 self.counters.repeated += u64::from(matches!(action, Some(StateMachineAction::Acknowledge(_))));
@@ -186,6 +197,16 @@ impl TransactionStateMachine {
                 }
                 Some(StateMachineAction::Reject(rejection))
             }
+        }
+    }
+
+    /// Counts the check that a checker has responded to with "unknown".
+    fn count_unknown(&mut self, half: HalfOffset) {
+        let Some(slot) = self.table.slot_of(half) else { return };
+        let check_max = count(self.check_max(slot));
+        let open = self.table.get_mut(slot);
+        if open.is_for_checker && open.checks < check_max {
+            open.checks += 1;
         }
     }
 
@@ -246,7 +267,8 @@ impl TransactionStateMachine {
             return park(ParkReason::NoVerdict);
         }
         if open.undelivered > 0 && rules.check_interval.saturating_mul(open.undelivered) >= rules.retention {
-            return park(ParkReason::NoProducer);
+            let had_nobody = open.lacks_checker || !open.is_for_checker;
+            return park(if had_nobody { ParkReason::NoProducer } else { ParkReason::Expired });
         }
         open.is_check_in_flight = true;
         StateMachineAction::Check {
@@ -262,7 +284,12 @@ impl TransactionStateMachine {
         if !std::mem::take(&mut open.is_check_in_flight) {
             return;
         }
+        open.lacks_checker = open.is_for_checker && result == CheckSendResult::NoProducer;
         match result {
+            CheckSendResult::Delivered if open.is_for_checker => {
+                open.undelivered = open.undelivered.saturating_add(1);
+                self.counters.checks_sent += 1;
+            }
             CheckSendResult::Delivered => {
                 open.checks = open.checks.saturating_add(1);
                 open.undelivered = 0;
@@ -274,7 +301,8 @@ impl TransactionStateMachine {
             }
             CheckSendResult::Throttled => {
                 self.counters.throttled += 1;
-                let due = open.due.min(now.plus(THROTTLE_DELAY));
+                let delay = if open.is_for_checker { CHECKER_THROTTLE_DELAY } else { THROTTLE_DELAY };
+                let due = open.due.min(now.plus(delay));
                 self.table.set_due(slot, due);
             }
         }
@@ -284,6 +312,19 @@ impl TransactionStateMachine {
         if let Some(slot) = self.table.slot_of(half) {
             let due = self.table.get(slot).due.min(now);
             self.table.set_due(slot, due);
+        }
+    }
+
+    /// Makes the checks of a group due that may have been lost with a checker, or have found none.
+    fn checkers_changed(&mut self, group: &str, now: UnixMillis) {
+        let Some(group) = self.names.lookup(group) else { return };
+        let waiting = self.table.for_checkers().filter(|open| open.group == group && open.due > now);
+        let slots: Vec<TableSlot> = waiting.filter_map(|open| self.table.slot_of(open.first())).collect();
+        for slot in slots {
+            // The new attempt replaces the last one. Otherwise each reconnection would count as a whole interval.
+            let open = self.table.get_mut(slot);
+            open.undelivered = open.undelivered.saturating_sub(1);
+            self.table.set_due(slot, now);
         }
     }
 
@@ -400,6 +441,8 @@ impl TransactionStateMachine {
 /// Pause for a transaction whose clients have too many unanswered checks. Clients respond to thousands of checks a
 /// second, but each attempt reads the half message from the log again.
 const THROTTLE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
+/// The shorter pause for a transaction that is for a checker, because its consumers wait for this check.
+const CHECKER_THROTTLE_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
 /// The shortest interval. With zero, a tick would never end.
 const MIN_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(1);
 

@@ -77,6 +77,7 @@ pub struct HalfTransactionFields {
     pub(crate) part: MessagePartNumber,
     pub(crate) immunity: Duration,
     pub(crate) check_max: Option<u16>,
+    pub(crate) is_for_checker: bool,
 }
 
 /// Turns a prepared message into the half message that is stored. It goes to the half topic, and its properties name
@@ -111,6 +112,10 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
         }
         properties::push(&mut text, name, value);
     }
+    if let (None, Some(group)) = (txn.group, txn.checker_group) {
+        txn.group = Some(group);
+        properties::push(&mut text, name::PRODUCER_GROUP, group);
+    }
     txn.check()?;
     if let Some(delay) = delayed {
         return Err(HalfError::Delayed(delay));
@@ -122,9 +127,7 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
     if needed > MAX_PROPERTIES_BYTES {
         return Err(HalfError::Properties(needed));
     }
-    let transaction = txn.key(&message, &message.topic).expect("checked above");
-    let (part, immunity, check_max) = (txn.part(), txn.immunity, txn.check_max());
-    let new = HalfTransactionFields { transaction, part, immunity, check_max };
+    let new = txn.fields(txn.key(&message, &message.topic).expect("checked above"));
     let half = Message {
         topic: ByteString::from_static(topic::HALF),
         queue_id: QUEUE,
@@ -172,6 +175,7 @@ pub(crate) fn read_half(stored: &StoredMessage) -> Result<HalfMetadata, InvalidH
         check_max: txn.check_max(),
         checks: checks.unwrap_or(0),
         client: None,
+        is_for_checker: txn.checker_group.is_some(),
     })
 }
 
@@ -193,6 +197,7 @@ pub(crate) struct RealMessage {
 #[must_use]
 pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<RealMessage> {
     let (mut real_topic, mut queue_id, mut delay_ms) = (None, None, None);
+    let mut is_for_checker = false;
     let mut text = String::with_capacity(half.message.properties.len());
     for (name, value) in properties::pairs(&half.message.properties) {
         match name {
@@ -202,6 +207,7 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
             name::PARKED_HALF | name::PARKED_REASON | name::PARKED_HISTORY => {}
             // A consumer that forwards the message in a transaction of its own must not make it part of a set.
             name::SHARED_ID | name::PART => {}
+            name::CHECKER_GROUP => is_for_checker = true,
             name => {
                 if name == name::DELAY_FROM_COMMIT_MS {
                     delay_ms = delay_ms.or(value.parse().ok());
@@ -209,6 +215,10 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
                 properties::push(&mut text, name, value);
             }
         }
+    }
+    if is_for_checker {
+        // A consumer that forwards the message must not make a half message that the old marker decides.
+        text = without_property(&text, name::TRANSACTION_PREPARED);
     }
     if followers > 0 {
         properties::push(&mut text, name::FOLLOWERS, &followers.to_string());
@@ -222,6 +232,14 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
         ..half.message.clone()
     };
     Some(RealMessage { message, delay_ms })
+}
+
+fn without_property(text: &str, removed: &str) -> String {
+    let mut kept = String::with_capacity(text.len());
+    for (name, value) in properties::pairs(text).filter(|(name, _)| *name != removed) {
+        properties::push(&mut kept, name, value);
+    }
+    kept
 }
 
 /// Returns how many records directly after this one belong to the same commit. The store needs it to remove a torn

@@ -78,7 +78,7 @@ impl fmt::Display for HistoryEventKind {
         match self {
             Self::CheckSent { attempt } => write!(f, "was sent check {attempt}"),
             Self::UncountedCheckSent => f.write_str(TxnEvent::UNCOUNTED_CHECK),
-            Self::NoProducer => f.write_str("check not sent: no producer connected"),
+            Self::NoProducer => f.write_str(TxnEvent::NO_PRODUCER),
             Self::VerdictReceived(verdict) => write!(f, "{}{verdict}", TxnEvent::VERDICT),
             Self::VerdictRepeated(verdict) => write!(f, "{}{verdict} again", TxnEvent::VERDICT),
             Self::VerdictRejected(verdict, why) => {
@@ -112,6 +112,10 @@ impl TransactionHistory {
         }
         let before = self.last.insert(half, self.first + self.events.len() as u64);
         self.events.push_back(HistoryEvent { at, half, what, by, before });
+    }
+
+    pub(crate) fn has_events(&self, half: HalfOffset) -> bool {
+        self.last.contains_key(&half)
     }
 
     /// Returns the events of these half messages, oldest first.

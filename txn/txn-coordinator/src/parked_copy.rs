@@ -113,8 +113,7 @@ pub(crate) fn resumed(parked: &StoredMessage) -> Result<(Message, HalfTransactio
     let txn = read_properties(message);
     txn.check().map_err(|reason| ResumeError::NotAHalf { reason })?;
     real_message(parked, 0).ok_or(ResumeError::NoRealTopic)?;
-    let transaction = transaction_in(message).expect("checked above");
-    let (part, immunity, check_max) = (txn.part(), txn.immunity, txn.check_max());
+    let fields = txn.fields(transaction_in(message).expect("checked above"));
     let mut properties = message.parsed_properties();
     properties.set(name::TRANSACTION_CHECK_TIMES, "0");
     for name in [name::PARKED_HALF, name::PARKED_REASON, name::PARKED_HISTORY] {
@@ -131,7 +130,7 @@ pub(crate) fn resumed(parked: &StoredMessage) -> Result<(Message, HalfTransactio
         properties,
         ..message.clone()
     };
-    Ok((half, HalfTransactionFields { transaction, part, immunity, check_max }))
+    Ok((half, fields))
 }
 
 /// Makes the record that rolls a copy back. It is an OP record of the original half message, which has ended already,

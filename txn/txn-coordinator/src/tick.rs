@@ -104,7 +104,12 @@ impl CoordinatorInner {
         let record = self
             .read(planned.half)
             .unwrap_or_else(|lost| self.state.lock().quarantine_lost_half(planned.half, &lost, now))?;
+        let is_for_checker = record.message.property(name::CHECKER_GROUP).is_some();
         if !is_below_high_watermark(&self.store, &record) {
+            if is_for_checker {
+                // A new master waits for its replicas. The consumers must not wait a whole interval for that.
+                self.state.lock().apply(now, StateMachineInput::CheckSent(planned.half, CheckSendResult::Throttled));
+            }
             return None;
         }
         let request = half::check_request(&record, planned.attempt, &self.options.broker_name)?;
@@ -114,6 +119,7 @@ impl CoordinatorInner {
             producer_group: property(name::PRODUCER_GROUP),
             topic: property(name::REAL_TOPIC),
             prefer_client: planned.client,
+            is_for_checker,
             attempt: planned.attempt,
             request,
         })
@@ -166,14 +172,24 @@ impl CoordinatorInner {
                 let before = state.engine.count(half);
                 state.apply(now, StateMachineInput::CheckSent(half, result));
                 let Some(after) = state.engine.count(half) else { continue };
+                let is_for_checker = state.engine.is_for_checker(half);
                 let what = match result {
+                    // Every such half message gets a first check. It is neither saved nor part of the history.
+                    CheckSendResult::Delivered
+                        if is_for_checker && after.undelivered == 1 && !state.history.has_events(half) =>
+                    {
+                        continue;
+                    }
+                    CheckSendResult::Delivered if is_for_checker => {
+                        HistoryEventKind::CheckSent { attempt: after.undelivered }
+                    }
                     CheckSendResult::Delivered => HistoryEventKind::CheckSent { attempt: after.checks.into() },
                     CheckSendResult::Unconfirmed => HistoryEventKind::UncountedCheckSent,
                     CheckSendResult::NoProducer => HistoryEventKind::NoProducer,
                     CheckSendResult::Throttled => continue,
                 };
                 state.history.record(now, half, what, by);
-                let is_worth_saving = after.undelivered.is_multiple_of(step);
+                let is_worth_saving = after.undelivered.is_multiple_of(step) || is_for_checker && after.checks > 0;
                 counts.extend(Some((half, after)).filter(|_| is_worth_saving && Some(after) != before));
             }
         }

@@ -5,8 +5,9 @@ use std::time::Duration;
 use mq_protocol::fingerprint::MessageContentHash;
 use mq_protocol::properties::{self, Properties, name};
 use mq_protocol::record::Message;
+use mq_protocol::topic;
 
-use crate::half::HalfError;
+use crate::half::{HalfError, HalfTransactionFields};
 use crate::types::{MessagePartNumber, TransactionKey};
 
 /// Longest immunity. It is the time for which Apache keeps messages. With a longer one the half message would never be
@@ -17,6 +18,8 @@ const MAX_NAME_BYTES: usize = 255;
 /// Highest limit of checks. With more, a transaction would be checked for longer than its messages are kept.
 const MAX_CHECKS: u16 = 1_000;
 const MAX_ORDER_KEY_BYTES: usize = 128;
+/// The name under which a marker's id enters a transaction's key. No property can have it.
+const MARKER_IN_KEY: &str = "\u{1}marker";
 
 /// The properties of a message that describe its transaction.
 #[derive(Default)]
@@ -29,6 +32,8 @@ pub(crate) struct TxnProperties<'t> {
     pub(crate) check_max: Option<&'t str>,
     pub(crate) delay_ms: Option<&'t str>,
     pub(crate) order_key: Option<&'t str>,
+    pub(crate) checker_group: Option<&'t str>,
+    pub(crate) marker_id: Option<&'t str>,
 }
 
 impl<'t> TxnProperties<'t> {
@@ -41,6 +46,8 @@ impl<'t> TxnProperties<'t> {
             name::MAX_CHECKS => &mut self.check_max,
             name::DELAY_FROM_COMMIT_MS => &mut self.delay_ms,
             name::ORDER_KEY => &mut self.order_key,
+            name::CHECKER_GROUP => &mut self.checker_group,
+            name::SDK_TRANSACTION => &mut self.marker_id,
             name::CHECK_IMMUNITY_SECONDS => return self.immunity = parse_immunity(value),
             _ => return,
         };
@@ -54,10 +61,23 @@ impl<'t> TxnProperties<'t> {
         Some(match self.shared_id.filter(|_| self.part().total > 1) {
             Some(shared_id) => TransactionKey::shared(group, shared_id),
             None => {
-                let fingerprint = MessageContentHash::new(properties::pairs(&message.properties), &message.body);
+                // Half messages for a checker are copies only if they have the same marker.
+                let marker = self.checker_group.and(self.marker_id).map(|id| (MARKER_IN_KEY, id));
+                let content = properties::pairs(&message.properties).chain(marker);
+                let fingerprint = MessageContentHash::new(content, &message.body);
                 TransactionKey::new(group, id, topic, fingerprint)
             }
         })
+    }
+
+    pub(crate) fn fields(&self, transaction: TransactionKey) -> HalfTransactionFields {
+        HalfTransactionFields {
+            transaction,
+            part: self.part(),
+            immunity: self.immunity,
+            check_max: self.check_max(),
+            is_for_checker: self.checker_group.is_some(),
+        }
     }
 
     /// Returns the part of a stored message, whose properties were checked before.
@@ -79,6 +99,16 @@ impl<'t> TxnProperties<'t> {
             value: value.chars().take(64).collect(),
             expected,
         };
+        if let Some(group) = self.checker_group {
+            topic::check_group(group).map_err(|_| malformed(name::CHECKER_GROUP, group, "the name of a group"))?;
+            if self.group != Some(group) {
+                return Err(malformed(name::CHECKER_GROUP, group, "equal to the property PGROUP"));
+            }
+            if self.shared_id.is_some() {
+                return Err(malformed(name::CHECKER_GROUP, group, "absent from messages that share a verdict"));
+            }
+            self.marker_id.ok_or(HalfError::Missing(name::SDK_TRANSACTION))?;
+        }
         match (check_length(name::SHARED_ID, self.shared_id, MAX_NAME_BYTES)?, self.part) {
             (None, None) => {}
             (Some(_), None) => return Err(HalfError::Missing(name::PART)),

@@ -12,6 +12,7 @@ use tracing::{debug, warn};
 use txn_coordinator::{CheckSendResult, ClientId, DueCheck};
 
 use crate::broker::{Broker, Requirement, Target};
+use crate::limits::{MAX_OUTSTANDING_CHECKS, MAX_OUTSTANDING_CHECKS_OF_CHECKER};
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::clients::{CheckCandidate, CheckbackSenderPriority};
 use crate::peers::connection::Connection;
@@ -21,7 +22,7 @@ const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a round that could do none of the due checks, for example because the disk cannot be read.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause between two rounds if more checks are due than fit into one. A million half messages are checked within half a
-/// minute, and producers' sends are handled in between.
+/// minute, and producers' sends are handled in between. A check that is due at once ends any pause.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// The longer pause while clients have too many outstanding checks, because the waiting half messages are read again
 /// each time.
@@ -32,31 +33,29 @@ const BUSY_CLIENTS_PAUSE: Duration = Duration::from_millis(30);
 const SENDER_ONLY_CHECKS: u32 = 3;
 
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
-    loop {
-        let wait = broker.transactions.next_due().map(|due| due.since(broker.clock.now()).min(CLOCK_POLL_INTERVAL));
-        match wait {
-            Some(Duration::ZERO) => {
-                let delay = round(&broker).await;
-                let is_behind = broker.transactions.next_due().is_some_and(|due| due <= broker.clock.now());
-                if is_behind && pause(delay, &stop).await.is_err() {
-                    return;
-                }
-            }
-            Some(wait) => {
-                if pause(wait, &stop).await.is_err() {
-                    return;
-                }
-            }
-            None => tokio::select! {
-                () = broker.leader_state.half_message_added.notified() => {}
-                () = stop.cancelled() => return,
-            },
+    let checker_changed = broker.peers.clients.checker_change_notifier();
+    while !stop.is_cancelled() {
+        for group in broker.peers.clients.take_checker_changes() {
+            broker.transactions.checkers_changed(group);
+        }
+        let mut wait = time_until_due(&broker);
+        if wait == Some(Duration::ZERO) {
+            let pause = round(&broker).await;
+            wait = time_until_due(&broker).map(|wait| if wait.is_zero() { pause } else { wait });
+        }
+        tokio::select! {
+            () = broker.leader_state.check_due.notified() => {}
+            () = checker_changed.notified() => {}
+            () = broker.leader_state.half_message_added.notified(), if wait.is_none() => {}
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+            () = stop.cancelled() => {}
         }
     }
 }
 
-async fn pause(wait: Duration, stop: &CancellationToken) -> Result<(), ()> {
-    tokio::time::timeout(wait, stop.cancelled()).await.map_or(Ok(()), |()| Err(()))
+/// Returns when to look for due checks again. `None`: no half message is open.
+fn time_until_due(broker: &Broker) -> Option<Duration> {
+    broker.transactions.next_due().map(|due| due.since(broker.clock.now()).min(CLOCK_POLL_INTERVAL))
 }
 
 /// Runs one round and returns the pause after it. Half messages may have to be read from disk, so it runs on a blocking
@@ -89,24 +88,30 @@ async fn round(broker: &Arc<Broker>) -> Duration {
 
 /// Sends a check to the half message's sender, or else to a client of its group, preferably one that declared the
 /// topic. Returns the asked client. If the sender did not know several times, others are asked too: it may have lost
-/// its database.
+/// its database. A half message that names its checker group goes to checkers only.
 fn send_check(broker: &Broker, check: &DueCheck) -> (CheckSendResult, Option<ClientId>) {
     let sender = check.prefer_client.as_deref();
     let others_first = check.attempt > SENDER_ONLY_CHECKS && !check.attempt.is_multiple_of(2);
     let priority = if others_first { CheckbackSenderPriority::Last } else { CheckbackSenderPriority::First };
     let may_publish =
         |client: &Connection| broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic));
-    let candidates =
-        broker.peers.clients.check_candidates(&check.producer_group, &check.topic, sender, priority, may_publish);
+    let clients = &broker.peers.clients;
+    let candidates = if check.is_for_checker {
+        clients.checkers(&check.producer_group, &check.topic, may_publish)
+    } else {
+        clients.check_candidates(&check.producer_group, &check.topic, sender, priority, may_publish)
+    };
     let mut throttled = false;
-    for CheckCandidate { client_id, connection, has_checker } in candidates {
-        match connection.check(BrokerToClientRequest::CheckTransaction(check.request.clone())) {
+    for CheckCandidate { client_id, connection, has_checker, is_dedicated_checker } in candidates {
+        let limit = if is_dedicated_checker { MAX_OUTSTANDING_CHECKS_OF_CHECKER } else { MAX_OUTSTANDING_CHECKS };
+        match connection.check(BrokerToClientRequest::CheckTransaction(check.request.clone()), limit) {
             Ok(true) => {
                 let result = if has_checker { CheckSendResult::Delivered } else { CheckSendResult::Unconfirmed };
                 return (result, Some(format!("{client_id} ({})", connection.peer()).into()));
             }
             Ok(false) => throttled = true,
-            Err(_) => {}
+            // A checker that has not read its earlier checks yet is asked again soon.
+            Err(_) => throttled |= check.is_for_checker && !connection.is_closed(),
         }
     }
     if throttled {

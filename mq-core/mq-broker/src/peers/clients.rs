@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use mq_auth::Principal;
 use mq_protocol::ByteString;
-use mq_protocol::body::{ConsumeType, HeartbeatData, ProducerData};
+use mq_protocol::body::{ConsumeType, HeartbeatData};
 use mq_protocol::command::Language;
 use mq_protocol::topic::{self, TopicOrGroupNameError};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::connection::{Connection, ConnectionId};
@@ -117,8 +118,8 @@ impl Clients {
     /// Applies a heartbeat that passed `check`. Returns the groups to notify.
     pub(crate) fn heartbeat(&self, heartbeat: &Heartbeat<'_>) -> Result<ChangedGroups, HeartbeatError> {
         let mut registry = self.0.lock();
-        for ProducerData { group_name, checkback_topics, .. } in &heartbeat.data.producer_data_set {
-            if !registry.producers.register(group_name, heartbeat.client(), checkback_topics) {
+        for producer in &heartbeat.data.producer_data_set {
+            if !registry.producers.register(producer, heartbeat.client()) {
                 return Err(HeartbeatError::ProducerGroups);
             }
         }
@@ -207,7 +208,8 @@ impl Clients {
     }
 
     /// Returns the clients that may be asked about a transaction of this group, best first: the client that sent the
-    /// half message, then those that declared the topic, then the others in turn. The sender may also come last.
+    /// half message, then dedicated checkers, then those that declared the topic, then the others in turn. The sender
+    /// may also come last.
     /// Clients that may have no checker are returned only if there are no others. A check carries the message, so
     /// only clients that `may_publish` to its topic get it.
     pub(crate) fn check_candidates(
@@ -219,6 +221,27 @@ impl Clients {
         may_publish: impl Fn(&Connection) -> bool,
     ) -> Vec<CheckCandidate> {
         self.0.lock().producers.candidates(group, topic, sender, priority, may_publish)
+    }
+
+    /// Returns the clients that may be asked about a half message that names this checker group, in random order: the
+    /// dedicated checkers, or else the SDK's producers that declared the topic.
+    pub(crate) fn checkers(
+        &self,
+        group: &str,
+        topic: &str,
+        may_publish: impl Fn(&Connection) -> bool,
+    ) -> Vec<CheckCandidate> {
+        self.0.lock().producers.checkers(group, topic, may_publish)
+    }
+
+    /// Returns what is notified when [`Clients::take_checker_changes`] has a group.
+    pub(crate) fn checker_change_notifier(&self) -> Arc<Notify> {
+        self.0.lock().producers.checker_changes.added.clone()
+    }
+
+    /// Returns the groups in which a checker has connected or disconnected since the last call.
+    pub(crate) fn take_checker_changes(&self) -> HashSet<String> {
+        std::mem::take(&mut self.0.lock().producers.checker_changes.groups)
     }
 
     /// Notes the connection over which a client waits for replies. Go's client sends requests before its first

@@ -239,6 +239,11 @@ fn prepare_one(
 ) -> Result<PreparedAppend, BrokerError> {
     let sent = header.properties.as_deref().unwrap_or_default();
     let options = ParsedSendProperties::parse(sent);
+    if options.has_checker_group && !options.transactional && !topic::is_retry(&header.topic) {
+        return Err(BrokerError::invalid_message(
+            "a message with CHECKBACK_CHECKER_GROUP needs TRAN_MSG=true, or it would be published before its commit",
+        ));
+    }
     if let Some(name) = options.lite_topic {
         broker.delivery.lite.admit_send(&target.topic, name)?;
     }
@@ -401,7 +406,7 @@ fn prepare_batch(
     for item in items {
         let options = ParsedSendProperties::parse(&item.properties);
         let waits = options.transactional || options.delay_level > 0 || options.time.is_some();
-        if outer.transactional || outer.delay_level > 0 || waits {
+        if outer.transactional || outer.delay_level > 0 || waits || options.has_checker_group {
             return Err(BrokerError::invalid_message(
                 "a batch cannot hold transactional or delayed messages; send them one by one",
             ));

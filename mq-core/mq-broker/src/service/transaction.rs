@@ -127,10 +127,12 @@ fn accept(
     let half_at = (!in_outage).then_some(end.log_offset);
     Ok(dispatch(broker, from, end, half_at, move |broker, from, end| {
         with_topic_check(broker, from, |check| {
+            let ended = broker.transactions.end_by(from.peer(), std::slice::from_ref(&end), check).remove(0);
+            // This comes second, because a checker's "unknown" counts as a check.
             if in_outage {
                 broker.transactions.restart_checks(&end, check);
             }
-            outcome(&broker.log, broker.transactions.end_by(from.peer(), &[end], check).remove(0))
+            outcome(&broker.log, ended)
         })
     }))
 }

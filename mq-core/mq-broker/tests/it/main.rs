@@ -8,6 +8,7 @@ mod access_matrix;
 mod assignment;
 mod bad_input;
 mod busy_peers;
+mod checkers;
 mod clients;
 mod clocks;
 mod consumer_control;

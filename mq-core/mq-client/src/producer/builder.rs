@@ -122,6 +122,9 @@ impl ProducerBuilder {
         let client = self.client.open()?;
         let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
         let tracer = self.options.trace.clone().map(start);
+        if let Some(checks) = self.checks.as_ref().filter(|_| self.is_dedicated_checker) {
+            checks.raise_limit();
+        }
         let registered = RegisteredProducer {
             is_dedicated_checker: self.is_dedicated_checker,
             topics: self.topics,

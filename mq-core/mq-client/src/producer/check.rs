@@ -22,6 +22,8 @@ use crate::remoting::Connection;
 /// Number of checks that one producer handles at the same time. Further ones are dropped, and the broker asks again.
 /// During an outage they get [`CheckResponse::Unavailable`] instead, because the broker counts a dropped check.
 const MAX_CHECKS: usize = 256;
+/// The limit for a dedicated checker, which gets a check for every message. It is twice what one broker sends at once.
+const MAX_CHECKS_OF_DEDICATED_CHECKER: usize = 4096;
 
 /// A half message whose verdict the broker wants to know.
 #[derive(Clone, Debug)]
@@ -68,7 +70,8 @@ impl From<Verdict> for CheckResponse {
 ///
 /// Any client of the group may be asked, also about half messages that another process sent.
 pub trait TransactionChecker: Send + Sync + 'static {
-    /// Finds out how the transaction of a half message ended. Up to 256 checks run at the same time.
+    /// Finds out how the transaction of a half message ended. Up to 256 checks run at the same time, and 4,096 in a
+    /// dedicated checker.
     fn check(&self, half: TransactionCheck) -> impl Future<Output = CheckResponse> + Send;
 }
 
@@ -106,6 +109,11 @@ impl CheckDispatcher {
             in_outage: AtomicBool::new(false),
         }
     }
+
+    /// Raises the limit of checks to that of a dedicated checker. Call it once.
+    pub(super) fn raise_limit(&self) {
+        self.permits.add_permits(MAX_CHECKS_OF_DEDICATED_CHECKER - MAX_CHECKS);
+    }
 }
 
 /// Called on the connection's reader: finds the checker and leaves the rest to a task.
@@ -124,7 +132,7 @@ pub(crate) fn on_check(client: &Arc<ClientInner>, connection: &Connection, comma
     };
     let permit = checks.permits.clone().try_acquire_owned().ok();
     if permit.is_none() && !checks.in_outage.load(Ordering::Relaxed) {
-        tracing::warn!(%group, limit = MAX_CHECKS, "too many checkbacks came at once; the broker will check again");
+        tracing::warn!(%group, "too many checkbacks came at once; the broker will check again");
         return;
     }
     let timeout = client.options.request_timeout;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use mq_admin::RuntimeStats;
 use mq_protocol::body::{GroupSummary, HalfMessageRow};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -40,7 +41,7 @@ pub(crate) struct AttentionItem {
     kind: AttentionKind,
     severity: Severity,
     broker: Option<String>,
-    /// A consumer group, or for `pendingLong` a producer group.
+    /// A consumer group, or for `pendingLong` and `noChecker` a producer group.
     group: Option<String>,
     /// Messages, percent of the disk, bytes that a replica lacks, or seconds that timers are late.
     count: Option<u64>,
@@ -61,6 +62,7 @@ enum AttentionKind {
     Expiring,
     DeadLettersExpiring,
     Parked,
+    NoChecker,
     Stuck,
     DeadLetters,
     NoConsumer,
@@ -81,13 +83,15 @@ enum Severity {
 
 impl AttentionItem {
     fn new(kind: AttentionKind, command: String) -> Self {
-        use AttentionKind::{BrokerDown, DeadLettersExpiring, DiskFull, Expiring, NoMaster, Parked, Stuck};
-        let severity =
-            if matches!(kind, NoMaster | BrokerDown | DiskFull | Expiring | DeadLettersExpiring | Parked | Stuck) {
-                Severity::Critical
-            } else {
-                Severity::Warning
-            };
+        use AttentionKind::{BrokerDown, DeadLettersExpiring, DiskFull, Expiring, NoChecker, NoMaster, Parked, Stuck};
+        let severity = if matches!(
+            kind,
+            NoMaster | BrokerDown | DiskFull | Expiring | DeadLettersExpiring | Parked | NoChecker | Stuck
+        ) {
+            Severity::Critical
+        } else {
+            Severity::Warning
+        };
         Self { kind, severity, broker: None, group: None, count: None, since: None, detail: None, command }
     }
 }
@@ -182,6 +186,9 @@ fn master_items(master: &NodeStatus, facts: &AttentionInputs, lines: &CommandLin
     let parked = master.number("parkedHalfMessages");
     if parked > Some(0) {
         items.push(item(AttentionKind::Parked, "txn list --parked --waiting", parked));
+    }
+    for (group, count) in RuntimeStats(&master.stats).groups_without_checker() {
+        items.push(AttentionItem { group: Some(group), ..item(AttentionKind::NoChecker, "txn list", Some(count)) });
     }
     if facts.without_retention.contains(name) {
         items.push(item(AttentionKind::NoRetention, "broker config", None));
@@ -302,6 +309,10 @@ mod tests {
             (vec![master(), node(false, |node| node.row.in_sync = Some(false))], vec![ReplicaBehind]),
             (vec![master(), node(false, |node| node.row.in_sync = Some(true))], vec![]),
             (vec![stat(true, "parkedHalfMessages", 2), stat(false, "parkedHalfMessages", 2)], vec![Parked]),
+            (
+                vec![node(true, |node| node.stats = [("groupsWithoutChecker".into(), "a=1,b=7".into())].into())],
+                vec![NoChecker, NoChecker],
+            ),
             (vec![stat(true, "timerReadBehind", 9)], vec![]),
             (vec![stat(true, "timerReadBehind", 10)], vec![TimersLate]),
         ] {

@@ -33,7 +33,7 @@ pub(crate) async fn send_message(
         now: service.now(),
     };
     let mut messages = destination.convert(request.messages)?;
-    if messages.iter().any(|message| message.message_type == MessageType::Transaction) {
+    if messages.iter().any(|message| message.message_type == MessageType::Transaction && !message.is_for_checker) {
         call.join_as_checker(&topic.topic_name).await?;
     }
     let stored = service.send_all(call.connection(), messages.iter().map(IncomingMessage::as_send));

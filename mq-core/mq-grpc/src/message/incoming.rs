@@ -1,6 +1,7 @@
 //! Turns the messages of one SendMessage call into the sends that the service layer takes. Pure.
 //!
-//! A gRPC producer has no group. As in Apache's proxy, the topic's name serves as one.
+//! A gRPC producer has no group. As in Apache's proxy, the topic's name serves as one, unless a half message names
+//! its checker group.
 
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ const SYSTEM_PROPERTIES_BYTES: usize = 160;
 pub(crate) struct IncomingMessage {
     pub(crate) id: String,
     pub(crate) message_type: MessageType,
+    /// True for a half message whose sender gives no verdict.
+    pub(crate) is_for_checker: bool,
     pub(crate) header: SendMessage,
     pub(crate) body: Bytes,
 }
@@ -57,12 +60,13 @@ impl Destination<'_> {
             check_accepted(self.topic, valid.message_type)?;
             let header = self.header(&topic, &valid);
             let message_type = valid.message_type;
+            let is_for_checker = valid.checker_group.is_some();
             let body = match valid.system.body_encoding() {
                 Encoding::Gzip => self.inflate(&message.body, &mut inflated_bytes)?,
                 Encoding::Identity | Encoding::Unspecified => message.body,
             };
             let id = message.system_properties.map(|system| system.message_id).unwrap_or_default();
-            converted.push(IncomingMessage { id, message_type, header, body });
+            converted.push(IncomingMessage { id, message_type, is_for_checker, header, body });
         }
         Ok(converted)
     }
@@ -120,7 +124,7 @@ fn encode_properties(topic: &str, message: &ValidMessage<'_>) -> String {
     }
     if is_half {
         push(name::TRANSACTION_PREPARED, "true");
-        push(name::PRODUCER_GROUP, topic);
+        push(name::PRODUCER_GROUP, message.checker_group.unwrap_or(topic));
         if let Some(wait) = system.orphaned_transaction_recovery_duration.and_then(from_proto_duration) {
             push(name::CHECK_IMMUNITY_SECONDS, &whole_seconds(wait).to_string());
         }

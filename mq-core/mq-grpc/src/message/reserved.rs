@@ -31,3 +31,8 @@ pub(crate) fn is_reserved(key: &str) -> bool {
         _ => key.starts_with(OWN_PREFIX),
     }
 }
+
+/// Returns true for the properties of the SQL contract. A half message that names its checker group may have them.
+pub(crate) fn is_contract_property(key: &str) -> bool {
+    matches!(key, name::CHECKER_GROUP | name::SDK_TRANSACTION | name::SDK_DATABASE)
+}

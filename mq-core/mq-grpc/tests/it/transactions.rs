@@ -11,7 +11,7 @@ use mq_store::ManualClock;
 use mq_test_support::{eventually, matching};
 
 use crate::fixture::{Client, Cluster, Telemetry, code, producer_settings, resource};
-use crate::send::{message, send_one, visible};
+use crate::send::{message, send, send_one, visible};
 
 const TOPIC: &str = "payments";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -196,4 +196,38 @@ async fn checks_of_a_new_producer_count_once_it_has_responded() {
     assert_eq!(end(&mut successor, &id, Unspecified).await, Code::Ok);
     next_check(&clock, &mut stream).await;
     assert_eq!(details(&cluster, 5).await.half.checks, Some(1));
+}
+
+/// Returns a message with the properties of the SQL contract.
+fn message_for_checker(group: &str, message_type: MessageType) -> v2::Message {
+    let properties = [("CHECKBACK_CHECKER_GROUP", group), ("CHECKBACK_TX_ID", "1"), ("CHECKBACK_DATABASE", "2")];
+    let user_properties = properties.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    v2::Message { user_properties, ..message(TOPIC, "A", |system| system.set_message_type(message_type)) }
+}
+
+#[tokio::test]
+async fn half_message_for_a_checker_is_in_its_group_and_never_checked_at_its_sender() {
+    for group in ["orders", TOPIC] {
+        let (cluster, _) = start(15).await;
+        let mut sender = cluster.client("sender").await;
+        let _stream = sender.start(producer_settings(&[TOPIC])).await;
+        send_one(&mut sender, message_for_checker(group, MessageType::Transaction)).await;
+        let admin = cluster.admin();
+        let master = admin.masters().await.unwrap().remove(0);
+        let first = TxnSelector { half: Some(0), ..TxnSelector::default() };
+        let shown = eventually("the check has found nobody", async || {
+            let shown = admin.transaction(&master, &first).await.unwrap().unwrap();
+            matching(shown, |shown| shown.history.iter().any(|event| event.what == TxnEvent::NO_PRODUCER))
+        })
+        .await;
+        assert_eq!((shown.half.group.as_str(), shown.half.for_checker), (group, true));
+    }
+}
+
+#[tokio::test]
+async fn only_a_half_message_may_name_a_checker_group() {
+    let (cluster, _) = start(15).await;
+    let mut client = cluster.client("p").await;
+    let response = send(&mut client, vec![message_for_checker("orders", MessageType::Normal)]).await;
+    assert_eq!(code(&response.status), Code::IllegalMessagePropertyKey);
 }

@@ -88,6 +88,9 @@ pub struct HalfMessageRow {
     pub client: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub born_host: Option<String>,
+    /// The sender gives no verdict: a checker of the group does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub for_checker: bool,
     pub born_at: i64,
     /// Store time of the half message, or of the copy if it is parked.
     pub stored_at: i64,
@@ -168,6 +171,8 @@ impl TxnEvent {
     pub const VERDICT: &str = "sent verdict ";
     /// A check went to a client that is not known to have a checker.
     pub const UNCOUNTED_CHECK: &str = "was sent a check that does not count, because the client may have no checker";
+    /// A check found no client that could get it.
+    pub const NO_PRODUCER: &str = "check not sent: no producer connected";
     /// Separates a verdict without effect from the reason.
     pub const REJECTED: &str = ", rejected: ";
     /// The start of that reason if the half message had another outcome already.

@@ -33,9 +33,12 @@ pub(super) fn all(facts: &SystemFacts) -> Vec<CheckResult> {
     let mut findings = vec![settings(facts), store(facts), space(facts), file_system(facts), sync(facts), clock(facts)];
     findings.extend(facts.ports.iter().map(port));
     findings.extend([open_files(facts), map_count(facts), overcommit(facts), swappiness(facts), memory(facts)]);
-    if let Some(ClusterHealthFacts { lags, registration_warnings, mixed_group_warnings }) = &facts.running {
+    if let Some(ClusterHealthFacts { lags, registration_warnings, mixed_group_warnings, groups_without_checker }) =
+        &facts.running
+    {
         findings.extend(registration_warnings.iter().map(|warning| registration(warning)));
         findings.extend(mixed_group_warnings.iter().map(|warning| mixed_group(warning)));
+        findings.extend(groups_without_checker.iter().map(|(group, count)| no_checker(group, *count)));
         findings.extend(lag(lags));
     }
     findings
@@ -233,6 +236,12 @@ fn mixed_group(warning: &str) -> CheckResult {
     CheckResult::warn("consumers", warning, "stop one kind of client, or give it a group of its own")
 }
 
+fn no_checker(group: &str, half_messages: u64) -> CheckResult {
+    let found = format!("producer group {group} has {half_messages} half messages and no checker");
+    let fix = format!("start `txn-checker --group {group}` with the topics and the database of that group");
+    CheckResult::warn("transactions", found, fix)
+}
+
 /// Warns of each group that is far behind.
 fn lag(lags: &[ConsumerLag]) -> Vec<CheckResult> {
     let far: Vec<CheckResult> = lags
@@ -266,6 +275,7 @@ fn bytes(count: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::path::PathBuf;
     use std::time::SystemTime;
 
@@ -301,6 +311,7 @@ mod tests {
                 lags: vec![ConsumerLag::new("packers", "orders", LAG_WARNING_THRESHOLD)],
                 registration_warnings: Vec::new(),
                 mixed_group_warnings: Vec::new(),
+                groups_without_checker: BTreeMap::new(),
             }),
             open_files: Some(1_000_000),
             overcommit: Some(1),
@@ -322,7 +333,7 @@ mod tests {
     #[test]
     fn each_fault_yields_one_finding_with_its_fix() {
         type InjectFault = fn(&mut SystemFacts);
-        let table: [(InjectFault, CheckStatus, &str, &str); 24] = [
+        let table: [(InjectFault, CheckStatus, &str, &str); 25] = [
             (|facts| facts.settings = Err(config_error()), CheckStatus::Fail, "settings", "broker.conf"),
             (
                 |facts| facts.ports[1].state = PortState::BindFailed("no".into()),
@@ -377,6 +388,7 @@ mod tests {
             (|facts| facts.memory_limit_bytes = Some(MIB), CheckStatus::Warn, "memory", "raise the limit"),
             (|facts| add_lag(facts), CheckStatus::Warn, "consumers", "mq admin group status packers"),
             (|facts| duplicate_broker_name(facts), CheckStatus::Warn, "registration", "another brokerName"),
+            (|facts| stop_checker(facts), CheckStatus::Warn, "transactions", "txn-checker --group orders"),
         ];
         for (inject, verdict, what, fix) in table {
             let mut facts = healthy();
@@ -410,6 +422,10 @@ mod tests {
             ConsumerLag::new("others", "orders", 1),
         ];
         facts.running.as_mut().expect("brokers run").lags = lags;
+    }
+
+    fn stop_checker(facts: &mut SystemFacts) {
+        facts.running.as_mut().expect("brokers run").groups_without_checker.insert("orders".into(), 3);
     }
 
     fn duplicate_broker_name(facts: &mut SystemFacts) {

@@ -1,5 +1,6 @@
 //! Reads the facts that `mq doctor` checks. It decides nothing, and a fact that cannot be read is `None`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use mq_admin::Admin;
+use mq_admin::{Admin, RuntimeStats};
 use mq_auth::AuthenticationMode;
 use mq_broker::{BrokerConfig, ConfigError, Host};
 use mq_client::ClientOptions;
@@ -69,6 +70,8 @@ pub(super) struct ClusterHealthFacts {
     pub(super) registration_warnings: Vec<String>,
     /// Warnings of brokers about groups in which some members pull and others pop.
     pub(super) mixed_group_warnings: Vec<String>,
+    /// The producer groups that have half messages and no checker, with the number of those on all brokers.
+    pub(super) groups_without_checker: BTreeMap<String, u64>,
 }
 
 pub(super) struct SystemFacts {
@@ -227,12 +230,21 @@ fn probe_cluster(store: &Path, name_server: &str) -> Option<ClusterHealthFacts> 
 async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
     let mut registration_warnings = Vec::new();
     let mut mixed_group_warnings = Vec::new();
+    let mut groups_without_checker = BTreeMap::<String, u64>::new();
     for broker in admin.masters().await? {
         let mut runtime = admin.runtime(&broker).await?;
+        for (group, count) in RuntimeStats(&runtime).groups_without_checker() {
+            *groups_without_checker.entry(group).or_default() += count;
+        }
         registration_warnings.extend(runtime.remove("registrationWarning"));
         mixed_group_warnings.extend(runtime.remove("mixedGroupWarning"));
     }
-    Ok(ClusterHealthFacts { lags: lags(admin, false).await?, registration_warnings, mixed_group_warnings })
+    Ok(ClusterHealthFacts {
+        lags: lags(admin, false).await?,
+        registration_warnings,
+        mixed_group_warnings,
+        groups_without_checker,
+    })
 }
 
 fn number<T: FromStr>(path: &str) -> Option<T> {

@@ -25,6 +25,8 @@ pub struct HalfMetadata {
     /// Checks that an Apache broker counted in the record.
     pub checks: u32,
     pub client: Option<ClientId>,
+    /// `CHECKBACK_CHECKER_GROUP`: its sender gives no verdict, so only a check ends it.
+    pub is_for_checker: bool,
 }
 
 impl HalfMetadata {
@@ -39,7 +41,8 @@ impl HalfMetadata {
 pub struct CheckCount {
     /// Checks that were delivered.
     pub checks: u16,
-    /// Attempts since the last delivered check that found no producer with a known checker.
+    /// Attempts since the last delivered check that found no producer with a known checker. For a half message that
+    /// names its checker group: all attempts.
     pub undelivered: u32,
 }
 
@@ -62,6 +65,8 @@ pub enum StateMachineInput {
     CheckSent(HalfOffset, CheckSendResult),
     /// An operator wants a check about this half message now.
     CheckNow(HalfOffset),
+    /// A checker of this group has connected or disconnected.
+    CheckersChanged(String),
     /// A producer could not respond to a check, because its store is unavailable. `age` is the age of the half message.
     StoreUnavailable {
         half: HalfOffset,

@@ -47,6 +47,10 @@ pub(super) struct OpenTransaction {
     pub(super) check_max: u16,
     /// True while a check is being sent and its result is not known.
     pub(super) is_check_in_flight: bool,
+    /// True if its sender gives no verdict. It does not change while the transaction is in the table.
+    pub(super) is_for_checker: bool,
+    /// True if it is for a checker, and the last attempt found none.
+    pub(super) lacks_checker: bool,
     /// The outcome, if it is in the log and some half messages lack their OP record.
     pub(super) decided: Option<Outcome>,
 }
@@ -119,6 +123,8 @@ impl OpenTransaction {
             checks: 0,
             check_max: 0,
             is_check_in_flight: false,
+            is_for_checker: false,
+            lacks_checker: false,
             decided: None,
         }
     }

@@ -26,6 +26,8 @@ pub(super) struct TransactionTable {
     /// A binary heap, ordered by due time and then by oldest half message. Each transaction knows its place in it.
     schedule: Vec<TableSlot>,
     hasher: RandomState,
+    /// The number of transactions that are for a checker.
+    for_checkers: usize,
 }
 
 impl TransactionTable {
@@ -44,6 +46,11 @@ impl TransactionTable {
 
     pub(super) fn all(&self) -> impl Iterator<Item = &OpenTransaction> {
         self.chunks.iter().flatten().flatten()
+    }
+
+    /// Returns the undecided transactions that are for a checker. It visits all transactions if there is one.
+    pub(super) fn for_checkers(&self) -> impl Iterator<Item = &OpenTransaction> {
+        self.all().filter(|open| open.is_for_checker).take(self.for_checkers).filter(|open| open.decided.is_none())
     }
 
     /// Finds a transaction by its key and state. A key has at most one undecided transaction, and may have decided ones.
@@ -70,6 +77,7 @@ impl TransactionTable {
 
     pub(super) fn insert(&mut self, open: OpenTransaction) -> TableSlot {
         let slot = self.free.pop().unwrap_or_else(|| self.grow());
+        self.for_checkers += usize::from(open.is_for_checker);
         let (first, key) = (open.first(), self.hasher.hash_one((open.group, open.digest)));
         self.chunks[slot as usize / CHUNK][slot as usize % CHUNK] = Some(open);
         let Self { chunks, by_key, hasher, .. } = self;
@@ -105,6 +113,7 @@ impl TransactionTable {
         let entry = self.by_key.find_entry(self.hasher.hash_one((open.group, open.digest)), |known| *known == slot);
         entry.expect("an open transaction is found by its key").remove();
         self.free.push(slot);
+        self.for_checkers -= usize::from(open.is_for_checker);
         open
     }
 

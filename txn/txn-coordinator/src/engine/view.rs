@@ -1,5 +1,8 @@
 //! Reads the engine's state, for the driver, for metrics and for operators.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use mq_protocol::ids::{QueueOffset, UnixMillis};
 
 use super::names::NameId;
@@ -111,7 +114,23 @@ impl TransactionStateMachine {
     #[must_use]
     pub fn was_checked(&self, half: HalfOffset) -> bool {
         let open = self.table.slot_of(half).map(|slot| self.table.get(slot));
-        open.is_some_and(|open| open.checks > 0 || open.undelivered > 0)
+        open.is_some_and(|open| open.checks > 0 || open.undelivered > 0 || open.is_for_checker)
+    }
+
+    /// Says whether a half message is open and gets no verdict from its sender.
+    #[must_use]
+    pub fn is_for_checker(&self, half: HalfOffset) -> bool {
+        self.table.slot_of(half).is_some_and(|slot| self.table.get(slot).is_for_checker)
+    }
+
+    /// Counts the transactions of each group that are for a checker, and whose last check found none.
+    #[must_use]
+    pub fn groups_without_checker(&self) -> BTreeMap<Arc<str>, u64> {
+        let mut groups = BTreeMap::<Arc<str>, u64>::new();
+        for open in self.table.for_checkers().filter(|open| open.lacks_checker) {
+            *groups.entry(self.names.text(open.group).clone()).or_default() += 1;
+        }
+        groups
     }
 
     /// Returns how often the broker checked the transaction of an open half message.

@@ -45,6 +45,7 @@ impl ExplanationBuilder<'_> {
                 self.by_client(event.and_then(client));
             }
             Some(TxnState::Parked) => self.parked(half),
+            Some(TxnState::Open | TxnState::Resumed) if is_for_checker(half) => self.waits_for_checker(half),
             Some(TxnState::Open | TxnState::Resumed) => self.open(half),
             None => {
                 let why = "its broker does not report whether it is open or rolled back: Apache's does not store that, Checkback's \
@@ -61,7 +62,11 @@ impl ExplanationBuilder<'_> {
         let part =
             status.map(|status| format!(", {} of {} under one verdict", status.part, status.parts)).unwrap_or_default();
         let history = half.shown.as_ref().map_or(&[][..], |shown| &shown.history);
-        let what = format!("half message {} for {topic} stored on {broker} by producer group {group}{part}", half.half);
+        let decider = if is_for_checker(half) { ", whose checker gives the verdict" } else { "" };
+        let what = format!(
+            "half message {} for {topic} stored on {broker} by producer group {group}{part}{decider}",
+            half.half
+        );
         self.step(id, half.stored_at, Stage::Half, StepSource::Log, what);
         self.by_client(history.iter().find(|event| event.what == TxnEvent::SENT).and_then(client));
         for (at, number) in &half.resent {
@@ -110,6 +115,9 @@ impl ExplanationBuilder<'_> {
             (format!("producer group {group} {}", event.what), "once that is fixed")
         } else {
             let why = match checks {
+                Some(0) if is_for_checker(half) => {
+                    format!("no checker of producer group {group} gave a verdict within fileReservedTime")
+                }
                 Some(0) if had_uncounted_check(half) => format!(
                     "only clients of producer group {group} that may have no checker were asked; none gave a verdict"
                 ),
@@ -129,6 +137,38 @@ impl ExplanationBuilder<'_> {
             None => format!("{when}: `mq admin txn list --parked`, then `mq admin txn resume`"),
         };
         self.add_missing(&half.id, Stage::Verdict, why, fix);
+    }
+
+    /// Explains an open half message whose sender gives no verdict.
+    fn waits_for_checker(&mut self, half: &TransactionFacts) {
+        let TransactionFacts { id, group, .. } = half;
+        let age = self.now.since(half.last().0);
+        let so_far = format!("half message stored {} ago, no verdict", format_duration(age));
+        let last = half.events(|event| !is_by_operator(event)).last();
+        let has_failed = half.shown.as_ref().is_some_and(|shown| shown.half.checks > Some(0));
+        let read_log = format!("read the log of the checker of {group}");
+        if half.producers == 0 || last.is_some_and(|event| event.what == TxnEvent::NO_PRODUCER) {
+            let why = format!("{so_far}: producer group {group} has no checker online that may publish to the topic");
+            self.add_missing(id, Stage::Verdict, why, format!("start `txn-checker --group {group}`"));
+        } else if has_failed {
+            let why = format!("{so_far}: the checker of {group} responds `unknown`, because it cannot decide");
+            self.add_missing(id, Stage::Verdict, why, read_log);
+        } else if half.events(|event| has_verdict(event, UNKNOWN)).next().is_some() {
+            let why = format!(
+                "{so_far}: the checker of {group} responds that the transaction is still open, or that its database is unavailable"
+            );
+            self.add_missing(id, Stage::Verdict, why, format!("wait for the end of the transaction, or {read_log}"));
+        } else if age <= MAX_DELIVERY_DELAY {
+            let what = format!("the checker of {group} waits for the end of the transaction");
+            self.waiting.push(PendingStep { stage: Stage::Verdict, message: id.clone(), what, due: None });
+        } else {
+            self.add_missing(
+                id,
+                Stage::Verdict,
+                format!("{so_far}: the checker of {group} has not responded"),
+                read_log,
+            );
+        }
     }
 
     /// Explains why a transaction has no verdict yet.
@@ -180,6 +220,10 @@ impl ExplanationBuilder<'_> {
             self.add_missing(id, Stage::Verdict, why, format!("look at the checker of {group}; {settle}"));
         }
     }
+}
+
+fn is_for_checker(half: &TransactionFacts) -> bool {
+    half.shown.as_ref().is_some_and(|shown| shown.half.for_checker)
 }
 
 fn had_uncounted_check(half: &TransactionFacts) -> bool {

@@ -1,10 +1,14 @@
 //! Producers by group, and the choice of the one that is asked how a transaction ended.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use mq_protocol::body::ProducerData;
+use tokio::sync::Notify;
 
 use super::memberships::GroupsByConnection;
 use super::{MAX_PRODUCER_GROUPS, RegisteredClient};
-use crate::peers::connection::{CheckScope, Connection, ConnectionId};
+use crate::peers::connection::{CheckScope, ClientProtocol, Connection, ConnectionId};
 
 #[derive(Default)]
 pub(super) struct Producers {
@@ -12,6 +16,24 @@ pub(super) struct Producers {
     pub(super) memberships: GroupsByConnection,
     /// Incremented with every check, so that the members of a group take turns.
     turn: usize,
+    pub(super) checker_changes: CheckerChanges,
+}
+
+/// The groups in which a checker has connected or disconnected.
+#[derive(Default)]
+pub(super) struct CheckerChanges {
+    pub(super) groups: HashSet<String>,
+    pub(super) added: Arc<Notify>,
+}
+
+impl CheckerChanges {
+    fn add(&mut self, group: &str) {
+        // Nobody takes the groups on a slave. A group beyond the limit waits for its next regular check.
+        if self.groups.len() < MAX_PRODUCER_GROUPS {
+            self.groups.insert(group.to_owned());
+        }
+        self.added.notify_one();
+    }
 }
 
 /// The position of a half message's sender among the clients that may get its check.
@@ -28,14 +50,22 @@ pub(crate) struct CheckCandidate {
     pub(crate) connection: Connection,
     /// False if the client may drop the check silently.
     pub(crate) has_checker: bool,
+    pub(crate) is_dedicated_checker: bool,
 }
 
 struct Producer {
     client: RegisteredClient,
     checkback_topics: Vec<String>,
+    is_dedicated_checker: bool,
 }
 
 impl Producer {
+    /// Returns true for a dedicated checker and for a producer of the SDK. Other clients know nothing of markers.
+    fn reads_markers(&self) -> bool {
+        self.client.connection.protocol() == ClientProtocol::Remoting
+            && (self.is_dedicated_checker || !self.checkback_topics.is_empty())
+    }
+
     fn has_declared(&self, topic: &str) -> bool {
         self.checkback_topics.iter().any(|declared| declared == topic)
     }
@@ -48,19 +78,37 @@ impl Producer {
             CheckScope::Topics if group == topic => is_sender || self.has_declared(topic),
             CheckScope::Topics | CheckScope::Unreachable => return None,
         };
-        Some(CheckCandidate { client_id: id.clone(), connection: connection.clone(), has_checker })
+        let is_dedicated_checker = self.is_dedicated_checker;
+        Some(CheckCandidate {
+            client_id: id.clone(),
+            connection: connection.clone(),
+            has_checker,
+            is_dedicated_checker,
+        })
     }
 }
 
 impl Producers {
     /// Returns false if there are too many groups for a new one.
-    pub(super) fn register(&mut self, group: &str, client: RegisteredClient, checkback_topics: &[String]) -> bool {
+    pub(super) fn register(&mut self, data: &ProducerData, client: RegisteredClient) -> bool {
+        let group = data.group_name.as_str();
         if self.groups.len() >= MAX_PRODUCER_GROUPS && !self.groups.contains_key(group) {
             return false;
         }
         self.memberships.join(client.connection.id(), group);
         let members = self.groups.entry(group.to_owned()).or_default();
-        let producer = Producer { checkback_topics: checkback_topics.to_vec(), client };
+        let producer = Producer {
+            client,
+            checkback_topics: data.checkback_topics.clone(),
+            is_dedicated_checker: data.checkback_dedicated_checker,
+        };
+        let is_known = members.get(&producer.client.connection.id()).is_some_and(|known| {
+            known.is_dedicated_checker == producer.is_dedicated_checker
+                && known.checkback_topics == producer.checkback_topics
+        });
+        if !is_known && producer.reads_markers() {
+            self.checker_changes.add(group);
+        }
         members.insert(producer.client.connection.id(), producer);
         true
     }
@@ -68,7 +116,9 @@ impl Producers {
     pub(super) fn remove(&mut self, group: &str, connection: ConnectionId) {
         self.memberships.leave(connection, group);
         if let Some(members) = self.groups.get_mut(group) {
-            members.remove(&connection);
+            if members.remove(&connection).is_some_and(|producer| producer.reads_markers()) {
+                self.checker_changes.add(group);
+            }
             if members.is_empty() {
                 self.groups.remove(group);
             }
@@ -80,10 +130,13 @@ impl Producers {
     }
 
     pub(super) fn remove_where(&mut self, gone: impl Fn(&RegisteredClient) -> bool) {
-        let memberships = &mut self.memberships;
-        self.groups.retain(|group, members| {
-            for (connection, _) in members.extract_if(.., |_, producer| gone(&producer.client)) {
+        let Self { groups, memberships, checker_changes, .. } = self;
+        groups.retain(|group, members| {
+            for (connection, producer) in members.extract_if(.., |_, producer| gone(&producer.client)) {
                 memberships.leave(connection, group);
+                if producer.reads_markers() {
+                    checker_changes.add(group);
+                }
             }
             !members.is_empty()
         });
@@ -99,6 +152,26 @@ impl Producers {
 
     pub(super) fn id(&self, group: &str, connection: ConnectionId) -> Option<String> {
         Some(self.groups.get(group)?.get(&connection)?.client.sender_id())
+    }
+
+    pub(super) fn checkers(
+        &self,
+        group: &str,
+        topic: &str,
+        may_publish: impl Fn(&Connection) -> bool,
+    ) -> Vec<CheckCandidate> {
+        let members = self.groups.get(group).into_iter().flat_map(BTreeMap::values);
+        let mut checkers: Vec<_> = members
+            .filter(|member| member.reads_markers() && (member.is_dedicated_checker || member.has_declared(topic)))
+            .filter(|member| may_publish(&member.client.connection))
+            .filter_map(|member| member.as_candidate(group, topic, false))
+            .collect();
+        if checkers.iter().any(|checker| checker.is_dedicated_checker) {
+            checkers.retain(|checker| checker.is_dedicated_checker);
+        }
+        // With turns, two groups whose checks alternate would each use only one of two checkers.
+        fastrand::shuffle(&mut checkers);
+        checkers
     }
 
     pub(super) fn candidates(
@@ -119,7 +192,8 @@ impl Producers {
         };
         // The sort must be stable to keep the turns of equal candidates.
         in_turn.sort_by_key(|member| {
-            (is_sender(member) == (priority == CheckbackSenderPriority::Last), !member.has_declared(topic))
+            let is_late = is_sender(member) == (priority == CheckbackSenderPriority::Last);
+            (is_late, !member.is_dedicated_checker, !member.has_declared(topic))
         });
         let mut candidates: Vec<_> =
             in_turn.into_iter().filter_map(|member| member.as_candidate(group, topic, is_sender(member))).collect();

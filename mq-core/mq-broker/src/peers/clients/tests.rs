@@ -1,7 +1,7 @@
 //! Tests of heartbeats, departures and expiry with connections without sockets.
 
 use mq_auth::Principal;
-use mq_protocol::body::{ConsumerData, MessageModel, Subscription};
+use mq_protocol::body::{ConsumerData, MessageModel, ProducerData, Subscription};
 
 use super::*;
 use crate::peers::connection::{CheckScope, ConnectionEvent};
@@ -282,4 +282,19 @@ fn reply_never_goes_to_another_user_with_the_same_client_id() {
     assert_eq!(clients.by_id("a"), None, "both users claim the replies");
     clients.connection_closed(mallory.id());
     assert_eq!(clients.by_id("a").as_ref(), Some(&alice));
+}
+
+#[test]
+fn dedicated_checkers_follow_the_sender_and_share_the_checks() {
+    let clients = Clients::default();
+    for (number, client) in [(0, "sender"), (1, "sdk"), (2, "checker-a"), (3, "checker-b")] {
+        let mut data = producer(client, "p", &["orders"]);
+        data.producer_data_set[0].checkback_dedicated_checker = client.starts_with("checker");
+        send_heartbeat(&clients, &connection(number), &data, 0);
+    }
+    let ordinary = clients.check_candidates("p", "orders", Some("sender"), CheckbackSenderPriority::First, |_| true);
+    assert_eq!((ordinary[0].client_id.as_str(), ordinary[3].client_id.as_str()), ("sender", "sdk"));
+    let firsts: HashSet<_> = (0..64).map(|_| clients.checkers("p", "orders", |_| true)[0].connection.id().0).collect();
+    assert_eq!(firsts, HashSet::from([2, 3]));
+    assert!(clients.checkers("p", "orders", |_| false).is_empty(), "a check needs the permission to publish");
 }

@@ -459,3 +459,23 @@ fn a_missing_step_has_a_remedy_unless_a_person_has_to_decide() {
     assert_eq!(remedy(|facts| status(open(facts)).checks = Some(0)), Some(Remedy::Check { broker, half }));
     assert_eq!(remedy(|facts| open(facts).producers = 0), None);
 }
+
+#[test]
+fn half_message_for_a_checker_is_explained_by_what_the_checker_did() {
+    for (checks, event, expected) in [
+        (0, None, "the checker of shop has not responded"),
+        (0, Some(TxnEvent::NO_PRODUCER), "shop has no checker online"),
+        (0, Some("sent verdict unknown"), "the transaction is still open"),
+        (1, Some("sent verdict unknown"), "it cannot decide"),
+    ] {
+        let mut facts = consumed_transaction();
+        let half = open(&mut facts);
+        status(half).for_checker = true;
+        status(half).checks = Some(checks);
+        if let Some(what) = event {
+            add_event(half, NOW - 5_000, what);
+        }
+        let missing = analyze(&facts).missing.remove(0);
+        assert!(missing.why.contains(expected), "{missing:?}");
+    }
+}
