@@ -1,3 +1,141 @@
-//! The program `txn-checker`: responds to the checkbacks of a producer group from its database.
+//! The program `txn-checker`: reads the command line, and runs a [`TxnChecker`] until a signal.
 
-fn main() {}
+mod http;
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use clap::Parser;
+use mq_log::LogOptions;
+use mq_net::{Listener, Probe};
+use prometheus::Registry;
+use sqlx::pool::PoolOptions;
+use sqlx::{ConnectOptions, Connection, MySql, Pool, Postgres, Sqlite};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+use txn_sdk::{CheckerOptions, Database, TxnChecker};
+
+/// sqlx tries a refused connection again for this long, and reports nothing meanwhile.
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection stays with its server when a failover moves the address, so connections are replaced after this time.
+const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
+
+/// Responds to the checkbacks of a producer group from its database, and deletes old marker and inbox rows.
+///
+/// The user and TLS for brokers come from MQ_ACCESS_KEY, MQ_SECRET_KEY or MQ_SECRET_KEY_FILE, and MQ_CA_FILE.
+#[derive(Parser)]
+#[command(name = "txn-checker", version)]
+struct Arguments {
+    /// The producer group that the services name. A service that only consumes has none.
+    #[arg(long, env = "CHECKBACK_GROUP", requires = "topics")]
+    #[arg(required_unless_present_any = ["consumer_groups", "probe"])]
+    group: Option<String>,
+    /// All topics that the group sends to, separated by commas.
+    #[arg(long, env = "CHECKBACK_TOPICS", value_delimiter = ',', requires = "group")]
+    topics: Vec<String>,
+    /// The consumer groups whose old inbox rows are deleted, separated by commas.
+    #[arg(long, env = "CHECKBACK_CONSUMER_GROUPS", value_delimiter = ',', value_name = "GROUPS")]
+    consumer_groups: Vec<String>,
+    /// The URL of the services' database, with the scheme postgres, mysql or sqlite. Pass a password in the variable, because
+    /// other users can read a command line.
+    #[arg(long, env = "CHECKBACK_DATABASE", hide_env_values = true, value_name = "URL")]
+    #[arg(required_unless_present = "probe")]
+    database: Option<String>,
+    /// The name servers, as host:port;host:port.
+    #[arg(long, env = "CHECKBACK_NAMESERVER", value_name = "ADDRESSES", default_value = "127.0.0.1:9876")]
+    nameserver: String,
+    /// Serve /livez, /readyz and /metrics at this address, in plain HTTP and to everybody.
+    #[arg(long, env = "CHECKBACK_LISTEN", value_name = "ADDRESS")]
+    listen: Option<SocketAddr>,
+    /// Only ask the checker at --listen whether it is ready, for a health check.
+    #[arg(long, requires = "listen")]
+    probe: bool,
+    #[command(flatten)]
+    log: LogOptions,
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| mq_log::exit_with_usage(&error));
+    arguments.log.init();
+    match run(arguments) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            mq_log::print_error(&format!("{error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+// On one thread, all verdicts of a query are encoded before the connection's writer runs, so they share one write.
+#[tokio::main(flavor = "current_thread")]
+async fn run(arguments: Arguments) -> Result<()> {
+    let _guard = mq_panic::exit_on_panic();
+    let Arguments { group, topics, consumer_groups, database, nameserver, listen, probe, .. } = arguments;
+    if probe && let Some(address) = listen {
+        let response = Probe::Ready.send(&address.to_string()).await;
+        return response.with_context(|| format!("no checker responds at {address}"))?.map_err(anyhow::Error::msg);
+    }
+    let options = CheckerOptions { name_servers: nameserver, security: None, group, topics, consumer_groups };
+    let url = database.unwrap_or_default();
+    match url.split_once(':').map(|(scheme, _)| scheme) {
+        Some("postgres" | "postgresql") => Box::pin(serve(pool::<Postgres>(&url)?, options, listen)).await,
+        Some("mysql" | "mariadb") => Box::pin(serve(pool::<MySql>(&url)?, options, listen)).await,
+        Some("sqlite") => Box::pin(serve(pool::<Sqlite>(&url)?, options, listen)).await,
+        _ => bail!("the database URL must begin with postgres://, mysql:// or sqlite://"),
+    }
+}
+
+/// Returns a pool that has not connected yet. The SDK's own pools copy its options.
+fn pool<DB: sqlx::Database>(url: &str) -> Result<Pool<DB>> {
+    // The parser's error is left out, because it may quote a part of the password.
+    let connect = url.parse::<<DB::Connection as Connection>::Options>().map_err(|_| {
+        anyhow!(
+            "the database URL is malformed: check its options, and percent-encode special characters in the password"
+        )
+    })?;
+    // A ping before each query would add a round trip to every message. A query on a broken connection is repeated.
+    let options = PoolOptions::<DB>::new().test_before_acquire(false);
+    let options = options.acquire_timeout(ACQUIRE_TIMEOUT).max_lifetime(MAX_CONNECTION_LIFETIME);
+    // sqlx would log each tombstone that waits for an open transaction as a slow statement.
+    Ok(options.connect_lazy_with(connect.disable_statement_logging()))
+}
+
+async fn serve<D: Database>(database: D, options: CheckerOptions, listen: Option<SocketAddr>) -> Result<()> {
+    let shutdown = shutdown_on_signals()?;
+    let slot = Arc::new(OnceLock::new());
+    let registry = Registry::new();
+    if let Some(address) = listen {
+        let listener = Listener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+        tracing::info!(address = %listener.local_addr()?, "serving probes and metrics");
+        let server = http::serve::<D>(listener, slot.clone(), registry.clone(), shutdown.clone());
+        tokio::spawn(mq_panic::essential("the HTTP server", server));
+    }
+    let starting = Box::pin(TxnChecker::start(database, options));
+    let Some(started) = shutdown.run_until_cancelled(starting).await else { return Ok(()) };
+    let checker = started.context("the checker cannot start")?;
+    checker.register_metrics(&registry)?;
+    let checker = slot.get_or_init(|| checker);
+    shutdown.cancelled().await;
+    tracing::info!("stopping");
+    checker.shutdown().await;
+    Ok(())
+}
+
+/// Returns a token that the first SIGTERM or SIGINT cancels.
+fn shutdown_on_signals() -> Result<CancellationToken> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let shutdown = CancellationToken::new();
+    let stop = shutdown.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        stop.cancel();
+    });
+    Ok(shutdown)
+}

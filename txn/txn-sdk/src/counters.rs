@@ -28,6 +28,7 @@ pub(crate) struct TxnCounters {
     pub(crate) check_commit: Counter,
     pub(crate) check_rollback: Counter,
     pub(crate) check_unknown: Counter,
+    pub(crate) check_other_database: Counter,
     pub(crate) outbox_stored: Counter,
     pub(crate) outbox_relayed: Counter,
     pub(crate) inbox_handled: Counter,
@@ -75,18 +76,40 @@ impl TxnCounters {
         let outcome = |outcome, counter: &Counter| {
             MetricSample::new("txn_outcome_total", "Ends of transactions.", counter.get()).labeled("outcome", outcome)
         };
-        let check = |answer, counter: &Counter| {
-            MetricSample::new("txn_check_total", "Checkbacks.", counter.get()).labeled("answer", answer)
-        };
         let unsettled = self.unsettled.lock().len() as u64;
-        vec![
+        let mut samples = vec![
             outcome("committed", &self.committed),
             outcome("rolled_back", &self.rolled_back),
             outcome("in_doubt", &self.in_doubt),
             outcome("refused", &self.rejected),
             MetricSample::new("txn_in_doubt", "Transactions in doubt that no checkback has settled here.", unsettled),
-            MetricSample::new("txn_end_lost_total", "Verdicts that no broker acknowledged.", self.end_lost.get()),
+            self.end_lost_sample(),
             MetricSample::new("txn_end_refused_total", "Verdicts that a broker rejected.", self.end_rejected.get()),
+        ];
+        samples.extend(self.check_samples());
+        samples
+    }
+
+    pub(crate) fn checker_samples(&self, watched: u64) -> Vec<MetricSample> {
+        let other_database = self.check_other_database.get();
+        let mut samples = vec![
+            MetricSample::new("txn_checker_watched", "Transactions whose markers the checker waits for.", watched),
+            MetricSample::new("txn_checker_other_database_total", "Checkbacks for another database.", other_database),
+            self.end_lost_sample(),
+        ];
+        samples.extend(self.check_samples());
+        samples
+    }
+
+    fn end_lost_sample(&self) -> MetricSample {
+        MetricSample::new("txn_end_lost_total", "Verdicts that no broker acknowledged.", self.end_lost.get())
+    }
+
+    fn check_samples(&self) -> [MetricSample; 3] {
+        let check = |answer, counter: &Counter| {
+            MetricSample::new("txn_check_total", "Checkbacks.", counter.get()).labeled("answer", answer)
+        };
+        [
             check("commit", &self.check_commit),
             check("rollback", &self.check_rollback),
             check("unknown", &self.check_unknown),

@@ -12,6 +12,7 @@
 //! none                         older                      insert the tombstone: inserted => ROLLBACK, else look again
 //! none, on the second look     any                        UNKNOWN
 //! (a transaction of another database: only a committed row says something here; else UNKNOWN)
+//! (a transaction of the SQL contract has no deadline, because its marker is written before its half message)
 //! (its age: how long ago it was born by the clocks, or how long it is known here, whichever is longer)
 //!
 //! the transaction              verdict sent
@@ -184,7 +185,7 @@ pub fn retry_delay(attempts: u32) -> Duration {
     Duration::from_secs(1).saturating_mul(2_u32.saturating_pow(attempts)).min(MAX_DELAY)
 }
 
-fn verdict_for(row: MarkerRow) -> Verdict {
+pub(crate) fn verdict_for(row: MarkerRow) -> Verdict {
     const COMMITTED: i64 = MarkerRow::COMMITTED.state;
     const TOMBSTONE: i64 = MarkerRow::TOMBSTONE.state;
     match (row.state, row.mode) {

@@ -67,6 +67,9 @@
 //! the marker's key, so that the transaction can no longer commit. Only then the message is cancelled. The SDK creates
 //! its tables (`checkback_*`) itself, unless your own [`migrations`] have.
 //!
+//! Services in other languages write the marker and send the half message themselves. A [`TxnChecker`] responds to their
+//! checkbacks.
+//!
 //! # Credentials and TLS
 //!
 //! Producers and consumers read `MQ_ACCESS_KEY`, `MQ_SECRET_KEY` and `MQ_CA_FILE` ([`SecurityOptions::from_env`]), unless
@@ -123,6 +126,7 @@ pub use mq_client::{
 pub use mq_client::{TlsConnector, TlsError};
 pub use outbox::{OutboxOptions, OutboxUsagePolicy};
 pub use producer::{
-    BuildError, CheckRequest, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker, PendingTransaction,
-    PublishReceipt, Transaction, TxnError, TxnProducer, TxnProducerBuilder, VerdictSource,
+    BuildError, CheckRequest, CheckerOptions, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker,
+    PendingTransaction, PublishReceipt, Transaction, TxnChecker, TxnError, TxnProducer, TxnProducerBuilder,
+    VerdictSource,
 };

@@ -151,6 +151,13 @@ impl<D: Database> MarkerStore<D> {
         &self.group
     }
 
+    /// Returns the same markers, with other options. Connections that exist keep their lock timeout.
+    pub(crate) fn with_options(&self, change: impl FnOnce(&mut MarkerOptions)) -> Self {
+        let mut markers = self.clone();
+        change(&mut markers.options);
+        markers
+    }
+
     /// Returns the same markers, with other connections for reads and tombstones.
     pub(crate) fn with_own_connections(&self, connections: u32) -> Result<Self, DatabaseError> {
         let checks = MaintenancePool::new(self.database(), connections, self.options.lock_timeout)?;

@@ -31,7 +31,7 @@ const DEFAULT_SEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the relay waits for a lock.
 const RELAY_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a [`TxnProducer`] was not built.
+/// Why a [`TxnProducer`] or a [`TxnChecker`](crate::TxnChecker) was not built.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BuildError {
@@ -335,7 +335,7 @@ fn relay<D: Database>(markers: &MarkerStore<D>, shared: &Arc<ProducerState>) -> 
     Ok(Relay::new(maintenance_pool, markers.transaction_pool().replication().clone(), shared))
 }
 
-async fn respond<V: Checker>(
+pub(super) async fn respond<V: Checker>(
     checker: V,
     counters: Arc<TxnCounters>,
     watched: Arc<WatchList>,

@@ -133,7 +133,8 @@ impl ProducerState {
     /// Adds the transaction's id and the database's name, by which an instance finds the marker when it is asked.
     fn with_ids(&self, message: Message, id: TransactionId) -> Message {
         let database = self.database_id.map(|id| id.to_string()).unwrap_or_default();
-        // An empty value removes the name that a forwarded message may have.
+        // An empty value removes a property that a forwarded message may have.
+        let message = message.property(property::CHECKER_GROUP, "");
         message.property(TRANSACTION_ID_PROPERTY, id.to_string()).property(DATABASE_PROPERTY, database)
     }
 

@@ -2,6 +2,7 @@
 
 mod builder;
 mod caller_transaction;
+mod checker;
 mod custom_checker;
 mod error;
 mod half;
@@ -13,7 +14,7 @@ mod watcher;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use mq_client::{CheckResponse, Verdict};
+use mq_client::{CheckResponse, Verdict, property};
 
 use crate::{
     counters::MetricSample,
@@ -26,6 +27,7 @@ pub(crate) use half::{HalfDropAction, ProducerState, UncommittedMessageGuard};
 pub(crate) use watcher::MarkerWatcher;
 
 pub use builder::{BuildError, NoChecker, TxnProducerBuilder};
+pub use checker::{CheckerOptions, TxnChecker};
 pub use custom_checker::{CheckRequest, CustomChecker, PendingTransaction};
 pub use error::{CommitError, InDoubtError, TxnError};
 pub use publication::{MessageSet, PublishReceipt};
@@ -73,7 +75,10 @@ impl<D: Database> Checker for MarkerStore<D> {
         let (id, ours) = (request.transaction_id, self.database_name());
         let theirs = request.message.property(DATABASE_PROPERTY).filter(|theirs| **theirs != *ours);
         let owner = MarkerGroupAndTopic { group, topic: &request.message.topic };
-        let response = self.check(id, owner, theirs.is_none()).await;
+        // The SQL contract writes the marker before the send, so a tombstone waits for the transaction and needs no deadline.
+        let follows_contract = request.message.property(property::CHECKER_GROUP).is_some();
+        let without_deadline = follows_contract.then(|| self.with_options(|options| options.deadline = Duration::ZERO));
+        let response = without_deadline.as_ref().unwrap_or(self).check(id, owner, theirs.is_none()).await;
         if let Some(theirs) = theirs.filter(|_| response.verdict() == Verdict::Unknown) {
             tracing::error!(
                 %id, group, theirs, ours,

@@ -1,16 +1,23 @@
-//! Finds out how the caller's own transactions ended, without waiting for a broker's checkback.
+//! Finds out how transactions ended whose commits this process does not see: the caller's own, and those that a
+//! [checker](super::checker) is asked about.
 //!
 //! It looks for their markers in batches, first every few milliseconds and then less often. A marker that stays missing
 //! belongs to a transaction that is rolled back or still open. A tombstone tells the two apart, because its insert waits for
 //! an open transaction. Only a row leads to a verdict, so the result is the one that a checkback would get.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    future::Future,
+    sync::Arc,
+    time::Duration,
+};
 
+use futures_util::{StreamExt, stream};
 use mq_client::{CheckResponse, Verdict};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -18,45 +25,94 @@ use super::half::UncommittedMessageGuard;
 use crate::{
     clock,
     database::{Database, DatabaseError, with_timeout},
-    decision::MarkerRow,
+    decision::{self, MarkerRow},
     failpoints::reach,
     id::TransactionId,
     marker::{FenceOutcome, MarkerGroupAndTopic, MarkerStore},
 };
 
-/// The shortest and the longest time between two looks for one marker. In between it is a quarter of the marker's age.
-const LOOK_INTERVALS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
-/// The age from which a missing marker gets a tombstone, and the pause between two rounds of attempts.
+/// The longest time between two looks for one marker. Below it, the time is a quarter of the marker's age.
+const MAX_LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// Each row that a look finds adds this much to the pause after it. So under load more markers share one query.
+const PAUSE_PER_ROW: Duration = Duration::from_micros(250);
+/// The age from which a missing marker gets a tombstone, and the shortest time between two attempts for one marker.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two attempts for one marker. Each attempt waits for the lock of an open transaction.
 const MAX_FENCE_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause between two rounds of attempts.
+const FENCE_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after an error of the database.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How long a stopping producer waits for transactions that are still open. Checkbacks settle them afterwards.
+/// How long a stopping watcher waits for transactions that are still open. Checkbacks settle them afterwards.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Transactions that are watched at most. Checkbacks settle further ones.
-const MAX_WATCHED: usize = 100_000;
 
-/// The messages whose markers the watcher looks for.
-#[derive(Default)]
-pub(crate) struct WatchList {
-    state: Mutex<WatchListState>,
+/// Something that waits for the verdict of a transaction.
+pub(crate) trait VerdictWaiter: Send + 'static {
+    /// Transactions that are watched at most. Checkbacks settle further ones.
+    const MAX_WATCHED: usize;
+    /// The shortest and the longest pause between two queries.
+    const PAUSES: (Duration, Duration);
+    /// Tombstones that are inserted at the same time.
+    const CONCURRENT_FENCES: u8;
+
+    fn topic(&self) -> &str;
+
+    /// Takes the verdict. `Unknown`: the database will never have one. The next look waits for this call.
+    fn settle(self, verdict: Verdict) -> impl Future<Output = ()> + Send;
+}
+
+impl VerdictWaiter for UncommittedMessageGuard {
+    const MAX_WATCHED: usize = 100_000;
+    const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(2));
+    const CONCURRENT_FENCES: u8 = 1;
+
+    fn topic(&self) -> &str {
+        UncommittedMessageGuard::topic(self)
+    }
+
+    async fn settle(mut self, verdict: Verdict) {
+        if verdict == Verdict::Unknown {
+            return self.count_verdict(verdict);
+        }
+        reach("txn-between-commit-and-end");
+        self.count_verdict(verdict);
+        let pending_verdicts = self.shared().pending_verdicts.clone();
+        let permit = pending_verdicts.acquire_owned().await;
+        tokio::spawn(async move {
+            self.end(verdict).await;
+            reach("txn-after-end");
+            drop(permit);
+        });
+    }
+}
+
+/// The transactions whose markers the watcher looks for.
+pub(crate) struct WatchList<W = UncommittedMessageGuard> {
+    state: Mutex<WatchListState<W>>,
     inserted: Notify,
 }
 
-#[derive(Default)]
-struct WatchListState {
-    watched: BTreeMap<TransactionId, WatchedMessage>,
+struct WatchListState<W> {
+    watched: BTreeMap<TransactionId, WatchedTransaction<W>>,
+    /// The next look of each watched transaction.
+    looks: BTreeSet<(Instant, TransactionId)>,
     /// Calls of `publish` that have not inserted their messages yet.
     reserved: usize,
     is_closed: bool,
 }
 
-struct WatchedMessage {
-    guard: UncommittedMessageGuard,
+struct WatchedTransaction<W> {
+    waiter: W,
     since: Instant,
     next_look: Instant,
     next_fence: Instant,
+}
+
+impl<W> Default for WatchList<W> {
+    fn default() -> Self {
+        let state = WatchListState { watched: BTreeMap::new(), looks: BTreeSet::new(), reserved: 0, is_closed: false };
+        Self { state: Mutex::new(state), inserted: Notify::new() }
+    }
 }
 
 /// A place in a [`WatchList`]. Its messages are watched from its drop on, so also after a cancelled insert of their marker,
@@ -68,18 +124,14 @@ pub(super) struct WatchReservation<'w> {
 
 impl Drop for WatchReservation<'_> {
     fn drop(&mut self) {
-        let now = clock::instant();
-        let mut state = self.list.state.lock();
-        state.reserved -= 1;
-        if let Some(guard) = self.guard.take_if(|_| !state.is_closed && state.watched.len() < MAX_WATCHED) {
-            let watched = WatchedMessage { guard, since: now, next_look: now, next_fence: now + FENCE_INTERVAL };
-            state.watched.insert(watched.guard.id(), watched);
-            self.list.inserted.notify_one();
+        if let Some(guard) = self.guard.take() {
+            self.list.insert(guard.id(), guard);
         }
+        self.list.state.lock().reserved -= 1;
     }
 }
 
-impl WatchList {
+impl WatchList<UncommittedMessageGuard> {
     pub(super) fn reserve(&self) -> WatchReservation<'_> {
         self.state.lock().reserved += 1;
         WatchReservation { list: self, guard: None }
@@ -91,14 +143,43 @@ impl WatchList {
             CheckResponse::Verdict(Verdict::Unknown) if self.contains(id) => return CheckResponse::StillOpen,
             CheckResponse::Verdict(verdict @ (Verdict::Commit | Verdict::Rollback)) => {
                 // A message in the outbox stays, because this checkback is about a half message that it has replaced.
-                let mut state = self.state.lock();
-                if state.watched.get(&id).is_some_and(|watched| watched.guard.is_half()) {
-                    state.watched.remove(&id).inspect(|watched| watched.guard.count_verdict(verdict));
+                let is_half = self.state.lock().watched.get(&id).is_some_and(|watched| watched.waiter.is_half());
+                if is_half && let Some(guard) = self.remove(id) {
+                    guard.count_verdict(verdict);
                 }
             }
             _ => {}
         }
         response
+    }
+}
+
+impl<W: VerdictWaiter> WatchList<W> {
+    /// Watches a transaction. If it is watched already, this replaces its waiter. False: the list is full or closed.
+    pub(super) fn insert(&self, id: TransactionId, waiter: W) -> bool {
+        let now = clock::instant();
+        let mut state = self.state.lock();
+        let WatchListState { watched, looks, is_closed, .. } = &mut *state;
+        let has_room = !*is_closed && watched.len() < W::MAX_WATCHED;
+        match watched.entry(id) {
+            Entry::Occupied(entry) => entry.into_mut().waiter = waiter,
+            Entry::Vacant(entry) if has_room => {
+                entry.insert(WatchedTransaction {
+                    waiter,
+                    since: now,
+                    next_look: now,
+                    next_fence: now + FENCE_INTERVAL,
+                });
+                looks.insert((now, id));
+                self.inserted.notify_one();
+            }
+            Entry::Vacant(_) => return false,
+        }
+        true
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.state.lock().watched.len()
     }
 
     fn contains(&self, id: TransactionId) -> bool {
@@ -110,54 +191,69 @@ impl WatchList {
         state.watched.is_empty() && state.reserved == 0
     }
 
-    /// Returns the ids that are due for a look, oldest first, and schedules their next one.
+    /// Returns the ids that are due for a look, and schedules their next one.
     fn take_due(&self, now: Instant) -> Vec<TransactionId> {
         let mut due = Vec::new();
-        for (id, watched) in self.state.lock().watched.iter_mut().filter(|(_, watched)| watched.next_look <= now) {
-            watched.next_look = now + ((now - watched.since) / 4).clamp(LOOK_INTERVALS.0, LOOK_INTERVALS.1);
-            due.push(*id);
+        let mut state = self.state.lock();
+        let WatchListState { watched, looks, .. } = &mut *state;
+        while let Some((_, id)) = looks.first().copied().filter(|(next_look, _)| *next_look <= now) {
+            looks.pop_first();
+            let watched = watched.get_mut(&id).expect("only watched transactions have a look");
+            watched.next_look = now + ((now - watched.since) / 4).clamp(W::PAUSES.0, MAX_LOOK_INTERVAL);
+            looks.insert((watched.next_look, id));
+            due.push(id);
         }
         due
     }
 
     fn next_look(&self) -> Option<Instant> {
-        self.state.lock().watched.values().map(|watched| watched.next_look).min()
+        self.state.lock().looks.first().map(|(next_look, _)| *next_look)
     }
 
     fn take_due_fences(&self, due_at: Option<Instant>) -> Vec<(TransactionId, String)> {
         let (now, mut state) = (clock::instant(), self.state.lock());
         let due = state.watched.iter_mut().filter(|(_, watched)| due_at.is_none_or(|time| watched.next_fence <= time));
-        let schedule = |(id, watched): (&TransactionId, &mut WatchedMessage)| {
-            watched.next_fence = now + ((now - watched.since) / 2).min(MAX_FENCE_INTERVAL);
-            (*id, watched.guard.topic().to_owned())
+        let schedule = |(id, watched): (&TransactionId, &mut WatchedTransaction<W>)| {
+            watched.next_fence = now + ((now - watched.since) / 2).clamp(FENCE_INTERVAL, MAX_FENCE_INTERVAL);
+            (*id, watched.waiter.topic().to_owned())
         };
         due.map(schedule).collect()
     }
 
-    fn remove(&self, id: TransactionId) -> Option<UncommittedMessageGuard> {
-        self.state.lock().watched.remove(&id).map(|watched| watched.guard)
+    fn remove(&self, id: TransactionId) -> Option<W> {
+        let mut state = self.state.lock();
+        let watched = state.watched.remove(&id)?;
+        state.looks.remove(&(watched.next_look, id));
+        Some(watched.waiter)
     }
 
     fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
+        state.looks.clear();
         let open = std::mem::take(&mut state.watched);
         drop(state);
         drop(open);
     }
 }
 
-/// Sends the verdicts for the messages of a [`WatchList`].
-#[derive(Clone)]
-pub(crate) struct MarkerWatcher<D: Database> {
-    list: Arc<WatchList>,
+/// Finds the verdicts for the transactions of a [`WatchList`].
+pub(crate) struct MarkerWatcher<D: Database, W = UncommittedMessageGuard> {
+    list: Arc<WatchList<W>>,
     markers: MarkerStore<D>,
 }
 
-impl<D: Database> MarkerWatcher<D> {
-    /// The watcher has two connections of its own, so that a tombstone that waits delays neither a look nor a checkback.
-    pub(crate) fn new(list: Arc<WatchList>, markers: &MarkerStore<D>) -> Result<Self, DatabaseError> {
-        Ok(Self { list, markers: markers.with_own_connections(2)? })
+impl<D: Database, W> Clone for MarkerWatcher<D, W> {
+    fn clone(&self) -> Self {
+        Self { list: self.list.clone(), markers: self.markers.clone() }
+    }
+}
+
+impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
+    /// The watcher has a connection for its looks and one for each tombstone, so that a tombstone that waits delays neither
+    /// a look nor a checkback.
+    pub(crate) fn new(list: Arc<WatchList<W>>, markers: &MarkerStore<D>) -> Result<Self, DatabaseError> {
+        Ok(Self { list, markers: markers.with_own_connections(1 + u32::from(W::CONCURRENT_FENCES))? })
     }
 
     pub(super) async fn run_until(self, stopped: CancellationToken) {
@@ -166,7 +262,7 @@ impl<D: Database> MarkerWatcher<D> {
             let drained = async {
                 self.fence_all().await;
                 while !self.list.is_empty() {
-                    sleep(LOOK_INTERVALS.0).await;
+                    sleep(W::PAUSES.0).await;
                 }
             };
             let _ = timeout(SHUTDOWN_TIMEOUT, drained).await;
@@ -179,48 +275,50 @@ impl<D: Database> MarkerWatcher<D> {
     }
 
     async fn look_repeatedly(&self) {
+        let mut pause = W::PAUSES.0;
         loop {
+            let mut pause_start = Instant::now();
             let inserted = self.list.inserted.notified();
             match self.list.next_look() {
-                Some(next_look) => drop(tokio::time::timeout_at(next_look, inserted).await),
-                None => inserted.await,
+                Some(next_look) => drop(timeout_at(next_look, inserted).await),
+                None => {
+                    inserted.await;
+                    pause_start = Instant::now();
+                }
             }
-            // The caller needs a moment to commit, and more markers gather for one query.
-            sleep(LOOK_INTERVALS.0).await;
-            if let Err(error) = self.look().await {
-                tracing::warn!(%error, "markers could not be read, so the messages of committed transactions wait");
-                sleep(RETRY_DELAY).await;
+            // A transaction needs a moment to commit, and more markers gather for one query.
+            sleep_until(pause_start + pause).await;
+            match self.look().await {
+                Ok(rows) => pause = (PAUSE_PER_ROW * rows).clamp(W::PAUSES.0, W::PAUSES.1),
+                Err(error) => {
+                    tracing::warn!(%error, "markers could not be read, so the messages of committed transactions wait");
+                    sleep(RETRY_DELAY).await;
+                }
             }
         }
     }
 
     async fn fence_repeatedly(&self) {
         loop {
-            sleep(FENCE_INTERVAL).await;
+            sleep(FENCE_PAUSE).await;
             self.fence(Some(clock::instant())).await;
         }
     }
 
-    /// Looks for the rows that are due, and sends a verdict for each one that it finds.
-    pub(crate) async fn look(&self) -> Result<(), DatabaseError> {
+    /// Looks for the rows that are due, and settles the transaction of each one that it finds. Returns their number.
+    pub(crate) async fn look(&self) -> Result<u32, DatabaseError> {
         let due = self.list.take_due(clock::instant());
         if due.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
+        let mut rows = 0;
         for (id, state) in with_timeout(self.markers.confirmed_states(&due)).await? {
-            let Some(mut guard) = self.list.remove(id) else { continue };
-            reach("txn-between-commit-and-end");
-            let shared = guard.shared().clone();
-            let verdict = if state == MarkerRow::COMMITTED.state { Verdict::Commit } else { Verdict::Rollback };
-            guard.count_verdict(verdict);
-            let permit = shared.pending_verdicts.clone().acquire_owned().await;
-            tokio::spawn(async move {
-                guard.end(verdict).await;
-                reach("txn-after-end");
-                drop(permit);
-            });
+            let Some(waiter) = self.list.remove(id) else { continue };
+            // The mode does not matter: a waiter knows whether its message is in the outbox.
+            waiter.settle(decision::verdict_for(MarkerRow { state, ..MarkerRow::COMMITTED })).await;
+            rows += 1;
         }
-        Ok(())
+        Ok(rows)
     }
 
     pub(crate) async fn fence_all(&self) {
@@ -229,26 +327,26 @@ impl<D: Database> MarkerWatcher<D> {
 
     /// Tries to insert the tombstones that are due at this time, or all. The next look finds them.
     async fn fence(&self, due_at: Option<Instant>) {
-        for (id, topic) in self.list.take_due_fences(due_at) {
-            if !self.list.contains(id) {
-                continue;
-            }
-            let owner = MarkerGroupAndTopic { group: self.markers.group(), topic: &topic };
-            match with_timeout(self.markers.fence(id, owner)).await {
-                Ok(FenceOutcome::Inserted | FenceOutcome::NotInserted) => {}
-                Ok(FenceOutcome::BeforeHorizon) => self.leave_to_checkback(id),
-                Err(error) => {
-                    tracing::debug!(%id, %error, "no tombstone was inserted: the transaction may still be open")
-                }
-            }
+        let due = stream::iter(self.list.take_due_fences(due_at));
+        due.for_each_concurrent(usize::from(W::CONCURRENT_FENCES), |(id, topic)| self.fence_one(id, topic)).await;
+    }
+
+    async fn fence_one(&self, id: TransactionId, topic: String) {
+        if !self.list.contains(id) {
+            return;
+        }
+        let owner = MarkerGroupAndTopic { group: self.markers.group(), topic: &topic };
+        match with_timeout(self.markers.fence(id, owner)).await {
+            Ok(FenceOutcome::Inserted | FenceOutcome::NotInserted) => {}
+            Ok(FenceOutcome::BeforeHorizon) => self.leave_to_checkback(id).await,
+            Err(error) => tracing::debug!(%id, %error, "no tombstone was inserted: the transaction may still be open"),
         }
     }
 
     /// Stops watching a transaction that will never have a row. Its checks count from now on, so the broker parks it.
-    fn leave_to_checkback(&self, id: TransactionId) {
-        if let Some(guard) = self.list.remove(id) {
-            tracing::warn!(%id, "outcome in doubt: the transaction is older than the horizon, so its missing marker proves nothing");
-            guard.count_verdict(Verdict::Unknown);
-        }
+    async fn leave_to_checkback(&self, id: TransactionId) {
+        let Some(waiter) = self.list.remove(id) else { return };
+        tracing::warn!(%id, "outcome in doubt: the transaction is older than the horizon, so its missing marker proves nothing");
+        waiter.settle(Verdict::Unknown).await;
     }
 }

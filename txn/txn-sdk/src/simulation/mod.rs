@@ -184,7 +184,7 @@ impl<D: Database> BackgroundTasks<D> {
     ///
     /// Fails if the markers cannot be read, or the synchronous standby is unavailable.
     pub async fn run_watcher(&self) -> Result<(), DatabaseError> {
-        self.watcher.look().await
+        self.watcher.look().await.map(drop)
     }
 
     /// Tries to insert a tombstone for each of those transactions.

@@ -8,6 +8,7 @@ mod apache;
 mod caller_database;
 mod caller_transactions;
 mod cancellation;
+mod checker;
 mod commits;
 mod connection_reuse;
 #[cfg(feature = "failpoints")]

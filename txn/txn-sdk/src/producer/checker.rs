@@ -1,0 +1,368 @@
+//! The checker of the SQL contract: a producer that sends no message, and responds to the checkbacks of services in other
+//! languages. Decides nothing itself: the [watcher](super::watcher) and the markers do.
+//!
+//! Those services send no verdict, so the broker asks at once, usually just before their COMMIT. The checker holds such a
+//! check until the watcher finds a row. If that takes long, it responds "still open", and sends the verdict later by itself.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, stream};
+use mq_client::{CheckResponse, HalfReceipt, Producer, SecurityOptions, TransactionCheck, Verdict, property};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Semaphore, mpsc, oneshot},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
+
+use super::{
+    builder::{self, BuildError},
+    watcher::{MarkerWatcher, VerdictWaiter, WatchList},
+};
+use crate::{
+    consumer::Inbox,
+    counters::{MetricSample, TxnCounters},
+    database::{Database, DatabaseError, MaintenancePool, SqlTransactionPurpose, with_timeout},
+    id::{DATABASE_PROPERTY, TRANSACTION_ID_PROPERTY, TransactionId},
+    marker::{MarkerOptions, MarkerStore},
+    schema,
+};
+
+/// Every check is held for this long. Most transactions commit within it.
+const SHORT_HOLD: Duration = Duration::from_millis(20);
+/// Some checks are held for this much longer, which outlasts the first attempt to insert their tombstone.
+const LONG_HOLD: Duration = Duration::from_secs(2);
+/// A broker sends no more checks while 200 have no response. So slow transactions may take only a part of those.
+const MAX_LONG_HOLDS: usize = 64;
+/// How long a tombstone waits for an open transaction. It is short, because the tombstones of others wait behind it.
+const FENCE_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
+/// Late verdicts that wait for a broker's response at the same time.
+const MAX_PENDING_VERDICTS: usize = 256;
+/// The pause between two attempts to open a database that is unavailable.
+const OPEN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The shortest time between two errors about another database in the log.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a stopping checker waits for its last verdicts. The watcher takes up to a second of it.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The client writes responses in tasks of its own. They get this time before the checker's process may exit.
+const LAST_RESPONSES_DELAY: Duration = Duration::from_millis(50);
+
+/// What a [`TxnChecker`] is responsible for.
+#[derive(Clone, Debug, Default)]
+pub struct CheckerOptions {
+    /// The name servers, in the form of `NAMESRV_ADDR`.
+    pub name_servers: String,
+    /// The credentials and the TLS options. `None`: [`SecurityOptions::from_env`]. The user needs Pub on each topic.
+    pub security: Option<SecurityOptions>,
+    /// The producer group whose checkbacks get responses. `None`: the service only consumes.
+    pub group: Option<String>,
+    /// All topics that the group sends to. They need not exist yet.
+    pub topics: Vec<String>,
+    /// The consumer groups whose old inbox rows are deleted.
+    pub consumer_groups: Vec<String>,
+}
+
+/// Responds to the checkbacks of a producer group whose services follow the SQL contract, and deletes their old marker and
+/// inbox rows. The program `txn-checker` runs one. Several checkers of a group may run side by side.
+pub struct TxnChecker<D: Database> {
+    /// `None`: the service only consumes.
+    group: Option<(Producer, Arc<CheckResponder<D>>)>,
+    probes: MaintenancePool<D>,
+    tasks: TaskTracker,
+    stopped: CancellationToken,
+    _stop_on_drop: DropGuard,
+}
+
+impl<D: Database> TxnChecker<D> {
+    /// Creates or migrates the tables, and registers the group and its topics for checkbacks. It waits without a limit for a
+    /// database that is unavailable.
+    ///
+    /// # Errors
+    ///
+    /// An unreachable broker is not an error: see [`TxnChecker::is_registered`].
+    /// * [`BuildError::MissingGroupOrTopics`]: there is a group without topics, a topic without a group, or nothing to do.
+    /// * [`BuildError::Database`]: [`MarkerStore::open`] failed for another reason than an outage.
+    /// * [`BuildError::Client`]: the group, a topic or a name server's address is invalid, or the checker is denied.
+    pub async fn start(database: D, options: CheckerOptions) -> Result<Self, BuildError> {
+        let has_group = options.group.is_some();
+        if has_group == options.topics.is_empty() || (!has_group && options.consumer_groups.is_empty()) {
+            return Err(BuildError::MissingGroupOrTopics);
+        }
+        let markers = open_when_available(&database, options.group.as_deref()).await?;
+        let stopped = CancellationToken::new();
+        let mut checker = Self {
+            group: None,
+            probes: MaintenancePool::new(&database, 1, MarkerOptions::default().lock_timeout)?,
+            tasks: TaskTracker::new(),
+            _stop_on_drop: stopped.clone().drop_guard(),
+            stopped,
+        };
+        let inbox = Inbox::new(database);
+        for group in &options.consumer_groups {
+            let cleanup = inbox.cleaner(group)?.run_until(checker.stopped.clone());
+            tokio::spawn(mq_panic::essential("the inbox cleanup task", cleanup));
+        }
+        if let Some(markers) = markers {
+            Box::pin(checker.register(markers, options)).await?;
+        }
+        Ok(checker)
+    }
+
+    async fn register(&mut self, markers: MarkerStore<D>, options: CheckerOptions) -> Result<(), BuildError> {
+        let (late_verdicts, queue) = mpsc::channel(HeldCheck::MAX_WATCHED);
+        let responder = Arc::new(CheckResponder {
+            database_name: markers.database_name(),
+            markers: markers.clone(),
+            watched: Arc::default(),
+            long_holds: Semaphore::new(MAX_LONG_HOLDS),
+            late_verdicts: late_verdicts.downgrade(),
+            counters: Arc::default(),
+            last_logged: Mutex::default(),
+        });
+        let fences = markers.with_options(|options| options.lock_timeout = FENCE_LOCK_TIMEOUT);
+        let watching = MarkerWatcher::new(responder.watched.clone(), &fences)?.run_until(self.stopped.clone());
+        self.tasks.spawn(mq_panic::essential("the marker watcher", async move {
+            Box::pin(watching).await;
+            // This ends the queue, and with it the task that sends late verdicts.
+            drop(late_verdicts);
+        }));
+        tokio::spawn(mq_panic::essential("the marker cleanup task", markers.cleaner().run_until(self.stopped.clone())));
+        let CheckerOptions { name_servers, security, topics, .. } = options;
+        let for_checks = responder.clone();
+        let producer = Producer::builder(name_servers)
+            .client_options(|options| options.security = security)
+            .group(markers.group().to_owned())
+            .topics(topics)
+            .dedicated_checker(true)
+            .checker(move |check| CheckResponder::respond(for_checks.clone(), check))
+            .build()
+            .await
+            .map_err(Box::new)?;
+        let sending = send_late_verdicts(producer.clone(), responder.counters.clone(), queue);
+        self.tasks.spawn(mq_panic::essential("the task for late verdicts", sending));
+        tracing::info!(group = markers.group(), database = %responder.database_name, "the checker responds to checkbacks");
+        self.group = Some((producer, responder));
+        Ok(())
+    }
+
+    /// Says whether the brokers of all topics can ask this checker. True for a checker without a producer group.
+    #[must_use]
+    pub fn is_registered(&self) -> bool {
+        self.group.as_ref().is_none_or(|(producer, _)| producer.is_registered())
+    }
+
+    /// Asks the database whether it is usable. Use it for a readiness check.
+    ///
+    /// # Errors
+    ///
+    /// [`DatabaseError::NotDurable`] if a setting lets the database lose commits. The driver's error if the database cannot be
+    /// reached, or the marker table cannot be read.
+    pub async fn check_database(&self) -> Result<(), DatabaseError> {
+        with_timeout(async {
+            let mut tx = self.probes.begin(SqlTransactionPurpose::Read).await?;
+            D::row::<1>(&mut tx, self.probes.dialect().newest_marker, &[]).await?;
+            schema::require_durable::<D>(&mut tx).await?;
+            D::rollback(tx).await
+        })
+        .await
+    }
+
+    /// Returns `txn_check_total`, `txn_checker_watched`, `txn_checker_other_database_total` and `txn_end_lost_total`. A checker
+    /// without a producer group has no counters.
+    #[must_use]
+    pub fn counters(&self) -> Vec<MetricSample> {
+        self.group.as_ref().map(|(_, responder)| responder.samples()).unwrap_or_default()
+    }
+
+    /// Adds the [counters](Self::counters) to a registry, with the label `group`. It needs the feature `prometheus`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the registry has the counters of this group already, or other metrics with these names.
+    #[cfg(feature = "prometheus")]
+    pub fn register_metrics(&self, registry: &prometheus::Registry) -> prometheus::Result<()> {
+        let Some((producer, responder)) = &self.group else { return Ok(()) };
+        let responder = Arc::downgrade(responder);
+        let samples = move || responder.upgrade().map(|responder| responder.samples()).unwrap_or_default();
+        crate::collector::register(registry, producer.group(), samples)
+    }
+
+    /// Unregisters at the brokers, so that they ask other checkers, and responds to the checks that it holds. It takes at most
+    /// about three seconds. Later checkbacks settle the transactions that are still open.
+    pub async fn shutdown(&self) {
+        if let Some((producer, _)) = &self.group {
+            producer.close().await;
+        }
+        self.stopped.cancel();
+        self.tasks.close();
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await;
+        sleep(LAST_RESPONSES_DELAY).await;
+    }
+}
+
+/// Prepares the tables, and opens the markers if there is a producer group.
+async fn open_when_available<D: Database>(
+    database: &D,
+    group: Option<&str>,
+) -> Result<Option<MarkerStore<D>>, DatabaseError> {
+    let dialect = database.dialect()?;
+    loop {
+        let opening = async {
+            match group {
+                Some(group) => MarkerStore::open(database.clone(), group, MarkerOptions::default()).await.map(Some),
+                None => Inbox::new(database.clone()).prepare().await.map(|()| None),
+            }
+        };
+        match with_timeout(Box::pin(opening)).await {
+            Err(error) if error.is_outage(dialect) => {
+                tracing::warn!(%error, "the database is unavailable; the checker waits for it");
+            }
+            opened => return opened,
+        }
+        sleep(OPEN_RETRY_DELAY).await;
+    }
+}
+
+/// The verdict for a check that has got the response "still open".
+type LateVerdict = (HalfReceipt, Verdict);
+
+/// The latest check of a watched transaction. An earlier one gets "still open", because Apache's broker gives a half message a
+/// new position with each check.
+struct HeldCheck {
+    half: HalfReceipt,
+    response: oneshot::Sender<Verdict>,
+    late_verdicts: mpsc::Sender<LateVerdict>,
+}
+
+impl VerdictWaiter for HeldCheck {
+    const MAX_WATCHED: usize = 10_000;
+    const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
+    const CONCURRENT_FENCES: u8 = 4;
+
+    fn topic(&self) -> &str {
+        &self.half.topic
+    }
+
+    async fn settle(self, verdict: Verdict) {
+        let Self { half, response, late_verdicts } = self;
+        if response.send(verdict).is_err() && verdict != Verdict::Unknown {
+            // The queue is full only while brokers do not respond. They ask again.
+            let _ = late_verdicts.try_send((half, verdict));
+        }
+    }
+}
+
+async fn send_late_verdicts(producer: Producer, counters: Arc<TxnCounters>, mut queue: mpsc::Receiver<LateVerdict>) {
+    let verdicts = stream::poll_fn(move |context| queue.poll_recv(context));
+    let send = move |verdict: LateVerdict| send_late_verdict(producer.clone(), counters.clone(), verdict);
+    verdicts.for_each_concurrent(MAX_PENDING_VERDICTS, send).await;
+}
+
+async fn send_late_verdict(producer: Producer, counters: Arc<TxnCounters>, (half, verdict): LateVerdict) {
+    counters.count_check(verdict);
+    if let Err(error) = producer.end(&half, verdict).await {
+        counters.end_lost.add_one();
+        tracing::warn!(
+            message_id = %half.message_id, %verdict, %error,
+            "the broker did not confirm the verdict; it asks again, unless it has parked the half message"
+        );
+    }
+}
+
+/// Responds to the checks of one producer group.
+struct CheckResponder<D: Database> {
+    markers: MarkerStore<D>,
+    database_name: String,
+    watched: Arc<WatchList<HeldCheck>>,
+    long_holds: Semaphore,
+    /// Weak, so that the queue ends with the watcher.
+    late_verdicts: mpsc::WeakSender<LateVerdict>,
+    counters: Arc<TxnCounters>,
+    /// When the last error about another database was logged.
+    last_logged: Mutex<Option<Instant>>,
+}
+
+impl<D: Database> CheckResponder<D> {
+    async fn respond(self: Arc<Self>, check: TransactionCheck) -> CheckResponse {
+        let follows_contract = check.message.property(property::CHECKER_GROUP).is_some();
+        let database = check.message.property(DATABASE_PROPERTY);
+        if database.map_or(follows_contract, |name| name != self.database_name) {
+            self.report_other_database(database.unwrap_or("none"));
+            // "Unknown" would use up the checks. This way the message is published once the right checker runs.
+            return CheckResponse::Unavailable;
+        }
+        let id = check.message.property(TRANSACTION_ID_PROPERTY).and_then(|id| id.parse::<TransactionId>().ok());
+        let verdict = id.filter(|_| follows_contract).and_then(|id| self.watch(id, &check.half));
+        let Some(verdict) = verdict else {
+            // This process has no transactions of its own, so their watch list is empty.
+            return Box::pin(builder::respond(self.markers.clone(), self.counters.clone(), Arc::default(), check))
+                .await;
+        };
+        drop(check);
+        let response = self.hold(verdict).await;
+        self.counters.count_check(response.verdict());
+        response
+    }
+
+    /// `None`: the watcher has stopped, or its list is full.
+    fn watch(&self, id: TransactionId, half: &HalfReceipt) -> Option<oneshot::Receiver<Verdict>> {
+        let late_verdicts = self.late_verdicts.upgrade()?;
+        let (response, verdict) = oneshot::channel();
+        self.watched.insert(id, HeldCheck { half: detached(half), response, late_verdicts }).then_some(verdict)
+    }
+
+    async fn hold(&self, mut verdict: oneshot::Receiver<Verdict>) -> CheckResponse {
+        let mut received = timeout(SHORT_HOLD, &mut verdict).await;
+        if received.is_err()
+            && let Ok(_permit) = self.long_holds.try_acquire()
+        {
+            received = timeout(LONG_HOLD, &mut verdict).await;
+        }
+        let found = match received {
+            Ok(received) => received.ok(),
+            Err(_) => {
+                // A verdict that comes after this call is sent as a late one.
+                verdict.close();
+                verdict.try_recv().ok()
+            }
+        };
+        found.map_or(CheckResponse::StillOpen, CheckResponse::Verdict)
+    }
+
+    fn report_other_database(&self, theirs: &str) {
+        self.counters.check_other_database.add_one();
+        self.counters.count_check(Verdict::Unknown);
+        let mut last_logged = self.last_logged.lock();
+        if last_logged.is_some_and(|time| time.elapsed() < LOG_INTERVAL) {
+            return;
+        }
+        *last_logged = Some(Instant::now());
+        tracing::error!(
+            group = self.markers.group(), service_database = theirs, checker_database = %self.database_name,
+            "a half message belongs to another database and gets no verdict: its CHECKBACK_DATABASE differs from the id in this \
+             database's table checkback_database. Start the checker on the service's database, or give a service with another \
+             database a group and a checker of its own"
+        );
+    }
+
+    fn samples(&self) -> Vec<MetricSample> {
+        self.counters.checker_samples(self.watched.count() as u64)
+    }
+}
+
+/// Copies a receipt's texts. They are slices of the check's frame, and would keep the message's body in memory.
+fn detached(half: &HalfReceipt) -> HalfReceipt {
+    let copy = |text: &str| mq_protocol::ByteString::from(text.to_owned());
+    HalfReceipt {
+        group: copy(&half.group),
+        topic: copy(&half.topic),
+        message_id: copy(&half.message_id),
+        transaction_id: copy(&half.transaction_id),
+        broker_name: copy(&half.broker_name),
+        half_offset: half.half_offset,
+        log_offset: half.log_offset,
+    }
+}
