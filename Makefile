@@ -36,7 +36,7 @@ all_databases := order-service/mysql,order-service/postgres
 # Always with the features of the whole workspace, so that no target compiles a dependency that another one has compiled.
 release := cargo build --release --workspace --features $(all_databases)
 dist := cargo build --profile dist --workspace --features $(all_databases)
-programs := mq order-service flash-sale seckill-demo
+programs := mq txn-checker order-service flash-sale seckill-demo
 
 .PHONY: mq
 mq: rust ## Only the broker, optimised: target/release/mq
@@ -44,7 +44,7 @@ mq: rust ## Only the broker, optimised: target/release/mq
 	cargo build --release --package mq-server
 
 .PHONY: build
-build: rust pages-if-possible ## All programs, optimised: target/release/{mq,order-service,flash-sale,seckill-demo}
+build: rust pages-if-possible ## All programs, optimised: target/release/{mq,txn-checker,order-service,flash-sale,seckill-demo}
 	$(release) $(addprefix --bin ,$(programs))
 
 .PHONY: build-dist

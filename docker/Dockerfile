@@ -12,6 +12,12 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=t
     make node pages static-mq && install --strip -D --target-directory=/programs target/static/mq && \
     install --directory /empty && install --directory --mode=1777 /skeleton/tmp
 
+FROM docker.io/library/rust:1-${DEBIAN} AS compiled-checker
+WORKDIR /source
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
+    make node build-dist programs=txn-checker && install --strip -D --target-directory=/programs target/dist/txn-checker
+
 FROM docker.io/library/rust:1-${DEBIAN} AS compiled-shop
 WORKDIR /source
 COPY . .
@@ -69,6 +75,15 @@ USER 10001:10001
 WORKDIR /var/lib/checkback
 LABEL org.opencontainers.image.vendor="Checkback" \
       org.opencontainers.image.licenses="Apache-2.0"
+
+FROM base AS txn-checker
+COPY --from=compiled-checker /programs/txn-checker /usr/local/bin/
+ENV CHECKBACK_LISTEN=0.0.0.0:5557
+LABEL org.opencontainers.image.title="txn-checker" \
+      org.opencontainers.image.description="Responds to the checkbacks of services in Java, Go and Python from their database"
+EXPOSE 5557
+HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["txn-checker", "--probe"]
+ENTRYPOINT ["txn-checker"]
 
 FROM base AS order-service
 COPY --from=compiled-shop /programs/order-service /usr/local/bin/

@@ -43,7 +43,7 @@ demo-programs: rust pages
 .PHONY: images
 images: pages static-mq build-dist demo-programs image-tools ## All images for podman, without a registry; see docs/how-to/images.md
 	docker/build-images target/static mq
-	docker/build-images target/dist $(shop_images)
+	docker/build-images target/dist txn-checker $(shop_images)
 	docker/build-images target/demo demo
 
 .PHONY: dist
@@ -51,7 +51,7 @@ dist: images ## The files of a release, in target/artifacts: tarball, .deb, imag
 	@$(require) jq
 	rm -rf $(artifacts)
 	docker/list-dependencies $(artifacts) --features $(all_databases)
-	docker/build-packages target/static $(artifacts) mq demo $(shop_images)
+	docker/build-packages target/static $(artifacts) mq txn-checker demo $(shop_images)
 
 # `cargo package --workspace` would include the crates that are never published.
 .PHONY: crates

@@ -70,6 +70,30 @@ console:
   tolerations: []
   priorityClassName: ""
 
+# One entry for each service that follows the SQL contract: docs/how-to/checker.md.
+checkers: []
+  # - name: orders
+  #   # A service that only consumes has neither.
+  #   group: orders
+  #   topics: [ORDER_PAID]
+  #   consumerGroups: []
+  #   # A Secret with the URL of the service's database under `url`.
+  #   databaseSecret: orders-database
+  #   # With security, one of security.users that has Pub on the topics.
+  #   user: shop
+
+# What all checkers share. An entry of `checkers` can override each key.
+checkerDefaults:
+  # The tag and the pull policy are those of `image`.
+  repository: checkback/txn-checker
+  replicas: 2
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
 # The Jobs that bootstrap the group and apply the users.
 jobs:
   resources:

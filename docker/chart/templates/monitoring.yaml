@@ -32,6 +32,23 @@ spec:
         username: {name: {{ quote $secret }}, key: accessKey}
         password: {name: {{ quote $secret }}, key: secretKey}
       {{- end }}
+{{- if $.Values.checkers }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- include "checkback.metadata" (list $ "monitoring" "checkers") | nindent 2 }}
+    {{- with .labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  jobLabel: app.kubernetes.io/component
+  selector:
+    matchLabels:
+      {{- include "checkback.selector" (list $ "checker") | nindent 6 }}
+  podMetricsEndpoints:
+    - {port: metrics, interval: {{ .interval }}}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- with .Values.monitoring.prometheusRule }}

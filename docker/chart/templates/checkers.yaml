@@ -1,0 +1,82 @@
+{{- range .Values.checkers }}
+{{- $checker := deepCopy $.Values.checkerDefaults }}
+{{- range $key, $value := . }}
+{{- $_ := set $checker $key $value }}
+{{- end }}
+{{- $component := list $ "checker" $checker }}
+{{- /* A checker without a producer group connects to no broker. */}}
+{{- $needsUser := and $.Values.security.enabled .group }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "checkback.metadata" (list $ "checker" (printf "checker-%s" .name)) | nindent 2 }}
+spec:
+  replicas: {{ $checker.replicas }}
+  selector:
+    matchLabels:
+      {{- include "checkback.selector" $component | nindent 6 }}
+      checkback/checker: {{ quote .name }}
+  template:
+    metadata:
+      labels:
+        {{- include "checkback.labels" $component | nindent 8 }}
+        checkback/checker: {{ quote .name }}
+      annotations: {{ toJson $checker.podAnnotations }}
+    spec:
+      {{- include "checkback.podSpec" $component | nindent 6 }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: {{ $.Values.antiAffinity.topologyKey }}
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "checkback.selector" $component | nindent 14 }}
+              checkback/checker: {{ quote .name }}
+      containers:
+        - {{- include "checkback.container" $component | nindent 10 }}
+            - {name: CHECKBACK_DATABASE, valueFrom: {secretKeyRef: {name: {{ quote .databaseSecret }}, key: url}}}
+            {{- if $needsUser }}
+            - {name: MQ_ACCESS_KEY, value: {{ quote .user }}}
+            - {name: MQ_SECRET_KEY_FILE, value: /etc/checkback/client/secretKey}
+            - {name: MQ_CA_FILE, value: /etc/checkback/client/ca.crt}
+            {{- end }}
+          args:
+            - --nameserver=$(NAMESRV_ADDR)
+            - --listen=0.0.0.0:5557
+            {{- if .group }}
+            - {{ printf "--group=%s" .group | quote }}
+            - {{ printf "--topics=%s" (join "," .topics) | quote }}
+            {{- end }}
+            {{- with .consumerGroups }}
+            - {{ printf "--consumer-groups=%s" (join "," .) | quote }}
+            {{- end }}
+          ports:
+            - {name: metrics, containerPort: 5557}
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 3
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            timeoutSeconds: 5
+      {{- if $needsUser }}
+      {{- if not (hasKey $.Values.security.users (.user | default "")) }}
+      {{- fail (printf "the checker %s needs `user`: one of security.users that has Pub on its topics" .name) }}
+      {{- end }}
+      {{- $user := get $.Values.security.users .user }}
+          volumeMounts:
+            - {name: client, mountPath: /etc/checkback/client, readOnly: true}
+      volumes:
+        - name: client
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: {{ include "checkback.nodeSecret" $ | quote }}
+                  items: [{key: ca.crt, path: ca.crt}]
+              - secret:
+                  name: {{ $user.existingSecret | default (printf "%s-user-%s" $.Release.Name .user) | quote }}
+                  items: [{key: secretKey, path: secretKey}]
+      {{- end }}
+{{- end }}
