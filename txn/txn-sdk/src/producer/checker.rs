@@ -32,11 +32,11 @@ use crate::{
 };
 
 /// Every check is held for this long. Most transactions commit within it.
-const SHORT_HOLD: Duration = Duration::from_millis(20);
+const SHORT_HOLD: Duration = Duration::from_millis(100);
 /// Some checks are held for this much longer, which outlasts the first attempt to insert their tombstone.
 const LONG_HOLD: Duration = Duration::from_secs(2);
-/// A broker sends no more checks while 200 have no response. So slow transactions may take only a part of those.
-const MAX_LONG_HOLDS: usize = 64;
+/// A broker sends no more checks while 2,048 have no response. So slow transactions may take only a part of those.
+const MAX_LONG_HOLDS: usize = 1024;
 /// How long a tombstone waits for an open transaction. It is short, because the tombstones of others wait behind it.
 const FENCE_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 /// Late verdicts that wait for a broker's response at the same time.
