@@ -79,13 +79,13 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Push the chart, with the published image as its default
+      - name: Push the chart, with the published images as its defaults
         env:
           TOKEN: ${{ github.token }}
         run: |
           registry=ghcr.io/${GITHUB_REPOSITORY,,}
           version=${GITHUB_REF_NAME#v}
-          sed --in-place "s|repository: checkback/mq$|repository: $registry/mq|" docker/chart/values.yaml
+          sed --in-place "s|repository: checkback/|repository: $registry/|" docker/chart/values.yaml
           grep --quiet "repository: $registry/mq" docker/chart/values.yaml
           helm package docker/chart --version "$version" --app-version "$version"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"

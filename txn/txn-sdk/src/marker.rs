@@ -151,6 +151,12 @@ impl<D: Database> MarkerStore<D> {
         &self.group
     }
 
+    /// Says whether an error ends without an operator's change: a lock, a conflict with another transaction, or an outage.
+    pub(crate) fn is_transient(&self, error: &DatabaseError) -> bool {
+        let dialect = self.checks.dialect();
+        error.is_lock_timeout(dialect) || error.is_conflict(dialect) || error.is_outage(dialect)
+    }
+
     /// Returns the same markers, with other options. Connections that exist keep their lock timeout.
     pub(crate) fn with_options(&self, change: impl FnOnce(&mut MarkerOptions)) -> Self {
         let mut markers = self.clone();

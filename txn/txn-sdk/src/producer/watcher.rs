@@ -339,6 +339,9 @@ impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
         match with_timeout(self.markers.fence(id, owner)).await {
             Ok(FenceOutcome::Inserted | FenceOutcome::NotInserted) => {}
             Ok(FenceOutcome::BeforeHorizon) => self.leave_to_checkback(id).await,
+            Err(error) if !self.markers.is_transient(&error) => {
+                tracing::warn!(%id, %error, "no tombstone could be inserted, so the half message stays open");
+            }
             Err(error) => tracing::debug!(%id, %error, "no tombstone was inserted: the transaction may still be open"),
         }
     }
