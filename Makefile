@@ -148,7 +148,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	cargo clippy $(with_faults) --all-targets -- -D warnings
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := test $(addprefix test-,lints clients grpc-clients apache monitoring images packages pages console databases shop soaks proof mutants) \
+PARTS := test $(addprefix test-,lints clients grpc-clients languages apache monitoring images packages pages console databases shop soaks proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -185,6 +185,8 @@ test-clients: servers clients test-build ## All scenarios of all official client
 .PHONY: test-grpc-clients
 test-grpc-clients: grpc-clients test-build ## All scenarios of the official gRPC clients, and transactions through failovers
 	$(call run_part,$(call filterset,$(grpc_clients_tests)),,$(with_faults))
+
+include txn/clients/clients.mk
 
 .PHONY: test-apache
 test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) test-build ## Stores, replication, the SDK and the shop with Apache's broker

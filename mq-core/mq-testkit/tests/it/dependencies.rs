@@ -131,6 +131,7 @@ const LAB: &str = "mq-lab";
 /// Dependencies of tests that intentionally point the other way: the tests of both clients use a broker in their process, and
 /// the model of a replica group uses the controller's rules. The console's tests give their broker a small disk.
 /// The tests of the client, the SDK and the checker inspect the broker with the admin client.
+/// The checker's tests use the lab's replica group, and send the shop's ORDER_PAID to the examples.
 /// The tests of the gRPC front end share topics with the remoting client.
 /// The tests of the program `mq` call it through gRPC.
 /// The order service's tests run the simulated third parties.
@@ -139,7 +140,7 @@ const TEST_EDGES: &[(&str, &[&str])] = &[
     ("mq-client", &["mq-broker", "mq-namesrv", "mq-store", "mq-admin"]),
     ("mq-admin", &["mq-broker", "mq-namesrv", "mq-net", "mq-store"]),
     ("txn-sdk", &["mq-net", "mq-admin"]),
-    ("txn-checker", &["mq-protocol", "mq-client", "mq-admin"]),
+    ("txn-checker", &["mq-protocol", "mq-client", "mq-admin", LAB, "shop-platform"]),
     ("mq-console", &["mq-store"]),
     ("mq-server", &["mq-grpc-api"]),
     ("mq-replica", &["mq-controller"]),

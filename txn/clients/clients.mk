@@ -1,0 +1,12 @@
+# The libraries for other languages. Each one's build.mk builds its driver and its example, and runs its own tests.
+
+languages := spring go python
+
+include $(wildcard txn/clients/*/build.mk)
+
+.PHONY: contract-services
+contract-services: $(foreach language,$(languages),$(addprefix target/contract-$(language)/,driver example))
+
+.PHONY: test-languages
+test-languages: postgres mysql apache contract-services $(addprefix test-library-,$(languages)) test-build ## The libraries for Spring, Go and Python: their own tests, and the crash table with real processes
+	$(call run_part,$(call filterset,$(languages_tests)),,$(with_faults))
