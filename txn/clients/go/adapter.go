@@ -1,0 +1,64 @@
+// What this package needs from a database library, and how database/sql provides it.
+
+package checkback
+
+import (
+	"context"
+	"database/sql"
+)
+
+// Row is the result of a query for one row. Without a row, Scan returns an error that matches [sql.ErrNoRows].
+type Row interface {
+	Scan(destinations ...any) error
+}
+
+// TxAdapter is an open transaction of a database library. Only packages such as checkbackpgx implement it.
+type TxAdapter interface {
+	// Exec runs a statement and returns the number of rows that it changed.
+	Exec(ctx context.Context, query string, args ...any) (int64, error)
+	QueryRow(ctx context.Context, query string, args ...any) Row
+	// Abort undoes the outermost transaction, and makes its commit fail. It must work after ctx is cancelled.
+	Abort(ctx context.Context)
+}
+
+// DBAdapter is a connection pool of a database library whose transactions have the type T.
+type DBAdapter[T any] interface {
+	// Transact runs body in a new transaction, and commits unless body fails or panics.
+	Transact(ctx context.Context, body func(T, TxAdapter) error) error
+	QueryRow(ctx context.Context, query string, args ...any) Row
+}
+
+type sqlTx struct{ tx *sql.Tx }
+
+func (t sqlTx) Exec(ctx context.Context, query string, args ...any) (int64, error) {
+	result, err := t.tx.ExecContext(ctx, query, args...)
+	if err != nil {
+		return 0, err
+	}
+	return result.RowsAffected()
+}
+
+func (t sqlTx) QueryRow(ctx context.Context, query string, args ...any) Row {
+	return t.tx.QueryRowContext(ctx, query, args...)
+}
+
+// Abort ignores the error, because database/sql rejects a commit also after a failed rollback.
+func (t sqlTx) Abort(context.Context) { _ = t.tx.Rollback() }
+
+type sqlDB struct{ db *sql.DB }
+
+func (d sqlDB) Transact(ctx context.Context, body func(*sql.Tx, TxAdapter) error) error {
+	tx, err := d.db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	if err := body(tx, sqlTx{tx}); err != nil {
+		return err
+	}
+	return tx.Commit()
+}
+
+func (d sqlDB) QueryRow(ctx context.Context, query string, args ...any) Row {
+	return d.db.QueryRowContext(ctx, query, args...)
+}

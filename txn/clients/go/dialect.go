@@ -1,0 +1,69 @@
+// The statements of the SQL contract (docs/reference/sql-contract.md) for each database.
+
+package checkback
+
+import (
+	"errors"
+	"strings"
+)
+
+// Dialect names the kind of database, which database/sql does not reveal.
+type Dialect string
+
+const (
+	// PostgreSQL is the dialect of PostgreSQL.
+	PostgreSQL Dialect = "postgres"
+	// MySQL is the dialect of MySQL and MariaDB.
+	MySQL Dialect = "mysql"
+)
+
+type statements struct {
+	selectDatabaseID string
+	insertMarker     string
+	insertInbox      string
+	selectInbox      string
+}
+
+// postgresDurable also turns synchronous_commit on for the transaction.
+const postgresDurable = `current_setting('fsync') = 'on' AND set_config('synchronous_commit',
+	CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) <> 'off'`
+
+const (
+	selectDatabaseID = `SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = `
+	intoMarker       = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms) `
+	intoInbox        = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms) `
+	selectInbox      = `SELECT message_id FROM checkback_inbox WHERE `
+)
+
+var dialects = map[Dialect]*statements{
+	PostgreSQL: {
+		selectDatabaseID: selectDatabaseID + `$1`,
+		insertMarker:     `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint WHERE ` + postgresDurable,
+		insertInbox: `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint
+			WHERE ` + postgresDurable + ` ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING`,
+		selectInbox: selectInbox + `consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key = $4`,
+	},
+	MySQL: {
+		selectDatabaseID: selectDatabaseID + `?`,
+		insertMarker:     `INSERT ` + intoMarker + `VALUES (?, ?, ?, 1, 0, ?)`,
+		// IGNORE would also cut a long value, so the inbox checks lengths first.
+		insertInbox: `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?, ?, ?)`,
+		selectInbox: selectInbox + `consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
+	},
+}
+
+func (d Dialect) statements() (*statements, error) {
+	if found := dialects[d]; found != nil {
+		return found, nil
+	}
+	return nil, errors.New("the dialect must be checkback.PostgreSQL or checkback.MySQL")
+}
+
+// isMissingTable recognises the error without importing a driver. MySQL's driver has no method for its error number.
+func isMissingTable(err error) bool {
+	var state interface{ SQLState() string }
+	if errors.As(err, &state) {
+		return state.SQLState() == "42P01"
+	}
+	return err != nil && strings.HasPrefix(err.Error(), "Error 1146")
+}

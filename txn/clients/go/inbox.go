@@ -1,0 +1,133 @@
+// The inbox: one row for each message whose effect is in the database. It knows no broker.
+
+package checkback
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"time"
+)
+
+// The widths of the inbox's columns. A longer value is rejected, because cutting could make two values equal.
+const (
+	maxNameBytes = 255
+	maxKeyBytes  = 1024
+)
+
+// Delivery is a message that a consumer has received.
+type Delivery struct {
+	Message
+	// ID is the unique id that the sender gave the message. Every delivery of the message has the same one.
+	ID string
+	// Attempt is 1 for the first delivery.
+	Attempt int
+}
+
+// Handler makes the changes for a message in tx. It must not end tx. An error rolls the changes back.
+type Handler[T any] func(ctx context.Context, tx T, delivery Delivery) error
+
+// InboxConfig describes an [Inbox].
+type InboxConfig struct {
+	// Group is the consumer group. Name it in the checker's --consumer-groups, so that old rows are deleted.
+	Group string
+	// Key optionally returns a business key. Then only the first message with that key has an effect, in each topic and
+	// tag. By default two deliveries are the same message if they have the same id and body.
+	Key func(Delivery) string
+}
+
+// Inbox runs a handler at most once for each message, in a transaction of the type T. It is safe for concurrent use.
+type Inbox[T any] struct {
+	db      DBAdapter[T]
+	dialect Dialect
+	config  InboxConfig
+}
+
+// NewInbox returns an inbox in db. It does not connect yet.
+func NewInbox(db *sql.DB, dialect Dialect, config InboxConfig) *Inbox[*sql.Tx] {
+	return NewInboxWith[*sql.Tx](sqlDB{db}, dialect, config)
+}
+
+// NewInboxWith is [NewInbox] for the adapter of another database library.
+func NewInboxWith[T any](db DBAdapter[T], dialect Dialect, config InboxConfig) *Inbox[T] {
+	return &Inbox[T]{db: db, dialect: dialect, config: config}
+}
+
+// Handle records the delivery and runs handler in one transaction. It skips the handler for a duplicate. Without an error
+// the message's effect is committed, so the caller may acknowledge the message.
+func (i *Inbox[T]) Handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
+	duplicate, err = i.handle(ctx, delivery, handler)
+	if err != nil {
+		return false, fmt.Errorf("checkback: handle message %s of %q: %w", delivery.ID, delivery.Topic, err)
+	}
+	return duplicate, nil
+}
+
+func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
+	statements, err := i.dialect.statements()
+	if err != nil {
+		return false, err
+	}
+	fingerprint := crc32.ChecksumIEEE(delivery.Body)
+	primaryKey, err := i.config.primaryKey(delivery, fingerprint)
+	if err != nil {
+		return false, err
+	}
+	err = i.db.Transact(ctx, func(tx T, adapter TxAdapter) error {
+		row := append(primaryKey[:], []byte(delivery.ID), int64(fingerprint), time.Now().UnixMilli())
+		inserted, err := adapter.Exec(ctx, statements.insertInbox, row...)
+		if isMissingTable(err) {
+			return fmt.Errorf("%w: start `txn-checker --consumer-groups %s` on this database (%w)", ErrNoChecker, i.config.Group, err)
+		}
+		if err != nil {
+			return fmt.Errorf("insert the inbox row: %w", err)
+		}
+		duplicate = inserted == 0
+		if duplicate {
+			return nil
+		}
+		return handler(ctx, tx, delivery)
+	})
+	if err != nil {
+		return false, err
+	}
+
+	// A commit can succeed without the row, for example after the handler has swallowed a deadlock.
+	err = i.db.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new([]byte))
+	switch {
+	case err == nil:
+		return duplicate, nil
+	case !errors.Is(err, sql.ErrNoRows):
+		return false, fmt.Errorf("read the inbox row back: %w", err)
+	case duplicate && i.dialect == PostgreSQL:
+		// No other row prevented the insert, so its condition did.
+		return false, ErrNotDurable
+	default:
+		return false, errors.New("the inbox row is missing after the commit: the handler must return every SQL error")
+	}
+}
+
+// primaryKey returns the group, topic, tag and key of the delivery's row.
+func (c InboxConfig) primaryKey(delivery Delivery, fingerprint uint32) ([4]any, error) {
+	key := fmt.Sprintf("%s#%08x", delivery.ID, fingerprint)
+	if c.Key != nil {
+		key = c.Key(delivery)
+	}
+	for _, part := range []struct {
+		name, value string
+		min, max    int
+	}{
+		{"group", c.Group, 1, maxNameBytes},
+		{"topic", delivery.Topic, 1, maxNameBytes},
+		{"tag", delivery.Tag, 0, maxKeyBytes},
+		{"id", delivery.ID, 1, maxKeyBytes},
+		{"key", key, 1, maxKeyBytes},
+	} {
+		if size := len(part.value); size < part.min || size > part.max {
+			return [4]any{}, fmt.Errorf("the %s has %d bytes, but the inbox needs %d to %d", part.name, size, part.min, part.max)
+		}
+	}
+	return [4]any{[]byte(c.Group), []byte(delivery.Topic), []byte(delivery.Tag), []byte(key)}, nil
+}
