@@ -9,7 +9,6 @@ import static org.springframework.transaction.support.TransactionSynchronization
 import java.util.List;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
-import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.TransactionSynchronization;
 
 /**
@@ -80,7 +79,8 @@ final class TransactionGuard implements TransactionExecutionListener {
     private record Veto(Throwable cause) implements TransactionSynchronization {
         @Override
         public void beforeCommit(boolean readOnly) {
-            throw new UnexpectedRollbackException("the transaction was rolled back: " + cause.getMessage(), cause);
+            // Spring does not roll back after a TransactionException here, and restoring autocommit would then commit.
+            throw new CheckbackException("the transaction was rolled back: " + cause.getMessage(), cause);
         }
     }
 }

@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Starts the driver or the example, whichever this file is named after. Translates the flags that the programs of all
+# languages share into Spring properties.
+set -euo pipefail
+
+decode() { printf '%b' "${1//%/\\x}"; }
+
+properties=()
+while (($#)); do
+    value=${2:?$1 needs a value}
+    case $1 in
+    --database)
+        pattern='^(postgres|postgresql|mysql)://([^:@]+)(:([^@]*))?@([^?]+)'
+        [[ $value =~ $pattern ]] || { echo "--database: expected postgres:// or mysql://user@host:port/db" >&2; exit 2; }
+        url=jdbc:postgresql://${BASH_REMATCH[5]}
+        if [[ ${BASH_REMATCH[1]} == mysql ]]; then
+            url="jdbc:mysql://${BASH_REMATCH[5]}?sslMode=DISABLED&allowPublicKeyRetrieval=true"
+        fi
+        properties+=("--spring.datasource.url=$url" "--spring.datasource.username=$(decode "${BASH_REMATCH[2]}")")
+        SPRING_DATASOURCE_PASSWORD=$(decode "${BASH_REMATCH[4]}")
+        export SPRING_DATASOURCE_PASSWORD
+        ;;
+    --nameserver) properties+=("--checkback.name-server=$value") ;;
+    --group) properties+=("--checkback.group=$value") ;;
+    --consumer-group) properties+=("--loyalty.consumer-group=$value") ;;
+    --topic) properties+=("--driver.topic=$value") ;;
+    --variant) properties+=("--spring.profiles.active=$value") ;;
+    --broker) ;; # Only gRPC clients need it.
+    *) echo "unknown flag $1" >&2; exit 2 ;;
+    esac
+    shift 2
+done
+
+# These processes are short-lived, so the JVM's options favour a fast start. The tests read stdout, so logs go to stderr.
+exec java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -Xmx256m \
+    -Drocketmq.log.root="$0-build/logs" -Drocketmq.log.level=WARN -jar "$0-build/application.jar" \
+    --spring.main.banner-mode=off --logging.config="file:$(dirname "$0")/logback.xml" "${properties[@]}"
