@@ -1,0 +1,19 @@
+"""Publishes a message if and only if a database transaction commits, and handles each received message once."""
+
+from ._broker import Broker
+from ._consumer import Consumer
+from ._errors import CheckbackError, NoTransactionError, SendError, SetupError
+from ._inbox import Inbox, Message
+from ._publisher import Publisher
+
+__all__ = [
+    "Broker",
+    "CheckbackError",
+    "Consumer",
+    "Inbox",
+    "Message",
+    "NoTransactionError",
+    "Publisher",
+    "SendError",
+    "SetupError",
+]

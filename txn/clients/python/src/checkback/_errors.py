@@ -1,0 +1,17 @@
+"""The errors of this package. Errors of the database driver pass through unchanged."""
+
+
+class CheckbackError(Exception):
+    """The base class of this package's errors."""
+
+
+class NoTransactionError(CheckbackError):
+    """The connection is not in a transaction. Nothing was written or sent."""
+
+
+class SetupError(CheckbackError):
+    """The database lacks the checker's tables or the group, is not durable, or is of an unsupported kind."""
+
+
+class SendError(CheckbackError):
+    """The half message is invalid, or the broker did not confirm it."""

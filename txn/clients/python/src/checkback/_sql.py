@@ -1,0 +1,54 @@
+"""The statements of docs/reference/sql-contract.md, and what they need from a database library."""
+
+from collections.abc import Mapping
+from typing import Any, Literal, Protocol
+
+Dialect = Literal["postgresql", "mysql"]
+Parameters = Mapping[str, bytes | str | int]
+
+
+class Transaction(Protocol):
+    """The caller's open transaction. Statements name their parameters as `:name`."""
+
+    def dialect(self) -> Dialect: ...
+
+    def insert(self, statement: str, parameters: Parameters) -> bool:
+        """Returns whether the statement inserted a row."""
+
+    def select(self, statement: str, parameters: Parameters) -> Any:
+        """Returns the first column of the first row, or None."""
+
+    def abort(self) -> None:
+        """Prevents the commit of earlier and later statements.
+
+        ROLLBACK is not enough, because the next statement would begin a new transaction that can commit.
+        """
+
+
+SELECT_DATABASE_ID = "SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = :group"
+
+_DURABLE = """current_setting('fsync') = 'on' AND set_config('synchronous_commit',
+    CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) <> 'off'"""
+
+_MARKER = "checkback_marker (tx_id, producer_group, topic, state, mode, created_ms)"
+_MARKER_VALUES = ":id, :group, :topic, 1, 0, :created_ms"
+INSERT_MARKER: Mapping[Dialect, str] = {
+    "postgresql": f"INSERT INTO {_MARKER} SELECT {_MARKER_VALUES} WHERE {_DURABLE}",
+    "mysql": f"INSERT INTO {_MARKER} VALUES ({_MARKER_VALUES})",
+}
+
+_INBOX = "checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms)"
+_INBOX_VALUES = ":group, :topic, :tag, :key, :id, :fingerprint, :created_ms"
+INSERT_INBOX: Mapping[Dialect, str] = {
+    "postgresql": f"INSERT INTO {_INBOX} SELECT {_INBOX_VALUES} WHERE {_DURABLE} ON CONFLICT DO NOTHING",
+    # IGNORE would also cut long values, so the inbox checks their lengths first.
+    "mysql": f"INSERT IGNORE INTO {_INBOX} VALUES ({_INBOX_VALUES})",
+}
+
+SELECT_INBOX = """SELECT 1 FROM checkback_inbox
+    WHERE consumer_group = :group AND topic = :topic AND tag = :tag AND message_key = :key"""
+
+
+def is_missing_table(error: Exception) -> bool:
+    cause = getattr(error, "orig", None) or error
+    return getattr(cause, "sqlstate", None) == "42P01" or cause.args[:1] == (1146,)
