@@ -9,6 +9,7 @@ mod flood;
 mod floor;
 mod half_messages;
 mod idle;
+mod languages;
 mod scenarios;
 mod security;
 mod servers;
@@ -48,6 +49,8 @@ enum BenchSubcommand {
     /// Runs the service that `txn` measures.
     #[command(hide = true)]
     TxnService(txn::service::TxnServiceBenchOptions),
+    /// Measures a Spring service with our starter, checker and broker beside the official producer on Apache's, with its goals.
+    Languages(languages::LanguagesBenchOptions),
     /// Measures a master with its slave and a group of three replicas beside Apache's, and prints the table of goals.
     Cluster(cluster::ClusterBenchOptions),
     /// Measures 10,000 topics: their creation, sends, a start after `kill -9` and a failover, and prints the table of goals.
@@ -82,6 +85,7 @@ pub(crate) fn run(options: BenchOptions) -> Result<()> {
         BenchSubcommand::Builds(options) => builds::compare(&options),
         BenchSubcommand::Txn(options) => txn::compare(&options),
         BenchSubcommand::TxnService(options) => txn::service::run(&options),
+        BenchSubcommand::Languages(options) => languages::compare(&options),
         BenchSubcommand::Cluster(options) => cluster::compare(&options),
         BenchSubcommand::Topics(options) => topics::compare(&options),
         BenchSubcommand::Console(options) => mq_bench::block_on(console::measure(&options)),

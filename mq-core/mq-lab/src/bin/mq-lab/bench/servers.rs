@@ -95,6 +95,12 @@ impl ApacheServer {
         Self { configuration, system_properties, ..self }
     }
 
+    /// Adds lines to its broker.conf.
+    pub(crate) fn with_settings(mut self, lines: &str) -> Self {
+        self.configuration.push_str(lines);
+        self
+    }
+
     pub(crate) fn registered_at(self, name_server: SocketAddr) -> Self {
         Self { name_server: Some(name_server), ..self }
     }

@@ -17,7 +17,7 @@ pub(super) struct TxnCase {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum DatabaseEngine {
+pub(crate) enum DatabaseEngine {
     Postgres,
     MariaDb,
     Sqlite,

@@ -1,4 +1,4 @@
-//! The servers of `txn`: a database and a broker that both sync to disk.
+//! The servers of `txn` and `languages`: a database and a broker that both sync to disk.
 //! A message counts as published when the broker's consumer has received it.
 
 use std::collections::HashMap;
@@ -21,15 +21,17 @@ use crate::bench::servers::{ApacheServer, BenchmarkServer, CheckbackServer};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The body of the first message, which belongs to no transaction.
+const PROBE_ORDER: u64 = 0;
 
-pub(super) struct DeployedDatabase {
-    pub(super) url: String,
+pub(crate) struct DeployedDatabase {
+    pub(crate) url: String,
     _server: Option<DatabaseServer>,
 }
 
 impl DeployedDatabase {
     /// The servers keep their durable defaults. They are reached by TCP without TLS, because JDBC cannot use a Unix socket.
-    pub(super) async fn start(engine: DatabaseEngine, directory: &Path) -> Result<Self> {
+    pub(crate) async fn start(engine: DatabaseEngine, directory: &Path) -> Result<Self> {
         match engine {
             DatabaseEngine::Sqlite => {
                 Ok(Self { url: format!("sqlite://{}", directory.join("shop.db").display()), _server: None })
@@ -51,23 +53,24 @@ impl DeployedDatabase {
 }
 
 /// A running broker, with the consumer that reads its messages.
-pub(super) struct DeployedBroker {
-    pub(super) name_servers: String,
-    pub(super) reader: ArrivalRecorder,
+pub(crate) struct DeployedBroker {
+    pub(crate) name_servers: String,
+    pub(crate) reader: ArrivalRecorder,
     server: Box<dyn BenchmarkServer>,
     /// Apache's broker has no name server in its process.
     _namesrv: Option<TestNameServer>,
 }
 
 impl DeployedBroker {
-    pub(super) async fn checkback(directory: &Path) -> Result<Self> {
+    pub(crate) async fn checkback(directory: &Path) -> Result<Self> {
         let server = CheckbackServer::new(directory, "SYNC_FLUSH")?;
         Self::start(server.name_server().to_string(), Box::new(server), None).await
     }
 
-    pub(super) async fn apache(directory: &Path) -> Result<Self> {
+    /// `settings` has further lines of its broker.conf.
+    pub(crate) async fn apache(directory: &Path, settings: &str) -> Result<Self> {
         let namesrv = TestNameServer::start().await?;
-        let server = ApacheServer::new(directory, "SYNC_FLUSH")?.registered_at(namesrv.address);
+        let server = ApacheServer::new(directory, "SYNC_FLUSH")?.with_settings(settings).registered_at(namesrv.address);
         Self::start(namesrv.address.to_string(), Box::new(server), Some(namesrv)).await
     }
 
@@ -81,7 +84,7 @@ impl DeployedBroker {
         Ok(Self { name_servers, reader, server, _namesrv: namesrv })
     }
 
-    pub(super) fn process_id(&self) -> Result<u32> {
+    pub(crate) fn process_id(&self) -> Result<u32> {
         self.server.process_id()
     }
 
@@ -102,7 +105,7 @@ impl Drop for BrokerPauseGuard {
 }
 
 /// Consumes all messages, and records when each order arrived.
-pub(super) struct ArrivalRecorder {
+pub(crate) struct ArrivalRecorder {
     arrivals: Arc<Mutex<HashMap<u64, u64>>>,
     _consumer: PushConsumer,
 }
@@ -113,7 +116,7 @@ impl ArrivalRecorder {
         let arrivals: Arc<Mutex<HashMap<u64, u64>>> = Arc::default();
         let producer = Producer::builder(name_servers).group("bench-first").build().await?;
         let deadline = Instant::now() + TIMEOUT;
-        while let Err(error) = producer.send(Message::new(TOPIC, "0")).await {
+        while let Err(error) = producer.send(Message::new(TOPIC, PROBE_ORDER.to_string())).await {
             ensure!(Instant::now() < deadline, "the broker takes no message: {error}");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -134,7 +137,7 @@ impl ArrivalRecorder {
             })
             .start()
             .await?;
-        while !arrivals.lock().contains_key(&0) {
+        while !arrivals.lock().contains_key(&PROBE_ORDER) {
             ensure!(Instant::now() < deadline, "the reader gets nothing");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -143,22 +146,26 @@ impl ArrivalRecorder {
 
     /// Waits for all committed orders, and returns the milliseconds from each commit to its arrival.
     pub(super) async fn latencies_ms(&self, committed: &[CommittedOrder]) -> Result<Vec<f64>> {
+        let ids: Vec<_> = committed.iter().map(|order| order.id).collect();
+        let arrivals = self.take_arrivals(&ids).await?;
+        Ok(committed.iter().map(|order| order.delivery_ms(arrivals[&order.id])).collect())
+    }
+
+    /// Waits for these orders. Returns every order that has arrived since the last call, with its Unix time in microseconds.
+    pub(crate) async fn take_arrivals(&self, ids: &[u64]) -> Result<HashMap<u64, u64>> {
         let deadline = Instant::now() + TIMEOUT;
+        let mut missing = ids.to_vec();
         loop {
             {
                 let mut arrivals = self.arrivals.lock();
-                if committed.iter().all(|order| arrivals.contains_key(&order.id)) {
-                    let waited = committed
-                        .iter()
-                        .map(|order| arrivals[&order.id].saturating_sub(order.commit_unix_micros) as f64 / 1000.0);
-                    let waited = waited.collect();
-                    arrivals.clear();
-                    return Ok(waited);
+                missing.retain(|id| !arrivals.contains_key(id));
+                if missing.is_empty() {
+                    arrivals.remove(&PROBE_ORDER);
+                    return Ok(std::mem::take(&mut *arrivals));
                 }
-                if Instant::now() > deadline {
-                    let missing = committed.iter().filter(|order| !arrivals.contains_key(&order.id)).count();
-                    bail!("{missing} of {} committed orders were not published within {TIMEOUT:?}", committed.len());
-                }
+            }
+            if Instant::now() > deadline {
+                bail!("{} of {} committed orders were not published within {TIMEOUT:?}", missing.len(), ids.len());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -87,7 +87,7 @@ impl TxnBenchDeployment {
         let directory = directory(parent)?;
         let database = DeployedDatabase::start(engine, directory.path()).await?;
         let checkback = DeployedBroker::checkback(directory.path()).await?;
-        let apache = if needs_apache { Some(DeployedBroker::apache(directory.path()).await?) } else { None };
+        let apache = if needs_apache { Some(DeployedBroker::apache(directory.path(), "").await?) } else { None };
         Ok(Self { checkback, apache, database, directory, last_first_id: 0 })
     }
 
@@ -192,11 +192,7 @@ async fn run_service(command: Command, broker: &DeployedBroker, pauses_broker: b
                 end = Some(snapshot(micros)?);
                 drop(pause.take());
             }
-            order => {
-                let Ok(id) = order.parse() else { continue };
-                let transaction_micros = words.next().and_then(|micros| micros.parse().ok());
-                orders.push(CommittedOrder { id, commit_unix_micros: micros, transaction_micros });
-            }
+            _ => orders.extend(CommittedOrder::parse(&line)),
         }
     }
     let status = child.wait().await?;

@@ -1,11 +1,11 @@
 //! `txn`: a service's transactions with their messages, end to end. Each row of a table compares two ways to publish on
 //! the same database, and only the cases that the rows need are run.
 
-mod case;
+pub(super) mod case;
 mod database;
-mod deployment;
+pub(super) mod deployment;
 mod measurement;
-mod pacer;
+pub(super) mod pacer;
 pub(crate) mod service;
 mod table;
 
@@ -17,7 +17,7 @@ use mq_bench::goals::print_and_check;
 
 use self::table::{ComparisonRow, TxnTable};
 
-const TOPIC: &str = "ORDER_PAID";
+pub(super) const TOPIC: &str = "ORDER_PAID";
 
 #[derive(Args)]
 pub(crate) struct TxnBenchOptions {

@@ -32,14 +32,31 @@ impl OrderPacer {
 }
 
 /// A line of the service's output.
-pub(super) struct CommittedOrder {
-    pub(super) id: u64,
+pub(crate) struct CommittedOrder {
+    pub(crate) id: u64,
     /// When the service called `commit`.
-    pub(super) commit_unix_micros: u64,
-    /// From the call of `begin` until `commit` returned. The Java service does not report it.
-    pub(super) transaction_micros: Option<u64>,
+    pub(crate) commit_unix_micros: u64,
+    /// From the call of `begin` until `commit` returned. Not every service reports it.
+    pub(crate) transaction_micros: Option<u64>,
 }
 
-pub(super) fn unix_micros() -> u64 {
+impl CommittedOrder {
+    /// Reads the fields in their order, separated by blanks. Returns `None` for any other line.
+    pub(crate) fn parse(line: &str) -> Option<Self> {
+        let mut numbers = line.split(' ').map(|word| word.parse::<u64>().ok());
+        Some(Self {
+            id: numbers.next()??,
+            commit_unix_micros: numbers.next()??,
+            transaction_micros: numbers.next().flatten(),
+        })
+    }
+
+    /// Returns the milliseconds from the call of `commit` until the arrival of the message.
+    pub(crate) fn delivery_ms(&self, arrival_unix_micros: u64) -> f64 {
+        arrival_unix_micros.saturating_sub(self.commit_unix_micros) as f64 / 1000.0
+    }
+}
+
+pub(crate) fn unix_micros() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
 }

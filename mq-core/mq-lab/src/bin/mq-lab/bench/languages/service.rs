@@ -1,0 +1,93 @@
+//! The process of the measured Spring service, and the lines that control it. `OrderLoad.java` describes them.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use mq_testkit::apache::jvm;
+use mq_testkit::process::workspace;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+
+use crate::bench::txn::pacer::CommittedOrder;
+
+/// The service may be silent for this long, in addition to the length of its run.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    /// Orders a second. With 0 every order is due at once.
+    pub(super) rate: u64,
+    pub(super) warmup_seconds: f64,
+    pub(super) seconds: f64,
+}
+
+/// Dropping it kills the JVM.
+pub(super) struct SpringService {
+    child: Child,
+    input: ChildStdin,
+    output: Lines<BufReader<ChildStdout>>,
+    line_timeout: Duration,
+}
+
+impl SpringService {
+    /// Returns when it accepts commands. The JVM keeps its files in `directory`.
+    pub(super) async fn start(directory: &Path, arguments: &[String]) -> Result<Self> {
+        let jar = workspace().join("target/bench-spring/bench-spring.jar");
+        ensure!(jar.exists(), "{} is not there: `make bench-languages` builds it", jar.display());
+        let mut command = Command::from(jvm(directory));
+        command.args(["-Xms512m", "-Xmx512m", "-jar"]).arg(jar).args(arguments);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().context("java does not start")?;
+        let input = child.stdin.take().expect("it is piped");
+        let output = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+        let mut service = Self { child, input, output, line_timeout: SILENCE_TIMEOUT };
+        service.read_event("ready").await?;
+        Ok(service)
+    }
+
+    pub(super) fn process_id(&self) -> Result<u32> {
+        self.child.id().context("the service has ended")
+    }
+
+    /// The service then reports the events `begin` and `end`, and its orders.
+    pub(super) async fn start_load(&mut self, first_id: u64, load: Load) -> Result<()> {
+        let Load { rate, warmup_seconds, seconds } = load;
+        self.line_timeout = SILENCE_TIMEOUT + Duration::try_from_secs_f64(warmup_seconds + seconds)?;
+        Ok(self.input.write_all(format!("load {first_id} {rate} {warmup_seconds} {seconds}\n").as_bytes()).await?)
+    }
+
+    /// Waits for this event, and returns its Unix time in microseconds.
+    pub(super) async fn read_event(&mut self, event: &str) -> Result<u64> {
+        let line = self.read_line().await?;
+        let micros = line.strip_prefix(event).and_then(|rest| rest.trim().parse().ok());
+        micros.with_context(|| format!("expected `{event}` from the service, got `{line}`"))
+    }
+
+    pub(super) async fn read_orders(&mut self) -> Result<Vec<CommittedOrder>> {
+        let mut orders = Vec::new();
+        loop {
+            let line = self.read_line().await?;
+            match CommittedOrder::parse(&line) {
+                Some(order) => orders.push(order),
+                None if line == "done" => return Ok(orders),
+                None => bail!("expected an order from the service, got `{line}`"),
+            }
+        }
+    }
+
+    /// Lets it commit one order, and kills it with SIGKILL. Its thread does nothing between the commit and the kill.
+    pub(super) async fn kill_after_commit(&mut self, id: u64) -> Result<CommittedOrder> {
+        self.input.write_all(format!("stop-after-commit {id}\n").as_bytes()).await?;
+        let line = self.read_line().await?;
+        self.child.kill().await?;
+        CommittedOrder::parse(&line).with_context(|| format!("expected an order from the service, got `{line}`"))
+    }
+
+    async fn read_line(&mut self) -> Result<String> {
+        let timeout = self.line_timeout;
+        let line = tokio::time::timeout(timeout, self.output.next_line()).await;
+        line.with_context(|| format!("the service was silent for {timeout:?}"))??.context("the service has ended")
+    }
+}
