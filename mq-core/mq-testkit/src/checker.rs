@@ -1,8 +1,8 @@
-//! Runs the real `txn-checker` binary with its probes on a free port. Dropping it kills it with SIGKILL.
+//! Runs the real `txn-checker` binary, or `$TXN_CHECKER_BIN`, with its probes on a free port. Dropping it kills it with SIGKILL.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ impl CheckerProcess {
     pub fn new(directory: &Path, arguments: &[&str]) -> Result<Self> {
         let [port] = free_ports()?;
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut command = Command::new(workspace_binary("txn-checker")?);
+        let given = std::env::var_os("TXN_CHECKER_BIN").map(|path| Ok(PathBuf::from(path)));
+        let mut command = Command::new(given.unwrap_or_else(|| workspace_binary("txn-checker"))?);
         command.args(arguments).args(["--listen", &listen.to_string()]);
         let child = LoggedChild::new("txn-checker", directory.join(format!("txn-checker-{port}.log")));
         Ok(Self { listen, command, child })

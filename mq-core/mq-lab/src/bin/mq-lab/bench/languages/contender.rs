@@ -2,16 +2,12 @@
 //! Every run ends with a comparison of the database's rows and the consumer's messages.
 
 use std::collections::HashMap;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mq_bench::usage;
-use mq_testkit::child::LoggedChild;
-use mq_testkit::process::{START_TIMEOUT, free_ports, workspace_binary};
+use mq_testkit::checker::CheckerProcess;
 use sqlx::PgPool;
 use tempfile::TempDir;
 
@@ -79,7 +75,7 @@ pub(super) struct KillOutcome {
 pub(super) struct Contender {
     service: SpringService,
     service_arguments: Vec<String>,
-    checker: Option<LoggedChild>,
+    checker: Option<CheckerProcess>,
     broker: DeployedBroker,
     directory: TempDir,
 }
@@ -88,7 +84,11 @@ impl Contender {
     pub(super) async fn checkback(orders: &OrderTable, options: &LanguagesBenchOptions) -> Result<Self> {
         let directory = directory(&options.dir)?;
         let broker = DeployedBroker::checkback(directory.path()).await?;
-        let checker = start_checker(directory.path(), &orders.database.url, &broker.name_servers)?;
+        let database = orders.database.url.as_str();
+        let name_servers = broker.name_servers.as_str();
+        let arguments = ["--group", GROUP, "--topics", TOPIC, "--database", database, "--nameserver", name_servers];
+        let mut checker = CheckerProcess::new(directory.path(), &arguments)?;
+        checker.start()?;
         Self::start(directory, broker, Some(checker), orders, options).await
     }
 
@@ -102,7 +102,7 @@ impl Contender {
     async fn start(
         directory: TempDir,
         broker: DeployedBroker,
-        checker: Option<LoggedChild>,
+        checker: Option<CheckerProcess>,
         orders: &OrderTable,
         options: &LanguagesBenchOptions,
     ) -> Result<Self> {
@@ -170,7 +170,7 @@ impl Contender {
     async fn cpu_by_process(&self, table: &OrderTable) -> Result<[HashMap<u32, Duration>; 5]> {
         let service = cpu_of([self.service.process_id()?]);
         let broker = cpu_of([self.broker.process_id()?]);
-        let checker = cpu_of(self.checker.as_ref().and_then(LoggedChild::id));
+        let checker = cpu_of(self.checker.as_ref().and_then(CheckerProcess::process_id));
         let consumer = cpu_of([std::process::id()]);
         Ok([service, broker, checker, cpu_of(table.process_ids().await?), consumer])
     }
@@ -183,29 +183,4 @@ fn cpu_of(pids: impl IntoIterator<Item = u32>) -> HashMap<u32, Duration> {
 
 fn cpu_between(before: &HashMap<u32, Duration>, after: &HashMap<u32, Duration>) -> Duration {
     after.iter().map(|(pid, cpu)| cpu.saturating_sub(before.get(pid).copied().unwrap_or_default())).sum()
-}
-
-/// Runs `$TXN_CHECKER_BIN` or the workspace's checker, and returns when it is ready.
-fn start_checker(directory: &Path, database: &str, name_servers: &str) -> Result<LoggedChild> {
-    let program = match std::env::var_os("TXN_CHECKER_BIN") {
-        Some(path) => PathBuf::from(path),
-        None => workspace_binary("txn-checker")?,
-    };
-    let [port] = free_ports()?;
-    let probes = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut command = Command::new(program);
-    command.args(["--group", GROUP, "--topics", TOPIC, "--database", database, "--nameserver", name_servers]);
-    command.arg("--listen").arg(probes.to_string());
-    let mut checker = LoggedChild::new("txn-checker", directory.join("txn-checker.log"));
-    checker.start(&mut command, START_TIMEOUT, |_| Ok(is_ready(probes).unwrap_or(false)))?;
-    Ok(checker)
-}
-
-fn is_ready(probes: SocketAddr) -> std::io::Result<bool> {
-    let mut stream = TcpStream::connect(probes)?;
-    stream.set_read_timeout(Some(START_TIMEOUT))?;
-    stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut status = [0; 12];
-    stream.read_exact(&mut status)?;
-    Ok(status.ends_with(b" 200"))
 }
