@@ -12,6 +12,7 @@ clients := mq-core/mq-lab/clients
 java_jars := target/java-clients/java-clients.jar target/java-clients-4/java-clients.jar
 mqadmin_jar := target/mqadmin/mqadmin.jar
 bench_txn_jar := target/bench-txn/bench-txn.jar
+bench_spring_jar := target/bench-spring/bench-spring.jar
 go_program := target/go-clients/go-clients
 spring_jar := target/spring-clients/spring-clients.jar
 cpp_package := target/cpp-clients/installed
@@ -369,6 +370,11 @@ replay-apache: apache target/java-clients/java-clients.jar ## Public bug reports
 bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, compared with their goals; ARGS="--only half-messages"
 	@$(laboratory) txn --dir target $(ARGS)
 
+.PHONY: bench-languages
+bench-languages: apache postgres $(bench_spring_jar) ## A Spring service with our starter and checker beside the official producer on Apache, with its goals
+	@$(dist) --bin mq --bin mq-lab --bin txn-checker
+	@MQ_BIN=$(CURDIR)/target/dist/mq TXN_CHECKER_BIN=$(CURDIR)/target/dist/txn-checker target/dist/mq-lab bench languages --dir target $(ARGS)
+
 .PHONY: bench-shop
 bench-shop: redis nginx postgres ## Payments, flash sale and outbox, compared with their goals; OTHER=/DIRECTORY compares the sale with another build's programs
 	$(dist) $(addprefix --bin ,$(programs) shop-lab)
@@ -400,6 +406,10 @@ $(mqadmin_jar): $(clients)/mqadmin/pom.xml $(shell find $(clients)/mqadmin/src -
 
 $(bench_txn_jar): $(clients)/bench-txn/pom.xml $(shell find $(clients)/bench-txn/src -name '*.java')
 	$(call jar,$<)
+
+$(bench_spring_jar): $(clients)/bench-spring/reactor.xml $(shell find $(clients)/bench-spring txn/clients/spring -type f -not -name '*.md')
+	rm -rf $(@D)/lib
+	$(call jar,$<,-Dmaven.test.skip)
 
 $(go_program): $(wildcard $(clients)/go/*)
 	@$(require) go
