@@ -5,10 +5,11 @@ import io.checkback.spring.CheckbackException;
 import io.checkback.spring.PublishOptions;
 import jakarta.persistence.EntityManager;
 import java.sql.Connection;
-import java.util.Optional;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.stereotype.Component;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
@@ -28,11 +29,13 @@ class Cases {
     private final String topic;
 
     Cases(Checkback checkback, PlatformTransactionManager transactions, JdbcTemplate jdbc,
-            Optional<EntityManager> entities, @Value("${driver.topic}") String topic) {
+            @Value("${driver.topic}") String topic) {
         this.checkback = checkback;
         this.transactions = transactions;
         this.jdbc = jdbc;
-        this.entities = entities.orElse(null);
+        this.entities = transactions instanceof JpaTransactionManager jpa
+                ? SharedEntityManagerCreator.createSharedEntityManager(jpa.getEntityManagerFactory())
+                : null;
         this.topic = topic;
     }
 

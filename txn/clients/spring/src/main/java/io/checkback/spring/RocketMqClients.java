@@ -16,6 +16,8 @@ import org.springframework.util.Assert;
 
 /** Creates official clients with the configured address, credentials and TLS. The caller starts and stops them. */
 public class RocketMqClients {
+    /** No checker may have this group. Each producer has its own connections, so all can share the name. */
+    private static final String SENDER_GROUP = "checkback-sender";
     /** How long a consumer that shuts down waits for its running handlers. */
     private static final long SHUTDOWN_TIMEOUT_MS = 10_000;
 
@@ -32,7 +34,7 @@ public class RocketMqClients {
 
     /** Returns a plain producer. It is not in the checker's group, because it would receive checks and drop them. */
     public DefaultMQProducer producer() {
-        var producer = configure(new DefaultMQProducer(properties.group() + "-sender", credentials()));
+        var producer = configure(new DefaultMQProducer(SENDER_GROUP, credentials()));
         producer.setSendMsgTimeout(Math.toIntExact(properties.sendTimeout().toMillis()));
         return producer;
     }
