@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use mq_protocol::ByteString;
 use mq_protocol::body::{
-    self, ConsumeDirectlyResult, ConsumerData, ConsumerOffsetsByClient, HeartbeatData, InboxStatus, ProducerData,
-    ResetOffsetBody,
+    self, CheckerRole, ConsumeDirectlyResult, ConsumerData, ConsumerOffsetsByClient, HeartbeatData, InboxStatus,
+    ProducerData, ResetOffsetBody,
 };
 use mq_protocol::codes::request;
 use mq_protocol::command::{Command, Language};
@@ -138,7 +138,7 @@ pub(crate) struct ClientInner {
 /// A producer group that this client registers at brokers.
 #[derive(Default)]
 pub(crate) struct RegisteredProducer {
-    pub(crate) is_dedicated_checker: bool,
+    pub(crate) checker_role: CheckerRole,
     pub(crate) topics: Vec<ByteString>,
     pub(crate) checks: Option<Arc<CheckDispatcher>>,
     /// The tracer, which belongs to the producer. The reference is weak, because a strong one would keep this client
@@ -406,7 +406,7 @@ impl ClientInner {
         let producer_data = producers.iter().map(|(group, producer)| ProducerData {
             group_name: group.to_string(),
             checkback_topics: producer.topics.iter().map(ToString::to_string).collect(),
-            checkback_dedicated_checker: producer.is_dedicated_checker,
+            checkback_checker_role: producer.checker_role,
         });
         let consumers = self.consumers.lock();
         HeartbeatData {

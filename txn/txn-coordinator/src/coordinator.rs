@@ -157,6 +157,10 @@ pub struct DueCheck {
     pub prefer_client: Option<ClientId>,
     /// The sender gives no verdict. Only a client that reads the markers of the group may get the check.
     pub is_for_checker: bool,
+    /// The half message names the database that has its marker.
+    pub names_database: bool,
+    /// For a half message that is for a checker: how often the broker has asked, or found nobody to ask.
+    pub earlier_attempts: u32,
     pub attempt: u32,
     pub request: CheckRequest,
 }
@@ -323,7 +327,8 @@ impl Coordinator {
         self.0.state.lock().apply(self.0.clock.now(), StateMachineInput::CheckersChanged(group));
     }
 
-    /// Counts the transactions of each group that are for a checker, and whose last check found none.
+    /// Counts the transactions of each group that are for a checker, and whose last check found none. It returns
+    /// the first 20 groups by name.
     #[must_use]
     pub fn groups_without_checker(&self) -> BTreeMap<Arc<str>, u64> {
         self.0.state.lock().engine.groups_without_checker()

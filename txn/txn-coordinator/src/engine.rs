@@ -79,7 +79,7 @@ impl TransactionStateMachine {
             StateMachineInput::CheckSent(half, result) => self.check_sent(half, result, now),
             StateMachineInput::CheckNow(half) => self.check_now(half, now),
             StateMachineInput::CheckersChanged(group) => self.checkers_changed(&group, now),
-            StateMachineInput::StoreUnavailable { half, age } => self.store_unavailable(half, age),
+            StateMachineInput::StoreUnavailable { half, age } => self.store_unavailable(half, age, now),
             StateMachineInput::Counted(half, count) => self.counted(half, count, now),
             StateMachineInput::Decided(half, outcome, at) => self.decided(half, outcome, at, now),
             StateMachineInput::Written(half_messages, outcome, at) => self.written(&half_messages, outcome, at, now),
@@ -256,6 +256,7 @@ impl TransactionStateMachine {
     /// Decides about a transaction that is due.
     fn decide_due(&mut self, slot: TableSlot) -> StateMachineAction {
         let check_max = self.check_max(slot);
+        let lacks_checker = self.table.lacks_checker(slot);
         let (rules, names, open) = (&self.rules, &self.names, self.table.get_mut(slot));
         if let Some(outcome) = open.decided {
             return StateMachineAction::Close { copies: open.unfinished(), ends: open.half_messages(), outcome };
@@ -267,7 +268,7 @@ impl TransactionStateMachine {
             return park(ParkReason::NoVerdict);
         }
         if open.undelivered > 0 && rules.check_interval.saturating_mul(open.undelivered) >= rules.retention {
-            let had_nobody = open.lacks_checker || !open.is_for_checker;
+            let had_nobody = lacks_checker || !open.is_for_checker;
             return park(if had_nobody { ParkReason::NoProducer } else { ParkReason::Expired });
         }
         open.is_check_in_flight = true;
@@ -284,7 +285,8 @@ impl TransactionStateMachine {
         if !std::mem::take(&mut open.is_check_in_flight) {
             return;
         }
-        open.lacks_checker = open.is_for_checker && result == CheckSendResult::NoProducer;
+        let lacks_checker = open.is_for_checker && result == CheckSendResult::NoProducer;
+        let throttled_before = std::mem::take(&mut open.throttled);
         match result {
             CheckSendResult::Delivered if open.is_for_checker => {
                 open.undelivered = open.undelivered.saturating_add(1);
@@ -301,11 +303,17 @@ impl TransactionStateMachine {
             }
             CheckSendResult::Throttled => {
                 self.counters.throttled += 1;
-                let delay = if open.is_for_checker { CHECKER_THROTTLE_DELAY } else { THROTTLE_DELAY };
+                open.throttled = (throttled_before + 1).min(MAX_THROTTLE_DOUBLINGS);
+                let delay = if open.is_for_checker {
+                    CHECKER_THROTTLE_DELAY * 2_u32.pow(u32::from(throttled_before))
+                } else {
+                    THROTTLE_DELAY
+                };
                 let due = open.due.min(now.plus(delay));
                 self.table.set_due(slot, due);
             }
         }
+        self.table.set_lacks_checker(slot, lacks_checker);
     }
 
     fn check_now(&mut self, half: HalfOffset, now: UnixMillis) {
@@ -329,10 +337,16 @@ impl TransactionStateMachine {
     }
 
     /// Restarts the count of checks, so that an outage parks nothing. The age limits how long a half message stays open
-    /// that way.
-    fn store_unavailable(&mut self, half: HalfOffset, age: std::time::Duration) {
-        if let Some(slot) = self.table.slot_of(half).filter(|_| age < self.rules.retention) {
-            self.table.get_mut(slot).checks = 0;
+    /// that way. The first check for a checker is repeated soon, because another checker may reach the database.
+    fn store_unavailable(&mut self, half: HalfOffset, age: std::time::Duration, now: UnixMillis) {
+        let Some(slot) = self.table.slot_of(half).filter(|_| age < self.rules.retention) else { return };
+        let open = self.table.get_mut(slot);
+        open.checks = 0;
+        // The response may come before the result of the send is reported.
+        let attempts = open.undelivered.saturating_add(u32::from(open.is_check_in_flight));
+        if open.is_for_checker && attempts == 1 {
+            let due = open.due.min(now.plus(SECOND_CHECK_DELAY));
+            self.table.set_due(slot, due);
         }
     }
 
@@ -441,8 +455,12 @@ impl TransactionStateMachine {
 /// Pause for a transaction whose clients have too many unanswered checks. Clients respond to thousands of checks a
 /// second, but each attempt reads the half message from the log again.
 const THROTTLE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
-/// The shorter pause for a transaction that is for a checker, because its consumers wait for this check.
+/// The first pause for a transaction that is for a checker, because its consumers wait for this check.
 const CHECKER_THROTTLE_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
+/// How often that pause doubles, up to 3.2 s. Otherwise the broker would keep reading the half messages of a frozen checker.
+const MAX_THROTTLE_DOUBLINGS: u8 = 5;
+/// Pause after a checker has responded to the first check that it cannot give a verdict now.
+const SECOND_CHECK_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 /// The shortest interval. With zero, a tick would never end.
 const MIN_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(1);
 

@@ -218,7 +218,7 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
     }
     if is_for_checker {
         // A consumer that forwards the message must not make a half message that the old marker decides.
-        text = without_property(&text, name::TRANSACTION_PREPARED);
+        text = without_properties(&text, &[name::TRANSACTION_PREPARED, name::SDK_TRANSACTION, name::SDK_DATABASE]);
     }
     if followers > 0 {
         properties::push(&mut text, name::FOLLOWERS, &followers.to_string());
@@ -234,9 +234,9 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
     Some(RealMessage { message, delay_ms })
 }
 
-fn without_property(text: &str, removed: &str) -> String {
+fn without_properties(text: &str, removed: &[&str]) -> String {
     let mut kept = String::with_capacity(text.len());
-    for (name, value) in properties::pairs(text).filter(|(name, _)| *name != removed) {
+    for (name, value) in properties::pairs(text).filter(|(name, _)| !removed.contains(name)) {
         properties::push(&mut kept, name, value);
     }
     kept

@@ -23,6 +23,7 @@ struct PlannedCheck {
     half: HalfOffset,
     client: Option<ClientId>,
     attempt: u32,
+    earlier_attempts: u32,
 }
 
 impl CoordinatorInner {
@@ -37,7 +38,8 @@ impl CoordinatorInner {
             for action in state.step(now, StateMachineInput::Due) {
                 match action {
                     StateMachineAction::Check { half, client, attempt } => {
-                        planned_checks.push(PlannedCheck { half, client, attempt })
+                        let earlier_attempts = state.engine.count(half).map_or(0, |count| count.undelivered);
+                        planned_checks.push(PlannedCheck { half, client, attempt, earlier_attempts });
                     }
                     StateMachineAction::Close { copies, ends, outcome } => {
                         plans.extend(self.close(&mut state, &copies, ends, outcome, now));
@@ -120,6 +122,8 @@ impl CoordinatorInner {
             topic: property(name::REAL_TOPIC),
             prefer_client: planned.client,
             is_for_checker,
+            names_database: record.message.property(name::SDK_DATABASE).is_some(),
+            earlier_attempts: planned.earlier_attempts,
             attempt: planned.attempt,
             request,
         })

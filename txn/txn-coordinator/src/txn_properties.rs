@@ -34,6 +34,7 @@ pub(crate) struct TxnProperties<'t> {
     pub(crate) order_key: Option<&'t str>,
     pub(crate) checker_group: Option<&'t str>,
     pub(crate) marker_id: Option<&'t str>,
+    pub(crate) database: Option<&'t str>,
 }
 
 impl<'t> TxnProperties<'t> {
@@ -48,6 +49,7 @@ impl<'t> TxnProperties<'t> {
             name::ORDER_KEY => &mut self.order_key,
             name::CHECKER_GROUP => &mut self.checker_group,
             name::SDK_TRANSACTION => &mut self.marker_id,
+            name::SDK_DATABASE => &mut self.database,
             name::CHECK_IMMUNITY_SECONDS => return self.immunity = parse_immunity(value),
             _ => return,
         };
@@ -108,6 +110,7 @@ impl<'t> TxnProperties<'t> {
                 return Err(malformed(name::CHECKER_GROUP, group, "absent from messages that share a verdict"));
             }
             self.marker_id.ok_or(HalfError::Missing(name::SDK_TRANSACTION))?;
+            self.database.ok_or(HalfError::Missing(name::SDK_DATABASE))?;
         }
         match (check_length(name::SHARED_ID, self.shared_id, MAX_NAME_BYTES)?, self.part) {
             (None, None) => {}

@@ -51,7 +51,12 @@ impl CoordinatorInner {
             return requests.iter().map(|_| Err(error.into())).collect();
         }
         for (index, (request, found)) in requests.iter().zip(found).enumerate() {
-            let was_checked = state.engine.was_checked(request.half);
+            // Every half message for a checker is checked. Their verdicts would push all others out of the history.
+            let has_history = if state.engine.is_for_checker(request.half) {
+                state.history.has_events(request.half)
+            } else {
+                state.engine.was_checked(request.half)
+            };
             let decision = found.map_err(EndError::from).and_then(|found| {
                 let mut decision = self.decide(&mut state, request, &found, check, now)?;
                 if matches!(decision, EndTransactionAction::Append(_))
@@ -64,7 +69,7 @@ impl CoordinatorInner {
                 Ok(decision)
             });
             if let Some(what) =
-                event(request.verdict, &decision, was_checked || matches!(by, HistoryEventActor::Operator(_)))
+                event(request.verdict, &decision, has_history || matches!(by, HistoryEventActor::Operator(_)))
             {
                 state.history.record(now, request.half, what, by.clone());
             }
@@ -243,14 +248,14 @@ impl CoordinatorInner {
     }
 }
 
-/// Returns the event for the history. The first verdict of a transaction without checks has none.
+/// Returns the event for the history. The first verdict of a transaction without a history has none.
 fn event(
     verdict: Verdict,
     decision: &Result<EndTransactionAction, EndError>,
-    was_checked: bool,
+    has_history: bool,
 ) -> Option<HistoryEventKind> {
     match decision {
-        Ok(EndTransactionAction::Append(_)) => was_checked.then_some(HistoryEventKind::VerdictReceived(verdict)),
+        Ok(EndTransactionAction::Append(_)) => has_history.then_some(HistoryEventKind::VerdictReceived(verdict)),
         Ok(EndTransactionAction::Respond(EndResponse { effect: VerdictEffect::Unknown, .. })) => {
             Some(HistoryEventKind::VerdictReceived(verdict))
         }

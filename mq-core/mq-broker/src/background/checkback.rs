@@ -97,9 +97,16 @@ fn send_check(broker: &Broker, check: &DueCheck) -> (CheckSendResult, Option<Cli
         |client: &Connection| broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic));
     let clients = &broker.peers.clients;
     let candidates = if check.is_for_checker {
-        clients.checkers(&check.producer_group, &check.topic, may_publish)
+        clients.checkers(&check.producer_group, &check.topic, check.half, check.earlier_attempts, may_publish)
     } else {
-        clients.check_candidates(&check.producer_group, &check.topic, sender, priority, may_publish)
+        clients.check_candidates(
+            &check.producer_group,
+            &check.topic,
+            sender,
+            priority,
+            check.names_database,
+            may_publish,
+        )
     };
     let mut throttled = false;
     for CheckCandidate { client_id, connection, has_checker, is_dedicated_checker } in candidates {

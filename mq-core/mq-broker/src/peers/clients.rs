@@ -19,6 +19,7 @@ use mq_protocol::command::Language;
 use mq_protocol::topic::{self, TopicOrGroupNameError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use txn_coordinator::HalfOffset;
 
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::connection::{Connection, ConnectionId};
@@ -209,7 +210,7 @@ impl Clients {
 
     /// Returns the clients that may be asked about a transaction of this group, best first: the client that sent the
     /// half message, then dedicated checkers, then those that declared the topic, then the others in turn. The sender
-    /// may also come last.
+    /// may also come last. Dedicated checkers are returned only if the half message `names_database`.
     /// Clients that may have no checker are returned only if there are no others. A check carries the message, so
     /// only clients that `may_publish` to its topic get it.
     pub(crate) fn check_candidates(
@@ -218,20 +219,24 @@ impl Clients {
         topic: &str,
         sender: Option<&str>,
         priority: CheckbackSenderPriority,
+        names_database: bool,
         may_publish: impl Fn(&Connection) -> bool,
     ) -> Vec<CheckCandidate> {
-        self.0.lock().producers.candidates(group, topic, sender, priority, may_publish)
+        self.0.lock().producers.candidates(group, topic, sender, priority, names_database, may_publish)
     }
 
-    /// Returns the clients that may be asked about a half message that names this checker group, in random order: the
-    /// dedicated checkers, or else the SDK's producers that declared the topic.
+    /// Returns the clients that may be asked about a half message that names this checker group: the dedicated
+    /// checkers, or else the producers that read markers and declared the topic. Each half message has its own random
+    /// order, and each attempt begins with the next client in it.
     pub(crate) fn checkers(
         &self,
         group: &str,
         topic: &str,
+        half: HalfOffset,
+        earlier_attempts: u32,
         may_publish: impl Fn(&Connection) -> bool,
     ) -> Vec<CheckCandidate> {
-        self.0.lock().producers.checkers(group, topic, may_publish)
+        self.0.lock().producers.checkers(group, topic, half, earlier_attempts, may_publish)
     }
 
     /// Returns what is notified when [`Clients::take_checker_changes`] has a group.

@@ -1,6 +1,6 @@
 //! Tests of half messages that name their checker group. The clock stands still, so no check comes by the schedule.
 
-use mq_protocol::body::{self, HeartbeatData, ProducerData};
+use mq_protocol::body::{self, CheckerRole, HeartbeatData, ProducerData};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{CheckTransactionState, EndTransaction};
@@ -18,13 +18,14 @@ pub(crate) fn half_for_checker(topic: &str, key: &str) -> SendBuilder {
         .property(name::PRODUCER_GROUP, GROUP)
         .property(name::CHECKER_GROUP, GROUP)
         .property(name::SDK_TRANSACTION, key.to_owned())
+        .property(name::SDK_DATABASE, "database")
 }
 
 async fn join(client: &mut Client, id: &str, is_dedicated: bool) {
     let producer = ProducerData {
         group_name: GROUP.into(),
         checkback_topics: vec!["T".into()],
-        checkback_dedicated_checker: is_dedicated,
+        checkback_checker_role: if is_dedicated { CheckerRole::Dedicated } else { CheckerRole::ReadsMarkers },
     };
     let data = HeartbeatData { client_id: id.into(), producer_data_set: vec![producer], ..HeartbeatData::default() };
     let response = client.call(Command::request(request::HEART_BEAT).with_body(body::to_json(&data))).await;
@@ -64,16 +65,21 @@ async fn published_message_cannot_be_forwarded_as_a_half_message() {
     client.send(half_for_checker("T", "K")).await;
     commit_next_check(&mut client).await;
     let message = client.pull(PullBuilder::new("T", 0, 0)).await.remove(0).message;
-    assert_eq!((message.property(name::TRANSACTION_PREPARED), message.property(name::CHECKER_GROUP)), (None, None));
+    for property in [name::TRANSACTION_PREPARED, name::CHECKER_GROUP, name::SDK_TRANSACTION, name::SDK_DATABASE] {
+        assert_eq!(message.property(property), None, "{property}");
+    }
 }
 
 #[tokio::test]
 async fn contradictory_properties_are_rejected_by_name() {
     let broker = BrokerEnv::new().start().await;
     let mut client = broker.connect().await;
-    for (property, value) in
-        [(name::PRODUCER_GROUP, "others"), (name::TRANSACTION_PREPARED, "false"), (name::SDK_TRANSACTION, "")]
-    {
+    for (property, value) in [
+        (name::PRODUCER_GROUP, "others"),
+        (name::TRANSACTION_PREPARED, "false"),
+        (name::SDK_TRANSACTION, ""),
+        (name::SDK_DATABASE, ""),
+    ] {
         let response = client.call(half_for_checker("T", "K").property(property, value).command()).await;
         assert_eq!(response.code, response::MESSAGE_ILLEGAL, "{property}");
         assert!(response.remark.is_some_and(|remark| remark.contains(property)), "{property}");
@@ -110,4 +116,16 @@ async fn check_of_an_open_transaction_is_repeated_when_its_checker_disconnects()
     checker.call(still_open).await;
     drop(checker);
     commit_next_check(&mut sender).await;
+}
+
+#[tokio::test]
+async fn at_most_twenty_groups_without_a_checker_are_reported() {
+    let broker = BrokerEnv::new().start_with(|config| config.metrics_enabled = true).await;
+    let mut sender = broker.connect().await;
+    for number in (10..=30).rev() {
+        let half = half_for_checker("T", "K").property(name::PRODUCER_GROUP, format!("g{number}"));
+        sender.send(half.property(name::CHECKER_GROUP, format!("g{number}"))).await;
+    }
+    eventually("the last group is reported", async || broker.metrics().contains("producer_group=\"g10\"")).await;
+    assert_eq!(broker.metrics().matches("checkback_halves_without_checker{").count(), 20);
 }

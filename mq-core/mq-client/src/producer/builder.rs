@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ByteString;
+use mq_protocol::body::CheckerRole;
 use mq_protocol::topic;
 
 use super::check::CheckDispatcher;
@@ -23,7 +24,7 @@ pub struct ProducerBuilder {
     options: ProducerOptions,
     topics: Vec<ByteString>,
     checks: Option<Arc<CheckDispatcher>>,
-    is_dedicated_checker: bool,
+    checker_role: CheckerRole,
 }
 
 impl ProducerBuilder {
@@ -34,7 +35,7 @@ impl ProducerBuilder {
             options: ProducerOptions::default(),
             topics: Vec::new(),
             checks: None,
-            is_dedicated_checker: false,
+            checker_role: CheckerRole::None,
         }
     }
 
@@ -94,11 +95,11 @@ impl ProducerBuilder {
         self
     }
 
-    /// Tells Checkback brokers that this producer exists to respond to checks. They ask it first about half messages
+    /// Tells Checkback brokers whether this producer reads markers. Only then do they ask it about half messages
     /// that name its group in `CHECKBACK_CHECKER_GROUP`. Apache's brokers ignore this.
     #[must_use]
-    pub fn dedicated_checker(mut self, is_dedicated: bool) -> Self {
-        self.is_dedicated_checker = is_dedicated;
+    pub fn checker_role(mut self, role: CheckerRole) -> Self {
+        self.checker_role = role;
         self
     }
 
@@ -122,11 +123,11 @@ impl ProducerBuilder {
         let client = self.client.open()?;
         let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
         let tracer = self.options.trace.clone().map(start);
-        if let Some(checks) = self.checks.as_ref().filter(|_| self.is_dedicated_checker) {
-            checks.raise_limit();
+        if let Some(checks) = self.checks.as_ref().filter(|_| self.checker_role == CheckerRole::Dedicated) {
+            checks.set_dedicated();
         }
         let registered = RegisteredProducer {
-            is_dedicated_checker: self.is_dedicated_checker,
+            checker_role: self.checker_role,
             topics: self.topics,
             checks: self.checks,
             tracer: tracer.as_ref().map(Tracer::downgrade),

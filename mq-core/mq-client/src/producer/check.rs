@@ -23,6 +23,7 @@ use crate::remoting::Connection;
 /// During an outage they get [`CheckResponse::Unavailable`] instead, because the broker counts a dropped check.
 const MAX_CHECKS: usize = 256;
 /// The limit for a dedicated checker, which gets a check for every message. It is twice what one broker sends at once.
+/// Further checks get [`CheckResponse::StillOpen`].
 const MAX_CHECKS_OF_DEDICATED_CHECKER: usize = 4096;
 
 /// A half message whose verdict the broker wants to know.
@@ -94,6 +95,7 @@ pub(crate) struct CheckDispatcher {
     permits: Arc<Semaphore>,
     /// The checker's last response was [`CheckResponse::Unavailable`].
     in_outage: AtomicBool,
+    is_dedicated: AtomicBool,
 }
 
 impl CheckDispatcher {
@@ -107,12 +109,23 @@ impl CheckDispatcher {
             checker: Box::new(run_check),
             permits: Arc::new(Semaphore::new(MAX_CHECKS)),
             in_outage: AtomicBool::new(false),
+            is_dedicated: AtomicBool::new(false),
         }
     }
 
     /// Raises the limit of checks to that of a dedicated checker. Call it once.
-    pub(super) fn raise_limit(&self) {
+    pub(super) fn set_dedicated(&self) {
+        self.is_dedicated.store(true, Ordering::Relaxed);
         self.permits.add_permits(MAX_CHECKS_OF_DEDICATED_CHECKER - MAX_CHECKS);
+    }
+
+    /// Returns the response to a check beyond the limit. `None`: the check is dropped.
+    fn response_without_permit(&self) -> Option<CheckResponse> {
+        if self.in_outage.load(Ordering::Relaxed) {
+            return Some(CheckResponse::Unavailable);
+        }
+        // A dropped check would stay among the broker's unanswered ones, and delay the checks of later messages.
+        self.is_dedicated.load(Ordering::Relaxed).then_some(CheckResponse::StillOpen)
     }
 }
 
@@ -131,7 +144,8 @@ pub(crate) fn on_check(client: &Arc<ClientInner>, connection: &Connection, comma
         return;
     };
     let permit = checks.permits.clone().try_acquire_owned().ok();
-    if permit.is_none() && !checks.in_outage.load(Ordering::Relaxed) {
+    let without_permit = checks.response_without_permit();
+    if permit.is_none() && without_permit.is_none() {
         tracing::warn!(%group, "too many checkbacks came at once; the broker will check again");
         return;
     }
@@ -147,7 +161,7 @@ pub(crate) fn on_check(client: &Arc<ClientInner>, connection: &Connection, comma
                 checks.in_outage.store(response == CheckResponse::Unavailable, Ordering::Relaxed);
                 response
             }
-            None => CheckResponse::Unavailable,
+            None => without_permit.unwrap_or(CheckResponse::Unavailable),
         };
         let verdict = response.verdict();
         let mut command = end_command(&receipt, verdict, true);
@@ -196,4 +210,17 @@ fn read(command: &Command) -> Result<TransactionCheck, String> {
         log_offset: header.commit_log_offset,
     };
     Ok(TransactionCheck { half, message, checked_times: checked_times.unwrap_or(0) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dedicated_checker_responds_to_checks_beyond_its_limit() {
+        let checks = CheckDispatcher::new(|_: TransactionCheck| std::future::ready(Verdict::Commit));
+        assert_eq!(checks.response_without_permit(), None);
+        checks.set_dedicated();
+        assert_eq!(checks.response_without_permit(), Some(CheckResponse::StillOpen));
+    }
 }

@@ -126,7 +126,7 @@ impl Membership {
         let producer = |(topic, has_checker): (&String, &bool)| ProducerData {
             group_name: topic.clone(),
             checkback_topics: if *has_checker { vec![topic.clone()] } else { Vec::new() },
-            checkback_dedicated_checker: false,
+            ..ProducerData::default()
         };
         let data = HeartbeatData {
             client_id: client_id.to_owned(),

@@ -49,8 +49,8 @@ pub(super) struct OpenTransaction {
     pub(super) is_check_in_flight: bool,
     /// True if its sender gives no verdict. It does not change while the transaction is in the table.
     pub(super) is_for_checker: bool,
-    /// True if it is for a checker, and the last attempt found none.
-    pub(super) lacks_checker: bool,
+    /// Throttled attempts in a row.
+    pub(super) throttled: u8,
     /// The outcome, if it is in the log and some half messages lack their OP record.
     pub(super) decided: Option<Outcome>,
 }
@@ -124,7 +124,7 @@ impl OpenTransaction {
             check_max: 0,
             is_check_in_flight: false,
             is_for_checker: false,
-            lacks_checker: false,
+            throttled: 0,
             decided: None,
         }
     }

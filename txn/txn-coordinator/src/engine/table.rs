@@ -1,5 +1,6 @@
 //! The table of open transactions. It finds them by key, by half message, and by the time at which they are due.
 
+use std::collections::BTreeSet;
 use std::hash::BuildHasher;
 
 use foldhash::quality::RandomState;
@@ -28,6 +29,8 @@ pub(super) struct TransactionTable {
     hasher: RandomState,
     /// The number of transactions that are for a checker.
     for_checkers: usize,
+    /// Those of them whose last attempt found no checker.
+    without_checker: BTreeSet<TableSlot>,
 }
 
 impl TransactionTable {
@@ -51,6 +54,23 @@ impl TransactionTable {
     /// Returns the undecided transactions that are for a checker. It visits all transactions if there is one.
     pub(super) fn for_checkers(&self) -> impl Iterator<Item = &OpenTransaction> {
         self.all().filter(|open| open.is_for_checker).take(self.for_checkers).filter(|open| open.decided.is_none())
+    }
+
+    /// Returns the undecided transactions whose last attempt found no checker. It visits no others.
+    pub(super) fn without_checker(&self) -> impl Iterator<Item = &OpenTransaction> {
+        self.without_checker.iter().map(|slot| self.get(*slot)).filter(|open| open.decided.is_none())
+    }
+
+    pub(super) fn lacks_checker(&self, slot: TableSlot) -> bool {
+        self.without_checker.contains(&slot)
+    }
+
+    pub(super) fn set_lacks_checker(&mut self, slot: TableSlot, lacks_checker: bool) {
+        if lacks_checker {
+            self.without_checker.insert(slot);
+        } else {
+            self.without_checker.remove(&slot);
+        }
     }
 
     /// Finds a transaction by its key and state. A key has at most one undecided transaction, and may have decided ones.
@@ -113,6 +133,7 @@ impl TransactionTable {
         let entry = self.by_key.find_entry(self.hasher.hash_one((open.group, open.digest)), |known| *known == slot);
         entry.expect("an open transaction is found by its key").remove();
         self.free.push(slot);
+        self.without_checker.remove(&slot);
         self.for_checkers -= usize::from(open.is_for_checker);
         open
     }

@@ -13,6 +13,9 @@ use super::{
 use crate::types::{HalfOffset, HalfOffsets, KeyDigest, MessagePartNumber, Outcome, ParkedCopyOutcome, TransactionKey};
 use crate::verdicts::{OutcomeTable, ParkedCopyOutcomeTable};
 
+/// Limit of the groups that are reported to lack a checker. Clients choose the names, and each is a series of a metric.
+const MAX_LISTED_GROUPS: usize = 20;
+
 impl TransactionStateMachine {
     /// Returns when the next [`StateMachineInput::Due`] has something to do.
     #[must_use]
@@ -114,7 +117,7 @@ impl TransactionStateMachine {
     #[must_use]
     pub fn was_checked(&self, half: HalfOffset) -> bool {
         let open = self.table.slot_of(half).map(|slot| self.table.get(slot));
-        open.is_some_and(|open| open.checks > 0 || open.undelivered > 0 || open.is_for_checker)
+        open.is_some_and(|open| open.checks > 0 || open.undelivered > 0)
     }
 
     /// Says whether a half message is open and gets no verdict from its sender.
@@ -123,12 +126,16 @@ impl TransactionStateMachine {
         self.table.slot_of(half).is_some_and(|slot| self.table.get(slot).is_for_checker)
     }
 
-    /// Counts the transactions of each group that are for a checker, and whose last check found none.
+    /// Counts the transactions of each group that are for a checker, and whose last check found none. It returns
+    /// the first 20 groups by name.
     #[must_use]
     pub fn groups_without_checker(&self) -> BTreeMap<Arc<str>, u64> {
         let mut groups = BTreeMap::<Arc<str>, u64>::new();
-        for open in self.table.for_checkers().filter(|open| open.lacks_checker) {
+        for open in self.table.without_checker() {
             *groups.entry(self.names.text(open.group).clone()).or_default() += 1;
+            if groups.len() > MAX_LISTED_GROUPS {
+                groups.pop_last();
+            }
         }
         groups
     }

@@ -3,7 +3,8 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use mq_client::{
-    CheckResponse, ClientError, OpenTransactionCountFn, Producer, SecurityOptions, TransactionCheck, Verdict,
+    CheckResponse, CheckerRole, ClientError, OpenTransactionCountFn, Producer, SecurityOptions, TransactionCheck,
+    Verdict,
 };
 use tracing::Instrument;
 
@@ -164,6 +165,7 @@ impl<S> TxnProducerBuilder<S> {
         checker: &V,
         database_id: Option<DatabaseId>,
     ) -> Result<Arc<ProducerState>, BuildError> {
+        let role = if database_id.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
         let parts = ProducerParts {
             topics: self.topics.iter().cloned().collect(),
             database_id,
@@ -179,6 +181,7 @@ impl<S> TxnProducerBuilder<S> {
             .topics(self.topics)
             .send_timeout(self.send_timeout)
             .options(|options| options.open_transactions = Some(OpenTransactionCountFn::new(move || open.len())))
+            .checker_role(role)
             .checker(move |half| respond(checker.clone(), counters.clone(), watched.clone(), half))
             .build()
             .await

@@ -136,7 +136,7 @@ impl<D: Database> TxnChecker<D> {
             .client_options(|options| options.security = security)
             .group(markers.group().to_owned())
             .topics(topics)
-            .dedicated_checker(true)
+            .checker_role(mq_client::CheckerRole::Dedicated)
             .checker(move |check| CheckResponder::respond(for_checks.clone(), check))
             .build()
             .await

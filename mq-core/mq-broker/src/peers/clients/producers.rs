@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use mq_protocol::body::ProducerData;
+use mq_protocol::body::{CheckerRole, ProducerData};
 use tokio::sync::Notify;
+use txn_coordinator::HalfOffset;
 
 use super::memberships::GroupsByConnection;
 use super::{MAX_PRODUCER_GROUPS, RegisteredClient};
@@ -56,14 +57,17 @@ pub(crate) struct CheckCandidate {
 struct Producer {
     client: RegisteredClient,
     checkback_topics: Vec<String>,
-    is_dedicated_checker: bool,
+    role: CheckerRole,
 }
 
 impl Producer {
-    /// Returns true for a dedicated checker and for a producer of the SDK. Other clients know nothing of markers.
+    /// Returns true for a dedicated checker and for a producer of the SDK with a database. Other clients know nothing of markers.
     fn reads_markers(&self) -> bool {
-        self.client.connection.protocol() == ClientProtocol::Remoting
-            && (self.is_dedicated_checker || !self.checkback_topics.is_empty())
+        self.client.connection.protocol() == ClientProtocol::Remoting && self.role != CheckerRole::None
+    }
+
+    fn is_dedicated_checker(&self) -> bool {
+        self.role == CheckerRole::Dedicated
     }
 
     fn has_declared(&self, topic: &str) -> bool {
@@ -78,7 +82,7 @@ impl Producer {
             CheckScope::Topics if group == topic => is_sender || self.has_declared(topic),
             CheckScope::Topics | CheckScope::Unreachable => return None,
         };
-        let is_dedicated_checker = self.is_dedicated_checker;
+        let is_dedicated_checker = self.is_dedicated_checker();
         Some(CheckCandidate {
             client_id: id.clone(),
             connection: connection.clone(),
@@ -97,15 +101,11 @@ impl Producers {
         }
         self.memberships.join(client.connection.id(), group);
         let members = self.groups.entry(group.to_owned()).or_default();
-        let producer = Producer {
-            client,
-            checkback_topics: data.checkback_topics.clone(),
-            is_dedicated_checker: data.checkback_dedicated_checker,
-        };
-        let is_known = members.get(&producer.client.connection.id()).is_some_and(|known| {
-            known.is_dedicated_checker == producer.is_dedicated_checker
-                && known.checkback_topics == producer.checkback_topics
-        });
+        let producer =
+            Producer { client, checkback_topics: data.checkback_topics.clone(), role: data.checkback_checker_role };
+        let is_known = members
+            .get(&producer.client.connection.id())
+            .is_some_and(|known| known.role == producer.role && known.checkback_topics == producer.checkback_topics);
         if !is_known && producer.reads_markers() {
             self.checker_changes.add(group);
         }
@@ -158,11 +158,13 @@ impl Producers {
         &self,
         group: &str,
         topic: &str,
+        half: HalfOffset,
+        earlier_attempts: u32,
         may_publish: impl Fn(&Connection) -> bool,
     ) -> Vec<CheckCandidate> {
         let members = self.groups.get(group).into_iter().flat_map(BTreeMap::values);
         let mut checkers: Vec<_> = members
-            .filter(|member| member.reads_markers() && (member.is_dedicated_checker || member.has_declared(topic)))
+            .filter(|member| member.reads_markers() && (member.is_dedicated_checker() || member.has_declared(topic)))
             .filter(|member| may_publish(&member.client.connection))
             .filter_map(|member| member.as_candidate(group, topic, false))
             .collect();
@@ -170,7 +172,9 @@ impl Producers {
             checkers.retain(|checker| checker.is_dedicated_checker);
         }
         // With turns, two groups whose checks alternate would each use only one of two checkers.
-        fastrand::shuffle(&mut checkers);
+        fastrand::Rng::with_seed(half.0).shuffle(&mut checkers);
+        let first = earlier_attempts as usize % checkers.len().max(1);
+        checkers.rotate_left(first);
         checkers
     }
 
@@ -180,6 +184,7 @@ impl Producers {
         topic: &str,
         sender: Option<&str>,
         priority: CheckbackSenderPriority,
+        names_database: bool,
         may_publish: impl Fn(&Connection) -> bool,
     ) -> Vec<CheckCandidate> {
         let Some(members) = self.groups.get(group) else { return Vec::new() };
@@ -187,13 +192,15 @@ impl Producers {
         let first = self.turn % members.len();
         let mut in_turn: Vec<_> = members.values().skip(first).chain(members.values().take(first)).collect();
         in_turn.retain(|member| may_publish(&member.client.connection));
+        // Other half messages have no marker. A dedicated checker would respond "unknown" until they are parked.
+        in_turn.retain(|member| names_database || !member.is_dedicated_checker());
         let is_sender = |member: &Producer| {
             sender.is_some_and(|sender| sender.starts_with(&member.client.id) && sender == member.client.sender_id())
         };
         // The sort must be stable to keep the turns of equal candidates.
         in_turn.sort_by_key(|member| {
             let is_late = is_sender(member) == (priority == CheckbackSenderPriority::Last);
-            (is_late, !member.is_dedicated_checker, !member.has_declared(topic))
+            (is_late, !member.is_dedicated_checker(), !member.has_declared(topic))
         });
         let mut candidates: Vec<_> =
             in_turn.into_iter().filter_map(|member| member.as_candidate(group, topic, is_sender(member))).collect();

@@ -203,9 +203,6 @@ fn timer(
     Ok(())
 }
 
-/// Limit of the groups that one statistic names.
-const MAX_LISTED_GROUPS: usize = 20;
-
 /// Adds statistics that Apache's broker does not have.
 fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     let transactions = broker.transactions.stats();
@@ -213,8 +210,7 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     put(table, "parkedHalfMessages", transactions.waiting_copies);
     let groups = broker.transactions.groups_without_checker();
     if !groups.is_empty() {
-        let listed: Vec<_> =
-            groups.iter().take(MAX_LISTED_GROUPS).map(|(group, count)| format!("{group}={count}")).collect();
+        let listed: Vec<_> = groups.iter().map(|(group, count)| format!("{group}={count}")).collect();
         put(table, "groupsWithoutChecker", listed.join(","));
     }
     let in_group = if broker.replication.is_slave() { BrokerRole::Slave } else { BrokerRole::SyncMaster };

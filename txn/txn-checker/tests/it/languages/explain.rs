@@ -27,7 +27,9 @@ async fn explain_shows_check_and_verdict_after_the_service_died(variant: Variant
     deployment.wait_for_message(TOPIC, "order-1").await;
     for (key, verdict) in [("order-1", "committed"), ("order-2", "nothing is published")] {
         eventually(format!("{key} is explained"), async || {
-            matching(explanation(&deployment, key).await, |text| text.contains("check") && text.contains(verdict))
+            matching(explanation(&deployment, key).await, |text| {
+                text.contains("whose checker gives the verdict") && text.contains(verdict)
+            })
         })
         .await;
     }
