@@ -13,6 +13,8 @@ metadata:
   {{- include "checkback.metadata" (list $ "checker" (printf "checker-%s" .name)) | nindent 2 }}
 spec:
   replicas: {{ $checker.replicas }}
+  {{- /* A checker that exits at its start must not replace one that works. */}}
+  minReadySeconds: 10
   selector:
     matchLabels:
       {{- include "checkback.selector" $component | nindent 6 }}
@@ -53,8 +55,9 @@ spec:
             {{- end }}
           ports:
             - {name: metrics, containerPort: 5557}
+          {{- /* Not /readyz: it needs the user and the topics, and Helm applies users only after all pods are ready. */}}
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: /livez, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 3
           livenessProbe:

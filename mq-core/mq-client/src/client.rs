@@ -141,6 +141,8 @@ pub(crate) struct RegisteredProducer {
     pub(crate) checker_role: CheckerRole,
     pub(crate) topics: Vec<ByteString>,
     pub(crate) checks: Option<Arc<CheckDispatcher>>,
+    /// Heartbeats leave the group out.
+    pub(crate) is_paused: bool,
     /// The tracer, which belongs to the producer. The reference is weak, because a strong one would keep this client
     /// alive.
     pub(crate) tracer: Option<WeakTracer>,
@@ -322,7 +324,8 @@ impl ClientInner {
 
     /// Says whether every broker of the group's topics knows this client on its present connection.
     pub(crate) fn is_registered(&self, group: &str) -> bool {
-        let topics = self.producers.lock().get(group).map(|producer| producer.topics.clone()).unwrap_or_default();
+        let topics = self.producers.lock().get(group).filter(|it| !it.is_paused).map(|it| it.topics.clone());
+        let topics = topics.unwrap_or_default();
         let routes: Option<Vec<_>> = topics.iter().map(|topic| self.routes.found(topic)).collect();
         let masters: Vec<_> = routes.iter().flatten().flat_map(|route| route.masters()).collect();
         let capabilities = self.capabilities.lock();
@@ -386,6 +389,21 @@ impl ClientInner {
         if let Some(group) = &consumer_group {
             self.consumers.lock().remove(group);
         }
+        self.send_unregister(producer_group, consumer_group, deadline).await;
+    }
+
+    pub(crate) fn set_paused(&self, group: &str, is_paused: bool) {
+        if let Some(producer) = self.producers.lock().get_mut(group) {
+            producer.is_paused = is_paused;
+        }
+    }
+
+    pub(crate) async fn send_unregister(
+        &self,
+        producer_group: Option<ByteString>,
+        consumer_group: Option<ByteString>,
+        deadline: Instant,
+    ) {
         let header = UnregisterClient { client_id: self.id.clone(), producer_group, consumer_group };
         let command = Command::request_with(request::UNREGISTER_CLIENT, &header);
         let mut calls = JoinSet::new();
@@ -403,7 +421,7 @@ impl ClientInner {
 
     fn heartbeat_data(&self) -> HeartbeatData {
         let producers = self.producers.lock();
-        let producer_data = producers.iter().map(|(group, producer)| ProducerData {
+        let producer_data = producers.iter().filter(|(_, it)| !it.is_paused).map(|(group, producer)| ProducerData {
             group_name: group.to_string(),
             checkback_topics: producer.topics.iter().map(ToString::to_string).collect(),
             checkback_checker_role: producer.checker_role,

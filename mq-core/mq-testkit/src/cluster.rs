@@ -3,7 +3,7 @@
 use anyhow::Result;
 use mq_admin::{Admin, TopicSettings};
 use mq_client::ClientOptions;
-pub use mq_embedded::{Cluster, ClusterOptions, FAST, TestNameServer};
+pub use mq_embedded::{Cluster, ClusterOptions, FAST, TestNameServer, UserTable};
 use mq_test_support::try_eventually;
 
 /// Creates topics once the name server knows a broker.

@@ -47,7 +47,7 @@ async fn ready<D: Database>(State(checker): State<CheckerSlot<D>>) -> (StatusCod
 }
 
 async fn readiness<D: Database>(checker: Option<&TxnChecker<D>>) -> Readiness {
-    let checker = checker.ok_or("the checker is starting, or waits for its database")?;
+    let checker = checker.ok_or("the checker is starting, or waits for its database or its permissions")?;
     let checked = timeout(DATABASE_TIMEOUT, Box::pin(checker.check_database())).await;
     if let Err(error) = checked.map_err(|_| "the database does not respond")? {
         tracing::warn!(%error, "the checker is not ready, because its database is not usable");

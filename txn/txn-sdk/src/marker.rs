@@ -216,6 +216,9 @@ impl<D: Database> MarkerStore<D> {
                 found.extend(TransactionId::try_from(row.bytes[0].as_slice()).map(|id| (id, row.numbers[0])));
             }
         }
+        if found.iter().any(|(_, state)| *state != MarkerRow::COMMITTED.state) {
+            self.require_same_database(&mut tx).await?;
+        }
         D::rollback(tx).await?;
         if !found.is_empty() {
             self.make_visible_rows_durable().await?;
@@ -251,6 +254,10 @@ impl<D: Database> MarkerStore<D> {
             Ok(Ok(Ok(verdict))) => verdict.into(),
             Ok(Ok(Err(error))) if error.is_outage(self.checks.dialect()) => {
                 tracing::warn!(%id, %error, "checkback verdict is unknown: the database is unavailable");
+                CheckResponse::Unavailable
+            }
+            Ok(Ok(Err(error @ DatabaseError::DatabaseChanged(_)))) => {
+                tracing::error!(%id, %error, "checkback verdict is unknown: this is not the transaction's database");
                 CheckResponse::Unavailable
             }
             Ok(Ok(Err(error))) if error.is_lock_timeout(self.checks.dialect()) => {
@@ -330,11 +337,25 @@ impl<D: Database> MarkerStore<D> {
     ) -> Result<(Option<MarkerRow>, UnixMillis), DatabaseError> {
         let mut tx = self.checks.begin(SqlTransactionPurpose::Read).await?;
         let found = read_marker::<D>(&mut tx, id, group).await?;
+        if found.0.is_none_or(|row| row.state != MarkerRow::COMMITTED.state) {
+            self.require_same_database(&mut tx).await?;
+        }
         D::rollback(tx).await?;
         if found.0.is_some() {
             self.make_visible_rows_durable().await?;
         }
         Ok(found)
+    }
+
+    /// Fails if `tx` is not in the database that was opened, as after a change in DNS or in a pooler. A tombstone or a missing
+    /// row there says nothing about a transaction here. A committed marker counts anywhere.
+    pub(crate) async fn require_same_database(&self, tx: &mut D::Tx) -> Result<(), DatabaseError> {
+        let rows = D::rows::<1, 0>(tx, self.checks.dialect().database_id, &[]).await?;
+        if rows.first().and_then(|row| DatabaseId::from_slice(&row.bytes[0])) == Some(self.database_id) {
+            Ok(())
+        } else {
+            Err(DatabaseError::DatabaseChanged(self.database_name()))
+        }
     }
 
     /// This needs a transaction of its own, because a strict server rejects writes to rows that changed since the snapshot.
@@ -353,6 +374,10 @@ impl<D: Database> MarkerStore<D> {
     ) -> Result<FenceOutcome, DatabaseError> {
         let mut tx = self.checks.begin(SqlTransactionPurpose::Write).await?;
         let written = insert_row::<D>(&mut tx, &id, owner, MarkerRow::TOMBSTONE).await?;
+        if written {
+            // Not before the insert: a read would start MySQL's snapshot, and the horizon below would be out of date.
+            self.require_same_database(&mut tx).await?;
+        }
         // Look at the horizon again, because a marker may have been committed and deleted since the first look.
         if written && read_marker::<D>(&mut tx, id, owner.group).await?.1 <= id.born() {
             database::commit::<D>(tx).await?;

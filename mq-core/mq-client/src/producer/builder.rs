@@ -130,6 +130,7 @@ impl ProducerBuilder {
             checker_role: self.checker_role,
             topics: self.topics,
             checks: self.checks,
+            is_paused: false,
             tracer: tracer.as_ref().map(Tracer::downgrade),
         };
         client.0.register_producer(self.group.clone(), registered).await?;

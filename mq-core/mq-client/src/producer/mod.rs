@@ -202,6 +202,18 @@ impl Producer {
         self.inner().is_registered(&self.0.group)
     }
 
+    /// Makes the brokers ask other clients of the group about half messages, until [`resume_checks`](Self::resume_checks).
+    pub async fn pause_checks(&self) {
+        self.inner().set_paused(&self.0.group, true);
+        self.inner().send_unregister(Some(self.0.group.clone()), None, Instant::now() + SHUTDOWN_TIMEOUT).await;
+    }
+
+    /// Registers the group again after [`pause_checks`](Self::pause_checks). A closed producer stays unregistered.
+    pub async fn resume_checks(&self) {
+        self.inner().set_paused(&self.0.group, false);
+        self.inner().heartbeat_all().await;
+    }
+
     /// Unregisters the group at the brokers, so that they ask other clients from now on. It waits a second for brokers
     /// that do not respond. Connections close with the last handle.
     pub async fn close(&self) {

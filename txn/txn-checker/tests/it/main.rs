@@ -3,3 +3,4 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failed unwrap is a failed test")]
 
 mod languages;
+mod program;

@@ -364,6 +364,12 @@ pub enum DatabaseError {
          the row changed?"
     )]
     NoDatabaseName,
+    /// The table `checkback_database` no longer has this name, which it had at the start.
+    #[error(
+        "the database's address now leads to another database: the id in checkback_database is no longer {0}. Correct the \
+         address, or restart this process if the change is intended"
+    )]
+    DatabaseChanged(String),
     /// Another instance held the migration lock for this long.
     #[error("another instance has held the lock for creating the checkback_* tables for {0:?}: does it hang?")]
     SchemaLocked(Duration),

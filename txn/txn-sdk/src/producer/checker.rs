@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
-use mq_client::{CheckResponse, HalfReceipt, Producer, SecurityOptions, TransactionCheck, Verdict, property};
+use mq_client::{CheckResponse, HalfReceipt, Producer, SecurityOptions, TransactionCheck, Verdict};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot},
@@ -20,13 +20,14 @@ use tokio_util::{
 
 use super::{
     builder::{self, BuildError},
+    follows_contract, other_database,
     watcher::{MarkerWatcher, VerdictWaiter, WatchList},
 };
 use crate::{
     consumer::Inbox,
     counters::{MetricSample, TxnCounters},
     database::{Database, DatabaseError, MaintenancePool, SqlTransactionPurpose, with_timeout},
-    id::{DATABASE_PROPERTY, TRANSACTION_ID_PROPERTY, TransactionId},
+    id::{TRANSACTION_ID_PROPERTY, TransactionId},
     marker::{MarkerOptions, MarkerStore},
     schema,
 };
@@ -41,8 +42,12 @@ const MAX_LONG_HOLDS: usize = 1024;
 const FENCE_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 /// Late verdicts that wait for a broker's response at the same time.
 const MAX_PENDING_VERDICTS: usize = 256;
-/// The pause between two attempts to open a database that is unavailable.
-const OPEN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The pause between two probes of the database, and between two attempts to open one that is unavailable.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A checker leaves its checks to others if its database takes longer to respond.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a broker or a name server has denied the checker.
+const DENIED_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The shortest time between two errors about another database in the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a stopping checker waits for its last verdicts. The watcher takes up to a second of it.
@@ -78,14 +83,15 @@ pub struct TxnChecker<D: Database> {
 
 impl<D: Database> TxnChecker<D> {
     /// Creates or migrates the tables, and registers the group and its topics for checkbacks. It waits without a limit for a
-    /// database that is unavailable.
+    /// database that is unavailable, and for a user or a permission that is missing, because a deployment may create those
+    /// later. Afterwards the checker is unregistered whenever [`TxnChecker::check_database`] fails, so that brokers ask others.
     ///
     /// # Errors
     ///
     /// An unreachable broker is not an error: see [`TxnChecker::is_registered`].
     /// * [`BuildError::MissingGroupOrTopics`]: there is a group without topics, a topic without a group, or nothing to do.
     /// * [`BuildError::Database`]: [`MarkerStore::open`] failed for another reason than an outage.
-    /// * [`BuildError::Client`]: the group, a topic or a name server's address is invalid, or the checker is denied.
+    /// * [`BuildError::Client`]: the group, a topic or a name server's address is invalid.
     pub async fn start(database: D, options: CheckerOptions) -> Result<Self, BuildError> {
         let has_group = options.group.is_some();
         if has_group == options.topics.is_empty() || (!has_group && options.consumer_groups.is_empty()) {
@@ -130,17 +136,12 @@ impl<D: Database> TxnChecker<D> {
             drop(late_verdicts);
         }));
         tokio::spawn(mq_panic::essential("the marker cleanup task", markers.cleaner().run_until(self.stopped.clone())));
-        let CheckerOptions { name_servers, security, topics, .. } = options;
-        let for_checks = responder.clone();
-        let producer = Producer::builder(name_servers)
-            .client_options(|options| options.security = security)
-            .group(markers.group().to_owned())
-            .topics(topics)
-            .checker_role(mq_client::CheckerRole::Dedicated)
-            .checker(move |check| CheckResponder::respond(for_checks.clone(), check))
-            .build()
-            .await
-            .map_err(Box::new)?;
+        let producer = connect_when_permitted(&responder, &options).await?;
+        let probing = pause_while_database_fails(producer.clone(), self.probes.clone(), markers.clone());
+        let stopped = self.stopped.clone();
+        tokio::spawn(mq_panic::essential("the database probe", async move {
+            stopped.run_until_cancelled(Box::pin(probing)).await;
+        }));
         let sending = send_late_verdicts(producer.clone(), responder.counters.clone(), queue);
         self.tasks.spawn(mq_panic::essential("the task for late verdicts", sending));
         tracing::info!(group = markers.group(), database = %responder.database_name, "the checker responds to checkbacks");
@@ -158,16 +159,12 @@ impl<D: Database> TxnChecker<D> {
     ///
     /// # Errors
     ///
-    /// [`DatabaseError::NotDurable`] if a setting lets the database lose commits. The driver's error if the database cannot be
+    /// [`DatabaseError::NotDurable`] if a setting lets the database lose commits. [`DatabaseError::DatabaseChanged`] if a
+    /// checker with a producer group finds another database than at its start. The driver's error if the database cannot be
     /// reached, or the marker table cannot be read.
     pub async fn check_database(&self) -> Result<(), DatabaseError> {
-        with_timeout(async {
-            let mut tx = self.probes.begin(SqlTransactionPurpose::Read).await?;
-            D::row::<1>(&mut tx, self.probes.dialect().newest_marker, &[]).await?;
-            schema::require_durable::<D>(&mut tx).await?;
-            D::rollback(tx).await
-        })
-        .await
+        let markers = self.group.as_ref().map(|(_, responder)| &responder.markers);
+        with_timeout(probe(&self.probes, markers)).await
     }
 
     /// Returns `txn_check_total`, `txn_checker_watched`, `txn_checker_other_database_total` and `txn_end_lost_total`. A checker
@@ -203,6 +200,70 @@ impl<D: Database> TxnChecker<D> {
     }
 }
 
+async fn connect_when_permitted<D: Database>(
+    responder: &Arc<CheckResponder<D>>,
+    options: &CheckerOptions,
+) -> Result<Producer, BuildError> {
+    loop {
+        let CheckerOptions { name_servers, security, topics, .. } = options.clone();
+        let for_checks = responder.clone();
+        let builder = Producer::builder(name_servers)
+            .client_options(|options| options.security = security)
+            .group(responder.markers.group().to_owned())
+            .topics(topics)
+            .checker_role(mq_client::CheckerRole::Dedicated)
+            .checker(move |check| CheckResponder::respond(for_checks.clone(), check));
+        match builder.build().await {
+            Ok(producer) => return Ok(producer),
+            Err(error) if error.is_denied() => {
+                tracing::error!(%error, "the checker is denied, and keeps trying: check its user, its permissions and TLS");
+            }
+            Err(error) => return Err(BuildError::Client(Box::new(error))),
+        }
+        sleep(DENIED_RETRY_DELAY).await;
+    }
+}
+
+async fn probe<D: Database>(
+    probes: &MaintenancePool<D>,
+    markers: Option<&MarkerStore<D>>,
+) -> Result<(), DatabaseError> {
+    let mut tx = probes.begin(SqlTransactionPurpose::Read).await?;
+    D::row::<1>(&mut tx, probes.dialect().newest_marker, &[]).await?;
+    if let Some(markers) = markers {
+        markers.require_same_database(&mut tx).await?;
+    }
+    schema::require_durable::<D>(&mut tx).await?;
+    D::rollback(tx).await
+}
+
+/// A checker that cannot decide would keep its share of the checks from those that can.
+async fn pause_while_database_fails<D: Database>(
+    producer: Producer,
+    probes: MaintenancePool<D>,
+    markers: MarkerStore<D>,
+) {
+    let mut is_paused = false;
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        let failure = match timeout(PROBE_TIMEOUT, probe(&probes, Some(&markers))).await {
+            Ok(probed) => probed.err().map(|error| error.to_string()),
+            Err(_) => Some(format!("no response within {PROBE_TIMEOUT:?}")),
+        };
+        if failure.is_some() == is_paused {
+            continue;
+        }
+        is_paused = !is_paused;
+        if let Some(error) = failure {
+            tracing::error!(%error, "the database is not usable, so the checker takes no checks until it is");
+            producer.pause_checks().await;
+        } else {
+            tracing::info!("the database is usable again, and the checker takes checks");
+            producer.resume_checks().await;
+        }
+    }
+}
+
 /// Prepares the tables, and opens the markers if there is a producer group.
 async fn open_when_available<D: Database>(
     database: &D,
@@ -222,7 +283,7 @@ async fn open_when_available<D: Database>(
             }
             opened => return opened,
         }
-        sleep(OPEN_RETRY_DELAY).await;
+        sleep(PROBE_INTERVAL).await;
     }
 }
 
@@ -287,15 +348,13 @@ struct CheckResponder<D: Database> {
 
 impl<D: Database> CheckResponder<D> {
     async fn respond(self: Arc<Self>, check: TransactionCheck) -> CheckResponse {
-        let follows_contract = check.message.property(property::CHECKER_GROUP).is_some();
-        let database = check.message.property(DATABASE_PROPERTY);
-        if database.map_or(follows_contract, |name| name != self.database_name) {
-            self.report_other_database(database.unwrap_or("none"));
+        if let Some(theirs) = other_database(&check.message, &self.database_name) {
+            self.report_other_database(theirs);
             // "Unknown" would use up the checks. This way the message is published once the right checker runs.
             return CheckResponse::Unavailable;
         }
         let id = check.message.property(TRANSACTION_ID_PROPERTY).and_then(|id| id.parse::<TransactionId>().ok());
-        let verdict = id.filter(|_| follows_contract).and_then(|id| self.watch(id, &check.half));
+        let verdict = id.filter(|_| follows_contract(&check.message)).and_then(|id| self.watch(id, &check.half));
         let Some(verdict) = verdict else {
             // This process has no transactions of its own, so their watch list is empty.
             return Box::pin(builder::respond(self.markers.clone(), self.counters.clone(), Arc::default(), check))

@@ -14,7 +14,7 @@ mod watcher;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use mq_client::{CheckResponse, Verdict, property};
+use mq_client::{CheckResponse, ReceivedMessage, Verdict, property};
 
 use crate::{
     counters::MetricSample,
@@ -73,12 +73,18 @@ impl<D: Database> VerdictSource for D {
 impl<D: Database> Checker for MarkerStore<D> {
     async fn verdict(&self, group: &str, request: CheckRequest) -> CheckResponse {
         let (id, ours) = (request.transaction_id, self.database_name());
-        let theirs = request.message.property(DATABASE_PROPERTY).filter(|theirs| **theirs != *ours);
+        let theirs = other_database(&request.message, &ours);
         let owner = MarkerGroupAndTopic { group, topic: &request.message.topic };
-        // The SQL contract writes the marker before the send, so a tombstone waits for the transaction and needs no deadline.
-        let follows_contract = request.message.property(property::CHECKER_GROUP).is_some();
-        let without_deadline = follows_contract.then(|| self.with_options(|options| options.deadline = Duration::ZERO));
-        let response = without_deadline.as_ref().unwrap_or(self).check(id, owner, theirs.is_none()).await;
+        let response = if !follows_contract(&request.message) {
+            self.check(id, owner, theirs.is_none()).await
+        } else if theirs.is_some() {
+            // "Unknown" would use up the checks. This way the message is published once the right checker runs.
+            CheckResponse::Unavailable
+        } else {
+            // The SQL contract writes the marker before the send, so a tombstone waits for the transaction and needs no deadline.
+            let without_deadline = self.with_options(|options| options.deadline = Duration::ZERO);
+            without_deadline.check(id, owner, true).await
+        };
         if let Some(theirs) = theirs.filter(|_| response.verdict() == Verdict::Unknown) {
             tracing::error!(
                 %id, group, theirs, ours,
@@ -87,6 +93,19 @@ impl<D: Database> Checker for MarkerStore<D> {
             );
         }
         response
+    }
+}
+
+fn follows_contract(half: &ReceivedMessage) -> bool {
+    half.property(property::CHECKER_GROUP).is_some()
+}
+
+/// Returns the name of a half message's database, if that is not `ours`. The SQL contract demands a name, so its half messages
+/// without one belong to no database.
+fn other_database<'m>(half: &'m ReceivedMessage, ours: &str) -> Option<&'m str> {
+    match half.property(DATABASE_PROPERTY) {
+        Some(theirs) => (theirs != ours).then_some(theirs),
+        None => follows_contract(half).then_some("none"),
     }
 }
 

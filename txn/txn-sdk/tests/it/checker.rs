@@ -178,6 +178,19 @@ async fn producer_of_the_group_decides_half_messages_of_the_contract() {
 }
 
 #[tokio::test]
+async fn checker_is_unregistered_while_its_database_has_another_id() {
+    let service = Service::start(ClusterOptions::fast()).await;
+    let checker = service.checker().await;
+    service.place.run("CREATE TABLE original AS SELECT id FROM checkback_database").await;
+    service.place.run("UPDATE checkback_database SET id = randomblob(16)").await;
+    assert!(matches!(checker.check_database().await, Err(DatabaseError::DatabaseChanged(_))));
+    eventually("the checker unregisters", async || !checker.is_registered()).await;
+    service.place.run("UPDATE checkback_database SET id = (SELECT id FROM original)").await;
+    service.expect_published(service.commit_one().await).await;
+    eventually("the checker registers again", async || checker.is_registered()).await;
+}
+
+#[tokio::test]
 async fn checker_for_consumers_creates_the_tables() {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
     let options = CheckerOptions { consumer_groups: vec!["points".to_owned()], ..CheckerOptions::default() };

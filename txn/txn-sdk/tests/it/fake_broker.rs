@@ -434,6 +434,13 @@ impl StoredHalf {
         find(self.header.properties.as_ref()?, name)
     }
 
+    pub(crate) fn with(&self, name: &'static str, value: &'static str) -> Self {
+        let mut properties = Properties::parse(self.header.properties.as_ref().unwrap());
+        properties.set(name, value);
+        let header = SendMessage { properties: Some(properties.encode()), ..self.header.clone() };
+        Self { header, ..self.clone() }
+    }
+
     pub(crate) fn without(&self, name: &str) -> Self {
         let mut properties = Properties::parse(self.header.properties.as_ref().unwrap());
         properties.remove(name);

@@ -28,6 +28,7 @@ on_all_databases!(
     a_transaction_that_commits_too_late_is_fenced,
     new_instance_responds_to_checks_of_its_predecessor,
     checkback_is_unknown_at_an_instance_on_another_database,
+    instance_whose_database_changes_rolls_nothing_back,
     a_forwarded_message_names_the_database_of_its_own_transaction,
     a_marker_that_cannot_be_written_cancels_the_half,
     shutdown_waits_for_open_transactions,
@@ -272,6 +273,35 @@ async fn checkback_is_unknown_at_an_instance_on_another_database<D: TestDatabase
     file.run("DELETE FROM checkback_database").await;
     let _renamed = producer(&broker, file.open::<D>().await, Duration::ZERO).await;
     assert_eq!(broker.check(0).await, Verdict::Commit, "the row is here, whatever the database is called");
+}
+
+async fn instance_whose_database_changes_rolls_nothing_back<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
+    let txn = producer(&broker, file.open::<D>().await, Duration::ZERO).await;
+    for index in 0..2 {
+        txn.begin_with(message()).await.unwrap().rollback().await;
+        broker.ends(index).await;
+    }
+    assert_eq!(broker.check(0).await, Verdict::Rollback);
+    file.run("DELETE FROM checkback_database").await;
+    assert_eq!(broker.check(0).await, Verdict::Unknown, "a tombstone of another database says nothing");
+    assert_eq!(broker.check(1).await, Verdict::Unknown);
+    assert_eq!(broker.outage_responses(), 2, "no check is used up");
+    assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 1);
+}
+
+#[tokio::test]
+async fn contract_half_of_another_database_or_of_none_waits_for_its_checker() {
+    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await);
+    let txn = producer(&broker, file.open::<sqlx::SqlitePool>().await, LONG).await;
+    txn.begin_with(message()).await.unwrap().rollback().await;
+    broker.ends(0).await;
+    let unnamed = broker.last().without(DATABASE_PROPERTY).with(mq_client::property::CHECKER_GROUP, "orders");
+    for half in [unnamed.with(DATABASE_PROPERTY, "another"), unnamed] {
+        assert_eq!(broker.check(broker.add_half(half)).await, Verdict::Unknown);
+    }
+    assert_eq!(broker.outage_responses(), 2, "no check is used up");
+    assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 0);
 }
 
 /// A message that carries all properties of another one.
