@@ -5,6 +5,7 @@ package checkback
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 )
 
 // Row is the result of a query for one row. Without a row, Scan returns an error that matches [sql.ErrNoRows].
@@ -45,10 +46,23 @@ func (t sqlTx) QueryRow(ctx context.Context, query string, args ...any) Row {
 // Abort ignores the error, because database/sql rejects a commit also after a failed rollback.
 func (t sqlTx) Abort(context.Context) { _ = t.tx.Rollback() }
 
-type sqlDB struct{ db *sql.DB }
+type sqlDB struct {
+	db      *sql.DB
+	dialect Dialect
+}
 
 func (d sqlDB) Transact(ctx context.Context, body func(*sql.Tx, TxAdapter) error) error {
-	tx, err := d.db.BeginTx(ctx, nil)
+	if d.dialect != MySQL {
+		return transact(ctx, d.db.BeginTx, body)
+	}
+	// A deadlock ends MySQL's transaction. With autocommit on, each later statement of body would commit at once.
+	return withoutAutocommit(ctx, d.db, func(conn *sql.Conn) error { return transact(ctx, conn.BeginTx, body) })
+}
+
+type beginFunc func(context.Context, *sql.TxOptions) (*sql.Tx, error)
+
+func transact(ctx context.Context, begin beginFunc, body func(*sql.Tx, TxAdapter) error) error {
+	tx, err := begin(ctx, nil)
 	if err != nil {
 		return err
 	}
@@ -57,6 +71,35 @@ func (d sqlDB) Transact(ctx context.Context, body func(*sql.Tx, TxAdapter) error
 		return err
 	}
 	return tx.Commit()
+}
+
+// withoutAutocommit runs body on a MySQL connection with autocommit off. After a failure it discards the connection:
+// the rollback may still be pending, and turning autocommit on would commit.
+func withoutAutocommit(ctx context.Context, db *sql.DB, body func(*sql.Conn) error) error {
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	isReusable := false
+	defer func() {
+		if !isReusable {
+			_ = conn.Raw(func(any) error { return driver.ErrBadConn })
+		}
+		_ = conn.Close()
+	}()
+	var original string
+	if err := conn.QueryRowContext(ctx, "SELECT IF(@@autocommit, 'ON', 'OFF')").Scan(&original); err != nil {
+		return err
+	}
+	if _, err := conn.ExecContext(ctx, "SET autocommit = OFF"); err != nil {
+		return err
+	}
+	if err := body(conn); err != nil {
+		return err
+	}
+	_, err = conn.ExecContext(ctx, "SET autocommit = "+original)
+	isReusable = err == nil
+	return nil
 }
 
 func (d sqlDB) QueryRow(ctx context.Context, query string, args ...any) Row {

@@ -24,8 +24,19 @@ type Broker struct {
 	// AccessKey is the user's name. It is empty if the broker has no users.
 	AccessKey string
 	// SecretKey is the user's secret.
-	SecretKey string
+	SecretKey Secret
 }
+
+// Secret is a string that fmt, log/slog and encoding/json show as "***".
+type Secret string
+
+const maskedSecret = "***"
+
+// Format masks the secret for every verb of package fmt.
+func (Secret) Format(state fmt.State, _ rune) { fmt.Fprint(state, maskedSecret) }
+
+// MarshalText masks the secret in JSON and in logs.
+func (Secret) MarshalText() ([]byte, error) { return []byte(maskedSecret), nil }
 
 var tlsConfig atomic.Pointer[tls.Config]
 
@@ -89,7 +100,7 @@ func (b Broker) clientConfig() (*rmq.Config, error) {
 	if tlsConfig.Load() == nil && !isLoopback(b.Address) {
 		return nil, fmt.Errorf("credentials need a verified connection to %s: call SetTLSConfig first", b.Address)
 	}
-	config.Credentials = &credentials.SessionCredentials{AccessKey: b.AccessKey, AccessSecret: b.SecretKey}
+	config.Credentials = &credentials.SessionCredentials{AccessKey: b.AccessKey, AccessSecret: string(b.SecretKey)}
 	return config, nil
 }
 

@@ -6,7 +6,10 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
+	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -92,5 +95,48 @@ func TestInboxRejectsKeyThatDoesNotFit(t *testing.T) {
 		delivery := checkback.Delivery{Message: checkback.Message{Topic: "PAID"}, ID: "01"}
 		_, err := checkback.NewInbox(nil, checkback.MySQL, config).Handle(t.Context(), delivery, nil)
 		wantError(t, err, text)
+	}
+}
+
+func TestInboxReturnsPanicAsError(t *testing.T) {
+	config := checkback.InboxConfig{Group: "points", Key: func(checkback.Delivery) string { panic("bad message") }}
+	_, err := checkback.NewInbox(nil, checkback.MySQL, config).Handle(t.Context(), checkback.Delivery{}, nil)
+	wantError(t, err, "panic: bad message")
+}
+
+// abortOnlyTx is a transaction in which any statement panics.
+type abortOnlyTx struct {
+	checkback.TxAdapter
+	isAborted bool
+}
+
+func (tx *abortOnlyTx) Abort(context.Context) { tx.isAborted = true }
+
+func TestInvalidMessageAbortsTheTransaction(t *testing.T) {
+	for text, message := range map[string]checkback.Message{
+		"the body is empty":        {Topic: "PAID"},
+		"must not contain a space": {Topic: "PAID", Body: []byte("7"), Keys: []string{"order 7"}},
+	} {
+		var tx abortOnlyTx
+		wantError(t, new(checkback.Publisher).PublishWith(t.Context(), &tx, message), text)
+		if !tx.isAborted {
+			t.Errorf("%s: the transaction can still commit", text)
+		}
+	}
+}
+
+func TestBrokerDoesNotPrintItsSecret(t *testing.T) {
+	config := publisherConfig("127.0.0.1:8081")
+	config.Broker.SecretKey = "hunter2"
+	var output strings.Builder
+	fmt.Fprintf(&output, "%v %+v %#v %s\n", config, &config, config, config.Broker)
+	for _, handler := range []slog.Handler{slog.NewTextHandler(&output, nil), slog.NewJSONHandler(&output, nil)} {
+		slog.New(handler).Info("start", "config", config, "secret", config.Broker.SecretKey)
+	}
+	if err := json.NewEncoder(&output).Encode(config); err != nil {
+		t.Fatal(err)
+	}
+	if strings.Contains(output.String(), "hunter2") {
+		t.Error(output.String())
 	}
 }

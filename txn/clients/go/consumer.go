@@ -48,7 +48,8 @@ type Consumer[T any] struct {
 	config ConsumerConfig
 }
 
-// NewConsumer connects to the broker. ctx limits only this call.
+// NewConsumer connects to the broker. ctx limits only this call. A new group skips older messages, unless it was created
+// with `mq admin group create GROUP --from start`.
 func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerConfig) (*Consumer[T], error) {
 	config.Tags = cmp.Or(config.Tags, "*")
 	config.Workers = cmp.Or(config.Workers, defaultWorkers)
@@ -61,6 +62,8 @@ func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerCon
 	if err != nil {
 		return nil, fmt.Errorf("checkback: start the consumer: %w", err)
 	}
+	// fmt cannot mask a secret in an unexported field, so the consumer keeps none.
+	config.Broker = Broker{}
 	return &Consumer[T]{client: client, inbox: inbox, config: config}, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"runtime/debug"
 	"time"
 )
 
@@ -26,7 +27,7 @@ type Delivery struct {
 	Attempt int
 }
 
-// Handler makes the changes for a message in tx. It must not end tx. An error rolls the changes back.
+// Handler makes the changes for a message in tx. It must not end tx. An error or a panic rolls the changes back.
 type Handler[T any] func(ctx context.Context, tx T, delivery Delivery) error
 
 // InboxConfig describes an [Inbox].
@@ -34,7 +35,8 @@ type InboxConfig struct {
 	// Group is the consumer group. Name it in the checker's --consumer-groups, so that old rows are deleted.
 	Group string
 	// Key optionally returns a business key. Then only the first message with that key has an effect, in each topic and
-	// tag. By default two deliveries are the same message if they have the same id and body.
+	// tag, until the checker deletes its row after seven days. By default two deliveries are the same message if they
+	// have the same id and body.
 	Key func(Delivery) string
 }
 
@@ -47,7 +49,7 @@ type Inbox[T any] struct {
 
 // NewInbox returns an inbox in db. It does not connect yet.
 func NewInbox(db *sql.DB, dialect Dialect, config InboxConfig) *Inbox[*sql.Tx] {
-	return NewInboxWith[*sql.Tx](sqlDB{db}, dialect, config)
+	return NewInboxWith[*sql.Tx](sqlDB{db, dialect}, dialect, config)
 }
 
 // NewInboxWith is [NewInbox] for the adapter of another database library.
@@ -56,7 +58,7 @@ func NewInboxWith[T any](db DBAdapter[T], dialect Dialect, config InboxConfig) *
 }
 
 // Handle records the delivery and runs handler in one transaction. It skips the handler for a duplicate. Without an error
-// the message's effect is committed, so the caller may acknowledge the message.
+// the message's effect is committed, so the caller may acknowledge the message. A panic is returned as an error.
 func (i *Inbox[T]) Handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
 	duplicate, err = i.handle(ctx, delivery, handler)
 	if err != nil {
@@ -66,6 +68,12 @@ func (i *Inbox[T]) Handle(ctx context.Context, delivery Delivery, handler Handle
 }
 
 func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
+	// One bad message must not end the service. Transact has rolled back when the panic arrives here.
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
+		}
+	}()
 	statements, err := i.dialect.statements()
 	if err != nil {
 		return false, err
@@ -88,13 +96,20 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 		if duplicate {
 			return nil
 		}
-		return handler(ctx, tx, delivery)
+		if err := handler(ctx, tx, delivery); err != nil {
+			return err
+		}
+		// After a deadlock that the handler ignored, MySQL would commit the later statements without the row.
+		if err := adapter.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new([]byte)); err != nil {
+			return fmt.Errorf("find the inbox row after the handler, which must return every SQL error: %w", err)
+		}
+		return nil
 	})
 	if err != nil {
 		return false, err
 	}
 
-	// A commit can succeed without the row, for example after the handler has swallowed a deadlock.
+	// A commit can report success although the database rolled back, so only the row proves the effect.
 	err = i.db.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new([]byte))
 	switch {
 	case err == nil:

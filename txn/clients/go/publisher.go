@@ -9,6 +9,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 
 	rmq "github.com/apache/rocketmq-clients/golang/v5"
@@ -24,13 +25,13 @@ var (
 	ErrNotDurable = errors.New("the database is not durable: set fsync = on")
 )
 
-// Message is what a service publishes. Only Topic is required.
+// Message is what a service publishes. Topic and Body must not be empty.
 type Message struct {
 	Topic string
 	Body  []byte
 	// Tag lets consumers filter a topic.
 	Tag string
-	// Keys let `mq explain` and the console find the message.
+	// Keys let `mq explain` and the console find the message. A key must not contain a space.
 	Keys       []string
 	Properties map[string]string
 }
@@ -116,6 +117,9 @@ func (p *Publisher) PublishWith(ctx context.Context, tx TxAdapter, message Messa
 }
 
 func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) error {
+	if err := message.validate(); err != nil {
+		return err
+	}
 	databaseID, err := p.readDatabaseID(ctx, tx)
 	if err != nil {
 		return err
@@ -161,6 +165,19 @@ func (p *Publisher) readDatabaseID(ctx context.Context, tx TxAdapter) (string, e
 	text := hex.EncodeToString(id)
 	p.databaseID.Store(&text)
 	return text, nil
+}
+
+func (m Message) validate() error {
+	if len(m.Body) == 0 {
+		return errors.New("the body is empty")
+	}
+	for _, key := range m.Keys {
+		// The broker stores all keys in one property, separated by spaces.
+		if strings.Contains(key, " ") {
+			return fmt.Errorf("the key %q must not contain a space", key)
+		}
+	}
+	return nil
 }
 
 func (m Message) toClientMessage() *rmq.Message {

@@ -96,7 +96,8 @@ func run(ctx context.Context) error {
 	if err := trustCA(os.Getenv("MQ_CA_FILE")); err != nil {
 		return err
 	}
-	broker := checkback.Broker{Address: *brokerAddress, AccessKey: os.Getenv("MQ_ACCESS_KEY"), SecretKey: os.Getenv("MQ_SECRET_KEY")}
+	secret := checkback.Secret(os.Getenv("MQ_SECRET_KEY"))
+	broker := checkback.Broker{Address: *brokerAddress, AccessKey: os.Getenv("MQ_ACCESS_KEY"), SecretKey: secret}
 	publisher, err := checkback.NewPublisher(ctx, checkback.PublisherConfig{
 		Broker: broker, Dialect: dialect, Group: *group, Topics: []string{pointsAddedTopic},
 	})
