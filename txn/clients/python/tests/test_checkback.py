@@ -1,6 +1,8 @@
 """Tests that need no server. The checker's crash table tests the package with PostgreSQL, MySQL and a broker."""
 
 import os
+import subprocess
+import sys
 import tempfile
 import unittest
 import uuid
@@ -82,6 +84,10 @@ class PublishTest(unittest.TestCase):
         with self.assertRaisesRegex(SendError, "reserved"), self.engine.begin() as connection:
             self.publish(connection, properties={"CHECKBACK_TX_ID": "7"})
 
+    def test_key_with_a_space_is_rejected(self):
+        with self.assertRaisesRegex(SendError, "must not contain a space"), self.engine.begin() as connection:
+            self.publish(connection, keys="order 7")
+
     def test_unknown_connection_type_is_rejected(self):
         self.assertRaisesRegex(TypeError, "got Engine", self.publish, self.engine)
 
@@ -95,6 +101,18 @@ class PublishTest(unittest.TestCase):
             finally:
                 os._exit(1)
         self.assertEqual(os.waitpid(child, 0)[1], 0)
+
+
+class ImportTest(unittest.TestCase):
+    def test_import_keeps_existing_log_handlers(self):
+        # The record stays in the buffer, so it appears only if the handler is open and is flushed at the exit.
+        program = """
+import logging, logging.handlers, sys
+logging.root.addHandler(logging.handlers.MemoryHandler(10, target=logging.StreamHandler(sys.stdout)))
+import checkback
+logging.warning("after the import")
+"""
+        self.assertEqual(subprocess.check_output([sys.executable, "-c", program], text=True), "after the import\n")
 
 
 class FormatTest(unittest.TestCase):

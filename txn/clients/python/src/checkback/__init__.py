@@ -1,5 +1,6 @@
 """Publishes a message if and only if a database transaction commits, and handles each received message once."""
 
+from . import _client_import  # noqa: F401  # It must run before any other module imports the official client.
 from ._broker import Broker
 from ._consumer import Consumer
 from ._errors import CheckbackError, NoTransactionError, SendError, SetupError

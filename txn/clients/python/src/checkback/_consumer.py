@@ -1,6 +1,7 @@
 """Passes the messages of the official push consumer through an inbox."""
 
 import logging
+import threading
 from collections.abc import Callable, Mapping
 
 import rocketmq
@@ -16,6 +17,9 @@ class Consumer:
     """Consumes as the inbox's group in background threads, with one handler for each topic.
 
     A handler that raises is rolled back and logged. The broker then retries the message by the group's policy.
+    A new group skips older messages, unless it was created with `mq admin group create GROUP --from start`.
+
+    `prefetch` limits the received messages that wait for a handler. At that limit the client pauses for a second.
     """
 
     def __init__(
@@ -25,15 +29,20 @@ class Consumer:
         handlers: Mapping[str, Callable[[ConnectionT, Message], object]],
         *,
         threads: int = 4,
+        prefetch: int = 128,
     ) -> None:
-        self._consumer = rocketmq.PushConsumer(
+        self._abandoned = threading.Event()
+        self._consumer = _PushConsumer(
+            self._abandoned,
             client_configuration(broker),
             inbox.group,
-            _Listener(lambda message: inbox.handle(message, handlers[message.topic])),
+            _Listener(lambda message: inbox.handle(message, handlers[message.topic]), self._abandoned),
             {topic: rocketmq.FilterExpression() for topic in handlers},
+            max_cache_message_count=prefetch,
             consumption_thread_count=threads,
             tls_enable=broker.tls,
         )
+        self._shutdown = threading.Thread(target=self._consumer.shutdown, name="checkback-close", daemon=True)
         try:
             self._consumer.startup()
         except Exception as error:
@@ -42,10 +51,17 @@ class Consumer:
                 f"check the address, TLS and credentials (details are in {CLIENT_LOG})"
             ) from error
 
-    def close(self) -> None:
-        """Stops receiving, and waits for the handlers of received messages."""
-        if self._consumer.is_running:
-            self._consumer.shutdown()
+    def close(self, timeout_s: float = 10) -> None:
+        """Stops receiving, and waits at most `timeout_s` until the received messages are handled and acknowledged.
+
+        After the timeout no handler starts. The broker delivers the unacknowledged messages again.
+        """
+        if self._shutdown.ident is None:
+            self._shutdown.start()
+        self._shutdown.join(timeout_s)
+        if self._shutdown.is_alive():
+            self._abandoned.set()
+            _log.warning("the consumer did not stop in %s s: unacknowledged messages will come again", timeout_s)
 
     def __enter__(self) -> "Consumer":
         return self
@@ -54,11 +70,39 @@ class Consumer:
         self.close()
 
 
-class _Listener(rocketmq.MessageListener):  # type: ignore[misc]  # The official client has no type information.
-    def __init__(self, handle: Callable[[Message], object]) -> None:
+class _PushConsumer(rocketmq.PushConsumer):  # type: ignore[misc]  # The official client has no type information.
+    """Reports no results once it is abandoned.
+
+    The official consumer retries these three requests without a limit, in threads that keep the process from exiting.
+    """
+
+    def __init__(self, abandoned: threading.Event, *arguments: object, **options: object) -> None:
+        super().__init__(*arguments, **options)
+        self._abandoned = abandoned
+
+    def _ack(self, message: rocketmq.Message) -> None:
+        if not self._abandoned.is_set():
+            super()._ack(message)
+
+    def _change_invisible_duration(self, message: rocketmq.Message, invisible_duration: int) -> None:
+        if not self._abandoned.is_set():
+            super()._change_invisible_duration(message, invisible_duration)
+
+    # Python ignores the leading underscore of this class's name, so this overrides the parent's private method.
+    def __forward_message_to_dead_letter_queue(self, message: rocketmq.Message) -> None:
+        if not self._abandoned.is_set():
+            super().__forward_message_to_dead_letter_queue(message)
+
+
+class _Listener(rocketmq.MessageListener):  # type: ignore[misc]
+    def __init__(self, handle: Callable[[Message], object], abandoned: threading.Event) -> None:
         self._handle = handle
+        self._abandoned = abandoned
 
     def consume(self, received: rocketmq.Message) -> rocketmq.ConsumeResult:
+        if self._abandoned.is_set():
+            # This acknowledges nothing. After FAILURE, an orderly consumer would wait and call the listener again.
+            return rocketmq.ConsumeResult.SUCCESS
         message = Message(
             id=received.message_id,
             topic=received.topic,

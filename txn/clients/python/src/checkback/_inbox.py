@@ -35,7 +35,8 @@ class Inbox(Generic[ConnectionT]):
 
     `begin` returns a context manager that yields a connection and commits at its end: `engine.begin`,
     `sessionmaker(engine).begin`, or `pool.connection` of psycopg_pool. `key` returns a business key; only the first
-    message with that key, topic and tag is handled. By default the key is the message's id and checksum.
+    message with that key, topic and tag is handled, until the checker deletes its row after seven days. By default
+    the key is the message's id and checksum.
     """
 
     def __init__(

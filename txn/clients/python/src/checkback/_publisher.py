@@ -113,6 +113,9 @@ def _new_message(
         if tag is not None:
             message.tag = tag
         for key in [keys] if isinstance(keys, str) else keys:
+            # The broker stores all keys in one property, separated by spaces.
+            if " " in key:
+                raise ValueError(f"the key {key!r} must not contain a space")
             # This setter adds one key to those that the message has.
             message.keys = key
         for name, value in properties.items():
