@@ -35,7 +35,7 @@ public class Checkback implements InitializingBean, DisposableBean {
     private static final String SELECT_REGISTRATION =
             "SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = ?";
 
-    private final TransactionGuard guard = new TransactionGuard();
+    private final TransactionGuard guard;
     private final String group;
     private final Database database;
     private final DefaultMQProducer producer;
@@ -54,6 +54,7 @@ public class Checkback implements InitializingBean, DisposableBean {
         Assert.isTrue(!group.equals(producer.getProducerGroup()), "the producer must not be in the checker's group");
         this.group = group;
         this.database = new Database(transactions);
+        this.guard = new TransactionGuard(database);
         this.producer = producer;
         this.json = json;
         ((ConfigurableTransactionManager) transactions).addListener(guard);

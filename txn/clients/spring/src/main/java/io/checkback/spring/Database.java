@@ -1,9 +1,12 @@
 package io.checkback.spring;
 
 import java.sql.Connection;
+import java.sql.SQLException;
 import javax.sql.DataSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -15,11 +18,13 @@ final class Database {
     private static final boolean HAS_JPA =
             ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", Database.class.getClassLoader());
 
+    private final PlatformTransactionManager transactions;
     private final DataSource dataSource;
     private final JdbcTemplate jdbc;
     private volatile Dialect dialect;
 
     Database(PlatformTransactionManager transactions) {
+        this.transactions = transactions;
         dataSource = dataSourceOf(transactions);
         Assert.notNull(dataSource, "Checkback needs a JDBC or JPA transaction manager with a DataSource, but got "
                 + transactions.getClass().getName());
@@ -35,6 +40,22 @@ final class Database {
             throw new CheckbackException("the transaction's connection is in autocommit mode: turn autocommit off");
         }
         return jdbc;
+    }
+
+    /** Returns true until JPA has ended the current transaction. That includes the flush with which its commit begins. */
+    boolean hasOpenJpaTransaction() {
+        return HAS_JPA
+                && transactions instanceof JpaTransactionManager jpa
+                && TransactionSynchronizationManager.getResource(jpa.getEntityManagerFactory())
+                        instanceof EntityManagerHolder holder
+                && holder.getEntityManager().getTransaction().isActive();
+    }
+
+    /** Rolls the current transaction back and closes its connection, so that later statements and the commit fail. */
+    void abortTransaction() throws SQLException {
+        try (var connection = DataSourceUtils.getConnection(dataSource)) {
+            connection.rollback();
+        }
     }
 
     JdbcTemplate jdbc() {

@@ -34,7 +34,10 @@ public class Inbox {
         return handle(InboxRow.of(group, message), handler);
     }
 
-    /** Runs the handler only for the first message with this business key, in each group, topic and tag. */
+    /**
+     * Runs the handler only for the first message with this business key, in each group, topic and tag. The checker
+     * deletes the key after seven days.
+     */
     public boolean handle(String group, MessageExt message, String businessKey, Runnable handler) {
         return handle(InboxRow.of(group, message).withKey(businessKey), handler);
     }
@@ -47,16 +50,24 @@ public class Inbox {
             boolean isInserted = insert(row);
             if (isInserted) {
                 handler.run();
+                // After a deadlock that the handler caught, MySQL would commit the later statements without the row.
+                requireRow(row, "its transaction was rolled back; the handler must not swallow SQL errors");
             }
             return isInserted;
         }));
-        // On PostgreSQL a commit after a swallowed error reports success and writes nothing.
-        if (database.jdbc().queryForList(SELECT_ROW, row.primaryKey()).isEmpty()) {
-            throw new CheckbackException("message " + row.messageId() + " is not in the inbox: " + (isNew
-                    ? "its transaction was rolled back; the handler must not swallow SQL errors"
-                    : "the database is not durable; set fsync = on"));
-        }
+        // A commit can report success although the database rolled back, so only the row proves the effect.
+        requireRow(row, isNew ? "its transaction did not commit" : "the database is not durable; set fsync = on");
         return isNew;
+    }
+
+    PlatformTransactionManager transactionManager() {
+        return transaction.getTransactionManager();
+    }
+
+    private void requireRow(InboxRow row, String cause) {
+        if (database.jdbc().queryForList(SELECT_ROW, row.primaryKey()).isEmpty()) {
+            throw new CheckbackException("message " + row.messageId() + " is not in the inbox: " + cause);
+        }
     }
 
     private boolean insert(InboxRow row) {

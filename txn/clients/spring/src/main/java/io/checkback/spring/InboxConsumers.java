@@ -72,10 +72,10 @@ final class InboxConsumers implements SmartLifecycle {
 
     private Map<String, Map<String, Subscription>> subscriptionsByGroupAndTopic() {
         var groups = new HashMap<String, Map<String, Subscription>>();
+        var rules = new ListenerRules(beans, inbox.transactionManager());
         for (var name : beans.getBeanNamesForType(Object.class)) {
             listenersOf(name).forEach((method, listener) -> {
-                Assert.state(method.getParameterCount() == 1 && method.getReturnType() == void.class,
-                        "an @InboxListener must have one parameter and return void: " + method);
+                rules.check(AutoProxyUtils.determineTargetClass(beans, name), method);
                 var bean = beans.getBean(name);
                 var invocable = AopUtils.selectInvocableMethod(method, bean.getClass());
                 ReflectionUtils.makeAccessible(invocable);

@@ -8,7 +8,9 @@ import java.lang.annotation.Target;
 
 /**
  * Consumes a topic through the {@link Inbox}. The method runs in the inbox's transaction and may publish. If it throws,
- * the transaction rolls back and the broker delivers the message again.
+ * the transaction rolls back and the broker delivers the message again. Only changes in the inbox's database happen
+ * once. The application does not start if {@code @Async} or {@code @Transactional} takes the method out of that
+ * transaction.
  *
  * <p>The method returns void and has one parameter: a {@code byte[]}, a {@code String}, the official client's
  * {@code MessageExt}, or a type that is read from JSON. All attributes may contain {@code ${placeholders}}.

@@ -6,6 +6,7 @@ import static org.springframework.transaction.support.TransactionSynchronization
 import static org.springframework.transaction.support.TransactionSynchronizationManager.isSynchronizationActive;
 import static org.springframework.transaction.support.TransactionSynchronizationManager.registerSynchronization;
 
+import java.sql.SQLException;
 import java.util.List;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
@@ -21,6 +22,11 @@ import org.springframework.transaction.support.TransactionSynchronization;
 final class TransactionGuard implements TransactionExecutionListener {
     private final TransactionSynchronization begun = new TransactionSynchronization() {};
     private final TransactionSynchronization committing = new TransactionSynchronization() {};
+    private final Database database;
+
+    TransactionGuard(Database database) {
+        this.database = database;
+    }
 
     @Override
     public void afterBegin(TransactionExecution transaction, Throwable failure) {
@@ -47,7 +53,7 @@ final class TransactionGuard implements TransactionExecutionListener {
             throw new CheckbackException("there is no transaction: call publish in a @Transactional method");
         }
         var tags = synchronizations();
-        if (!isSynchronizationActive() || tags.contains(committing)) {
+        if (!isSynchronizationActive() || (tags.contains(committing) && !database.hasOpenJpaTransaction())) {
             throw new CheckbackException("the transaction has already ended: call publish before the commit");
         }
         if (!tags.contains(begun)) {
@@ -61,7 +67,14 @@ final class TransactionGuard implements TransactionExecutionListener {
 
     /** Makes the commit of the current transaction fail, whichever transaction manager began it. */
     void preventCommit(Throwable cause) {
-        if (isActualTransactionActive() && isSynchronizationActive()) {
+        if (synchronizations().contains(committing) && database.hasOpenJpaTransaction()) {
+            // In the commit's flush it is too late for a veto, and Hibernate no longer looks at the rollback-only mark.
+            try {
+                database.abortTransaction();
+            } catch (SQLException failure) {
+                cause.addSuppressed(failure);
+            }
+        } else if (isActualTransactionActive() && isSynchronizationActive()) {
             registerSynchronization(new Veto(cause));
         }
     }

@@ -1,0 +1,100 @@
+package io.checkback.spring;
+
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import org.h2.jdbcx.JdbcDataSource;
+import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.annotation.Qualifier;
+import org.springframework.beans.factory.support.DefaultListableBeanFactory;
+import org.springframework.beans.factory.support.RootBeanDefinition;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.transaction.annotation.Propagation;
+import org.springframework.transaction.annotation.Transactional;
+
+/** Which listeners keep the application from starting. */
+class ListenerRulesTest {
+    private final JdbcTransactionManager orders = new JdbcTransactionManager(new JdbcDataSource());
+    private final JdbcTransactionManager billing = new JdbcTransactionManager(new JdbcDataSource());
+
+    static class Plain {
+        @InboxListener(topic = "PAID", group = "receipts")
+        public void on(String body) {}
+    }
+
+    static class AsyncMethod extends Plain {
+        @Async
+        @Override
+        public void on(String body) {}
+    }
+
+    @Async
+    static class AsyncClass extends Plain {}
+
+    static class NewTransaction extends Plain {
+        @Transactional(propagation = Propagation.REQUIRES_NEW)
+        @Override
+        public void on(String body) {}
+    }
+
+    static class DefaultManager extends Plain {
+        @Transactional
+        @Override
+        public void on(String body) {}
+    }
+
+    @Transactional("billing")
+    static class BillingClass extends Plain {
+        @Override
+        public void on(String body) {}
+    }
+
+    @Qualifier("billing")
+    static class QualifiedClass extends DefaultManager {}
+
+    @Test
+    void asynchronousListenerIsRejected() {
+        assertRejected(AsyncMethod.class, orders, "remove @Async");
+        assertRejected(AsyncClass.class, orders, "remove @Async");
+    }
+
+    @Test
+    void listenerThatLeavesTheTransactionIsRejected() {
+        assertRejected(NewTransaction.class, orders, "propagation");
+    }
+
+    @Test
+    void listenerOfAnotherTransactionManagerIsRejected() {
+        assertRejected(BillingClass.class, orders, "another transaction manager");
+        assertRejected(QualifiedClass.class, orders, "another transaction manager");
+        assertRejected(DefaultManager.class, billing, "another transaction manager");
+    }
+
+    @Test
+    void listenerThatJoinsTheTransactionIsAccepted() throws NoSuchMethodException {
+        assertAccepted(Plain.class, billing);
+        assertAccepted(DefaultManager.class, orders);
+        assertAccepted(BillingClass.class, billing);
+    }
+
+    private void assertAccepted(Class<?> type, JdbcTransactionManager inbox) throws NoSuchMethodException {
+        new ListenerRules(beans(type), inbox).check(type, type.getMethod("on", String.class));
+    }
+
+    private void assertRejected(Class<?> type, JdbcTransactionManager inbox, String reason) {
+        var consumers = new InboxConsumers(beans(type), null, new Inbox(inbox), null);
+        var failure = assertThrows(IllegalStateException.class, consumers::start);
+        assertTrue(failure.getMessage().contains(reason), failure.getMessage());
+    }
+
+    private DefaultListableBeanFactory beans(Class<?> listener) {
+        var beans = new DefaultListableBeanFactory();
+        var primary = new RootBeanDefinition(JdbcTransactionManager.class, () -> orders);
+        primary.setPrimary(true);
+        beans.registerBeanDefinition("orders", primary);
+        beans.registerSingleton("billing", billing);
+        beans.registerBeanDefinition("listener", new RootBeanDefinition(listener));
+        return beans;
+    }
+}
