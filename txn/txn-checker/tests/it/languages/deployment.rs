@@ -64,7 +64,12 @@ impl Deployment {
 
     async fn create_resources(&self) {
         create_topics(&self.name_server, &[TOPIC, POINTS_TOPIC], 4).await.unwrap();
-        let group = SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), ..SubscriptionGroupConfig::default() };
+        // Tests send before the consumer starts. By default, a gRPC consumer gets such messages only from a young queue.
+        let group = SubscriptionGroupConfig {
+            group_name: CONSUMER_GROUP.into(),
+            attributes: [("+consume.from".to_owned(), "first".to_owned())].into(),
+            ..SubscriptionGroupConfig::default()
+        };
         eventually("the consumer group is created", async || self.admin.put_group(&group).await).await;
         for topic in [TOPIC, POINTS_TOPIC] {
             eventually("the topic has a route", async || self.admin.route(topic).await).await;
