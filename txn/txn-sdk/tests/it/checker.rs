@@ -57,13 +57,10 @@ impl Service {
 
     /// Follows the contract.
     async fn publish(&self, tx: &mut SqliteConnection, id: TransactionId) {
-        let database: Vec<u8> =
-            sqlx::query_scalar("SELECT id FROM checkback_database").fetch_one(&mut *tx).await.unwrap();
         let insert = sqlx::query("INSERT INTO checkback_marker VALUES (?, ?, ?, 1, 0, ?)");
         let insert = insert.bind(id.as_bytes().to_vec()).bind(GROUP).bind(TOPIC).bind(id.born().0);
         insert.execute(&mut *tx).await.unwrap();
-        let message = half(id).property(property::SDK_DATABASE, hex::encode(database));
-        self.sender.send(message.property(property::CHECKER_GROUP, GROUP)).await.unwrap();
+        self.sender.send(half(tx, id).await.property(property::CHECKER_GROUP, GROUP)).await.unwrap();
     }
 
     async fn commit_one(&self) -> TransactionId {
@@ -90,10 +87,13 @@ impl Service {
     }
 }
 
-fn half(id: TransactionId) -> Message {
+async fn half(connection: &mut SqliteConnection, id: TransactionId) -> Message {
+    let database: Vec<u8> =
+        sqlx::query_scalar("SELECT id FROM checkback_database").fetch_one(connection).await.unwrap();
     Message::new(TOPIC, "paid")
         .key(id.to_string())
         .property(property::SDK_TRANSACTION, id.to_string())
+        .property(property::SDK_DATABASE, hex::encode(database))
         .property(property::TRANSACTION_PREPARED, "true")
         .property(property::PRODUCER_GROUP, GROUP)
 }
@@ -147,7 +147,9 @@ async fn half_message_without_the_contract_keeps_its_deadline() {
     let service = Service::with_one_check().await;
     let checker = service.checker().await;
     // An id from the future is as old as its first check, however slow this test is.
-    service.sender.send(half(TransactionId::born_at(mq_client::now().plus(LONG)))).await.unwrap();
+    let id = TransactionId::born_at(mq_client::now().plus(LONG));
+    let message = half(&mut service.pool.acquire().await.unwrap(), id).await;
+    service.sender.send(message).await.unwrap();
     expect_response(&checker, "unknown").await;
     assert_eq!(service.tombstones().await, 0);
 }
