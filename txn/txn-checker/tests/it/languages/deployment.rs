@@ -48,22 +48,29 @@ impl Deployment {
         let name_server = mq.name_server.to_string();
         let admin = Admin::new(ClientOptions::new(&name_server)).unwrap();
         let deployment = Self { name_server, broker: mq.grpc, admin, database, mq: Some(mq), directory };
-        deployment.create_resources().await;
+        deployment.create_topics().await;
+        deployment.create_consumer_group().await;
         deployment
     }
 
-    /// Uses brokers that run already.
+    /// Uses brokers that run already. It creates no consumer group, because Apache's broker rejects the group's attribute.
     pub(super) async fn at(database: ServiceDatabase, name_server: SocketAddr, broker: SocketAddr) -> Self {
         let name_server = name_server.to_string();
         let admin = Admin::new(ClientOptions::new(&name_server)).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let deployment = Self { name_server, broker, admin, database, mq: None, directory };
-        deployment.create_resources().await;
+        deployment.create_topics().await;
         deployment
     }
 
-    async fn create_resources(&self) {
+    async fn create_topics(&self) {
         create_topics(&self.name_server, &[TOPIC, POINTS_TOPIC], 4).await.unwrap();
+        for topic in [TOPIC, POINTS_TOPIC] {
+            eventually("the topic has a route", async || self.admin.route(topic).await).await;
+        }
+    }
+
+    async fn create_consumer_group(&self) {
         // Tests send before the consumer starts. By default, a gRPC consumer gets such messages only from a young queue.
         let group = SubscriptionGroupConfig {
             group_name: CONSUMER_GROUP.into(),
@@ -71,9 +78,6 @@ impl Deployment {
             ..SubscriptionGroupConfig::default()
         };
         eventually("the consumer group is created", async || self.admin.put_group(&group).await).await;
-        for topic in [TOPIC, POINTS_TOPIC] {
-            eventually("the topic has a route", async || self.admin.route(topic).await).await;
-        }
     }
 
     /// Prepares a checker of the group, and does not start it.
