@@ -82,6 +82,22 @@ fn metrics_in_alerts() -> BTreeSet<&'static str> {
     words.filter(|word| word.starts_with("checkback_") || word.starts_with("rocketmq_")).collect()
 }
 
+#[tokio::main(flavor = "current_thread")]
+async fn send_half_without_checker(name_server: &str) -> Result<()> {
+    use mq_client::{Message, Producer, property};
+
+    let half = Message::new("orders", "paid")
+        .property(property::TRANSACTION_PREPARED, "true")
+        .property(property::PRODUCER_GROUP, "unchecked")
+        .property(property::CHECKER_GROUP, "unchecked")
+        .property(property::SDK_TRANSACTION, "01940000-0000-7000-8000-000000000000")
+        .property(property::SDK_DATABASE, "0".repeat(32));
+    let producer = Producer::builder(name_server).build().await?;
+    producer.send(half).await?;
+    producer.close().await;
+    Ok(())
+}
+
 #[test]
 fn every_alert_has_a_test_and_a_section_in_the_guide() {
     let names: Vec<&str> = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
@@ -109,10 +125,14 @@ fn prometheus_has_data_for_every_panel_and_alerts_only_after_a_fault() -> Result
     prometheus.wait_for_data("sum(checkback_ready) == 6");
     prometheus.wait_for_data(r#"count(checkback_in_sync_replicas{broker_role="master"}) == 1"#);
     panel_queries().iter().for_each(|query| prometheus.wait_for_data(query));
-    metrics_in_alerts().into_iter().for_each(|name| prometheus.wait_for_data(name));
     // The rules have been evaluated several times on the samples of all servers by now.
     prometheus.wait_for_data("count(count_over_time(checkback_ready[1m]) >= 5) == 6");
     prometheus.wait_for(ACTIVE_ALERTS, <[Value]>::is_empty);
+
+    // One metric has a series only while a group lacks its checker.
+    group.retry("a half message is stored", || send_half_without_checker(&name_server))?;
+    prometheus.wait_for_data(r#"ALERTS{alertname="CheckbackNoChecker"}"#);
+    metrics_in_alerts().into_iter().for_each(|name| prometheus.wait_for_data(name));
 
     let slave = (group.in_sync()? + 1) % 3;
     group.kill(GroupNodeId::Replica(slave))?;
