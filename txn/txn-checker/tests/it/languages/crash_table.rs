@@ -9,12 +9,12 @@ use mq_test_support::eventually;
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::database_proxy::ConnectionCutPoint;
 
-use self::Ending::{Done, Error, Killed, LostCommitResponse, Resumed, Unspecified};
+use self::CaseTermination::{Done, Error, Killed, LostCommitResponse, Resumed, Unspecified};
 use super::deployment::{Deployment, TOPIC};
 use super::service::ServiceProcess;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
+enum CaseTermination {
     /// The service reports success.
     Done,
     /// The service reports an error.
@@ -42,7 +42,7 @@ pub(super) const NEITHER: Outcome = Outcome { rows: 0, messages: 0 };
 /// The name of a case, the driver's command, how the case ends, and the outcome for each of its keys.
 ///
 /// The names of cases that run while the proxy is armed must not contain the word "commit".
-const CASES: [(&str, &str, Ending, Outcome); 15] = [
+const CASES: [(&str, &str, CaseTermination, Outcome); 15] = [
     ("commit", "commit", Done, BOTH),
     ("twice", "twice", Done, BOTH),
     ("open-during-checks", "stop-before-commit", Resumed, BOTH),
@@ -70,7 +70,7 @@ pub(super) struct TableRound {
 struct Case {
     key: String,
     command: &'static str,
-    ending: Ending,
+    ending: CaseTermination,
     outcome: Outcome,
 }
 
