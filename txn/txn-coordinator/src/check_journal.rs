@@ -4,8 +4,8 @@
 //! ```text
 //! header  magic u64 "CKBKCHKS", version u32, crc u32 (of the rest), half u64, its log offset u64: tells this log from
 //!         another one
-//! batch   magic u32 "CKCB", entries u32, crc u32 (of the entries), entries: half u64, checks u32, attempts since the
-//!         last of them that found no producer u32
+//! batch   magic u32 "CKCB", entries u32, crc u32 (of the entries), entries: half u64, checks u32, attempts that
+//!         did not count u32
 //! ```
 //! Numbers are big-endian. The last count of a half message is valid, and reading ends at the first torn batch. The
 //! file is not synced, so a power cut may lose a few counts. If it is missing, damaged or belongs to another log, the
@@ -156,10 +156,10 @@ fn batch(counts: &[CheckCountEntry]) -> Vec<u8> {
     bytes.extend(BATCH_MAGIC.to_be_bytes());
     bytes.extend((counts.len() as u32).to_be_bytes());
     bytes.extend([0; 4]);
-    for (half, CheckCount { checks, undelivered }) in counts {
+    for (half, CheckCount { checks, attempts }) in counts {
         bytes.extend(half.0.to_be_bytes());
         bytes.extend(u32::from(*checks).to_be_bytes());
-        bytes.extend(undelivered.to_be_bytes());
+        bytes.extend(attempts.to_be_bytes());
     }
     let crc = crc32fast::hash(&bytes[BATCH_HEAD_BYTES..]);
     bytes[8..12].copy_from_slice(&crc.to_be_bytes());
@@ -177,10 +177,10 @@ fn read_batch(bytes: &[u8]) -> Option<(Vec<CheckCountEntry>, &[u8])> {
     }
     let count = |entry: &[u8; ENTRY_BYTES]| {
         let (half, counts) = entry.split_first_chunk::<8>()?;
-        let (checks, undelivered) = counts.split_first_chunk::<4>()?;
+        let (checks, attempts) = counts.split_first_chunk::<4>()?;
         let checks = u16::try_from(u32::from_be_bytes(*checks)).ok()?;
-        let undelivered = u32::from_be_bytes(undelivered.try_into().ok()?);
-        Some((HalfOffset(u64::from_be_bytes(*half)), CheckCount { checks, undelivered }))
+        let attempts = u32::from_be_bytes(attempts.try_into().ok()?);
+        Some((HalfOffset(u64::from_be_bytes(*half)), CheckCount { checks, attempts }))
     };
     let counts: Option<Vec<CheckCountEntry>> = body.as_chunks::<ENTRY_BYTES>().0.iter().map(count).collect();
     Some((counts?, behind))
@@ -196,7 +196,7 @@ mod tests {
 
     /// So many checks, and attempts that found nobody.
     fn count(checks: u16) -> CheckCount {
-        CheckCount { checks, undelivered: u32::from(checks) * 70_000 }
+        CheckCount { checks, attempts: u32::from(checks) * 70_000 }
     }
 
     fn opened(backend: &MemoryBackend) -> (CheckJournal, Vec<(u64, u16)>) {

@@ -9,9 +9,10 @@
 //! message once. A rollback ends the whole set, but only the copy that it names, because another copy may be a new
 //! attempt. A half message that follows a verdict in the log begins a new transaction.
 //!
-//! A half message that is for a checker gets no verdict from its sender. Its first check is due at once, and a check
-//! counts only when the response is "unknown".
+//! A half message that is for a checker gets no verdict from its sender, and has a schedule of its own
+//! (`check_schedule.rs`).
 
+mod check_schedule;
 mod ended_cache;
 mod half_map;
 mod interface;
@@ -28,11 +29,13 @@ use crate::types::{
     VerdictRejection,
 };
 use crate::verdicts::{OutcomeTable, ParkedCopyOutcomeTable};
+use check_schedule::CheckKind;
 use ended_cache::{EndedTransaction, EndedTransactionCache};
 use names::NameInterner;
 use open_transaction::{MessagePartBitSet, MissingPartsError, OpenTransaction};
 use table::{TableSlot, TransactionTable};
 
+pub(crate) use check_schedule::CheckSchedule;
 pub use interface::{
     CheckCount, EndInput, HalfMetadata, ParkedCopyState, PendingTransaction, StateMachineAction, StateMachineInput,
 };
@@ -119,7 +122,7 @@ impl TransactionStateMachine {
         let group = self.names.intern(half.transaction.group());
         let mut open = OpenTransaction::new(group, half.transaction.digest(), half.offset, half.part, due);
         (open.checks, open.check_max) = (count(half.checks), half.check_max.unwrap_or(0));
-        open.is_for_checker = half.is_for_checker;
+        open.schedule = CheckSchedule::new(half.is_for_checker);
         if let Some(ended) = ended {
             open.decided = Some(ended.outcome);
             open.add_done(ended.done);
@@ -174,10 +177,8 @@ impl TransactionStateMachine {
             // An Apache broker sent the last check already, and its response may still come.
             return self.rules.check_interval;
         }
-        if half.is_for_checker {
-            return std::time::Duration::ZERO;
-        }
-        half.immunity.max(self.rules.timeout).saturating_sub(now.since(half.stored_at))
+        let sender_time = half.immunity.max(self.rules.timeout).saturating_sub(now.since(half.stored_at));
+        CheckSchedule::new(half.is_for_checker).first_check_delay(sender_time)
     }
 
     fn end(&mut self, end: EndInput) -> Option<StateMachineAction> {
@@ -205,7 +206,7 @@ impl TransactionStateMachine {
         let Some(slot) = self.table.slot_of(half) else { return };
         let check_max = count(self.check_max(slot));
         let open = self.table.get_mut(slot);
-        if open.is_for_checker && open.checks < check_max {
+        if open.schedule.counts_unknown() && open.checks < check_max {
             open.checks += 1;
         }
     }
@@ -243,9 +244,8 @@ impl TransactionStateMachine {
     fn due(&mut self, now: UnixMillis) -> Vec<StateMachineAction> {
         let mut actions = Vec::new();
         while let Some((slot, _)) = self.table.next().filter(|(_, due)| *due <= now) {
-            // Look again at this time, because the action may fail, and a check may get no response.
-            self.table.set_due(slot, now.plus(self.rules.check_interval.max(MIN_CHECK_INTERVAL)));
-            actions.push(self.decide_due(slot));
+            let kind = self.schedule_next_check(slot, now);
+            actions.push(self.decide_due(slot, kind));
             if actions.len() >= self.rules.due_batch {
                 break;
             }
@@ -253,8 +253,20 @@ impl TransactionStateMachine {
         actions
     }
 
+    /// Makes a due transaction due again later, because its action may fail, and a check may get no response. Returns
+    /// the kind of the check that is due now.
+    fn schedule_next_check(&mut self, slot: TableSlot, now: UnixMillis) -> CheckKind {
+        if let Some(regular) = self.table.regular_due(slot).filter(|regular| *regular > now) {
+            self.table.set_due(slot, regular);
+            return CheckKind::Extra;
+        }
+        self.table.end_extra_checks(slot);
+        self.table.set_due(slot, now.plus(self.rules.check_interval.max(MIN_CHECK_INTERVAL)));
+        CheckKind::Regular
+    }
+
     /// Decides about a transaction that is due.
-    fn decide_due(&mut self, slot: TableSlot) -> StateMachineAction {
+    fn decide_due(&mut self, slot: TableSlot, kind: CheckKind) -> StateMachineAction {
         let check_max = self.check_max(slot);
         let lacks_checker = self.table.lacks_checker(slot);
         let (rules, names, open) = (&self.rules, &self.names, self.table.get_mut(slot));
@@ -267,11 +279,11 @@ impl TransactionStateMachine {
         if checks >= check_max {
             return park(ParkReason::NoVerdict);
         }
-        if open.undelivered > 0 && rules.check_interval.saturating_mul(open.undelivered) >= rules.retention {
-            let had_nobody = lacks_checker || !open.is_for_checker;
-            return park(if had_nobody { ParkReason::NoProducer } else { ParkReason::Expired });
+        let is_expired = open.attempts > 0 && rules.check_interval.saturating_mul(open.attempts) >= rules.retention;
+        if is_expired && kind == CheckKind::Regular {
+            return park(open.schedule.expiry_reason(lacks_checker));
         }
-        open.is_check_in_flight = true;
+        open.check_in_flight = Some(kind);
         StateMachineAction::Check {
             half: open.first(),
             client: open.client.map(|name| names.text(name).clone()),
@@ -282,38 +294,25 @@ impl TransactionStateMachine {
     fn check_sent(&mut self, half: HalfOffset, result: CheckSendResult, now: UnixMillis) {
         let Some(slot) = self.table.slot_of(half) else { return };
         let open = self.table.get_mut(slot);
-        if !std::mem::take(&mut open.is_check_in_flight) {
-            return;
+        let Some(kind) = open.check_in_flight.take() else { return };
+        let schedule = open.schedule;
+        if kind == CheckKind::Regular {
+            let CheckCount { checks, attempts } = schedule.count_sent(open.count_of_checks(), result);
+            open.checks = checks;
+            open.attempts = attempts;
         }
-        let lacks_checker = open.is_for_checker && result == CheckSendResult::NoProducer;
         let throttled_before = std::mem::take(&mut open.throttled);
         match result {
-            CheckSendResult::Delivered if open.is_for_checker => {
-                open.undelivered = open.undelivered.saturating_add(1);
-                self.counters.checks_sent += 1;
-            }
-            CheckSendResult::Delivered => {
-                open.checks = open.checks.saturating_add(1);
-                open.undelivered = 0;
-                self.counters.checks_sent += 1;
-            }
-            CheckSendResult::NoProducer | CheckSendResult::Unconfirmed => {
-                open.undelivered = open.undelivered.saturating_add(1);
-                self.counters.no_producer += 1;
-            }
+            CheckSendResult::Delivered => self.counters.checks_sent += 1,
+            CheckSendResult::NoProducer | CheckSendResult::Unconfirmed => self.counters.no_producer += 1,
             CheckSendResult::Throttled => {
                 self.counters.throttled += 1;
-                open.throttled = (throttled_before + 1).min(MAX_THROTTLE_DOUBLINGS);
-                let delay = if open.is_for_checker {
-                    CHECKER_THROTTLE_DELAY * 2_u32.pow(u32::from(throttled_before))
-                } else {
-                    THROTTLE_DELAY
-                };
-                let due = open.due.min(now.plus(delay));
+                open.throttled = throttled_before.saturating_add(1);
+                let due = open.due.min(now.plus(schedule.throttle_delay(throttled_before)));
                 self.table.set_due(slot, due);
             }
         }
-        self.table.set_lacks_checker(slot, lacks_checker);
+        self.table.set_lacks_checker(slot, schedule.lacks_checker(result));
     }
 
     fn check_now(&mut self, half: HalfOffset, now: UnixMillis) {
@@ -329,34 +328,33 @@ impl TransactionStateMachine {
         let waiting = self.table.for_checkers().filter(|open| open.group == group && open.due > now);
         let slots: Vec<TableSlot> = waiting.filter_map(|open| self.table.slot_of(open.first())).collect();
         for slot in slots {
-            // The new attempt replaces the last one. Otherwise each reconnection would count as a whole interval.
-            let open = self.table.get_mut(slot);
-            open.undelivered = open.undelivered.saturating_sub(1);
-            self.table.set_due(slot, now);
+            self.table.add_extra_check(slot, now);
         }
     }
 
     /// Restarts the count of checks, so that an outage parks nothing. The age limits how long a half message stays open
-    /// that way. The first check for a checker is repeated soon, because another checker may reach the database.
+    /// that way.
     fn store_unavailable(&mut self, half: HalfOffset, age: std::time::Duration, now: UnixMillis) {
         let Some(slot) = self.table.slot_of(half).filter(|_| age < self.rules.retention) else { return };
         let open = self.table.get_mut(slot);
         open.checks = 0;
         // The response may come before the result of the send is reported.
-        let attempts = open.undelivered.saturating_add(u32::from(open.is_check_in_flight));
-        if open.is_for_checker && attempts == 1 {
-            let due = open.due.min(now.plus(SECOND_CHECK_DELAY));
+        let attempts = open.attempts.saturating_add(u32::from(open.check_in_flight == Some(CheckKind::Regular)));
+        if let Some(delay) = open.schedule.outage_delay(attempts) {
+            let due = open.due.min(now.plus(delay));
+            // The repetition is a regular check. Otherwise each response would cause another one.
+            self.table.end_extra_checks(slot);
             self.table.set_due(slot, due);
         }
     }
 
-    fn counted(&mut self, half: HalfOffset, CheckCount { checks, undelivered }: CheckCount, now: UnixMillis) {
+    fn counted(&mut self, half: HalfOffset, CheckCount { checks, attempts }: CheckCount, now: UnixMillis) {
         let Some(slot) = self.table.slot_of(half) else { return };
         let check_max = self.check_max(slot);
         let open = self.table.get_mut(slot);
         let before = open.checks;
         open.checks = before.max(checks);
-        open.undelivered = open.undelivered.max(undelivered);
+        open.attempts = open.attempts.max(attempts);
         if u32::from(before) < check_max && u32::from(checks) >= check_max && open.decided.is_none() {
             // The response to the last check may still come.
             let due = open.due.max(now.plus(self.rules.check_interval));
@@ -452,15 +450,6 @@ impl TransactionStateMachine {
     }
 }
 
-/// Pause for a transaction whose clients have too many unanswered checks. Clients respond to thousands of checks a
-/// second, but each attempt reads the half message from the log again.
-const THROTTLE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
-/// The first pause for a transaction that is for a checker, because its consumers wait for this check.
-const CHECKER_THROTTLE_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
-/// How often that pause doubles, up to 3.2 s. Otherwise the broker would keep reading the half messages of a frozen checker.
-const MAX_THROTTLE_DOUBLINGS: u8 = 5;
-/// Pause after a checker has responded to the first check that it cannot give a verdict now.
-const SECOND_CHECK_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 /// The shortest interval. With zero, a tick would never end.
 const MIN_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(1);
 

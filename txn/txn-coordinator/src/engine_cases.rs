@@ -111,7 +111,7 @@ impl Harness {
                 half(),
                 CheckCount {
                     checks: words[2].parse().unwrap(),
-                    undelivered: option("undelivered").map_or(0, |n| n.parse().unwrap()),
+                    attempts: option("attempts").map_or(0, |n| n.parse().unwrap()),
                 },
             ),
             "copy" => StateMachineInput::CopyEnded(

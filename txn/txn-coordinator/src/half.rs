@@ -1,5 +1,6 @@
 //! Turns a prepared message into a half message, and a half message into the published message or a check. Pure.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use mq_protocol::message_id::offset_id;
 use mq_protocol::properties::{self, MAX_PROPERTIES_BYTES, name};
 use mq_protocol::record::{self, Message, StoredMessage};
 use mq_protocol::{ByteString, sys_flag, topic};
+use smallvec::SmallVec;
 
 use crate::engine::HalfMetadata;
 use crate::txn_properties::{TxnProperties, read_properties};
@@ -198,6 +200,7 @@ pub(crate) struct RealMessage {
 pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<RealMessage> {
     let (mut real_topic, mut queue_id, mut delay_ms) = (None, None, None);
     let mut is_for_checker = false;
+    let mut marker_properties = SmallVec::<[Range<usize>; 3]>::new();
     let mut text = String::with_capacity(half.message.properties.len());
     for (name, value) in properties::pairs(&half.message.properties) {
         match name {
@@ -208,6 +211,11 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
             // A consumer that forwards the message in a transaction of its own must not make it part of a set.
             name::SHARED_ID | name::PART => {}
             name::CHECKER_GROUP => is_for_checker = true,
+            name::TRANSACTION_PREPARED | name::SDK_TRANSACTION | name::SDK_DATABASE => {
+                let start = text.len();
+                properties::push(&mut text, name, value);
+                marker_properties.push(start..text.len());
+            }
             name => {
                 if name == name::DELAY_FROM_COMMIT_MS {
                     delay_ms = delay_ms.or(value.parse().ok());
@@ -218,7 +226,9 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
     }
     if is_for_checker {
         // A consumer that forwards the message must not make a half message that the old marker decides.
-        text = without_properties(&text, &[name::TRANSACTION_PREPARED, name::SDK_TRANSACTION, name::SDK_DATABASE]);
+        for range in marker_properties.into_iter().rev() {
+            text.replace_range(range, "");
+        }
     }
     if followers > 0 {
         properties::push(&mut text, name::FOLLOWERS, &followers.to_string());
@@ -232,14 +242,6 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
         ..half.message.clone()
     };
     Some(RealMessage { message, delay_ms })
-}
-
-fn without_properties(text: &str, removed: &[&str]) -> String {
-    let mut kept = String::with_capacity(text.len());
-    for (name, value) in properties::pairs(text).filter(|(name, _)| !removed.contains(name)) {
-        properties::push(&mut kept, name, value);
-    }
-    kept
 }
 
 /// Returns how many records directly after this one belong to the same commit. The store needs it to remove a torn

@@ -77,7 +77,7 @@ pub struct PendingHalf {
     /// `None`: the half message has ended, and the number is not remembered.
     pub checks: Option<u32>,
     pub max_checks: u32,
-    /// How many attempts did not count since the last delivered check. Only open half messages have it.
+    /// How many attempts in a row did not count as a check when they were made. Only open half messages have it.
     pub undelivered: Option<u32>,
     pub next_check_at: Option<UnixMillis>,
     /// All open half messages of the transaction.
@@ -355,7 +355,7 @@ fn row(half: HalfOffset, record: &StoredMessage, pending: Option<PendingTransact
         summary: summary(record, known.and_then(|pending| Some(pending.client.as_ref()?.to_string()))),
         checks: known.map(|pending| pending.checks),
         max_checks: known.map_or(0, |pending| pending.check_max),
-        undelivered: known.map(|pending| pending.undelivered),
+        undelivered: known.map(|pending| pending.attempts),
         next_check_at: known.map(|pending| pending.due),
         decided: known.and_then(|pending| pending.decided),
         half_messages: known.map_or_else(Vec::new, |pending| pending.half_messages.to_vec()),

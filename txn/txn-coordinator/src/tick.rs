@@ -24,6 +24,7 @@ struct PlannedCheck {
     client: Option<ClientId>,
     attempt: u32,
     earlier_attempts: u32,
+    is_for_checker: bool,
 }
 
 impl CoordinatorInner {
@@ -38,8 +39,9 @@ impl CoordinatorInner {
             for action in state.step(now, StateMachineInput::Due) {
                 match action {
                     StateMachineAction::Check { half, client, attempt } => {
-                        let earlier_attempts = state.engine.count(half).map_or(0, |count| count.undelivered);
-                        planned_checks.push(PlannedCheck { half, client, attempt, earlier_attempts });
+                        let earlier_attempts = state.engine.count(half).map_or(0, |count| count.attempts);
+                        let is_for_checker = state.engine.is_for_checker(half);
+                        planned_checks.push(PlannedCheck { half, client, attempt, earlier_attempts, is_for_checker });
                     }
                     StateMachineAction::Close { copies, ends, outcome } => {
                         plans.extend(self.close(&mut state, &copies, ends, outcome, now));
@@ -106,9 +108,8 @@ impl CoordinatorInner {
         let record = self
             .read(planned.half)
             .unwrap_or_else(|lost| self.state.lock().quarantine_lost_half(planned.half, &lost, now))?;
-        let is_for_checker = record.message.property(name::CHECKER_GROUP).is_some();
         if !is_below_high_watermark(&self.store, &record) {
-            if is_for_checker {
+            if planned.is_for_checker {
                 // A new master waits for its replicas. The consumers must not wait a whole interval for that.
                 self.state.lock().apply(now, StateMachineInput::CheckSent(planned.half, CheckSendResult::Throttled));
             }
@@ -121,7 +122,7 @@ impl CoordinatorInner {
             producer_group: property(name::PRODUCER_GROUP),
             topic: property(name::REAL_TOPIC),
             prefer_client: planned.client,
-            is_for_checker,
+            is_for_checker: planned.is_for_checker,
             names_database: record.message.property(name::SDK_DATABASE).is_some(),
             earlier_attempts: planned.earlier_attempts,
             attempt: planned.attempt,
@@ -171,29 +172,26 @@ impl CoordinatorInner {
         let mut counts: Vec<CheckCountEntry> = Vec::new();
         {
             let mut state = self.state.lock();
-            let step = undelivered_step(state.engine.rules());
+            let step = attempts_per_save(state.engine.rules());
             for (half, result, by) in results {
                 let before = state.engine.count(half);
                 state.apply(now, StateMachineInput::CheckSent(half, result));
                 let Some(after) = state.engine.count(half) else { continue };
-                let is_for_checker = state.engine.is_for_checker(half);
+                let Some(schedule) = state.engine.check_schedule(half) else { continue };
                 let what = match result {
-                    // Every such half message gets a first check. It is neither saved nor part of the history.
+                    // Such checks would push all others out of the history and the journal.
                     CheckSendResult::Delivered
-                        if is_for_checker && after.undelivered == 1 && !state.history.has_events(half) =>
+                        if schedule.is_routine_check(after) && !state.history.has_events(half) =>
                     {
                         continue;
                     }
-                    CheckSendResult::Delivered if is_for_checker => {
-                        HistoryEventKind::CheckSent { attempt: after.undelivered }
-                    }
-                    CheckSendResult::Delivered => HistoryEventKind::CheckSent { attempt: after.checks.into() },
+                    CheckSendResult::Delivered => HistoryEventKind::CheckSent { attempt: schedule.check_number(after) },
                     CheckSendResult::Unconfirmed => HistoryEventKind::UncountedCheckSent,
                     CheckSendResult::NoProducer => HistoryEventKind::NoProducer,
                     CheckSendResult::Throttled => continue,
                 };
                 state.history.record(now, half, what, by);
-                let is_worth_saving = after.undelivered.is_multiple_of(step) || is_for_checker && after.checks > 0;
+                let is_worth_saving = schedule.is_worth_saving(after, step);
                 counts.extend(Some((half, after)).filter(|_| is_worth_saving && Some(after) != before));
             }
         }
@@ -232,10 +230,10 @@ impl CoordinatorInner {
     }
 }
 
-/// Returns how many undelivered attempts pass between two saves of their number. Saving each of them would write 16 MB
+/// Returns how many attempts pass between two saves of their number. Saving each of them would write 16 MB
 /// every half minute for a million half messages. So a restart may forget 1/256 of the time that half messages are
 /// kept.
-fn undelivered_step(rules: &CheckSettingsAndLimits) -> u32 {
+fn attempts_per_save(rules: &CheckSettingsAndLimits) -> u32 {
     let attempts = rules.retention.as_millis() / rules.check_interval.as_millis().max(1);
     u32::try_from(attempts / 256).unwrap_or(u32::MAX).max(1)
 }

@@ -187,7 +187,7 @@ impl ReplicationState {
 }
 
 fn records_of_checks(counts: &[(HalfOffset, CheckCount)]) -> Vec<ControlRecord> {
-    let plain = |(half, count): &(HalfOffset, CheckCount)| (half.0, count.checks, count.undelivered);
+    let plain = |(half, count): &(HalfOffset, CheckCount)| (half.0, count.checks, count.attempts);
     counts
         .chunks(MAX_CHECKS_PER_RECORD)
         .map(|counts| ControlRecord::Checks(counts.iter().map(plain).collect()))

@@ -105,7 +105,7 @@ impl Broker {
         }
         self.metadata.offsets.replay(has_all_offsets, &offsets);
         if !checks.is_empty() {
-            let count = |(half, checks, undelivered)| (HalfOffset(half), CheckCount { checks, undelivered });
+            let count = |(half, checks, attempts)| (HalfOffset(half), CheckCount { checks, attempts });
             self.transactions.take_counts(&checks.into_iter().map(count).collect::<Vec<_>>())?;
         }
         for (at, writer, line) in audit {

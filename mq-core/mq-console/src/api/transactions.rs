@@ -78,7 +78,7 @@ struct HalfMessage {
     /// The checks that have reached a client.
     checks: Option<u32>,
     max_checks: Option<u32>,
-    /// Consecutive checks that did not count, because no producer with a known checker was connected.
+    /// Attempts in a row that did not count as a check when they were made.
     undelivered: Option<u32>,
     next_check_at: Option<i64>,
     /// Why it was parked.

@@ -99,8 +99,8 @@ pub struct HalfMessageRow {
     pub checks: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_checks: Option<u32>,
-    /// Consecutive checks that did not count, because no producer with a known checker was connected. Only for open
-    /// messages.
+    /// Attempts in a row that did not count as a check when they were made: they found no producer with a known checker,
+    /// or the half message is for a checker. Only for open messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undelivered: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -39,11 +39,11 @@ impl HalfMetadata {
 /// How often the broker checked a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckCount {
-    /// Checks that were delivered.
+    /// Checks that count toward the limit of checks.
     pub checks: u16,
-    /// Attempts since the last delivered check that found no producer with a known checker. For a half message that
-    /// names its checker group: all attempts.
-    pub undelivered: u32,
+    /// Regular attempts in a row that did not count as a check when they were made. Each stands for one interval of the
+    /// retention time.
+    pub attempts: u32,
 }
 
 /// END_TRANSACTION, with the result of comparing it with the half message on disk.
@@ -145,8 +145,8 @@ pub struct PendingTransaction {
     pub client: Option<ClientId>,
     pub checks: u32,
     pub check_max: u32,
-    /// Undelivered attempts since the last delivered check.
-    pub undelivered: u32,
+    /// See [`CheckCount::attempts`].
+    pub attempts: u32,
     /// When it is looked at next, by the engine's time.
     pub due: UnixMillis,
     pub half_messages: HalfOffsets,

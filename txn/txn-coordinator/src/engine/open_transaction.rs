@@ -2,6 +2,7 @@
 
 use mq_protocol::ids::UnixMillis;
 
+use super::check_schedule::{CheckKind, CheckSchedule};
 use super::interface::{CheckCount, HalfMetadata};
 use super::names::NameId;
 use crate::types::{HalfOffset, HalfOffsets, KeyDigest, MessagePartNumber, Outcome};
@@ -40,15 +41,15 @@ pub(super) struct OpenTransaction {
     extra: Option<Box<TransactionMembers>>,
     /// Its place in the schedule.
     pub(super) heap_index: u32,
-    /// Undelivered attempts since the last delivered check.
-    pub(super) undelivered: u32,
+    /// See [`CheckCount::attempts`].
+    pub(super) attempts: u32,
     pub(super) checks: u16,
     /// Its own limit of checks. 0: the limit of the rules.
     pub(super) check_max: u16,
-    /// True while a check is being sent and its result is not known.
-    pub(super) is_check_in_flight: bool,
-    /// True if its sender gives no verdict. It does not change while the transaction is in the table.
-    pub(super) is_for_checker: bool,
+    /// The check that is being sent, until its result is known.
+    pub(super) check_in_flight: Option<CheckKind>,
+    /// The schedule does not change while the transaction is in the table.
+    pub(super) schedule: CheckSchedule,
     /// Throttled attempts in a row.
     pub(super) throttled: u8,
     /// The outcome, if it is in the log and some half messages lack their OP record.
@@ -119,18 +120,22 @@ impl OpenTransaction {
             due,
             extra,
             heap_index: 0,
-            undelivered: 0,
+            attempts: 0,
             checks: 0,
             check_max: 0,
-            is_check_in_flight: false,
-            is_for_checker: false,
+            check_in_flight: None,
+            schedule: CheckSchedule::Producer,
             throttled: 0,
             decided: None,
         }
     }
 
+    pub(super) fn is_for_checker(&self) -> bool {
+        self.schedule == CheckSchedule::Checker
+    }
+
     pub(super) fn count_of_checks(&self) -> CheckCount {
-        CheckCount { checks: self.checks, undelivered: self.undelivered }
+        CheckCount { checks: self.checks, attempts: self.attempts }
     }
 
     pub(super) fn first(&self) -> HalfOffset {
@@ -210,8 +215,8 @@ impl OpenTransaction {
     /// Starts the count of checks again, because it was about another half message.
     pub(super) fn reset_checks(&mut self) {
         self.checks = 0;
-        self.undelivered = 0;
-        self.is_check_in_flight = false;
+        self.attempts = 0;
+        self.check_in_flight = None;
     }
 
     /// Returns the half messages that a rollback of `named` ends: the whole set, or else that half message with its

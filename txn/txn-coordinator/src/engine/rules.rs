@@ -13,7 +13,7 @@ pub struct CheckSettingsAndLimits {
     /// Number of delivered checks after which the half message is parked (`transactionCheckMax`).
     pub check_max: u32,
     /// Time after which a half message is parked if none of its checks counts (`fileReservedTime`). It is
-    /// measured as the number of undelivered attempts times the interval, so that a clock that leaps three days ahead
+    /// measured as the number of uncounted attempts times the interval, so that a clock that leaps three days ahead
     /// parks nothing.
     pub retention: Duration,
     /// Limit of half messages for one [`StateMachineInput::Due`], so that a restart with a million of them is not one long pause.

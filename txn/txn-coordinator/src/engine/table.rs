@@ -1,6 +1,6 @@
 //! The table of open transactions. It finds them by key, by half message, and by the time at which they are due.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 
 use foldhash::quality::RandomState;
@@ -31,6 +31,8 @@ pub(super) struct TransactionTable {
     for_checkers: usize,
     /// Those of them whose last attempt found no checker.
     without_checker: BTreeSet<TableSlot>,
+    /// When the next regular check is due, for the transactions that have got an extra check since the last one.
+    regular_due: BTreeMap<TableSlot, UnixMillis>,
 }
 
 impl TransactionTable {
@@ -53,7 +55,7 @@ impl TransactionTable {
 
     /// Returns the undecided transactions that are for a checker. It visits all transactions if there is one.
     pub(super) fn for_checkers(&self) -> impl Iterator<Item = &OpenTransaction> {
-        self.all().filter(|open| open.is_for_checker).take(self.for_checkers).filter(|open| open.decided.is_none())
+        self.all().filter(|open| open.is_for_checker()).take(self.for_checkers).filter(|open| open.decided.is_none())
     }
 
     /// Returns the undecided transactions whose last attempt found no checker. It visits no others.
@@ -71,6 +73,23 @@ impl TransactionTable {
         } else {
             self.without_checker.remove(&slot);
         }
+    }
+
+    /// Makes a transaction due now, and remembers when its regular check is due.
+    pub(super) fn add_extra_check(&mut self, slot: TableSlot, now: UnixMillis) {
+        let due = self.get(slot).due;
+        self.regular_due.entry(slot).or_insert(due);
+        self.set_due(slot, now);
+    }
+
+    /// Returns `None` unless the transaction has got an extra check since its last regular one.
+    pub(super) fn regular_due(&self, slot: TableSlot) -> Option<UnixMillis> {
+        self.regular_due.get(&slot).copied()
+    }
+
+    /// Makes the next check of a transaction a regular one.
+    pub(super) fn end_extra_checks(&mut self, slot: TableSlot) {
+        self.regular_due.remove(&slot);
     }
 
     /// Finds a transaction by its key and state. A key has at most one undecided transaction, and may have decided ones.
@@ -97,7 +116,7 @@ impl TransactionTable {
 
     pub(super) fn insert(&mut self, open: OpenTransaction) -> TableSlot {
         let slot = self.free.pop().unwrap_or_else(|| self.grow());
-        self.for_checkers += usize::from(open.is_for_checker);
+        self.for_checkers += usize::from(open.is_for_checker());
         let (first, key) = (open.first(), self.hasher.hash_one((open.group, open.digest)));
         self.chunks[slot as usize / CHUNK][slot as usize % CHUNK] = Some(open);
         let Self { chunks, by_key, hasher, .. } = self;
@@ -134,7 +153,8 @@ impl TransactionTable {
         entry.expect("an open transaction is found by its key").remove();
         self.free.push(slot);
         self.without_checker.remove(&slot);
-        self.for_checkers -= usize::from(open.is_for_checker);
+        self.regular_due.remove(&slot);
+        self.for_checkers -= usize::from(open.is_for_checker());
         open
     }
 

@@ -7,7 +7,7 @@ use mq_protocol::ids::{QueueOffset, UnixMillis};
 
 use super::names::NameId;
 use super::{
-    CheckCount, CheckSettingsAndLimits, ParkedCopyState, PendingTransaction, TransactionCounters,
+    CheckCount, CheckSchedule, CheckSettingsAndLimits, ParkedCopyState, PendingTransaction, TransactionCounters,
     TransactionStateMachine,
 };
 use crate::types::{HalfOffset, HalfOffsets, KeyDigest, MessagePartNumber, Outcome, ParkedCopyOutcome, TransactionKey};
@@ -117,13 +117,18 @@ impl TransactionStateMachine {
     #[must_use]
     pub fn was_checked(&self, half: HalfOffset) -> bool {
         let open = self.table.slot_of(half).map(|slot| self.table.get(slot));
-        open.is_some_and(|open| open.checks > 0 || open.undelivered > 0)
+        open.is_some_and(|open| open.checks > 0 || open.attempts > 0)
     }
 
     /// Says whether a half message is open and gets no verdict from its sender.
     #[must_use]
     pub fn is_for_checker(&self, half: HalfOffset) -> bool {
-        self.table.slot_of(half).is_some_and(|slot| self.table.get(slot).is_for_checker)
+        self.check_schedule(half) == Some(CheckSchedule::Checker)
+    }
+
+    /// Returns the schedule of an open half message.
+    pub(crate) fn check_schedule(&self, half: HalfOffset) -> Option<CheckSchedule> {
+        self.table.slot_of(half).map(|slot| self.table.get(slot).schedule)
     }
 
     /// Counts the transactions of each group that are for a checker, and whose last check found none. It returns
@@ -168,7 +173,7 @@ impl TransactionStateMachine {
             client: open.client.map(|client| self.names.text(client).clone()),
             checks: u32::from(open.checks),
             check_max: self.check_max(slot),
-            undelivered: open.undelivered,
+            attempts: open.attempts,
             due: open.due,
             half_messages: open.half_messages(),
             decided: open.decided,
