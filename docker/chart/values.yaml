@@ -79,7 +79,7 @@ checkers: []
   #   consumerGroups: []
   #   # A Secret with the URL of the service's database under `url`.
   #   databaseSecret: orders-database
-  #   # With security, one of security.users that has Pub on the topics.
+  #   # With security, one of security.users that has Pub on the group and on the topics.
   #   user: shop
 
 # What all checkers share. An entry of `checkers` can override each key.

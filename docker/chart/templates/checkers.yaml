@@ -65,7 +65,7 @@ spec:
             timeoutSeconds: 5
       {{- if $needsUser }}
       {{- if not (hasKey $.Values.security.users (.user | default "")) }}
-      {{- fail (printf "the checker %s needs `user`: one of security.users that has Pub on its topics" .name) }}
+      {{- fail (printf "the checker %s needs `user`: one of security.users that has Pub on its group and its topics" .name) }}
       {{- end }}
       {{- $user := get $.Values.security.users .user }}
           volumeMounts:

@@ -138,7 +138,6 @@ pub(crate) struct ClientInner {
 /// A producer group that this client registers at brokers.
 #[derive(Default)]
 pub(crate) struct RegisteredProducer {
-    pub(crate) checker_role: CheckerRole,
     pub(crate) topics: Vec<ByteString>,
     pub(crate) checks: Option<Arc<CheckDispatcher>>,
     /// Heartbeats leave the group out.
@@ -424,7 +423,7 @@ impl ClientInner {
         let producer_data = producers.iter().filter(|(_, it)| !it.is_paused).map(|(group, producer)| ProducerData {
             group_name: group.to_string(),
             checkback_topics: producer.topics.iter().map(ToString::to_string).collect(),
-            checkback_checker_role: producer.checker_role,
+            checkback_checker_role: producer.checks.as_ref().map_or(CheckerRole::None, |checks| checks.role),
         });
         let consumers = self.consumers.lock();
         HeartbeatData {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_auth::Action;
+use mq_protocol::body::CheckerRole;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use txn_coordinator::{CheckSendResult, ClientId, DueCheck};
@@ -93,11 +94,15 @@ fn send_check(broker: &Broker, check: &DueCheck) -> (CheckSendResult, Option<Cli
     let sender = check.prefer_client.as_deref();
     let others_first = check.attempt > SENDER_ONLY_CHECKS && !check.attempt.is_multiple_of(2);
     let priority = if others_first { CheckbackSenderPriority::Last } else { CheckbackSenderPriority::First };
-    let may_publish =
-        |client: &Connection| broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic));
+    // A checker's permission may have been withdrawn since its heartbeat.
+    let is_permitted = |client: &Connection, role: CheckerRole| {
+        broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic))
+            && (role != CheckerRole::Dedicated
+                || broker.allows(client, Requirement::DEDICATED_CHECKER, Target::Group(&check.producer_group)))
+    };
     let clients = &broker.peers.clients;
     let candidates = if check.is_for_checker {
-        clients.checkers(&check.producer_group, &check.topic, check.half, check.earlier_attempts, may_publish)
+        clients.checkers(&check.producer_group, &check.topic, check.half, check.earlier_attempts, is_permitted)
     } else {
         clients.check_candidates(
             &check.producer_group,
@@ -105,7 +110,7 @@ fn send_check(broker: &Broker, check: &DueCheck) -> (CheckSendResult, Option<Cli
             sender,
             priority,
             check.names_database,
-            may_publish,
+            is_permitted,
         )
     };
     let mut throttled = false;

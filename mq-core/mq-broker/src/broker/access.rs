@@ -97,6 +97,9 @@ enum Denial<'a> {
 }
 
 impl Requirement {
+    /// What a dedicated checker needs on its producer group, because it takes the group's checks from all other clients.
+    pub(crate) const DEDICATED_CHECKER: Self = Self::Group(&[Action::Pub]);
+
     /// Returns true if the principal meets this requirement whatever the users are.
     pub(crate) fn is_open_to(self, mode: AuthenticationMode, principal: &Principal) -> bool {
         match (mode, principal) {
@@ -219,7 +222,7 @@ impl Broker {
                         return Err(Denial::WrongTarget);
                     }
                     for resource in target.resources(&self.metadata).into_iter().flatten() {
-                        check_resource(user, from, resource, actions)?;
+                        check_resource(user, from, resource, requirement, actions)?;
                     }
                 }
                 Ok(())
@@ -233,6 +236,7 @@ fn check_resource<'t>(
     user: &User,
     from: &Connection,
     resource: Resource<'t>,
+    requirement: Requirement,
     actions: &[Action],
 ) -> Result<(), Denial<'t>> {
     let is_group = resource.kind == ResourceType::Group;
@@ -246,7 +250,8 @@ fn check_resource<'t>(
         return Err(Denial::Internal(resource));
     }
     // Consumers send to their group's retry topic.
-    let for_resource = |action: &Action| if is_group && *action == Action::Pub { Action::Sub } else { *action };
+    let is_retry_topic = is_group && !matches!(requirement, Requirement::Group(_));
+    let for_resource = |action: &Action| if is_retry_topic && *action == Action::Pub { Action::Sub } else { *action };
     let actions: SmallVec<[Action; 4]> = actions.iter().map(for_resource).collect();
     let is_allowed = user.authorize(from.peer().ip(), resource, &actions).is_allowed();
     if is_allowed { Ok(()) } else { Err(Denial::Resource(resource, actions[0])) }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use mq_auth::Principal;
 use mq_protocol::ByteString;
-use mq_protocol::body::{ConsumeType, HeartbeatData};
+use mq_protocol::body::{CheckerRole, ConsumeType, HeartbeatData};
 use mq_protocol::command::Language;
 use mq_protocol::topic::{self, TopicOrGroupNameError};
 use parking_lot::Mutex;
@@ -212,7 +212,7 @@ impl Clients {
     /// half message, then dedicated checkers, then those that declared the topic, then the others in turn. The sender
     /// may also come last. Dedicated checkers are returned only if the half message `names_database`.
     /// Clients that may have no checker are returned only if there are no others. A check carries the message, so
-    /// only clients that `may_publish` to its topic get it.
+    /// a client gets it only if it `is_permitted` in its role.
     pub(crate) fn check_candidates(
         &self,
         group: &str,
@@ -220,9 +220,9 @@ impl Clients {
         sender: Option<&str>,
         priority: CheckbackSenderPriority,
         names_database: bool,
-        may_publish: impl Fn(&Connection) -> bool,
+        is_permitted: impl Fn(&Connection, CheckerRole) -> bool,
     ) -> Vec<CheckCandidate> {
-        self.0.lock().producers.candidates(group, topic, sender, priority, names_database, may_publish)
+        self.0.lock().producers.candidates(group, topic, sender, priority, names_database, is_permitted)
     }
 
     /// Returns the clients that may be asked about a half message that names this checker group: the dedicated
@@ -234,9 +234,9 @@ impl Clients {
         topic: &str,
         half: HalfOffset,
         earlier_attempts: u32,
-        may_publish: impl Fn(&Connection) -> bool,
+        is_permitted: impl Fn(&Connection, CheckerRole) -> bool,
     ) -> Vec<CheckCandidate> {
-        self.0.lock().producers.checkers(group, topic, half, earlier_attempts, may_publish)
+        self.0.lock().producers.checkers(group, topic, half, earlier_attempts, is_permitted)
     }
 
     /// Returns what is notified when [`Clients::take_checker_changes`] has a group.

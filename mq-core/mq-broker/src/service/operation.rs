@@ -77,7 +77,7 @@ operations! {
 
     // Only Pub and Sub create a missing topic.
     QueryRoute:               Topic[Pub|Sub|Get],        Any,           None,       true,      true;
-    // Any user may join or leave a producer group.
+    // Any user may join or leave a producer group. Joining as its dedicated checker needs Pub on the group.
     Heartbeat:                Group[Sub],                Any,           None,       true,      true;
     Unregister:               Group[Sub],                Any,           None,       false,     true;
     ListMembers:              Group[Sub],                Any,           Leadership, true,      true;

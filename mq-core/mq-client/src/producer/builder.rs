@@ -7,7 +7,7 @@ use mq_protocol::ByteString;
 use mq_protocol::body::CheckerRole;
 use mq_protocol::topic;
 
-use super::check::CheckDispatcher;
+use super::check::{CheckDispatcher, CheckFn, box_checker};
 use super::fault::BrokerAvoidanceTable;
 use super::{Producer, ProducerInner, ProducerOptions, TransactionChecker};
 use crate::client::{Client, ClientOptions, RegisteredProducer, SharedClientOrOptions};
@@ -23,7 +23,7 @@ pub struct ProducerBuilder {
     group: ByteString,
     options: ProducerOptions,
     topics: Vec<ByteString>,
-    checks: Option<Arc<CheckDispatcher>>,
+    checker: Option<CheckFn>,
     checker_role: CheckerRole,
 }
 
@@ -34,7 +34,7 @@ impl ProducerBuilder {
             group: ByteString::from_static(DEFAULT_GROUP),
             options: ProducerOptions::default(),
             topics: Vec::new(),
-            checks: None,
+            checker: None,
             checker_role: CheckerRole::None,
         }
     }
@@ -91,12 +91,13 @@ impl ProducerBuilder {
     /// needs it.
     #[must_use]
     pub fn checker(mut self, checker: impl TransactionChecker) -> Self {
-        self.checks = Some(Arc::new(CheckDispatcher::new(checker)));
+        self.checker = Some(box_checker(checker));
         self
     }
 
     /// Tells Checkback brokers whether this producer reads markers. Only then do they ask it about half messages
-    /// that name its group in `CHECKBACK_CHECKER_GROUP`. Apache's brokers ignore this.
+    /// that name its group in `CHECKBACK_CHECKER_GROUP`. Apache's brokers ignore this. The role has no effect
+    /// without a [`checker`](Self::checker). [`CheckerRole::Dedicated`] needs the permission Pub on the group.
     #[must_use]
     pub fn checker_role(mut self, role: CheckerRole) -> Self {
         self.checker_role = role;
@@ -123,13 +124,9 @@ impl ProducerBuilder {
         let client = self.client.open()?;
         let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
         let tracer = self.options.trace.clone().map(start);
-        if let Some(checks) = self.checks.as_ref().filter(|_| self.checker_role == CheckerRole::Dedicated) {
-            checks.set_dedicated();
-        }
         let registered = RegisteredProducer {
-            checker_role: self.checker_role,
             topics: self.topics,
-            checks: self.checks,
+            checks: self.checker.map(|checker| Arc::new(CheckDispatcher::new(checker, self.checker_role))),
             is_paused: false,
             tracer: tracer.as_ref().map(Tracer::downgrade),
         };

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mq_protocol::body::MessageQueue;
+use mq_protocol::body::{CheckerRole, MessageQueue};
 use mq_protocol::command::Command;
 use mq_protocol::header::{CheckTransactionState, EndTransaction};
 use mq_protocol::properties::name;
@@ -89,34 +89,30 @@ where
 
 type CheckFuture = Pin<Box<dyn Future<Output = CheckResponse> + Send>>;
 
-/// A group's checker and the permits for its checks.
+/// A [`TransactionChecker`] without its type.
+pub(super) type CheckFn = Box<dyn Fn(TransactionCheck) -> CheckFuture + Send + Sync>;
+
+pub(super) fn box_checker(checker: impl TransactionChecker) -> CheckFn {
+    let checker = Arc::new(checker);
+    Box::new(move |half: TransactionCheck| -> CheckFuture {
+        let checker = checker.clone();
+        Box::pin(async move { checker.check(half).await })
+    })
+}
+
+/// A group's checker, its role, and the permits for its checks.
 pub(crate) struct CheckDispatcher {
-    checker: Box<dyn Fn(TransactionCheck) -> CheckFuture + Send + Sync>,
+    checker: CheckFn,
+    pub(crate) role: CheckerRole,
     permits: Arc<Semaphore>,
     /// The checker's last response was [`CheckResponse::Unavailable`].
     in_outage: AtomicBool,
-    is_dedicated: AtomicBool,
 }
 
 impl CheckDispatcher {
-    pub(crate) fn new(checker: impl TransactionChecker) -> Self {
-        let checker = Arc::new(checker);
-        let run_check = move |half| -> CheckFuture {
-            let checker = checker.clone();
-            Box::pin(async move { checker.check(half).await })
-        };
-        Self {
-            checker: Box::new(run_check),
-            permits: Arc::new(Semaphore::new(MAX_CHECKS)),
-            in_outage: AtomicBool::new(false),
-            is_dedicated: AtomicBool::new(false),
-        }
-    }
-
-    /// Raises the limit of checks to that of a dedicated checker. Call it once.
-    pub(super) fn set_dedicated(&self) {
-        self.is_dedicated.store(true, Ordering::Relaxed);
-        self.permits.add_permits(MAX_CHECKS_OF_DEDICATED_CHECKER - MAX_CHECKS);
+    pub(super) fn new(checker: CheckFn, role: CheckerRole) -> Self {
+        let limit = if role == CheckerRole::Dedicated { MAX_CHECKS_OF_DEDICATED_CHECKER } else { MAX_CHECKS };
+        Self { checker, role, permits: Arc::new(Semaphore::new(limit)), in_outage: AtomicBool::new(false) }
     }
 
     /// Returns the response to a check beyond the limit. `None`: the check is dropped.
@@ -125,7 +121,7 @@ impl CheckDispatcher {
             return Some(CheckResponse::Unavailable);
         }
         // A dropped check would stay among the broker's unanswered ones, and delay the checks of later messages.
-        self.is_dedicated.load(Ordering::Relaxed).then_some(CheckResponse::StillOpen)
+        (self.role == CheckerRole::Dedicated).then_some(CheckResponse::StillOpen)
     }
 }
 
@@ -218,9 +214,11 @@ mod tests {
 
     #[test]
     fn dedicated_checker_responds_to_checks_beyond_its_limit() {
-        let checks = CheckDispatcher::new(|_: TransactionCheck| std::future::ready(Verdict::Commit));
-        assert_eq!(checks.response_without_permit(), None);
-        checks.set_dedicated();
-        assert_eq!(checks.response_without_permit(), Some(CheckResponse::StillOpen));
+        let response = |role| {
+            let checker = box_checker(|_: TransactionCheck| std::future::ready(Verdict::Commit));
+            CheckDispatcher::new(checker, role).response_without_permit()
+        };
+        assert_eq!(response(CheckerRole::ReadsMarkers), None);
+        assert_eq!(response(CheckerRole::Dedicated), Some(CheckResponse::StillOpen));
     }
 }

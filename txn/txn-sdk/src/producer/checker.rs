@@ -60,7 +60,8 @@ const LAST_RESPONSES_DELAY: Duration = Duration::from_millis(50);
 pub struct CheckerOptions {
     /// The name servers, in the form of `NAMESRV_ADDR`.
     pub name_servers: String,
-    /// The credentials and the TLS options. `None`: [`SecurityOptions::from_env`]. The user needs Pub on each topic.
+    /// The credentials and the TLS options. `None`: [`SecurityOptions::from_env`]. The user needs Pub on the group and on
+    /// each topic.
     pub security: Option<SecurityOptions>,
     /// The producer group whose checkbacks get responses. `None`: the service only consumes.
     pub group: Option<String>,

@@ -160,12 +160,12 @@ impl Producers {
         topic: &str,
         half: HalfOffset,
         earlier_attempts: u32,
-        may_publish: impl Fn(&Connection) -> bool,
+        is_permitted: impl Fn(&Connection, CheckerRole) -> bool,
     ) -> Vec<CheckCandidate> {
         let members = self.groups.get(group).into_iter().flat_map(BTreeMap::values);
         let mut checkers: Vec<_> = members
             .filter(|member| member.reads_markers() && (member.is_dedicated_checker() || member.has_declared(topic)))
-            .filter(|member| may_publish(&member.client.connection))
+            .filter(|member| is_permitted(&member.client.connection, member.role))
             .filter_map(|member| member.as_candidate(group, topic, false))
             .collect();
         if checkers.iter().any(|checker| checker.is_dedicated_checker) {
@@ -185,13 +185,13 @@ impl Producers {
         sender: Option<&str>,
         priority: CheckbackSenderPriority,
         names_database: bool,
-        may_publish: impl Fn(&Connection) -> bool,
+        is_permitted: impl Fn(&Connection, CheckerRole) -> bool,
     ) -> Vec<CheckCandidate> {
         let Some(members) = self.groups.get(group) else { return Vec::new() };
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % members.len();
         let mut in_turn: Vec<_> = members.values().skip(first).chain(members.values().take(first)).collect();
-        in_turn.retain(|member| may_publish(&member.client.connection));
+        in_turn.retain(|member| is_permitted(&member.client.connection, member.role));
         // Other half messages have no marker. A dedicated checker would respond "unknown" until they are parked.
         in_turn.retain(|member| names_database || !member.is_dedicated_checker());
         let is_sender = |member: &Producer| {

@@ -166,7 +166,7 @@ fn check_goes_to_sender_then_topic_declarer_then_round_robin() {
         send_heartbeat(&clients, connection, &producer(client, "p", topics), 0);
     }
     let order_of = |sender: Option<&str>, priority: CheckbackSenderPriority| -> Vec<u64> {
-        let candidates = clients.check_candidates("p", "orders", sender, priority, true, |_| true);
+        let candidates = clients.check_candidates("p", "orders", sender, priority, true, |_, _| true);
         candidates.iter().map(|candidate| candidate.connection.id().0).collect()
     };
     let order = |sender: Option<&str>| order_of(sender, CheckbackSenderPriority::First);
@@ -179,7 +179,9 @@ fn check_goes_to_sender_then_topic_declarer_then_round_robin() {
     connections[2].close();
     assert_eq!(order(Some("sender"))[0], 1);
     assert!(
-        clients.check_candidates("nobody", "orders", None, CheckbackSenderPriority::First, true, |_| true).is_empty()
+        clients
+            .check_candidates("nobody", "orders", None, CheckbackSenderPriority::First, true, |_, _| true)
+            .is_empty()
     );
 }
 
@@ -202,7 +204,8 @@ fn client_that_may_have_no_checker_is_asked_only_if_nobody_else_is_reachable() {
     ] {
         connections.iter().zip(scopes).for_each(|(connection, scope)| connection.set_check_scope(scope));
         let candidates =
-            clients.check_candidates("orders", topic, Some("sender"), CheckbackSenderPriority::First, true, |_| true);
+            clients
+                .check_candidates("orders", topic, Some("sender"), CheckbackSenderPriority::First, true, |_, _| true);
         let asked: Vec<_> = candidates.iter().map(|asked| (asked.client_id.as_str(), asked.has_checker)).collect();
         assert_eq!(asked, expected, "{scopes:?} {topic}");
     }
@@ -296,15 +299,15 @@ fn dedicated_checkers_follow_the_sender_and_share_the_checks() {
         send_heartbeat(&clients, &connection(number), &data, 0);
     }
     let ordinary =
-        clients.check_candidates("p", "orders", Some("sender"), CheckbackSenderPriority::First, true, |_| true);
+        clients.check_candidates("p", "orders", Some("sender"), CheckbackSenderPriority::First, true, |_, _| true);
     assert_eq!((ordinary[0].client_id.as_str(), ordinary[3].client_id.as_str()), ("sender", "sdk"));
     let first =
-        |half, attempts| clients.checkers("p", "orders", HalfOffset(half), attempts, |_| true)[0].connection.id().0;
+        |half, attempts| clients.checkers("p", "orders", HalfOffset(half), attempts, |_, _| true)[0].connection.id().0;
     assert!((0..64).all(|half| first(half, 0) != first(half, 1)), "the next attempt goes to the other checker");
     let firsts: HashSet<_> = (0..64).map(|half| first(half, 0)).collect();
     assert_eq!(firsts, HashSet::from([2, 3]));
     assert!(
-        clients.checkers("p", "orders", HalfOffset(0), 0, |_| false).is_empty(),
+        clients.checkers("p", "orders", HalfOffset(0), 0, |_, _| false).is_empty(),
         "a check needs the permission to publish"
     );
 }
@@ -316,7 +319,7 @@ fn dedicated_checker_gets_no_half_message_without_a_database() {
     checker.producer_data_set[0].checkback_checker_role = CheckerRole::Dedicated;
     send_heartbeat(&clients, &connection(0), &checker, 0);
     send_heartbeat(&clients, &connection(1), &producer("java", "p", &[]), 0);
-    let candidates = clients.check_candidates("p", "orders", None, CheckbackSenderPriority::First, false, |_| true);
+    let candidates = clients.check_candidates("p", "orders", None, CheckbackSenderPriority::First, false, |_, _| true);
     assert_eq!(candidates.iter().map(|candidate| candidate.client_id.as_str()).collect::<Vec<_>>(), ["java"]);
 }
 
@@ -324,5 +327,5 @@ fn dedicated_checker_gets_no_half_message_without_a_database() {
 fn declaring_a_topic_makes_no_producer_a_checker() {
     let clients = Clients::default();
     send_heartbeat(&clients, &connection(0), &producer("custom", "p", &["orders"]), 0);
-    assert!(clients.checkers("p", "orders", HalfOffset(0), 0, |_| true).is_empty());
+    assert!(clients.checkers("p", "orders", HalfOffset(0), 0, |_, _| true).is_empty());
 }
