@@ -30,6 +30,8 @@ mod probe;
 mod protocol;
 mod reader;
 mod rpc;
+#[cfg(feature = "server")]
+mod signals;
 mod stream;
 #[cfg(feature = "tls")]
 mod tls;
@@ -52,6 +54,8 @@ pub use probe::{Probe, ProbeResponder, Readiness};
 pub use protocol::{Http2Handler, Protocol};
 pub use reader::{FrameReader, FrameTimeouts, MAX_READ_BYTES, MIN_READ_BYTES, ReadError};
 pub use rpc::{RpcClient, RpcError};
+#[cfg(feature = "server")]
+pub use signals::{SignalPolicy, shutdown_on_signals};
 pub use stream::{PeerIdentity, Stream, StreamCloser};
 #[cfg(feature = "tls-server")]
 pub use tls::{

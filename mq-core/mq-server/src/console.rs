@@ -13,10 +13,10 @@ use mq_net::{DEFAULT_NODE_NAME, NodeTls, TlsConnector, TlsFiles, TlsMode};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::arguments::{InsecureFlag, UpOptions};
+use crate::banner;
 use crate::credentials::find_saved_server;
 use crate::listen::{Exposure, reserve};
 use crate::servers::dialable;
-use crate::{banner, signals};
 
 /// The port lies above those of five name servers, and below all ports that the system or a test picks.
 const PORT: u16 = 9886;
@@ -61,7 +61,7 @@ pub(crate) struct UpConsoleOptions {
 }
 
 pub(crate) async fn run(arguments: &ConsoleArguments) -> Result<()> {
-    let shutdown = signals::shutdown()?;
+    let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let ConsoleArguments { namesrv, port, bind, read_only, tls_ca, tls_cert, tls_key, exposure } = arguments;
     let tls = match tls_ca {
         Some(ca) => Some(TlsConnector::from_ca_file(ca)?),

@@ -23,7 +23,6 @@ mod probe;
 mod security;
 mod servers;
 mod settings;
-mod signals;
 mod store;
 
 use anyhow::{Context, Result};

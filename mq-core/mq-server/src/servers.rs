@@ -17,7 +17,7 @@ use crate::arguments::{BrokerOptions, NamesrvOptions, UpOptions};
 use crate::broker_ports::{BrokerPorts, reachable_at};
 use crate::endpoint::{EndpointAddress, StoreEndpoint};
 use crate::listen::reserve;
-use crate::{banner, console, dns, metrics, name_server_metrics, security, settings, signals};
+use crate::{banner, console, dns, metrics, name_server_metrics, security, settings};
 
 /// How long `ready` waits for a name server on another machine. Without one, the broker still serves clients that know its
 /// address.
@@ -26,7 +26,7 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCAL_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
-    let shutdown = signals::shutdown()?;
+    let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let mut settings = SecuritySettings::default();
     options.security.apply(&mut settings);
     security::require_ca(&settings, false)?;
@@ -76,7 +76,7 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
 }
 
 pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
-    let shutdown = signals::shutdown()?;
+    let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let mut config = settings::load_with_name_servers(&options.store, options.namesrv.as_deref())?;
     options.security.apply(&mut config.security_settings);
     let has_users = security::has_users(&config)?;
@@ -92,7 +92,7 @@ pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
 }
 
 pub(crate) async fn up(options: &UpOptions) -> Result<()> {
-    let shutdown = signals::shutdown()?;
+    let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let mut config = settings::load(&options.store)?;
     crate::nodes::reject_multi_node_directory(&config.store_root)?;
     ensure!(

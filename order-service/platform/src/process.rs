@@ -8,7 +8,6 @@ use std::time::Duration;
 use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 pub use mq_log::LogOptions;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::database;
@@ -54,22 +53,7 @@ pub fn start(log: &LogOptions) {
 
 /// Returns a token that the first SIGTERM, SIGINT or SIGHUP (a closed terminal) cancels.
 pub fn shutdown_on_signals() -> std::io::Result<CancellationToken> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut hangup = signal(SignalKind::hangup())?;
-    let shutdown = CancellationToken::new();
-    let stop = shutdown.clone();
-    tokio::spawn(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-            _ = hangup.recv() => {}
-        }
-        // Cancelled before logging, because writing to a closed terminal could block the stop.
-        stop.cancel();
-        tracing::info!("stopping");
-    });
-    Ok(shutdown)
+    mq_net::shutdown_on_signals(mq_net::SignalPolicy::AlwaysFinishShutdown)
 }
 
 /// Returns the `result` of a service, unless the service failed because its database was unavailable or read-only. In that case

@@ -1,7 +1,6 @@
 //! The checker's probes and metrics. Strangers may read them, so only the log has the database's errors.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -10,14 +9,11 @@ use axum::routing::get;
 use mq_http::HttpServer;
 use mq_net::{Listener, Readiness};
 use prometheus::{Registry, TextEncoder};
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use txn_sdk::{Database, TxnChecker};
 
 /// A quarter of them may come from one address.
 const MAX_CONNECTIONS: usize = 32;
-/// Shorter than the timeout of `--probe`, so that it can print the reason.
-const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Empty until the checker has started.
 type CheckerSlot<D> = Arc<OnceLock<TxnChecker<D>>>;
@@ -40,17 +36,15 @@ async fn live() -> &'static str {
 }
 
 async fn ready<D: Database>(State(checker): State<CheckerSlot<D>>) -> (StatusCode, String) {
-    match readiness(checker.get()).await {
+    match readiness(checker.get()) {
         Ok(()) => (StatusCode::OK, "the checker is ready\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 
-async fn readiness<D: Database>(checker: Option<&TxnChecker<D>>) -> Readiness {
+fn readiness<D: Database>(checker: Option<&TxnChecker<D>>) -> Readiness {
     let checker = checker.ok_or("the checker is starting, or waits for its database or its permissions")?;
-    let checked = timeout(DATABASE_TIMEOUT, Box::pin(checker.check_database())).await;
-    if let Err(error) = checked.map_err(|_| "the database does not respond")? {
-        tracing::warn!(%error, "the checker is not ready, because its database is not usable");
+    if checker.database_error().is_some() {
         return Err("the database is not usable; the checker's log has the error");
     }
     if checker.is_registered() { Ok(()) } else { Err("a broker is not connected, or a topic does not exist") }

@@ -10,12 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
 use mq_log::LogOptions;
-use mq_net::{Listener, Probe};
+use mq_net::{Listener, Probe, SignalPolicy};
 use prometheus::Registry;
 use sqlx::pool::PoolOptions;
 use sqlx::{ConnectOptions, Connection, MySql, Pool, Postgres, Sqlite};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
 use txn_sdk::{CheckerOptions, Database, TxnChecker};
 
 /// sqlx tries a refused connection again for this long, and reports nothing meanwhile.
@@ -104,7 +102,7 @@ fn pool<DB: sqlx::Database>(url: &str) -> Result<Pool<DB>> {
 }
 
 async fn serve<D: Database>(database: D, options: CheckerOptions, listen: Option<SocketAddr>) -> Result<()> {
-    let shutdown = shutdown_on_signals()?;
+    let shutdown = mq_net::shutdown_on_signals(SignalPolicy::ExitOnSecondSignal)?;
     let slot = Arc::new(OnceLock::new());
     let registry = Registry::new();
     if let Some(address) = listen {
@@ -119,23 +117,6 @@ async fn serve<D: Database>(database: D, options: CheckerOptions, listen: Option
     checker.register_metrics(&registry)?;
     let checker = slot.get_or_init(|| checker);
     shutdown.cancelled().await;
-    tracing::info!("stopping");
     checker.shutdown().await;
     Ok(())
-}
-
-/// Returns a token that the first SIGTERM or SIGINT cancels.
-fn shutdown_on_signals() -> Result<CancellationToken> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let shutdown = CancellationToken::new();
-    let stop = shutdown.clone();
-    tokio::spawn(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-        stop.cancel();
-    });
-    Ok(shutdown)
 }

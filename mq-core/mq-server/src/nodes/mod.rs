@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::arguments::UpOptions;
 use crate::endpoint::{EndpointAddress, NodeFiles, StoreEndpoint};
-use crate::{banner, console, dns, security, servers, settings, signals};
+use crate::{banner, console, dns, security, servers, settings};
 pub(crate) use child::end_with_parent;
 use child::{ChildServerSpec, ReadyAndStopTokens};
 use layout::NodeLayout;
@@ -32,7 +32,7 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     if options.nodes == 1 {
         return servers::up(options).await;
     }
-    let shutdown = signals::shutdown()?;
+    let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let mut config = settings::load(&options.store)?;
     options.security.apply(&mut config.security_settings);
     if shutdown.run_until_cancelled(dns::wait_for_broker_names(&mut config)).await.is_none() {

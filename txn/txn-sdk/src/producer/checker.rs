@@ -76,7 +76,7 @@ pub struct CheckerOptions {
 pub struct TxnChecker<D: Database> {
     /// `None`: the service only consumes.
     group: Option<(Producer, Arc<CheckResponder<D>>)>,
-    probes: MaintenancePool<D>,
+    database_error: Arc<Mutex<Option<String>>>,
     tasks: TaskTracker,
     stopped: CancellationToken,
     _stop_on_drop: DropGuard,
@@ -85,7 +85,7 @@ pub struct TxnChecker<D: Database> {
 impl<D: Database> TxnChecker<D> {
     /// Creates or migrates the tables, and registers the group and its topics for checkbacks. It waits without a limit for a
     /// database that is unavailable, and for a user or a permission that is missing, because a deployment may create those
-    /// later. Afterwards the checker is unregistered whenever [`TxnChecker::check_database`] fails, so that brokers ask others.
+    /// later. Afterwards the checker is unregistered while it has a [`TxnChecker::database_error`], so that brokers ask others.
     ///
     /// # Errors
     ///
@@ -99,10 +99,11 @@ impl<D: Database> TxnChecker<D> {
             return Err(BuildError::MissingGroupOrTopics);
         }
         let markers = open_when_available(&database, options.group.as_deref()).await?;
+        let pool = MaintenancePool::new(&database, 1, MarkerOptions::default().lock_timeout)?;
         let stopped = CancellationToken::new();
         let mut checker = Self {
             group: None,
-            probes: MaintenancePool::new(&database, 1, MarkerOptions::default().lock_timeout)?,
+            database_error: Arc::default(),
             tasks: TaskTracker::new(),
             _stop_on_drop: stopped.clone().drop_guard(),
             stopped,
@@ -115,6 +116,12 @@ impl<D: Database> TxnChecker<D> {
         if let Some(markers) = markers {
             Box::pin(checker.register(markers, options)).await?;
         }
+        let probe = DatabaseProbe { pool, group: checker.group.clone(), last_error: checker.database_error.clone() };
+        Box::pin(probe.update()).await;
+        let stopped = checker.stopped.clone();
+        tokio::spawn(mq_panic::essential("the database probe", async move {
+            stopped.run_until_cancelled(Box::pin(probe.run())).await;
+        }));
         Ok(checker)
     }
 
@@ -138,11 +145,6 @@ impl<D: Database> TxnChecker<D> {
         }));
         tokio::spawn(mq_panic::essential("the marker cleanup task", markers.cleaner().run_until(self.stopped.clone())));
         let producer = connect_when_permitted(&responder, &options).await?;
-        let probing = pause_while_database_fails(producer.clone(), self.probes.clone(), markers.clone());
-        let stopped = self.stopped.clone();
-        tokio::spawn(mq_panic::essential("the database probe", async move {
-            stopped.run_until_cancelled(Box::pin(probing)).await;
-        }));
         let sending = send_late_verdicts(producer.clone(), responder.counters.clone(), queue);
         self.tasks.spawn(mq_panic::essential("the task for late verdicts", sending));
         tracing::info!(group = markers.group(), database = %responder.database_name, "the checker responds to checkbacks");
@@ -156,16 +158,14 @@ impl<D: Database> TxnChecker<D> {
         self.group.as_ref().is_none_or(|(producer, _)| producer.is_registered())
     }
 
-    /// Asks the database whether it is usable. Use it for a readiness check.
+    /// Returns why the database was not usable at the last probe. The checker probes it every second. Use it for a
+    /// readiness check.
     ///
-    /// # Errors
-    ///
-    /// [`DatabaseError::NotDurable`] if a setting lets the database lose commits. [`DatabaseError::DatabaseChanged`] if a
-    /// checker with a producer group finds another database than at its start. The driver's error if the database cannot be
-    /// reached, or the marker table cannot be read.
-    pub async fn check_database(&self) -> Result<(), DatabaseError> {
-        let markers = self.group.as_ref().map(|(_, responder)| &responder.markers);
-        with_timeout(probe(&self.probes, markers)).await
+    /// A probe fails if the database does not respond within five seconds, is not durable, or lacks the marker table. With a
+    /// producer group it also fails if the database has another id than at the start.
+    #[must_use]
+    pub fn database_error(&self) -> Option<String> {
+        self.database_error.lock().clone()
     }
 
     /// Returns `txn_check_total`, `txn_checker_watched`, `txn_checker_other_database_total` and `txn_end_lost_total`. A checker
@@ -225,43 +225,52 @@ async fn connect_when_permitted<D: Database>(
     }
 }
 
-async fn probe<D: Database>(
-    probes: &MaintenancePool<D>,
-    markers: Option<&MarkerStore<D>>,
-) -> Result<(), DatabaseError> {
-    let mut tx = probes.begin(SqlTransactionPurpose::Read).await?;
-    D::row::<1>(&mut tx, probes.dialect().newest_marker, &[]).await?;
-    if let Some(markers) = markers {
-        markers.require_same_database(&mut tx).await?;
-    }
-    schema::require_durable::<D>(&mut tx).await?;
-    D::rollback(tx).await
+/// Finds out whether the database is usable, and pauses the group's checks while it is not. A checker that cannot decide
+/// would keep its share of the checks from those that can.
+struct DatabaseProbe<D: Database> {
+    pool: MaintenancePool<D>,
+    group: Option<(Producer, Arc<CheckResponder<D>>)>,
+    last_error: Arc<Mutex<Option<String>>>,
 }
 
-/// A checker that cannot decide would keep its share of the checks from those that can.
-async fn pause_while_database_fails<D: Database>(
-    producer: Producer,
-    probes: MaintenancePool<D>,
-    markers: MarkerStore<D>,
-) {
-    let mut is_paused = false;
-    loop {
-        sleep(PROBE_INTERVAL).await;
-        let failure = match timeout(PROBE_TIMEOUT, probe(&probes, Some(&markers))).await {
+impl<D: Database> DatabaseProbe<D> {
+    async fn run(self) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            self.update().await;
+        }
+    }
+
+    async fn update(&self) {
+        let failure = match timeout(PROBE_TIMEOUT, self.query()).await {
             Ok(probed) => probed.err().map(|error| error.to_string()),
             Err(_) => Some(format!("no response within {PROBE_TIMEOUT:?}")),
         };
-        if failure.is_some() == is_paused {
-            continue;
+        let previous = std::mem::replace(&mut *self.last_error.lock(), failure.clone());
+        if failure.is_some() == previous.is_some() {
+            return;
         }
-        is_paused = !is_paused;
-        if let Some(error) = failure {
+        if let Some(error) = &failure {
             tracing::error!(%error, "the database is not usable, so the checker takes no checks until it is");
-            producer.pause_checks().await;
         } else {
             tracing::info!("the database is usable again, and the checker takes checks");
+        }
+        let Some((producer, _)) = &self.group else { return };
+        if failure.is_some() {
+            producer.pause_checks().await;
+        } else {
             producer.resume_checks().await;
         }
+    }
+
+    async fn query(&self) -> Result<(), DatabaseError> {
+        let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
+        D::row::<1>(&mut tx, self.pool.dialect().newest_marker, &[]).await?;
+        if let Some((_, responder)) = &self.group {
+            responder.markers.require_same_database(&mut tx).await?;
+        }
+        schema::require_durable::<D>(&mut tx).await?;
+        D::rollback(tx).await
     }
 }
 

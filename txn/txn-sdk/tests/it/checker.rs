@@ -5,7 +5,7 @@ use mq_embedded::{Cluster, ClusterOptions};
 use mq_protocol::ids::UnixMillis;
 use mq_test_support::{equal, eventually};
 use sqlx::{SqliteConnection, SqlitePool};
-use txn_sdk::{BuildError, CheckerOptions, DatabaseError, Message, TransactionId, TxnChecker, TxnProducer};
+use txn_sdk::{BuildError, CheckerOptions, Message, TransactionId, TxnChecker, TxnProducer};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase},
@@ -185,11 +185,12 @@ async fn checker_is_unregistered_while_its_database_has_another_id() {
     let checker = service.checker().await;
     service.place.run("CREATE TABLE original AS SELECT id FROM checkback_database").await;
     service.place.run("UPDATE checkback_database SET id = randomblob(16)").await;
-    assert!(matches!(checker.check_database().await, Err(DatabaseError::DatabaseChanged(_))));
     eventually("the checker unregisters", async || !checker.is_registered()).await;
+    assert!(checker.database_error().is_some());
     service.place.run("UPDATE checkback_database SET id = (SELECT id FROM original)").await;
     service.expect_published(service.commit_one().await).await;
     eventually("the checker registers again", async || checker.is_registered()).await;
+    assert_eq!(checker.database_error(), None);
 }
 
 #[tokio::test]
@@ -199,16 +200,17 @@ async fn checker_for_consumers_creates_the_tables() {
     let checker = Box::pin(TxnChecker::start(place.open::<SqlitePool>().await, options)).await.unwrap();
     assert_eq!(place.count("SELECT count(*) FROM checkback_inbox").await, 0);
     assert!(checker.is_registered());
-    checker.check_database().await.unwrap();
+    assert_eq!(checker.database_error(), None);
 }
 
 #[tokio::test]
-async fn database_check_names_a_missing_table() {
-    let service = Service::with_one_check().await;
-    let checker = service.checker().await;
-    service.place.run("DROP TABLE checkback_marker").await;
-    let error: DatabaseError = checker.check_database().await.unwrap_err();
-    assert!(error.to_string().contains("checkback_marker"), "{error}");
+async fn checker_for_consumers_reports_a_missing_table() {
+    let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
+    let options = CheckerOptions { consumer_groups: vec!["points".to_owned()], ..CheckerOptions::default() };
+    let checker = Box::pin(TxnChecker::start(place.open::<SqlitePool>().await, options)).await.unwrap();
+    place.run("DROP TABLE checkback_marker").await;
+    let error: String = eventually("a probe fails", async || checker.database_error()).await;
+    assert!(error.contains("checkback_marker"), "{error}");
 }
 
 #[tokio::test]
