@@ -26,13 +26,14 @@ pub use broker::{Broker, Requirement, RunError, SettingOverridesError, StartErro
 pub use config::delay_levels::{DelayLevels, DelayLevelsError};
 pub use config::{
     BrokerConfig, BrokerRole, ConfigError, ConfigWarning, FlushDiskType, Host, LiveConfig, Security, SecurityError,
-    SecuritySettings,
+    SecuritySettings, TierConfig,
 };
 pub use delivery::lite::{LiteStart, LiteSubscriptionChange, LiteSubscriptionRequest};
 pub use error::{BrokerError, ErrorKind};
 pub use handle::{NodeHandle, RequestTarget, RoleWatcher, ServicePermit};
 pub use mq_auth::Principal;
 pub use mq_replica::group::{LogRepairError, ReplicaRepairContribution};
+pub use mq_tier as tier;
 pub use node::{
     EditUsersError, Listeners, Node, NodeOptions, StoreDirectoryError, bootstrap_group, bootstrap_group_on,
     edit_user_table, is_replica, release_replica, repair_replica, repair_replica_on,

@@ -186,6 +186,8 @@ codes! {
         GET_USER_TABLE = 7016,
         REGISTER_USER_TABLE = 7017,
         GET_HISTORY = 7018,
+        GET_TIER_STATUS = 7019,
+        FORK_TIER_HISTORY = 7020,
         REPLICA_HEARTBEAT = 7101,
         GROUP_COMMAND = 7102,
         GET_GROUPS = 7103,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mq_protocol::ids::LogOffset;
 use mq_store::Store;
+use mq_tier::Archive;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -16,6 +17,8 @@ use crate::notifier::Notifier;
 
 pub(crate) struct Log {
     pub(crate) store: Store,
+    /// `None`: the tier is off.
+    pub(crate) archive: Option<Archive>,
     pub(crate) durability: DurabilityState,
     /// The broker's address in the form that records and message ids have.
     pub(crate) store_host: SocketAddr,

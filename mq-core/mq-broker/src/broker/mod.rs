@@ -1,6 +1,7 @@
 //! The broker: its parts, how they are opened, and the operations that span several of them.
 
 mod access;
+mod archive;
 mod config_update;
 mod control_records;
 mod errors;
@@ -31,6 +32,7 @@ use mq_protocol::unique_key::UniqueKeyGenerator;
 use mq_replica::group::Member;
 use mq_store::timer::TimerError;
 use mq_store::{Backend, Clock, CloseError, FileBackend, OpenError, PoisonedError, ReadError, Store, StoreOptions};
+use mq_tier::TierError;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -56,6 +58,7 @@ use crate::tables::topics::TopicTable;
 use crate::tables::users::DurableUserTable;
 pub use access::Requirement;
 pub(crate) use access::{AccessControl, Target};
+use archive::open_archive;
 pub(crate) use config_update::REPLICATED_FIELD;
 pub use config_update::{SettingOverridesError, is_replicated};
 pub(crate) use control_records::AuditRecorder;
@@ -108,6 +111,8 @@ pub enum StartError {
     Config { directory: std::path::PathBuf, error: io::Error },
     #[error(transparent)]
     Settings(#[from] ConfigError),
+    #[error("the archive cannot be opened: {0}")]
+    Tier(#[from] TierError),
     #[error("the store directory cannot be used: {0}")]
     Directory(String),
     #[error("the user of initAuthenticationUser cannot be created: {0}")]
@@ -155,6 +160,7 @@ impl Broker {
         let now = clock.now();
         let on_config = |error| StartError::Config { directory: config.config_directory(), error };
         let users = Arc::new(DurableUserTable::open(&config.store_root).map_err(on_config)?);
+        let archive = open_archive(&config, &store, &backend, &users.load(), &clock)?;
         let topics = Arc::new(TopicTable::open(&config, now).map_err(on_config)?);
         let placement = Arc::new(DelayedMessageRouter {
             topics: topics.clone(),
@@ -202,6 +208,7 @@ impl Broker {
             log: Log {
                 durability: DurabilityState::new(&store, config.flush_disk_type),
                 store,
+                archive,
                 store_host,
                 hot_bytes: hot_bytes(&config),
                 retention_clock: retention.clock.clone(),

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::Broker;
-use crate::config::SecurityError;
+use crate::config::{ConfigError, SecurityError};
 use crate::error::{BrokerError, ErrorKind};
 use crate::tables::audit::AuditEntry;
 
@@ -23,6 +23,9 @@ impl Broker {
             let config = &self.settings.config;
             if config.users_would_stop_replication(self.authentication_mode(), config.security.tls_mode()) {
                 return Err(BrokerError::new(ErrorKind::PermissionDenied, SecurityError::UsersBeforeTls.to_string()));
+            }
+            if !users.is_empty() && config.tier.is_unencrypted() {
+                return Err(BrokerError::new(ErrorKind::PermissionDenied, ConfigError::UsersWithoutTierKey.to_string()));
             }
             self.protect_log(users);
             self.audit(by, entry).map_err(|error| BrokerError::not_audited(&error))?;

@@ -58,7 +58,9 @@ fn instead_of(key: &str) -> Option<&'static str> {
 /// Returns true if the value of this setting contains a password.
 #[must_use]
 pub fn is_secret(key: &str) -> bool {
-    ["initAuthenticationUser", "innerClientAuthenticationCredentials"].contains(&key) || key.ends_with("Password")
+    let secrets =
+        ["initAuthenticationUser", "innerClientAuthenticationCredentials", "objectStoreAccessKey", "objectStoreSecretKey"];
+    secrets.contains(&key) || key.ends_with("Password")
 }
 
 /// Returns the key that the name of an environment variable spells, such as `brokerIP1` for `BROKER_IP1`.

@@ -38,6 +38,7 @@ mod replication;
 mod security;
 mod setting;
 mod table;
+mod tier;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,6 +62,7 @@ pub use replication::{BrokerRole, ReplicationConfig};
 pub use security::{Security, SecurityError, SecuritySettings};
 pub use setting::{Setting, SettingChangePolicy};
 pub use table::settings;
+pub use tier::{BucketSettings, SharedObjectStore, TierConfig};
 
 /// Limit of a topic's queues. Each costs files and memory, and no topic needs more.
 pub(crate) const MAX_QUEUES_PER_TOPIC: u32 = 16_384;
@@ -139,6 +141,7 @@ fields! {
         pub metrics_port: u16,
         pub replication: ReplicationConfig = ReplicationConfig::empty(),
         pub pop: PopConfig = PopConfig::empty(),
+        pub tier: TierConfig = TierConfig::empty(),
         /// The values from `broker.conf` of the restrictions that [`BrokerConfig::apply_changed`] has overwritten.
         pub overridden: BTreeMap<String, String>,
         /// The keys that a flag or an environment variable has set. Tools cannot change them.
@@ -201,6 +204,24 @@ pub enum ConfigError {
     NoController,
     #[error("tlsCertPath and tlsKeyPath belong together: set both, or neither for a self-signed certificate")]
     IncompleteTlsFiles,
+    #[error("objectStoreBucket and tieredStoreFilePath are both set, and the archive has one place: remove one of them")]
+    TwoTierLocations,
+    #[error("objectStoreEndpoint is set without objectStoreBucket, so nothing would be archived: name the bucket")]
+    EndpointWithoutBucket,
+    #[error("objectStoreAccessKey and objectStoreSecretKey belong together: set both, or neither for the AWS_* variables")]
+    IncompleteBucketCredentials,
+    #[error(
+        "the log has the signing keys of users, and they must not reach the bucket in plain text: write a key to a file \
+         with `openssl rand -hex 32`, keep a copy of it elsewhere, and start every broker of this name with \
+         tieredStoreEncryptionKeyFile"
+    )]
+    UsersWithoutTierKey,
+    #[error(
+        "this store has messages in an archive (checkback/tier/state.json), and no bucket is named, so consumers would \
+         skip them: set objectStoreBucket or tieredStoreFilePath as before, or set tieredStorageLevel=DISABLE to go on \
+         without the archived messages"
+    )]
+    ArchiveWithoutTier,
 }
 
 /// An ignored setting.
@@ -273,6 +294,7 @@ impl BrokerConfig {
         if requested.saturating_add(segment_bytes) > disk_bytes {
             return Err(ConfigError::MinFreeExceedsDisk { requested, disk_bytes, segment_bytes });
         }
+        self.tier.check()?;
         self.replication.check(!self.name_servers.is_empty())
     }
 

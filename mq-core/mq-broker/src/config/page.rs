@@ -75,11 +75,12 @@ fn every_setting_round_trips_through_its_text() {
     let text = "brokerIP1=broker\nmetricsPromExporterHost=localhost\nmetricsExporterType=PROM\n\
         serverChannelMaxIdleTimeSeconds=0\nflushDiskType=ASYNC_FLUSH\nnamesrvAddr=a:1;b:2\ndefaultMessageRequestMode=POP\n\
         brokerIP2=b\nhaListenPort=1\ngrpcServerPort=1\nhaMasterAddress=a:1\ntlsCertPath=/c\ntlsKeyPath=/k\n\
-        tlsCaPath=/a\ntlsMode=preferred\nauthenticationEnabled=true\nauthorizationEnabled=true\naclEnable=false";
+        tlsCaPath=/a\ntlsMode=preferred\nauthenticationEnabled=true\nauthorizationEnabled=true\naclEnable=false\n\
+        objectStoreBucket=b\nobjectStoreEndpoint=http://s3\ntieredStoreFilePath=/t\ntieredStoreEncryptionKeyFile=/e";
     let mut config = BrokerConfig::default();
     config.apply(text).expect("valid");
     let values = config.values();
-    assert_eq!(values.len() + 1, table::settings().count(), "only initAuthenticationUser is never shown");
+    assert_eq!(values.len() + 3, table::settings().count(), "only the three secrets are never shown");
     let mut again = BrokerConfig { store_root: config.store_root.clone(), ..BrokerConfig::default() };
     assert_eq!(again.apply(&super::java_properties::print(values)), Ok(Vec::new()));
     assert_eq!(again, config);

@@ -20,6 +20,7 @@ use super::kinds::{
 };
 use super::setting::SettingChangePolicy::{AtOnce, Never, NextStart};
 use super::setting::{ConfigField, FixedValueSetting, Setting, SettingAccessor, setting};
+use super::tier::{BucketField, DEFAULT_REGION, EndpointCodec};
 use super::{BrokerConfig, BrokerRole, DeleteHours, FlushDiskType, Host, MAX_QUEUES_PER_TOPIC};
 use crate::limits::{MAX_PULL_BYTES, MAX_PULL_MESSAGES};
 
@@ -29,6 +30,7 @@ pub(super) static SECTIONS: &[(&str, &[Setting])] = &[
     ("Security", SECURITY),
     ("Master and slave", REPLICATION),
     ("Files", FILES),
+    ("Object storage", TIER),
     ("Topics, messages and consumers", MESSAGES),
     ("Delay", DELAY),
     ("Transactions", TRANSACTIONS),
@@ -462,6 +464,62 @@ impl SettingAccessor for CommitLogPathAccessor {
         Some(config.store_root.join("commitlog").display().to_string())
     }
 }
+
+const TIER: &[Setting] = &[
+    setting("objectStoreBucket", "", Never, &BucketField(|s| &mut s.bucket, BUCKET_NAME))
+        .help("The broker archives its log in this S3 bucket. Naming it turns the tier on."),
+    setting("objectStoreEndpoint", "", Never, &BucketField(|s| &mut s.endpoint, EndpointCodec))
+        .help("The S3 server of the bucket. Without it the bucket is at AWS."),
+    setting("objectStoreRegion", DEFAULT_REGION, Never, &BucketField(|s| &mut s.region, BUCKET_NAME))
+        .help("The region of the bucket."),
+    setting("objectStoreAccessKey", "", Never, &BucketField(|s| &mut s.access_key, CREDENTIAL))
+        .help("The id of the key for the bucket. Without it the `AWS_*` variables apply. Tools cannot read this \
+         setting."),
+    setting("objectStoreSecretKey", "", Never, &BucketField(|s| &mut s.secret_key, CREDENTIAL))
+        .help("The secret of `objectStoreAccessKey`. Tools cannot read this setting."),
+    setting("tieredStoreFilePath", "", Never, &BucketField(|s| &mut s.directory, ARCHIVE_DIRECTORY))
+        .help("The broker archives its log in this directory instead of a bucket. Naming it turns the tier on."),
+    setting("tieredStorageLevel", "NOT_IN_DISK", Never, &ConfigField(|c| &mut c.tier.is_disabled, TIER_LEVEL))
+        .help("`DISABLE` turns the tier off, also for a store that has an archive. Consumers then skip the messages \
+         that only the archive has."),
+    setting("tieredStoreEncryptionKeyFile", "", Never, &ConfigField(|c| &mut c.tier.encryption_key_file, OPTIONAL_FILE))
+        .help("Each line has a key of 64 hex digits. The first key encrypts new objects, and all decrypt. A broker with \
+         users or authentication needs it. RocketMQ does not have this setting."),
+    setting("tieredStoreFileReservedTime", "720", NextStart, &ConfigField(|c| &mut c.tier.retention, HOURS))
+        .help("The archive keeps messages for this time, unless their topic's `reserve.time` has a number of hours \
+         above 0. RocketMQ's default is 72."),
+    setting("tieredStoreLocalReservedTime", "600", NextStart, &ConfigField(|c| &mut c.tier.local_retention, SECONDS))
+        .help("An archived file of the log stays on the disk for this time after its last message, unless the disk is \
+         fuller than `diskMaxUsedSpaceRatio`. RocketMQ does not have this setting."),
+    setting("tieredStoreDeleteFileEnable", "true", NextStart, &ConfigField(|c| &mut c.tier.deletes_expired, BoolCodec))
+        .help("The master deletes expired objects from the bucket."),
+    setting("tieredStoreGroupCommitTimeout", "30000", NextStart, &ConfigField(|c| &mut c.tier.archive.tail_interval, TAIL_INTERVAL))
+        .help("The master uploads a message at the latest after this time, so a restore can lose this much. A value \
+         below 10 counts as 10."),
+    setting("tieredStorePartBytes", "33554432", NextStart, &ConfigField(|c| &mut c.tier.archive.part_bytes, PART_BYTES))
+        .help("One object has about this much of the log. An existing history keeps its value. RocketMQ does not have \
+         this setting."),
+    setting("readAheadMessageSizeThreshold", "4194304", NextStart, &ConfigField(|c| &mut c.tier.archive.read_ahead_bytes, IntegerCodec(.., "bytes")))
+        .help("The broker fetches this much ahead of a consumer that reads the archive."),
+    setting("tieredStoreCacheBytes", "67108864", NextStart, &ConfigField(|c| &mut c.tier.archive.cache_bytes, IntegerCodec(.., "bytes")))
+        .help("The broker keeps this much of the archive in memory. RocketMQ does not have this setting."),
+    setting("tieredStoreFooterCacheBytes", "1073741824", NextStart, &ConfigField(|c| &mut c.tier.archive.footer_cache_bytes, IntegerCodec(.., "bytes")))
+        .help("The broker keeps this much of the archive's indexes on its disk. RocketMQ does not have this setting."),
+];
+
+const BUCKET_NAME: FnCodec<Option<String>> = FnCodec {
+    expected: "a name",
+    read: |text| Some((!text.is_empty()).then(|| text.to_owned())),
+    show: Clone::clone,
+};
+const ARCHIVE_DIRECTORY: FnCodec<Option<String>> = FnCodec { expected: DIRECTORY.expected, ..BUCKET_NAME };
+/// Every text is valid, so no error quotes it.
+const CREDENTIAL: FnCodec<Option<String>> = FnCodec { expected: "a text", show: |_| None, ..BUCKET_NAME };
+const TIER_LEVEL: EnumCodec<bool> = EnumCodec(&[("NOT_IN_DISK", false), ("DISABLE", true)]);
+const TAIL_INTERVAL: ValidatingCodec<DurationCodec, Duration> =
+    ValidatingCodec(MILLISECONDS, |time| Ok(time.max(Duration::from_millis(10))));
+/// A part is built in memory.
+const PART_BYTES: IntegerCodec<RangeInclusive<u64>> = IntegerCodec(1024..=256 << 20, "bytes");
 
 const MESSAGES: &[Setting] = &[
     setting("autoCreateTopicEnable", "true", AtOnce, &ConfigField(|c| &mut c.live.auto_create_topic, BoolCodec))

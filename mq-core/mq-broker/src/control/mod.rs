@@ -3,11 +3,13 @@
 //!
 //! Deletions of topics are recorded by every master, also outside of a group.
 
+mod archive_rules;
 mod deletions;
 mod record;
 mod recorder;
 mod replay;
 
+pub(crate) use archive_rules::ControlRecordRules;
 pub(crate) use deletions::TopicDeletionTracker;
 pub(crate) use record::{ControlRecord, RECORDS, ReplicatedTableName};
 pub(crate) use recorder::ControlRecorder;

@@ -193,7 +193,7 @@ pub(crate) fn has_users(store: &Store, start_of_group: LogOffset) -> Result<bool
     Ok(false)
 }
 
-fn names_user(record: &ControlRecord) -> bool {
+pub(super) fn names_user(record: &ControlRecord) -> bool {
     match record {
         ControlRecord::Table(ReplicatedTableName::Users, json)
         | ControlRecord::Patch(ReplicatedTableName::Users, json) => {

@@ -9,6 +9,7 @@ mod version;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mq_protocol::body::{self, DataVersion, SubscriptionGroupConfig, TopicConfig, TopicConfigTable, TopicKind, perm};
 use mq_protocol::frame::MAX_FRAME_BYTES;
@@ -28,7 +29,7 @@ use crate::tables::named_entry::{EntryDifference, MasterEntries, NamedEntry, key
 use crate::tables::shared_map::SharedMap;
 use crate::tables::table_file::TableFile;
 pub(crate) use request::CreateTopicRequest;
-use request::{AllowedAttributeValues, attribute_names};
+use request::{AllowedAttributeValues, RESERVE_TIME, attribute_names};
 pub(crate) use system::system_names;
 use system::system_topics;
 pub(crate) use version::TopicTableVersion;
@@ -40,6 +41,8 @@ const MAX_TOPICS: usize = 100_000;
 const MAX_TABLE_BYTES: usize = MAX_FRAME_BYTES - (64 << 10);
 /// Number of queues of topics that a broker creates for itself on demand.
 const INTERNAL_QUEUES: u32 = 1;
+/// A century. Longer times mean never, and their sums would overflow.
+const MAX_RESERVE_HOURS: u64 = 100 * 365 * 24;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TopicError {
@@ -213,6 +216,13 @@ impl TopicTable {
 
     pub(crate) fn get(&self, topic: &str) -> Option<Arc<TopicConfig>> {
         self.topics.current().by_name.get(topic).cloned()
+    }
+
+    /// Returns how long the archive keeps a topic's messages. `None`: the broker's setting applies. As in RocketMQ, the
+    /// attribute counts hours, and 0 and -1 mean the broker's setting.
+    pub(crate) fn reserve_time(&self, topic: &str) -> Option<Duration> {
+        let hours: u64 = self.get(topic)?.attributes.get(RESERVE_TIME)?.parse().ok()?;
+        (hours > 0).then(|| Duration::from_secs(hours.min(MAX_RESERVE_HOURS) * 3600))
     }
 
     /// Returns a channel that wakes on every change, for the registration at name servers.

@@ -16,6 +16,7 @@ mod route;
 mod running_info;
 mod stats;
 mod summaries;
+mod tier;
 mod timer;
 mod txn;
 
@@ -38,6 +39,7 @@ pub use route::*;
 pub use running_info::*;
 pub use stats::*;
 pub use summaries::*;
+pub use tier::*;
 pub use timer::*;
 pub use txn::*;
 

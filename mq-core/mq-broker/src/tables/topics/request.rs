@@ -27,9 +27,11 @@ const ATTRIBUTES: [(&str, AllowedAttributeValues); 5] = [
     ),
     ("queue.type", AllowedAttributeValues::Words(&["SimpleCQ"])),
     ("cleanup.policy", AllowedAttributeValues::Words(&["DELETE"])),
-    ("reserve.time", AllowedAttributeValues::FromMinusOne),
+    (RESERVE_TIME, AllowedAttributeValues::FromMinusOne),
     (lite::EXPIRATION, AllowedAttributeValues::Minutes(lite::MAX_EXPIRATION_MINUTES)),
 ];
+
+pub(super) const RESERVE_TIME: &str = "reserve.time";
 
 /// The values that an attribute may have.
 #[derive(Clone, Copy, Debug)]
