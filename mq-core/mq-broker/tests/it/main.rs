@@ -49,6 +49,7 @@ mod sql_filters;
 mod stalled_disk;
 mod statistics;
 mod stops;
+mod tier;
 mod timers;
 mod topics_and_groups;
 mod transactions;

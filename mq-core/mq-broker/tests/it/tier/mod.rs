@@ -1,0 +1,87 @@
+//! Tests of the archive in object storage, and what they share: a broker with small files on a bucket that can fail.
+
+mod upload;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mq_broker::tier::testing::FaultyStore;
+use mq_broker::{BrokerConfig, TierConfig};
+use mq_protocol::body::{TierStatus, from_json};
+use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_test_support::{eventually, matching};
+
+use crate::group::call_ok;
+use crate::harness::{BrokerEnv, Client, SendBuilder, TestBroker};
+use crate::retention::clean;
+
+/// A file has about four parts. It may be deleted as soon as it is archived, but only on request.
+pub(crate) const SMALL_FILES: &str = "mappedFileSizeCommitLog=65536\ntieredStorePartBytes=16384\n\
+    tieredStoreGroupCommitTimeout=10\ntieredStoreLocalReservedTime=0\ncleanResourceInterval=86400000\n";
+/// `tieredStoreGroupCommitTimeout` of [`SMALL_FILES`].
+pub(crate) const TAIL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Makes `bucket` the archive of a broker.
+pub(crate) fn use_bucket(config: &mut BrokerConfig, bucket: &Arc<FaultyStore>) {
+    config.tier = TierConfig::with_object_store(config.tier.clone(), bucket.clone());
+}
+
+/// What survives a broker's process: its disk, the clock and the bucket.
+#[derive(Clone)]
+pub(crate) struct TierEnv {
+    pub(crate) env: BrokerEnv,
+    pub(crate) bucket: Arc<FaultyStore>,
+}
+
+impl TierEnv {
+    pub(crate) fn new() -> Self {
+        Self { env: BrokerEnv::new(), bucket: FaultyStore::new() }
+    }
+
+    pub(crate) async fn start(&self) -> TestBroker {
+        self.start_with("").await
+    }
+
+    /// Starts a broker with these lines of `broker.conf` after [`SMALL_FILES`].
+    pub(crate) async fn start_with(&self, settings: &str) -> TestBroker {
+        let adjust = |config: &mut BrokerConfig| {
+            assert_eq!(config.apply(&format!("{SMALL_FILES}{settings}")).unwrap(), []);
+            use_bucket(config, &self.bucket);
+        };
+        self.env.start_with(adjust).await
+    }
+
+    /// Waits until the bucket has all that is committed now. It advances the clock a little, so that a tail is due.
+    pub(crate) async fn wait_uploaded(&self, client: &mut Client) -> TierStatus {
+        let end = status(client).await.committed_end;
+        eventually("the log is uploaded", async || {
+            self.env.clock.advance(TAIL_INTERVAL);
+            matching(status(client).await, |status| status.uploaded_end >= end)
+        })
+        .await
+    }
+
+    /// Fills the log until the local files with all that is committed now are gone. It advances the clock a little.
+    pub(crate) async fn remove_local_files(&self, client: &mut Client) -> TierStatus {
+        let end = status(client).await.committed_end;
+        fill_files(client, 2).await;
+        eventually("the local files are gone", async || {
+            self.env.clock.advance(TAIL_INTERVAL);
+            clean(client).await;
+            matching(status(client).await, |status| status.local_start >= end)
+        })
+        .await
+    }
+}
+
+/// Sends enough to topic `Fill` for so many files of [`SMALL_FILES`].
+pub(crate) async fn fill_files(client: &mut Client, files: usize) {
+    for _ in 0..8 * files {
+        call_ok(client, SendBuilder::to("Fill").body(vec![7; 8 << 10]).command()).await;
+    }
+}
+
+pub(crate) async fn status(client: &mut Client) -> TierStatus {
+    from_json("tier status", &call_ok(client, Command::request(request::GET_TIER_STATUS)).await.body).unwrap()
+}
