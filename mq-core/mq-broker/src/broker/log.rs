@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use mq_protocol::ids::LogOffset;
 use mq_store::Store;
 use mq_tier::Archive;
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::retention_state::{RetentionState, SharedRetentionClock};
+use super::topic_expiry::{ArchivedStoreTimes, TopicExpiryTable};
 use crate::config::FlushDiskType;
 use crate::control::TopicDeletionTracker;
 use crate::failure::StoreFailure;
@@ -28,6 +30,8 @@ pub(crate) struct Log {
     pub(crate) retention: Mutex<RetentionState>,
     pub(crate) retention_clock: SharedRetentionClock,
     pub(crate) deletions: Arc<TopicDeletionTracker>,
+    pub(crate) topic_expiry: TopicExpiryTable,
+    pub(crate) archived_times: ArcSwap<ArchivedStoreTimes>,
 }
 
 pub(crate) struct DurabilityState {

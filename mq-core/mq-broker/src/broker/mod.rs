@@ -9,6 +9,8 @@ mod leader_state;
 mod lite;
 mod live;
 mod log;
+mod log_queries;
+mod log_read;
 mod parts;
 mod readiness;
 pub(crate) mod replica;
@@ -20,6 +22,7 @@ pub(crate) mod standby;
 mod store_listener;
 mod timer_state;
 mod topic_copy;
+pub(crate) mod topic_expiry;
 mod users;
 
 use std::io;
@@ -66,6 +69,7 @@ pub(crate) use leader_state::LeaderState;
 pub(crate) use live::Settings;
 use log::DurabilityState;
 pub(crate) use log::Log;
+pub(crate) use log_read::{ArchiveRead, FetchedRecords, LogRead};
 pub(crate) use parts::{MetadataTables, Metrics, PeerRegistries, PopAndDelayState};
 use retention_state::RetentionState;
 pub(crate) use role::ReplicationState;
@@ -214,6 +218,8 @@ impl Broker {
                 retention_clock: retention.clock.clone(),
                 retention: Mutex::new(retention),
                 deletions,
+                topic_expiry: Arc::default(),
+                archived_times: Default::default(),
             },
             replication: ReplicationState::new(role, leads, &config),
             metadata: MetadataTables {

@@ -1,13 +1,13 @@
 //! Deletions of topics. The log keeps a deleted topic's messages until they expire, so it also gets a record of the
 //! deletion. Every broker that has the log applies that record once it is committed, and again at each start.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 
-use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::topic;
 use mq_store::{AppendError, MessageArrival, QueueEnd, ReadError, Store, StoreListener};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tracing::error;
 
@@ -18,6 +18,13 @@ use super::record::{ControlRecord, DELETIONS};
 pub(crate) struct TopicDeletionTracker {
     next: Mutex<QueueOffset>,
     committed: Notify,
+    /// The last deletion of each topic, while its record is local. After that the archive itself hides the messages.
+    applied: RwLock<HashMap<String, AppliedDeletion>>,
+}
+
+struct AppliedDeletion {
+    at: LogOffset,
+    ends: HashMap<QueueId, QueueOffset>,
 }
 
 struct TopicDeletion {
@@ -57,12 +64,21 @@ impl TopicDeletionTracker {
         let mut next = self.next.lock();
         for offset in offsets(store, *next) {
             if let Some(TopicDeletion { at, topic, ends }) = read(store, offset)? {
+                let by_queue = ends.iter().map(|(_, queue, end)| (*queue, *end)).collect();
+                self.applied.write().insert(topic.clone(), AppliedDeletion { at, ends: by_queue });
                 store.forget_topic_below(&topic, at)?;
                 store.continue_queues(&ends)?;
             }
             *next = offset.plus(1);
         }
+        let min_local = store.min_local();
+        self.applied.write().retain(|_, deletion| deletion.at >= min_local);
         Ok(())
+    }
+
+    /// Returns the offset below which a queue's messages belong to a deleted topic that the archive may still show.
+    pub(crate) fn deleted_below(&self, topic: &str, queue: QueueId) -> QueueOffset {
+        self.applied.read().get(topic).and_then(|deletion| deletion.ends.get(&queue).copied()).unwrap_or_default()
     }
 
     /// Completes if a deletion was committed since the last call.

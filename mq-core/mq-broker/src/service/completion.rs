@@ -11,7 +11,7 @@ use mq_protocol::ids::LogOffset;
 
 use super::Service;
 use super::commit::{CommitWaitQueue, ReplicationOutcome};
-use crate::broker::{Broker, Log};
+use crate::broker::{Broker, Log, LogRead};
 use crate::error::BrokerError;
 
 pub(crate) enum Completion<T> {
@@ -23,7 +23,7 @@ pub(crate) enum Completion<T> {
     },
     /// Work that may wait for the disk. It has to run on the blocking pool.
     Blocking(BlockingJob<T>),
-    /// Work that waits for a client or another server.
+    /// Work that waits for a client, another server or the archive.
     Async(AsyncTask<T>),
     /// A long poll is held, and comes back as an event of its connection.
     Held,
@@ -35,6 +35,32 @@ pub(crate) type AsyncTask<T> = Pin<Box<dyn Future<Output = CompletionResult<T>> 
 
 pub(super) fn ready<T>(value: T) -> CompletionResult<T> {
     Ok(Completion::Ready(value))
+}
+
+/// Continues with the value of a read, for a caller on the blocking pool. `next` runs there too.
+pub(super) fn after_read<V: Send + 'static, T: Send + 'static>(
+    broker: &Arc<Broker>,
+    read: LogRead<V>,
+    next: impl FnOnce(&Arc<Broker>, V) -> CompletionResult<T> + Send + 'static,
+) -> CompletionResult<T> {
+    match read {
+        LogRead::Local(value) => next(broker, value),
+        LogRead::Archived(read) => {
+            let broker = broker.clone();
+            Ok(Completion::from_future(async move {
+                let value = read.await?;
+                Ok(Completion::blocking(&broker, move |broker| next(broker, value)))
+            }))
+        }
+    }
+}
+
+/// Completes with the value of a read.
+pub(super) fn when_read<T: Send + 'static>(read: LogRead<T>) -> CompletionResult<T> {
+    match read {
+        LogRead::Local(value) => ready(value),
+        LogRead::Archived(read) => Ok(Completion::from_future(async move { ready(read.await?) })),
+    }
 }
 
 impl<T: Send + 'static> Completion<T> {

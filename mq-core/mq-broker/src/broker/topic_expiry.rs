@@ -1,0 +1,35 @@
+//! How far each topic's messages have expired by its own retention. `background/topic_retention.rs` computes it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
+
+/// One topic's expiry. The lists are indexed by queue.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TopicExpiry {
+    /// The retention for which the offsets hold.
+    pub(crate) retention: Duration,
+    /// Messages below these offsets have expired, although the log or the archive may still have them.
+    pub(crate) expired: Vec<QueueOffset>,
+    /// Messages below these offsets expire soon.
+    pub(crate) expiring: Vec<QueueOffset>,
+}
+
+impl TopicExpiry {
+    pub(crate) fn expired(&self, queue: QueueId) -> QueueOffset {
+        self.expired.get(queue.0 as usize).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn expiring(&self, queue: QueueId) -> QueueOffset {
+        self.expiring.get(queue.0 as usize).copied().unwrap_or_default()
+    }
+}
+
+/// The expiry by topic. Without a tier and without `reserve.time` it is empty, and a lookup hashes nothing.
+pub(crate) type TopicExpiryTable = Arc<ArcSwap<HashMap<String, TopicExpiry>>>;
+
+/// The store times of the archived messages at which groups stand, by topic and queue. Metrics read them here.
+pub(crate) type ArchivedStoreTimes = HashMap<(String, QueueId), BTreeMap<QueueOffset, UnixMillis>>;
