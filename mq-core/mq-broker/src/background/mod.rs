@@ -10,6 +10,7 @@ pub(crate) mod housekeeping;
 pub(crate) mod lite;
 mod metrics;
 pub(crate) mod rebalance;
+pub(crate) mod recording;
 pub(crate) mod registration;
 pub(crate) mod retention;
 pub(crate) mod revival;

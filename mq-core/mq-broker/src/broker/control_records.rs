@@ -1,4 +1,4 @@
-//! Collects the changes of a group's master from its tables, and appends them to the log as control records.
+//! Collects the changes of a master from its tables, and appends them to the log as control records.
 
 use std::io;
 use std::sync::Arc;
@@ -62,7 +62,8 @@ impl Broker {
     /// must have.
     pub(crate) fn record_epoch_start(&self, replica: &GroupReplicaState, epoch: Epoch) -> io::Result<()> {
         let master = replica.member.id().unwrap_or_default();
-        replica.recorder.record(&ControlRecord::EpochOpened { epoch, master }).map_err(io::Error::other)?;
+        let recorder = self.replication.recorder.as_ref().expect("every replica has a recorder");
+        recorder.record(&ControlRecord::EpochOpened { epoch, master }).map_err(io::Error::other)?;
         if !has_snapshot(&self.log.store, replica.start_of_group()).map_err(io::Error::other)? {
             // The snapshot gets its own recorder, because the tables are only observed once this broker leads.
             let recorder =
@@ -73,11 +74,13 @@ impl Broker {
         Ok(())
     }
 
-    /// Records all tables, and every change of them from now on. It may wait for the disk.
-    pub(super) fn start_recording(&self, replica: &GroupReplicaState) {
-        self.observe_tables(&replica.recorder, true);
+    /// Records all tables, and every change of them from now on, if this broker has a recorder. A master calls it
+    /// before it takes messages. It may wait for the disk.
+    pub(crate) fn start_recording(&self) {
+        let Some(recorder) = &self.replication.recorder else { return };
+        self.observe_tables(recorder, true);
         // After an error, the snapshot is due with the next changes.
-        let _ = self.record_snapshot(&replica.recorder);
+        let _ = self.record_snapshot(recorder);
     }
 
     /// Deletes the messages and offsets of a topic. A master waits until its slaves have the deletion record. If they
@@ -129,8 +132,8 @@ impl Broker {
 
     /// Records the progress of delay levels, timers and pops. It may wait for the disk.
     pub(crate) fn record_progress(&self) {
-        if let Some(replica) = self.replication.leading_replica() {
-            self.record_deliveries(&replica.recorder);
+        if let Some(recorder) = self.replication.leading_recorder() {
+            self.record_deliveries(recorder);
             self.delivery.pops.note_progress(&self.metadata.offsets);
         }
     }
@@ -138,10 +141,8 @@ impl Broker {
     /// Records what has changed in memory. Returns the offset up to which the log has to be committed for all replicas
     /// to have every table as it is now.
     pub(crate) fn record_changes(&self) -> Result<LogOffset, AppendError> {
-        let Some(GroupReplicaState { recorder, recording, .. }) = self.replication.leading_replica() else {
-            return Ok(LogOffset::ZERO);
-        };
-        let _turn = recording.lock();
+        let Some(recorder) = self.replication.leading_recorder() else { return Ok(LogOffset::ZERO) };
+        let _turn = self.replication.recording.lock();
         if self.leader_state.queue_locks.take_changed() {
             recorder.table(ReplicatedTableName::QueueLocks, &self.leader_state.queue_locks.owners());
         }
@@ -149,7 +150,8 @@ impl Broker {
         recorder.table(ReplicatedTableName::Settings, &self.settings.replicated());
         let orders = self.delivery.pops.orders().take_unrecorded();
         orders.inspect(|orders| recorder.table(ReplicatedTableName::OrderlyPops, orders));
-        match self.metadata.offsets.record_changes().filter(|_| !recorder.wants_snapshot()) {
+        let wants_snapshot = recorder.wants_snapshot() || self.log.archive.is_some() && recorder.has_log_start_moved();
+        match self.metadata.offsets.record_changes().filter(|_| !wants_snapshot) {
             Some(changes) if changes.is_empty() => {}
             Some(changes) => recorder.record(&ControlRecord::OffsetChanges(changes))?,
             None => self.record_snapshot(recorder)?,
@@ -158,7 +160,7 @@ impl Broker {
     }
 }
 
-/// Records the actions of operators, in the audit file and in the log of a group.
+/// Records the actions of operators, in the audit file and as control records.
 #[derive(Clone, Copy)]
 pub(crate) struct AuditRecorder<'b> {
     audit: &'b AuditLog,
@@ -167,21 +169,22 @@ pub(crate) struct AuditRecorder<'b> {
 }
 
 impl AuditRecorder<'_> {
-    /// Writes a line of the audit. In a group it precedes the records of its action in the log.
+    /// Writes a line of the audit. Its control record precedes the records of its action in the log.
     pub(crate) fn write(&self, line: &impl Serialize) -> io::Result<()> {
         self.audit.write(line)?;
-        let Some(replica) = self.replication.leading_replica() else { return Ok(()) };
-        let record = ControlRecord::Audit(replica.member.id().unwrap_or_default(), serde_json::to_value(line)?);
-        replica.recorder.record(&record).map_err(io::Error::other)
+        let Some(recorder) = self.replication.leading_recorder() else { return Ok(()) };
+        let writer = self.replication.role.replica().and_then(|replica| replica.member.id());
+        let record = ControlRecord::Audit(writer.unwrap_or_default(), serde_json::to_value(line)?);
+        recorder.record(&record).map_err(io::Error::other)
     }
 }
 
 impl ReplicationState {
     /// Records how often half messages were checked.
     pub(crate) fn record_checks(&self, counts: &[(HalfOffset, CheckCount)]) {
-        if let Some(replica) = self.leading_replica() {
+        if let Some(recorder) = self.leading_recorder() {
             // After an error, the next snapshot has the counts.
-            let _ = records_of_checks(counts).iter().try_for_each(|record| replica.recorder.record(record));
+            let _ = records_of_checks(counts).iter().try_for_each(|record| recorder.record(record));
         }
     }
 }

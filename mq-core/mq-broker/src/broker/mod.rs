@@ -43,7 +43,7 @@ use txn_coordinator::Coordinator;
 
 pub(crate) use self::readiness::STORE_IS_CLOSED;
 use crate::config::{BrokerConfig, BrokerRole, ConfigError, FlushDiskType};
-use crate::control::TopicDeletionTracker;
+use crate::control::{ControlRecorder, TopicDeletionTracker};
 use crate::delivery::lite::LiteParents;
 use crate::delivery::placement::DelayedMessageRouter;
 use crate::delivery::pop::{self, GroupQueue, PopState};
@@ -206,6 +206,7 @@ impl Broker {
         let (timer_state, timers) =
             TimerState::open(&config, &store, backend, clock.clone(), placement, stats.clone())?;
         let delivered = schedule.delivered();
+        let recorder = ControlRecorder::new(store.clone(), store_host, clock.clone());
         let broker = Arc::new(Self {
             settings: Settings::open(&config, now).map_err(on_config)?,
             clock,
@@ -221,7 +222,7 @@ impl Broker {
                 topic_expiry: Arc::default(),
                 archived_times: Default::default(),
             },
-            replication: ReplicationState::new(role, leads, &config),
+            replication: ReplicationState::new(role, leads, recorder, &config),
             metadata: MetadataTables {
                 topics,
                 copied_topics,
@@ -245,7 +246,19 @@ impl Broker {
             access: AccessControl::default(),
             metrics: Metrics { started_at: now, stats, instruments: Arc::new(BrokerMetricInstruments::new()) },
         });
-        let Self { log, peers, metrics, leader_state, .. } = &*broker;
+        broker.subscribe_to_store();
+        broker.protect_log(&broker.metadata.users.load());
+        if leads {
+            broker.start_recording();
+        }
+        if broker.replication.role.master().is_some() {
+            broker.create_initial_user().map_err(StartError::InitialUser)?;
+        }
+        Ok(broker)
+    }
+
+    fn subscribe_to_store(&self) {
+        let Self { log, peers, metrics, leader_state, .. } = self;
         let sink = StoreEventSink::new(
             &log.durability,
             peers.held.clone(),
@@ -254,12 +267,7 @@ impl Broker {
         );
         log.store.subscribe(Arc::new(sink));
         log.store.subscribe(Arc::new(leader_state.notifiers.clone()));
-        log.store.subscribe(broker.delivery.lite.clone());
-        broker.protect_log(&broker.metadata.users.load());
-        if broker.replication.role.master().is_some() {
-            broker.create_initial_user().map_err(StartError::InitialUser)?;
-        }
-        Ok(broker)
+        log.store.subscribe(self.delivery.lite.clone());
     }
 
     /// Returns the offset after the last message that a group received. `position` is its committed offset. A group

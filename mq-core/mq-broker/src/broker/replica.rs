@@ -1,7 +1,6 @@
 //! The state of a broker as a replica of a group, and the status that it reports.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,12 +9,12 @@ use mq_protocol::group::{ReplicaRole, ReplicaStatus};
 use mq_protocol::ids::LogOffset;
 use mq_replica::OffsetCheckpointFile;
 use mq_replica::group::{Follower, Leader, Member, Role};
-use mq_store::{Backend, Clock, Store};
+use mq_store::{Backend, Store};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{Broker, ReplicationState};
-use crate::control::{ControlRecordReplayer, ControlRecorder, last_snapshot};
+use crate::control::{ControlRecordReplayer, last_snapshot};
 
 /// If this file is old or lost, the audit file gets some lines twice.
 const AUDITED: &str = "checkback/replica/audited";
@@ -35,9 +34,6 @@ pub(crate) struct GroupReplicaState {
     /// Stores the log offset of the last control record whose line was written to the audit file.
     pub(super) audited: OffsetCheckpointFile,
     pub(super) replay: Mutex<ControlRecordReplayer>,
-    pub(super) recorder: Arc<ControlRecorder>,
-    /// Held from taking changes until they are recorded, so that their records keep the order.
-    pub(super) recording: Mutex<()>,
 }
 
 impl GroupReplicaState {
@@ -46,8 +42,6 @@ impl GroupReplicaState {
         store: &Store,
         backend: &dyn Backend,
         committed: OffsetCheckpointFile,
-        host: SocketAddr,
-        clock: Arc<dyn Clock>,
     ) -> io::Result<Self> {
         Ok(Self {
             follower: Follower::new(member.clone(), store.clone()),
@@ -55,8 +49,6 @@ impl GroupReplicaState {
             committed,
             audited: OffsetCheckpointFile::open(backend, AUDITED)?,
             replay: Mutex::default(),
-            recorder: Arc::new(ControlRecorder::new(store.clone(), host, clock)),
-            recording: Mutex::default(),
             member,
         })
     }

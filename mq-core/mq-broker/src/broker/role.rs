@@ -10,12 +10,14 @@ use mq_protocol::ids::LogOffset;
 use mq_replica::group::Member;
 use mq_replica::{OffsetCheckpointFile, ReplicaAckPolicy, ReplicationMaster, ReplicationPort, ReplicationSlave};
 use mq_store::{Backend, Clock, Store};
+use parking_lot::Mutex;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use super::replica::GroupReplicaState;
-use super::settings::{replication_port, store_host};
+use super::settings::replication_port;
 use crate::config::{BrokerConfig, BrokerRole, ReplicationConfig};
+use crate::control::ControlRecorder;
 use crate::error::BrokerError;
 use crate::peers::name_servers::RegistrationRole;
 
@@ -51,14 +53,7 @@ impl RoleState {
         let wanted_replicas = if config.replication.adapts_wanted_replicas { min_replicas } else { wanted_replicas };
         let rules = ReplicaAckPolicy { waits: role == BrokerRole::SyncMaster, min_replicas, wanted_replicas, max_lag };
         Ok(match (member, file) {
-            (Some(member), Some(file)) => Self::Replica(Box::new(GroupReplicaState::new(
-                member,
-                store,
-                backend,
-                file,
-                store_host(config),
-                clock,
-            )?)),
+            (Some(member), Some(file)) => Self::Replica(Box::new(GroupReplicaState::new(member, store, backend, file)?)),
             _ if role == BrokerRole::Slave => {
                 Self::Slave(ReplicationSlave::new(store.clone(), config.security.connector(), clock))
             }
@@ -154,15 +149,23 @@ pub(crate) struct ReplicationState {
     /// The tasks and threads of the role, and the blocking steps of requests. They write files, so the store stays open
     /// until they have ended.
     pub(crate) role_tasks: TaskTracker,
+    /// `None`: this broker never writes its tables to the log.
+    pub(super) recorder: Option<Arc<ControlRecorder>>,
+    /// Held from taking changes until they are recorded, so that their records keep the order.
+    pub(super) recording: Mutex<()>,
     is_leading: AtomicBool,
     config: ReplicationConfig,
     broker_name: String,
 }
 
 impl ReplicationState {
-    pub(super) fn new(role: RoleState, is_leading: bool, config: &BrokerConfig) -> Self {
+    pub(super) fn new(role: RoleState, is_leading: bool, recorder: ControlRecorder, config: &BrokerConfig) -> Self {
+        // The slaves of a group get their tables from the log, and so does a restore from the archive.
+        let records = role.replica().is_some() || role.master().is_some() && config.tier.is_enabled();
         Self {
             role,
+            recorder: records.then(|| Arc::new(recorder)),
+            recording: Mutex::default(),
             role_tasks: TaskTracker::new(),
             is_leading: is_leading.into(),
             config: config.replication.clone(),
@@ -183,6 +186,11 @@ impl ReplicationState {
     /// Returns the replica if this broker is the master of a group.
     pub(crate) fn leading_replica(&self) -> Option<&GroupReplicaState> {
         self.role.replica().filter(|_| self.leads())
+    }
+
+    /// Returns the recorder if this broker writes its tables to the log now.
+    pub(crate) fn leading_recorder(&self) -> Option<&Arc<ControlRecorder>> {
+        self.recorder.as_ref().filter(|_| self.leads())
     }
 
     pub(crate) fn as_replica(&self) -> &GroupReplicaState {

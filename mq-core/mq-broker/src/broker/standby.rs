@@ -1,9 +1,11 @@
-//! Applies the master's control records to the tables of a group's slave, so that it can lead at once.
+//! Applies the master's control records to the tables of a group's slave, so that it can lead at once. A restore from
+//! the archive gets its tables in the same way.
 
 use std::error::Error;
 
 use mq_auth::{AuthenticationMode, UserTable};
 use mq_protocol::body;
+use mq_protocol::ids::{LogOffset, ReplicaId};
 use mq_store::ReadError;
 use mq_store::timer::TimerCheckpoint;
 use parking_lot::MutexGuard;
@@ -19,6 +21,8 @@ use super::replica::GroupReplicaState;
 use crate::control::{ControlRecordReplayer, ControlReplayBatch, ControlReplayError, ReplicatedTableName, has_users};
 
 type TableError = Box<dyn Error + Send + Sync>;
+/// Each line comes with the log offset of its record, and with its writer.
+type RecordedAuditLines = Vec<(LogOffset, ReplicaId, Value)>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StandbyError {
@@ -56,7 +60,8 @@ impl Broker {
         let mut apply_all = || {
             self.transactions.catch_up().map_err(ControlReplayError::from)?;
             while let Some(replayed) = replay.next(&self.log.store, replica.start_of_group())? {
-                self.apply(replica, replayed)?;
+                let audit = self.apply(replayed)?;
+                self.copy_audit(replica, audit)?;
             }
             Ok(())
         };
@@ -85,7 +90,7 @@ impl Broker {
         self.leader_state.queue_locks.renew_all(self.clock.uptime());
         self.leader_state.timers.iter().for_each(|driver| driver.lock().lead());
         self.read_rest_of_log().map_err(ControlReplayError::from)?;
-        self.start_recording(replica);
+        self.start_recording();
         self.replication.set_leading();
         if let Err(error) = self.create_initial_user() {
             error!(%error, "the user of initAuthenticationUser cannot be created");
@@ -93,7 +98,24 @@ impl Broker {
         Ok(())
     }
 
-    fn apply(&self, replica: &GroupReplicaState, replayed: ControlReplayBatch) -> Result<(), TableError> {
+    /// Applies the whole log of a slave that a restore has filled. It may wait for the disk.
+    pub(crate) fn replay_restored_log(&self) -> Result<(), StandbyError> {
+        self.log.deletions.apply(&self.log.store).map_err(ControlReplayError::from)?;
+        self.transactions.catch_up().map_err(ControlReplayError::from)?;
+        let mut replay = ControlRecordReplayer::default();
+        while let Some(replayed) = replay.next(&self.log.store, LogOffset::ZERO)? {
+            for (_, _, line) in self.apply(replayed)? {
+                self.metadata.audit.write(&line).map_err(TableError::from)?;
+            }
+        }
+        if let Some(driver) = &self.leader_state.timers {
+            driver.lock().save_followed().map_err(TableError::from)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the batch's lines of the audit, which it does not write.
+    fn apply(&self, replayed: ControlReplayBatch) -> Result<RecordedAuditLines, TableError> {
         let ControlReplayBatch { tables, entries, has_all_offsets, offsets, queue_ends, checks, audit } = replayed;
         // The progress of delay levels and timers refers to these offsets.
         self.log.store.continue_queues(&queue_ends)?;
@@ -108,6 +130,10 @@ impl Broker {
             let count = |(half, checks, attempts)| (HalfOffset(half), CheckCount { checks, attempts });
             self.transactions.take_counts(&checks.into_iter().map(count).collect::<Vec<_>>())?;
         }
+        Ok(audit)
+    }
+
+    fn copy_audit(&self, replica: &GroupReplicaState, audit: RecordedAuditLines) -> Result<(), TableError> {
         for (at, writer, line) in audit {
             if at > replica.audited.read() && Some(writer) != replica.member.id() {
                 self.metadata.audit.write(&line)?;

@@ -33,8 +33,8 @@ impl Broker {
         })
     }
 
-    /// Restricts the port for slaves to nodes if there is a user, because a group's log has the signing keys. Call it
-    /// before `users` are written to the log.
+    /// Restricts the port for slaves to nodes if there is a user, because control records have the signing keys. Call
+    /// it before `users` are written to the log.
     pub(super) fn protect_log(&self, users: &UserTable) {
         if !users.is_empty()
             && self.authentication_mode() != AuthenticationMode::Disabled

@@ -1,7 +1,7 @@
-//! The control records of a replica group. They carry what the master knows besides messages through the log, so that
-//! every replica has it at the same offset. This folder knows the tables as JSON and bytes only.
+//! Control records carry what a master knows besides messages through the log, so that every replica of a group, and a
+//! restore from the archive, has it at the same offset. This folder knows the tables as JSON and bytes only.
 //!
-//! Deletions of topics are recorded by every master, also outside of a group.
+//! A master outside a group writes them only while the tier is on. Deletions of topics are recorded by every master.
 
 mod archive_rules;
 mod deletions;
@@ -14,5 +14,5 @@ pub(crate) use deletions::TopicDeletionTracker;
 pub(crate) use record::{ControlRecord, RECORDS, ReplicatedTableName};
 pub(crate) use recorder::ControlRecorder;
 pub(crate) use replay::{
-    ControlRecordReplayer, ControlReplayBatch, ControlReplayError, has_snapshot, has_users, last_snapshot,
+    ControlRecordReplayer, ControlReplayBatch, ControlReplayError, has_snapshot, has_users, last_snapshot, log_start_of_snapshot,
 };

@@ -6,7 +6,7 @@
 //!           flag 3   a part of all consumer offsets, in that format
 //! queue 1   flag 1   JSON of Record::Ends again, so that a start finds the last whole snapshot at once
 //! queue 2   flag 1   JSON of Record::Audit; no snapshot has these lines, so a start reads all of them
-//! queue 3   flag 1   JSON of Record::Deleted; a broker outside of a group writes these too
+//! queue 3   flag 1   JSON of Record::Deleted; every master writes these
 //! ```
 //!
 //! A new kind of record, or a new table, needs a new version of the group's protocol (`mq-replica/src/group/wire.rs`),
@@ -72,9 +72,15 @@ pub(crate) enum ControlRecord {
     /// Begins a snapshot: all tables, consumer offsets, ends of queues and counts of checks.
     SnapshotBegin,
     Table(ReplicatedTableName, Value),
-    /// Ends the snapshot that begins at this offset of queue 0. A snapshot without it was cut off by a change of
-    /// master.
-    SnapshotEnd(QueueOffset),
+    /// Ends a snapshot. A snapshot without it was cut off by a crash or a change of master.
+    #[serde(rename_all = "camelCase")]
+    SnapshotEnd {
+        /// The offset in queue 0 at which the snapshot begins.
+        first: QueueOffset,
+        /// The start of the writer's local log. The snapshot lies above it, and so does every record that half
+        /// messages, timers, delay levels and pops need from now on.
+        log_start: LogOffset,
+    },
     /// A JSON Merge Patch.
     Patch(ReplicatedTableName, Value),
     /// Half messages, each with its delivered checks and its attempts that found no producer.

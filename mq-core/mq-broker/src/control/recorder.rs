@@ -36,6 +36,8 @@ struct ControlRecorderState {
     /// The end of the last snapshot. `None`: the log lacks changes, or has no snapshot of this master.
     snapshot_end: Option<LogOffset>,
     since_snapshot: usize,
+    /// The start of the local log that the last snapshot names.
+    log_start: LogOffset,
     /// The size of the queue ends in the last attempt at a snapshot. It is the estimate for the next one.
     queue_ends_bytes: usize,
 }
@@ -90,6 +92,11 @@ impl ControlRecorder {
             || state.snapshot_end.map(file_of) != Some(file_of(self.store.end()))
     }
 
+    /// Returns true if files were deleted since the last snapshot, so that a restore would download more than it needs.
+    pub(crate) fn has_log_start_moved(&self) -> bool {
+        self.state.lock().log_start != self.store.min_local()
+    }
+
     /// Records all tables, all consumer `offsets`, the ends of all queues and the `others`.
     pub(crate) fn snapshot(&self, offsets: Vec<Bytes>, others: Vec<ControlRecord>) -> Result<(), AppendError> {
         let mut state = self.state.lock();
@@ -97,7 +104,8 @@ impl ControlRecorder {
         let tables = state.tables.iter().map(|(name, table)| ControlRecord::Table(*name, table.clone()));
         let patched = state.patched_tables.iter().map(|(name, json)| ControlRecord::SerializedTable(*name, json()));
         let parts = tables.chain(patched).chain(offsets.into_iter().map(ControlRecord::AllOffsets)).chain(others);
-        let ends = ControlRecord::SnapshotEnd(self.store.queue_end(topic::CONTROL, RECORDS));
+        let log_start = self.store.min_local();
+        let ends = ControlRecord::SnapshotEnd { first: self.store.queue_end(topic::CONTROL, RECORDS), log_start };
         let now = self.clock.now();
         let message = |record: ControlRecord| [record.message(RECORDS, self.host, now)];
         let begins = message(ControlRecord::SnapshotBegin);
@@ -115,6 +123,7 @@ impl ControlRecorder {
         messages.extend(queues.into_iter().chain(last));
         let appended = self.store.append(&messages)?;
         (state.snapshot_end, state.since_snapshot) = (appended.last().map(|last| last.end), 0);
+        state.log_start = log_start;
         Ok(())
     }
 

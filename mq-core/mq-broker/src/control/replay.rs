@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, ReplicaId};
+use mq_protocol::record::StoredMessage;
 use mq_protocol::topic;
 use mq_store::{QueueEnd, ReadError, Store};
 use serde_json::Value;
@@ -20,7 +21,7 @@ pub(crate) enum ControlReplayError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(
-        "the control record at log offset {at} is of a newer version of Checkback than {}; upgrade this replica \
+        "the control record at log offset {at} is of a newer version of Checkback than {}; upgrade this broker \
          ({reason})",
         env!("CARGO_PKG_VERSION")
     )]
@@ -106,7 +107,7 @@ impl ControlRecordReplayer {
             | ControlRecord::SerializedTable(..) => {}
             ControlRecord::SnapshotBegin => self.all_offsets = Some(Vec::new()),
             ControlRecord::AllOffsets(part) => self.all_offsets.iter_mut().for_each(|parts| parts.push(part.clone())),
-            ControlRecord::SnapshotEnd(_) => {
+            ControlRecord::SnapshotEnd { .. } => {
                 if let Some(all) = self.all_offsets.take() {
                     (replayed.has_all_offsets, replayed.offsets) = (true, all);
                 }
@@ -146,6 +147,8 @@ fn patched_entries(name: ReplicatedTableName, patch: &Value) -> Option<Vec<Strin
 pub(crate) struct ControlSnapshotPosition {
     first: QueueOffset,
     pub(crate) at: LogOffset,
+    /// The start of its writer's local log.
+    pub(crate) log_start: LogOffset,
 }
 
 /// Finds the group's last committed snapshot of which this log has all.
@@ -154,11 +157,23 @@ pub(crate) fn last_snapshot(
     start_of_group: LogOffset,
 ) -> Result<Option<ControlSnapshotPosition>, ControlReplayError> {
     let Some(last) = store.queue_bounds(topic::CONTROL, SNAPSHOTS).max.0.checked_sub(1) else { return Ok(None) };
-    let Some((_, ControlRecord::SnapshotEnd(first))) = read(store, SNAPSHOTS, QueueOffset(last))? else {
+    let Some((_, ControlRecord::SnapshotEnd { first, log_start })) = read(store, SNAPSHOTS, QueueOffset(last))? else {
         return Ok(None);
     };
     let at = store.log_offset(topic::CONTROL, RECORDS, first)?.filter(|at| *at >= start_of_group);
-    Ok(at.map(|at| ControlSnapshotPosition { first, at }))
+    Ok(at.map(|at| ControlSnapshotPosition { first, at, log_start }))
+}
+
+/// Returns the start of its writer's local log, if this record completes a snapshot.
+pub(crate) fn log_start_of_snapshot(stored: &StoredMessage) -> Result<Option<LogOffset>, ControlReplayError> {
+    if stored.message.topic != topic::CONTROL || stored.message.queue_id != SNAPSHOTS {
+        return Ok(None);
+    }
+    match ControlRecord::read(&stored.message) {
+        Ok(ControlRecord::SnapshotEnd { log_start, .. }) => Ok(Some(log_start)),
+        Ok(_) => Ok(None),
+        Err(reason) => Err(ControlReplayError::Unknown { at: stored.log_offset, reason }),
+    }
 }
 
 /// Returns true if the log has a snapshot of the group, committed or not.

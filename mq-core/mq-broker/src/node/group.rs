@@ -5,8 +5,6 @@
 //! stay open all the time.
 
 use std::convert::Infallible;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +28,7 @@ use crate::broker::{Broker, RunError, StartError};
 use crate::config::{BrokerConfig, Host};
 use crate::handle::RequestTarget;
 
-/// How often a slave applies control records, and a master records its changes.
+/// How often a slave applies control records, and a replica tests its disk.
 pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// A stopping replica relays until no client has relied on it for at least this long.
 const RELAY_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +41,7 @@ const NO_SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns the node's membership in its group, with the directory's identity. An empty directory gets a new one.
 pub(super) fn member(config: &BrokerConfig, backend: Arc<dyn Backend>) -> Result<Arc<Member>, StartError> {
     let identity = directory::identity(&*backend, config)?;
-    make_log_private(config);
+    directory::make_log_private(config);
     let host = advertised_host(config);
     let options = MemberOptions {
         cluster: config.cluster_name.clone(),
@@ -60,16 +58,6 @@ pub(super) fn member(config: &BrokerConfig, backend: Arc<dyn Backend>) -> Result
         port: replication_port(config),
     };
     Ok(Member::new(options, backend, identity))
-}
-
-/// A group's log has the users' signing keys, so other users of this machine must not read it.
-fn make_log_private(config: &BrokerConfig) {
-    let directory = config.store_root.join("commitlog");
-    let restricted =
-        fs::create_dir_all(&directory).and_then(|()| fs::set_permissions(&directory, Permissions::from_mode(0o700)));
-    if let Err(error) = restricted {
-        warn!(%error, "other users of this machine may be able to read signing keys; run `chmod 700 {}`", directory.display());
-    }
 }
 
 impl Node {

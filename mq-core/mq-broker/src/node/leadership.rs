@@ -7,18 +7,17 @@ use mq_protocol::ids::Epoch;
 use mq_replica::group::{Leader, Member, StepDownReason};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::group::{TICK_INTERVAL, run_blocking};
 use super::interruption::{LogDamage, RoleTaskFailure};
 use super::tasks::TaskGroup;
 use super::{Node, wait_committed};
+use crate::background::recording;
 use crate::broker::replica::GroupReplicaState;
 use crate::broker::standby::StandbyError;
 use crate::broker::{Broker, RunError};
 
-/// The progress of delay levels, timers and pops is recorded every this many ticks.
-const PROGRESS_INTERVAL_TICKS: u32 = 10;
 /// A master hands over once its disk has been full for this many ticks, while another replica had room.
 const FULL_DISK_TICKS: u32 = 10;
 
@@ -99,10 +98,7 @@ impl Node {
         let tasks = TaskGroup::leader(broker);
         self.handle.issue_permits(CancellationToken::new());
         info!(epoch = %leader.epoch(), "this replica is the master");
-        let reason = tokio::select! {
-            reason = reason => reason,
-            never = record_changes(broker) => match never {},
-        };
+        let reason = reason.await;
         warn!(epoch = %leader.epoch(), "the master steps down: {reason}");
         let permit_holders = self.handle.revoke_permits();
         // On a disk that hangs the tasks do not end, and the replica has to resign nevertheless.
@@ -111,7 +107,7 @@ impl Node {
             let finishing = async {
                 let _ = tasks_ended.await;
                 permit_holders.wait().await;
-                record_once(broker, true).await;
+                recording::finish(broker).await;
                 wait_committed(&broker.log).await;
             };
             tokio::select! {
@@ -165,27 +161,6 @@ async fn full_for_long(mut is_only_this_disk_full: impl FnMut() -> bool) {
     while full_ticks < FULL_DISK_TICKS {
         sleep(TICK_INTERVAL).await;
         full_ticks = if is_only_this_disk_full() { full_ticks + 1 } else { 0 };
-    }
-}
-
-async fn record_changes(broker: &Arc<Broker>) -> std::convert::Infallible {
-    let mut ticks = 0u32;
-    loop {
-        sleep(TICK_INTERVAL).await;
-        ticks = ticks.wrapping_add(1);
-        record_once(broker, ticks.is_multiple_of(PROGRESS_INTERVAL_TICKS)).await;
-    }
-}
-
-async fn record_once(broker: &Arc<Broker>, with_progress: bool) {
-    let recording = run_blocking(broker, move |broker, _| {
-        if with_progress {
-            broker.record_progress();
-        }
-        broker.record_changes()
-    });
-    if let Err(error) = recording.await {
-        debug!(%error, "the master's changes are not recorded yet");
     }
 }
 

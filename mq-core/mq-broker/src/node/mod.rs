@@ -85,6 +85,9 @@ impl Node {
             NodeHandle::new(config, Some(member))
         } else {
             directory::check_is_not_a_replica(&*backend, &config)?;
+            if config.tier.is_enabled() {
+                directory::make_log_private(&config);
+            }
             let broker = Broker::open(None, backend.clone(), config, clock.clone())?;
             // The store decides some settings.
             let handle = NodeHandle::new(broker.settings.config.clone(), None);

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::tasks::TaskGroup;
 use super::{Listeners, Node, close, wait_committed, wait_for_role_tasks};
-use crate::background::follower;
+use crate::background::{follower, recording};
 use crate::broker::{Broker, Log, RunError};
 
 impl Node {
@@ -49,6 +49,7 @@ impl Node {
         let stop_leading = async {
             let Some(tasks) = leader_tasks? else { return Ok(()) };
             tasks.stop().await;
+            recording::finish(&broker).await;
             Ok::<_, RunError>(())
         };
         let ((), acted, ()) = tokio::join!(registration.stop(), stop_leading, common_tasks.stop());
@@ -92,7 +93,7 @@ async fn take_role(broker: &Arc<Broker>) -> Result<TaskGroup, RunError> {
             "the master waits until minInSyncReplicas have all of its log"
         );
         wait_committed(&broker.log).await;
-        let reading = broker.replication.role_tasks.spawn_blocking(move || shared.read_rest_of_log());
+        let reading = broker.replication.role_tasks.spawn_blocking(move || shared.read_rest_of_log().map(|()| shared.start_recording()));
         reading.await.expect("reading the log does not panic")?;
         broker.replication.set_leading();
     }

@@ -9,7 +9,7 @@ use tracing::error;
 
 use crate::background::registration::{self, RegistrationSettings};
 use crate::background::{
-    checkback, deletions, expansion, history, housekeeping, lite, rebalance, retention, revival, transactions,
+    checkback, deletions, expansion, history, housekeeping, lite, rebalance, recording, retention, revival, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -72,6 +72,9 @@ impl TaskGroup {
         let mut tasks = Self::until(CancellationToken::new(), broker);
         let notifiers = &broker.leader_state.notifiers;
         tasks.task("checkback", checkback::run);
+        if broker.replication.leading_recorder().is_some() {
+            tasks.task("recording of tables", recording::run);
+        }
         tasks.task("copy of groups from other brokers", expansion::run);
         tasks.thread("revival of popped messages", &notifiers.revival, revival::run);
         tasks.thread("delivery of delayed messages", &notifiers.schedule, |broker, notifier| {

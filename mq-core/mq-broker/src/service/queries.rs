@@ -11,7 +11,7 @@ use mq_store::{BoundaryType, KeyQueryResult, QueryKeyKind, ReadError, Store, Tim
 use super::access::authorized_message;
 use super::completion::ready;
 use super::{Completion, Operation, PendingResult, Service};
-use crate::broker::Target;
+use crate::broker::{Broker, Target};
 use crate::control::RECORDS;
 use crate::error::BrokerError;
 use crate::peers::connection::Connection;
@@ -81,19 +81,29 @@ impl Service {
 
     /// Returns a durable record of any topic that need not be visible yet. A plain slave compares its log with it.
     pub fn view_durable_record(&self, from: &Connection, at: LogOffset) -> PendingResult<'_, Bytes> {
-        // The log of a former replica has signing keys.
-        let was_replica = self.broker.log.store.queue_end(topic::CONTROL, RECORDS) > QueueOffset::ZERO;
-        let operation = if was_replica { Operation::ReadLog } else { Operation::ReadDurableRecord };
+        let is_for_nodes = may_have_signing_keys(&self.broker);
+        let operation = if is_for_nodes { Operation::ReadLog } else { Operation::ReadDurableRecord };
         self.run_blocking(from, operation, move |broker| {
             // A replica of a group has no plain slaves.
             if broker.replication.role.replica().is_some() {
                 return Err(BrokerError::no_message_at(at));
             }
             let record = broker.log.store.durable_record(at)?.ok_or_else(|| BrokerError::no_message_at(at))?;
+            if !is_for_nodes && may_have_signing_keys(broker) {
+                // The first user was created since this request was admitted.
+                return Err(BrokerError::no_message_at(at));
+            }
             // The copy reads the pages here, and not on the caller's thread.
             ready(Bytes::copy_from_slice(&record))
         })
     }
+}
+
+/// Returns true if the log has control records that only nodes may read. A master decides as its port for slaves does,
+/// so that a slave which may copy the log can also compare it. A slave may have a user's record before the user.
+fn may_have_signing_keys(broker: &Broker) -> bool {
+    broker.log.store.queue_end(topic::CONTROL, RECORDS) > QueueOffset::ZERO
+        && broker.replication.role.master().is_none_or(|master| master.port().is_nodes_only())
 }
 
 /// Reads the message at an offset that a client has named. Every such read has to come here, because the log also has

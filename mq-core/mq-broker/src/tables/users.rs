@@ -29,7 +29,7 @@ pub fn read_user_table(store_root: &Path) -> io::Result<UserTable> {
     Ok(ConfigFile::new(store_root, FILE).load_private(parse)?.unwrap_or_default())
 }
 
-/// Closes a store with users to the machine's other accounts, because a replica's log has the signing keys too.
+/// Closes a store with users to the machine's other accounts, because its log may have the signing keys too.
 fn make_private(store_root: &Path, table: &UserTable) {
     const GROUP_AND_OTHERS: u32 = 0o077;
     if table.is_empty() {

@@ -1,4 +1,4 @@
-//! Exports the offsets of a group's master for its control records, and imports them on a slave. They have the format
+//! Exports the offsets of a master for its control records, and imports them on a slave. They have the format
 //! of the journal.
 
 use bytes::Bytes;

@@ -31,6 +31,12 @@ impl TimerDriver {
         Ok(())
     }
 
+    /// Saves what [`Self::follow`] has reached, without waiting for the interval.
+    pub(crate) fn save_followed(&mut self) -> Result<(), TimerDriverError> {
+        // Without a master's checkpoint, a save would claim that the log has no uncounted delivery.
+        if self.master.is_some() { self.save() } else { Ok(()) }
+    }
+
     /// Stops following. The driver goes on as after a start.
     pub(crate) fn lead(&mut self) {
         self.master = None;
