@@ -1,5 +1,5 @@
 //! Lets a group try its dead letters again. The copies go to the group's retry topic, so that no other group gets them.
-//! They keep their unique keys, so that an inbox recognises them.
+//! They keep their unique keys and born times, so that an inbox recognises them.
 
 use std::collections::BTreeSet;
 
@@ -157,5 +157,5 @@ fn copy(group: &str, dead_letter: &ReceivedMessage) -> Result<Message, ResendErr
     let copy = Message::new(topic::retry_topic(group), dead_letter.body.clone()).flag(dead_letter.flag);
     let kept = dead_letter.properties.iter().filter(|(name, _)| !DROPPED_PROPERTIES.contains(&&***name));
     let copy = kept.fold(copy, |copy, (name, value)| copy.property(name.clone(), value.clone()));
-    Ok(copy.property(property::RETRY_TOPIC, original))
+    Ok(copy.born_at(dead_letter.born_timestamp).property(property::RETRY_TOPIC, original))
 }

@@ -35,6 +35,8 @@ pub struct Message {
     pub(crate) body: Bytes,
     pub(crate) flag: i32,
     pub(crate) properties: Properties,
+    /// `None`: the time of the send.
+    pub(crate) born_timestamp: Option<UnixMillis>,
     /// Why the value could not be written as JSON. The send returns it as an error.
     pub(crate) json_error: Option<String>,
 }
@@ -45,7 +47,7 @@ impl Message {
     pub fn new(topic: impl Into<ByteString>, body: impl Into<Bytes>) -> Self {
         let mut properties = Properties::default();
         properties.set(name::WAIT, "true");
-        Self { topic: topic.into(), body: body.into(), flag: 0, properties, json_error: None }
+        Self { topic: topic.into(), body: body.into(), flag: 0, properties, born_timestamp: None, json_error: None }
     }
 
     /// Makes a message with the value as JSON. If JSON cannot express the value, for example a map whose keys are not
@@ -135,6 +137,14 @@ impl Message {
     #[must_use]
     pub fn flag(mut self, flag: i32) -> Self {
         self.flag = flag;
+        self
+    }
+
+    /// Sets the [born time](ReceivedMessage::born_timestamp) instead of the time of the send. A copy of a received message
+    /// should keep the original's, because an inbox judges a message's age by it. A batch ignores it.
+    #[must_use]
+    pub fn born_at(mut self, time: UnixMillis) -> Self {
+        self.born_timestamp = Some(time);
         self
     }
 
@@ -266,7 +276,12 @@ impl ReceivedMessage {
         }
         let topic = message.topic.to_string();
         let queue = MessageQueue { topic, broker_name: String::new(), queue_id: 0 };
-        Self { flag: message.flag, ..Self::pushed(message.properties, message.body, 0, Arc::new(queue)) }
+        let born_timestamp = message.born_timestamp.unwrap_or(UnixMillis(0));
+        Self {
+            flag: message.flag,
+            born_timestamp,
+            ..Self::pushed(message.properties, message.body, 0, Arc::new(queue))
+        }
     }
 
     /// Makes a message that was not read from a queue.

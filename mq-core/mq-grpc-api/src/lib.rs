@@ -29,6 +29,8 @@ pub mod metadata {
     pub const CLIENT_VERSION: &str = "x-mq-client-version";
     /// The language of the client library. The settings name it more reliably: Node's client says `HTTP` here.
     pub const LANGUAGE: &str = "x-mq-language";
+    /// Checkback's own key. With the value `first`, a receive starts a new group at the oldest message.
+    pub const CONSUME_FROM: &str = "x-checkback-consume-from";
     /// The time that the client waits for the call: at most eight digits and a unit.
     pub const TIMEOUT: &str = "grpc-timeout";
 }

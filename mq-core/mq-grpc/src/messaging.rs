@@ -154,7 +154,9 @@ impl MessagingService for MessagingHandler {
         let open_call = broker.tasks.token();
         let peer = Arc::downgrade(&self.peer);
         let call = self.call(request.metadata());
-        let read = call.and_then(|call| Ok((calls::receive::read_request(&call, request.into_inner())?, call)));
+        let from_first = call::starts_at_first(request.metadata());
+        let read =
+            call.and_then(|call| Ok((calls::receive::read_request(&call, request.into_inner(), from_first)?, call)));
         // The response begins at once and its body waits, so that tonic's futures and the request's headers are freed.
         let responses = async move {
             let outcome = match read {

@@ -1,8 +1,9 @@
-//! A hash of a message's content. It distinguishes messages that have the same id.
+//! Hashes of a message's content. They distinguish messages that have the same id.
 //!
 //! Clients reuse ids: the Java client keeps the id of a `Message` object for every send, and a consumed message that is
 //! forwarded keeps its id as well.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use twox_hash::XxHash3_64;
@@ -12,7 +13,7 @@ use crate::properties::name;
 /// A hash of a message's body and user properties, including its tags and keys.
 ///
 /// All copies of a message have the same fingerprint: a repeated send, a redelivery, a retry and a dead letter. It does
-/// not cover the id or the topic. Inboxes store it, so the function must not change.
+/// not cover the id or the topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageContentHash(pub u64);
 
@@ -32,6 +33,30 @@ impl fmt::Display for MessageContentHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
+}
+
+/// Returns the fingerprint that inboxes store, as the SQL contract defines it for all languages. It must not change.
+///
+/// It covers the body, the keys, and the properties whose names begin with a lower-case letter. Clients and brokers name
+/// their own properties in upper case or with a leading underscore, so no language needs a list of those.
+#[must_use]
+pub fn inbox_fingerprint<'p>(properties: impl IntoIterator<Item = (&'p str, &'p str)>, body: &[u8]) -> u32 {
+    let mut entries = BTreeSet::new();
+    for (property, value) in properties {
+        let checksum = |text: &str| crc32fast::hash(format!("{property}={text}").as_bytes());
+        let is_lower_case = property.starts_with(|first: char| first.is_ascii_lowercase());
+        if property == name::KEYS {
+            entries.extend(value.split(' ').filter(|key| !key.is_empty()).map(checksum));
+        } else if is_lower_case && !value.is_empty() && !matches!(property, "traceparent" | "tracestate") {
+            entries.insert(checksum(value));
+        }
+    }
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(body);
+    for entry in entries {
+        hasher.update(&entry.to_be_bytes());
+    }
+    hasher.finalize()
 }
 
 /// Returns true for a property that clients or brokers add, change or remove while they transport a message.
@@ -64,6 +89,13 @@ fn is_system_property(property: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The tests of each library have the same example.
+    #[test]
+    fn inbox_fingerprint_matches_the_example_of_the_contract() {
+        let properties = [("KEYS", "b a"), ("region", "eu"), ("traceparent", "00"), ("DELAY", "3"), ("note", "")];
+        assert_eq!(inbox_fingerprint(properties, b"123456789"), 0xcec8_28fe);
+    }
 
     #[test]
     fn only_the_body_and_user_properties_change_a_fingerprint() {

@@ -5,7 +5,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_client::Producer;
+use mq_admin::{Admin, OffsetResetTarget};
+use mq_client::{ClientOptions, Producer, UnixMillis, property};
+use mq_protocol::{body::SubscriptionGroupConfig, topic};
 use mq_test_support::{eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 use order_service::points::ledger::{self, PointsAccount};
@@ -15,6 +17,7 @@ use order_service::red_packets::totals::RedPacketTotals;
 use order_service::red_packets::wallet::{self, Wallet};
 use order_service::red_packets::{GROUP, RedPacketOptions, RedPacketService};
 use reqwest::{Client, Method};
+use sea_orm::ConnectionTrait;
 use serde::de::DeserializeOwned;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
@@ -24,6 +27,7 @@ use shop_platform::signature::Secret;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use txn_sdk::{Consumer, Inbox};
 
 use crate::shop::status_and_name;
 use crate::support::{DatabaseEngine, EmptyDatabase};
@@ -38,8 +42,8 @@ struct RewardsFixture {
     packets_url: String,
     points_url: String,
     _stop: DropGuard,
-    _databases: [EmptyDatabase; 2],
-    _cluster: Cluster,
+    databases: [EmptyDatabase; 2],
+    cluster: Cluster,
 }
 
 impl RewardsFixture {
@@ -61,16 +65,7 @@ impl RewardsFixture {
         tokio::spawn(PointsService::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
 
         let (http, _stop) = (Client::new(), shutdown.drop_guard());
-        let rewards = RewardsFixture {
-            http,
-            access,
-            orders,
-            packets_url,
-            points_url,
-            _stop,
-            _databases: databases,
-            _cluster: cluster,
-        };
+        let rewards = RewardsFixture { http, access, orders, packets_url, points_url, _stop, databases, cluster };
         let ready = async || rewards.http.get(format!("{}/readyz", rewards.points_url)).send().await.unwrap().status();
         eventually("points consumes", async || matching(ready().await, |status| status.is_success())).await;
         rewards
@@ -78,6 +73,10 @@ impl RewardsFixture {
 
     /// The user has paid the order.
     async fn pay(&self, order_id: &str, user_id: &str, amount_minor: i64) {
+        self.pay_with_message_born_at(order_id, user_id, amount_minor, mq_client::now()).await;
+    }
+
+    async fn pay_with_message_born_at(&self, order_id: &str, user_id: &str, amount_minor: i64, born: UnixMillis) {
         let paid = OrderPaid {
             order_id: order_id.into(),
             user_id: user_id.into(),
@@ -87,7 +86,7 @@ impl RewardsFixture {
             currency: "CNY".into(),
             paid_ms: Clock::system().now_ms(),
         };
-        self.orders.send(events::message(events::ORDER_PAID, order_id, &paid)).await.unwrap();
+        self.orders.send(events::message(events::ORDER_PAID, order_id, &paid).born_at(born)).await.unwrap();
     }
 
     /// The user has requested a refund.
@@ -297,4 +296,40 @@ async fn a_service_that_no_broker_knows_is_not_ready() {
     tokio::spawn(PointsService::open(options).await.unwrap().run(listener.into(), CancellationToken::new()));
     let rejected = Client::new().get(format!("{url}/readyz")).send().await.unwrap();
     assert_eq!(status_and_name(rejected).await, (503, "not_consuming".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replay_after_the_inbox_was_cleaned_issues_no_second_packet() {
+    let rewards = RewardsFixture::open(DatabaseEngine::Sqlite, DAY).await;
+    let admin = Admin::new(ClientOptions::new(rewards.cluster.name_servers())).unwrap();
+    let db = rewards.databases[0].connect().await;
+    rewards.pay_with_message_born_at("old", "ann", 1000, UnixMillis(1000)).await;
+    rewards.packet("ann", "old").await.unwrap();
+    db.execute_unprepared("UPDATE checkback_inbox SET created_ms = born_ms").await.unwrap();
+    rewards.pay("young", "ann", 1000).await;
+    rewards.packet("ann", "young").await.unwrap();
+    let cleaner = Consumer::builder("no broker").group(GROUP).inbox(Inbox::new(db.clone()));
+    assert_eq!(cleaner.clean(mq_client::now().plus(7 * DAY)).await.unwrap(), 1);
+    // Without its row, the table's own key cannot prevent a second packet.
+    db.execute_unprepared("DELETE FROM red_packets WHERE order_id = 'old'").await.unwrap();
+    let before = rewards.totals().await.amount_minor;
+
+    let group = SubscriptionGroupConfig { group_name: GROUP.into(), retry_max_times: 0, ..Default::default() };
+    admin.put_group(&group).await.unwrap();
+    admin.reset(GROUP, events::ORDER_PAID, OffsetResetTarget::Time(UnixMillis(1))).await.unwrap();
+    let dead_letter = eventually("the old message is a dead letter", async || {
+        admin.messages_by_key(&topic::dead_letter_topic(GROUP), "old", false).await.ok()?.pop()
+    })
+    .await;
+    assert!(dead_letter.property(property::HANDLER_ERROR).unwrap().contains("allow_until_ms"));
+    assert_eq!(rewards.totals().await.amount_minor, before);
+
+    // The copy keeps the born time, so sending it again is no allowance.
+    admin.resend(GROUP, "old").await.unwrap();
+    eventually("the copy is a dead letter, too", async || {
+        let dead_letters = admin.messages_by_key(&topic::dead_letter_topic(GROUP), "old", false).await;
+        dead_letters.is_ok_and(|dead_letters| dead_letters.len() > 1)
+    })
+    .await;
+    assert_eq!(rewards.totals().await.amount_minor, before);
 }

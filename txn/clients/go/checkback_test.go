@@ -98,6 +98,14 @@ func TestInboxRejectsKeyThatDoesNotFit(t *testing.T) {
 	}
 }
 
+func TestFingerprintMatchesTheExampleOfTheContract(t *testing.T) {
+	properties := map[string]string{"region": "eu", "traceparent": "00", "DELAY": "3", "note": ""}
+	message := checkback.Message{Body: []byte("123456789"), Keys: []string{"b", "a"}, Properties: properties}
+	if got := (checkback.Delivery{Message: message}).Fingerprint(); got != 0xcec828fe {
+		t.Errorf("got %08x", got)
+	}
+}
+
 func TestInboxReturnsPanicAsError(t *testing.T) {
 	config := checkback.InboxConfig{Group: "points", Key: func(checkback.Delivery) string { panic("bad message") }}
 	_, err := checkback.NewInbox(nil, checkback.MySQL, config).Handle(t.Context(), checkback.Delivery{}, nil)

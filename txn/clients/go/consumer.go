@@ -8,11 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync"
 	"time"
 
 	rmq "github.com/apache/rocketmq-clients/golang/v5"
 	protocol "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"google.golang.org/grpc/metadata"
 )
 
 const (
@@ -22,6 +24,8 @@ const (
 	longPollDuration = 20 * time.Second
 	// receiveBackoff keeps a worker from spinning while the broker is down.
 	receiveBackoff = time.Second
+	// outboxIDProperty has the id that all copies from an outbox of the Rust SDK share.
+	outboxIDProperty = "CHECKBACK_OUTBOX_TX_ID"
 )
 
 // ConsumerConfig describes a [Consumer]. Broker and Topic are required. The group is that of the inbox.
@@ -48,8 +52,7 @@ type Consumer[T any] struct {
 	config ConsumerConfig
 }
 
-// NewConsumer connects to the broker. ctx limits only this call. A new group skips older messages, unless it was created
-// with `mq admin group create GROUP --from start`.
+// NewConsumer connects to the broker. ctx limits only this call. A new group starts at the oldest message.
 func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerConfig) (*Consumer[T], error) {
 	config.Tags = cmp.Or(config.Tags, "*")
 	config.Workers = cmp.Or(config.Workers, defaultWorkers)
@@ -114,6 +117,8 @@ func (c *Consumer[T]) Close() error {
 
 // receive takes one message at most, because the invisible time of a second one would pass while it waits.
 func (c *Consumer[T]) receive(ctx context.Context) []*rmq.MessageView {
+	// Without this, the broker would start a new group at the end of each queue.
+	ctx = metadata.AppendToOutgoingContext(ctx, "x-checkback-consume-from", "first")
 	messages, err := c.client.Receive(ctx, 1, c.config.InvisibleDuration)
 	status, _ := rmq.AsErrRpcStatus(err)
 	isIdle := status != nil && status.Code == int32(protocol.Code_MESSAGE_NOT_FOUND)
@@ -144,9 +149,15 @@ func (c *Consumer[T]) deliver(ctx context.Context, message *rmq.MessageView, han
 
 // NewDelivery converts a message of RocketMQ's client, so that a consumer of your own can call [Inbox.Handle].
 func NewDelivery(view *rmq.MessageView) Delivery {
-	message := Message{Topic: view.GetTopic(), Body: view.GetBody(), Keys: view.GetKeys(), Properties: view.GetProperties()}
+	message := Message{Topic: view.GetTopic(), Body: view.GetBody(), Keys: view.GetKeys(), Properties: maps.Clone(view.GetProperties())}
 	if tag := view.GetTag(); tag != nil {
 		message.Tag = *tag
 	}
-	return Delivery{Message: message, ID: view.GetMessageId(), Attempt: int(view.GetDeliveryAttempt())}
+	id := cmp.Or(message.Properties[outboxIDProperty], view.GetMessageId())
+	delete(message.Properties, outboxIDProperty)
+	delivery := Delivery{Message: message, ID: id, Attempt: int(view.GetDeliveryAttempt())}
+	if born := view.GetBornTimestamp(); born != nil {
+		delivery.Born = *born
+	}
+	return delivery
 }

@@ -22,6 +22,8 @@ type statements struct {
 	insertMarker     string
 	insertInbox      string
 	selectInbox      string
+	raiseInboxBorn   string
+	selectHorizon    string
 }
 
 // postgresDurable also turns synchronous_commit on for the transaction.
@@ -31,24 +33,31 @@ const postgresDurable = `current_setting('fsync') = 'on' AND set_config('synchro
 const (
 	selectDatabaseID = `SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = `
 	intoMarker       = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms) `
-	intoInbox        = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms) `
-	selectInbox      = `SELECT message_id FROM checkback_inbox WHERE `
+	intoInbox        = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) `
+	selectInbox      = `SELECT born_ms FROM checkback_inbox WHERE `
+	selectHorizon    = `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
 )
 
 var dialects = map[Dialect]*statements{
 	PostgreSQL: {
 		selectDatabaseID: selectDatabaseID + `$1`,
 		insertMarker:     `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint WHERE ` + postgresDurable,
-		insertInbox: `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint
+		insertInbox: `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint, $8::bigint
 			WHERE ` + postgresDurable + ` ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING`,
 		selectInbox: selectInbox + `consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key = $4`,
+		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, $1)
+			WHERE consumer_group = $2 AND topic = $3 AND tag = $4 AND message_key = $5`,
+		selectHorizon: selectHorizon + `consumer_group = $1 AND topic = $2 AND horizon_ms > $3 AND allow_until_ms <= $4`,
 	},
 	MySQL: {
 		selectDatabaseID: selectDatabaseID + `?`,
 		insertMarker:     `INSERT ` + intoMarker + `VALUES (?, ?, ?, 1, 0, ?)`,
 		// IGNORE would also cut a long value, so the inbox checks lengths first.
-		insertInbox: `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?, ?, ?)`,
+		insertInbox: `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
 		selectInbox: selectInbox + `consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
+		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)
+			WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
+		selectHorizon: selectHorizon + `consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?`,
 	},
 }
 

@@ -5,10 +5,13 @@ package checkback
 import (
 	"context"
 	"database/sql"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"runtime/debug"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -18,13 +21,45 @@ const (
 	maxKeyBytes  = 1024
 )
 
+// recentAge is the age below which a message is after every horizon, so that its delivery needs no query.
+const recentAge = time.Hour
+
+// ErrTooOld reports a message whose inbox row may have been deleted. Its handler does not run.
+var ErrTooOld = errors.New("the message is older than the inbox's horizon")
+
 // Delivery is a message that a consumer has received.
 type Delivery struct {
 	Message
 	// ID is the unique id that the sender gave the message. Every delivery of the message has the same one.
 	ID string
+	// Born is when the message was sent. Without it, the inbox cannot reject a message that it has forgotten.
+	Born time.Time
 	// Attempt is 1 for the first delivery.
 	Attempt int
+}
+
+// Fingerprint returns the checksum of the body, the keys and the lower-case properties, as the SQL contract defines it.
+func (d Delivery) Fingerprint() uint32 {
+	var entries []uint32
+	add := func(name, value string) {
+		if value != "" {
+			entries = append(entries, crc32.ChecksumIEEE([]byte(name+"="+value)))
+		}
+	}
+	for _, key := range strings.Split(strings.Join(d.Keys, " "), " ") {
+		add("KEYS", key)
+	}
+	for name, value := range d.Properties {
+		if name != "" && 'a' <= name[0] && name[0] <= 'z' && name != "traceparent" && name != "tracestate" {
+			add(name, value)
+		}
+	}
+	slices.Sort(entries)
+	var suffix []byte
+	for _, entry := range slices.Compact(entries) {
+		suffix = binary.BigEndian.AppendUint32(suffix, entry)
+	}
+	return crc32.Update(crc32.ChecksumIEEE(d.Body), crc32.IEEETable, suffix)
 }
 
 // Handler makes the changes for a message in tx. It must not end tx. An error or a panic rolls the changes back.
@@ -36,7 +71,7 @@ type InboxConfig struct {
 	Group string
 	// Key optionally returns a business key. Then only the first message with that key has an effect, in each topic and
 	// tag, until the checker deletes its row after seven days. By default two deliveries are the same message if they
-	// have the same id and body.
+	// have the same id and [Delivery.Fingerprint].
 	Key func(Delivery) string
 }
 
@@ -78,13 +113,18 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 	if err != nil {
 		return false, err
 	}
-	fingerprint := crc32.ChecksumIEEE(delivery.Body)
+	fingerprint := delivery.Fingerprint()
 	primaryKey, err := i.config.primaryKey(delivery, fingerprint)
 	if err != nil {
 		return false, err
 	}
+	now := time.Now()
+	born := delivery.Born
+	if born.UnixMilli() <= 0 {
+		born = now
+	}
 	err = i.db.Transact(ctx, func(tx T, adapter TxAdapter) error {
-		row := append(primaryKey[:], []byte(delivery.ID), int64(fingerprint), time.Now().UnixMilli())
+		row := append(primaryKey[:], []byte(delivery.ID), int64(fingerprint), born.UnixMilli(), now.UnixMilli())
 		inserted, err := adapter.Exec(ctx, statements.insertInbox, row...)
 		if isMissingTable(err) {
 			return fmt.Errorf("%w: start `txn-checker --consumer-groups %s` on this database (%w)", ErrNoChecker, i.config.Group, err)
@@ -96,11 +136,18 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 		if duplicate {
 			return nil
 		}
+		// This comes after the insert: a cleaner that made room for it has raised the horizon before.
+		if now.Sub(born).Abs() >= recentAge {
+			row := adapter.QueryRow(ctx, statements.selectHorizon, primaryKey[0], primaryKey[1], born.UnixMilli(), now.UnixMilli())
+			if err := requireNoHorizon(row, born); err != nil {
+				return err
+			}
+		}
 		if err := handler(ctx, tx, delivery); err != nil {
 			return err
 		}
 		// After a deadlock that the handler ignored, MySQL would commit the later statements without the row.
-		if err := adapter.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new([]byte)); err != nil {
+		if err := adapter.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new(int64)); err != nil {
 			return fmt.Errorf("find the inbox row after the handler, which must return every SQL error: %w", err)
 		}
 		return nil
@@ -110,7 +157,17 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 	}
 
 	// A commit can report success although the database rolled back, so only the row proves the effect.
-	err = i.db.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new([]byte))
+	var rowBornMs int64
+	err = i.db.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(&rowBornMs)
+	if err == nil && rowBornMs < delivery.Born.UnixMilli() {
+		// The row must stay until the horizon has passed this younger copy, too.
+		err = i.db.Transact(ctx, func(_ T, adapter TxAdapter) error {
+			if _, err := adapter.Exec(ctx, statements.raiseInboxBorn, append([]any{born.UnixMilli()}, primaryKey[:]...)...); err != nil {
+				return err
+			}
+			return adapter.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new(int64))
+		})
+	}
 	switch {
 	case err == nil:
 		return duplicate, nil
@@ -122,6 +179,19 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 	default:
 		return false, errors.New("the inbox row is missing after the commit: the handler must return every SQL error")
 	}
+}
+
+// requireNoHorizon takes the result of selectHorizon, which has a row only if the message must be rejected.
+func requireNoHorizon(row Row, born time.Time) error {
+	var horizonMs int64
+	switch err := row.Scan(&horizonMs); {
+	case errors.Is(err, sql.ErrNoRows):
+		return nil
+	case err != nil:
+		return fmt.Errorf("read the inbox's horizon: %w", err)
+	}
+	return fmt.Errorf("%w (born_ms %d, horizon_ms %d), so it may have had its effect: "+
+		"to handle it anyway, set allow_until_ms in checkback_inbox_horizon", ErrTooOld, born.UnixMilli(), horizonMs)
 }
 
 // primaryKey returns the group, topic, tag and key of the delivery's row.

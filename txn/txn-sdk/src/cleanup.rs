@@ -1,5 +1,5 @@
-//! Deletes the marker and inbox rows that no checkback and no redelivery needs any more. Groups may share a database and
-//! keep their rows for different times, so each group deletes its own rows only.
+//! Deletes the marker rows that no checkback needs any more, and has the schedule and the batches that the inbox's cleaner
+//! shares. Groups may share a database and keep their rows for different times, so each group deletes its own rows only.
 
 use std::time::Duration;
 
@@ -15,24 +15,17 @@ use crate::{
 };
 
 /// Rows that one statement deletes. It is small, so that the write lock is held for a moment only.
-const BATCH_ROWS: i64 = 500;
+pub(crate) const BATCH_ROWS: i64 = 500;
 /// Average time between two clean-ups. Jitter spreads the instances that share a database.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Whose rows a cleaner deletes.
-#[derive(Clone, Debug)]
-pub(crate) enum CleanupScope {
-    /// The markers of a producer group, and its tombstones except the newest ones: `tombstones` of them stay, however old
-    /// they are.
-    Markers { group: String, tombstones: u32 },
-    /// The inbox rows of this consumer group.
-    Inbox(String),
-}
-
+/// Deletes the markers and tombstones of a producer group.
 #[derive(Clone, Debug)]
 pub struct RowCleaner<D> {
     maintenance_pool: MaintenancePool<D>,
-    rows: CleanupScope,
+    group: String,
+    /// This many of the newest tombstones stay, however old they are.
+    tombstones: u32,
     /// How long rows stay. It is longer than twice the time that the broker keeps a message.
     retention: Duration,
     /// The time that the last round went by, and the monotonic clock at that moment.
@@ -43,22 +36,18 @@ pub struct RowCleaner<D> {
 }
 
 impl<D: Database> RowCleaner<D> {
-    pub(crate) fn new(maintenance_pool: MaintenancePool<D>, rows: CleanupScope, retention: Duration) -> Self {
-        Self { maintenance_pool, rows, retention, last_round: None, cleaned: UnixMillis(0) }
+    pub(crate) fn new(
+        maintenance_pool: MaintenancePool<D>,
+        group: String,
+        tombstones: u32,
+        retention: Duration,
+    ) -> Self {
+        Self { maintenance_pool, group, tombstones, retention, last_round: None, cleaned: UnixMillis(0) }
     }
 
     pub(crate) async fn run_until(mut self, shutdown: CancellationToken) {
-        loop {
-            let jitter = f64::from(TransactionId::generate().as_bytes()[15]) / 255.0;
-            let pause = CLEANUP_INTERVAL.mul_f64(0.5 + jitter);
-            if shutdown.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
-                return;
-            }
-            match self.round(clock::now(), Instant::now()).await {
-                Ok(0) => {}
-                Ok(rows) => tracing::debug!(rows, "cleaned settled rows"),
-                Err(error) => tracing::warn!(%error, "old rows could not be deleted; the next clean-up tries again"),
-            }
+        while shutdown.run_until_cancelled(wait_for_next_round()).await.is_some() {
+            log_round(self.round(clock::now(), Instant::now()).await);
         }
     }
 
@@ -86,24 +75,14 @@ impl<D: Database> RowCleaner<D> {
 
     async fn clean_between(&self, from: UnixMillis, horizon: UnixMillis) -> Result<u64, DatabaseError> {
         let dialect = self.maintenance_pool.dialect();
-        match &self.rows {
-            CleanupScope::Markers { group, tombstones } => {
-                let group = SqlValue::Bytes(group.as_bytes());
-                // Raise the horizon before the first row is deleted, because checkbacks must know that a missing row proves
-                // nothing.
-                self.maintenance_pool.execute(dialect.raise_horizon, &[group, SqlValue::Number(horizon.0)]).await?;
-                let [from, to] = [from, horizon].map(TransactionId::lower_bound);
-                let state = SqlValue::Number(MarkerRow::COMMITTED.state);
-                let values = [group, state, SqlValue::Bytes(&from), SqlValue::Bytes(&to), SqlValue::Number(BATCH_ROWS)];
-                let markers = self.in_batches(dialect.clean_markers, &values).await?;
-                Ok(markers + self.clean_tombstones(group, &to, *tombstones).await?)
-            }
-            CleanupScope::Inbox(group) => {
-                let values =
-                    [SqlValue::Number(horizon.0), SqlValue::Bytes(group.as_bytes()), SqlValue::Number(BATCH_ROWS)];
-                self.in_batches(dialect.clean_inbox, &values).await
-            }
-        }
+        let group = SqlValue::Bytes(self.group.as_bytes());
+        // Raise the horizon before the first row is deleted, because checkbacks must know that a missing row proves nothing.
+        self.maintenance_pool.execute(dialect.raise_horizon, &[group, SqlValue::Number(horizon.0)]).await?;
+        let [from, to] = [from, horizon].map(TransactionId::lower_bound);
+        let state = SqlValue::Number(MarkerRow::COMMITTED.state);
+        let values = [group, state, SqlValue::Bytes(&from), SqlValue::Bytes(&to), SqlValue::Number(BATCH_ROWS)];
+        let markers = delete_in_batches(&self.maintenance_pool, dialect.clean_markers, &values).await?;
+        Ok(markers + self.clean_tombstones(group, &to, self.tombstones).await?)
     }
 
     async fn clean_tombstones(&self, group: SqlValue<'_>, below: &[u8], retained: u32) -> Result<u64, DatabaseError> {
@@ -116,33 +95,43 @@ impl<D: Database> RowCleaner<D> {
         let Some(RowColumns { bytes: [bound], .. }) = found.first() else { return Ok(0) };
         // The row at the bound stays, too.
         let values = [group, state, SqlValue::Bytes(&[]), SqlValue::Bytes(bound), SqlValue::Number(BATCH_ROWS)];
-        self.in_batches(dialect.clean_markers, &values).await
+        delete_in_batches(&self.maintenance_pool, dialect.clean_markers, &values).await
     }
 
     /// Returns when the newest row was written.
     async fn newest(&self) -> Result<Option<UnixMillis>, DatabaseError> {
         let mut tx = self.maintenance_pool.begin(SqlTransactionPurpose::Read).await?;
-        let row = match &self.rows {
-            CleanupScope::Markers { .. } => {
-                D::row::<1>(&mut tx, self.maintenance_pool.dialect().newest_marker, &[]).await?
-            }
-            CleanupScope::Inbox(group) => {
-                D::row(&mut tx, self.maintenance_pool.dialect().newest_inbox, &[SqlValue::Bytes(group.as_bytes())])
-                    .await?
-            }
-        };
+        let row = D::row::<1>(&mut tx, self.maintenance_pool.dialect().newest_marker, &[]).await?;
         D::rollback(tx).await?;
         Ok(row.and_then(|[created_ms]| created_ms).map(UnixMillis))
     }
+}
 
-    async fn in_batches(&self, sql: &'static str, values: &[SqlValue<'_>]) -> Result<u64, DatabaseError> {
-        let mut deleted = 0;
-        loop {
-            let batch = self.maintenance_pool.execute(sql, values).await?;
-            deleted += batch;
-            if batch < BATCH_ROWS.unsigned_abs() {
-                return Ok(deleted);
-            }
+pub(crate) async fn wait_for_next_round() {
+    let jitter = f64::from(TransactionId::generate().as_bytes()[15]) / 255.0;
+    tokio::time::sleep(CLEANUP_INTERVAL.mul_f64(0.5 + jitter)).await;
+}
+
+pub(crate) fn log_round(deleted: Result<u64, DatabaseError>) {
+    match deleted {
+        Ok(0) => {}
+        Ok(rows) => tracing::debug!(rows, "cleaned settled rows"),
+        Err(error) => tracing::warn!(%error, "old rows could not be deleted; the next clean-up tries again"),
+    }
+}
+
+/// Repeats a statement that deletes up to [`BATCH_ROWS`] rows, and returns the number of all.
+pub(crate) async fn delete_in_batches<D: Database>(
+    maintenance_pool: &MaintenancePool<D>,
+    sql: &'static str,
+    values: &[SqlValue<'_>],
+) -> Result<u64, DatabaseError> {
+    let mut deleted = 0;
+    loop {
+        let batch = maintenance_pool.execute(sql, values).await?;
+        deleted += batch;
+        if batch < BATCH_ROWS.unsigned_abs() {
+            return Ok(deleted);
         }
     }
 }

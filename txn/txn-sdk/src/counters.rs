@@ -34,6 +34,7 @@ pub(crate) struct TxnCounters {
     pub(crate) inbox_handled: Counter,
     pub(crate) inbox_duplicate: Counter,
     pub(crate) inbox_key_taken: Counter,
+    pub(crate) inbox_too_old: Counter,
     pub(crate) inbox_failed: Counter,
 }
 
@@ -129,6 +130,7 @@ impl TxnCounters {
             MetricSample::new("inbox_handled_total", "Deliveries that had their effect.", self.inbox_handled.get()),
             MetricSample::new("inbox_duplicate_total", "Deliveries skipped as duplicates.", self.inbox_duplicate.get()),
             MetricSample::new("inbox_key_taken_total", "Deliveries skipped for their key.", self.inbox_key_taken.get()),
+            MetricSample::new("inbox_too_old_total", "Deliveries rejected for their age.", self.inbox_too_old.get()),
             MetricSample::new("inbox_failed_total", "Deliveries that failed.", self.inbox_failed.get()),
         ]
     }

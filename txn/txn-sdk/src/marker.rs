@@ -11,7 +11,7 @@ use mq_client::{CheckResponse, Verdict};
 use mq_protocol::ids::UnixMillis;
 
 use crate::{
-    cleanup::{CleanupScope, RowCleaner},
+    cleanup::RowCleaner,
     clock,
     database::{
         self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerInsert, SdkPoolSize,
@@ -260,6 +260,10 @@ impl<D: Database> MarkerStore<D> {
                 tracing::error!(%id, %error, "checkback verdict is unknown: this is not the transaction's database");
                 CheckResponse::Unavailable
             }
+            Ok(Ok(Err(error @ DatabaseError::NotDurable(_)))) => {
+                tracing::error!(%id, %error, "checkback verdict is unknown: the database could lose the marker");
+                CheckResponse::Unavailable
+            }
             Ok(Ok(Err(error))) if error.is_lock_timeout(self.checks.dialect()) => {
                 tracing::info!(%id, "checkback verdict is unknown: the marker is locked, so its transaction may be open");
                 CheckResponse::StillOpen
@@ -360,10 +364,12 @@ impl<D: Database> MarkerStore<D> {
 
     /// This needs a transaction of its own, because a strict server rejects writes to rows that changed since the snapshot.
     async fn make_visible_rows_durable(&self) -> Result<(), DatabaseError> {
-        match self.checks.dialect().barrier {
-            Some(barrier) => self.checks.execute(barrier, &[]).await.map(drop),
-            None => Ok(()),
+        if self.checks.dialect().barrier.is_none() {
+            return Ok(());
         }
+        let mut tx = self.checks.begin(SqlTransactionPurpose::Write).await?;
+        schema::write_barrier::<D>(&mut tx).await?;
+        database::commit::<D>(tx).await
     }
 
     /// Tries to insert the tombstone. It waits for an open transaction that holds the marker.
@@ -401,8 +407,7 @@ impl<D: Database> MarkerStore<D> {
 
     #[doc(hidden)]
     pub fn cleaner(&self) -> RowCleaner<D> {
-        let rows = CleanupScope::Markers { group: self.group.clone(), tombstones: self.options.tombstones };
-        RowCleaner::new(self.checks.clone(), rows, self.options.retention)
+        RowCleaner::new(self.checks.clone(), self.group.clone(), self.options.tombstones, self.options.retention)
     }
 }
 

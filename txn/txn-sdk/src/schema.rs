@@ -35,6 +35,16 @@ pub(crate) async fn require_durable<D: Database>(tx: &mut D::Tx) -> Result<(), D
     }
 }
 
+/// Runs the dialect's barrier, if it has one. Once `tx` is committed, all commits that were visible before are on disk.
+pub(crate) async fn write_barrier<D: Database>(tx: &mut D::Tx) -> Result<(), DatabaseError> {
+    let Some(barrier) = D::dialect_of(tx).barrier else { return Ok(()) };
+    if D::execute(tx, barrier, &[]).await? > 0 {
+        return Ok(());
+    }
+    require_durable::<D>(tx).await?;
+    Err(DatabaseError::NotDurable("a setting has just changed, or the table checkback_schema has lost its row"))
+}
+
 /// Runs the pending migrations. If there are none it only reads, so it needs no lock and no right to create tables.
 async fn migrate<D: Database>(maintenance_pool: &MaintenancePool<D>) -> Result<(), DatabaseError> {
     if is_current(maintenance_pool).await? {

@@ -40,6 +40,8 @@ pub struct ReceiveRequest {
     pub wait: Duration,
     /// In an orderly group, a request with the id of the last one gets its messages again.
     pub attempt_id: Option<ByteString>,
+    /// A new group starts at the oldest message instead of the end, unless its `consume.from` decides that.
+    pub from_first: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -62,7 +64,7 @@ pub struct ReceivedBatch {
 }
 
 impl Service {
-    /// Takes messages from all queues of a topic, and waits if there are none. A new group starts at the end. Messages
+    /// Takes messages from all queues of a topic, and waits if there are none. Messages
     /// that have used up their attempts become dead letters instead. A lite group gets the messages of the
     /// connection's lite topics.
     pub async fn receive(&self, from: &Connection, request: &ReceiveRequest) -> Result<ReceivedBatch, BrokerError> {
@@ -113,7 +115,7 @@ fn pop(broker: &Broker, request: &ReceiveRequest, config: &SubscriptionGroupConf
     let options = PopOptions {
         max_messages: request.max_messages.clamp(1, MAX_MESSAGES),
         invisible_time: millis(invisible_time(request, config)?),
-        from_last: true,
+        from_last: !request.from_first,
         // gRPC clients do not compare the tags again, as remoting clients do.
         selector: Arc::new(selector.with_exact_tags()),
     };

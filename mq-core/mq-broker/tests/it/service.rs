@@ -90,6 +90,7 @@ impl ServiceClient {
             invisible_time: None,
             wait: LONG_TIMEOUT,
             attempt_id: None,
+            from_first: false,
         };
         let batch = eventually("a message arrives", async || {
             let batch = admitted(async || self.service.receive(&self.connection, &request).await).await.unwrap();

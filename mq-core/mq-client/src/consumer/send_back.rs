@@ -55,6 +55,7 @@ impl PushConsumerInner {
             copy = copy.property(name::MAX_RECONSUME_TIMES, max.to_string());
         }
         let copy = copy
+            .born_at(message.born_timestamp)
             .property(name::ORIGIN_MESSAGE_ID, origin)
             .property(name::RETRY_TOPIC, message.topic.clone())
             .property(name::RECONSUME_TIME, times.to_string())

@@ -41,6 +41,7 @@ impl Producer {
         let retried = take_retry_counts(&mut message);
         let mut header = self.header(message.topic, &message.properties);
         header.flag = message.flag;
+        header.born_timestamp = message.born_timestamp.unwrap_or(header.born_timestamp);
         if let Some((times, max)) = retried {
             header.reconsume_times = times.or(header.reconsume_times);
             header.max_reconsume_times = max;

@@ -86,7 +86,11 @@ async fn join_and_retry(call: &Call, request: &ReceiveRequest) -> Result<Receive
 }
 
 /// The result is small, because it waits outside the transport's limits for requests.
-pub(crate) fn read_request(call: &Call, request: v2::ReceiveMessageRequest) -> Result<ReceiveRequest, Rejection> {
+pub(crate) fn read_request(
+    call: &Call,
+    request: v2::ReceiveMessageRequest,
+    from_first: bool,
+) -> Result<ReceiveRequest, Rejection> {
     let time_left = call.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     let topic = topic_name(request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref()))?.into();
     let group = group_name(request.group.as_ref())?.into();
@@ -107,6 +111,7 @@ pub(crate) fn read_request(call: &Call, request: v2::ReceiveMessageRequest) -> R
         invisible_time: invisible_time.transpose()?,
         wait: wait(request.long_polling_timeout, time_left)?,
         attempt_id: attempt_id.map(Into::into),
+        from_first,
     })
 }
 

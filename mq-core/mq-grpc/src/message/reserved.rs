@@ -28,6 +28,8 @@ pub(crate) fn is_reserved(key: &str) -> bool {
         // Only Apache's clients and brokers use these.
         "MIN_OFFSET" | "MAX_OFFSET" | "CONSUME_START_TIME" | "DUP_INFO" | "EXTEND_UNIQ_INFO" => true,
         "BUYER_ID" | "TRANSFER_FLAG" | "CORRECTION_FLAG" | "MQ2_FLAG" => true,
+        // An inbox recognises the copies from an outbox by it.
+        name::SDK_OUTBOX_TRANSACTION => false,
         _ => key.starts_with(OWN_PREFIX),
     }
 }

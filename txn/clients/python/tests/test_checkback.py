@@ -124,6 +124,11 @@ class FormatTest(unittest.TestCase):
         row = inbox_row("points", Message("01AB", "ORDER_PAID", b"123456789"), None)
         self.assertEqual((row["key"], row["fingerprint"], row["tag"]), (b"01AB#cbf43926", 0xCBF43926, b""))
 
+    def test_fingerprint_matches_the_example_of_the_contract(self):
+        properties = {"region": "eu", "traceparent": "00", "DELAY": "3", "note": ""}
+        message = Message("01AB", "ORDER_PAID", b"123456789", keys=frozenset("ba"), properties=properties)
+        self.assertEqual(inbox_row("points", message, None)["fingerprint"], 0xCEC828FE)
+
     def test_business_key_is_never_cut(self):
         message = Message("01AB", "ORDER_PAID", b"{}")
         self.assertEqual(len(inbox_row("points", message, lambda _: "é" * 512)["key"]), 1024)

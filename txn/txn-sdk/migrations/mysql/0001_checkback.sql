@@ -26,9 +26,20 @@ CREATE TABLE IF NOT EXISTS checkback_inbox (
     message_id     VARBINARY(1024) NOT NULL,
     fingerprint    BIGINT          NOT NULL,
     created_ms     BIGINT          NOT NULL,
+    born_ms        BIGINT          NOT NULL,
     PRIMARY KEY (consumer_group, topic, tag, message_key),
     INDEX checkback_inbox_age (consumer_group, created_ms)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC;
+
+-- One row for each consumer group and topic whose inbox was cleaned: messages born before the horizon may have lost their
+-- rows, and are rejected. An operator lets them pass until allow_until_ms.
+CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
+    consumer_group VARBINARY(255) NOT NULL,
+    topic          VARBINARY(255) NOT NULL,
+    horizon_ms     BIGINT         NOT NULL,
+    allow_until_ms BIGINT         NOT NULL DEFAULT 0,
+    PRIMARY KEY (consumer_group, topic)
+) ENGINE=InnoDB;
 
 -- One row for each message that waits for a broker.
 CREATE TABLE IF NOT EXISTS checkback_outbox (

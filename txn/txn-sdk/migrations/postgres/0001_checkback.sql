@@ -26,9 +26,20 @@ CREATE TABLE IF NOT EXISTS checkback_inbox (
     message_id     BYTEA  NOT NULL,
     fingerprint    BIGINT NOT NULL,
     created_ms     BIGINT NOT NULL,
+    born_ms        BIGINT NOT NULL,
     PRIMARY KEY (consumer_group, topic, tag, message_key)
 );
 CREATE INDEX IF NOT EXISTS checkback_inbox_age ON checkback_inbox (consumer_group, created_ms);
+
+-- One row for each consumer group and topic whose inbox was cleaned: messages born before the horizon may have lost their
+-- rows, and are rejected. An operator lets them pass until allow_until_ms.
+CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
+    consumer_group BYTEA  NOT NULL,
+    topic          BYTEA  NOT NULL,
+    horizon_ms     BIGINT NOT NULL,
+    allow_until_ms BIGINT NOT NULL DEFAULT 0,
+    PRIMARY KEY (consumer_group, topic)
+);
 
 -- One row for each message that waits for a broker.
 CREATE TABLE IF NOT EXISTS checkback_outbox (

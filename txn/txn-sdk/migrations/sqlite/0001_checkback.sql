@@ -26,9 +26,20 @@ CREATE TABLE IF NOT EXISTS checkback_inbox (
     message_id     BLOB    NOT NULL,
     fingerprint    INTEGER NOT NULL,
     created_ms     INTEGER NOT NULL,
+    born_ms        INTEGER NOT NULL,
     PRIMARY KEY (consumer_group, topic, tag, message_key)
 );
 CREATE INDEX IF NOT EXISTS checkback_inbox_age ON checkback_inbox (created_ms);
+
+-- One row for each consumer group and topic whose inbox was cleaned: messages born before the horizon may have lost their
+-- rows, and are rejected. An operator lets them pass until allow_until_ms.
+CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
+    consumer_group BLOB    NOT NULL,
+    topic          BLOB    NOT NULL,
+    horizon_ms     INTEGER NOT NULL,
+    allow_until_ms INTEGER NOT NULL DEFAULT 0,
+    PRIMARY KEY (consumer_group, topic)
+) WITHOUT ROWID;
 
 -- One row for each message that waits for a broker.
 CREATE TABLE IF NOT EXISTS checkback_outbox (

@@ -4,7 +4,7 @@
 use std::{fmt, iter, sync::Arc};
 
 use mq_client::ReceivedMessage;
-use mq_protocol::{fingerprint::MessageContentHash, ids::UnixMillis};
+use mq_protocol::{fingerprint::inbox_fingerprint, ids::UnixMillis};
 
 use super::InboxError;
 use crate::database::{RowColumns, SqlValue};
@@ -19,9 +19,9 @@ const MAX_NAME_BYTES: usize = 255;
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum DedupeKey {
-    /// The message's unique id together with its [fingerprint](ReceivedMessage::fingerprint). Redeliveries, retries of the
+    /// The message's unique id together with its [fingerprint](inbox_fingerprint). Redeliveries, retries of the
     /// send, dead letters that are sent again and copies of one row of an outbox share both. A message that reuses an id
-    /// with another body or other user properties is a different message.
+    /// with another fingerprint is a different message.
     #[default]
     Message,
     /// The message's one KEYS entry (an order number): **only the first of all messages with this entry has an
@@ -80,8 +80,8 @@ impl InboxRowKey {
         Self { stored: name.clone(), name, is_unique: false }
     }
 
-    fn unique(id: &str, fingerprint: MessageContentHash) -> Self {
-        Self { name: id.to_owned(), stored: format!("{id}#{fingerprint}"), is_unique: true }
+    fn unique(id: &str, fingerprint: u32) -> Self {
+        Self { name: id.to_owned(), stored: format!("{id}#{fingerprint:08x}"), is_unique: true }
     }
 
     fn is_valid(&self) -> bool {
@@ -98,7 +98,6 @@ pub(super) struct InboxLookupKeys {
     key: InboxRowKey,
     /// The message's unique id and its unique key.
     unique_ids: [String; 2],
-    /// The bits of the fingerprint, because the databases share only signed numbers.
     fingerprint: i64,
     /// Keys of rows that a consumer with another [`DedupeKey`], or an operator's repeat, may have written for this message.
     earlier: Vec<InboxRowKey>,
@@ -108,14 +107,24 @@ pub(super) struct InboxLookupKeys {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum InboxMatch {
     /// The message had its effect. The row with this key says so.
-    SameMessage { key: String, at: UnixMillis },
+    SameMessage { key: String, at: UnixMillis, row: MatchedRow },
     /// Another message with the same key had its effect. `by` is the unique key of that message.
-    OtherMessage { key: String, at: UnixMillis, by: String },
+    OtherMessage { key: String, at: UnixMillis, by: String, row: MatchedRow },
+}
+
+/// The row that an [`InboxMatch`] comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MatchedRow {
+    /// The value of the column `message_key`.
+    pub(super) stored_key: String,
+    /// When the youngest message that this row stands for was sent.
+    pub(super) born: UnixMillis,
 }
 
 impl InboxLookupKeys {
     pub(super) fn new(group: &str, message: &ReceivedMessage, key: &DedupeKey) -> Result<Self, InboxError> {
-        let fingerprint = message.fingerprint();
+        let properties = message.properties.iter().map(|(name, value)| (&**name, &**value));
+        let fingerprint = inbox_fingerprint(properties, &message.body);
         let unique_ids = [message.unique_id().to_owned(), message.message_id.to_string()];
         let own_keys = unique_ids.each_ref().map(|id| InboxRowKey::unique(id, fingerprint));
         let mut earlier = own_keys.to_vec();
@@ -132,7 +141,7 @@ impl InboxLookupKeys {
             tag: message.tags().unwrap_or_default().to_owned(),
             key,
             unique_ids,
-            fingerprint: fingerprint.0 as i64,
+            fingerprint: i64::from(fingerprint),
             earlier,
         };
         identity.check()?;
@@ -154,7 +163,7 @@ impl InboxLookupKeys {
         Ok(())
     }
 
-    /// Returns the values of the message's inbox row, without the time.
+    /// Returns the values of the message's inbox row, without the times.
     pub(super) fn row(&self) -> [SqlValue<'_>; 6] {
         self.row_under(&self.key)
     }
@@ -194,25 +203,26 @@ impl InboxLookupKeys {
 
     /// Decides from the rows found by [`InboxLookupKeys::lookup_values`]. `is_written`: this delivery has just written
     /// the row under its key.
-    pub(super) fn find_match(&self, rows: &[RowColumns<2, 2>], is_written: bool) -> Option<InboxMatch> {
+    pub(super) fn find_match(&self, rows: &[RowColumns<2, 3>], is_written: bool) -> Option<InboxMatch> {
         let matches = rows.iter().filter_map(|row| self.match_row(row, is_written));
         matches.reduce(|one, other| if matches!(one, InboxMatch::SameMessage { .. }) { one } else { other })
     }
 
-    fn match_row(&self, row: &RowColumns<2, 2>, is_written: bool) -> Option<InboxMatch> {
+    fn match_row(&self, row: &RowColumns<2, 3>, is_written: bool) -> Option<InboxMatch> {
         let [stored_key, id] = &row.bytes;
-        let [fingerprint, created_ms] = row.numbers;
+        let [fingerprint, created_ms, born_ms] = row.numbers;
         let row_key = self.keys().find(|key| key.stored.as_bytes() == stored_key.as_slice())?;
         let is_its_key = *row_key == self.key;
         let has_its_id = self.unique_ids.iter().any(|own| own.as_bytes() == id.as_slice());
         let key = row_key.name.clone();
         let at = UnixMillis(created_ms);
+        let row = MatchedRow { stored_key: row_key.stored.clone(), born: UnixMillis(born_ms) };
         if is_its_key && is_written {
             None
         } else if row_key.is_unique || (has_its_id && fingerprint == self.fingerprint) {
-            Some(InboxMatch::SameMessage { key, at })
+            Some(InboxMatch::SameMessage { key, at, row })
         } else {
-            is_its_key.then(|| InboxMatch::OtherMessage { key, at, by: String::from_utf8_lossy(id).into_owned() })
+            is_its_key.then(|| InboxMatch::OtherMessage { key, at, by: String::from_utf8_lossy(id).into_owned(), row })
         }
     }
 }

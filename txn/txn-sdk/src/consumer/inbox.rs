@@ -4,11 +4,14 @@
 use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use mq_client::{InboxStatus, ReceivedMessage};
+use mq_protocol::ids::UnixMillis;
 use tokio::sync::OnceCell;
 
-use super::identity::{DedupeKey, InboxLookupKeys, InboxMatch};
+use super::{
+    horizon::{self, InboxCleaner},
+    identity::{DedupeKey, InboxLookupKeys, InboxMatch},
+};
 use crate::{
-    cleanup::{CleanupScope, RowCleaner},
     clock,
     database::{
         self, Database, DatabaseError, MaintenancePool, ReplicationMonitor, SdkPoolSize, SqlTransactionPurpose,
@@ -40,6 +43,18 @@ pub enum InboxError {
     /// database meanwhile, or a trigger prevents the row.
     #[error("the message's row was not written to the inbox, and there is no earlier one")]
     NotWritten,
+    /// The message is older than what the inbox remembers, so it may have had its effect already.
+    #[error(
+        "the message is older than the inbox's horizon (born_ms {}, horizon_ms {}), so it may have had its effect: to handle \
+         it anyway, set allow_until_ms in checkback_inbox_horizon",
+        .born.0, .horizon.0
+    )]
+    TooOld {
+        /// When the message was sent.
+        born: UnixMillis,
+        /// The rows of messages that were sent before this time may have been deleted.
+        horizon: UnixMillis,
+    },
     /// A part of the inbox row does not fit into the table's index.
     #[error("the message's {part} takes {bytes} bytes, the limit is {limit}")]
     TooLong {
@@ -112,7 +127,9 @@ impl<D: Database> Inbox<D> {
         self
     }
 
-    /// Sets how long the inbox remembers a message. Use more than twice the broker's `fileReservedTime`.
+    /// Sets how long the inbox remembers a message at least. Use more than twice the broker's `fileReservedTime`, and more than
+    /// twice the longest delay of a message. Less than a day counts as a day. A message that the inbox may have forgotten is
+    /// [rejected](InboxError::TooOld).
     #[must_use]
     pub fn retention(mut self, retention: Duration) -> Self {
         self.retention = retention;
@@ -176,9 +193,9 @@ impl<D: Database> Inbox<D> {
         })
     }
 
-    pub(crate) fn cleaner(&self, group: &str) -> Result<RowCleaner<D>, DatabaseError> {
+    pub(crate) fn cleaner(&self, group: &str) -> Result<InboxCleaner<D>, DatabaseError> {
         let maintenance_pool = MaintenancePool::new(&self.database, 1, LOCK_TIMEOUT)?;
-        Ok(RowCleaner::new(maintenance_pool, CleanupScope::Inbox(group.to_owned()), self.retention))
+        Ok(InboxCleaner::new(maintenance_pool, group, self.retention))
     }
 
     /// Writes the message's row into `tx`. `None` means that the handler may run: the message is new, or an operator repeats
@@ -191,9 +208,9 @@ impl<D: Database> Inbox<D> {
     ) -> Result<Option<InboxMatch>, InboxError> {
         let identity = InboxLookupKeys::new(group, message, &self.key)?;
         let dialect = D::dialect_of(tx);
-        let is_written = write::<D>(tx, identity.row()).await?;
+        let is_written = write::<D>(tx, identity.row(), message).await?;
         if is_written && !identity.has_earlier() {
-            return Ok(None);
+            return horizon::require_remembered::<D>(tx, group, message).await.map(|()| None);
         }
         if !is_written {
             schema::require_durable::<D>(tx).await?;
@@ -202,11 +219,12 @@ impl<D: Database> Inbox<D> {
         match identity.find_match(&rows, is_written) {
             // Something other than an earlier row prevented the insert, and only an earlier row proves an effect.
             None if !is_written => Err(InboxError::NotWritten),
+            None => horizon::require_remembered::<D>(tx, group, message).await.map(|()| None),
             Some(known) if message.repeats => {
                 // The row under the key belongs to another message. Without a row of its own, this message would still be
                 // shown as skipped.
                 if let (InboxMatch::OtherMessage { .. }, false, Some(row)) = (known, is_written, identity.own_row()) {
-                    write::<D>(tx, row).await?;
+                    write::<D>(tx, row, message).await?;
                 }
                 Ok(None)
             }
@@ -216,20 +234,50 @@ impl<D: Database> Inbox<D> {
 
     /// Ends the transaction of a message that the inbox knows already. Afterwards the commit of its earlier effect is on
     /// disk, so the message may be acknowledged.
-    pub(crate) async fn end_duplicate(&self, tx: D::Tx) -> Result<(), DatabaseError> {
-        let barrier = D::dialect_of(&tx).barrier;
+    ///
+    /// A copy may be younger than the message that wrote the row: an outbox has sent it again, or it shares a business key. The
+    /// row then takes the copy's time, so that it stays until the horizon has passed the copy, too.
+    pub(crate) async fn end_duplicate(
+        &self,
+        tx: D::Tx,
+        group: &str,
+        message: &ReceivedMessage,
+        known: &InboxMatch,
+    ) -> Result<(), InboxError> {
+        let dialect = D::dialect_of(&tx);
         D::rollback(tx).await?;
-        let Some(barrier) = barrier else { return Ok(()) };
+        let (InboxMatch::SameMessage { row, .. } | InboxMatch::OtherMessage { row, .. }) = known;
+        let is_younger = row.born.0 < message.born_timestamp.0;
+        if !is_younger && dialect.barrier.is_none() {
+            return Ok(());
+        }
         let mut tx = self.database.begin_as(SqlTransactionPurpose::Write).await?;
-        D::execute(&mut tx, barrier, &[]).await?;
-        database::commit::<D>(tx).await
+        if is_younger {
+            let values = [
+                SqlValue::Number(message.born_timestamp.0),
+                SqlValue::Bytes(group.as_bytes()),
+                SqlValue::Bytes(message.topic.as_bytes()),
+                SqlValue::Bytes(message.tags().unwrap_or_default().as_bytes()),
+                SqlValue::Bytes(row.stored_key.as_bytes()),
+            ];
+            if D::execute(&mut tx, dialect.raise_inbox_born, &values).await? == 0 {
+                return Err(InboxError::NotWritten);
+            }
+        }
+        schema::write_barrier::<D>(&mut tx).await?;
+        Ok(database::commit::<D>(tx).await?)
     }
 }
 
 /// Inserts the row of a message that is handled now. False: another row has the key, or the commit would not be durable.
-async fn write<D: Database>(tx: &mut D::Tx, row: [SqlValue<'_>; 6]) -> Result<bool, DatabaseError> {
+async fn write<D: Database>(
+    tx: &mut D::Tx,
+    row: [SqlValue<'_>; 6],
+    message: &ReceivedMessage,
+) -> Result<bool, DatabaseError> {
     let [group, topic, tag, key, message_id, fingerprint] = row;
-    let values = [group, topic, tag, key, message_id, fingerprint, SqlValue::Number(clock::now().0)];
+    let [born, created] = [horizon::born(message), clock::now()].map(|time| SqlValue::Number(time.0));
+    let values = [group, topic, tag, key, message_id, fingerprint, born, created];
     database::insert::<D>(tx, D::dialect_of(tx).insert_inbox, &values).await
 }
 
@@ -262,8 +310,8 @@ impl<D: Database> InboxReader<D> {
         let rows =
             self.maintenance_pool.rows(self.maintenance_pool.dialect().select_inbox, &identity.lookup_values()).await?;
         Ok(match identity.find_match(&rows, false) {
-            Some(InboxMatch::SameMessage { key, at }) => InboxStatus::Done { key, at, effect: None },
-            Some(InboxMatch::OtherMessage { key, at, by }) => InboxStatus::KeyTaken { key, at, by },
+            Some(InboxMatch::SameMessage { key, at, .. }) => InboxStatus::Done { key, at, effect: None },
+            Some(InboxMatch::OtherMessage { key, at, by, .. }) => InboxStatus::KeyTaken { key, at, by },
             None => InboxStatus::NotThere { key: identity.key() },
         })
     }

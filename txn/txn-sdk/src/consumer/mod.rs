@@ -2,11 +2,12 @@
 //! transaction.
 
 mod handlers;
+mod horizon;
 mod identity;
 mod inbox;
 mod run;
 
-use std::{marker::PhantomData, sync::Arc};
+use std::{marker::PhantomData, sync::Arc, time::Duration};
 
 use mq_client::{ReceivedMessage, SecurityOptions};
 use mq_protocol::ids::UnixMillis;
@@ -88,7 +89,8 @@ pub struct Consumer<D, H> {
 pub struct ConsumerCounters(Arc<TxnCounters>);
 
 impl ConsumerCounters {
-    /// Returns `inbox_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total` and `inbox_failed_total`.
+    /// Returns `inbox_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total` and
+    /// `inbox_failed_total`.
     #[must_use]
     pub fn samples(&self) -> Vec<MetricSample> {
         self.0.consumer_samples()
@@ -217,15 +219,15 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
         self.inbox.prepare().await
     }
 
-    /// Deletes the inbox rows of messages that can no longer come again, in small batches, and returns their number. A
-    /// running consumer does this every few minutes.
+    /// Deletes old inbox rows in small batches, and returns their number. Their messages are [rejected](InboxError::TooOld)
+    /// from then on. A running consumer does this every few minutes.
     ///
     /// # Errors
     ///
     /// Returns the driver's error if the database cannot be reached, if the tables were not [prepared](Self::prepare),
     /// or if a batch waits five seconds for a lock. Earlier batches stay deleted.
     pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
-        self.inbox.cleaner(&self.group)?.clean(now).await
+        self.inbox.cleaner(&self.group)?.clean(now, Duration::ZERO).await
     }
 
     /// Handles a message once more although it had its effect, to repair something. `mq admin message repeat` has a running
@@ -263,6 +265,9 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
             }
             Err(error) => {
                 self.counters.inbox_failed.add_one();
+                if matches!(error, DeliveryError::Inbox(InboxError::TooOld { .. })) {
+                    self.counters.inbox_too_old.add_one();
+                }
                 trace::record_failure(&span, &error);
                 tracing::warn!(topic = %name.0, message_id = %name.1, %error, "delivery failed; the message comes again, or becomes a dead letter after the last try");
                 DeliveryResult::RetryLater(error.to_string())
@@ -276,7 +281,7 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
         // An error would use up one of the message's retries, and a long outage all of them.
         let (mut tx, replication) = self.inbox.replication().begin_when_available(self.inbox.database()).await?;
         if let Some(known) = self.inbox.admit(&mut tx, &self.group, &message).await? {
-            self.inbox.end_duplicate(tx).await?;
+            self.inbox.end_duplicate(tx, &self.group, &message, &known).await?;
             replication.confirm().await?;
             return Ok(Some(known));
         }

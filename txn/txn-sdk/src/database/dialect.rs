@@ -51,12 +51,21 @@ pub struct Dialect {
     pub(crate) select_marker_states: &'static str,
     /// Finds a transaction that has ended without the driver's knowledge, so that each statement commits by itself.
     pub(crate) transaction_probe: TransactionProbe,
-    /// `(group, topic, tag, key, message_id, fingerprint, created_ms)`
+    /// `(group, topic, tag, key, message_id, fingerprint, born_ms, created_ms)`
     pub(crate) insert_inbox: &'static str,
-    /// `(group, topic, tag, key, key, key) -> key, message_id, fingerprint, created_ms` of the rows that exist
+    /// `(group, topic, tag, key, key, key) -> key, message_id, fingerprint, created_ms, born_ms` of the rows that exist
     pub(crate) select_inbox: &'static str,
+    /// `(born_ms, group, topic, tag, key)`
+    pub(crate) raise_inbox_born: &'static str,
+    /// `(group, topic) -> horizon_ms, allow_until_ms`; no row: no inbox row was deleted
+    pub(crate) select_inbox_horizon: &'static str,
+    /// `(group, created_ms to keep) -> topic, horizon_ms`: just after the newest message among the older rows. A message
+    /// counts as born no later than its row was created, so a sender's wrong clock cannot push the horizon ahead.
+    pub(crate) next_inbox_horizons: &'static str,
+    /// `(group, topic, horizon_ms)`
+    pub(crate) raise_inbox_horizon: &'static str,
     /// For databases that show a commit before it is on disk: a write whose own durable commit puts all earlier commits on
-    /// disk.
+    /// disk. It changes no row if its commit would not be durable.
     pub(crate) barrier: Option<&'static str>,
     /// `-> epoch, written, replicated`: the status of [synchronous replication](super::replication). No row: it is off.
     /// `None`: the database has no such thing.
@@ -71,13 +80,13 @@ pub struct Dialect {
     pub(crate) raise_horizon: &'static str,
     /// `-> created_ms` of the last marker of any group
     pub(crate) newest_marker: &'static str,
-    /// `(group) -> created_ms`
+    /// `(group, latest created_ms to look at) -> created_ms`
     pub(crate) newest_inbox: &'static str,
     /// `(group, state, smallest tx_id to look at, smallest one to keep, rows)`
     pub(crate) clean_markers: &'static str,
     /// `(group, state, smallest tx_id not to look at, n) -> tx_id`, the newest is 0
     pub(crate) nth_newest: &'static str,
-    /// `(created_ms to keep, group, rows)`
+    /// `(created_ms to keep, group, topic, born_ms to keep, rows)`
     pub(crate) clean_inbox: &'static str,
     /// `(group, topic, now_ms, rows) -> tx_id, properties, body, flag, attempts`, oldest first
     pub(crate) outbox_batch: &'static str,

@@ -72,14 +72,25 @@ pub(super) static MYSQL: Dialect = Dialect {
         fails_inside: false,
     },
     insert_inbox: concat!(
-        "INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms)
-        SELECT ?, ?, ?, ?, ?, ?, ? FROM DUAL WHERE ",
+        "INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)
+        SELECT ?, ?, ?, ?, ?, ?, ?, ? FROM DUAL WHERE ",
         durable!()
     ),
     select_inbox: "
-        SELECT message_key, message_id, fingerprint, created_ms FROM checkback_inbox
+        SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key IN (?, ?, ?)",
-    barrier: Some("UPDATE checkback_schema SET barrier = barrier + 1"),
+    raise_inbox_born: "
+        UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)
+        WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?",
+    select_inbox_horizon: "
+        SELECT horizon_ms, allow_until_ms FROM checkback_inbox_horizon WHERE consumer_group = ? AND topic = ?",
+    next_inbox_horizons: "
+        SELECT topic, max(LEAST(born_ms, created_ms)) + 1 FROM checkback_inbox
+        WHERE consumer_group = ? AND created_ms < ? GROUP BY topic",
+    raise_inbox_horizon: "
+        INSERT INTO checkback_inbox_horizon (consumer_group, topic, horizon_ms) VALUES (?, ?, ?)
+        ON DUPLICATE KEY UPDATE horizon_ms = GREATEST(horizon_ms, VALUES(horizon_ms))",
+    barrier: Some(concat!("UPDATE checkback_schema SET barrier = barrier + 1 WHERE ", durable!())),
     // Semi-synchronous replication shows no positions. While it is on, the replica has acknowledged every commit that the
     // server has not counted in `no_tx`. So that count is part of the epoch. Each server runs only its own kind of comment.
     replication: Some(
@@ -105,7 +116,8 @@ pub(super) static MYSQL: Dialect = Dialect {
         ON DUPLICATE KEY UPDATE horizon_ms = GREATEST(horizon_ms, VALUES(horizon_ms))",
     newest_marker: "SELECT created_ms FROM checkback_marker ORDER BY tx_id DESC LIMIT 1",
     newest_inbox: "
-        SELECT created_ms FROM checkback_inbox WHERE consumer_group = ? ORDER BY created_ms DESC LIMIT 1",
+        SELECT created_ms FROM checkback_inbox WHERE consumer_group = ? AND created_ms <= ?
+        ORDER BY created_ms DESC LIMIT 1",
     // The column's collation treats groups that differ only in case as equal.
     clean_markers: "
         DELETE FROM checkback_marker
@@ -115,7 +127,7 @@ pub(super) static MYSQL: Dialect = Dialect {
         WHERE CAST(producer_group AS BINARY) = ? AND state = ? AND tx_id < ? ORDER BY tx_id DESC LIMIT 1 OFFSET ?",
     clean_inbox: "
         DELETE FROM checkback_inbox
-        WHERE created_ms < ? AND consumer_group = ? ORDER BY created_ms LIMIT ?",
+        WHERE created_ms < ? AND consumer_group = ? AND topic = ? AND born_ms < ? ORDER BY created_ms LIMIT ?",
     outbox_batch: "
         SELECT tx_id, properties, body, flag, attempts FROM checkback_outbox
         WHERE producer_group = ? AND topic = ? AND due_ms <= ? ORDER BY tx_id LIMIT ?",
@@ -136,7 +148,8 @@ pub(super) static MYSQL: Dialect = Dialect {
                 SELECT * FROM information_schema.tables
                 WHERE table_schema = DATABASE() AND engine <> 'InnoDB'
                   AND table_name IN (
-                      'checkback_marker', 'checkback_cleaned', 'checkback_inbox', 'checkback_outbox')) THEN 3
+                      'checkback_marker', 'checkback_cleaned', 'checkback_inbox', 'checkback_inbox_horizon',
+                      'checkback_outbox')) THEN 3
             ELSE 0
         END",
     durability_errors: &[

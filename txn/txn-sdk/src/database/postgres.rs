@@ -64,14 +64,26 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         fails_inside: false,
     },
     insert_inbox: concat!(
-        "INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms)
-        SELECT $1, $2, $3, $4, $5, $6, $7 WHERE ",
+        "INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)
+        SELECT $1, $2, $3, $4, $5, $6, $7, $8 WHERE ",
         durable!(),
         " ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING"
     ),
     select_inbox: "
-        SELECT message_key, message_id, fingerprint, created_ms FROM checkback_inbox
+        SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key IN ($4, $5, $6)",
+    raise_inbox_born: "
+        UPDATE checkback_inbox SET born_ms = greatest(born_ms, $1)
+        WHERE consumer_group = $2 AND topic = $3 AND tag = $4 AND message_key = $5",
+    select_inbox_horizon: "
+        SELECT horizon_ms, allow_until_ms FROM checkback_inbox_horizon WHERE consumer_group = $1 AND topic = $2",
+    next_inbox_horizons: "
+        SELECT topic, max(least(born_ms, created_ms)) + 1 FROM checkback_inbox
+        WHERE consumer_group = $1 AND created_ms < $2 GROUP BY topic",
+    raise_inbox_horizon: "
+        INSERT INTO checkback_inbox_horizon (consumer_group, topic, horizon_ms) VALUES ($1, $2, $3)
+        ON CONFLICT (consumer_group, topic)
+        DO UPDATE SET horizon_ms = greatest(checkback_inbox_horizon.horizon_ms, excluded.horizon_ms)",
     barrier: None,
     // `synchronous_standby_names` is `[FIRST | ANY] n (names)`, or only names, which means n = 1.
     replication: Some(
@@ -94,7 +106,8 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         DO UPDATE SET horizon_ms = greatest(checkback_cleaned.horizon_ms, excluded.horizon_ms)",
     newest_marker: "SELECT created_ms FROM checkback_marker ORDER BY tx_id DESC LIMIT 1",
     newest_inbox: "
-        SELECT created_ms FROM checkback_inbox WHERE consumer_group = $1 ORDER BY created_ms DESC LIMIT 1",
+        SELECT created_ms FROM checkback_inbox WHERE consumer_group = $1 AND created_ms <= $2
+        ORDER BY created_ms DESC LIMIT 1",
     clean_markers: "
         DELETE FROM checkback_marker
         WHERE tx_id IN (
@@ -105,10 +118,12 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         SELECT tx_id FROM checkback_marker
         WHERE convert_to(producer_group, 'UTF8') = $1 AND state = $2 AND tx_id < $3
         ORDER BY tx_id DESC LIMIT 1 OFFSET $4",
+    // The outer condition is evaluated again for a row that a duplicate changes meanwhile.
     clean_inbox: "
         DELETE FROM checkback_inbox
-        WHERE ctid = ANY (ARRAY(
-            SELECT ctid FROM checkback_inbox WHERE created_ms < $1 AND consumer_group = $2 ORDER BY created_ms LIMIT $3))",
+        WHERE born_ms < $4 AND ctid = ANY (ARRAY(
+            SELECT ctid FROM checkback_inbox WHERE created_ms < $1 AND consumer_group = $2 AND topic = $3 AND born_ms < $4
+            ORDER BY created_ms LIMIT $5))",
     outbox_batch: "
         SELECT tx_id, properties, body, flag, attempts FROM checkback_outbox
         WHERE producer_group = $1 AND topic = $2 AND due_ms <= $3 ORDER BY tx_id LIMIT $4",

@@ -50,13 +50,24 @@ pub(super) static SQLITE: Dialect = Dialect {
         fails_inside: true,
     },
     insert_inbox: "
-        INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms)
-        SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7
+        INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)
+        SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8
         WHERE (SELECT synchronous FROM pragma_synchronous) >= 2
         ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING",
     select_inbox: "
-        SELECT message_key, message_id, fingerprint, created_ms FROM checkback_inbox
+        SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = ?1 AND topic = ?2 AND tag = ?3 AND message_key IN (?4, ?5, ?6)",
+    raise_inbox_born: "
+        UPDATE checkback_inbox SET born_ms = max(born_ms, ?1)
+        WHERE consumer_group = ?2 AND topic = ?3 AND tag = ?4 AND message_key = ?5",
+    select_inbox_horizon: "
+        SELECT horizon_ms, allow_until_ms FROM checkback_inbox_horizon WHERE consumer_group = ?1 AND topic = ?2",
+    next_inbox_horizons: "
+        SELECT topic, max(min(born_ms, created_ms)) + 1 FROM checkback_inbox
+        WHERE consumer_group = ?1 AND created_ms < ?2 GROUP BY topic",
+    raise_inbox_horizon: "
+        INSERT INTO checkback_inbox_horizon (consumer_group, topic, horizon_ms) VALUES (?1, ?2, ?3)
+        ON CONFLICT (consumer_group, topic) DO UPDATE SET horizon_ms = max(horizon_ms, ?3)",
     barrier: None,
     replication: None,
     init_database_id: "INSERT INTO checkback_database (one, id) VALUES (1, ?1) ON CONFLICT (one) DO NOTHING",
@@ -69,7 +80,8 @@ pub(super) static SQLITE: Dialect = Dialect {
         ON CONFLICT (producer_group) DO UPDATE SET horizon_ms = max(horizon_ms, ?2)",
     newest_marker: "SELECT created_ms FROM checkback_marker ORDER BY tx_id DESC LIMIT 1",
     newest_inbox: "
-        SELECT created_ms FROM checkback_inbox WHERE consumer_group = ?1 ORDER BY created_ms DESC LIMIT 1",
+        SELECT created_ms FROM checkback_inbox WHERE consumer_group = ?1 AND created_ms <= ?2
+        ORDER BY created_ms DESC LIMIT 1",
     clean_markers: "
         DELETE FROM checkback_marker
         WHERE tx_id IN (
@@ -83,7 +95,8 @@ pub(super) static SQLITE: Dialect = Dialect {
     clean_inbox: "
         DELETE FROM checkback_inbox
         WHERE rowid IN (
-            SELECT rowid FROM checkback_inbox WHERE created_ms < ?1 AND consumer_group = ?2 ORDER BY created_ms LIMIT ?3)",
+            SELECT rowid FROM checkback_inbox WHERE created_ms < ?1 AND consumer_group = ?2 AND topic = ?3 AND born_ms < ?4
+            ORDER BY created_ms LIMIT ?5)",
     outbox_batch: "
         SELECT tx_id, properties, body, flag, attempts FROM checkback_outbox
         WHERE producer_group = ?1 AND topic = ?2 AND due_ms <= ?3 ORDER BY tx_id LIMIT ?4",

@@ -9,7 +9,6 @@ use std::{
 };
 
 use mq_client::{Message, ReceivedMessage};
-use mq_protocol::ids::UnixMillis;
 use serde::Deserialize;
 use txn_sdk::{ConsumeError, Consumer, ConsumerCounters, DedupeKey, DeliveryResult, Inbox, InboxStatus, Msg};
 
@@ -419,11 +418,13 @@ async fn each_group_forgets_its_own_messages_in_its_own_time<D: TestDatabase>(en
         assert_eq!(short.deliver(paid(order)).await, DeliveryResult::Done);
     }
     assert_eq!(long.deliver(paid(0)).await, DeliveryResult::Done);
+    file.run("UPDATE checkback_inbox SET created_ms = created_ms - 864000000, born_ms = born_ms - 864000000").await;
+    assert_eq!(short.deliver(paid(600)).await, DeliveryResult::Done);
+    assert_eq!(long.deliver(paid(600)).await, DeliveryResult::Done);
 
-    let since_epoch = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap() + 10 * DAY;
-    let later = UnixMillis(since_epoch.as_millis() as i64);
+    let later = mq_client::now().plus(20 * DAY);
     assert_eq!((short.clean(later).await.unwrap(), long.clean(later).await.unwrap()), (600, 0));
-    assert_eq!(short.deliver(paid(0)).await, DeliveryResult::Done, "forgotten");
+    assert_eq!(short.deliver(paid(0)).await, DeliveryResult::Done, "forgotten, and without a born time");
     assert_eq!(long.deliver(paid(0)).await, DeliveryResult::Duplicate, "remembered");
     assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 1);
     assert_eq!(file.count("SELECT count(*) FROM checkback_cleaned WHERE horizon_ms > 0").await, 0);

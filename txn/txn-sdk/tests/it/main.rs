@@ -22,6 +22,7 @@ mod fake_broker;
 mod features;
 mod future_dated_ids;
 mod inbox;
+mod inbox_horizon;
 mod markers;
 mod migrations;
 mod network_cuts;

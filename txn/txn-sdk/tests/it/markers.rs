@@ -227,18 +227,18 @@ async fn cleaned_rows_are_unknown_never_rollback<D: TestDatabase>(engine: Databa
         DatabaseEngine::Sqlite => (
             "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 1200)
              INSERT INTO checkback_marker SELECT unhex(printf('00%030d', i)), 'order-service', 't', 1, 0, 0 FROM n",
-            "INSERT INTO checkback_inbox VALUES (x'01', x'02', x'', x'FF', x'', 0, 1)",
+            "INSERT INTO checkback_inbox VALUES (x'01', x'02', x'', x'FF', x'', 0, 1, 1)",
         ),
         DatabaseEngine::MariaDb | DatabaseEngine::MySql => (
             "INSERT INTO checkback_marker
              WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40)
              SELECT unhex(lpad(a.i * 40 + b.i, 32, '0')), 'order-service', 't', 1, 0, 0 FROM n a, n b WHERE a.i <= 30",
-            "INSERT INTO checkback_inbox VALUES (x'01', x'02', x'', x'FF', x'', 0, 1)",
+            "INSERT INTO checkback_inbox VALUES (x'01', x'02', x'', x'FF', x'', 0, 1, 1)",
         ),
         DatabaseEngine::Postgres => (
             "INSERT INTO checkback_marker
              SELECT decode(lpad(i::text, 32, '0'), 'hex'), 'order-service', 't', 1, 0, 0 FROM generate_series(1, 1200) i",
-            r"INSERT INTO checkback_inbox VALUES ('\x01', '\x02', '', '\xFF', '', 0, 1)",
+            r"INSERT INTO checkback_inbox VALUES ('\x01', '\x02', '', '\xFF', '', 0, 1, 1)",
         ),
     };
     file.run(old_markers).await;
@@ -409,4 +409,27 @@ async fn in_memory_database_is_rejected() {
     let memory = SqlitePool::open("sqlite::memory:", TestPoolOptions { connections: 1, on_connect: None }).await;
     let opened = MarkerStore::open(memory, OWNER.group, options()).await.map(drop);
     assert!(matches!(&opened, Err(DatabaseError::NotWal(mode)) if mode == "memory"), "{opened:?}");
+}
+
+/// The test changes a setting of the server, so it cannot share one.
+mod mariadb {
+    use mq_testkit::database::{DatabaseKind, DatabaseServer};
+    use sqlx::MySqlPool;
+
+    use super::{DatabaseEngine, OWNER, ScratchDatabase, TransactionId, Verdict, markers, transaction};
+
+    #[tokio::test]
+    async fn marker_gets_no_verdict_while_commits_are_not_durable() {
+        let server = DatabaseServer::start(DatabaseKind::MariaDb, &[]).unwrap();
+        ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(None)).await.run("CREATE DATABASE shop").await;
+        let file = ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(Some("shop"))).await;
+        file.run("CREATE TABLE orders (note TEXT)").await;
+        let markers = markers::<MySqlPool>(&file).await;
+        let id = TransactionId::generate();
+        transaction(markers.database(), id, true).await.unwrap();
+        file.run("SET GLOBAL innodb_flush_log_at_trx_commit = 2").await;
+        assert_eq!(markers.verdict(id, OWNER).await, Verdict::Unknown);
+        file.run("SET GLOBAL innodb_flush_log_at_trx_commit = 1").await;
+        assert_eq!(markers.verdict(id, OWNER).await, Verdict::Commit);
+    }
 }

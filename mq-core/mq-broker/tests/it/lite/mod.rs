@@ -92,6 +92,7 @@ impl LiteClient {
             invisible_time: Some(INVISIBLE),
             wait,
             attempt_id: attempt_id.map(Into::into),
+            from_first: false,
         };
         admitted(async || self.service.receive(&self.connection, &request).await).await.unwrap()
     }

@@ -3,7 +3,7 @@
 from . import _client_import  # noqa: F401  # It must run before any other module imports the official client.
 from ._broker import Broker
 from ._consumer import Consumer
-from ._errors import CheckbackError, NoTransactionError, SendError, SetupError
+from ._errors import CheckbackError, NoTransactionError, SendError, SetupError, TooOldError
 from ._inbox import Inbox, Message
 from ._publisher import Publisher
 
@@ -17,4 +17,5 @@ __all__ = [
     "Publisher",
     "SendError",
     "SetupError",
+    "TooOldError",
 ]

@@ -17,7 +17,7 @@ class Consumer:
     """Consumes as the inbox's group in background threads, with one handler for each topic.
 
     A handler that raises is rolled back and logged. The broker then retries the message by the group's policy.
-    A new group skips older messages, unless it was created with `mq admin group create GROUP --from start`.
+    A new group starts at the oldest message.
 
     `prefetch` limits the received messages that wait for a handler. At that limit the client pauses for a second.
     """
@@ -71,14 +71,17 @@ class Consumer:
 
 
 class _PushConsumer(rocketmq.PushConsumer):  # type: ignore[misc]  # The official client has no type information.
-    """Reports no results once it is abandoned.
+    """Starts a new group at the oldest message, and reports no results once it is abandoned.
 
-    The official consumer retries these three requests without a limit, in threads that keep the process from exiting.
+    The official consumer retries the three reports without a limit, in threads that keep the process from exiting.
     """
 
     def __init__(self, abandoned: threading.Event, *arguments: object, **options: object) -> None:
         super().__init__(*arguments, **options)
         self._abandoned = abandoned
+
+    def sign(self) -> list[tuple[str, str]]:
+        return [*super().sign(), ("x-checkback-consume-from", "first")]
 
     def _ack(self, message: rocketmq.Message) -> None:
         if not self._abandoned.is_set():
@@ -103,14 +106,17 @@ class _Listener(rocketmq.MessageListener):  # type: ignore[misc]
         if self._abandoned.is_set():
             # This acknowledges nothing. After FAILURE, an orderly consumer would wait and call the listener again.
             return rocketmq.ConsumeResult.SUCCESS
+        properties = dict(received.properties)
         message = Message(
-            id=received.message_id,
+            # All copies from an outbox of the Rust SDK share this id.
+            id=properties.pop("CHECKBACK_OUTBOX_TX_ID", received.message_id),
             topic=received.topic,
             body=received.body,
             tag=received.tag,
             keys=frozenset(received.keys),
-            properties=received.properties,
+            properties=properties,
             delivery_attempt=received.delivery_attempt or 1,
+            born_ms=int(received.born_timestamp or 0),
         )
         try:
             self._handle(message)

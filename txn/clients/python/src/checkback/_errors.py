@@ -15,3 +15,7 @@ class SetupError(CheckbackError):
 
 class SendError(CheckbackError):
     """The half message is invalid, or the broker did not confirm it."""
+
+
+class TooOldError(CheckbackError):
+    """The message's inbox row may have been deleted, so its handler has not run."""

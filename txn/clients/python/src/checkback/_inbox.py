@@ -9,17 +9,22 @@ from typing import Generic, TypeVar
 
 from . import _sql
 from ._connection import Connection, current_transaction, transaction_block
-from ._errors import CheckbackError, SetupError
+from ._errors import CheckbackError, SetupError, TooOldError
 
 ConnectionT = TypeVar("ConnectionT", bound=Connection)
 
 # The widths of the columns on MySQL. A value that was cut could make two messages equal.
 _MAX_BYTES = {"group": 255, "topic": 255, "tag": 1024, "key": 1024, "id": 1024}
+# A message that was born this close to the present is after every horizon, so its delivery needs no query.
+_RECENT_MS = 3_600_000
 
 
 @dataclass(frozen=True)
 class Message:
-    """A received message. Its `id` and `topic` are the same in every delivery."""
+    """A received message. Its `id` and `topic` are the same in every delivery.
+
+    `born_ms` is when it was sent. Without that time, the inbox cannot reject a message that it has forgotten.
+    """
 
     id: str
     topic: str
@@ -28,6 +33,7 @@ class Message:
     keys: frozenset[str] = frozenset()
     properties: Mapping[str, str] = field(default_factory=dict)
     delivery_attempt: int = 1
+    born_ms: int = 0
 
 
 class Inbox(Generic[ConnectionT]):
@@ -56,13 +62,19 @@ class Inbox(Generic[ConnectionT]):
         with self._begin() as connection, transaction_block(connection):
             is_new = self._insert(current_transaction(connection), row)
             if is_new:
+                _require_remembered(connection, row, message)
                 _require_synchronous(handler(connection, message))
                 # After a deadlock that the handler caught, MySQL would commit the later statements without the row.
                 _require_row(connection, row, message, "the handler's transaction was rolled back")
         # A commit can return normally although the database rolled back, so only the row proves the effect.
         with self._begin() as connection, transaction_block(connection):
             cause = "the transaction did not commit" if is_new else "the database is not durable (set fsync = on)"
-            _require_row(connection, row, message, cause)
+            row_born_ms = _require_row(connection, row, message, cause)
+        if row_born_ms < message.born_ms:
+            # The row must stay until the horizon has passed this younger copy, too.
+            with self._begin() as connection, transaction_block(connection):
+                current_transaction(connection).insert(_sql.RAISE_INBOX_BORN, row)
+                _require_row(connection, row, message, "its row has just been deleted")
         return is_new
 
     def _insert(self, transaction: _sql.Transaction, row: _sql.Parameters) -> bool:
@@ -76,7 +88,7 @@ class Inbox(Generic[ConnectionT]):
 
 
 def inbox_row(group: str, message: Message, business_key: Callable[[Message], str] | None) -> _sql.Parameters:
-    fingerprint = zlib.crc32(message.body)
+    fingerprint = _fingerprint(message)
     key = business_key(message) if business_key else f"{message.id}#{fingerprint:08x}"
     if not key or not message.id:
         raise CheckbackError(f"message {message.id!r} of {message.topic} has no id or no key for the inbox")
@@ -85,7 +97,32 @@ def inbox_row(group: str, message: Message, business_key: Callable[[Message], st
     for name, value in columns.items():
         if len(value) > _MAX_BYTES[name]:
             raise CheckbackError(f"the inbox {name} takes {len(value)} bytes, the limit is {_MAX_BYTES[name]}")
-    return {**columns, "fingerprint": fingerprint, "created_ms": time.time_ns() // 1_000_000}
+    now_ms = time.time_ns() // 1_000_000
+    born_ms = message.born_ms if message.born_ms > 0 else now_ms
+    return {**columns, "fingerprint": fingerprint, "born_ms": born_ms, "created_ms": now_ms}
+
+
+def _fingerprint(message: Message) -> int:
+    entries = [("KEYS", key) for key in " ".join(message.keys).split(" ")] + [
+        (name, value)
+        for name, value in message.properties.items()
+        if "a" <= name[:1] <= "z" and name not in ("traceparent", "tracestate")
+    ]
+    checksums = sorted({zlib.crc32(f"{name}={value}".encode()) for name, value in entries if value})
+    return zlib.crc32(b"".join(checksum.to_bytes(4, "big") for checksum in checksums), zlib.crc32(message.body))
+
+
+def _require_remembered(connection: Connection, row: _sql.Parameters, message: Message) -> None:
+    """Runs after the insert: a cleaner that made room for it has raised the horizon before."""
+    if abs(int(row["created_ms"]) - int(row["born_ms"])) < _RECENT_MS:
+        return
+    horizon_ms = current_transaction(connection).select(_sql.SELECT_HORIZON, row)
+    if horizon_ms is not None:
+        raise TooOldError(
+            f"message {message.id} of {message.topic} is older than the inbox's horizon (born_ms {message.born_ms}, "
+            f"horizon_ms {horizon_ms}), so it may have had its effect: "
+            "to handle it anyway, set allow_until_ms in checkback_inbox_horizon"
+        )
 
 
 def _require_synchronous(result: object) -> None:
@@ -93,6 +130,9 @@ def _require_synchronous(result: object) -> None:
         raise TypeError("the handler returned an awaitable, so it has not run: asyncio handlers are not supported")
 
 
-def _require_row(connection: Connection, row: _sql.Parameters, message: Message, cause: str) -> None:
-    if current_transaction(connection).select(_sql.SELECT_INBOX, row) is None:
+def _require_row(connection: Connection, row: _sql.Parameters, message: Message, cause: str) -> int:
+    """Returns the row's `born_ms`."""
+    born_ms = current_transaction(connection).select(_sql.SELECT_INBOX, row)
+    if born_ms is None:
         raise CheckbackError(f"message {message.id} of {message.topic} is not in the inbox: {cause}")
+    return int(born_ms)

@@ -13,7 +13,7 @@ class Transaction(Protocol):
     def dialect(self) -> Dialect: ...
 
     def insert(self, statement: str, parameters: Parameters) -> bool:
-        """Returns whether the statement inserted a row."""
+        """Returns whether the statement inserted or updated a row."""
 
     def select(self, statement: str, parameters: Parameters) -> Any:
         """Returns the first column of the first row, or None."""
@@ -37,16 +37,21 @@ INSERT_MARKER: Mapping[Dialect, str] = {
     "mysql": f"INSERT INTO {_MARKER} VALUES ({_MARKER_VALUES})",
 }
 
-_INBOX = "checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms)"
-_INBOX_VALUES = ":group, :topic, :tag, :key, :id, :fingerprint, :created_ms"
+_INBOX = "checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)"
+_INBOX_VALUES = ":group, :topic, :tag, :key, :id, :fingerprint, :born_ms, :created_ms"
 INSERT_INBOX: Mapping[Dialect, str] = {
     "postgresql": f"INSERT INTO {_INBOX} SELECT {_INBOX_VALUES} WHERE {_DURABLE} ON CONFLICT DO NOTHING",
     # IGNORE would also cut long values, so the inbox checks their lengths first.
     "mysql": f"INSERT IGNORE INTO {_INBOX} VALUES ({_INBOX_VALUES})",
 }
 
-SELECT_INBOX = """SELECT 1 FROM checkback_inbox
-    WHERE consumer_group = :group AND topic = :topic AND tag = :tag AND message_key = :key"""
+_INBOX_KEY = "consumer_group = :group AND topic = :topic AND tag = :tag AND message_key = :key"
+SELECT_INBOX = f"SELECT born_ms FROM checkback_inbox WHERE {_INBOX_KEY}"
+RAISE_INBOX_BORN = f"UPDATE checkback_inbox SET born_ms = :born_ms WHERE {_INBOX_KEY} AND born_ms < :born_ms"
+
+# It finds a row only if the message must be rejected.
+SELECT_HORIZON = """SELECT horizon_ms FROM checkback_inbox_horizon
+    WHERE consumer_group = :group AND topic = :topic AND horizon_ms > :born_ms AND allow_until_ms <= :created_ms"""
 
 
 def is_missing_table(error: Exception) -> bool:

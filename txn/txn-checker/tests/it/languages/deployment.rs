@@ -53,7 +53,7 @@ impl Deployment {
         deployment
     }
 
-    /// Uses brokers that run already. It creates no consumer group, because Apache's broker rejects the group's attribute.
+    /// Uses brokers that run already. It creates no consumer group.
     pub(super) async fn at(database: ServiceDatabase, name_server: SocketAddr, broker: SocketAddr) -> Self {
         let name_server = name_server.to_string();
         let admin = Admin::new(ClientOptions::new(&name_server)).unwrap();
@@ -71,12 +71,7 @@ impl Deployment {
     }
 
     async fn create_consumer_group(&self) {
-        // Tests send before the consumer starts. By default, a gRPC consumer gets such messages only from a young queue.
-        let group = SubscriptionGroupConfig {
-            group_name: CONSUMER_GROUP.into(),
-            attributes: [("+consume.from".to_owned(), "first".to_owned())].into(),
-            ..SubscriptionGroupConfig::default()
-        };
+        let group = SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), ..SubscriptionGroupConfig::default() };
         eventually("the consumer group is created", async || self.admin.put_group(&group).await).await;
     }
 

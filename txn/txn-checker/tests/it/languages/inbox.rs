@@ -1,14 +1,23 @@
-//! The inbox of each library: copies of a message change the database once.
+//! The inbox of each library: copies of a message change the database once, and a forgotten one not at all.
 
-use mq_client::Message;
+use mq_client::{Message, UnixMillis};
+use mq_protocol::fingerprint::inbox_fingerprint;
+use mq_test_support::{eventually, matching};
 use mq_testkit::database::DatabaseKind;
 
 use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
-use super::in_each_variant;
 use super::service::{ServiceProcess, Variant};
+use super::{in_each_language, in_each_variant};
 
 in_each_variant!(repeated_delivery_changes_the_database_once);
+in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it);
+in_each_language!(message_has_the_row_that_the_rust_sdk_writes);
+crate::languages::test_rows!(new_group_starts_at_the_oldest_message:
+    spring(SPRING_JDBC, Postgres),
+    go(GO_SQL, Postgres),
+    python(PYTHON_PSYCOPG, Postgres),
+);
 
 async fn repeated_delivery_changes_the_database_once(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
@@ -31,4 +40,66 @@ async fn repeated_delivery_changes_the_database_once(variant: Variant, kind: Dat
     assert_eq!(service.responses("order-2", 1).await, ["handled"]);
     let effects = deployment.database.texts("SELECT order_key FROM effects ORDER BY order_key").await;
     assert_eq!(effects, ["order-1", "order-2"]);
+}
+
+async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(variant: Variant, kind: DatabaseKind) {
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let _checker = deployment.start_checker();
+    let database = &deployment.database;
+    database
+        .execute(&format!("INSERT INTO checkback_inbox_horizon VALUES ('{CONSUMER_GROUP}', '{TOPIC}', 2000, 0)"))
+        .await;
+    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
+
+    deployment.send(Message::new(TOPIC, "forgotten").born_at(UnixMillis(1999))).await;
+    deployment.send(Message::new(TOPIC, "behind").born_at(UnixMillis(2000))).await;
+    assert_eq!(service.responses("behind", 1).await, ["handled"]);
+    let names_remedy = async || matching(service.output(), |output| output.contains("allow_until_ms"));
+    eventually("the service logs the rejection", names_remedy).await;
+    assert_eq!(database.texts("SELECT order_key FROM effects").await, ["behind"]);
+
+    database.execute("UPDATE checkback_inbox_horizon SET allow_until_ms = 9000000000000000").await;
+    deployment.send(Message::new(TOPIC, "allowed").born_at(UnixMillis(1999))).await;
+    assert_eq!(service.responses("allowed", 1).await, ["handled"]);
+}
+
+async fn message_has_the_row_that_the_rust_sdk_writes(variant: Variant, kind: DatabaseKind) {
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let _checker = deployment.start_checker();
+    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
+
+    // Two copies from an outbox, each with a unique key of its own.
+    let properties = [("KEYS", "b a"), ("region", "eu"), ("CHECKBACK_OUTBOX_TX_ID", "row")];
+    let message =
+        properties.iter().fold(Message::new(TOPIC, "order-1"), |all, (name, value)| all.property(*name, *value));
+    deployment.send(message.clone().born_at(UnixMillis(1000))).await;
+    service.responses("order-1", 1).await;
+    deployment.send(message.born_at(UnixMillis(2000))).await;
+    assert_eq!(service.responses("order-1", 2).await, ["handled", "duplicate"]);
+
+    let query = match kind {
+        DatabaseKind::Postgres => "SELECT convert_from(message_key, 'UTF8') FROM checkback_inbox WHERE born_ms = 2000",
+        _ => "SELECT CAST(message_key AS CHAR) FROM checkback_inbox WHERE born_ms = 2000",
+    };
+    let key = format!("row#{:08x}", inbox_fingerprint(properties, b"order-1"));
+    assert_eq!(deployment.database.texts(query).await, [key]);
+}
+
+async fn new_group_starts_at_the_oldest_message(variant: Variant, kind: DatabaseKind) {
+    // With the default, any new group would get a young queue from its start.
+    let configuration = "initPopOffsetByCheckMsgInMem=false\n";
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, configuration).await;
+    let _checker = deployment.start_checker();
+    // A group that starts at the end still gets the last message of each of the four queues.
+    let orders: Vec<String> = (0..5).map(|order| format!("order-{order}")).collect();
+    for order in &orders {
+        deployment.send(Message::new(TOPIC, order.clone())).await;
+    }
+    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
+    for order in &orders {
+        assert_eq!(service.responses(order, 1).await, ["handled"]);
+    }
 }

@@ -97,6 +97,11 @@ impl ServiceProcess {
         self.child.wait().unwrap();
     }
 
+    /// Returns all that it has written so far.
+    pub(super) fn output(&self) -> String {
+        self.read("stdout") + &self.read("stderr")
+    }
+
     async fn wait_for_output<T>(&mut self, condition: &str, find: impl Fn(&[&str]) -> Option<T>) -> T {
         eventually(condition, async || {
             self.assert_running();

@@ -19,8 +19,8 @@ enum Dialect {
         insertMarker = "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms) "
                 + row.formatted("?, ?, ?, 1, 0, ?") + ifDurable;
         insertInbox = "INSERT INTO checkback_inbox"
-                + " (consumer_group, topic, tag, message_key, message_id, fingerprint, created_ms) "
-                + row.formatted("?, ?, ?, ?, ?, ?, ?") + ifDurable + onConflict;
+                + " (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) "
+                + row.formatted("?, ?, ?, ?, ?, ?, ?, ?") + ifDurable + onConflict;
     }
 
     static Dialect of(String product) {

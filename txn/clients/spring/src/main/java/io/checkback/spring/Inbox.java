@@ -12,8 +12,14 @@ import org.springframework.transaction.support.TransactionTemplate;
  * it directly from a consumer of your own. This class is thread-safe.
  */
 public class Inbox {
-    private static final String SELECT_ROW =
-            "SELECT 1 FROM checkback_inbox WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?";
+    private static final String WHERE_KEY = " WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?";
+    private static final String SELECT_ROW = "SELECT born_ms FROM checkback_inbox" + WHERE_KEY;
+    private static final String RAISE_BORN = "UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)" + WHERE_KEY;
+    /** Finds a row only if the message must be rejected. */
+    private static final String SELECT_HORIZON = "SELECT horizon_ms FROM checkback_inbox_horizon"
+            + " WHERE consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?";
+    /** A message that was born this close to the present is after every horizon, so its delivery needs no query. */
+    private static final long RECENT_MS = 3_600_000;
 
     private final Database database;
     private final TransactionTemplate transaction;
@@ -26,7 +32,8 @@ public class Inbox {
 
     /**
      * Runs the handler in a new transaction, unless the group has already handled the message. Acknowledge the message
-     * if this method returns, and let the broker deliver it again if it throws.
+     * if this method returns, and let the broker deliver it again if it throws. It also throws for a message whose row
+     * may have been deleted.
      *
      * @return false if the message was a duplicate and the handler did not run
      */
@@ -49,6 +56,7 @@ public class Inbox {
         boolean isNew = Boolean.TRUE.equals(transaction.execute(status -> {
             boolean isInserted = insert(row);
             if (isInserted) {
+                requireRemembered(row);
                 handler.run();
                 // After a deadlock that the handler caught, MySQL would commit the later statements without the row.
                 requireRow(row, "its transaction was rolled back; the handler must not swallow SQL errors");
@@ -56,7 +64,14 @@ public class Inbox {
             return isInserted;
         }));
         // A commit can report success although the database rolled back, so only the row proves the effect.
-        requireRow(row, isNew ? "its transaction did not commit" : "the database is not durable; set fsync = on");
+        var cause = isNew ? "its transaction did not commit" : "the database is not durable; set fsync = on";
+        if (requireRow(row, cause) < row.bornMs()) {
+            // The row must stay until the horizon has passed this younger copy, too.
+            transaction.executeWithoutResult(status -> {
+                database.inTransaction().update(RAISE_BORN, row.bornAndPrimaryKey());
+                requireRow(row, "its row has just been deleted");
+            });
+        }
         return isNew;
     }
 
@@ -64,10 +79,27 @@ public class Inbox {
         return transaction.getTransactionManager();
     }
 
-    private void requireRow(InboxRow row, String cause) {
-        if (database.jdbc().queryForList(SELECT_ROW, row.primaryKey()).isEmpty()) {
+    /** Runs after the insert: a cleaner that made room for it has raised the horizon before. */
+    private void requireRemembered(InboxRow row) {
+        long nowMs = System.currentTimeMillis();
+        if (Math.abs(nowMs - row.bornMsOr(nowMs)) < RECENT_MS) {
+            return;
+        }
+        var horizons = database.jdbc().queryForList(SELECT_HORIZON, Long.class, row.horizonQuery(nowMs));
+        if (!horizons.isEmpty()) {
+            throw new CheckbackException("message " + row.messageId() + " is older than the inbox's horizon (born_ms "
+                    + row.bornMs() + ", horizon_ms " + horizons.get(0) + "), so it may have had its effect:"
+                    + " to handle it anyway, set allow_until_ms in checkback_inbox_horizon");
+        }
+    }
+
+    /** Returns the row's {@code born_ms}. */
+    private long requireRow(InboxRow row, String cause) {
+        var times = database.jdbc().queryForList(SELECT_ROW, Long.class, row.primaryKey());
+        if (times.isEmpty()) {
             throw new CheckbackException("message " + row.messageId() + " is not in the inbox: " + cause);
         }
+        return times.get(0);
     }
 
     private boolean insert(InboxRow row) {

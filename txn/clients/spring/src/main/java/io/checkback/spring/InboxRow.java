@@ -3,15 +3,23 @@ package io.checkback.spring;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.Objects.requireNonNullElse;
 
+import java.nio.ByteBuffer;
+import java.util.ArrayList;
+import java.util.Map;
+import java.util.Set;
 import java.util.zip.CRC32;
 import org.apache.rocketmq.common.MixAll;
 import org.apache.rocketmq.common.message.MessageConst;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /** The row of {@code checkback_inbox} that identifies a message in all of its deliveries. Knows no database. */
-record InboxRow(String group, String topic, String tag, String key, String messageId, long fingerprint) {
+record InboxRow(String group, String topic, String tag, String key, String messageId, long fingerprint, long bornMs) {
     /** The width of the columns. A longer value is rejected, because cutting could make two values equal. */
     private static final int MAX_BYTES = 1024;
+    /** All copies from an outbox of the Rust SDK share this id. */
+    private static final String OUTBOX_ID = "CHECKBACK_OUTBOX_TX_ID";
+    /** Each attempt to send has other values of these. */
+    private static final Set<String> TRACE_PROPERTIES = Set.of("traceparent", "tracestate");
 
     InboxRow {
         if (key.isEmpty()) {
@@ -26,19 +34,51 @@ record InboxRow(String group, String topic, String tag, String key, String messa
     }
 
     static InboxRow of(String group, MessageExt message) {
-        var id = requireNonNullElse(
+        var uniqueKey = requireNonNullElse(
                 message.getProperty(MessageConst.PROPERTY_UNIQ_CLIENT_MESSAGE_ID_KEYIDX), message.getMsgId());
-        var crc = new CRC32();
-        crc.update(requireNonNullElse(message.getBody(), new byte[0]));
+        var id = requireNonNullElse(message.getProperty(OUTBOX_ID), uniqueKey);
+        long fingerprint = fingerprintOf(message);
         var topic = message.getTopic().startsWith(MixAll.RETRY_GROUP_TOPIC_PREFIX)
                 ? requireNonNullElse(message.getProperty(MessageConst.PROPERTY_RETRY_TOPIC), message.getTopic())
                 : message.getTopic();
-        var key = "%s#%08x".formatted(id, crc.getValue());
-        return new InboxRow(group, topic, requireNonNullElse(message.getTags(), ""), key, id, crc.getValue());
+        var key = "%s#%08x".formatted(id, fingerprint);
+        var tag = requireNonNullElse(message.getTags(), "");
+        return new InboxRow(group, topic, tag, key, id, fingerprint, message.getBornTimestamp());
+    }
+
+    private static long fingerprintOf(MessageExt message) {
+        var entries = new ArrayList<String>();
+        for (var key : requireNonNullElse(message.getKeys(), "").split(" ")) {
+            if (!key.isEmpty()) {
+                entries.add("KEYS=" + key);
+            }
+        }
+        requireNonNullElse(message.getProperties(), Map.<String, String>of()).forEach((name, value) -> {
+            boolean isLowerCase = !name.isEmpty() && name.charAt(0) >= 'a' && name.charAt(0) <= 'z';
+            if (isLowerCase && !value.isEmpty() && !TRACE_PROPERTIES.contains(name)) {
+                entries.add(name + "=" + value);
+            }
+        });
+        var crc = new CRC32();
+        crc.update(requireNonNullElse(message.getBody(), new byte[0]));
+        entries.stream().mapToLong(InboxRow::checksum).distinct().sorted()
+                .forEachOrdered(entry -> crc.update(ByteBuffer.allocate(Integer.BYTES).putInt((int) entry).array()));
+        return crc.getValue();
+    }
+
+    private static long checksum(String text) {
+        var crc = new CRC32();
+        crc.update(bytes(text));
+        return crc.getValue();
     }
 
     InboxRow withKey(String businessKey) {
-        return new InboxRow(group, topic, tag, businessKey, messageId, fingerprint);
+        return new InboxRow(group, topic, tag, businessKey, messageId, fingerprint, bornMs);
+    }
+
+    /** A message without a born time counts as sent now. */
+    long bornMsOr(long nowMs) {
+        return bornMs > 0 ? bornMs : nowMs;
     }
 
     Object[] primaryKey() {
@@ -46,7 +86,17 @@ record InboxRow(String group, String topic, String tag, String key, String messa
     }
 
     Object[] columns(long createdMs) {
-        return new Object[] {bytes(group), bytes(topic), bytes(tag), bytes(key), bytes(messageId), fingerprint, createdMs};
+        return new Object[] {
+            bytes(group), bytes(topic), bytes(tag), bytes(key), bytes(messageId), fingerprint, bornMsOr(createdMs), createdMs
+        };
+    }
+
+    Object[] bornAndPrimaryKey() {
+        return new Object[] {bornMs, bytes(group), bytes(topic), bytes(tag), bytes(key)};
+    }
+
+    Object[] horizonQuery(long nowMs) {
+        return new Object[] {bytes(group), bytes(topic), bornMs, nowMs};
     }
 
     private static byte[] bytes(String text) {

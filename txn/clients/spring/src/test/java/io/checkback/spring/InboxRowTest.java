@@ -4,17 +4,33 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import java.util.Map;
 import org.apache.rocketmq.common.message.MessageAccessor;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.junit.jupiter.api.Test;
 
 /** The identity of a message, as the SQL contract defines it. */
 class InboxRowTest {
-    private static final InboxRow EXPECTED = new InboxRow("points", "PAID", "", "ID#cbf43926", "ID", 0xcbf43926L);
+    private static final InboxRow EXPECTED = new InboxRow("points", "PAID", "", "ID#cbf43926", "ID", 0xcbf43926L, 0);
 
     @Test
     void keyIsTheUniqueIdWithTheUnsignedCrc() {
         assertEquals(EXPECTED, InboxRow.of("points", message("PAID")));
+    }
+
+    @Test
+    void fingerprintMatchesTheExampleOfTheContract() {
+        var message = message("PAID");
+        message.setKeys("b a");
+        message.getProperties().putAll(Map.of("region", "eu", "traceparent", "00", "DELAY", "3", "note", ""));
+        assertEquals(0xcec828feL, InboxRow.of("points", message).fingerprint());
+    }
+
+    @Test
+    void copyFromAnOutboxHasTheIdOfItsRow() {
+        var copy = message("PAID");
+        MessageAccessor.putProperty(copy, "CHECKBACK_OUTBOX_TX_ID", "ROW");
+        assertEquals("ROW#cbf43926", InboxRow.of("points", copy).key());
     }
 
     @Test

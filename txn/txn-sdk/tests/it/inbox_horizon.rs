@@ -1,0 +1,121 @@
+//! Old messages: an inbox rejects those that it may have forgotten, and no others.
+
+use mq_client::{Message, ReceivedMessage};
+use mq_protocol::ids::UnixMillis;
+use txn_sdk::{Consumer, DedupeKey, DeliveryResult, Inbox, Msg};
+
+use crate::{
+    databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
+    producer::{INSERT_ORDER, sample},
+};
+
+const DAY_MS: i64 = 24 * 3600 * 1000;
+
+on_all_databases!(
+    forgotten_message_is_rejected_unless_an_operator_allows_it,
+    group_that_is_a_month_behind_loses_nothing,
+    row_stays_for_a_younger_message_with_its_business_key,
+    clock_of_a_sender_cannot_push_the_horizon_ahead,
+);
+
+macro_rules! prepared_consumer {
+    ($inbox:expr) => {{
+        let consumer = Consumer::builder("no broker")
+            .group("red-packet")
+            .inbox($inbox)
+            .on("PAID", async |tx, _: Msg<u8>| D::run(tx, INSERT_ORDER).await)
+            .on("OTHER", async |tx, _: Msg<u8>| D::run(tx, INSERT_ORDER).await);
+        consumer.prepare().await.unwrap();
+        consumer
+    }};
+}
+
+fn sent(message: Message, days_ago: i64) -> ReceivedMessage {
+    ReceivedMessage::undelivered(message.born_at(UnixMillis(mq_client::now().0 - days_ago * DAY_MS)))
+}
+
+fn paid(days_ago: i64) -> ReceivedMessage {
+    sent(Message::new("PAID", "1"), days_ago)
+}
+
+/// Makes it look as if all messages so far were handled some days earlier.
+async fn age_rows(file: &ScratchDatabase, days: i64) {
+    file.run(format!("UPDATE checkback_inbox SET created_ms = created_ms - {}", days * DAY_MS).leak()).await;
+}
+
+#[track_caller]
+fn assert_too_old(result: &DeliveryResult) {
+    assert!(matches!(result, DeliveryResult::RetryLater(why) if why.contains("allow_until_ms")), "{result:?}");
+}
+
+async fn forgotten_message_is_rejected_unless_an_operator_allows_it<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    let (old, young) = (paid(30), paid(5));
+    assert_eq!(consumer.deliver(old.clone()).await, DeliveryResult::Done);
+    age_rows(&file, 25).await;
+    assert_eq!(consumer.deliver(young.clone()).await, DeliveryResult::Done);
+    age_rows(&file, 5).await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1);
+
+    assert_too_old(&consumer.deliver(old.clone()).await);
+    assert_eq!(sample(&consumer.counters().samples(), "inbox_too_old_total", None), 1);
+    assert_eq!(consumer.deliver(young).await, DeliveryResult::Duplicate);
+    assert_eq!(file.orders().await, 2);
+    assert_eq!(consumer.deliver(sent(Message::new("OTHER", "1"), 40)).await, DeliveryResult::Done, "another topic");
+    assert_eq!(consumer.repeat(paid(40)).await, DeliveryResult::Done, "an operator's repeat");
+
+    file.run("UPDATE checkback_inbox_horizon SET allow_until_ms = 1000").await;
+    assert_too_old(&consumer.deliver(old.clone()).await);
+    file.run("UPDATE checkback_inbox_horizon SET allow_until_ms = 9000000000000000").await;
+    assert_eq!(consumer.deliver(old.clone()).await, DeliveryResult::Done);
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 0);
+    assert_eq!(consumer.deliver(old).await, DeliveryResult::Duplicate);
+}
+
+async fn group_that_is_a_month_behind_loses_nothing<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    assert_eq!(consumer.deliver(paid(40)).await, DeliveryResult::Done);
+    age_rows(&file, 10).await;
+    assert_eq!(consumer.deliver(paid(30)).await, DeliveryResult::Done);
+    age_rows(&file, 30).await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1);
+
+    // One queue reaches the present first. Another one was behind already when the group stopped.
+    for days_ago in [29, 0, 31] {
+        assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done, "{days_ago}");
+        assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 0);
+    }
+}
+
+async fn row_stays_for_a_younger_message_with_its_business_key<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await).dedupe_by(DedupeKey::Business));
+    let [first, second] = [30, 26].map(|days_ago| sent(Message::new("PAID", "1").key("order-1"), days_ago));
+    assert_eq!(consumer.deliver(first).await, DeliveryResult::Done);
+    assert!(matches!(consumer.deliver(second.clone()).await, DeliveryResult::KeyTaken { .. }));
+    age_rows(&file, 9).await;
+    assert_eq!(consumer.deliver(paid(21)).await, DeliveryResult::Done);
+    age_rows(&file, 20).await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 0);
+    assert!(matches!(consumer.deliver(second.clone()).await, DeliveryResult::KeyTaken { .. }));
+
+    assert_eq!(consumer.deliver(paid(6)).await, DeliveryResult::Done);
+    age_rows(&file, 5).await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1);
+    assert_too_old(&consumer.deliver(second).await);
+}
+
+async fn clock_of_a_sender_cannot_push_the_horizon_ahead<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    let future_dated = paid(-365);
+    assert_eq!(consumer.deliver(future_dated.clone()).await, DeliveryResult::Done);
+    age_rows(&file, 25).await;
+    assert_eq!(consumer.deliver(paid(5)).await, DeliveryResult::Done);
+    age_rows(&file, 5).await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 0);
+    assert_eq!(consumer.deliver(paid(20)).await, DeliveryResult::Done);
+    assert_eq!(consumer.deliver(future_dated).await, DeliveryResult::Duplicate);
+}
