@@ -1,5 +1,6 @@
 //! Background loops, and other work on a whole broker.
 
+pub(crate) mod archive;
 pub(crate) mod checkback;
 pub(crate) mod deletions;
 pub(crate) mod disk_space;

@@ -1,13 +1,15 @@
 //! Deletes the oldest messages: by age at certain hours, by age at any hour if the disk fills up, and younger ones if
-//! space runs out and `cleanFileForciblyEnable` is set. [`decide`] makes the decision, and the store deletes.
+//! space runs out and `cleanFileForciblyEnable` is set. With the tier on, a file goes soon after it is archived, and
+//! only by force before that. [`decide`] makes the decision, and the store deletes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
-use mq_protocol::topic;
+use mq_protocol::{lite, topic};
 use mq_store::backend::DiskUsage;
 use mq_store::{Clock, OldestSegment, ReadError, Store};
+use mq_tier::Archive;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -25,15 +27,19 @@ use crate::limits::MAX_RENEWAL;
 const MAX_LOGGED_HALF_MESSAGES: usize = 1_000;
 /// Limit of files in one round, so that changed settings apply soon.
 pub(crate) const MAX_REMOVED_FILES: usize = 10;
-/// Why an expired segment may not be deleted.
-pub(crate) const STILL_NEEDED: &str = "it has messages that are still to be delivered, half messages that are pending \
-    or parked (`mq admin txn list --parked`), pops that are under way, or messages that a slave lacks";
+/// Why a segment that is due may not be deleted.
+const STILL_NEEDED: &str = "it has messages that are still to be delivered, half messages that are pending \
+    or parked (`mq admin txn list --parked`), pops that are under way, messages that a slave lacks, or messages of lite \
+    topics that are younger than fileReservedTime";
+const NOT_ARCHIVED: &str = "it is not archived yet; `mq tier status` shows why";
 const CLOCK_JUMPED: &str = "an expired file is kept for now, because the clock has jumped ahead or the broker was down \
     for long; if the clock is right, `mq admin broker clean log` deletes it";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RetentionRules {
     reserved: Duration,
+    /// How long an archived file stays on a disk with room. `None`: the tier is off.
+    local_reserved: Option<Duration>,
     hours: DeleteHours,
     /// Above this use of the disk, expired messages are deleted at any hour.
     max_used_percent: u8,
@@ -47,6 +53,7 @@ impl RetentionRules {
     fn new(config: &BrokerConfig, live: &LiveConfig) -> Self {
         Self {
             reserved: live.file_reserved_time,
+            local_reserved: local_retention(config),
             hours: live.delete_hours,
             max_used_percent: live.max_used_disk_percent,
             min_free_bytes: live.min_free_disk_bytes,
@@ -56,9 +63,16 @@ impl RetentionRules {
     }
 }
 
+fn local_retention(config: &BrokerConfig) -> Option<Duration> {
+    config.tier.is_enabled().then_some(config.tier.local_retention)
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RetentionInput {
+    /// The time by which messages expire.
     now: UnixMillis,
+    /// The wall clock. Archived files go by it, because a wrong clock loses none of their messages.
+    wall: UnixMillis,
     /// The hour of the day, local time.
     hour: u32,
     usage: DiskUsage,
@@ -69,6 +83,10 @@ struct RetentionInput {
     /// Parked half messages from here on wait for an operator, or a slave has yet to copy the log. They stay while
     /// there is space.
     waiting_from: LogOffset,
+    /// The archive has the files that end at or below this.
+    archived_until: LogOffset,
+    /// The first message of a parent of lite topics. These are not read from the archive, so they stay until they expire.
+    lite_from: LogOffset,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +96,11 @@ enum RetentionDecision {
     Needed,
     /// It is older than the retention time.
     Expired,
-    /// It is younger, but the disk is nearly full.
+    /// It is due, and the archive has it.
+    Archived,
+    /// It is due, and the archive does not have it yet.
+    NotArchived,
+    /// It is younger or not archived, but the disk is nearly full.
     Forced,
 }
 
@@ -88,15 +110,27 @@ fn decide(rules: &RetentionRules, input: &RetentionInput, segment: OldestSegment
     let fills = u128::from(used_bytes) * 100 > u128::from(limit_bytes) * u128::from(rules.max_used_percent);
     let is_full = !input.usage.has_room(rules.segment_bytes, rules.min_free_bytes);
     let forced = rules.forcibly && is_full;
-    let reason = if expired && (rules.hours.has(input.hour) || input.is_manual || fills || is_full) {
-        RetentionDecision::Expired
-    } else if forced {
-        RetentionDecision::Forced
-    } else {
-        return RetentionDecision::Keep;
+    let needs_room = fills || is_full;
+    let is_held_by_lite = segment.end > input.lite_from && !expired;
+    let is_due = match rules.local_reserved {
+        Some(local) => expired || needs_room || segment.closed_at.plus(local) <= input.wall,
+        None => expired && (rules.hours.has(input.hour) || input.is_manual || needs_room),
+    };
+    let reason = match () {
+        () if is_due && rules.local_reserved.is_none() => RetentionDecision::Expired,
+        () if is_due && segment.end <= input.archived_until && !is_held_by_lite => RetentionDecision::Archived,
+        () if forced => RetentionDecision::Forced,
+        () if !is_due => return RetentionDecision::Keep,
+        () if segment.end > input.archived_until => return RetentionDecision::NotArchived,
+        () => RetentionDecision::Needed,
     };
     let kept_from = if forced { input.needed_from } else { input.needed_from.min(input.waiting_from) };
-    if segment.end > kept_from { RetentionDecision::Needed } else { reason }
+    match reason {
+        _ if reason != RetentionDecision::Needed && segment.end <= kept_from => reason,
+        // Timers often keep a young archived file. That is no cause for a warning, or for moving parked half messages.
+        _ if !(expired || needs_room || input.is_manual) => RetentionDecision::Keep,
+        _ => RetentionDecision::Needed,
+    }
 }
 
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
@@ -119,8 +153,8 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogCleanupResult {
     pub(crate) files: usize,
-    /// True if the oldest file that is left is due, and stays for one of the reasons of [`STILL_NEEDED`].
-    pub(crate) is_blocked: bool,
+    /// Why the oldest file that is left stays although it is due.
+    pub(crate) blocked_because: Option<&'static str>,
 }
 
 /// Deletes what is due, oldest first.
@@ -134,6 +168,7 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     let trusted_now = state.trusted_now(&*broker.clock, rules.reserved);
     let mut removed = 0;
     let mut overdue_end = None;
+    let mut blocked_because = None;
     let stopped = loop {
         if removed == MAX_REMOVED_FILES {
             break Ok(());
@@ -173,15 +208,24 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
                     );
                 }
                 overdue_end = Some(segment.end);
+                blocked_because = Some(STILL_NEEDED);
                 break Ok(());
+            }
+            // The task of the archive logs the cause.
+            RetentionDecision::NotArchived => {
+                blocked_because = Some(NOT_ARCHIVED);
+                break Ok(());
+            }
+            RetentionDecision::Archived => {
+                info!(file = %segment.base, %until, "an archived file of the log is removed")
             }
             RetentionDecision::Expired => {
                 info!(file = %segment.base, %until, "messages older than fileReservedTime are removed")
             }
             RetentionDecision::Forced => warn!(
                 file = %segment.base, %until, used_bytes = input.usage.used_bytes, limit_bytes = input.usage.limit_bytes,
-                "the disk is nearly full: messages younger than fileReservedTime are removed (minFreeDiskBytes, \
-                 cleanFileForciblyEnable)"
+                "the disk is nearly full: messages that are younger than fileReservedTime or not archived are removed \
+                 (minFreeDiskBytes, cleanFileForciblyEnable)"
             ),
         }
         if segment.end > input.waiting_from {
@@ -198,7 +242,7 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
         broker.log.store.sweep()?;
     }
     stopped?;
-    Ok(LogCleanupResult { files: removed, is_blocked: overdue_end.is_some() })
+    Ok(LogCleanupResult { files: removed, blocked_because })
 }
 
 fn read_input(broker: &Broker, is_manual: bool) -> Result<RetentionInput, ReadError> {
@@ -211,7 +255,23 @@ fn read_input(broker: &Broker, is_manual: bool) -> Result<RetentionInput, ReadEr
     };
     let uncopied_from = broker.replication.role.uncopied_from();
     let waiting_from = waiting_from.into_iter().chain(uncopied_from).min().unwrap_or(LogOffset(u64::MAX));
-    Ok(RetentionInput { now, hour: local_hour(now), usage, is_manual, needed_from, waiting_from })
+    let archived_until = broker.log.archive.as_ref().map_or(LogOffset::ZERO, Archive::removable_until);
+    let lite_from = if broker.log.archive.is_some() { lite_from(broker)? } else { LogOffset(u64::MAX) };
+    let hour = local_hour(now);
+    Ok(RetentionInput { now, wall: now, hour, usage, is_manual, needed_from, waiting_from, archived_until, lite_from })
+}
+
+/// Returns where the first message of a parent of lite topics lies.
+fn lite_from(broker: &Broker) -> Result<LogOffset, ReadError> {
+    let store = &broker.log.store;
+    let topics = broker.metadata.topics.version();
+    let mut first = LogOffset(u64::MAX);
+    for parent in topics.changed_since(None).into_iter().filter(|config| lite::is_parent(config)) {
+        for (topic, queue, _) in store.queue_ends(&parent.topic_name) {
+            first = first.min(first_at(store, &topic, queue, QueueOffset::ZERO)?.unwrap_or(first));
+        }
+    }
+    Ok(first)
 }
 
 /// Logs transactions that have no verdict and can no longer get one.
@@ -258,10 +318,12 @@ fn popped_from(broker: &Broker, open: &[(&str, QueueId, QueueOffset)]) -> Result
     if broker.replication.leads() {
         return broker.delivery.pops.needed_from(expires_at.plus(MAX_RENEWAL), &broker.metadata.offsets);
     }
+    let due_at = local_retention(&broker.settings.config).map(|local| oldest.closed_at.plus(local));
+    let expires_at = due_at.map_or(expires_at, |due_at| due_at.min(expires_at));
     if expires_at > broker.clock.now() {
         return Ok(None);
     }
-    // A slave does not know which messages are in flight. It keeps the file for any pop that began before it expired.
+    // A slave does not know which messages are in flight. It keeps the file for any pop that began before it was due.
     for (topic, queue, offset) in open {
         let record =
             first_at(&broker.log.store, topic, *queue, *offset)?.and_then(|at| broker.log.store.read(at).ok()?);
@@ -313,6 +375,7 @@ mod tests {
 
     const RULES: RetentionRules = RetentionRules {
         reserved: Duration::from_secs(3600),
+        local_reserved: None,
         hours: DeleteHours::at(4),
         max_used_percent: 75,
         min_free_bytes: 10,
@@ -321,12 +384,59 @@ mod tests {
     };
     const INPUT: RetentionInput = RetentionInput {
         now: UnixMillis(7_200_000),
+        wall: UnixMillis(7_200_000),
         hour: 3,
         usage: DiskUsage { used_bytes: 50, limit_bytes: 100 },
         is_manual: false,
         needed_from: LogOffset(u64::MAX),
         waiting_from: LogOffset(u64::MAX),
+        archived_until: LogOffset(100),
+        lite_from: LogOffset(u64::MAX),
     };
+
+    #[test]
+    fn segment_is_deleted_early_once_archived_and_only_by_force_before() {
+        use RetentionDecision::{Archived, Forced, Keep, Needed, NotArchived};
+
+        let rules = RetentionRules { local_reserved: Some(Duration::from_secs(600)), forcibly: false, ..RULES };
+        let forcing = RetentionRules { forcibly: true, ..rules };
+        let used = |used_bytes, input| RetentionInput { usage: DiskUsage { used_bytes, limit_bytes: 100 }, ..input };
+        let asked = |input| RetentionInput { is_manual: true, ..input };
+        let unarchived = RetentionInput { archived_until: LogOffset(99), ..INPUT };
+        let needed = RetentionInput { needed_from: LogOffset(99), ..INPUT };
+        let waiting = RetentionInput { waiting_from: LogOffset(99), ..INPUT };
+        let lite = RetentionInput { lite_from: LogOffset(99), ..INPUT };
+        let [expired, due, fresh] = [3_600_000, 6_600_000, 6_600_001].map(UnixMillis);
+        for (what, rules, input, closed_at, decision) in [
+            ("due, at any hour", rules, INPUT, due, Archived),
+            ("due by the wall clock only", rules, RetentionInput { now: UnixMillis(0), ..INPUT }, due, Archived),
+            ("fresh", rules, INPUT, fresh, Keep),
+            ("fresh, asked for", rules, asked(INPUT), fresh, Keep),
+            ("fresh, over the ratio", rules, used(76, INPUT), fresh, Archived),
+            ("fresh, no room", forcing, used(99, INPUT), fresh, Archived),
+            ("not archived, fresh", rules, unarchived, fresh, Keep),
+            ("not archived, expired, its hour", rules, RetentionInput { hour: 4, ..unarchived }, expired, NotArchived),
+            ("not archived, expired, asked for", rules, asked(unarchived), expired, NotArchived),
+            ("not archived, expired, no room", rules, used(99, unarchived), expired, NotArchived),
+            ("not archived, room, may be forced", forcing, used(80, unarchived), expired, NotArchived),
+            ("not archived, no room, may be forced", forcing, used(99, unarchived), fresh, Forced),
+            ("needed", rules, needed, due, Keep),
+            ("needed, asked for", rules, asked(needed), due, Needed),
+            ("needed, over the ratio", rules, used(76, needed), due, Needed),
+            ("needed, expired", rules, needed, expired, Needed),
+            ("needed, no room, may be forced", forcing, used(99, needed), due, Needed),
+            ("a slave lacks it", rules, waiting, due, Keep),
+            ("a slave lacks it, no room", rules, used(99, waiting), due, Needed),
+            ("lite", rules, lite, due, Keep),
+            ("lite, no room", rules, used(99, lite), due, Needed),
+            ("lite, no room, may be forced", forcing, used(99, lite), due, Forced),
+            ("lite, expired", rules, lite, expired, Archived),
+            ("lite from its end on", rules, RetentionInput { lite_from: LogOffset(100), ..INPUT }, due, Archived),
+        ] {
+            let segment = OldestSegment { base: LogOffset(0), end: LogOffset(100), closed_at };
+            assert_eq!(decide(&rules, &input, segment), decision, "{what}");
+        }
+    }
 
     #[test]
     fn segment_is_deleted_by_age_disk_usage_and_need() {

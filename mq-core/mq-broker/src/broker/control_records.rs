@@ -40,7 +40,7 @@ struct AuditedChange<'l> {
 
 impl Broker {
     /// Writes a line of the audit, and returns once it is on disk.
-    pub(super) fn audit(&self, by: &str, entry: &AuditEntry) -> io::Result<()> {
+    pub(crate) fn audit(&self, by: &str, entry: &AuditEntry) -> io::Result<()> {
         self.audit_trail().write(&AuditedChange { at: self.clock.now().0, by, entry })?;
         let change = (!entry.change.is_empty()).then_some(entry.change.as_str());
         tracing::info!(target: "audit", by, change, "{}", entry.action);

@@ -10,6 +10,7 @@ use mq_tier::Archive;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::archive_files::ArchiveFiles;
 use super::retention_state::{RetentionState, SharedRetentionClock};
 use super::topic_expiry::{ArchivedStoreTimes, TopicExpiryTable};
 use crate::config::FlushDiskType;
@@ -21,6 +22,7 @@ pub(crate) struct Log {
     pub(crate) store: Store,
     /// `None`: the tier is off.
     pub(crate) archive: Option<Archive>,
+    pub(crate) archive_files: Arc<ArchiveFiles>,
     pub(crate) durability: DurabilityState,
     /// The broker's address in the form that records and message ids have.
     pub(crate) store_host: SocketAddr,

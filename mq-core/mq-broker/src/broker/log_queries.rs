@@ -120,7 +120,8 @@ impl Log {
         let time = UnixMillis(time.0.saturating_add(back.into()));
         let local = self.store.offset_by_time(topic, queue, time, BoundaryType::Lower)?;
         let bounds = self.queue_bounds(topic, queue)?;
-        let finish = move |first: QueueOffset| QueueOffset(first.0.saturating_sub(back.into())).clamp(bounds.min, bounds.max);
+        let finish =
+            move |first: QueueOffset| QueueOffset(first.0.saturating_sub(back.into())).clamp(bounds.min, bounds.max);
         let Some(archive) = self.archive_of(topic).filter(|_| bounds.min < local && !self.is_local_since(time)) else {
             return Ok(LogRead::Local(finish(local)));
         };
@@ -154,7 +155,8 @@ impl Log {
         let may_be_archived = || {
             local.is_none()
                 && self.store.min_local() > LogOffset::ZERO
-                && (self.deletions.deleted_below(topic, queue)..self.store.queue_bounds(topic, queue).max).contains(&offset)
+                && (self.deletions.deleted_below(topic, queue)..self.store.queue_bounds(topic, queue).max)
+                    .contains(&offset)
         };
         let Some(archive) = self.archive_of(topic).filter(|_| may_be_archived()) else {
             return Ok(LogRead::Local(local));

@@ -2,6 +2,7 @@
 
 mod access;
 mod archive;
+mod archive_files;
 mod config_update;
 mod control_records;
 mod errors;
@@ -62,6 +63,7 @@ use crate::tables::users::DurableUserTable;
 pub use access::Requirement;
 pub(crate) use access::{AccessControl, Target};
 use archive::open_archive;
+use archive_files::ArchiveFiles;
 pub(crate) use config_update::REPLICATED_FIELD;
 pub use config_update::{SettingOverridesError, is_replicated};
 pub(crate) use control_records::AuditRecorder;
@@ -135,6 +137,11 @@ pub enum RunError {
     Offsets(#[from] ConfigSaveError),
     #[error("the slave cannot follow its master, and its log is unchanged: {0}")]
     Following(String),
+    #[error(
+        "the master's files begin after this slave's log. The archive has that log, so it was deleted here; start the \
+         slave again, and it copies the master's files"
+    )]
+    StaleLogDeleted,
     #[error("the end of the log cannot be read: {0}")]
     Read(#[from] ReadError),
     #[error("the elected replica cannot take over: {0}")]
@@ -164,7 +171,8 @@ impl Broker {
         let now = clock.now();
         let on_config = |error| StartError::Config { directory: config.config_directory(), error };
         let users = Arc::new(DurableUserTable::open(&config.store_root).map_err(on_config)?);
-        let archive = open_archive(&config, &store, &backend, &users.load(), &clock)?;
+        let archive_files = ArchiveFiles::new(backend.clone());
+        let archive = open_archive(&config, &store, archive_files.clone(), &users.load(), &clock)?;
         let topics = Arc::new(TopicTable::open(&config, now).map_err(on_config)?);
         let placement = Arc::new(DelayedMessageRouter {
             topics: topics.clone(),
@@ -214,6 +222,7 @@ impl Broker {
                 durability: DurabilityState::new(&store, config.flush_disk_type),
                 store,
                 archive,
+                archive_files,
                 store_host,
                 hot_bytes: hot_bytes(&config),
                 retention_clock: retention.clock.clone(),

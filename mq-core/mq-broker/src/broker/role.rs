@@ -53,7 +53,9 @@ impl RoleState {
         let wanted_replicas = if config.replication.adapts_wanted_replicas { min_replicas } else { wanted_replicas };
         let rules = ReplicaAckPolicy { waits: role == BrokerRole::SyncMaster, min_replicas, wanted_replicas, max_lag };
         Ok(match (member, file) {
-            (Some(member), Some(file)) => Self::Replica(Box::new(GroupReplicaState::new(member, store, backend, file)?)),
+            (Some(member), Some(file)) => {
+                Self::Replica(Box::new(GroupReplicaState::new(member, store, backend, file)?))
+            }
             _ if role == BrokerRole::Slave => {
                 Self::Slave(ReplicationSlave::new(store.clone(), config.security.connector(), clock))
             }

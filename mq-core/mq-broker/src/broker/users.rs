@@ -25,7 +25,10 @@ impl Broker {
                 return Err(BrokerError::new(ErrorKind::PermissionDenied, SecurityError::UsersBeforeTls.to_string()));
             }
             if !users.is_empty() && config.tier.is_unencrypted() {
-                return Err(BrokerError::new(ErrorKind::PermissionDenied, ConfigError::UsersWithoutTierKey.to_string()));
+                return Err(BrokerError::new(
+                    ErrorKind::PermissionDenied,
+                    ConfigError::UsersWithoutTierKey.to_string(),
+                ));
             }
             self.protect_log(users);
             self.audit(by, entry).map_err(|error| BrokerError::not_audited(&error))?;

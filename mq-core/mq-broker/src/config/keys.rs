@@ -58,8 +58,12 @@ fn instead_of(key: &str) -> Option<&'static str> {
 /// Returns true if the value of this setting contains a password.
 #[must_use]
 pub fn is_secret(key: &str) -> bool {
-    let secrets =
-        ["initAuthenticationUser", "innerClientAuthenticationCredentials", "objectStoreAccessKey", "objectStoreSecretKey"];
+    let secrets = [
+        "initAuthenticationUser",
+        "innerClientAuthenticationCredentials",
+        "objectStoreAccessKey",
+        "objectStoreSecretKey",
+    ];
     secrets.contains(&key) || key.ends_with("Password")
 }
 

@@ -204,11 +204,15 @@ pub enum ConfigError {
     NoController,
     #[error("tlsCertPath and tlsKeyPath belong together: set both, or neither for a self-signed certificate")]
     IncompleteTlsFiles,
-    #[error("objectStoreBucket and tieredStoreFilePath are both set, and the archive has one place: remove one of them")]
+    #[error(
+        "objectStoreBucket and tieredStoreFilePath are both set, and the archive has one place: remove one of them"
+    )]
     TwoTierLocations,
     #[error("objectStoreEndpoint is set without objectStoreBucket, so nothing would be archived: name the bucket")]
     EndpointWithoutBucket,
-    #[error("objectStoreAccessKey and objectStoreSecretKey belong together: set both, or neither for the AWS_* variables")]
+    #[error(
+        "objectStoreAccessKey and objectStoreSecretKey belong together: set both, or neither for the AWS_* variables"
+    )]
     IncompleteBucketCredentials,
     #[error(
         "the log has the signing keys of users, and they must not reach the bucket in plain text: write a key to a file \

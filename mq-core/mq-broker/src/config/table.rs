@@ -388,7 +388,7 @@ const FILES: &[Setting] = &[
     )
     .help("The entries of an index file."),
     setting("fileReservedTime", "72", AtOnce, &ConfigField(|c| &mut c.live.file_reserved_time, HOURS))
-        .help("The broker keeps messages for this time."),
+        .help("The broker keeps messages for this time. With a tier, `tieredStoreFileReservedTime` does that."),
     setting("deleteWhen", "04", AtOnce, &ConfigField(|c| &mut c.live.delete_hours, HOURS_OF_THE_DAY))
         .help("The broker deletes messages older than `fileReservedTime` at these hours, local time."),
     setting("diskMaxUsedSpaceRatio", "75", AtOnce, &ConfigField(|c| &mut c.live.max_used_disk_percent, USED_DISK))
@@ -472,46 +472,84 @@ const TIER: &[Setting] = &[
         .help("The S3 server of the bucket. Without it the bucket is at AWS."),
     setting("objectStoreRegion", DEFAULT_REGION, Never, &BucketField(|s| &mut s.region, BUCKET_NAME))
         .help("The region of the bucket."),
-    setting("objectStoreAccessKey", "", Never, &BucketField(|s| &mut s.access_key, CREDENTIAL))
-        .help("The id of the key for the bucket. Without it the `AWS_*` variables apply. Tools cannot read this \
-         setting."),
+    setting("objectStoreAccessKey", "", Never, &BucketField(|s| &mut s.access_key, CREDENTIAL)).help(
+        "The id of the key for the bucket. Without it the `AWS_*` variables apply. Tools cannot read this \
+         setting.",
+    ),
     setting("objectStoreSecretKey", "", Never, &BucketField(|s| &mut s.secret_key, CREDENTIAL))
         .help("The secret of `objectStoreAccessKey`. Tools cannot read this setting."),
     setting("tieredStoreFilePath", "", Never, &BucketField(|s| &mut s.directory, ARCHIVE_DIRECTORY))
         .help("The broker archives its log in this directory instead of a bucket. Naming it turns the tier on."),
-    setting("tieredStorageLevel", "NOT_IN_DISK", Never, &ConfigField(|c| &mut c.tier.is_disabled, TIER_LEVEL))
-        .help("`DISABLE` turns the tier off, also for a store that has an archive. Consumers then skip the messages \
-         that only the archive has."),
-    setting("tieredStoreEncryptionKeyFile", "", Never, &ConfigField(|c| &mut c.tier.encryption_key_file, OPTIONAL_FILE))
-        .help("Each line has a key of 64 hex digits. The first key encrypts new objects, and all decrypt. A broker with \
-         users or authentication needs it. RocketMQ does not have this setting."),
-    setting("tieredStoreFileReservedTime", "720", NextStart, &ConfigField(|c| &mut c.tier.retention, HOURS))
-        .help("The archive keeps messages for this time, unless their topic's `reserve.time` has a number of hours \
-         above 0. RocketMQ's default is 72."),
+    setting("tieredStorageLevel", "NOT_IN_DISK", Never, &ConfigField(|c| &mut c.tier.is_disabled, TIER_LEVEL)).help(
+        "`DISABLE` turns the tier off, also for a store that has an archive. Consumers then skip the messages \
+         that only the archive has.",
+    ),
+    setting(
+        "tieredStoreEncryptionKeyFile",
+        "",
+        Never,
+        &ConfigField(|c| &mut c.tier.encryption_key_file, OPTIONAL_FILE),
+    )
+    .help(
+        "Each line has a key of 64 hex digits. The first key encrypts new objects, and all decrypt. A broker with \
+         users or authentication needs it. RocketMQ does not have this setting.",
+    ),
+    setting("tieredStoreFileReservedTime", "720", NextStart, &ConfigField(|c| &mut c.tier.retention, HOURS)).help(
+        "The archive keeps messages for this time, unless their topic's `reserve.time` has a number of hours \
+         above 0. RocketMQ's default is 72.",
+    ),
     setting("tieredStoreLocalReservedTime", "600", NextStart, &ConfigField(|c| &mut c.tier.local_retention, SECONDS))
-        .help("An archived file of the log stays on the disk for this time after its last message, unless the disk is \
-         fuller than `diskMaxUsedSpaceRatio`. RocketMQ does not have this setting."),
+        .help(
+            "An archived file of the log stays on the disk for this time after its last message, unless the disk is \
+         fuller than `diskMaxUsedSpaceRatio`. RocketMQ does not have this setting.",
+        ),
     setting("tieredStoreDeleteFileEnable", "true", NextStart, &ConfigField(|c| &mut c.tier.deletes_expired, BoolCodec))
         .help("The master deletes expired objects from the bucket."),
-    setting("tieredStoreGroupCommitTimeout", "30000", NextStart, &ConfigField(|c| &mut c.tier.archive.tail_interval, TAIL_INTERVAL))
-        .help("The master uploads a message at the latest after this time, so a restore can lose this much. A value \
-         below 10 counts as 10."),
-    setting("tieredStorePartBytes", "33554432", NextStart, &ConfigField(|c| &mut c.tier.archive.part_bytes, PART_BYTES))
-        .help("One object has about this much of the log. An existing history keeps its value. RocketMQ does not have \
-         this setting."),
-    setting("readAheadMessageSizeThreshold", "4194304", NextStart, &ConfigField(|c| &mut c.tier.archive.read_ahead_bytes, IntegerCodec(.., "bytes")))
-        .help("The broker fetches this much ahead of a consumer that reads the archive."),
-    setting("tieredStoreCacheBytes", "67108864", NextStart, &ConfigField(|c| &mut c.tier.archive.cache_bytes, IntegerCodec(.., "bytes")))
-        .help("The broker keeps this much of the archive in memory. RocketMQ does not have this setting."),
-    setting("tieredStoreFooterCacheBytes", "1073741824", NextStart, &ConfigField(|c| &mut c.tier.archive.footer_cache_bytes, IntegerCodec(.., "bytes")))
-        .help("The broker keeps this much of the archive's indexes on its disk. RocketMQ does not have this setting."),
+    setting(
+        "tieredStoreGroupCommitTimeout",
+        "30000",
+        NextStart,
+        &ConfigField(|c| &mut c.tier.archive.tail_interval, TAIL_INTERVAL),
+    )
+    .help(
+        "The master uploads a message at the latest after this time, so a restore can lose this much. A value \
+         below 10 counts as 10.",
+    ),
+    setting(
+        "tieredStorePartBytes",
+        "33554432",
+        NextStart,
+        &ConfigField(|c| &mut c.tier.archive.part_bytes, PART_BYTES),
+    )
+    .help(
+        "One object has about this much of the log. An existing history keeps its value. RocketMQ does not have \
+         this setting.",
+    ),
+    setting(
+        "readAheadMessageSizeThreshold",
+        "4194304",
+        NextStart,
+        &ConfigField(|c| &mut c.tier.archive.read_ahead_bytes, IntegerCodec(.., "bytes")),
+    )
+    .help("The broker fetches this much ahead of a consumer that reads the archive."),
+    setting(
+        "tieredStoreCacheBytes",
+        "67108864",
+        NextStart,
+        &ConfigField(|c| &mut c.tier.archive.cache_bytes, IntegerCodec(.., "bytes")),
+    )
+    .help("The broker keeps this much of the archive in memory. RocketMQ does not have this setting."),
+    setting(
+        "tieredStoreFooterCacheBytes",
+        "1073741824",
+        NextStart,
+        &ConfigField(|c| &mut c.tier.archive.footer_cache_bytes, IntegerCodec(.., "bytes")),
+    )
+    .help("The broker keeps this much of the archive's indexes on its disk. RocketMQ does not have this setting."),
 ];
 
-const BUCKET_NAME: FnCodec<Option<String>> = FnCodec {
-    expected: "a name",
-    read: |text| Some((!text.is_empty()).then(|| text.to_owned())),
-    show: Clone::clone,
-};
+const BUCKET_NAME: FnCodec<Option<String>> =
+    FnCodec { expected: "a name", read: |text| Some((!text.is_empty()).then(|| text.to_owned())), show: Clone::clone };
 const ARCHIVE_DIRECTORY: FnCodec<Option<String>> = FnCodec { expected: DIRECTORY.expected, ..BUCKET_NAME };
 /// Every text is valid, so no error quotes it.
 const CREDENTIAL: FnCodec<Option<String>> = FnCodec { expected: "a text", show: |_| None, ..BUCKET_NAME };

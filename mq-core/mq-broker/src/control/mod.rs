@@ -14,5 +14,6 @@ pub(crate) use deletions::TopicDeletionTracker;
 pub(crate) use record::{ControlRecord, RECORDS, ReplicatedTableName};
 pub(crate) use recorder::ControlRecorder;
 pub(crate) use replay::{
-    ControlRecordReplayer, ControlReplayBatch, ControlReplayError, has_snapshot, has_users, last_snapshot, log_start_of_snapshot,
+    ControlRecordReplayer, ControlReplayBatch, ControlReplayError, has_snapshot, has_users, last_snapshot,
+    log_start_of_snapshot,
 };

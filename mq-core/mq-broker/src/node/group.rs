@@ -11,6 +11,7 @@ use std::time::Duration;
 use mq_net::Listener;
 use mq_protocol::group::ReplicaAddresses;
 use mq_protocol::ids::Epoch;
+use mq_replica::ReplicationConnectionError;
 use mq_replica::group::{Member, MemberOptions};
 use mq_store::Backend;
 use tokio::task::spawn_blocking;
@@ -21,7 +22,8 @@ use tracing::{info, warn};
 
 use super::interruption::{LogDamage, RoleTaskFailure};
 use super::tasks::TaskGroup;
-use super::{Listeners, Node, close, directory, registration_role, wait_for_role_tasks};
+use super::{Listeners, Node, close, directory, registration_role, stale_log, wait_for_role_tasks};
+use crate::background::archive;
 use crate::broker::replica::GroupReplicaState;
 use crate::broker::settings::{address_for_slaves, advertised_host, replication_port};
 use crate::broker::{Broker, RunError, StartError};
@@ -107,6 +109,7 @@ impl Node {
                     as_master = registration;
                 }
                 Err(RoleTaskFailure::Damaged(damage)) => self.repair_damage(member, damage, shutdown).await?,
+                Err(RoleTaskFailure::StaleLog) => self.delete_stale_log().await?,
                 Err(RoleTaskFailure::Failed(error)) => return Err(error),
             }
         }
@@ -191,6 +194,10 @@ impl Node {
         replica.member.resign(shutdown.is_cancelled());
         common_tasks.stop().await;
         wait_for_role_tasks(&broker.replication).await;
+        if shutdown.is_cancelled() {
+            // The replica has resigned, so its successor does not wait for this.
+            archive::upload_rest(broker).await;
+        }
         replica.committed.write(broker.log.store.high_watermark());
         let closed = close(broker.clone()).await;
         let closed = acted.and(closed.map_err(RoleTaskFailure::Failed));
@@ -221,6 +228,13 @@ async fn follow(
         ended = following => ended.expect("following does not panic"),
         interruption = apply_records(broker) => return Err(interruption),
     };
+    if let Err(ReplicationConnectionError::TooOld { end, .. }) = &ended {
+        match shutdown.run_until_cancelled(stale_log::is_archived(broker, Some(*end))).await {
+            Some(true) => return Err(RoleTaskFailure::StaleLog),
+            Some(false) => {}
+            None => return Ok(None),
+        }
+    }
     let elected = ended.map_err(|error| RunError::Following(error.to_string()))?;
     if let Some(epoch) = elected {
         info!(%epoch, id = %replica.member.id().unwrap_or_default(), "this replica is elected");

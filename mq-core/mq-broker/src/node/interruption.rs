@@ -1,5 +1,5 @@
-//! Says why a replica's store has closed early or has not opened: for damage that a repair may remove, or for a
-//! failure.
+//! Says why a replica's store has closed early or has not opened: for damage that a repair may remove, for a log
+//! that is too old, or for a failure.
 
 use mq_protocol::ids::LogOffset;
 use mq_store::{OpenError, ReadError};
@@ -9,6 +9,8 @@ use crate::broker::{RunError, StartError};
 pub(super) enum RoleTaskFailure {
     /// The replica repairs its log, and opens the store again.
     Damaged(LogDamage),
+    /// The master's files begin after the log. The replica deletes it, and opens an empty store.
+    StaleLog,
     /// The process ends.
     Failed(RunError),
 }

@@ -10,6 +10,7 @@ mod interruption;
 mod leadership;
 mod registration_role;
 mod repair;
+mod stale_log;
 mod static_role;
 mod tasks;
 
@@ -80,6 +81,7 @@ impl Node {
     pub fn open(options: NodeOptions) -> Result<Self, StartError> {
         let NodeOptions { config, backend, clock } = options;
         let backend = backend.map_or_else(|| file_backend(&config), Ok)?;
+        stale_log::finish_deletion(&*backend, &config)?;
         let handle = if config.replication.in_group {
             let member = group::member(&config, backend.clone())?;
             NodeHandle::new(config, Some(member))
@@ -143,6 +145,7 @@ async fn close(broker: Arc<Broker>) -> Result<(), RunError> {
         transactions::save(&broker.metadata.offsets, &broker.transactions);
         let saved = broker.save_offsets();
         broker.compact_tables();
+        broker.log.archive_files.close();
         broker.log.store.close()?;
         Ok(saved?)
     });

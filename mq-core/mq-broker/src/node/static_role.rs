@@ -3,14 +3,16 @@
 
 use std::sync::Arc;
 
+use mq_replica::ReplicationConnectionError;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use super::tasks::TaskGroup;
-use super::{Listeners, Node, close, wait_committed, wait_for_role_tasks};
-use crate::background::{follower, recording};
+use super::{Listeners, Node, close, stale_log, wait_committed, wait_for_role_tasks};
+use crate::background::follower::{self, FollowError};
+use crate::background::{archive, recording};
 use crate::broker::{Broker, Log, RunError};
 
 impl Node {
@@ -60,8 +62,14 @@ impl Node {
         {
             warn!("the master stops although a slave lacks the end of its log");
         }
+        archive::upload_rest(&broker).await;
         let closed = close(broker.clone()).await;
         replication.stop().await;
+        if matches!(acted, Err(RunError::StaleLogDeleted)) {
+            closed?;
+            self.delete_stale_log().await?;
+            return acted;
+        }
         acted.and(closed)
     }
 }
@@ -83,7 +91,17 @@ async fn take_role(broker: &Arc<Broker>) -> Result<TaskGroup, RunError> {
         let following = AbortOnDropHandle::new(
             broker.replication.role_tasks.spawn(async move { follower::run(&shared, &slave).await }),
         );
-        return Err(RunError::Following(following.await.map_or_else(|panic| panic.to_string(), |end| end.to_string())));
+        let ended = following.await.map_err(|panic| RunError::Following(panic.to_string()))?;
+        let is_stale = matches!(
+            ended,
+            FollowError::Link(ReplicationConnectionError::TooOld { .. })
+                | FollowError::Copying { error: ReplicationConnectionError::TooOld { .. }, .. }
+        );
+        if is_stale && stale_log::is_archived(broker, None).await {
+            // The caller deletes the log once the store is closed.
+            return Err(RunError::StaleLogDeleted);
+        }
+        return Err(RunError::Following(ended.to_string()));
     }
     if !broker.replication.leads() {
         let end = broker.log.store.end();
@@ -93,7 +111,10 @@ async fn take_role(broker: &Arc<Broker>) -> Result<TaskGroup, RunError> {
             "the master waits until minInSyncReplicas have all of its log"
         );
         wait_committed(&broker.log).await;
-        let reading = broker.replication.role_tasks.spawn_blocking(move || shared.read_rest_of_log().map(|()| shared.start_recording()));
+        let reading = broker
+            .replication
+            .role_tasks
+            .spawn_blocking(move || shared.read_rest_of_log().map(|()| shared.start_recording()));
         reading.await.expect("reading the log does not panic")?;
         broker.replication.set_leading();
     }

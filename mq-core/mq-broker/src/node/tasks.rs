@@ -9,7 +9,8 @@ use tracing::error;
 
 use crate::background::registration::{self, RegistrationSettings};
 use crate::background::{
-    checkback, deletions, expansion, history, housekeeping, lite, rebalance, recording, retention, revival, transactions,
+    archive, checkback, deletions, expansion, history, housekeeping, lite, rebalance, recording, retention, revival,
+    transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -58,6 +59,9 @@ impl TaskGroup {
         tasks.task("housekeeping", housekeeping::run);
         tasks.task("history of rates and lag", history::run);
         tasks.task("retention", retention::run);
+        if broker.log.archive.is_some() {
+            tasks.task("archiving", archive::run);
+        }
         tasks.task("deletion of topics", deletions::run);
         tasks.task("indexing of lite topics", lite::run);
         tasks.task("rebalance notification", rebalance::run);

@@ -7,7 +7,7 @@ use mq_protocol::header::SendMessageResponse;
 use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::message_id::offset_id;
 use mq_protocol::record::Message;
-use mq_store::{AppendPriority, AppendedRecordOffsets, Store};
+use mq_store::{AppendPriority, AppendedRecordOffsets};
 use txn_coordinator::{ClientId, Coordinator, HalfTransactionFields, StoredHalf};
 
 use super::Service;
@@ -190,7 +190,7 @@ impl<R> AppendBatch<R> {
     /// Appends all requests and empties this. A request that the store rejects does not affect the others.
     fn append(&mut self, broker: &Broker, from: RequestSender, mut each: impl FnMut(R, AppendResult<'_>)) {
         let log = &broker.log;
-        self.admit_sends(&log.store, &mut each);
+        self.admit_sends(log, &mut each);
         self.admit_half_messages(&broker.transactions, &mut each);
         while !self.entries.is_empty() {
             match log.store.append(&self.entries) {
@@ -219,13 +219,13 @@ impl<R> AppendBatch<R> {
     }
 
     /// Rejects the sends if they would use the reserve of a full disk.
-    fn admit_sends(&mut self, store: &Store, mut each: impl FnMut(R, AppendResult<'_>)) {
+    fn admit_sends(&mut self, log: &Log, mut each: impl FnMut(R, AppendResult<'_>)) {
         let sends = self.entries.iter().filter(|entry| entry.prepared.is_send);
         let bytes: usize = sends.flat_map(|entry| entry.prepared.messages.as_ref()).map(Message::record_bytes).sum();
         if bytes > 0
-            && let Err(error) = store.check_reserve(AppendPriority::Send, bytes)
+            && let Err(error) = log.store.check_reserve(AppendPriority::Send, bytes)
         {
-            let rejection = BrokerError::from(error);
+            let rejection = log.send_rejection(error);
             for entry in self.entries.extract_if(.., |entry| entry.prepared.is_send) {
                 each(entry.request, AppendResult::rejected(&rejection));
             }

@@ -155,6 +155,7 @@ impl Follower {
         };
         match read_within(READ_TIMEOUT, exchange).await? {
             HandshakeResponse::Follow { cut, epochs } => Ok((socket, cut, epochs)),
+            HandshakeResponse::TooOld { end, min } => Err(ReplicationConnectionError::TooOld { end, min }),
             HandshakeResponse::Rejected(reason) => Err(ReplicationConnectionError::Rejected(reason)),
             HandshakeResponse::OtherEpoch(epoch) => {
                 self.member.update(|membership| membership.observe_epoch(epoch));

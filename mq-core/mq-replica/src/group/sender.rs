@@ -46,6 +46,9 @@ pub(super) async fn serve(leader: Arc<Leader>, mut socket: Stream, peer: SocketA
             }
         }
         HandshakeResponse::OtherEpoch(_) => return,
+        HandshakeResponse::TooOld { end, min } => {
+            return warn!(slave = %handshake.id, %end, %min, "a slave's log ends before this master's files begin");
+        }
         HandshakeResponse::Rejected(reason) => return warn!(slave = %handshake.id, "a slave is rejected: {reason}"),
     };
     info!(slave = %handshake.id, %from, "a slave is connected");
@@ -95,9 +98,7 @@ fn decide_handshake(leader: &Leader, handshake: &HandshakeRequest, log: &Range<L
     let epochs = leader.member.epochs();
     let cut = common_point((&epochs, log.end), (&handshake.epochs, handshake.end));
     if handshake.min < cut && cut < log.start {
-        return HandshakeResponse::Rejected(
-            ReplicationConnectionError::TooOld { end: cut, min: log.start }.to_string(),
-        );
+        return HandshakeResponse::TooOld { end: cut, min: log.start };
     }
     HandshakeResponse::Follow { cut, epochs }
 }

@@ -49,6 +49,8 @@ pub(super) enum HandshakeResponse {
     Follow { cut: LogOffset, epochs: EpochHistory },
     /// The other side leads another epoch.
     OtherEpoch(Epoch),
+    /// The slave's log equals the master's up to `end`, and the master's files begin later, at `min`.
+    TooOld { end: LogOffset, min: LogOffset },
     /// An operator has to act.
     Rejected(String),
 }

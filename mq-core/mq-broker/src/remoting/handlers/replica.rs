@@ -39,6 +39,10 @@ pub(crate) fn status(service: &Service, from: &Connection, _: &Command) -> Handl
     service.replica_status(from).and_then(json)
 }
 
+pub(crate) fn tier_status(service: &Service, from: &Connection, _: &Command) -> HandlerResult {
+    service.tier_status(from).and_then(json)
+}
+
 pub(crate) fn epochs(service: &Service, from: &Connection, _: &Command) -> HandlerResult {
     service.epochs(from).and_then(json)
 }

@@ -8,7 +8,7 @@ use crate::service::{Operation, PendingResult, Service};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ManualLogCleanupReport {
     pub removed_files: usize,
-    /// Why the oldest file stays although it has expired.
+    /// Why the oldest file stays although it is due.
     pub blocked_because: Option<&'static str>,
 }
 
@@ -26,14 +26,12 @@ impl Service {
         self.run_blocking(from, Operation::CleanTopics, |broker| ready(retention::forget_unused_topics(broker)?))
     }
 
-    /// Deletes the files of the log that are older than `fileReservedTime`, at any hour.
+    /// Deletes the files of the log that are older than `fileReservedTime`, at any hour. With the tier on, it deletes
+    /// the archived files that are due.
     pub fn clean_log(&self, from: &Connection) -> PendingResult<'_, ManualLogCleanupReport> {
         self.run_blocking(from, Operation::CleanStore, |broker| {
-            let retention::LogCleanupResult { files, is_blocked } = retention::clean(broker, true)?;
-            ready(ManualLogCleanupReport {
-                removed_files: files,
-                blocked_because: is_blocked.then_some(retention::STILL_NEEDED),
-            })
+            let retention::LogCleanupResult { files, blocked_because } = retention::clean(broker, true)?;
+            ready(ManualLogCleanupReport { removed_files: files, blocked_because })
         })
     }
 }

@@ -13,6 +13,7 @@ mod runtime;
 mod settings;
 mod summaries;
 mod tables;
+mod tier;
 mod transactions;
 mod users;
 

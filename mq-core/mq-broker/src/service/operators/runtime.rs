@@ -223,6 +223,9 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     put(table, "commitLogCommittedOffset", broker.log.store.high_watermark());
     put(table, "popInFlightMessages", broker.delivery.pops.in_flight_in_total());
     put(table, "fileReservedTime", broker.settings.live().file_reserved_time.as_secs() / 3600);
+    if broker.log.archive.is_some() {
+        put(table, "tieredStoreLocalReservedTime", broker.settings.config.tier.local_retention.as_secs());
+    }
     put(table, "maxFilesPerCleaning", retention::MAX_REMOVED_FILES);
     if let Ok(usage) = broker.log.store.disk_usage() {
         put(

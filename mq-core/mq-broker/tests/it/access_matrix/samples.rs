@@ -157,6 +157,7 @@ pub(super) const BROKER: &[Sample] = &[
     (GET_BROKER_LITE_INFO, GET_CLUSTER, "", ""),
     (GET_BROKER_CONSUME_STATS, GET_CLUSTER, "", ""),
     (GET_REPLICA_STATUS, GET_CLUSTER, "", ""),
+    (GET_TIER_STATUS, GET_CLUSTER, "", ""),
     (GET_ALL_CONSUMER_OFFSET, GET_CLUSTER, "", ""),
     (GET_ALL_DELAY_OFFSET, GET_CLUSTER, "", ""),
     (GET_ALL_PRODUCER_INFO, GET_CLUSTER, "", ""),
@@ -182,6 +183,7 @@ pub(super) const BROKER: &[Sample] = &[
     (POP_ROLLBACK, UPDATE_CLUSTER, "", ""),
     (TRIGGER_LITE_DISPATCH, UPDATE_CLUSTER, "", ""),
 
+    (FORK_TIER_HISTORY, SuperUser, "", ""),
     (AUTH_CREATE_USER, SuperUser, "username=new", r#"{"password":"another-long-password"}"#),
     (AUTH_UPDATE_USER, SuperUser, "username=spare", r#"{"userType":"Super"}"#),
     (AUTH_DELETE_USER, SuperUser, "username=obsolete", ""),

@@ -15,6 +15,7 @@ mod relay;
 mod repair;
 mod roles;
 mod service;
+mod stale_log;
 mod tables;
 mod users;
 

@@ -6,6 +6,7 @@ mod promotion;
 mod responses;
 mod security;
 mod slaves;
+mod stale_log;
 mod users;
 
 use std::net::SocketAddr;

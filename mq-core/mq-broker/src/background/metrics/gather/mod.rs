@@ -4,6 +4,7 @@ mod extensions;
 mod groups;
 mod pops;
 mod replication;
+mod tier;
 mod timers;
 
 use std::collections::BTreeMap;
@@ -45,6 +46,7 @@ pub(super) fn all(broker: &Broker) -> Vec<MetricFamily> {
     ));
     families.extend(extensions::access(&broker.access));
     families.extend(replication::replication(&broker.log.store, &broker.replication));
+    families.extend(tier::tier(&broker.log, &*broker.clock));
     families.push(gauge("checkback_ready", "1 while /readyz succeeds", broker.readiness().is_ok().into()));
     families.push(certificate_expiry(&broker.settings));
     families

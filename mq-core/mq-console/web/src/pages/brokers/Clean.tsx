@@ -22,6 +22,14 @@ export function Clean(props: Props) {
   const t = useText();
   const { broker } = props;
   const hours = count(props.of.retentionHours);
+  const localSeconds = props.of.stats.rows.find(({ name }) => name === "tieredStoreLocalReservedTime")?.value;
+  const logFiles =
+    localSeconds === undefined
+      ? t(`Files of the log that are older than ${hours} h`, `早于 ${hours} 小时的日志文件`)
+      : t(
+          `Archived files of the log that are older than ${localSeconds} s`,
+          `已归档且早于 ${localSeconds} 秒的日志文件`,
+        );
   return (
     <Change
       danger
@@ -44,7 +52,7 @@ export function Clean(props: Props) {
             label={t("Files", "文件")}
             {...bind("what")}
             options={[
-              ["log", t(`Files of the log that are older than ${hours} h`, `早于 ${hours} 小时的日志文件`)],
+              ["log", logFiles],
               ["queues", t("Files of queues whose messages are gone", "消息已删除的队列文件")],
               ["topics", t("Queues of deleted topics", "已删除主题的队列")],
             ]}
@@ -69,6 +77,15 @@ function Forecast({ of, store }: Props) {
   const timers = stat("timerCongestNum");
   if (files < 1)
     return <p>{t("The log has only its last file, which always stays.", "日志只剩最后一个文件，它不会被删除。")}</p>;
+  if (!isForced && of.stats.rows.some(({ name }) => name === "tieredStoreLocalReservedTime"))
+    return (
+      <p>
+        {t(
+          "The broker removes only files that the archive has, and consumers read their messages from there.",
+          "Broker 只删除已归档的文件，消费者会从归档中读取其中的消息。",
+        )}
+      </p>
+    );
   if ((store.oldestAt ?? 0) > until)
     return (
       <p>
@@ -140,8 +157,8 @@ function NoneRemoved({ broker }: { broker: string }) {
     <>
       <p>
         {t(
-          "No file was removed. A file stays while it holds a pending or parked half message, a delayed message or a timer, or is younger than the retention time. The files after it stay too, and so does the last file.",
-          "没有删除任何文件。文件中仍有未决或已挂起的半消息、延时消息或定时消息，或文件尚未超过保留时间时，该文件不会被删除。它之后的文件和最后一个文件也会保留。",
+          "No file was removed. A file stays while it holds a pending or parked half message, a delayed message or a timer, is younger than the retention time, or is not archived yet by a broker that has a tier. The files after it stay too, and so does the last file.",
+          "没有删除任何文件。文件中仍有未决或已挂起的半消息、延时消息或定时消息，文件尚未超过保留时间，或启用分层存储后文件尚未归档时，该文件不会被删除。它之后的文件和最后一个文件也会保留。",
         )}
       </p>
       <p className="row">
