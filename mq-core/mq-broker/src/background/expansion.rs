@@ -13,13 +13,13 @@ use mq_protocol::body::{self, BodyError, ClusterInfo, MASTER_ID, SubscriptionGro
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::topic;
-use mq_store::{Clock, Store};
+use mq_store::Clock;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::broker::{Broker, MetadataTables};
+use crate::broker::{Broker, Log, MetadataTables};
 use crate::config::BrokerConfig;
 use crate::peers::rpc;
 use crate::tables::assignment::MessageRequestModeMap;
@@ -155,7 +155,7 @@ async fn copy_from(broker: &Arc<Broker>, master: &str, scope: &MetadataCopyScope
     let applied = broker
         .replication
         .role_tasks
-        .spawn_blocking(move || apply(&shared.log.store, &shared.metadata, &*shared.clock, &scope, tables))
+        .spawn_blocking(move || apply(&shared.log, &shared.metadata, &*shared.clock, &scope, tables))
         .await;
     applied.unwrap_or_else(|panic| Err(table_error(panic)))
 }
@@ -165,7 +165,7 @@ fn table_error(error: impl std::fmt::Display) -> MetadataCopyError {
 }
 
 fn apply(
-    store: &Store,
+    log: &Log,
     metadata: &MetadataTables,
     clock: &dyn Clock,
     scope: &MetadataCopyScope,
@@ -188,7 +188,7 @@ fn apply(
     metadata.groups.inherit(groups, clock.now()).map_err(table_error)?;
     metadata.request_modes.inherit(modes, covers).map_err(table_error)?;
     for (group, topic) in consumed {
-        metadata.begin_added_queues(store, group, topic, 0);
+        metadata.begin_added_queues(log, group, topic, 0);
     }
     Ok(())
 }

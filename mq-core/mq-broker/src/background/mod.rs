@@ -16,5 +16,6 @@ pub(crate) mod registration;
 pub(crate) mod retention;
 pub(crate) mod revival;
 pub(crate) mod scrub;
+pub(crate) mod topic_retention;
 pub(crate) mod transactions;
 pub(crate) mod unread;

@@ -5,17 +5,21 @@
 //! message. The new copy and the record that closes the old one are appended as one group. So a crash leaves both or
 //! neither, or at worst delivers the message twice.
 
-use std::time::Duration;
+use std::collections::HashMap;
+use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use mq_protocol::body::{PopAckRecord, RetryPolicy, SubscriptionGroupConfig};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::pop::{PopTopicKind, normal_topic};
 use mq_protocol::record::{Message, StoredMessage};
-use mq_store::{AppendError, ReadError, Store};
+use mq_store::{AppendError, ReadError};
+use tokio::sync::oneshot::{self, error::TryRecvError};
 use tracing::{error, warn};
 
-use crate::broker::Broker;
+use crate::broker::{Broker, Log, LogRead};
 use crate::delivery::pop::{ExpiredPopCheckpoint, PopCheckpointId, dead_letter_copy, retry_copy};
+use crate::error::BrokerError;
 use crate::notifier::Notifier;
 use crate::tables::topics::TopicError;
 
@@ -28,6 +32,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits of one round in messages, and of one append in bytes. A single message may exceed them.
 const MAX_ROUND_MESSAGES: usize = 128;
 const MAX_APPEND_BYTES: usize = 4 << 20;
+/// Limit of the messages that are being read from the archive or wait for their round.
+const MAX_ARCHIVE_READS: usize = 64;
+/// A finished read is dropped after this time, because its message may have been acknowledged meanwhile.
+const ARCHIVE_READ_LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 enum ReviveError {
@@ -37,11 +45,15 @@ enum ReviveError {
     Append(#[from] AppendError),
     #[error(transparent)]
     Topic(#[from] TopicError),
+    #[error(transparent)]
+    Archive(#[from] BrokerError),
 }
 
 pub(crate) fn run(broker: &Broker, notifier: &Notifier) {
+    let mut reads = PoppedMessageReads::default();
     loop {
-        let pause = match round(broker) {
+        reads.drop_unclaimed();
+        let pause = match round(broker, &mut reads) {
             Ok(pause) => pause,
             Err(error) => {
                 warn!(%error, "popped messages wait for their revival: {error}");
@@ -55,7 +67,7 @@ pub(crate) fn run(broker: &Broker, notifier: &Notifier) {
 }
 
 /// Revives expired messages. Returns the pause before the next round.
-fn round(broker: &Broker) -> Result<Option<Duration>, ReviveError> {
+fn round(broker: &Broker, reads: &mut PoppedMessageReads) -> Result<Option<Duration>, ReviveError> {
     let pops = &broker.delivery.pops;
     let opened = pops.orders().expired(broker.clock.now());
     for group_queue in opened {
@@ -71,7 +83,7 @@ fn round(broker: &Broker) -> Result<Option<Duration>, ReviveError> {
             // Without enough replicas, the end of the log stays hidden.
             return Ok(Some(if broker.replication.check_replicas().is_ok() { MIN_PAUSE } else { CLOCK_POLL_INTERVAL }));
         };
-        revive_all(broker, &expired, now);
+        revive_all(broker, reads, &expired, now);
         return Ok(Some(Duration::ZERO));
     }
     let next = next.into_iter().chain(pops.orders().next_expiry()).min();
@@ -79,11 +91,11 @@ fn round(broker: &Broker) -> Result<Option<Duration>, ReviveError> {
 }
 
 /// Revives messages. A failed one is retried a little later and does not block the others.
-fn revive_all(broker: &Broker, expired: &[ExpiredPopCheckpoint], now: UnixMillis) {
+fn revive_all(broker: &Broker, reads: &mut PoppedMessageReads, expired: &[ExpiredPopCheckpoint], now: UnixMillis) {
     let mut batch =
         ReviveBatch { broker, now, groups: Vec::new(), bytes: 0, checkpoints: Vec::new(), needed_from: None };
     for checkpoint in expired {
-        match batch.add(checkpoint) {
+        match batch.add(reads, checkpoint) {
             Ok(None) => {}
             Ok(Some(later)) => broker.delivery.pops.postpone(&checkpoint.id, later),
             Err(error) => {
@@ -116,7 +128,7 @@ struct ReviveBatch<'b> {
 
 impl ReviveBatch<'_> {
     /// Adds an expired checkpoint. Returns the earliest time of a delayed retry.
-    fn add(&mut self, expired: &ExpiredPopCheckpoint) -> Result<Option<UnixMillis>, ReviveError> {
+    fn add(&mut self, reads: &mut PoppedMessageReads, expired: &ExpiredPopCheckpoint) -> Result<Option<UnixMillis>, ReviveError> {
         let group_queue = &expired.id.group_queue;
         let topic = normal_topic(&group_queue.topic, &group_queue.group);
         let group = self
@@ -125,18 +137,22 @@ impl ReviveBatch<'_> {
             .groups
             .get(&group_queue.group)
             .filter(|_| self.broker.metadata.topics.get(topic).is_some());
-        let mut later = None;
+        let mut later: Option<UnixMillis> = None;
         for offset in &expired.open {
-            let message = match &group {
-                Some(_) => message_at(&self.broker.log.store, expired, *offset)?,
-                None => None,
+            let read = match &group {
+                Some(_) => reads.poll(&self.broker.log, &expired.id, *offset)?,
+                None => Poll::Ready(None),
+            };
+            let Poll::Ready(message) = read else {
+                later = later.into_iter().chain([self.now.plus(CLOCK_POLL_INTERVAL)]).min();
+                continue;
             };
             let action = match (&group, &message) {
                 (Some(group), Some(stored)) => decide(group, stored, expired, self.now),
                 _ => ReviveAction::Discard,
             };
             if let ReviveAction::Postpone(until) = action {
-                later = Some(later.map_or(until, |earlier: UnixMillis| earlier.min(until)));
+                later = Some(later.map_or(until, |earlier| earlier.min(until)));
                 continue;
             }
             let at = message.as_ref().map_or(LogOffset::ZERO, |stored| stored.log_offset);
@@ -221,30 +237,55 @@ impl ReviveBatch<'_> {
     }
 }
 
-/// Reads a message. If it is lost for good, logs that and returns `None`.
-fn message_at(
-    store: &Store,
-    expired: &ExpiredPopCheckpoint,
-    offset: QueueOffset,
-) -> Result<Option<StoredMessage>, ReadError> {
-    let group_queue = &expired.id.group_queue;
-    let entry = store.entry(&group_queue.topic, group_queue.queue_id, offset)?;
-    match entry.map(|entry| store.read(entry.log_offset)).transpose() {
-        Ok(found) => {
-            let found = found.flatten();
-            if found.is_none() {
-                warn!(
-                    topic = %group_queue.topic, group = %group_queue.group, queue = %group_queue.queue_id, %offset,
-                    "an unacknowledged message is no longer in the log and is not delivered again"
-                );
+type ArchiveReadResult = Result<Option<StoredMessage>, BrokerError>;
+
+/// Reads popped messages. Archived ones are read by tasks, so that the bucket never delays the revival of others.
+#[derive(Default)]
+struct PoppedMessageReads(HashMap<(PopCheckpointId, QueueOffset), (Instant, oneshot::Receiver<ArchiveReadResult>)>);
+
+impl PoppedMessageReads {
+    /// Reads a message, or begins to. If it is lost for good, logs that and returns `None`.
+    fn poll(&mut self, log: &Log, id: &PopCheckpointId, offset: QueueOffset) -> Result<Poll<Option<StoredMessage>>, ReviveError> {
+        let group_queue = &id.group_queue;
+        let key = (id.clone(), offset);
+        let found = if let Some((since, mut result)) = self.0.remove(&key) {
+            match result.try_recv() {
+                Ok(found) => found?,
+                Err(TryRecvError::Closed) => return Err(BrokerError::internal().into()),
+                Err(TryRecvError::Empty) => {
+                    self.0.insert(key, (since, result));
+                    return Ok(Poll::Pending);
+                }
             }
-            Ok(found)
+        } else {
+            match log.message_in_queue(&group_queue.topic, group_queue.queue_id, offset) {
+                Ok(LogRead::Local(found)) => found,
+                Ok(LogRead::Archived(read)) => {
+                    if self.0.len() < MAX_ARCHIVE_READS {
+                        let (sender, result) = oneshot::channel();
+                        tokio::spawn(async move { drop(sender.send(read.await)) });
+                        self.0.insert(key, (Instant::now(), result));
+                    }
+                    return Ok(Poll::Pending);
+                }
+                Err(error) if error.damaged_at().is_some() => {
+                    error!(%error, "a popped message is damaged and dropped");
+                    return Ok(Poll::Ready(None));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        };
+        if found.is_none() {
+            warn!(
+                topic = %group_queue.topic, group = %group_queue.group, queue = %group_queue.queue_id, %offset,
+                "an unacknowledged message is no longer in the log and is not delivered again"
+            );
         }
-        Err(error) if error.damaged_at().is_some() => {
-            error!(%error, "a popped message is damaged and dropped");
-            Ok(None)
-        }
-        Err(error) => Err(error),
+        Ok(Poll::Ready(found))
+    }
+
+    fn drop_unclaimed(&mut self) {
+        self.0.retain(|_, (since, result)| result.is_empty() || since.elapsed() < ARCHIVE_READ_LIFETIME);
     }
 }
 

@@ -1,18 +1,19 @@
-//! Finds unread messages and open dead letters in the oldest files, so that operators are warned before and after their
-//! deletion.
+//! Finds unread messages and open dead letters that expire, so that operators are warned before and after that. They
+//! expire with their topic's retention, or with their file unless it is archived.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::normal_topic;
 use mq_protocol::topic;
-use mq_store::{Clock, DiskError, Store};
+use mq_store::DiskError;
 use tracing::{error, warn};
 
 use crate::broker::retention_state::{LastUnreadScan, warning_period};
-use crate::broker::{Broker, MetadataTables, ReplicationState, Settings};
+use crate::broker::topic_expiry::TopicExpiry;
+use crate::broker::{Broker, Log, MetadataTables};
 use crate::peers::clients::Clients;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
@@ -34,12 +35,12 @@ pub(crate) struct DeadLetterCount {
     pub(crate) open: u64,
 }
 
-pub(crate) fn dead_letters(store: &Store, metadata: &MetadataTables, group: &str) -> DeadLetterCount {
+pub(crate) fn dead_letters(log: &Log, metadata: &MetadataTables, group: &str) -> DeadLetterCount {
     let topic = topic::dead_letter_topic(group);
     let queues = metadata.topics.get(&topic).map_or(0, |config| config.read_queue_nums);
     let mut count = DeadLetterCount::default();
     for queue in (0..queues).map(QueueId) {
-        let bounds = store.queue_bounds(&topic, queue);
+        let bounds = log.known_bounds(&topic, queue);
         let closed = metadata.offsets.get(topic::TOOLS_GROUP, &topic, queue).unwrap_or(QueueOffset::ZERO);
         count.stored += bounds.max.0.saturating_sub(bounds.min.0);
         count.open += bounds.max.0.saturating_sub(closed.max(bounds.min).0);
@@ -64,35 +65,45 @@ pub(crate) fn still_subscribed(
     topics.into_iter()
 }
 
-/// Returns the end of the files that have expired or will do so within the [`warning_period`].
-pub(crate) fn expiring_until(settings: &Settings, store: &Store, clock: &dyn Clock) -> Result<LogOffset, DiskError> {
-    let retention = settings.live().file_reserved_time;
+/// Returns the end of the files that have expired or will do so within the [`warning_period`]. With a tier, no message
+/// expires with its file.
+pub(crate) fn expiring_until(broker: &Broker) -> Result<LogOffset, DiskError> {
+    if broker.log.archive.is_some() {
+        return Ok(LogOffset::ZERO);
+    }
+    let retention = broker.settings.live().file_reserved_time;
     let age = UnixMillis(0).plus(retention - warning_period(retention));
-    store.closed_until(UnixMillis(clock.now().0.saturating_sub(age.0)))
+    broker.log.store.closed_until(UnixMillis(broker.clock.now().0.saturating_sub(age.0)))
 }
 
-/// Returns a group's unread messages below `end`, by topic. A slave reports none, because it does not know the
-/// subscriptions.
-pub(crate) fn for_group(
-    store: &Store,
-    replication: &ReplicationState,
-    metadata: &MetadataTables,
-    clients: &Clients,
-    group: &str,
-    end: LogOffset,
-) -> Result<Vec<UnreadMessageCount>, DiskError> {
+/// Counts some of a queue's messages from a group's offset on.
+type CountFrom<'c> = &'c dyn Fn(&str, QueueId, QueueOffset) -> Result<u64, DiskError>;
+
+/// Returns a group's unread messages that expire soon, by topic. `end` is [`expiring_until`].
+pub(crate) fn expiring_in_group(broker: &Broker, group: &str, end: LogOffset) -> Result<Vec<UnreadMessageCount>, DiskError> {
+    let log = &broker.log;
+    for_group(broker, group, &|topic, queue, consumed| {
+        let from = consumed.max(log.known_bounds(topic, queue).min);
+        let by_topic = log.topic_expiry.load().get(topic).map_or(0, |expiry| expiry.expiring(queue).0.saturating_sub(from.0));
+        Ok(log.store.count_below(topic, queue, from, end)?.max(by_topic))
+    })
+}
+
+/// A slave reports no unread messages, because it does not know the subscriptions.
+fn for_group(broker: &Broker, group: &str, count_from: CountFrom<'_>) -> Result<Vec<UnreadMessageCount>, DiskError> {
+    let Broker { replication, metadata, peers, .. } = broker;
     let mut unread = Vec::new();
     if replication.is_slave() || topic::is_system_group(group) {
         return Ok(unread);
     }
-    let subscribed = still_subscribed(clients, group, metadata.offsets.topics_of(group)).map(|name| (group, name));
+    let subscribed = still_subscribed(&peers.clients, group, metadata.offsets.topics_of(group)).map(|name| (group, name));
     for (reader, name) in subscribed.chain([(topic::TOOLS_GROUP, topic::dead_letter_topic(group))]) {
         let Some(config) = metadata.topics.get(&name) else { continue };
         let offsets = metadata.offsets.queue_offsets(reader, &name);
         let mut count = 0;
         for queue in (0..config.read_queue_nums).map(QueueId) {
             let consumed = offsets.get(&queue).copied().unwrap_or(QueueOffset::ZERO);
-            count += store.count_below(&name, queue, consumed, end)?;
+            count += count_from(&name, queue, consumed)?;
         }
         if count > 0 {
             unread.push(UnreadMessageCount { group: group.to_owned(), topic: name, count });
@@ -102,27 +113,28 @@ pub(crate) fn for_group(
 }
 
 fn for_all_groups(
-    store: &Store,
-    replication: &ReplicationState,
-    metadata: &MetadataTables,
-    clients: &Clients,
-    end: LogOffset,
+    broker: &Broker,
+    in_group: impl Fn(&str) -> Result<Vec<UnreadMessageCount>, DiskError>,
 ) -> Result<Vec<UnreadMessageCount>, DiskError> {
     let mut unread = Vec::new();
-    for group in &metadata.groups.names() {
-        unread.extend(for_group(store, replication, metadata, clients, group, end)?);
+    for group in &broker.metadata.groups.names() {
+        unread.extend(in_group(group)?);
     }
     Ok(unread)
 }
 
-/// Returns the unread messages below [`expiring_until`].
+/// Returns the unread messages that expire soon.
 pub(crate) fn expiring(broker: &Broker) -> Result<Vec<UnreadMessageCount>, DiskError> {
-    let end = expiring_until(&broker.settings, &broker.log.store, &*broker.clock)?;
-    if end <= broker.log.store.min_readable() {
-        Ok(Vec::new())
+    let end = expiring_until(broker)?;
+    if may_expire(&broker.log, end) {
+        for_all_groups(broker, |group| expiring_in_group(broker, group, end))
     } else {
-        for_all_groups(&broker.log.store, &broker.replication, &broker.metadata, &broker.peers.clients, end)
+        Ok(Vec::new())
     }
+}
+
+fn may_expire(log: &Log, end: LogOffset) -> bool {
+    end > log.store.min_local() || !log.topic_expiry.load().is_empty()
 }
 
 /// Logs the unread messages that expire soon, at most once in a [`WARNING_INTERVAL`].
@@ -134,14 +146,19 @@ pub(super) fn warn_of_expiring(broker: &Broker, last: &mut Option<LastUnreadScan
 
 fn scan_if_due(broker: &Broker, last: &mut Option<LastUnreadScan>) -> Result<(), DiskError> {
     let uptime = broker.clock.uptime();
-    let end = expiring_until(&broker.settings, &broker.log.store, &*broker.clock)?;
-    if end <= broker.log.store.min_readable() || !is_scan_due(*last, uptime, end) {
+    let end = expiring_until(broker)?;
+    if !may_expire(&broker.log, end) || !is_scan_due(*last, uptime, end) {
         return Ok(());
     }
-    let found = for_all_groups(&broker.log.store, &broker.replication, &broker.metadata, &broker.peers.clients, end)?;
+    let found = for_all_groups(broker, |group| expiring_in_group(broker, group, end))?;
     *last = Some(LastUnreadScan { uptime, end, has_warned: !found.is_empty() });
     for UnreadMessageCount { group, topic, count } in found.into_iter().take(MAX_LOGGED) {
-        warn!(group, topic, count, "unread messages will be deleted soon: consume them, or raise fileReservedTime");
+        let setting = match &broker.log.archive {
+            _ if broker.metadata.topics.reserve_time(&topic).is_some() => "the topic's reserve.time",
+            Some(_) => "tieredStoreFileReservedTime",
+            None => "fileReservedTime",
+        };
+        warn!(group, topic, count, "unread messages will be deleted soon: consume them, or raise {setting}");
     }
     Ok(())
 }
@@ -152,15 +169,34 @@ fn is_scan_due(last: Option<LastUnreadScan>, uptime: Duration, end: LogOffset) -
     last.is_none_or(|last| uptime >= last.uptime + WARNING_INTERVAL || (!last.has_warned && end > last.end))
 }
 
-/// Counts and logs the unread messages of the files that were just removed. Call it before [`mq_store::Store::sweep`].
+/// Counts and logs the unread messages of the files that were just removed, unless they are archived. Call it before
+/// [`mq_store::Store::sweep`].
 pub(super) fn record_expired(broker: &Broker) {
-    let found = for_all_groups(
-        &broker.log.store,
-        &broker.replication,
-        &broker.metadata,
-        &broker.peers.clients,
-        broker.log.store.min_readable(),
-    );
+    let log = &broker.log;
+    record(broker, &|topic, queue, consumed| {
+        let archived = log.archive.as_ref().and_then(|archive| archive.queue_bounds(topic, queue).ok()?);
+        let from = archived.map_or(consumed, |archived| archived.max.max(consumed));
+        log.store.count_below(topic, queue, from.max(log.known_bounds(topic, queue).min), log.store.min_local())
+    });
+}
+
+/// Counts and logs the unread messages that `next` hides. Call it before `next` replaces the log's table.
+pub(super) fn record_expired_by_topic(broker: &Broker, next: &HashMap<String, TopicExpiry>) {
+    let log = &broker.log;
+    let former = log.topic_expiry.load_full();
+    record(broker, &|topic, queue, consumed| {
+        let Some(expiry) = next.get(topic) else { return Ok(0) };
+        // The archive may have deleted messages since the last round, and nobody has counted them.
+        let counted = match former.get(topic).filter(|_| log.archive.is_some()) {
+            Some(former) => former.expired(queue).max(log.deletions.deleted_below(topic, queue)),
+            None => log.known_bounds(topic, queue).min,
+        };
+        Ok(expiry.expired(queue).0.saturating_sub(counted.max(consumed).0))
+    });
+}
+
+fn record(broker: &Broker, count_from: CountFrom<'_>) {
+    let found = for_all_groups(broker, |group| for_group(broker, group, count_from));
     let unread = found.inspect_err(|error| warn!(%error, "unread messages could not be counted")).unwrap_or_default();
     broker.metrics.instruments.expired_unread.fetch_add(unread.iter().map(|unread| unread.count).sum(), Relaxed);
     for UnreadMessageCount { group, topic, count } in unread.into_iter().take(MAX_LOGGED) {

@@ -119,10 +119,10 @@ impl Log {
         let back = u8::from(boundary == BoundaryType::Upper);
         let time = UnixMillis(time.0.saturating_add(back.into()));
         let local = self.store.offset_by_time(topic, queue, time, BoundaryType::Lower)?;
-        let bounds = self.queue_bounds(topic, queue)?;
-        let finish =
-            move |first: QueueOffset| QueueOffset(first.0.saturating_sub(back.into())).clamp(bounds.min, bounds.max);
-        let Some(archive) = self.archive_of(topic).filter(|_| bounds.min < local && !self.is_local_since(time)) else {
+        let is_local = self.is_local_since(time);
+        let bounds = if is_local && back == 0 { self.known_bounds(topic, queue) } else { self.queue_bounds(topic, queue)? };
+        let finish = move |first: QueueOffset| QueueOffset(first.0.saturating_sub(back.into())).clamp(bounds.min, bounds.max);
+        let Some(archive) = self.archive_of(topic).filter(|_| bounds.min < local && !is_local) else {
             return Ok(LogRead::Local(finish(local)));
         };
         let archive = archive.clone();
@@ -184,7 +184,8 @@ impl Log {
         }))
     }
 
-    fn local_message_at(&self, at: LogOffset) -> Result<Option<StoredMessage>, ReadError> {
+    /// Like [`Log::message_at`], for messages that never leave the store while they are needed.
+    pub(crate) fn local_message_at(&self, at: LogOffset) -> Result<Option<StoredMessage>, ReadError> {
         let stored = match self.store.read(at) {
             // These errors quote the bytes at the offset, with which a client could read the whole log.
             Err(ReadError::NotARecord { .. } | ReadError::Misplaced { .. } | ReadError::QueueOffset { .. }) => None,

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use mq_protocol::ids::QueueOffset;
+use mq_protocol::ids::{QueueOffset, UnixMillis};
 use mq_protocol::properties::{self, name};
 use mq_protocol::{java, record};
 use mq_store::{PullFilter, PullLimits, PullStatus, PulledRecords, QueueBounds};
@@ -75,6 +75,10 @@ pub(crate) struct FetchedRecords {
 }
 
 impl FetchedRecords {
+    pub(crate) fn first_store_time(&self) -> Option<UnixMillis> {
+        self.records.first().map(|record| record.store_timestamp)
+    }
+
     /// Selects messages as a pull of the store does. `None`: the records do not tell what lies at `from`.
     pub(crate) fn pull(
         &self,
@@ -131,7 +135,7 @@ fn without_messages(status: PullStatus, next: QueueOffset, bounds: QueueBounds) 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use mq_protocol::ids::{LogOffset, UnixMillis};
+    use mq_protocol::ids::LogOffset;
 
     use super::*;
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig};
-use mq_protocol::ids::{QueueId, UnixMillis};
+use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::lite::LiteGroupSettings;
 use mq_protocol::topic;
 use mq_protocol::unique_key::UniqueKeyGenerator;
-use mq_store::Store;
 use tracing::warn;
 
+use super::Log;
 use super::role::initial_registration_role;
 use super::timer_state::TimerState;
 use super::topic_copy::TopicSyncOffsetFile;
@@ -78,7 +78,7 @@ impl MetadataTables {
 
     /// Starts a group that already consumes the topic at the first message of each queue from `first_added` on. Its
     /// clients would start at the end, and skip what arrived before they saw the queue.
-    pub(crate) fn begin_added_queues(&self, store: &Store, group: &str, topic: &str, first_added: u32) {
+    pub(crate) fn begin_added_queues(&self, log: &Log, group: &str, topic: &str, first_added: u32) {
         // The attribute `consume.from` applies to added queues, too.
         let Some(config) = self.topics.get(topic).filter(|_| self.groups.start_of(group).is_none()) else { return };
         for queue in (first_added..config.read_queue_nums).map(QueueId) {
@@ -86,7 +86,9 @@ impl MetadataTables {
                 warn!(group, topic, %error, "a group may skip the first messages of an added queue");
                 return;
             }
-            self.offsets.begin(group, topic, queue, store.queue_bounds(topic, queue).min);
+            // Offset 0 skips nothing: the first read moves it to the queue's first message.
+            let first = log.queue_bounds(topic, queue).map_or(QueueOffset::ZERO, |bounds| bounds.min);
+            self.offsets.begin(group, topic, queue, first);
         }
     }
 }

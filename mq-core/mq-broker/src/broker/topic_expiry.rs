@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 
 /// One topic's expiry. The lists are indexed by queue.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TopicExpiry {
     /// The retention for which the offsets hold.
     pub(crate) retention: Duration,

@@ -10,7 +10,7 @@ use tracing::error;
 use crate::background::registration::{self, RegistrationSettings};
 use crate::background::{
     archive, checkback, deletions, expansion, history, housekeeping, lite, rebalance, recording, retention, revival,
-    transactions,
+    topic_retention, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -59,6 +59,7 @@ impl TaskGroup {
         tasks.task("housekeeping", housekeeping::run);
         tasks.task("history of rates and lag", history::run);
         tasks.task("retention", retention::run);
+        tasks.task("retention of topics", topic_retention::run);
         if broker.log.archive.is_some() {
             tasks.task("archiving", archive::run);
         }

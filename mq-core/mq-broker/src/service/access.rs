@@ -16,7 +16,7 @@ use mq_protocol::ids::LogOffset;
 use mq_protocol::record::StoredMessage;
 use tracing::warn;
 
-use super::queries::message_at;
+use super::completion::after_read;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Requirement, Target};
 use crate::error::{BrokerError, ErrorKind};
@@ -232,20 +232,26 @@ pub(super) fn charge_send(
     admitted.map_err(|quota| over_quota(broker, from, user, quota))
 }
 
-/// Reads the message at a log offset that a caller has named, and authorizes the operation by its topic. It completes
-/// the admission of a [`Target::Record`].
-pub(super) fn authorized_message(
-    broker: &Broker,
+/// Reads the message at a log offset that a caller has named, authorizes the operation by its topic, and continues with
+/// `next`. It completes the admission of a [`Target::Record`], and may wait for the disk.
+pub(super) fn with_authorized_message<T: Send + 'static>(
+    broker: &Arc<Broker>,
     from: &Connection,
     operation: Operation,
-    group: Option<&str>,
+    group: Option<String>,
     at: LogOffset,
-) -> Result<StoredMessage, BrokerError> {
-    let stored = message_at(&broker.log.store, at)?;
-    let topic = &*stored.message.topic;
-    let target = group.map_or(Target::Topic(topic), |group| Target::GroupAndTopic(group, topic));
-    broker.authorize_stored(from, operation.requirement(), target)?;
-    Ok(stored)
+    next: impl FnOnce(&Arc<Broker>, StoredMessage) -> CompletionResult<T> + Send + 'static,
+) -> CompletionResult<T> {
+    let from = from.clone();
+    after_read(broker, broker.log.message_at(at)?, move |broker, stored| {
+        // A message that has expired while its consumer worked on it still gets its retry.
+        let stored = stored.filter(|stored| matches!(operation, Operation::SendBack) || !broker.log.is_expired(stored));
+        let stored = stored.ok_or_else(|| BrokerError::no_message_at(at))?;
+        let topic = &*stored.message.topic;
+        let target = group.as_deref().map_or(Target::Topic(topic), |group| Target::GroupAndTopic(group, topic));
+        broker.authorize_stored(&from, operation.requirement(), target)?;
+        next(broker, stored)
+    })
 }
 
 /// Returns a filter for the entries of a list. With Get on the cluster a caller sees all of them.

@@ -1,7 +1,7 @@
 //! Consumers' requests about popped messages: acknowledge them, or change when they are visible again.
 //!
 //! A handle that no longer names a message in flight gets the same response. Its record is written and changes nothing.
-//! A message whose file has expired since the pop is still in flight, so only the end of its queue limits the offset.
+//! A message that is archived or has expired since the pop is still in flight, so only its queue's end limits the offset.
 
 use mq_protocol::body::{BatchAck, BatchAcks, PopAckRecord, PopCheckpointRecord, PreviousPopCheckpoint};
 use mq_protocol::header::{AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse};
@@ -237,9 +237,10 @@ impl<'a> AckTarget<'a> {
         let queue = u32::try_from(queue_id).ok().filter(|queue| *queue < config.read_queue_nums).map(QueueId);
         let queue_id =
             queue.ok_or_else(|| BrokerError::no_queue_to_acknowledge(topic, queue_id, config.read_queue_nums))?;
-        let bounds = broker.log.store.queue_bounds(topic, queue_id);
-        let known = u64::try_from(offset).ok().map(QueueOffset).filter(|offset| *offset < bounds.max);
-        let offset = known.ok_or_else(|| BrokerError::no_message_in_queue(topic, queue_id, offset, bounds))?;
+        let end = broker.log.store.queue_bounds(topic, queue_id).max;
+        let known = u64::try_from(offset).ok().map(QueueOffset).filter(|offset| *offset < end);
+        let unknown = || BrokerError::no_message_in_queue(topic, queue_id, offset, broker.log.known_bounds(topic, queue_id));
+        let offset = known.ok_or_else(unknown)?;
         Ok(Self { group, topic, queue_id, offset })
     }
 

@@ -9,7 +9,7 @@ use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::topic;
 
 use super::barrier::PreResponseCheck;
-use super::completion::ready;
+use super::completion::{after_read, ready};
 use super::read_rules::{self, starts_in_memory};
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, MetadataTables, Target};
@@ -92,7 +92,10 @@ fn fetch(broker: &Arc<Broker>, from: &Connection, header: QueryConsumerOffset) -
     // Messages may have to be read from disk.
     Ok(Completion::blocking(broker, move |broker| match start {
         Some(start) => {
-            ready(read_rules::begin(&broker.log.store, &broker.metadata.offsets, start, &group, &topic, queue_id)?)
+            let read = read_rules::start_offset(&broker.log, start, &topic, queue_id)?;
+            after_read(broker, read, move |broker, offset| {
+                ready(read_rules::begin(&broker.metadata.offsets, &group, &topic, queue_id, offset)?)
+            })
         }
         None if starts_in_memory(&broker.log, &topic, queue_id)? => ready(QueueOffset::ZERO),
         None => Err(BrokerError::no_offset(&group, &topic)),

@@ -1,6 +1,7 @@
 //! Pops and the requests about them. A pop that finds nothing is held until a message arrives. `pop_scan.rs` reads the
 //! queues.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,15 +11,15 @@ use mq_protocol::header::{Notification, PeekMessage, PollingInfo, PopMessage};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::MAX_MESSAGES;
 use mq_store::Clock;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::completion::ready;
+use super::completion::{after_read, ready};
 use super::hold::HeldPollReceiver;
-use super::pop_scan::{self, PopReadTier};
+use super::pop_scan::{self, FetchedQueue, PopReadTier, QueueFetch};
 use super::pull_rules::check_filter_enabled;
 use super::read_rules::{check_filter_size, check_restrictions};
 use super::{Completion, CompletionResult, Operation, PendingResult, PopResult, PopStatus, Service};
-use crate::broker::{Broker, MetadataTables, PeerRegistries, ReplicationState, Settings, Target};
+use crate::broker::{Broker, LogRead, MetadataTables, PeerRegistries, ReplicationState, Settings, Target};
 use crate::delivery::pop::GroupQueue;
 use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_INVISIBLE;
@@ -31,6 +32,8 @@ use crate::peers::selector::MessageSelector;
 const MAX_LATENESS: Duration = Duration::from_millis(500);
 /// No request waits longer in an open connection. A longer delay means that the client's clock differs.
 const MAX_REQUEST_AGE: Duration = Duration::from_secs(60);
+/// How long a pop waits for the archive before it tries the queues that have local messages.
+const ARCHIVE_WAIT: Duration = Duration::from_millis(200);
 
 impl Service {
     /// Takes messages and hides them from the group for their invisible time. It waits for one if the header asks for
@@ -128,14 +131,16 @@ impl Service {
                 )?;
                 let request = base_request(&header.topic, &header.consumer_group, header.queue_id);
                 let messages = usize::try_from(header.max_msg_nums).unwrap_or(0).clamp(1, MAX_MESSAGES);
-                ready(pop_scan::peek(
-                    &broker.log,
-                    &broker.metadata,
-                    &broker.delivery.pops,
-                    &*broker.clock,
-                    &request,
-                    messages,
-                )?)
+                let peek = move |broker: &Broker, fetched: Option<&FetchedQueue>| {
+                    let Broker { log, metadata, delivery, clock, .. } = broker;
+                    pop_scan::peek(log, metadata, &delivery.pops, &**clock, &request, messages, fetched)
+                };
+                match peek(broker, None)? {
+                    (result, None) => ready(result),
+                    (_, Some(fetch)) => after_read(broker, LogRead::Archived(fetch.read), move |broker, fetched| {
+                        ready(peek(broker, Some(&fetched))?.0)
+                    }),
+                }
             },
         )
     }
@@ -300,15 +305,45 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
     ) {
         return without_messages(&*broker.clock, &poll, PopStatus::Rejected(error));
     }
+    if poll.request.pop.is_some()
+        && let Some(fetch) = pop_scan::next_fetch(broker, &poll.request)
+    {
+        return Ok(fetch_and_take(broker, from, poll, fetch));
+    }
     // An error of the disk occurs again on the blocking pool, which can report it.
     if let Some(options) = &poll.request.pop
         && pop_scan::may_read_disk(&broker.log, &broker.metadata, &broker.delivery.pops, &poll.request, options)
             .unwrap_or(true)
     {
         let from = from.clone();
-        return Ok(Completion::blocking(broker, move |broker| take_or_wait(broker, &from, poll, PopReadTier::Disk)));
+        return Ok(Completion::blocking(broker, move |broker| take_or_wait(broker, &from, poll, PopReadTier::Disk, None)));
     }
-    take_or_wait(broker, from, poll, PopReadTier::Memory)
+    take_or_wait(broker, from, poll, PopReadTier::Memory, None)
+}
+
+/// Tries a pop with archived records of one queue. If the bucket is slow or fails, the other queues are still served.
+fn fetch_and_take(broker: &Arc<Broker>, from: &Connection, poll: PendingPop, fetch: QueueFetch) -> Completion<PopResult> {
+    let broker = broker.clone();
+    let from = from.clone();
+    Completion::from_future(async move {
+        // The task outlives a pop that does not wait for it, so that the next pop finds the records in the cache.
+        let mut task = tokio::spawn(fetch.read);
+        let in_time = timeout(ARCHIVE_WAIT, &mut task).await.ok();
+        Ok(Completion::blocking(&broker, move |broker| {
+            if !matches!(in_time, Some(Ok(Ok(_))))
+                && let ControlFlow::Break(outcome) = attempt(broker, &poll, PopReadTier::Disk, None)
+            {
+                return outcome;
+            }
+            let read = match in_time {
+                Some(joined) => LogRead::Local(joined.map_err(|_| BrokerError::internal())??),
+                None => LogRead::archived(async move { task.await.map_err(|_| BrokerError::internal())? }),
+            };
+            after_read(broker, read, move |broker, fetched| {
+                take_or_wait(broker, &from, poll, PopReadTier::Disk, Some(&fetched))
+            })
+        }))
+    })
 }
 
 fn take_or_wait(
@@ -316,12 +351,19 @@ fn take_or_wait(
     from: &Connection,
     mut poll: PendingPop,
     source: PopReadTier,
+    fetched: Option<&FetchedQueue>,
 ) -> CompletionResult<PopResult> {
     loop {
-        if let Some(outcome) = attempt(broker, &poll, source) {
-            return outcome;
+        let lacking = match attempt(broker, &poll, source, fetched) {
+            ControlFlow::Break(outcome) => return outcome,
+            ControlFlow::Continue(lacking) => lacking,
+        };
+        let until = poll.until.filter(|until| *until > Instant::now());
+        // A pop that does not wait gets one fetch.
+        if let Some(fetch) = lacking.filter(|_| until.is_some() || fetched.is_none()) {
+            return Ok(fetch_and_take(broker, from, poll, fetch));
         }
-        let Some(until) = poll.until.filter(|until| *until > Instant::now()) else {
+        let Some(until) = until else {
             return without_messages(&*broker.clock, &poll, PopStatus::Empty);
         };
         let request = poll.request.clone();
@@ -333,7 +375,7 @@ fn take_or_wait(
         };
         // A message may have arrived after the queues were read and before the poll was held.
         let missed =
-            pop_scan::has_message(&broker.log.store, &broker.metadata, &broker.delivery.pops, &*broker.clock, &request);
+            pop_scan::has_message(&broker.log, &broker.metadata, &broker.delivery.pops, &*broker.clock, &request);
         let Some(held) = missed.then(|| broker.peers.held.pops.take(&request, id)).flatten() else {
             let cancel = move |broker: &Broker| broker.peers.held.pops.cancel(&request, id);
             return Ok(hold.into_completion(broker, from, resume, cancel));
@@ -342,29 +384,30 @@ fn take_or_wait(
     }
 }
 
-/// Tries a poll. `None`: there is no result yet.
-fn attempt(broker: &Broker, poll: &PendingPop, source: PopReadTier) -> Option<CompletionResult<PopResult>> {
+/// Tries a poll. It breaks with a result, or continues with what the poll lacks from the archive.
+fn attempt(
+    broker: &Arc<Broker>,
+    poll: &PendingPop,
+    source: PopReadTier,
+    fetched: Option<&FetchedQueue>,
+) -> ControlFlow<CompletionResult<PopResult>, Option<QueueFetch>> {
     let Some(options) = &poll.request.pop else {
-        return pop_scan::has_message(
-            &broker.log.store,
-            &broker.metadata,
-            &broker.delivery.pops,
-            &*broker.clock,
-            &poll.request,
-        )
-        .then(|| without_messages(&*broker.clock, poll, PopStatus::Found));
+        if pop_scan::has_message(&broker.log, &broker.metadata, &broker.delivery.pops, &*broker.clock, &poll.request) {
+            return ControlFlow::Break(without_messages(&*broker.clock, poll, PopStatus::Found));
+        }
+        return ControlFlow::Continue(None);
     };
     if let Some(limit) = broker.delivery.pops.reached_limit(&poll.request.group) {
-        return Some(without_messages(&*broker.clock, poll, limit_reached(limit)));
+        return ControlFlow::Break(without_messages(&*broker.clock, poll, limit_reached(limit)));
     }
-    match pop_scan::take(broker, &poll.request, options, source) {
-        Err(error) => Some(Err(error)),
-        Ok(result) if result.shares.is_empty() => None,
-        Ok(result) => {
+    match pop_scan::take(broker, &poll.request, options, source, fetched) {
+        Err(error) => ControlFlow::Break(Err(error)),
+        Ok((result, lacking)) if result.shares.is_empty() => ControlFlow::Continue(lacking),
+        Ok((result, _)) => {
             if result.rest > 0 {
                 broker.peers.held.pops.wake(&poll.request.topic, &poll.request.group, poll.request.queue_id);
             }
-            Some(Ok(Completion::appended(&broker.log, result.waits_for, result)))
+            ControlFlow::Break(Ok(Completion::appended(&broker.log, result.waits_for, result)))
         }
     }
 }

@@ -1,6 +1,7 @@
 //! One pop: chooses the queues, reads their messages, and records what it took.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -9,11 +10,11 @@ use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, PoppedQueueOffsets, ReceiptHandle};
 use mq_protocol::properties::name;
 use mq_protocol::record::{self, QUEUE_OFFSET_AT, StoredMessage};
-use mq_store::{Clock, PullFilter, PullLimits, PullStatus, PulledRecords, ReadError, Store};
+use mq_store::{Clock, PullFilter, PullLimits, PullStatus, PulledRecords, ReadError};
 use parking_lot::MutexGuard;
 
-use super::read_rules::{self, is_cold, is_far_behind, record_filter, starts_in_memory, touch, transfer_limits};
-use crate::broker::{Broker, Log, MetadataTables};
+use super::read_rules::{self, first_local_offset, is_cold, is_far_behind, record_filter, starts_in_memory, touch, transfer_limits};
+use crate::broker::{ArchiveRead, Broker, FetchedRecords, Log, LogRead, MetadataTables};
 use crate::delivery::pop::{DeliveryCounts, GroupQueue, PopState};
 use crate::error::BrokerError;
 use crate::limits::MAX_POP_BYTES;
@@ -70,32 +71,99 @@ impl PopResult {
     }
 }
 
+/// Archived records of one queue. A pop fetches them before it takes the queue's lock.
+pub(super) struct FetchedQueue {
+    group_queue: GroupQueue,
+    records: FetchedRecords,
+}
+
+impl FetchedQueue {
+    fn records_of(&self, group_queue: &GroupQueue) -> Option<&FetchedRecords> {
+        (self.group_queue == *group_queue).then_some(&self.records)
+    }
+}
+
+/// What a pop needs from the archive before it can read a queue.
+pub(super) struct QueueFetch {
+    pub(super) read: ArchiveRead<FetchedQueue>,
+    /// True if the fetch also sets the start of a group that has no offset yet.
+    sets_start: bool,
+}
+
+impl QueueFetch {
+    fn at(log: &Log, group_queue: &GroupQueue, from: QueueOffset) -> Self {
+        let fetch = log.fetch(&group_queue.topic, group_queue.queue_id, from);
+        let group_queue = group_queue.clone();
+        let read = Box::pin(async move { fetch.await.map(|records| FetchedQueue { group_queue, records }) });
+        Self { read, sets_start: false }
+    }
+
+    fn at_start(broker: &Arc<Broker>, group_queue: &GroupQueue, start: ArchiveRead<QueueOffset>) -> Self {
+        let broker = Arc::downgrade(broker);
+        let group_queue = group_queue.clone();
+        let begin = move |start: QueueOffset| {
+            let broker = broker.upgrade().ok_or_else(BrokerError::store_closed)?;
+            let GroupQueue { topic, group, queue_id } = &group_queue;
+            let from = read_rules::begin(&broker.metadata.offsets, group, topic, *queue_id, start)?;
+            Ok::<_, BrokerError>(Self::at(&broker.log, &group_queue, from).read)
+        };
+        let read: ArchiveRead<FetchedQueue> = Box::pin(async move {
+            let fetch = start.await.and_then(begin)?;
+            fetch.await
+        });
+        Self { read, sets_start: true }
+    }
+}
+
+/// Returns the fetch for one of the pop's queues whose next message is archived. Without it, a topic whose other queues
+/// always have local messages would never get to that queue.
+pub(super) fn next_fetch(broker: &Broker, request: &PopRequest) -> Option<QueueFetch> {
+    let Broker { log, metadata, delivery, clock, .. } = broker;
+    log.archive.as_ref()?;
+    group_queues(metadata, &delivery.pops, request, false).iter().find_map(|(_, group_queue)| {
+        let position = open_position(&metadata.offsets, &delivery.pops, &**clock, request, group_queue)??;
+        log.is_archived(&group_queue.topic, group_queue.queue_id, position).then(|| QueueFetch::at(log, group_queue, position))
+    })
+}
+
 /// Takes messages up to the limit in the options. An orderly pop reads only its topic. Any other also reads the retry
-/// topics: usually after the topic, sometimes before it, so that neither starves the other.
+/// topics: usually after the topic, sometimes before it, so that neither starves the other. A pop without messages also
+/// returns what it lacks from the archive.
 pub(super) fn take(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     request: &PopRequest,
     options: &PopOptions,
     source: PopReadTier,
-) -> Result<PopResult, BrokerError> {
+    fetched: Option<&FetchedQueue>,
+) -> Result<(PopResult, Option<QueueFetch>), BrokerError> {
     let revive_qid = if request.order { ORDERLY } else { broker.delivery.pops.pick_revive_queue().0 };
     let mut popped = PopResult { revive_qid, ..PopResult::new(request, PopStatus::Found, broker.clock.now()) };
     let retries_first = fastrand::u8(0..100) < broker.delivery.pops.config.retry_first_percent;
+    let mut lacking = None;
+    let mut failure = None;
     for (mark, group_queue) in group_queues(&broker.metadata, &broker.delivery.pops, request, retries_first) {
-        let result = QueueScan { broker, request, options, source, mark, group_queue: &group_queue }.take(&mut popped);
-        if let Err(rejection) = result {
-            // Messages from other queues are recorded already, so they must be returned.
-            if popped.messages == 0 {
-                return Err(rejection);
-            }
-            tracing::warn!(
-                topic = %group_queue.topic,
-                queue = %group_queue.queue_id,
-                "not popped: {}", rejection.message
-            );
+        let fetched = fetched.and_then(|fetched| fetched.records_of(&group_queue));
+        let scan = QueueScan { broker, request, options, source, mark, group_queue: &group_queue, fetched };
+        match scan.take(&mut popped) {
+            Ok(fetch) => lacking = lacking.or(fetch),
+            // One failing queue must not stop the others.
+            Err(rejection) => failure = failure.or(Some((group_queue, rejection))),
         }
     }
-    Ok(popped)
+    if popped.messages == 0 {
+        return match failure {
+            Some((_, rejection)) if lacking.is_none() || fetched.is_some() => Err(rejection),
+            _ => Ok((popped, lacking)),
+        };
+    }
+    if let Some((group_queue, rejection)) = failure {
+        tracing::warn!(topic = %group_queue.topic, queue = %group_queue.queue_id, "not popped: {}", rejection.message);
+    }
+    // `next_fetch` does not see a queue without an offset.
+    if let Some(fetch) = lacking.filter(|fetch| fetch.sets_start) {
+        tokio::spawn(fetch.read);
+    }
+    Ok((popped, None))
 }
 
 /// Returns true if a pop might read messages that are on disk only.
@@ -121,7 +189,7 @@ pub(super) fn may_read_disk(
 }
 
 pub(super) fn has_message(
-    store: &Store,
+    log: &Log,
     metadata: &MetadataTables,
     pops: &PopState,
     clock: &dyn Clock,
@@ -129,13 +197,14 @@ pub(super) fn has_message(
 ) -> bool {
     let waits = |group_queue: &GroupQueue| {
         let position = open_position(&metadata.offsets, pops, clock, request, group_queue)?;
-        let bounds = store.queue_bounds(&group_queue.topic, group_queue.queue_id);
-        Some(bounds.max > position.unwrap_or(bounds.min))
+        let GroupQueue { topic, queue_id, .. } = group_queue;
+        let position = position.unwrap_or_else(|| log.known_bounds(topic, *queue_id).min);
+        Some(log.store.queue_bounds(topic, *queue_id).max > position)
     };
     group_queues(metadata, pops, request, false).iter().any(|(_, group_queue)| waits(group_queue) == Some(true))
 }
 
-/// Returns the messages that the next pop would see, without taking them.
+/// Returns the messages that the next pop would see, without taking them, and what it lacks from the archive.
 pub(super) fn peek(
     log: &Log,
     metadata: &MetadataTables,
@@ -143,18 +212,26 @@ pub(super) fn peek(
     clock: &dyn Clock,
     request: &PopRequest,
     max_messages: usize,
-) -> Result<PopResult, ReadError> {
+    fetched: Option<&FetchedQueue>,
+) -> Result<(PopResult, Option<QueueFetch>), BrokerError> {
+    let mut lacking = None;
     let mut slices = Vec::new();
     let mut bytes = 0;
     let mut messages = 0;
     let mut rest = 0;
     for (_, group_queue) in group_queues(metadata, pops, request, false) {
-        let bounds = log.store.queue_bounds(&group_queue.topic, group_queue.queue_id);
+        let bounds = log.queue_bounds(&group_queue.topic, group_queue.queue_id)?;
         let from = pops.position(&group_queue, &metadata.offsets).unwrap_or(bounds.min).clamp(bounds.min, bounds.max);
         rest += bounds.max.0 - from.0;
         if messages < max_messages && bytes < MAX_POP_BYTES {
             let limits = PullLimits { messages: max_messages - messages, bytes: MAX_POP_BYTES - bytes };
-            let mut pulled = log.store.pull(&group_queue.topic, group_queue.queue_id, from, limits, &|_| true)?;
+            let all = PullFilter { entry: &|_| true, record: None };
+            let local = log.pull_local(&group_queue.topic, group_queue.queue_id, from, limits, all)?;
+            let archived = || fetched?.records_of(&group_queue)?.pull(from, bounds, limits, all);
+            let Some(mut pulled) = local.or_else(archived) else {
+                lacking = lacking.or_else(|| Some(QueueFetch::at(log, &group_queue, from)));
+                continue;
+            };
             if is_cold(log, &pulled) {
                 log.store.check(&mut pulled)?;
             }
@@ -164,7 +241,7 @@ pub(super) fn peek(
         }
     }
     let status = if slices.is_empty() { PopStatus::Empty } else { PopStatus::Found };
-    Ok(PopResult { slices, bytes, rest, ..PopResult::new(request, status, clock.now()) })
+    Ok((PopResult { slices, bytes, rest, ..PopResult::new(request, status, clock.now()) }, lacking))
 }
 
 /// Returns the queues of a pop in the order in which it reads them. It begins at a random queue. In a topic with
@@ -250,12 +327,13 @@ const MAX_READ_AHEADS: usize = 4;
 
 /// One queue of one pop.
 struct QueueScan<'v> {
-    broker: &'v Broker,
+    broker: &'v Arc<Broker>,
     request: &'v PopRequest,
     options: &'v PopOptions,
     source: PopReadTier,
     mark: PopTopicKind,
     group_queue: &'v GroupQueue,
+    fetched: Option<&'v FetchedRecords>,
 }
 
 impl QueueScan<'_> {
@@ -288,7 +366,8 @@ impl QueueScan<'_> {
         popped.messages < self.options.max_messages && popped.bytes < MAX_POP_BYTES
     }
 
-    fn take(&self, popped: &mut PopResult) -> Result<(), BrokerError> {
+    /// Takes the queue's messages, or returns what it lacks from the archive.
+    fn take(&self, popped: &mut PopResult) -> Result<Option<QueueFetch>, BrokerError> {
         let Self { broker, group_queue, .. } = *self;
         let _one_at_a_time = self.lock(popped);
         if let Some(to) =
@@ -304,32 +383,41 @@ impl QueueScan<'_> {
             self.request,
             group_queue,
         ) {
-            None => return Ok(()),
+            None => return Ok(None),
             Some(Some(known)) => known,
-            Some(None) => self.init_offset()?,
+            Some(None) => match self.init_offset()? {
+                LogRead::Local(start) => start,
+                LogRead::Archived(start) => return Ok(Some(QueueFetch::at_start(broker, group_queue, start))),
+            },
         };
         if !self.has_room(popped) {
             popped.rest += bounds.max.0.saturating_sub(from.0);
-            return Ok(());
+            return Ok(None);
         }
         let mut start = from;
         let mut pulled = self.pull(start, popped)?;
-        if matches!(pulled.status, PullStatus::OffsetTooSmall | PullStatus::OffsetOverflowBadly) {
-            broker.delivery.pops.seek_locked(group_queue, pulled.next, &broker.metadata.offsets);
-            start = pulled.next;
+        if let Some(moved) = &pulled
+            && matches!(moved.status, PullStatus::OffsetTooSmall | PullStatus::OffsetOverflowBadly)
+        {
+            start = moved.next;
+            broker.delivery.pops.seek_locked(group_queue, start, &broker.metadata.offsets);
             pulled = self.pull(start, popped)?;
         }
+        let Some(pulled) = pulled else {
+            popped.rest += bounds.max.0.saturating_sub(start.0);
+            return Ok(Some(QueueFetch::at(&broker.log, group_queue, start)));
+        };
         popped.rest += pulled.max.0.saturating_sub(pulled.next.0);
-        if pulled.messages == 0 {
-            if pulled.next > start {
-                broker.delivery.pops.skip_to(group_queue, pulled.next, &broker.metadata.offsets);
-            }
-            return Ok(());
+        if pulled.messages > 0 {
+            self.deliver(start, pulled, popped)?;
+        } else if pulled.next > start {
+            broker.delivery.pops.skip_to(group_queue, pulled.next, &broker.metadata.offsets);
         }
-        self.deliver(start, pulled, popped)
+        Ok(None)
     }
 
-    fn pull(&self, from: QueueOffset, popped: &PopResult) -> Result<PulledRecords, ReadError> {
+    /// `None`: the message at `from` is archived, and was not fetched.
+    fn pull(&self, from: QueueOffset, popped: &PopResult) -> Result<Option<PulledRecords>, BrokerError> {
         let GroupQueue { topic, queue_id, .. } = self.group_queue;
         let allowed = transfer_limits(&self.broker.settings, &self.broker.log, topic, *queue_id, from)?;
         let limits = PullLimits {
@@ -339,7 +427,7 @@ impl QueueScan<'_> {
         self.pull_up_to(limits, from)
     }
 
-    fn pull_up_to(&self, limits: PullLimits, from: QueueOffset) -> Result<PulledRecords, ReadError> {
+    fn pull_up_to(&self, limits: PullLimits, from: QueueOffset) -> Result<Option<PulledRecords>, BrokerError> {
         // Retried messages have matched the filter before, so it does not apply again.
         let is_retry = self.mark != PopTopicKind::Normal;
         let selector = &self.options.selector;
@@ -348,54 +436,51 @@ impl QueueScan<'_> {
         let record = (!is_retry && selector.reads_records()).then(|| record_filter(&self.broker.log, &matches));
         let wanted = PullFilter { entry: &accepts, record };
         let GroupQueue { topic, queue_id, .. } = self.group_queue;
-        let store = &self.broker.log.store;
-        let mut pulled = store.pull_filtered(topic, *queue_id, from, limits, wanted)?;
-        if !is_cold(&self.broker.log, &pulled) {
-            return Ok(pulled);
+        let log = &self.broker.log;
+        let Some(mut pulled) = log.pull_local(topic, *queue_id, from, limits, wanted)? else {
+            let bounds = log.queue_bounds(topic, *queue_id)?;
+            return Ok(self.fetched.and_then(|fetched| fetched.pull(from, bounds, limits, wanted)));
+        };
+        if !is_cold(log, &pulled) {
+            return Ok(Some(pulled));
         }
         // Messages from the disk must match their checksums. Read them one by one, so that those before a damaged one
         // are delivered.
-        match store.check(&mut pulled) {
-            Err(_) if pulled.messages > 1 => {
-                let one = PullLimits { messages: 1, ..limits };
-                let mut pulled = store.pull_filtered(topic, *queue_id, from, one, wanted)?;
-                store.check(&mut pulled).map(|()| pulled)
-            }
-            checked => checked.map(|()| {
+        match log.store.check(&mut pulled) {
+            Err(_) if pulled.messages > 1 => self.pull_up_to(PullLimits { messages: 1, ..limits }, from),
+            Err(error) => Err(error.into()),
+            Ok(()) => {
                 touch(&pulled.slices);
-                pulled
-            }),
+                Ok(Some(pulled))
+            }
         }
     }
 
-    /// Sets the group's start in this queue. The first pop decides it permanently.
-    fn init_offset(&self) -> Result<QueueOffset, BrokerError> {
+    /// Sets the group's start in this queue, unless that needs the archive. The first pop decides it permanently.
+    fn init_offset(&self) -> Result<LogRead<QueueOffset>, BrokerError> {
         let Self { broker, group_queue, .. } = *self;
-        if let Some(start) = broker.metadata.groups.start_of(&group_queue.group) {
-            return read_rules::begin(
-                &broker.log.store,
-                &broker.metadata.offsets,
-                start,
-                &group_queue.group,
-                &group_queue.topic,
-                group_queue.queue_id,
-            );
+        let GroupQueue { topic, group, queue_id } = group_queue;
+        let log = &broker.log;
+        if let Some(start) = broker.metadata.groups.start_of(group) {
+            return match read_rules::start_offset(log, start, topic, *queue_id)? {
+                LogRead::Local(offset) => {
+                    read_rules::begin(&broker.metadata.offsets, group, topic, *queue_id, offset).map(LogRead::Local)
+                }
+                archived => Ok(archived),
+            };
         }
-        let bounds = broker.log.store.queue_bounds(&group_queue.topic, group_queue.queue_id);
+        let end = log.store.queue_bounds(topic, *queue_id).max;
         let in_memory = || {
-            Ok::<_, BrokerError>(
-                broker.delivery.pops.config.start_of_young_queues
-                    && starts_in_memory(&broker.log, &group_queue.topic, group_queue.queue_id)?,
-            )
+            Ok::<_, BrokerError>(broker.delivery.pops.config.start_of_young_queues && starts_in_memory(log, topic, *queue_id)?)
         };
         let start = if !self.options.from_last || self.mark != PopTopicKind::Normal || in_memory()? {
-            bounds.min
+            log.queue_bounds(topic, *queue_id)?.min
         } else {
-            QueueOffset(bounds.max.0.saturating_sub(1)).max(bounds.min)
+            QueueOffset(end.0.saturating_sub(1)).max(first_local_offset(log, topic, *queue_id))
         };
-        broker.metadata.offsets.admit(&group_queue.group, &group_queue.topic, group_queue.queue_id)?;
-        broker.metadata.offsets.commit(&group_queue.group, &group_queue.topic, group_queue.queue_id, start, bounds.max);
-        Ok(start)
+        broker.metadata.offsets.admit(group, topic, *queue_id)?;
+        broker.metadata.offsets.commit(group, topic, *queue_id, start, end.max(start));
+        Ok(LogRead::Local(start))
     }
 
     fn deliver(&self, start: QueueOffset, pulled: PulledRecords, popped: &mut PopResult) -> Result<(), BrokerError> {
@@ -410,7 +495,10 @@ impl QueueScan<'_> {
         if slices.is_err() && pulled.messages > 1 {
             // Read one by one, so that messages before the damaged one are delivered.
             let first = self.pull_up_to(PullLimits { messages: 1, bytes: MAX_POP_BYTES }, start)?;
-            return if first.messages == 1 { self.deliver(start, first, popped) } else { slices.map(drop) };
+            return match first.filter(|first| first.messages == 1) {
+                Some(first) => self.deliver(start, first, popped),
+                None => slices.map(drop),
+            };
         }
         let offsets: Vec<QueueOffset> = pulled.slices.iter().flat_map(|slice| queue_offsets(slice)).collect();
         if self.request.order {

@@ -15,7 +15,7 @@ use tracing::error;
 use super::barrier::PreResponseCheck;
 use super::completion::ready;
 use super::hold::HeldPollReceiver;
-use super::pull_rules::{OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read};
+use super::pull_rules::{OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read, read_fetched};
 use super::read_rules::{check_restrictions, is_cold};
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Log, Target};
@@ -119,7 +119,7 @@ fn start(
         PullPlan::Read(read) => read,
         PullPlan::Moved { to, reason } => {
             let status = (reason == OffsetMovedReason::TooSmall).then_some(PullStatus::OffsetTooSmall);
-            let bounds = broker.log.store.queue_bounds(&header.topic, header.queue_id);
+            let bounds = broker.log.known_bounds(&header.topic, header.queue_id);
             return ready(PullResult::without_messages(PullOutcome::OffsetMoved, status, to, bounds));
         }
     };
@@ -138,9 +138,35 @@ fn start(
 }
 
 fn read_or_wait(broker: &Arc<Broker>, from: &Connection, pull: PendingPull) -> CompletionResult<PullResult> {
-    let pulled = read(&broker.settings, &broker.log, &pull.read).map_err(|error| unreadable(&pull.read, error))?;
+    let Some(pulled) = read_local(broker, &pull)? else { return Ok(read_archived(broker, pull)) };
     let may_wait = !pull.hold.is_zero() && is_at_end(pulled.status, pull.read.from);
     if may_wait { wait(broker, from, pull, pulled) } else { finish(broker, pull, pulled) }
+}
+
+fn read_local(broker: &Broker, pull: &PendingPull) -> Result<Option<PulledRecords>, BrokerError> {
+    read(&broker.settings, &broker.log, &pull.read).map_err(|error| unreadable(&pull.read, error))
+}
+
+/// Serves a pull from the archive. It is never held, because later messages exist.
+fn read_archived(broker: &Arc<Broker>, pull: PendingPull) -> Completion<PullResult> {
+    let fetch = broker.log.fetch(&pull.read.topic, pull.read.queue_id, pull.read.from);
+    let broker = broker.clone();
+    Completion::from_future(async move {
+        let fetched = fetch.await;
+        let select = move |broker: &Arc<Broker>| {
+            match fetched.and_then(|fetched| read_fetched(&broker.settings, &broker.log, &pull.read, &fetched)) {
+                Ok(Some(pulled)) => finish(broker, pull, pulled),
+                // A reader keeps its broker after an error, and the master may reach the bucket.
+                Err(error) if !(broker.replication.is_slave() && broker.replication.role.is_following()) => Err(error),
+                Ok(None) | Err(_) => {
+                    let bounds = broker.log.known_bounds(&pull.read.topic, pull.read.queue_id);
+                    let status = Some(PullStatus::MessageWasRemoving);
+                    ready(PullResult::without_messages(PullOutcome::Retry, status, pull.read.from, bounds))
+                }
+            }
+        };
+        Ok(Completion::blocking(&broker, select))
+    })
 }
 
 /// Holds a pull that found nothing.
@@ -168,7 +194,8 @@ fn wait(
             return Ok(poll_hold.into_completion(broker, from, resume, cancel));
         };
         pull = *held.pull;
-        pulled = read(&broker.settings, &broker.log, &pull.read).map_err(|error| unreadable(&pull.read, error))?;
+        let Some(again) = read_local(broker, &pull)? else { return Ok(read_archived(broker, pull)) };
+        pulled = again;
         if !keeps_waiting(&mut pull, &pulled) {
             return finish(broker, pull, pulled);
         }
@@ -181,7 +208,7 @@ fn resume(broker: &Arc<Broker>, from: &Connection, mut pull: PendingPull) -> Com
     // The user may have lost its permission while the pull was held.
     broker.authorize(from, Operation::Pull.requirement(), [Target::GroupAndTopic(&group.group_name, topic)])?;
     check_restrictions(&broker.settings, &broker.metadata, &broker.peers.clients, &group.group_name, topic)?;
-    let pulled = read(&broker.settings, &broker.log, &pull.read).map_err(|error| unreadable(&pull.read, error))?;
+    let Some(pulled) = read_local(broker, &pull)? else { return Ok(read_archived(broker, pull)) };
     if keeps_waiting(&mut pull, &pulled) { wait(broker, from, pull, pulled) } else { finish(broker, pull, pulled) }
 }
 

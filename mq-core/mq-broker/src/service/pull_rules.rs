@@ -12,7 +12,7 @@ use mq_store::{PullFilter, PullLimits, PullStatus, PulledRecords, ReadError};
 
 use super::read_rules::{check_filter_size, check_restrictions, is_far_behind, record_filter, touch, transfer_limits};
 use crate::broker::role::RoleState;
-use crate::broker::{Broker, Log, PeerRegistries, Settings};
+use crate::broker::{Broker, FetchedRecords, Log, PeerRegistries, Settings};
 use crate::error::BrokerError;
 use crate::limits::{MAX_PULL_BYTES, MAX_PULL_MESSAGES};
 use crate::peers::pending_pull::QueueReadRequest;
@@ -63,7 +63,7 @@ pub(super) fn accept(
         let _ = broker.metadata.offsets.commit_for_consumer(group, topic, *queue_id, commit, end);
     }
     let Ok(queue_offset) = u64::try_from(header.queue_offset) else {
-        let to = broker.log.store.queue_bounds(&header.topic, header.queue_id).min;
+        let to = broker.log.queue_bounds(&header.topic, header.queue_id)?.min;
         return Ok(PullPlan::Moved { to, reason: OffsetMovedReason::TooSmall });
     };
     let wanted = PullLimits {
@@ -209,8 +209,36 @@ pub(super) fn hold(settings: &Settings, role: &RoleState, header: &PullMessage) 
     requested.min(limit)
 }
 
-pub(super) fn read(settings: &Settings, log: &Log, read: &QueueReadRequest) -> Result<PulledRecords, ReadError> {
+/// Reads from the store. `None`: the reader's next message is archived.
+pub(super) fn read(settings: &Settings, log: &Log, read: &QueueReadRequest) -> Result<Option<PulledRecords>, ReadError> {
     read_up_to(settings, log, read, read.wanted)
+}
+
+/// Selects the reader's messages from archived records. `None`: they do not have its offset.
+pub(super) fn read_fetched(
+    settings: &Settings,
+    log: &Log,
+    read: &QueueReadRequest,
+    fetched: &FetchedRecords,
+) -> Result<Option<PulledRecords>, BrokerError> {
+    let bounds = log.queue_bounds(&read.topic, read.queue_id)?;
+    let limits = lower(settings.live().transfer_in_memory, read.wanted);
+    let pulled = with_filter(log, read, |filter| fetched.pull(read.from, bounds, limits, filter));
+    if let Some((reader, pulled)) = read.reader.as_ref().zip(pulled.as_ref()) {
+        reader.pulled(read.queue_id, pulled.next);
+    }
+    Ok(pulled)
+}
+
+fn with_filter<T>(log: &Log, read: &QueueReadRequest, pull: impl FnOnce(PullFilter<'_>) -> T) -> T {
+    let accepts = |tags_code| read.wants(tags_code);
+    let matches = |record: &[u8]| read.selector.matches(record);
+    let record = read.selector.reads_records().then(|| record_filter(log, &matches));
+    pull(PullFilter { entry: &accepts, record })
+}
+
+fn lower(one: PullLimits, other: PullLimits) -> PullLimits {
+    PullLimits { messages: one.messages.min(other.messages), bytes: one.bytes.min(other.bytes) }
 }
 
 fn read_up_to(
@@ -218,14 +246,10 @@ fn read_up_to(
     log: &Log,
     read: &QueueReadRequest,
     max: PullLimits,
-) -> Result<PulledRecords, ReadError> {
-    let accepts = |tags_code| read.wants(tags_code);
-    let matches = |record: &[u8]| read.selector.matches(record);
-    let record = read.selector.reads_records().then(|| record_filter(log, &matches));
-    let wanted = PullFilter { entry: &accepts, record };
-    let allowed = transfer_limits(settings, log, &read.topic, read.queue_id, read.from)?;
-    let limits = PullLimits { messages: allowed.messages.min(max.messages), bytes: allowed.bytes.min(max.bytes) };
-    let mut pulled = log.store.pull_filtered(&read.topic, read.queue_id, read.from, limits, wanted)?;
+) -> Result<Option<PulledRecords>, ReadError> {
+    let limits = lower(transfer_limits(settings, log, &read.topic, read.queue_id, read.from)?, max);
+    let pulled = with_filter(log, read, |filter| log.pull_local(&read.topic, read.queue_id, read.from, limits, filter));
+    let Some(mut pulled) = pulled? else { return Ok(None) };
     if read.from > pulled.max && read.from <= log.store.queue_end(&read.topic, read.queue_id) {
         // The reader comes from a slave, which shows messages a moment before its master does.
         (pulled.status, pulled.next) = (PullStatus::OffsetOverflowOne, read.from);
@@ -233,7 +257,7 @@ fn read_up_to(
     if let Some(reader) = &read.reader {
         reader.pulled(read.queue_id, pulled.next);
     }
-    Ok(pulled)
+    Ok(Some(pulled))
 }
 
 /// Returns true if the reader has seen all messages, so that it may wait for more.
@@ -259,8 +283,8 @@ pub(super) fn load(
                 return Ok(pulled);
             }
             // Read one by one, so that messages before the damaged one are delivered.
-            Err(_) if pulled.messages > 1 => {
-                pulled = read_up_to(settings, log, wanted, PullLimits { messages: 1, ..wanted.wanted })?;
+            Err(error) if pulled.messages > 1 => {
+                pulled = read_up_to(settings, log, wanted, PullLimits { messages: 1, ..wanted.wanted })?.ok_or(error)?;
             }
             Err(error) => return Err(error),
         }

@@ -6,10 +6,10 @@ use mq_protocol::header::{QueryMessage, SearchOffset};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::record::StoredMessage;
 use mq_protocol::{ByteString, record, topic};
-use mq_store::{BoundaryType, KeyQueryResult, QueryKeyKind, ReadError, Store, TimeWindow};
+use mq_store::{BoundaryType, KeyQueryResult, QueryKeyKind, TimeWindow};
 
-use super::access::authorized_message;
-use super::completion::ready;
+use super::access::with_authorized_message;
+use super::completion::{ready, when_read};
 use super::{Completion, Operation, PendingResult, Service};
 use crate::broker::{Broker, Target};
 use crate::control::RECORDS;
@@ -28,14 +28,14 @@ impl Service {
 
     pub fn min_offset(&self, from: &Connection, topic: &str, queue: QueueId) -> PendingResult<'_, QueueOffset> {
         self.begin(from, Operation::MinOffset, [Target::Topic(topic)])
-            .run(|broker| ready(broker.log.store.queue_bounds(topic, queue).min))
+            .run(|broker| ready(broker.log.queue_bounds(topic, queue)?.min))
     }
 
     pub fn offset_by_time(&self, from: &Connection, header: SearchOffset) -> PendingResult<'_, QueueOffset> {
         self.begin(from, Operation::FindMessages, [Target::Topic(&header.topic)]).run_blocking(move |broker| {
             let upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("upper"));
             let boundary = if upper { BoundaryType::Upper } else { BoundaryType::Lower };
-            ready(broker.log.store.offset_by_time(&header.topic, header.queue_id, header.timestamp, boundary)?)
+            when_read(broker.log.offset_by_time(&header.topic, header.queue_id, header.timestamp, boundary)?)
         })
     }
 
@@ -47,10 +47,9 @@ impl Service {
         queue: QueueId,
     ) -> PendingResult<'_, Option<UnixMillis>> {
         self.begin(from, Operation::EarliestStoreTime, [Target::Topic(&topic)]).run_blocking(move |broker| {
-            let first = broker.log.store.queue_bounds(&topic, queue).min;
-            let entry = broker.log.store.entry(&topic, queue, first)?;
-            let message = entry.map(|entry| broker.log.store.read(entry.log_offset)).transpose()?.flatten();
-            ready(message.map(|message| message.store_timestamp))
+            let first = broker.log.queue_bounds(&topic, queue)?.min;
+            let message = broker.log.message_in_queue(&topic, queue, first)?;
+            when_read(message.map(|message| message.map(|message| message.store_timestamp)))
         })
     }
 
@@ -66,7 +65,7 @@ impl Service {
             let max = max.clamp(0, MAX_MESSAGES) as usize;
             let window = TimeWindow { from: header.begin_timestamp, to: header.end_timestamp };
             Ok(Completion::blocking(broker, move |broker| {
-                ready(broker.log.store.query(&header.topic, &header.key, kind, window, max)?)
+                when_read(broker.log.query(&header.topic, &header.key, kind, window, max)?)
             }))
         })
     }
@@ -75,7 +74,7 @@ impl Service {
     pub fn view_message(&self, from: &Connection, at: LogOffset) -> PendingResult<'_, Bytes> {
         let caller = from.clone();
         self.begin(from, Operation::FindMessages, [Target::Record { group: None }]).run_blocking(move |broker| {
-            ready(encode_record(&authorized_message(broker, &caller, Operation::FindMessages, None, at)?))
+            with_authorized_message(broker, &caller, Operation::FindMessages, None, at, |_, stored| ready(encode_record(&stored)))
         })
     }
 
@@ -104,20 +103,6 @@ impl Service {
 fn may_have_signing_keys(broker: &Broker) -> bool {
     broker.log.store.queue_end(topic::CONTROL, RECORDS) > QueueOffset::ZERO
         && broker.replication.role.master().is_none_or(|master| master.port().is_nodes_only())
-}
-
-/// Reads the message at an offset that a client has named. Every such read has to come here, because the log also has
-/// control records with signing keys.
-pub(super) fn message_at(store: &Store, at: LogOffset) -> Result<StoredMessage, BrokerError> {
-    let stored = match store.read(at) {
-        // These errors quote the bytes at the offset, with which a client could read the whole log.
-        Err(ReadError::NotARecord { .. } | ReadError::Misplaced { .. } | ReadError::QueueOffset { .. }) => None,
-        read => read?.filter(|stored| stored.message.topic != topic::CONTROL),
-    };
-    let stored = stored.ok_or_else(|| BrokerError::no_message_at(at))?;
-    // A body may contain a forged record, which claims any topic or spans later records. No queue has its offset.
-    let entry = store.entry(&stored.message.topic, stored.message.queue_id, stored.queue_offset)?;
-    if entry.is_some_and(|entry| entry.log_offset == at) { Ok(stored) } else { Err(BrokerError::no_message_at(at)) }
 }
 
 pub(super) fn encode_record(stored: &StoredMessage) -> Bytes {

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use mq_protocol::body::{MessageModel, SubscriptionGroupConfig, TopicConfig, perm};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
-use mq_store::{BoundaryType, PullLimits, PulledRecords, ReadError, RecordFilter, Store};
+use mq_store::{BoundaryType, PullLimits, PulledRecords, ReadError, RecordFilter};
 
-use crate::broker::{Log, MetadataTables, Settings};
+use crate::broker::{Log, LogRead, MetadataTables, Settings};
 use crate::config::LiveConfig;
 use crate::error::BrokerError;
 use crate::limits::MAX_EXPRESSION_BYTES;
@@ -66,34 +66,46 @@ pub fn check_filter_size(expression: &str) -> Result<(), BrokerError> {
     Ok(())
 }
 
-/// Sets the offset of a group that has none in this queue. Reads the log.
-pub(crate) fn begin(
-    store: &Store,
-    offsets: &OffsetTable,
+/// Returns where a group without an offset starts in this queue. Reads the log.
+pub(crate) fn start_offset(
+    log: &Log,
     start: ConsumeStart,
+    topic: &str,
+    queue: QueueId,
+) -> Result<LogRead<QueueOffset>, BrokerError> {
+    match start {
+        // A group must read all messages of its own retry topic.
+        ConsumeStart::Last(time) | ConsumeStart::Time(time) if !topic::is_retry(topic) => {
+            log.offset_by_time(topic, queue, time, BoundaryType::Lower)
+        }
+        _ => Ok(LogRead::Local(log.queue_bounds(topic, queue)?.min)),
+    }
+}
+
+/// Sets the offset of a group unless it has one in this queue, and returns the one that counts.
+pub(crate) fn begin(
+    offsets: &OffsetTable,
     group: &str,
     topic: &str,
     queue: QueueId,
+    offset: QueueOffset,
 ) -> Result<QueueOffset, BrokerError> {
-    let offset = match start {
-        // A group must read all messages of its own retry topic.
-        _ if topic::is_retry(topic) => store.queue_bounds(topic, queue).min,
-        ConsumeStart::First => store.queue_bounds(topic, queue).min,
-        ConsumeStart::Last(time) | ConsumeStart::Time(time) => {
-            store.offset_by_time(topic, queue, time, BoundaryType::Lower)?
-        }
-    };
     offsets.admit(group, topic, queue)?;
     Ok(offsets.begin(group, topic, queue, offset))
 }
 
-/// Returns true if offset 0 still exists and may still be in the machine's memory.
+/// Returns true if offset 0 is still local and may still be in the machine's memory. An archived one is not young.
 pub(crate) fn starts_in_memory(log: &Log, topic: &str, queue: QueueId) -> Result<bool, BrokerError> {
-    if log.store.queue_bounds(topic, queue).min > QueueOffset::ZERO {
+    if first_local_offset(log, topic, queue) > QueueOffset::ZERO {
         return Ok(false);
     }
-    let first = log.store.entry(topic, queue, QueueOffset::ZERO)?;
+    let first = log.store.entry(topic, queue, QueueOffset::ZERO)?.filter(|first| first.log_offset >= log.store.min_local());
     Ok(first.is_some_and(|first| log.store.visible().0.saturating_sub(first.log_offset.0) <= log.hot_bytes))
+}
+
+/// Returns the first offset that is neither archived nor expired.
+pub(crate) fn first_local_offset(log: &Log, topic: &str, queue: QueueId) -> QueueOffset {
+    log.store.queue_bounds(topic, queue).min.max(log.known_bounds(topic, queue).min)
 }
 
 /// Returns true if messages must be compared with their checksums before they are delivered.

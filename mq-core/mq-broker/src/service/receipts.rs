@@ -4,15 +4,17 @@
 //! record, is rejected with [`MessageNotFound`](crate::ErrorKind::MessageNotFound) and writes nothing.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, QueueOffset};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, ReceiptHandle};
-use mq_protocol::record::Message;
+use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::{ByteString, topic};
+use mq_store::QueueBounds;
 
 use super::ack::{AckTarget, MAX_BATCH_ENTRIES, ack_message, append_acks, change_message};
-use super::completion::ready;
+use super::completion::{after_read, ready};
 use super::lite::LiteReceipt;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Target};
@@ -101,7 +103,7 @@ impl Service {
     pub async fn dead_letter(&self, from: &Connection, receipt: &PopReceipt) -> Result<(), BrokerError> {
         let moved = receipt.clone();
         self.begin(from, Operation::SendBack, [receipt.target()])
-            .run_blocking(move |broker| store_dead_letter(broker, &moved))
+            .run_blocking(move |broker| store_dead_letter(broker, moved))
             .await?;
         if receipt.handle.revive_qid != ORDERLY {
             return Ok(());
@@ -128,38 +130,42 @@ pub(super) fn millis(duration: Duration) -> i64 {
 }
 
 /// Appends the copy of a message, and with it the acknowledgement unless its pop is orderly.
-fn store_dead_letter(broker: &Broker, receipt: &PopReceipt) -> CompletionResult<()> {
-    if let Some(lite) = LiteReceipt::new(broker, receipt)? {
+fn store_dead_letter(broker: &Arc<Broker>, receipt: PopReceipt) -> CompletionResult<()> {
+    if let Some(lite) = LiteReceipt::new(broker, &receipt)? {
         return if lite.is_in_flight() {
-            append_dead_letter(broker, receipt, Some(lite.id.log_offset), None)
+            append_dead_letter(broker, &receipt, broker.log.store.read(lite.id.log_offset)?, None)
         } else {
             ready(())
         };
     }
-    let handle = &receipt.handle;
-    let verified = VerifiedReceipt::new(broker, receipt)?;
-    let target = verified.target();
-    let pops = &broker.delivery.pops;
-    pops.catch_up(&broker.metadata.offsets)?;
-    if !pops.is_in_flight(target.group_queue(), handle, target.offset) {
-        return ready(());
-    }
-    let ack = if handle.revive_qid == ORDERLY { None } else { ack_message(broker, &target, handle)? };
-    append_dead_letter(broker, receipt, verified.log_offset, ack)
+    let VerifiedReceipt { stored_topic, offset, .. } = VerifiedReceipt::new(broker, &receipt)?;
+    let topic = stored_topic.into_owned();
+    let read = broker.log.message_in_queue(&topic, receipt.handle.queue_id, offset)?;
+    after_read(broker, read, move |broker, stored| {
+        let handle = &receipt.handle;
+        let target = AckTarget { group: &receipt.group, topic: &topic, queue_id: handle.queue_id, offset };
+        let pops = &broker.delivery.pops;
+        pops.catch_up(&broker.metadata.offsets)?;
+        if !pops.is_in_flight(target.group_queue(), handle, offset) {
+            return ready(());
+        }
+        let ack = if handle.revive_qid == ORDERLY { None } else { ack_message(broker, &target, handle)? };
+        append_dead_letter(broker, &receipt, stored, ack)
+    })
 }
 
 fn append_dead_letter(
     broker: &Broker,
     receipt: &PopReceipt,
-    at: Option<LogOffset>,
+    stored: Option<StoredMessage>,
     ack: Option<Message>,
 ) -> CompletionResult<()> {
+    let at = stored.as_ref().map(|stored| stored.log_offset);
     let PopReceipt { group, handle, .. } = receipt;
     let mut records = Vec::new();
     // A group that reads its own dead letters would get the copy again, without end.
     if *receipt.topic != *topic::dead_letter_topic(group)
-        && let Some(at) = at
-        && let Some(stored) = broker.log.store.read(at)?
+        && let Some(stored) = stored
     {
         let dead_letters = broker.metadata.topics.dead_letter(group, broker.clock.now())?;
         records.push(dead_letter_copy(broker.log.store_host, stored, &dead_letters.topic_name, handle.pop_time, group));
@@ -178,8 +184,6 @@ struct VerifiedReceipt<'r> {
     /// The topic that has the record, which may be a retry topic.
     stored_topic: Cow<'r, str>,
     offset: QueueOffset,
-    /// `None`: the message has expired. Then nothing confirms the handle's offset, which could name any record.
-    log_offset: Option<LogOffset>,
 }
 
 impl<'r> VerifiedReceipt<'r> {
@@ -199,16 +203,17 @@ impl<'r> VerifiedReceipt<'r> {
         }
         broker.metadata.group(group).map_err(BrokerError::invalid_receipt)?;
         broker.metadata.topic(&stored_topic).map_err(BrokerError::invalid_receipt)?;
-        let bounds = broker.log.store.queue_bounds(&stored_topic, handle.queue_id);
-        // A message whose file has expired since the pop has no entry, and is still in flight.
-        let belongs = offset < bounds.min
-            || (offset < bounds.max
-                && broker.log.store.log_offset(&stored_topic, handle.queue_id, offset)? == Some(log_offset));
+        let bounds = || broker.log.store.queue_bounds(&stored_topic, handle.queue_id);
+        let QueueBounds { min, max } = bounds();
+        // A message that is archived, or whose file has expired since the pop, has no entry and is still in flight.
+        let belongs = ((min..max).contains(&offset)
+            && broker.log.store.log_offset(&stored_topic, handle.queue_id, offset)? == Some(log_offset))
+            || offset < bounds().min;
         if !belongs {
             let reason = format!("it names no message of topic[{topic}]; send it with the topic of its message");
             return Err(BrokerError::invalid_receipt(reason));
         }
-        Ok(Self { receipt, stored_topic, offset, log_offset: (offset >= bounds.min).then_some(log_offset) })
+        Ok(Self { receipt, stored_topic, offset })
     }
 
     fn target(&self) -> AckTarget<'_> {

@@ -1,18 +1,19 @@
 //! A message that a consumer failed to process is delivered again later, or becomes a dead letter.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ByteString;
-use mq_protocol::body::{RetryPolicy, SubscriptionGroupConfig, perm};
+use mq_protocol::body::{RetryPolicy, SubscriptionGroupConfig, TopicConfig, perm};
 use mq_protocol::header::ConsumerSendMsgBack;
 use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
 use mq_protocol::message_id::offset_id;
 use mq_protocol::properties::{Properties, name};
-use mq_protocol::record::Message;
+use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic;
 use mq_store::Clock;
 
-use super::access::authorized_message;
+use super::access::with_authorized_message;
 use super::completion::ready;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, PopAndDelayState, Settings, Target};
@@ -31,11 +32,11 @@ impl Service {
     pub fn send_back(&self, from: &Connection, header: ConsumerSendMsgBack) -> PendingResult<'_, ()> {
         let caller = from.clone();
         self.begin(from, Operation::SendBack, [Target::Record { group: Some(&*header.group) }])
-            .run_blocking(move |broker| store_again(broker, &caller, &header))
+            .run_blocking(move |broker| store_again(broker, &caller, header))
     }
 }
 
-fn store_again(broker: &Broker, from: &Connection, header: &ConsumerSendMsgBack) -> CompletionResult<()> {
+fn store_again(broker: &Arc<Broker>, from: &Connection, header: ConsumerSendMsgBack) -> CompletionResult<()> {
     let group = broker.metadata.group(&header.group)?;
     if !perm::writable(broker.settings.live().permission) {
         return Err(BrokerError::broker_not_writable());
@@ -47,7 +48,19 @@ fn store_again(broker: &Broker, from: &Connection, header: &ConsumerSendMsgBack)
     if !perm::writable(retries.perm) {
         return Err(BrokerError::not_writable(&retries.topic_name));
     }
-    let stored = authorized_message(broker, from, Operation::SendBack, Some(&*header.group), header.offset)?;
+    let name = Some(header.group.to_string());
+    with_authorized_message(broker, from, Operation::SendBack, name, header.offset, move |broker, stored| {
+        append_copy(broker, &header, &group, &retries, stored)
+    })
+}
+
+fn append_copy(
+    broker: &Broker,
+    header: &ConsumerSendMsgBack,
+    group: &SubscriptionGroupConfig,
+    retries: &TopicConfig,
+    stored: StoredMessage,
+) -> CompletionResult<()> {
     let mut properties = stored.message.parsed_properties();
     if properties.get(name::RETRY_TOPIC).is_none() {
         properties.set(name::RETRY_TOPIC, stored.message.topic.clone());
@@ -84,9 +97,9 @@ fn store_again(broker: &Broker, from: &Connection, header: &ConsumerSendMsgBack)
             ..copy
         }
     } else {
-        let queue_id = readable_queue(&retries, QueueId(fastrand::u32(0..retries.write_queue_nums.max(1))));
+        let queue_id = readable_queue(retries, QueueId(fastrand::u32(0..retries.write_queue_nums.max(1))));
         let copy = Message { topic: retries.topic_name.as_str().into(), queue_id, ..copy };
-        match RetryDelay::new(&group, header.delay_level, tries) {
+        match RetryDelay::new(group, header.delay_level, tries) {
             RetryDelay::Level(level) => delayed(&broker.settings.config, &*broker.clock, level, copy, properties),
             RetryDelay::Time { time, .. } if broker.delivery.timer_rules(&broker.settings).enabled => {
                 delayed_by_timer(&broker.settings, &broker.delivery, &*broker.clock, time, copy, properties)

@@ -60,6 +60,11 @@ pub(crate) enum TopicError {
     Attribute { topic: String, attribute: String },
     #[error("topic {topic}: the attribute {name} cannot be {value:?} on this broker, only {allowed}")]
     AttributeValue { topic: String, name: &'static str, value: String, allowed: AllowedAttributeValues },
+    #[error(
+        "topic {topic}: reserve.time={hours} is longer than fileReservedTime={limit}; raise that, or turn on the tier \
+         (objectStoreBucket or tieredStoreFilePath)"
+    )]
+    ReserveTime { topic: String, hours: u64, limit: u64 },
     #[error("the broker holds {MAX_TOPICS} topics, its limit; delete unused ones, or add a broker")]
     TooMany,
     #[error(
@@ -218,7 +223,7 @@ impl TopicTable {
         self.topics.current().by_name.get(topic).cloned()
     }
 
-    /// Returns how long the archive keeps a topic's messages. `None`: the broker's setting applies. As in RocketMQ, the
+    /// Returns how long the broker keeps a topic's messages. `None`: the broker's setting applies. As in RocketMQ, the
     /// attribute counts hours, and 0 and -1 mean the broker's setting.
     pub(crate) fn reserve_time(&self, topic: &str) -> Option<Duration> {
         let hours: u64 = self.get(topic)?.attributes.get(RESERVE_TIME)?.parse().ok()?;

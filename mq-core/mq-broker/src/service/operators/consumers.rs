@@ -16,7 +16,7 @@ use crate::limits::CLIENT_RESPONSE_TIMEOUT;
 use crate::peers::client_request::{BrokerToClientRequest, ClientResponse};
 use crate::peers::clients::{Clients, ConsumerGroup, RegisteredClient};
 use crate::peers::connection::{CheckScope, ClientCallError, ClientProtocol, Connection};
-use crate::service::access::authorized_message;
+use crate::service::access::with_authorized_message;
 use crate::service::completion::ready;
 use crate::service::queries::encode_record;
 use crate::service::{Completion, Operation, PendingResult, Service};
@@ -52,19 +52,19 @@ impl Service {
                 let member = member(&broker.peers.clients, &header.consumer_group, client_id)?;
                 let id = header.msg_id.as_deref().unwrap_or_default();
                 let (_, offset) = parse_offset_id(id).ok_or_else(|| BrokerError::not_an_offset_id(id))?;
-                let group = Some(&*header.consumer_group);
-                let record =
-                    encode_record(&authorized_message(broker, &operator, Operation::ConsumeDirectly, group, offset)?);
-                if header.repeats == Some(true) {
-                    let by = header.by.as_deref().unwrap_or_default();
-                    audit_repeat(broker.audit_trail(), &header.consumer_group, id, by, &operator)?;
-                }
-                let broker_name = broker.settings.config.broker_name.as_str().into();
-                Ok(call_member(
-                    member,
-                    &header.consumer_group,
-                    BrokerToClientRequest::ConsumeDirectly { fields, broker_name, record },
-                ))
+                let id = id.to_owned();
+                let group = Some(header.consumer_group.to_string());
+                let caller = operator.clone();
+                with_authorized_message(broker, &caller, Operation::ConsumeDirectly, group, offset, move |broker, stored| {
+                    if header.repeats == Some(true) {
+                        let by = header.by.as_deref().unwrap_or_default();
+                        audit_repeat(broker.audit_trail(), &header.consumer_group, &id, by, &operator)?;
+                    }
+                    let broker_name = broker.settings.config.broker_name.as_str().into();
+                    let record = encode_record(&stored);
+                    let request = BrokerToClientRequest::ConsumeDirectly { fields, broker_name, record };
+                    Ok(call_member(member, &header.consumer_group, request))
+                })
             })
     }
 

@@ -1,4 +1,6 @@
 //! The progress of producers and consumers. It reads store times from the log, so it runs on the blocking pool.
+//!
+//! Tools poll the statistics of topics and groups, so these never wait for the bucket. They omit archived store times.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,16 +11,16 @@ use mq_protocol::body::{
 };
 use mq_protocol::header;
 use mq_protocol::ids::{QueueId, QueueOffset};
-use mq_store::{Clock, ReadError, Store};
+use mq_store::{ReadError, Store};
 
 use crate::background::unread::still_subscribed;
-use crate::broker::{Broker, Target};
+use crate::broker::{Broker, LogRead, Target};
 use crate::config::BrokerConfig;
+use crate::error::BrokerError;
 use crate::peers::connection::Connection;
 use crate::service::access::list_filter;
-use crate::service::completion::ready;
+use crate::service::completion::{ready, when_read};
 use crate::service::{Operation, PendingResult, Service};
-use crate::tables::offsets::OffsetTable;
 
 /// Apache's value if there is no message.
 const NO_TIME: i64 = -1;
@@ -33,7 +35,7 @@ impl Service {
                 ..TopicStats::default()
             };
             for queue in 0..config.read_queue_nums.max(config.write_queue_nums) {
-                let bounds = broker.log.store.queue_bounds(&topic, QueueId(queue));
+                let bounds = broker.log.known_bounds(&topic, QueueId(queue));
                 let row = TopicOffset {
                     last_update_timestamp: time_before(&broker.log.store, &topic, QueueId(queue), bounds.max)?
                         .unwrap_or(0),
@@ -122,20 +124,9 @@ impl Service {
         self.begin(from, Operation::DescribeTopic, [Target::GroupAndTopic(&group, &topic)]).run_blocking(
             move |broker| {
                 let config = broker.metadata.topic(&topic)?;
-                let spans: Result<_, ReadError> = (0..config.write_queue_nums)
-                    .map(|queue| {
-                        time_span(
-                            &broker.settings.config,
-                            &broker.log.store,
-                            &broker.metadata.offsets,
-                            &*broker.clock,
-                            &group,
-                            &topic,
-                            queue,
-                        )
-                    })
-                    .collect();
-                ready(ConsumeTimeSpans { consume_time_span_set: spans? })
+                let spans = (0..config.write_queue_nums).map(|queue| time_span(broker, &group, &topic, queue));
+                let spans = LogRead::all(spans.collect::<Result<Vec<_>, _>>()?);
+                when_read(spans.map(|spans| ConsumeTimeSpans { consume_time_span_set: spans.into_iter().collect() }))
             },
         )
     }
@@ -178,31 +169,35 @@ fn group_in_lite_topics(broker: &Broker, group: &str) -> Option<ConsumeStats> {
     })
 }
 
-fn time_span(
-    config: &BrokerConfig,
-    store: &Store,
-    offsets: &OffsetTable,
-    clock: &dyn Clock,
-    group: &str,
-    topic: &str,
-    queue: u32,
-) -> Result<QueueTimeSpan, ReadError> {
+fn time_span(broker: &Broker, group: &str, topic: &str, queue: u32) -> Result<LogRead<QueueTimeSpan>, BrokerError> {
     let id = QueueId(queue);
-    let bounds = store.queue_bounds(topic, id);
-    let consumed = offsets.get(group, topic, id).unwrap_or(QueueOffset::ZERO);
-    let first = time_of(store, topic, id, bounds.min)?.unwrap_or(NO_TIME);
-    let next = if consumed < bounds.max { time_of(store, topic, id, consumed.max(bounds.min))? } else { None };
-    Ok(QueueTimeSpan {
-        consume_time_stamp: time_before(store, topic, id, consumed)?.unwrap_or(first),
-        delay_time: next.map_or(0, |next| (clock.now().0 - next).max(0)),
-        max_time_stamp: time_before(store, topic, id, bounds.max)?.unwrap_or(NO_TIME),
-        message_queue: MessageQueue {
-            topic: topic.to_owned(),
-            broker_name: config.broker_name.clone(),
-            queue_id: queue,
-        },
-        min_time_stamp: first,
-    })
+    let bounds = broker.log.queue_bounds(topic, id)?;
+    let consumed = broker.metadata.offsets.get(group, topic, id).unwrap_or(QueueOffset::ZERO);
+    let read = |offset: Option<u64>| -> Result<LogRead<Option<i64>>, ReadError> {
+        let Some(offset) = offset.map(QueueOffset).filter(|offset| (bounds.min..bounds.max).contains(offset)) else {
+            return Ok(LogRead::Local(None));
+        };
+        Ok(broker.log.message_in_queue(topic, id, offset)?.map(|stored| stored.map(|stored| stored.store_timestamp.0)))
+    };
+    let times = LogRead::all(vec![
+        read(Some(bounds.min.0))?,
+        read(consumed.0.checked_sub(1))?,
+        read(Some(consumed.max(bounds.min).0))?,
+        read(bounds.max.0.checked_sub(1))?,
+    ]);
+    let now = broker.clock.now();
+    let broker_name = broker.settings.config.broker_name.clone();
+    let message_queue = MessageQueue { topic: topic.to_owned(), broker_name, queue_id: queue };
+    Ok(times.map(move |times| {
+        let [first, last_consumed, next, last] = <[Option<i64>; 4]>::try_from(times).unwrap_or_default();
+        QueueTimeSpan {
+            consume_time_stamp: last_consumed.or(first).unwrap_or(NO_TIME),
+            delay_time: next.map_or(0, |next| (now.0 - next).max(0)),
+            max_time_stamp: last.unwrap_or(NO_TIME),
+            message_queue,
+            min_time_stamp: first.unwrap_or(NO_TIME),
+        }
+    }))
 }
 
 fn key(config: &BrokerConfig, topic: &str, queue: u32) -> QueueKey {
@@ -216,7 +211,7 @@ fn time_before(store: &Store, topic: &str, queue: QueueId, offset: QueueOffset) 
     }
 }
 
-/// Returns a message's store time. `None`: the message does not exist, or no longer.
+/// Returns a message's store time. `None`: the store does not have the message.
 fn time_of(store: &Store, topic: &str, queue: QueueId, offset: QueueOffset) -> Result<Option<i64>, ReadError> {
     let Some(entry) = store.entry(topic, queue, offset)? else { return Ok(None) };
     Ok(store.read(entry.log_offset)?.map(|message| message.store_timestamp.0))

@@ -15,16 +15,16 @@ use mq_protocol::ByteString;
 use mq_protocol::body::{QueueKey, ResetOffsetBody, TopicConfig};
 use mq_protocol::header::{ResetOffset, ResetOffsetOptions};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
-use mq_store::{BoundaryType, Store};
+use mq_store::BoundaryType;
 
-use crate::broker::{Broker, MetadataTables, PeerRegistries, Target};
+use crate::broker::{Broker, Log, LogRead, MetadataTables, PeerRegistries, Target};
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::clients::{Clients, ConsumerGroup};
 use crate::peers::connection::Connection;
-use crate::service::completion::ready;
-use crate::service::{Operation, PendingResult, Service};
+use crate::service::completion::{after_read, ready};
+use crate::service::{CompletionResult, Operation, PendingResult, Service};
 use crate::tables::audit::AuditEntry;
 use crate::tables::offsets::OffsetTable;
 
@@ -45,55 +45,59 @@ impl Service {
         self.begin(from, Operation::ResetOffsets, [Target::GroupAndTopic(&header.group, &header.topic)]).run_blocking(
             move |broker| {
                 let topic = broker.metadata.topic(&header.topic)?;
-                let targets = if broker.settings.live().server_side_reset {
-                    let targets = redirect(&broker.log.store, &broker.metadata, &broker.peers, &header, &topic)?;
-                    if stuck.asks_stuck == Some(true) {
-                        tokio::spawn(notify_stuck(Arc::downgrade(broker), header.clone(), targets.clone()));
-                    }
-                    targets
-                } else {
-                    notify_consumers(
-                        &broker.settings.config,
-                        &broker.log.store,
-                        &broker.metadata.offsets,
-                        &broker.peers.clients,
-                        &header,
-                        &topic,
-                    )?
-                };
-                if let Err(error) = broker.metadata.offsets.save(broker.clock.now()) {
-                    tracing::warn!(%error, "the reset is not on disk yet; a restart before the next save may undo it");
+                if broker.settings.live().server_side_reset {
+                    broker.metadata.group(&header.group)?;
                 }
-                let offsets: Vec<_> = targets.iter().map(|(queue, offset)| format!("{queue}:{offset}")).collect();
-                let entry = AuditEntry::new("reset offsets", &format!("{} in {}", header.group, header.topic));
-                broker.audit_completed(&by, &entry.with_change(offsets.join(" ")));
-                ready(as_body(&broker.settings.config, &header.topic, &targets))
+                let read = targets(&broker.log, &header, &topic)?;
+                let asks_stuck = stuck.asks_stuck == Some(true);
+                after_read(broker, read, move |broker, targets| apply(broker, &by, &header, asks_stuck, targets))
             },
         )
     }
 }
 
+fn apply(
+    broker: &Arc<Broker>,
+    by: &str,
+    header: &ResetOffset,
+    asks_stuck: bool,
+    mut targets: ResetOffsetsByQueue,
+) -> CompletionResult<ResetOffsetBody> {
+    if broker.settings.live().server_side_reset {
+        redirect(&broker.metadata, &broker.peers, header, &targets)?;
+        if asks_stuck {
+            tokio::spawn(notify_stuck(Arc::downgrade(broker), header.clone(), targets.clone()));
+        }
+    } else {
+        targets = notify_consumers(&broker.settings.config, &broker.metadata.offsets, &broker.peers.clients, header, targets)?;
+    }
+    if let Err(error) = broker.metadata.offsets.save(broker.clock.now()) {
+        tracing::warn!(%error, "the reset is not on disk yet; a restart before the next save may undo it");
+    }
+    let offsets: Vec<_> = targets.iter().map(|(queue, offset)| format!("{queue}:{offset}")).collect();
+    let entry = AuditEntry::new("reset offsets", &format!("{} in {}", header.group, header.topic));
+    broker.audit_completed(by, &entry.with_change(offsets.join(" ")));
+    ready(as_body(&broker.settings.config, &header.topic, &targets))
+}
+
 fn redirect(
-    store: &Store,
     metadata: &MetadataTables,
     peers: &PeerRegistries,
     header: &ResetOffset,
-    topic: &TopicConfig,
-) -> Result<ResetOffsetsByQueue, BrokerError> {
-    metadata.group(&header.group)?;
-    let targets = targets(store, header, topic)?;
+    targets: &ResetOffsetsByQueue,
+) -> Result<(), BrokerError> {
     let name = ByteString::from(&*header.topic);
     let group = ByteString::from(&*header.group);
     for queue in targets.keys() {
         metadata.offsets.admit(&group, &name, *queue)?;
     }
-    for (queue, offset) in &targets {
+    for (queue, offset) in targets {
         metadata.offsets.redirect(&group, &name, *queue, *offset);
         peers.held.pulls.release(&name, *queue);
         peers.held.pops.wake(&name, &group, Some(*queue));
     }
     tracing::info!(group = %header.group, topic = %header.topic, queues = targets.len(), "offsets reset");
-    Ok(targets)
+    Ok(())
 }
 
 async fn notify_stuck(broker: Weak<Broker>, header: ResetOffset, mut targets: ResetOffsetsByQueue) {
@@ -110,13 +114,11 @@ async fn notify_stuck(broker: Weak<Broker>, header: ResetOffset, mut targets: Re
 /// Asks the members to continue at the new offsets. Fails for a group without members.
 fn notify_consumers(
     config: &BrokerConfig,
-    store: &Store,
     offsets: &OffsetTable,
     clients: &Clients,
     header: &ResetOffset,
-    topic: &TopicConfig,
+    mut targets: ResetOffsetsByQueue,
 ) -> Result<ResetOffsetsByQueue, BrokerError> {
-    let mut targets = targets(store, header, topic)?;
     for (queue, target) in &mut targets {
         let held = offsets.get(&header.group, &header.topic, *queue);
         let held = held.ok_or_else(|| BrokerError::no_offset(&header.group, &header.topic))?;
@@ -155,14 +157,15 @@ fn notify(config: &BrokerConfig, clients: &Clients, header: &ResetOffset, target
 
 /// Returns the new offsets of one queue or of all. The request has an offset, or a time whose first message counts. A
 /// time below 0 is the end.
-fn targets(store: &Store, header: &ResetOffset, topic: &TopicConfig) -> Result<ResetOffsetsByQueue, BrokerError> {
+fn targets(log: &Log, header: &ResetOffset, topic: &TopicConfig) -> Result<LogRead<ResetOffsetsByQueue>, BrokerError> {
     let by_time = |queue| match header.timestamp {
-        UnixMillis(..0) => Ok(store.queue_bounds(&header.topic, queue).max),
-        time => store.offset_by_time(&header.topic, queue, time, BoundaryType::Lower),
+        UnixMillis(..0) => Ok(LogRead::Local(log.store.queue_bounds(&header.topic, queue).max)),
+        time => log.offset_by_time(&header.topic, queue, time, BoundaryType::Lower),
     };
     let queues = topic.read_queue_nums;
     let Some(queue) = header.queue_id.and_then(|queue| u32::try_from(queue).ok()) else {
-        return (0..queues).map(QueueId).map(|queue| Ok((queue, by_time(queue)?))).collect();
+        let reads = (0..queues).map(QueueId).map(by_time).collect::<Result<Vec<_>, BrokerError>>()?;
+        return Ok(LogRead::all(reads).map(|offsets| (0..).map(QueueId).zip(offsets).collect()));
     };
     if queue >= queues {
         return Err(BrokerError::no_such_queue(&header.topic, i32::try_from(queue).unwrap_or(i32::MAX), queues));
@@ -171,13 +174,14 @@ fn targets(store: &Store, header: &ResetOffset, topic: &TopicConfig) -> Result<R
     let offset = match header.offset.filter(|offset| *offset != -1) {
         None => by_time(queue)?,
         Some(offset) => {
-            let bounds = store.queue_bounds(&header.topic, queue);
+            let bounds = log.queue_bounds(&header.topic, queue)?;
             let within = |offset: &QueueOffset| (bounds.min..=bounds.max).contains(offset);
             let offset = u64::try_from(offset).ok().map(QueueOffset).filter(within);
-            offset.ok_or_else(|| BrokerError::outside_queue(header.offset.unwrap_or(-1), bounds.min, bounds.max))?
+            let outside = || BrokerError::outside_queue(header.offset.unwrap_or(-1), bounds.min, bounds.max);
+            LogRead::Local(offset.ok_or_else(outside)?)
         }
     };
-    Ok(ResetOffsetsByQueue::from([(queue, offset)]))
+    Ok(offset.map(move |offset| ResetOffsetsByQueue::from([(queue, offset)])))
 }
 
 fn as_body(config: &BrokerConfig, topic: &str, targets: &ResetOffsetsByQueue) -> ResetOffsetBody {

@@ -31,7 +31,7 @@ impl Service {
             });
             let now = broker.clock.now();
             for row in &mut page.rows {
-                let bounds = (0..row.queues).map(|queue| broker.log.store.queue_bounds(&row.name, QueueId(queue)));
+                let bounds = (0..row.queues).map(|queue| broker.log.known_bounds(&row.name, QueueId(queue)));
                 row.messages = Some(bounds.map(|bounds| bounds.max.0.saturating_sub(bounds.min.0)).sum());
                 row.rate = Some(broker.metrics.stats.topic_put_tps(&row.name, now));
             }
@@ -45,7 +45,7 @@ impl Service {
         self.run_blocking(from, Operation::List, move |broker| {
             let is_listed = list_filter(broker, &caller);
             let expiring_until =
-                unread::expiring_until(&broker.settings, &broker.log.store, &*broker.clock).unwrap_or_default();
+                unread::expiring_until(broker).unwrap_or_default();
             let names = broker.metadata.groups.names();
             let listed = names.iter().filter(|name| is_listed(Target::Group(name)));
             let groups: Vec<GroupSummary> = listed.map(|name| group(broker, name, expiring_until)).collect();
@@ -95,18 +95,12 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     let oldest = topics.filter_map(|topic| add_topic(broker, &topic, &mut summary)).chain(lite.oldest).min();
     // A damaged record leaves its group without this value, and must not hide the other groups.
     let oldest = oldest.and_then(|at| broker.log.store.read(at).ok().flatten());
-    summary.waiting_since = oldest.map(|message| message.store_timestamp.0);
-    let dead_letters = unread::dead_letters(&broker.log.store, &broker.metadata, name);
+    // A time that is set already is that of an archived message.
+    summary.waiting_since = summary.waiting_since.or(oldest.map(|message| message.store_timestamp.0));
+    let dead_letters = unread::dead_letters(&broker.log, &broker.metadata, name);
     summary.dead_letters = dead_letters.stored;
     summary.open_dead_letters = dead_letters.open;
-    for unread in unread::for_group(
-        &broker.log.store,
-        &broker.replication,
-        &broker.metadata,
-        &broker.peers.clients,
-        name,
-        expiring_until,
-    )
+    for unread in unread::expiring_in_group(broker, name, expiring_until)
     .unwrap_or_default()
     {
         if unread.topic == topic::dead_letter_topic(name) {
@@ -118,7 +112,7 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     summary
 }
 
-/// Adds the group's statistics in one topic. Returns where the oldest message lies that it has not consumed.
+/// Adds the group's statistics in one topic. Returns where the oldest local message lies that it has not consumed.
 fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option<LogOffset> {
     let config = broker.metadata.topics.get(topic)?;
     let offsets = broker.metadata.offsets.queue_offsets(&summary.name, topic);
@@ -126,15 +120,20 @@ fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option
     let mut oldest = None;
     for queue in (0..config.read_queue_nums).map(QueueId) {
         let consumed = offsets.get(&queue).copied().unwrap_or(QueueOffset::ZERO);
-        let bounds = broker.log.store.queue_bounds(topic, queue);
+        let bounds = broker.log.known_bounds(topic, queue);
         let popped = broker.popped_before_offset(&summary.name, topic, queue);
         summary.lag += popped;
         summary.in_flight += popped;
         if consumed < bounds.max {
             summary.lag += bounds.max.0 - consumed.0;
             summary.in_flight += broker.delivered_offset(&summary.name, topic, queue, consumed).0 - consumed.0;
-            let next = broker.log.store.log_offset(topic, queue, consumed.max(bounds.min)).ok().flatten();
-            oldest = oldest.into_iter().chain(next).min();
+            let next = consumed.max(bounds.min);
+            if broker.log.is_archived(topic, queue, next) {
+                let stored = broker.log.known_store_time(topic, queue, next).map(|time| time.0);
+                summary.waiting_since = summary.waiting_since.into_iter().chain(stored).min();
+            } else {
+                oldest = oldest.into_iter().chain(broker.log.store.log_offset(topic, queue, next).ok().flatten()).min();
+            }
         }
     }
     oldest

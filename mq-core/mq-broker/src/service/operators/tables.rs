@@ -222,11 +222,14 @@ impl Service {
 fn put_topics(broker: &Arc<Broker>, from: &Connection, wanted: &[CreateTopicRequest<'_>]) -> CompletionResult<()> {
     let new = wanted.iter().filter(|topic| broker.metadata.topics.get(topic.topic).is_none());
     broker.authorize(from, Requirement::Topic(&[Action::Create]), new.map(|topic| Target::Topic(topic.topic)))?;
+    if broker.log.archive.is_none() {
+        wanted.iter().try_for_each(|topic| topic.check_reserve_time(broker.settings.live().file_reserved_time))?;
+    }
     let before: Vec<_> = wanted.iter().filter_map(|topic| broker.metadata.topics.get(topic.topic)).collect();
     broker.metrics.instruments.topics_created.timed(|| broker.metadata.topics.put(wanted, broker.clock.now()))?;
     for config in before {
         for group in broker.metadata.offsets.groups_of(&config.topic_name) {
-            broker.metadata.begin_added_queues(&broker.log.store, &group, &config.topic_name, config.read_queue_nums);
+            broker.metadata.begin_added_queues(&broker.log, &group, &config.topic_name, config.read_queue_nums);
         }
     }
     Ok(once_routed(broker, Completion::Ready(())))

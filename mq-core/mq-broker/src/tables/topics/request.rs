@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use mq_protocol::body::{TopicConfig, TopicKind, perm};
 use mq_protocol::lite;
@@ -100,6 +101,15 @@ impl CreateTopicRequest<'_> {
             topic_sys_flag: self.sys_flag,
             write_queue_nums: queues("writeQueueNums", self.write_queues)?,
         })
+    }
+
+    /// Fails if the request sets a retention that the local files do not reach. It is for a broker without a tier.
+    pub(crate) fn check_reserve_time(&self, file_reserved_time: Duration) -> Result<(), TopicError> {
+        let limit = file_reserved_time.as_secs() / 3600;
+        match self.attributes(None)?.get(RESERVE_TIME).and_then(|hours| hours.parse::<u64>().ok()) {
+            Some(hours) if hours > limit => Err(TopicError::ReserveTime { topic: self.topic.to_owned(), hours, limit }),
+            _ => Ok(()),
+        }
     }
 
     fn attributes(&self, held: Option<&TopicConfig>) -> Result<BTreeMap<String, String>, TopicError> {

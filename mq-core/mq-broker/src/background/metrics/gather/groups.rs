@@ -83,7 +83,7 @@ fn oldest_unconsumed(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now:
 pub(super) fn open_dead_letters(broker: &Broker) -> MetricFamily {
     let mut family = gauge_family("checkback_open_dead_letters", "Dead letters that no operator has closed");
     for group in &user_groups(broker) {
-        let count = unread::dead_letters(&broker.log.store, &broker.metadata, group);
+        let count = unread::dead_letters(&broker.log, &broker.metadata, group);
         family.push(vec![label("consumer_group", group)], count.open);
     }
     family
@@ -135,7 +135,7 @@ impl Backlog {
 
     /// Adds a queue. Messages in flight are after the group's offset, except those of pops that are not orderly.
     fn add(&mut self, broker: &Broker, topic: &str, group: &str, queue_id: QueueId, position: QueueOffset) {
-        let bounds = broker.log.store.queue_bounds(topic, queue_id);
+        let bounds = broker.log.known_bounds(topic, queue_id);
         let popped = broker.popped_before_offset(group, topic, queue_id);
         let position = position.max(bounds.min).min(bounds.max);
         let delivered = broker.delivered_offset(group, topic, queue_id, position).min(bounds.max);
@@ -143,10 +143,7 @@ impl Backlog {
         self.unconsumed += bounds.max.0 - position.0 + popped;
         self.in_flight += delivered.0 - position.0 + popped;
         self.ready += bounds.max.0 - delivered.0;
-        let stored = |at: QueueOffset| {
-            let entry = broker.log.store.entry(topic, queue_id, at).ok().flatten()?;
-            Some(broker.log.store.read(entry.log_offset).ok().flatten()?.store_timestamp)
-        };
+        let stored = |at: QueueOffset| broker.log.known_store_time(topic, queue_id, at);
         if consumed < bounds.max {
             self.unconsumed_since = self.unconsumed_since.into_iter().chain(stored(consumed)).min();
         }
