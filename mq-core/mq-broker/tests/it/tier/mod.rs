@@ -1,5 +1,6 @@
 //! Tests of the archive in object storage, and what they share: a broker with small files on a bucket that can fail.
 
+mod read;
 mod upload;
 
 use std::sync::Arc;

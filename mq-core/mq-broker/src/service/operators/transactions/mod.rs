@@ -29,7 +29,6 @@ use crate::error::{BrokerError, ErrorKind};
 use crate::peers::clients::Clients;
 use crate::peers::connection::Connection;
 use crate::service::completion::ready;
-use crate::service::queries::message_at;
 use crate::service::{Operation, PendingResult, Service};
 pub(super) use repeat_audit::audit_repeat;
 use rows::{events, parked_row, quarantined_row, row};
@@ -119,7 +118,7 @@ impl Service {
         let caller = from.clone();
         self.begin(from, Operation::ResumeHalfMessage, [Target::Record { group: None }]).run_blocking(move |broker| {
             let (_, at) = parse_offset_id(&id).ok_or_else(|| BrokerError::not_an_offset_id(&id))?;
-            let copy = message_at(&broker.log.store, at)?;
+            let copy = broker.log.local_message_at(at)?.ok_or_else(|| BrokerError::no_message_at(at))?;
             let is_parked = copy.message.topic == topic::CHECK_MAX_TIME;
             let real_topic =
                 copy.message.property(name::REAL_TOPIC).filter(|_| is_parked).unwrap_or(&copy.message.topic);
