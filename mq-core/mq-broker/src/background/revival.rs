@@ -128,7 +128,11 @@ struct ReviveBatch<'b> {
 
 impl ReviveBatch<'_> {
     /// Adds an expired checkpoint. Returns the earliest time of a delayed retry.
-    fn add(&mut self, reads: &mut PoppedMessageReads, expired: &ExpiredPopCheckpoint) -> Result<Option<UnixMillis>, ReviveError> {
+    fn add(
+        &mut self,
+        reads: &mut PoppedMessageReads,
+        expired: &ExpiredPopCheckpoint,
+    ) -> Result<Option<UnixMillis>, ReviveError> {
         let group_queue = &expired.id.group_queue;
         let topic = normal_topic(&group_queue.topic, &group_queue.group);
         let group = self
@@ -245,7 +249,12 @@ struct PoppedMessageReads(HashMap<(PopCheckpointId, QueueOffset), (Instant, ones
 
 impl PoppedMessageReads {
     /// Reads a message, or begins to. If it is lost for good, logs that and returns `None`.
-    fn poll(&mut self, log: &Log, id: &PopCheckpointId, offset: QueueOffset) -> Result<Poll<Option<StoredMessage>>, ReviveError> {
+    fn poll(
+        &mut self,
+        log: &Log,
+        id: &PopCheckpointId,
+        offset: QueueOffset,
+    ) -> Result<Poll<Option<StoredMessage>>, ReviveError> {
         let group_queue = &id.group_queue;
         let key = (id.clone(), offset);
         let found = if let Some((since, mut result)) = self.0.remove(&key) {

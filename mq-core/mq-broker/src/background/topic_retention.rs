@@ -138,7 +138,8 @@ async fn ends_before(
 fn local_ends_before(log: &Log, topics: &[(String, u32)], time: UnixMillis) -> Option<Vec<Vec<QueueOffset>>> {
     let begins_earlier = || log.first_local_time().map_or(log.archive.is_none(), |first| first < time);
     // A queue with a damaged record keeps its former offset.
-    let end = |topic: &str, queue| log.store.offset_by_time(topic, queue, time, BoundaryType::Lower).unwrap_or_default();
+    let end =
+        |topic: &str, queue| log.store.offset_by_time(topic, queue, time, BoundaryType::Lower).unwrap_or_default();
     // The search takes the messages of a segment that is removed meanwhile for old ones.
     begins_earlier().then(|| for_each_queue(topics, end)).filter(|_| begins_earlier())
 }
@@ -161,7 +162,8 @@ async fn update_archived_times(broker: &Arc<Broker>) -> Result<(), BrokerError> 
     let mut fetches = 0;
     let mut outcome = Ok(());
     for (key, offset) in blocking(broker, archived_positions).await? {
-        let mut time = times.get(&key).into_iter().chain(former.get(&key)).find_map(|known| known.get(&offset).copied());
+        let mut time =
+            times.get(&key).into_iter().chain(former.get(&key)).find_map(|known| known.get(&offset).copied());
         if time.is_none() && fetches < MAX_FETCHED_TIMES && outcome.is_ok() {
             fetches += 1;
             match broker.log.fetch(&key.0, key.1, offset).await {

@@ -120,8 +120,10 @@ impl Log {
         let time = UnixMillis(time.0.saturating_add(back.into()));
         let local = self.store.offset_by_time(topic, queue, time, BoundaryType::Lower)?;
         let is_local = self.is_local_since(time);
-        let bounds = if is_local && back == 0 { self.known_bounds(topic, queue) } else { self.queue_bounds(topic, queue)? };
-        let finish = move |first: QueueOffset| QueueOffset(first.0.saturating_sub(back.into())).clamp(bounds.min, bounds.max);
+        let bounds =
+            if is_local && back == 0 { self.known_bounds(topic, queue) } else { self.queue_bounds(topic, queue)? };
+        let finish =
+            move |first: QueueOffset| QueueOffset(first.0.saturating_sub(back.into())).clamp(bounds.min, bounds.max);
         let Some(archive) = self.archive_of(topic).filter(|_| bounds.min < local && !is_local) else {
             return Ok(LogRead::Local(finish(local)));
         };

@@ -239,7 +239,8 @@ impl<'a> AckTarget<'a> {
             queue.ok_or_else(|| BrokerError::no_queue_to_acknowledge(topic, queue_id, config.read_queue_nums))?;
         let end = broker.log.store.queue_bounds(topic, queue_id).max;
         let known = u64::try_from(offset).ok().map(QueueOffset).filter(|offset| *offset < end);
-        let unknown = || BrokerError::no_message_in_queue(topic, queue_id, offset, broker.log.known_bounds(topic, queue_id));
+        let unknown =
+            || BrokerError::no_message_in_queue(topic, queue_id, offset, broker.log.known_bounds(topic, queue_id));
         let offset = known.ok_or_else(unknown)?;
         Ok(Self { group, topic, queue_id, offset })
     }

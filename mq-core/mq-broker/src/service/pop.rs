@@ -316,13 +316,20 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
             .unwrap_or(true)
     {
         let from = from.clone();
-        return Ok(Completion::blocking(broker, move |broker| take_or_wait(broker, &from, poll, PopReadTier::Disk, None)));
+        return Ok(Completion::blocking(broker, move |broker| {
+            take_or_wait(broker, &from, poll, PopReadTier::Disk, None)
+        }));
     }
     take_or_wait(broker, from, poll, PopReadTier::Memory, None)
 }
 
 /// Tries a pop with archived records of one queue. If the bucket is slow or fails, the other queues are still served.
-fn fetch_and_take(broker: &Arc<Broker>, from: &Connection, poll: PendingPop, fetch: QueueFetch) -> Completion<PopResult> {
+fn fetch_and_take(
+    broker: &Arc<Broker>,
+    from: &Connection,
+    poll: PendingPop,
+    fetch: QueueFetch,
+) -> Completion<PopResult> {
     let broker = broker.clone();
     let from = from.clone();
     Completion::from_future(async move {

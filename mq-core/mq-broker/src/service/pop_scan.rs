@@ -13,7 +13,9 @@ use mq_protocol::record::{self, QUEUE_OFFSET_AT, StoredMessage};
 use mq_store::{Clock, PullFilter, PullLimits, PullStatus, PulledRecords, ReadError};
 use parking_lot::MutexGuard;
 
-use super::read_rules::{self, first_local_offset, is_cold, is_far_behind, record_filter, starts_in_memory, touch, transfer_limits};
+use super::read_rules::{
+    self, first_local_offset, is_cold, is_far_behind, record_filter, starts_in_memory, touch, transfer_limits,
+};
 use crate::broker::{ArchiveRead, Broker, FetchedRecords, Log, LogRead, MetadataTables};
 use crate::delivery::pop::{DeliveryCounts, GroupQueue, PopState};
 use crate::error::BrokerError;
@@ -122,7 +124,8 @@ pub(super) fn next_fetch(broker: &Broker, request: &PopRequest) -> Option<QueueF
     log.archive.as_ref()?;
     group_queues(metadata, &delivery.pops, request, false).iter().find_map(|(_, group_queue)| {
         let position = open_position(&metadata.offsets, &delivery.pops, &**clock, request, group_queue)??;
-        log.is_archived(&group_queue.topic, group_queue.queue_id, position).then(|| QueueFetch::at(log, group_queue, position))
+        log.is_archived(&group_queue.topic, group_queue.queue_id, position)
+            .then(|| QueueFetch::at(log, group_queue, position))
     })
 }
 
@@ -471,7 +474,9 @@ impl QueueScan<'_> {
         }
         let end = log.store.queue_bounds(topic, *queue_id).max;
         let in_memory = || {
-            Ok::<_, BrokerError>(broker.delivery.pops.config.start_of_young_queues && starts_in_memory(log, topic, *queue_id)?)
+            Ok::<_, BrokerError>(
+                broker.delivery.pops.config.start_of_young_queues && starts_in_memory(log, topic, *queue_id)?,
+            )
         };
         let start = if !self.options.from_last || self.mark != PopTopicKind::Normal || in_memory()? {
             log.queue_bounds(topic, *queue_id)?.min

@@ -15,7 +15,9 @@ use tracing::error;
 use super::barrier::PreResponseCheck;
 use super::completion::ready;
 use super::hold::HeldPollReceiver;
-use super::pull_rules::{OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read, read_fetched};
+use super::pull_rules::{
+    OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read, read_fetched,
+};
 use super::read_rules::{check_restrictions, is_cold};
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Log, Target};

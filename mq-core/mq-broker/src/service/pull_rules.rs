@@ -210,7 +210,11 @@ pub(super) fn hold(settings: &Settings, role: &RoleState, header: &PullMessage) 
 }
 
 /// Reads from the store. `None`: the reader's next message is archived.
-pub(super) fn read(settings: &Settings, log: &Log, read: &QueueReadRequest) -> Result<Option<PulledRecords>, ReadError> {
+pub(super) fn read(
+    settings: &Settings,
+    log: &Log,
+    read: &QueueReadRequest,
+) -> Result<Option<PulledRecords>, ReadError> {
     read_up_to(settings, log, read, read.wanted)
 }
 
@@ -284,7 +288,8 @@ pub(super) fn load(
             }
             // Read one by one, so that messages before the damaged one are delivered.
             Err(error) if pulled.messages > 1 => {
-                pulled = read_up_to(settings, log, wanted, PullLimits { messages: 1, ..wanted.wanted })?.ok_or(error)?;
+                pulled =
+                    read_up_to(settings, log, wanted, PullLimits { messages: 1, ..wanted.wanted })?.ok_or(error)?;
             }
             Err(error) => return Err(error),
         }

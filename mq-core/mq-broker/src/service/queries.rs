@@ -74,7 +74,9 @@ impl Service {
     pub fn view_message(&self, from: &Connection, at: LogOffset) -> PendingResult<'_, Bytes> {
         let caller = from.clone();
         self.begin(from, Operation::FindMessages, [Target::Record { group: None }]).run_blocking(move |broker| {
-            with_authorized_message(broker, &caller, Operation::FindMessages, None, at, |_, stored| ready(encode_record(&stored)))
+            with_authorized_message(broker, &caller, Operation::FindMessages, None, at, |_, stored| {
+                ready(encode_record(&stored))
+            })
         })
     }
 

@@ -99,7 +99,8 @@ pub(crate) fn starts_in_memory(log: &Log, topic: &str, queue: QueueId) -> Result
     if first_local_offset(log, topic, queue) > QueueOffset::ZERO {
         return Ok(false);
     }
-    let first = log.store.entry(topic, queue, QueueOffset::ZERO)?.filter(|first| first.log_offset >= log.store.min_local());
+    let first =
+        log.store.entry(topic, queue, QueueOffset::ZERO)?.filter(|first| first.log_offset >= log.store.min_local());
     Ok(first.is_some_and(|first| log.store.visible().0.saturating_sub(first.log_offset.0) <= log.hot_bytes))
 }
 

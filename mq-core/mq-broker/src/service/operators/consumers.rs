@@ -55,16 +55,23 @@ impl Service {
                 let id = id.to_owned();
                 let group = Some(header.consumer_group.to_string());
                 let caller = operator.clone();
-                with_authorized_message(broker, &caller, Operation::ConsumeDirectly, group, offset, move |broker, stored| {
-                    if header.repeats == Some(true) {
-                        let by = header.by.as_deref().unwrap_or_default();
-                        audit_repeat(broker.audit_trail(), &header.consumer_group, &id, by, &operator)?;
-                    }
-                    let broker_name = broker.settings.config.broker_name.as_str().into();
-                    let record = encode_record(&stored);
-                    let request = BrokerToClientRequest::ConsumeDirectly { fields, broker_name, record };
-                    Ok(call_member(member, &header.consumer_group, request))
-                })
+                with_authorized_message(
+                    broker,
+                    &caller,
+                    Operation::ConsumeDirectly,
+                    group,
+                    offset,
+                    move |broker, stored| {
+                        if header.repeats == Some(true) {
+                            let by = header.by.as_deref().unwrap_or_default();
+                            audit_repeat(broker.audit_trail(), &header.consumer_group, &id, by, &operator)?;
+                        }
+                        let broker_name = broker.settings.config.broker_name.as_str().into();
+                        let record = encode_record(&stored);
+                        let request = BrokerToClientRequest::ConsumeDirectly { fields, broker_name, record };
+                        Ok(call_member(member, &header.consumer_group, request))
+                    },
+                )
             })
     }
 

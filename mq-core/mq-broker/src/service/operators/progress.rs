@@ -126,7 +126,7 @@ impl Service {
                 let config = broker.metadata.topic(&topic)?;
                 let spans = (0..config.write_queue_nums).map(|queue| time_span(broker, &group, &topic, queue));
                 let spans = LogRead::all(spans.collect::<Result<Vec<_>, _>>()?);
-                when_read(spans.map(|spans| ConsumeTimeSpans { consume_time_span_set: spans.into_iter().collect() }))
+                when_read(spans.map(|consume_time_span_set| ConsumeTimeSpans { consume_time_span_set }))
             },
         )
     }

@@ -69,7 +69,13 @@ fn apply(
             tokio::spawn(notify_stuck(Arc::downgrade(broker), header.clone(), targets.clone()));
         }
     } else {
-        targets = notify_consumers(&broker.settings.config, &broker.metadata.offsets, &broker.peers.clients, header, targets)?;
+        targets = notify_consumers(
+            &broker.settings.config,
+            &broker.metadata.offsets,
+            &broker.peers.clients,
+            header,
+            targets,
+        )?;
     }
     if let Err(error) = broker.metadata.offsets.save(broker.clock.now()) {
         tracing::warn!(%error, "the reset is not on disk yet; a restart before the next save may undo it");

@@ -44,8 +44,7 @@ impl Service {
         let caller = from.clone();
         self.run_blocking(from, Operation::List, move |broker| {
             let is_listed = list_filter(broker, &caller);
-            let expiring_until =
-                unread::expiring_until(broker).unwrap_or_default();
+            let expiring_until = unread::expiring_until(broker).unwrap_or_default();
             let names = broker.metadata.groups.names();
             let listed = names.iter().filter(|name| is_listed(Target::Group(name)));
             let groups: Vec<GroupSummary> = listed.map(|name| group(broker, name, expiring_until)).collect();
@@ -100,9 +99,7 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     let dead_letters = unread::dead_letters(&broker.log, &broker.metadata, name);
     summary.dead_letters = dead_letters.stored;
     summary.open_dead_letters = dead_letters.open;
-    for unread in unread::expiring_in_group(broker, name, expiring_until)
-    .unwrap_or_default()
-    {
+    for unread in unread::expiring_in_group(broker, name, expiring_until).unwrap_or_default() {
         if unread.topic == topic::dead_letter_topic(name) {
             summary.expiring_dead_letters += unread.count;
         } else {

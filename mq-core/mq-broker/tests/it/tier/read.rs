@@ -15,7 +15,9 @@ use mq_test_support::{equal, eventually, matching};
 use super::TierEnv;
 use crate::consumer_control::reset;
 use crate::group::call_ok;
-use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, TestBroker, pulled, query_offset};
+use crate::harness::{
+    BrokerEnv, Client, PullBuilder, START, SendBuilder, TestBroker, commit_offset, pulled, query_offset,
+};
 use crate::pop::{self, PoppedMessage};
 use crate::retries::back;
 use crate::sql_filters::inline;
@@ -30,9 +32,13 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Creates groups, and sends the messages 0 to 5 to topic `T`, a second apart. Returns their log offsets.
 async fn prepare(env: &BrokerEnv, client: &mut Client) -> Vec<LogOffset> {
     let by_time = format!("timestamp:{}", START.plus(3 * SECOND).0);
-    for (name, from) in
-        [("g", None), ("orderly", None), ("first", Some("first")), ("time", Some(&*by_time)), ("pop-time", Some(&*by_time))]
-    {
+    for (name, from) in [
+        ("g", None),
+        ("orderly", None),
+        ("first", Some("first")),
+        ("time", Some(&*by_time)),
+        ("pop-time", Some(&*by_time)),
+    ] {
         let attributes = from.map(|from| ("+consume.from".to_owned(), from.to_owned())).into_iter().collect();
         let group = SubscriptionGroupConfig { group_name: name.into(), attributes, ..Default::default() };
         let request = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
@@ -104,8 +110,10 @@ fn reads(places: &[LogOffset]) -> Vec<(&'static str, bool, Command)> {
 /// Returns what a client learns from a response.
 fn outcome(response: &Command) -> String {
     let fields = ["offset", "timestamp", "nextBeginOffset", "minOffset", "maxOffset", "msgOffsetInfo"];
-    let bodies = record::decode_all(&response.body)
-        .map_or_else(|_| vec![response.body.clone()], |all| all.into_iter().map(|stored| stored.message.body).collect());
+    let bodies = record::decode_all(&response.body).map_or_else(
+        |_| vec![response.body.clone()],
+        |all| all.into_iter().map(|stored| stored.message.body).collect(),
+    );
     format!("{} {:?} {bodies:?}", response.code, fields.map(|name| response.ext.get(name)))
 }
 
@@ -178,13 +186,10 @@ async fn pop_serves_local_queues_while_the_bucket_hangs() {
     let mut send = SendBuilder::to("T").body("local");
     send.header.queue_id = 1;
     client.send(send).await;
+    call_ok(&mut client, commit_offset("g", "T", 0, 0)).await;
     tier.bucket.set_fault(Some(BucketFault::Paused));
-    for _ in 0..2 {
-        if pop::popped(&mut client, &pop::pop("g", "T")).await.iter().any(|message| message.body() == "local") {
-            return;
-        }
-    }
-    panic!("the local message was not popped");
+    let popped = pop::popped(&mut client, &pop::pop("g", "T")).await;
+    assert!(popped.iter().any(|message| message.body() == "local"), "{popped:?}");
 }
 
 #[tokio::test]
