@@ -149,7 +149,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	cargo clippy $(with_faults) --all-targets -- -D warnings
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := test $(addprefix test-,lints clients grpc-clients languages apache monitoring images packages pages console databases shop soaks proof mutants) \
+PARTS := test $(addprefix test-,lints clients grpc-clients languages apache tier monitoring images packages pages console databases shop soaks proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -192,6 +192,10 @@ include txn/clients/clients.mk
 .PHONY: test-apache
 test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) test-build ## Stores, replication, the SDK and the shop with Apache's broker
 	$(call run_part,$(call filterset,$(apache_tests)),,$(with_faults))
+
+.PHONY: test-tier
+test-tier: servers seaweedfs target/java-clients/java-clients.jar $(grpc_java_jar) test-build ## The archive on a real S3 server: official clients, failovers, damage and restores; needs micromamba
+	$(call run_part,$(call filterset,$(tier_tests)),,$(with_faults))
 
 .PHONY: test-images
 test-images: servers image-tools test-build ## Builds the images, and runs the demo and the shop of the compose files from them
@@ -471,6 +475,18 @@ apache-proxy: target/apache-proxy/fetched ## Apache RocketMQ's gRPC proxy, to co
 target/apache-proxy/fetched: $(apache)-proxy/pom.xml
 	@$(require) javac mvn
 	flock $(clients)/java mvn --quiet --batch-mode --file $< package
+	@touch $@
+
+seaweedfs_version := 4.18
+
+.PHONY: seaweedfs
+seaweedfs: target/seaweedfs/installed-$(seaweedfs_version) ## SeaweedFS, the S3 server of tests and benchmarks; needs micromamba
+	@$(require) curl
+
+target/seaweedfs/installed-$(seaweedfs_version):
+	@command -v micromamba >/dev/null || { echo "this needs micromamba, to install SeaweedFS from conda-forge: https://mamba.readthedocs.io"; exit 1; }
+	@rm -rf $(@D)
+	micromamba create --yes --quiet --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge seaweedfs=$(seaweedfs_version)
 	@touch $@
 
 .PHONY: spellings

@@ -14,6 +14,8 @@ languages_tests := txn-checker/languages::
 apache_tests := $(addprefix mq-lab/,apache:: replication:: replay::half_message_that_no_replica) \
 	mq-console/apache:: txn-sdk/apache:: order-service/workflows::.*apache seckill-demo/walk::.*apache
 
+tier_tests :=
+
 monitoring_tests := mq-lab/monitoring::prometheus
 
 images_tests := seckill-demo/images::
@@ -34,7 +36,7 @@ proof_tests := $(addprefix mq-lab/,proof::simulation:: proof::real::rows kill:: 
 
 mutants_tests := mq-lab/proof::mutants::.*_is_caught mq-lab/group_mutants::proof:: shop-lab/soak::mutants::proof::
 
-part_tests := $(foreach part,lints clients grpc_clients languages apache monitoring images databases shop soaks proof mutants,$($(part)_tests))
+part_tests := $(foreach part,lints clients grpc_clients languages apache tier monitoring images databases shop soaks proof mutants,$($(part)_tests))
 
 # These two parts use an optimised build. `make test-rest` runs a few of their seeds with debug assertions.
 cluster_tests := mq-broker/group::faults:: mq-replica/model::

@@ -1,4 +1,4 @@
-//! Utilities for the tests of other crates: brokers in this process and as real processes, and real Redis and database servers.
+//! Utilities for the tests of other crates: brokers in this process and as real processes, and real Redis, S3 and database servers.
 //!
 //! Many test programs wait for this crate, so it stays small. Benchmarks and tests of the whole system are in mq-lab.
 
@@ -15,4 +15,7 @@ pub mod mutation;
 pub mod pgbouncer;
 pub mod process;
 pub mod redis;
+pub mod s3;
 pub mod security;
+
+pub use s3::S3Server;
