@@ -32,7 +32,7 @@ const postgresDurable = `current_setting('fsync') = 'on' AND set_config('synchro
 
 const (
 	selectDatabaseID = `SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = `
-	intoMarker       = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms) `
+	intoMarker       = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) `
 	intoInbox        = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) `
 	selectInbox      = `SELECT born_ms FROM checkback_inbox WHERE `
 	selectHorizon    = `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
@@ -41,7 +41,7 @@ const (
 var dialects = map[Dialect]*statements{
 	PostgreSQL: {
 		selectDatabaseID: selectDatabaseID + `$1`,
-		insertMarker:     `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint WHERE ` + postgresDurable,
+		insertMarker:     `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint, $5::bytea WHERE ` + postgresDurable,
 		insertInbox: `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint, $8::bigint
 			WHERE ` + postgresDurable + ` ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING`,
 		selectInbox: selectInbox + `consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key = $4`,
@@ -51,7 +51,7 @@ var dialects = map[Dialect]*statements{
 	},
 	MySQL: {
 		selectDatabaseID: selectDatabaseID + `?`,
-		insertMarker:     `INSERT ` + intoMarker + `VALUES (?, ?, ?, 1, 0, ?)`,
+		insertMarker:     `INSERT ` + intoMarker + `VALUES (?, ?, ?, 1, 0, ?, ?)`,
 		// IGNORE would also cut a long value, so the inbox checks lengths first.
 		insertInbox: `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
 		selectInbox: selectInbox + `consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,

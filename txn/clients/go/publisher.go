@@ -36,6 +36,9 @@ type Message struct {
 	Properties map[string]string
 }
 
+// maxMarkerKeyBytes is the size of the marker's column message_keys. Only people read it, so longer keys are cut.
+const maxMarkerKeyBytes = 255
+
 // PublisherConfig describes a [Publisher]. All fields are required.
 type PublisherConfig struct {
 	Broker  Broker
@@ -129,8 +132,12 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 		return err
 	}
 	createdMs := int64(binary.BigEndian.Uint64(id[:8]) >> 16)
+	keys := []byte(strings.Join(message.Keys, " "))
+	if len(keys) > maxMarkerKeyBytes {
+		keys = keys[:maxMarkerKeyBytes]
+	}
 	// The marker comes first, so that the checker's tombstone waits for this transaction.
-	inserted, err := tx.Exec(ctx, p.statements.insertMarker, id[:], p.group, message.Topic, createdMs)
+	inserted, err := tx.Exec(ctx, p.statements.insertMarker, id[:], p.group, message.Topic, createdMs, keys)
 	if err != nil {
 		return fmt.Errorf("insert the marker: %w", err)
 	}

@@ -1,5 +1,6 @@
-//! The program `txn-checker`: reads the command line, and runs a [`TxnChecker`] until a signal.
+//! The program `txn-checker`: reads the command line, and runs a [`TxnChecker`] until a signal, or one comparison.
 
+mod compare;
 mod http;
 
 use std::net::SocketAddr;
@@ -8,13 +9,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use mq_log::LogOptions;
 use mq_net::{Listener, Probe, SignalPolicy};
 use prometheus::Registry;
 use sqlx::pool::PoolOptions;
 use sqlx::{ConnectOptions, Connection, MySql, Pool, Postgres, Sqlite};
 use txn_sdk::{CheckerOptions, Database, TxnChecker};
+
+use crate::compare::CompareArguments;
 
 /// sqlx tries a refused connection again for this long, and reports nothing meanwhile.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,8 +28,10 @@ const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
 ///
 /// The user and TLS for brokers come from MQ_ACCESS_KEY, MQ_SECRET_KEY or MQ_SECRET_KEY_FILE, and MQ_CA_FILE.
 #[derive(Parser)]
-#[command(name = "txn-checker", version)]
+#[command(name = "txn-checker", version, subcommand_negates_reqs = true)]
 struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// The producer group that the services name. A service that only consumes has none.
     #[arg(long, env = "CHECKBACK_GROUP", requires = "topics")]
     #[arg(required_unless_present_any = ["consumer_groups", "probe"])]
@@ -55,11 +60,21 @@ struct Arguments {
     log: LogOptions,
 }
 
+#[derive(Subcommand)]
+enum Command {
+    /// After a restore, lists committed transactions whose messages the brokers lack, and published messages whose transactions
+    /// the database lacks. It changes nothing.
+    ///
+    /// The exit status is 0 if both sides agree, 3 if they differ, and 1 if the list may be incomplete or wrong. It reads half
+    /// messages, so it needs a Super user or a node's certificate.
+    Compare(CompareArguments),
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::try_parse().unwrap_or_else(|error| mq_log::exit_with_usage(&error));
     arguments.log.init();
     match run(arguments) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(status) => status,
         Err(error) => {
             mq_log::print_error(&format!("{error:#}"));
             ExitCode::FAILURE
@@ -69,8 +84,19 @@ fn main() -> ExitCode {
 
 // On one thread, all verdicts of a query are encoded before the connection's writer runs, so they share one write.
 #[tokio::main(flavor = "current_thread")]
-async fn run(arguments: Arguments) -> Result<()> {
+async fn run(mut arguments: Arguments) -> Result<ExitCode> {
     let _guard = mq_panic::exit_on_panic();
+    match arguments.command.take() {
+        Some(Command::Compare(arguments)) => match engine(&arguments.database)? {
+            Engine::Postgres => Box::pin(compare::run(pool::<Postgres>(&arguments.database)?, &arguments)).await,
+            Engine::MySql => Box::pin(compare::run(pool::<MySql>(&arguments.database)?, &arguments)).await,
+            Engine::Sqlite => Box::pin(compare::run(pool::<Sqlite>(&arguments.database)?, &arguments)).await,
+        },
+        None => check(arguments).await.map(|()| ExitCode::SUCCESS),
+    }
+}
+
+async fn check(arguments: Arguments) -> Result<()> {
     let Arguments { group, topics, consumer_groups, database, nameserver, listen, probe, .. } = arguments;
     if probe && let Some(address) = listen {
         let response = Probe::Ready.send(&address.to_string()).await;
@@ -78,10 +104,24 @@ async fn run(arguments: Arguments) -> Result<()> {
     }
     let options = CheckerOptions { name_servers: nameserver, security: None, group, topics, consumer_groups };
     let url = database.unwrap_or_default();
+    match engine(&url)? {
+        Engine::Postgres => Box::pin(serve(pool::<Postgres>(&url)?, options, listen)).await,
+        Engine::MySql => Box::pin(serve(pool::<MySql>(&url)?, options, listen)).await,
+        Engine::Sqlite => Box::pin(serve(pool::<Sqlite>(&url)?, options, listen)).await,
+    }
+}
+
+enum Engine {
+    Postgres,
+    MySql,
+    Sqlite,
+}
+
+fn engine(url: &str) -> Result<Engine> {
     match url.split_once(':').map(|(scheme, _)| scheme) {
-        Some("postgres" | "postgresql") => Box::pin(serve(pool::<Postgres>(&url)?, options, listen)).await,
-        Some("mysql" | "mariadb") => Box::pin(serve(pool::<MySql>(&url)?, options, listen)).await,
-        Some("sqlite") => Box::pin(serve(pool::<Sqlite>(&url)?, options, listen)).await,
+        Some("postgres" | "postgresql") => Ok(Engine::Postgres),
+        Some("mysql" | "mariadb") => Ok(Engine::MySql),
+        Some("sqlite") => Ok(Engine::Sqlite),
         _ => bail!("the database URL must begin with postgres://, mysql:// or sqlite://"),
     }
 }

@@ -101,6 +101,7 @@ pub mod failpoints;
 mod future_dated_ids;
 mod id;
 mod marker;
+mod marker_list;
 pub mod migrations;
 mod outbox;
 mod producer;
@@ -119,6 +120,7 @@ pub use database::SqlCommitError;
 pub use database::{Database, DatabaseError};
 pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};
 pub use marker::{MarkerGroupAndTopic, MarkerInsertError, MarkerOptions, MarkerStore};
+pub use marker_list::{CommittedMarker, MarkerList};
 pub use mq_client::{
     Credentials, InboxStatus, Message, ReceivedMessage, Secret, SecurityError, SecurityOptions, Verdict,
 };

@@ -191,7 +191,7 @@ impl<D: Database> MarkerStore<D> {
         id: TransactionId,
         owner: MarkerGroupAndTopic<'_>,
     ) -> Result<(), MarkerInsertError> {
-        Self::mark_all(tx, &[MarkerInsert { id, owner, row: MarkerRow::COMMITTED }]).await
+        Self::mark_all(tx, &[MarkerInsert { id, owner, row: MarkerRow::COMMITTED, keys: "" }]).await
     }
 
     pub(crate) async fn mark_all(tx: &mut D::Tx, marks: &[MarkerInsert<'_>]) -> Result<(), MarkerInsertError> {

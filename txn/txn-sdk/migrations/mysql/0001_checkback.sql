@@ -3,12 +3,13 @@
 
 -- One row for each transaction, written inside it, or a tombstone that a checkback wrote.
 CREATE TABLE IF NOT EXISTS checkback_marker (
-    tx_id          VARBINARY(16) NOT NULL PRIMARY KEY,
-    producer_group VARCHAR(255)  NOT NULL,
-    topic          VARCHAR(255)  NOT NULL,
-    state          BIGINT        NOT NULL,
-    mode           BIGINT        NOT NULL,
-    created_ms     BIGINT        NOT NULL
+    tx_id          VARBINARY(16)  NOT NULL PRIMARY KEY,
+    producer_group VARCHAR(255)   NOT NULL,
+    topic          VARCHAR(255)   NOT NULL,
+    state          BIGINT         NOT NULL,
+    mode           BIGINT         NOT NULL,
+    created_ms     BIGINT         NOT NULL,
+    message_keys   VARBINARY(255) NOT NULL DEFAULT ''
 ) ENGINE=InnoDB CHARACTER SET utf8mb4;
 
 -- One row for each producer group: markers older than its horizon may have been deleted.

@@ -8,7 +8,8 @@ CREATE TABLE IF NOT EXISTS checkback_marker (
     topic          TEXT   NOT NULL,
     state          BIGINT NOT NULL,
     mode           BIGINT NOT NULL,
-    created_ms     BIGINT NOT NULL
+    created_ms     BIGINT NOT NULL,
+    message_keys   BYTEA  NOT NULL DEFAULT ''
 );
 
 -- One row for each producer group: markers older than its horizon may have been deleted.

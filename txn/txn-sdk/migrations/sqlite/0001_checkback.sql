@@ -8,7 +8,8 @@ CREATE TABLE IF NOT EXISTS checkback_marker (
     topic          TEXT    NOT NULL,
     state          INTEGER NOT NULL,
     mode           INTEGER NOT NULL,
-    created_ms     INTEGER NOT NULL
+    created_ms     INTEGER NOT NULL,
+    message_keys   BLOB    NOT NULL DEFAULT x''
 ) WITHOUT ROWID;
 
 -- One row for each producer group: markers older than its horizon may have been deleted.

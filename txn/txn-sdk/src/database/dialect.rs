@@ -49,6 +49,8 @@ pub struct Dialect {
     pub(crate) select_marker: &'static str,
     /// `(tx_id, … IDS_PER_QUERY times) -> tx_id, state` of the rows that exist
     pub(crate) select_marker_states: &'static str,
+    /// `(group, state, mode, last tx_id to skip, first tx_id not to look at, rows) -> tx_id, topic, message_keys`, oldest first
+    pub(crate) list_markers: &'static str,
     /// Finds a transaction that has ended without the driver's knowledge, so that each statement commits by itself.
     pub(crate) transaction_probe: TransactionProbe,
     /// `(group, topic, tag, key, message_id, fingerprint, born_ms, created_ms)`
@@ -147,6 +149,9 @@ pub(crate) struct TransactionProbe {
     pub(crate) fails_inside: bool,
 }
 
+/// The size of the column `message_keys`. Longer keys are cut, because only people read them.
+const MAX_MARKER_KEY_BYTES: usize = 255;
+
 /// A marker to insert.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
@@ -154,6 +159,8 @@ pub(crate) struct MarkerInsert<'m> {
     pub(crate) id: TransactionId,
     pub(crate) owner: MarkerGroupAndTopic<'m>,
     pub(crate) row: MarkerRow,
+    /// The message's KEYS. They tell an operator which message a restore of the broker has lost.
+    pub(crate) keys: &'m str,
 }
 
 /// A message to insert into the outbox.
@@ -283,10 +290,12 @@ impl SqlWriter {
         format!("tx_id IN ({})", ids.join(", "))
     }
 
-    fn marker(&self, MarkerInsert { id, owner, row }: &MarkerInsert<'_>) -> String {
+    fn marker(&self, MarkerInsert { id, owner, row, keys }: &MarkerInsert<'_>) -> String {
+        let keys = keys.as_bytes();
         format!(
-            "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms) VALUES \
-             ({id}, {group}, {topic}, {state}, {mode}, {born})",
+            "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) VALUES \
+             ({id}, {group}, {topic}, {state}, {mode}, {born}, {keys})",
+            keys = (self.bytes)(&hex::encode(&keys[..keys.len().min(MAX_MARKER_KEY_BYTES)])),
             group = self.name(owner.group),
             topic = self.name(owner.topic),
             state = value_if(self.first_if, row.state),

@@ -66,6 +66,10 @@ pub(super) static MYSQL: Dialect = Dialect {
         FROM (SELECT 1) AS asked JOIN checkback_cleaned c ON c.producer_group = ?
         LEFT JOIN checkback_marker m ON m.tx_id = ?",
     select_marker_states: SELECT_MARKER_STATES,
+    list_markers: "
+        SELECT tx_id, CAST(topic AS BINARY), message_keys FROM checkback_marker
+        WHERE CAST(producer_group AS BINARY) = ? AND state = ? AND mode = ? AND tx_id > ? AND tx_id < ?
+        ORDER BY tx_id LIMIT ?",
     transaction_probe: TransactionProbe {
         sql: SAVEPOINT_PROBE,
         is_expected: |error| classify_error(error) == SqlErrorClass::Ended,

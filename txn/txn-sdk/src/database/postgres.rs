@@ -58,6 +58,10 @@ pub(crate) static POSTGRES: Dialect = Dialect {
     select_marker_states: "
         SELECT tx_id, state FROM checkback_marker
         WHERE tx_id IN ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)",
+    list_markers: "
+        SELECT tx_id, convert_to(topic, 'UTF8'), message_keys FROM checkback_marker
+        WHERE convert_to(producer_group, 'UTF8') = $1 AND state = $2 AND mode = $3 AND tx_id > $4 AND tx_id < $5
+        ORDER BY tx_id LIMIT $6",
     transaction_probe: TransactionProbe {
         sql: SAVEPOINT_PROBE,
         is_expected: |error| error.code().is_some_and(|code| code == "25P01"),

@@ -44,6 +44,10 @@ pub(super) static SQLITE: Dialect = Dialect {
         FROM checkback_cleaned c LEFT JOIN checkback_marker m ON m.tx_id = ?2
         WHERE c.producer_group = ?1",
     select_marker_states: SELECT_MARKER_STATES,
+    list_markers: "
+        SELECT tx_id, CAST(topic AS BLOB), message_keys FROM checkback_marker
+        WHERE CAST(producer_group AS BLOB) = ?1 AND state = ?2 AND mode = ?3 AND tx_id > ?4 AND tx_id < ?5
+        ORDER BY tx_id LIMIT ?6",
     transaction_probe: TransactionProbe {
         sql: "BEGIN; ROLLBACK",
         is_expected: |error| error.message().contains("within a transaction"),

@@ -216,18 +216,18 @@ impl<D: Database> Relay<D> {
         let owner = MarkerGroupAndTopic { group: &self.group, topic };
         let mut tx = self.maintenance_pool.begin(SqlTransactionPurpose::Write).await?;
         let mut taken = Vec::with_capacity(batch.len());
+        let mut marks = Vec::with_capacity(batch.len());
         for (row, half) in batch {
             let delete = self.maintenance_pool.dialect().delete_outbox;
             if D::execute(&mut tx, delete, &[SqlValue::Bytes(&row.id)]).await? != 1 {
                 continue; // Another relay was faster, and its copy is the one: this half message is cancelled.
             }
+            marks.push(MarkerInsert { id: half.id(), owner, row: MarkerRow::COMMITTED, keys: row.keys() });
             taken.push(half);
         }
         if taken.is_empty() {
             return D::rollback(tx).await.map(|()| 0);
         }
-        let marks: Vec<_> =
-            taken.iter().map(|half| MarkerInsert { id: half.id(), owner, row: MarkerRow::COMMITTED }).collect();
         match MarkerStore::<D>::mark_all(&mut tx, &marks).await {
             Ok(()) => {}
             // A checkback has fenced one of them off. The next pass tries all of them again.

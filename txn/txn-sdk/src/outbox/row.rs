@@ -66,6 +66,10 @@ impl PendingOutboxMessage {
         }
     }
 
+    pub(super) fn keys(&self) -> &str {
+        self.properties.as_ref().and_then(|properties| properties.get(property::KEYS)).map_or("", |keys| &**keys)
+    }
+
     /// Returns the copy that the relay sends.
     pub(super) fn message(&self) -> Result<Message, TxnError> {
         let (Some(properties), Ok(id)) = (&self.properties, TransactionId::try_from(self.id.as_slice())) else {

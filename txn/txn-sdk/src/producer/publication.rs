@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use mq_client::{MAX_PARTS, Message, property};
+use mq_protocol::ByteString;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
@@ -67,6 +68,8 @@ pub(super) struct Publication {
     shared: Arc<ProducerState>,
     id: TransactionId,
     topic: String,
+    /// The KEYS of the first message.
+    keys: Option<ByteString>,
     has_commit_order: bool,
     /// The transaction has written the rows already.
     is_written: bool,
@@ -97,9 +100,10 @@ impl Publication {
         }
         messages.iter().try_for_each(|message| shared.validate(message))?;
         let (id, topic) = (TransactionId::generate(), messages[0].topic().to_owned());
+        let keys = messages[0].properties().get(property::KEYS).cloned();
         let messages = messages.into_iter().map(trace::with_context).collect();
         let stage = first_stage(shared, id, messages)?;
-        Ok(Self { shared: shared.clone(), id, topic, has_commit_order, is_written: false, stage })
+        Ok(Self { shared: shared.clone(), id, topic, keys, has_commit_order, is_written: false, stage })
     }
 
     pub(super) fn id(&self) -> TransactionId {
@@ -124,7 +128,8 @@ impl Publication {
     pub(super) fn writes(&self, watches: bool) -> Vec<SdkWrite<'_>> {
         let group = self.shared.producer.group();
         let owner = MarkerGroupAndTopic { group, topic: &self.topic };
-        let marker = |row| SdkWrite::Marker(MarkerInsert { id: self.id, owner, row });
+        let keys = self.keys.as_deref().unwrap_or_default();
+        let marker = |row| SdkWrite::Marker(MarkerInsert { id: self.id, owner, row, keys });
         match &self.stage {
             _ if self.is_written => Vec::new(),
             PublicationStage::Prepared { outboxed: Some((message, route)), .. } => {

@@ -57,7 +57,7 @@ impl Service {
 
     /// Follows the contract.
     async fn publish(&self, tx: &mut SqliteConnection, id: TransactionId) {
-        let insert = sqlx::query("INSERT INTO checkback_marker VALUES (?, ?, ?, 1, 0, ?)");
+        let insert = sqlx::query("INSERT INTO checkback_marker VALUES (?, ?, ?, 1, 0, ?, '')");
         let insert = insert.bind(id.as_bytes().to_vec()).bind(GROUP).bind(TOPIC).bind(id.born().0);
         insert.execute(&mut *tx).await.unwrap();
         self.sender.send(half(tx, id).await.property(property::CHECKER_GROUP, GROUP)).await.unwrap();

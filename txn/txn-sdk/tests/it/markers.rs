@@ -226,18 +226,18 @@ async fn cleaned_rows_are_unknown_never_rollback<D: TestDatabase>(engine: Databa
     let (old_markers, inbox_row) = match engine {
         DatabaseEngine::Sqlite => (
             "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 1200)
-             INSERT INTO checkback_marker SELECT unhex(printf('00%030d', i)), 'order-service', 't', 1, 0, 0 FROM n",
+             INSERT INTO checkback_marker SELECT unhex(printf('00%030d', i)), 'order-service', 't', 1, 0, 0, '' FROM n",
             "INSERT INTO checkback_inbox VALUES (x'01', x'02', x'', x'FF', x'', 0, 1, 1)",
         ),
         DatabaseEngine::MariaDb | DatabaseEngine::MySql => (
             "INSERT INTO checkback_marker
              WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40)
-             SELECT unhex(lpad(a.i * 40 + b.i, 32, '0')), 'order-service', 't', 1, 0, 0 FROM n a, n b WHERE a.i <= 30",
+             SELECT unhex(lpad(a.i * 40 + b.i, 32, '0')), 'order-service', 't', 1, 0, 0, '' FROM n a, n b WHERE a.i <= 30",
             "INSERT INTO checkback_inbox VALUES (x'01', x'02', x'', x'FF', x'', 0, 1, 1)",
         ),
         DatabaseEngine::Postgres => (
             "INSERT INTO checkback_marker
-             SELECT decode(lpad(i::text, 32, '0'), 'hex'), 'order-service', 't', 1, 0, 0 FROM generate_series(1, 1200) i",
+             SELECT decode(lpad(i::text, 32, '0'), 'hex'), 'order-service', 't', 1, 0, 0, '' FROM generate_series(1, 1200) i",
             r"INSERT INTO checkback_inbox VALUES ('\x01', '\x02', '', '\xFF', '', 0, 1, 1)",
         ),
     };

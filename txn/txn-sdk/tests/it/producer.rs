@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use mq_protocol::codes::response;
+use mq_protocol::{codes::response, ids::UnixMillis};
 use mq_test_support::{equal, eventually};
 use txn_sdk::{
-    BuildError, CommitError, Message, PublishReceipt, TRANSACTION_ID_PROPERTY, TransactionId, TxnError, TxnProducer,
-    Verdict,
+    BuildError, CommitError, CommittedMarker, MarkerList, Message, PublishReceipt, TRANSACTION_ID_PROPERTY,
+    TransactionId, TxnError, TxnProducer, Verdict,
 };
 
 use crate::{
@@ -19,6 +19,7 @@ pub(crate) const INSERT_ORDER: &str = "INSERT INTO orders (note) VALUES ('paid')
 
 on_all_databases!(
     commit_publishes,
+    committed_markers_are_listed_with_their_keys,
     error_rolls_back_and_cancels,
     nothing_commits_when_the_half_message_is_not_acknowledged,
     properties_that_name_a_transaction_are_the_sdks_own,
@@ -99,6 +100,26 @@ async fn commit_publishes<D: TestDatabase>(engine: DatabaseEngine) {
     let counters = txn.counters();
     assert_eq!(sample(&counters, "txn_outcome_total", Some("committed")), 1);
     assert_eq!(sample(&counters, "txn_check_total", Some("commit")), 1);
+}
+
+async fn committed_markers_are_listed_with_their_keys<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
+    let database = file.open::<D>().await;
+    let txn = producer(&broker, database.clone(), LONG).await;
+    let mut expected = Vec::new();
+    for (keys, stored) in
+        [("it's".to_owned(), "it's".to_owned()), (String::new(), String::new()), ("k".repeat(300), "k".repeat(255))]
+    {
+        let id = pay(&txn, message().key(keys)).await.unwrap().transaction_id;
+        expected.push(CommittedMarker { id, topic: "ORDER_PAID".to_owned(), keys: stored });
+    }
+    txn.begin_with(message()).await.unwrap().rollback().await;
+    let (first, end) = (expected[0].id.born(), mq_client::now().plus(LONG));
+    let list = MarkerList::read(&database, "order-service", first..end, 100).await.unwrap();
+    assert_eq!((list.markers, list.horizon), (expected, Some(UnixMillis(0))));
+    let earlier = MarkerList::read(&database, "order-service", UnixMillis(0)..first, 100).await.unwrap();
+    let other = MarkerList::read(&database, "other", first..end, 100).await.unwrap();
+    assert_eq!((earlier.markers.len(), other.markers.len(), other.horizon), (0, 0, None));
 }
 
 async fn error_rolls_back_and_cancels<D: TestDatabase>(engine: DatabaseEngine) {

@@ -12,6 +12,7 @@ from ._broker import CLIENT_LOG, Broker, client_configuration, require_same_proc
 from ._connection import Connection, current_transaction
 from ._errors import SendError, SetupError
 
+_MAX_MARKER_KEY_BYTES = 255
 _RESERVED_PREFIX = "CHECKBACK_"
 
 
@@ -68,7 +69,13 @@ class Publisher:
             self._database_id = self._read_database_id(transaction)
         now_ms = time.time_ns() // 1_000_000
         transaction_id = new_transaction_id(now_ms)
-        marker = {"id": transaction_id.bytes, "group": self._group, "topic": message.topic, "created_ms": now_ms}
+        marker = {
+            "id": transaction_id.bytes,
+            "group": self._group,
+            "topic": message.topic,
+            "created_ms": now_ms,
+            "keys": " ".join(sorted(message.keys)).encode()[:_MAX_MARKER_KEY_BYTES],
+        }
         if not transaction.insert(insert_marker, marker):
             raise SetupError("the database is not durable: set fsync = on")
         message.add_property("CHECKBACK_TX_ID", str(transaction_id))

@@ -30,8 +30,8 @@ SELECT_DATABASE_ID = "SELECT d.id FROM checkback_database d, checkback_cleaned c
 _DURABLE = """current_setting('fsync') = 'on' AND set_config('synchronous_commit',
     CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) <> 'off'"""
 
-_MARKER = "checkback_marker (tx_id, producer_group, topic, state, mode, created_ms)"
-_MARKER_VALUES = ":id, :group, :topic, 1, 0, :created_ms"
+_MARKER = "checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys)"
+_MARKER_VALUES = ":id, :group, :topic, 1, 0, :created_ms, :keys"
 INSERT_MARKER: Mapping[Dialect, str] = {
     "postgresql": f"INSERT INTO {_MARKER} SELECT {_MARKER_VALUES} WHERE {_DURABLE}",
     "mysql": f"INSERT INTO {_MARKER} VALUES ({_MARKER_VALUES})",

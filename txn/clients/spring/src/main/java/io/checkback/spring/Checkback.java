@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.core.JsonProcessingException;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Set;
@@ -28,6 +29,7 @@ import org.springframework.util.Assert;
  * {@code txn-checker} reads the marker and answers the broker. This class is thread-safe.
  */
 public class Checkback implements InitializingBean, DisposableBean {
+    private static final int MAX_MARKER_KEY_BYTES = 255;
     private static final String TRANSACTION_ID = "CHECKBACK_TX_ID";
     private static final String DATABASE_ID = "CHECKBACK_DATABASE";
     private static final String CHECKER_GROUP = "CHECKBACK_CHECKER_GROUP";
@@ -76,7 +78,7 @@ public class Checkback implements InitializingBean, DisposableBean {
             guard.requireWritableTransaction();
             var message = message(topic, payload, options);
             var id = TransactionId.at(System.currentTimeMillis());
-            insertMarker(id, topic);
+            insertMarker(id, topic, String.join(" ", options.keys()).getBytes(UTF_8));
             sendHalf(id, message);
         } catch (Exception cause) {
             if (cause instanceof InterruptedException) {
@@ -134,12 +136,13 @@ public class Checkback implements InitializingBean, DisposableBean {
         return payload instanceof String text ? text.getBytes(UTF_8) : json.writeValueAsBytes(payload);
     }
 
-    private void insertMarker(TransactionId id, String topic) {
+    private void insertMarker(TransactionId id, String topic, byte[] keys) {
         var jdbc = database.inTransaction();
         if (databaseId == null) {
             databaseId = registeredDatabaseId();
         }
-        if (jdbc.update(database.dialect().insertMarker, id.bytes(), group, topic, id.unixMillis()) == 0) {
+        var cutKeys = Arrays.copyOf(keys, Math.min(keys.length, MAX_MARKER_KEY_BYTES));
+        if (jdbc.update(database.dialect().insertMarker, id.bytes(), group, topic, id.unixMillis(), cutKeys) == 0) {
             throw new CheckbackException("the database is not durable: set fsync = on");
         }
     }

@@ -16,8 +16,9 @@ enum Dialect {
     final String insertInbox;
 
     Dialect(String ifDurable, String row, String onConflict) {
-        insertMarker = "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms) "
-                + row.formatted("?, ?, ?, 1, 0, ?") + ifDurable;
+        insertMarker = "INSERT INTO checkback_marker"
+                + " (tx_id, producer_group, topic, state, mode, created_ms, message_keys) "
+                + row.formatted("?, ?, ?, 1, 0, ?, ?") + ifDurable;
         insertInbox = "INSERT INTO checkback_inbox"
                 + " (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) "
                 + row.formatted("?, ?, ?, ?, ?, ?, ?, ?") + ifDurable + onConflict;

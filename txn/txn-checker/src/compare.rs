@@ -1,0 +1,245 @@
+//! `txn-checker compare`: finds the transactions about which a database and the brokers disagree after one of them was
+//! restored. Changes neither.
+//!
+//! It compares markers with half messages, because a published message may lack the marker's id or still wait for its delay.
+//! A transaction commits only after its half message is stored, so the markers are read first.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::ops::{ControlFlow, Range};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use jiff::Timestamp;
+use mq_admin::{Admin, Master};
+use mq_client::{ClientOptions, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis, property};
+use mq_protocol::body::{TxnSelector, TxnState};
+use mq_protocol::topic;
+use txn_sdk::{CommittedMarker, Database, MarkerList, TransactionId};
+
+/// The transactions of one comparison. All of them are in memory, with about 200 bytes each.
+const MAX_TRANSACTIONS: usize = 5_000_000;
+/// How far the store time of a half message may be from the time in its id, which another clock has set.
+const CLOCK_MARGIN: Duration = Duration::from_secs(600);
+/// The exit status of a complete comparison that found differences. A wrong command line has 2.
+const DIFFERENT: u8 = 3;
+
+#[derive(Args)]
+pub(crate) struct CompareArguments {
+    /// The producer group. Its service may use the SDK or the SQL contract.
+    #[arg(long, env = "CHECKBACK_GROUP")]
+    group: String,
+    /// The URL of the service's database.
+    #[arg(long, env = "CHECKBACK_DATABASE", hide_env_values = true, value_name = "URL")]
+    pub(crate) database: String,
+    /// The name servers, as host:port;host:port.
+    #[arg(long, env = "CHECKBACK_NAMESERVER", value_name = "ADDRESSES", default_value = "127.0.0.1:9876")]
+    nameserver: String,
+    /// Compare the transactions that began at this time or later, such as 2026-11-21T12:00:00Z.
+    #[arg(long, value_name = "TIME")]
+    since: Timestamp,
+    /// Compare the transactions that began before this time [default: now].
+    #[arg(long, value_name = "TIME")]
+    until: Option<Timestamp>,
+}
+
+/// What the brokers have of the transactions in the time span.
+#[derive(Default)]
+struct BrokerTransactions {
+    /// A bit for each message that is missing in the transaction's set. A single message is a set of one.
+    missing_parts: BTreeMap<TransactionId, u64>,
+    /// The half messages whose transactions had no marker.
+    unmarked: Vec<UnmarkedHalf>,
+    /// The brokers that may have deleted half messages of the time span.
+    expired: Vec<String>,
+}
+
+struct UnmarkedHalf {
+    /// The marker that the transaction would have.
+    marker: CommittedMarker,
+    master: Master,
+    offset: QueueOffset,
+}
+
+pub(crate) async fn run<D: Database>(database: D, arguments: &CompareArguments) -> Result<ExitCode> {
+    let CompareArguments { group, nameserver, since, until, .. } = arguments;
+    // Without `--until`, the margin covers the ids from a clock that is ahead.
+    let end = until.map_or_else(|| mq_client::now().plus(CLOCK_MARGIN), |until| UnixMillis(until.as_millisecond()));
+    let born = UnixMillis(since.as_millisecond())..end;
+    ensure!(born.start < end.min(mq_client::now()), "--since must be in the past, and before --until");
+
+    let (markers, mut horizon) = read_markers(&database, group, &born).await?;
+    let admin = Admin::new(ClientOptions::new(nameserver.as_str()))?;
+    let masters = all_masters(&admin).await.context("nothing was compared, because a broker cannot be asked")?;
+    let mut found = BrokerTransactions::default();
+    for master in &masters {
+        let read = found.read(&admin, master, group, &born, &markers).await;
+        read.with_context(|| format!("nothing was compared, because {} cannot be read", master.name))?;
+    }
+    let lost: Vec<_> = markers.iter().filter(|marker| found.missing_parts.get(&marker.id) != Some(&0)).collect();
+    let mut phantoms = published(&admin, &found.unmarked).await?;
+    if !phantoms.is_empty() {
+        // A running service may have committed since the first read.
+        let (newer, newer_horizon) = read_markers(&database, group, &born).await?;
+        phantoms.retain(|phantom| !contains(&newer, phantom.id));
+        horizon = newer_horizon;
+    }
+    admin.client().close();
+
+    print_rows("lost", &lost)?;
+    print_rows("phantom", &phantoms)?;
+    ensure_complete(born.start, horizon, &found.expired)?;
+    let brokers: Vec<&str> = masters.iter().map(|master| master.name.as_str()).collect();
+    writeln!(
+        std::io::stderr(),
+        "Compared {} committed transactions of {group} with {}: {} lost, {} phantom.\n\
+         Messages without a half message were not compared: plain ones, and those that an outbox sent directly.",
+        markers.len(),
+        brokers.join(", "),
+        lost.len(),
+        phantoms.len(),
+    )?;
+    Ok(if lost.is_empty() && phantoms.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(DIFFERENT) })
+}
+
+/// Returns the committed markers, and the time before which markers may have been deleted.
+async fn read_markers<D: Database>(
+    database: &D,
+    group: &str,
+    born: &Range<UnixMillis>,
+) -> Result<(Vec<CommittedMarker>, UnixMillis)> {
+    let list = MarkerList::read(database, group, born.clone(), MAX_TRANSACTIONS).await;
+    let MarkerList { markers, horizon } = list.context("the markers cannot be read")?;
+    let horizon = horizon.with_context(|| format!("the database has no producer group {group}: check --group"))?;
+    ensure_within_limit(markers.len())?;
+    Ok((markers, horizon))
+}
+
+fn ensure_within_limit(transactions: usize) -> Result<()> {
+    ensure!(
+        transactions <= MAX_TRANSACTIONS,
+        "the time span has more than {MAX_TRANSACTIONS} transactions: split it with --since and --until"
+    );
+    Ok(())
+}
+
+async fn all_masters(admin: &Admin) -> Result<Vec<Master>> {
+    let without_master = admin.brokers_without_master().await?;
+    ensure!(without_master.is_empty(), "{} has no master", without_master.join(", "));
+    Ok(admin.masters().await?)
+}
+
+impl BrokerTransactions {
+    /// Adds a broker's half messages of this group and time span.
+    async fn read(
+        &mut self,
+        admin: &Admin,
+        master: &Master,
+        group: &str,
+        born: &Range<UnixMillis>,
+        markers: &[CommittedMarker],
+    ) -> Result<()> {
+        let queue = MessageQueue { topic: topic::HALF.to_owned(), broker_name: master.name.clone(), queue_id: 0 };
+        let stats = admin.topic_stats(topic::HALF).await?.offset_table;
+        let (_, offsets) = stats.iter().find(|(key, _)| key.0 == queue).context("it has no queue of half messages")?;
+        let earliest = UnixMillis(born.start.0 - CLOCK_MARGIN.as_millis() as i64);
+        let start = admin.offset_at(&queue, earliest).await?.max(QueueOffset(offsets.min_offset));
+        if offsets.min_offset > 0 && start.0 == offsets.min_offset {
+            self.expired.push(master.name.clone());
+        }
+        let latest = born.end.plus(CLOCK_MARGIN);
+        let each = |half: ReceivedMessage| {
+            if half.store_timestamp > latest || self.missing_parts.len() > MAX_TRANSACTIONS {
+                return ControlFlow::Break(());
+            }
+            let id = half.property(property::SDK_TRANSACTION).and_then(|id| id.parse::<TransactionId>().ok());
+            if let Some(id) = id
+                && born.contains(&id.born())
+                && half.property(property::PRODUCER_GROUP) == Some(group)
+            {
+                self.add(id, &half, master, contains(markers, id));
+            }
+            ControlFlow::Continue(())
+        };
+        admin.scan(&queue, start, &Filter::all(), u32::MAX, each).await?;
+        ensure_within_limit(self.missing_parts.len())
+    }
+
+    fn add(&mut self, id: TransactionId, half: &ReceivedMessage, master: &Master, is_marked: bool) {
+        // A restore may end between the half messages of a set, and a broker never publishes a part of one.
+        let (number, count) = half.property(property::PART).and_then(parse_part).unwrap_or((1, 1));
+        *self.missing_parts.entry(id).or_insert((1 << count) - 1) &= !(1_u64 << (number - 1));
+        if !is_marked && number == 1 {
+            let text = |name: &str| half.property(name).unwrap_or_default().to_owned();
+            let marker = CommittedMarker { id, topic: text(property::REAL_TOPIC), keys: text(property::KEYS) };
+            self.unmarked.push(UnmarkedHalf { marker, master: master.clone(), offset: half.queue_offset });
+        }
+    }
+}
+
+/// Parses `number/count`.
+fn parse_part(text: &str) -> Option<(u32, u32)> {
+    let (number, count) = text.split_once('/')?;
+    let number: u32 = number.parse().ok()?;
+    let count: u32 = count.parse().ok()?;
+    ((1..=count).contains(&number) && count < u64::BITS).then_some((number, count))
+}
+
+fn contains(markers: &[CommittedMarker], id: TransactionId) -> bool {
+    markers.binary_search_by_key(&id, |marker| marker.id).is_ok()
+}
+
+/// Returns the transactions of those half messages that a broker has published. The others were rolled back, or will be.
+async fn published<'h>(admin: &Admin, halves: &'h [UnmarkedHalf]) -> Result<Vec<&'h CommittedMarker>> {
+    let mut published = BTreeMap::new();
+    for UnmarkedHalf { marker, master, offset } in halves {
+        let selector = TxnSelector { half: Some(offset.0), ..TxnSelector::default() };
+        let details = admin.transaction(master, &selector).await;
+        let details = details.with_context(|| format!("{} does not show the half message {offset}", master.name))?;
+        match details.map(|details| details.half.state) {
+            Some(TxnState::Committed) => {
+                published.insert(marker.id, marker);
+            }
+            Some(_) => {}
+            None => tracing::warn!(
+                id = %marker.id, topic = marker.topic, keys = marker.keys,
+                "a transaction has no marker, and its broker no longer knows the outcome; mq explain shows if it was published"
+            ),
+        }
+    }
+    Ok(published.into_values().collect())
+}
+
+fn print_rows(difference: &str, markers: &[&CommittedMarker]) -> Result<()> {
+    let mut stdout = std::io::stdout().lock();
+    for CommittedMarker { id, topic, keys } in markers {
+        // A client chooses the keys, and must not be able to add a row.
+        let keys = keys.replace(char::is_control, " ");
+        writeln!(stdout, "{difference}\t{}\t{id}\t{topic}\t{keys}", format_time(id.born()))?;
+    }
+    Ok(())
+}
+
+/// Fails if either side may have deleted something of the time span.
+fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String]) -> Result<()> {
+    if since < horizon {
+        bail!(
+            "THE LIST IS NOT RELIABLE: markers from before {} may have been deleted. Lost transactions of that time are \
+             missing from it, and its phantoms may be wrong. Publish the messages of the whole time span again",
+            format_time(horizon)
+        );
+    }
+    ensure!(
+        expired.is_empty(),
+        "THE LIST IS NOT RELIABLE: {} may have deleted half messages of the time span. A message that is listed as lost may \
+         have been published and have expired since, and phantoms may be missing. Try a later --since",
+        expired.join(", ")
+    );
+    Ok(())
+}
+
+fn format_time(time: UnixMillis) -> String {
+    Timestamp::from_millisecond(time.0).map_or_else(|_| time.0.to_string(), |time| format!("{time:.3}"))
+}

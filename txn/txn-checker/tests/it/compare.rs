@@ -1,0 +1,134 @@
+//! `txn-checker compare`, with SQLite and embedded brokers. A new broker or database stands for one that was restored to an
+//! earlier time.
+
+use std::process::Output;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use mq_client::{Producer, TransactionCheck, property};
+use mq_testkit::cluster::{Cluster, ClusterOptions, create_topics};
+use sqlx::SqlitePool;
+use tempfile::TempDir;
+use tokio::process::Command;
+use txn_sdk::{
+    MarkerOptions, MarkerStore, Message, MessageSet, TRANSACTION_ID_PROPERTY, TransactionId, TxnProducer, Verdict,
+};
+
+const GROUP: &str = "orders";
+const TOPIC: &str = "ORDER_PAID";
+
+struct ServiceDatabase {
+    pool: SqlitePool,
+    url: String,
+    _directory: TempDir,
+}
+
+impl ServiceDatabase {
+    async fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("shop.db");
+        let url = format!("sqlite://{}?mode=rwc", file.display());
+        Self { pool: SqlitePool::connect(&url).await.unwrap(), url, _directory: directory }
+    }
+
+    /// Commits one transaction, and returns when the broker has its verdict.
+    async fn commit(&self, cluster: &Cluster, messages: impl Into<MessageSet>) -> TransactionId {
+        let txn = TxnProducer::connect(&cluster.name_servers(), &self.pool, GROUP, [TOPIC]).await.unwrap();
+        txn.begin_with(messages).await.unwrap().commit().await.unwrap();
+        txn.shutdown().await;
+        let newest = sqlx::query_scalar("SELECT max(tx_id) FROM checkback_marker").fetch_one(&self.pool);
+        let id: Vec<u8> = newest.await.unwrap();
+        TransactionId::try_from(id.as_slice()).unwrap()
+    }
+
+    async fn compare(&self, cluster: &Cluster, group: &str) -> Comparison {
+        let since = Timestamp::now() - SignedDuration::from_hours(1);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_txn-checker"));
+        command.args(["compare", "--group", group, "--database", &self.url, "--since", &since.to_string()]);
+        let Output { status, stdout, stderr } =
+            command.args(["--nameserver", &cluster.name_servers()]).output().await.unwrap();
+        let row = |line: &str| {
+            let cells: Vec<&str> = line.split('\t').collect();
+            format!("{} {} {}", cells[0], cells[3], cells[4])
+        };
+        let rows = String::from_utf8(stdout).unwrap().lines().map(row).collect();
+        Comparison { status: status.code().unwrap(), rows, log: String::from_utf8(stderr).unwrap() }
+    }
+}
+
+struct Comparison {
+    status: i32,
+    /// Difference, topic and keys.
+    rows: Vec<String>,
+    log: String,
+}
+
+impl Comparison {
+    #[track_caller]
+    fn expect(&self, status: i32, rows: &[&str], log: &str) {
+        assert_eq!(self.rows, rows, "{}", self.log);
+        assert!(self.status == status && self.log.contains(log), "status {}: {}", self.status, self.log);
+    }
+}
+
+async fn cluster() -> Cluster {
+    let cluster = Cluster::start(ClusterOptions::default()).await.unwrap();
+    create_topics(&cluster.name_servers(), &[TOPIC], 1).await.unwrap();
+    cluster
+}
+
+fn paid(order: &'static str) -> Message {
+    Message::new(TOPIC, "{}").key(order)
+}
+
+/// Sends a half message of a transaction, and maybe its verdict.
+async fn send_half(cluster: &Cluster, id: TransactionId, message: Message, verdict: Option<Verdict>) {
+    let builder = Producer::builder(cluster.name_servers()).group(GROUP);
+    let producer = builder.checker(|_: TransactionCheck| std::future::ready(Verdict::Unknown)).build().await.unwrap();
+    let half = producer.send_half(message.property(TRANSACTION_ID_PROPERTY, id.to_string())).await.unwrap();
+    if let Some(verdict) = verdict {
+        producer.end(&half, verdict).await.unwrap();
+    }
+    producer.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn committed_transactions_without_all_their_half_messages_are_lost() {
+    let (restored, destroyed, database) = (cluster().await, cluster().await, ServiceDatabase::new().await);
+    database.commit(&restored, [paid("published"), paid("published too")]).await;
+    database.compare(&restored, GROUP).await.expect(0, &[], "0 lost, 0 phantom");
+
+    database.commit(&destroyed, paid("missing")).await;
+    let open = database.commit(&destroyed, paid("open")).await;
+    send_half(&restored, open, paid("open"), None).await;
+    let set = database.commit(&destroyed, [paid("incomplete"), paid("second")]).await;
+    let first = paid("incomplete").property(property::SHARED_ID, set.to_string()).property(property::PART, "1/2");
+    send_half(&restored, set, first, None).await;
+    let rows = ["lost ORDER_PAID missing", "lost ORDER_PAID incomplete"];
+    database.compare(&restored, GROUP).await.expect(3, &rows, "Compared 4 committed transactions");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn published_messages_without_a_marker_are_phantoms() {
+    let (cluster, restored, destroyed) = (cluster().await, ServiceDatabase::new().await, ServiceDatabase::new().await);
+    restored.commit(&cluster, paid("kept")).await;
+    destroyed.commit(&cluster, paid("forgotten")).await;
+    send_half(&cluster, TransactionId::generate(), paid("rolled-back"), Some(Verdict::Rollback)).await;
+    send_half(&cluster, TransactionId::generate(), paid("open"), None).await;
+    restored.compare(&cluster, GROUP).await.expect(3, &["phantom ORDER_PAID forgotten"], "0 lost, 1 phantom");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn comparison_fails_without_all_the_facts() {
+    let (mut cluster, database) = (cluster().await, ServiceDatabase::new().await);
+    database.commit(&cluster, paid("published")).await;
+    database.compare(&cluster, "odrers").await.expect(1, &[], "no producer group odrers");
+
+    let options = MarkerOptions { retention: Duration::from_secs(1800), ..MarkerOptions::default() };
+    let markers = MarkerStore::open(database.pool.clone(), GROUP, options).await.unwrap();
+    markers.clean(mq_client::now()).await.unwrap();
+    database.compare(&cluster, GROUP).await.expect(1, &[], "NOT RELIABLE: markers from before");
+
+    cluster.stop_broker().await.unwrap();
+    database.compare(&cluster, GROUP).await.expect(1, &[], "nothing was compared");
+}
