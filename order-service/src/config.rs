@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use shop_platform::access::AccessControl;
 use shop_platform::arguments::{ListenArgs, ReadinessProbeArgs};
 use shop_platform::clock::Clock;
@@ -41,6 +41,8 @@ pub enum ServiceCommand {
     Analytics(AnalyticsArgs),
     /// Creates or updates the tables of a service, so that the service can run as a user without CREATE.
     Migrate(MigrateArgs),
+    /// Publishes a service's messages since a time again, after a restore of the broker. It is safe to run twice.
+    Republish(RepublishArgs),
     /// Exits with 0 if the process at this address is ready: a health check for containers.
     Ready(ReadinessProbeArgs),
 }
@@ -51,6 +53,29 @@ pub struct MigrateArgs {
     /// The service's database, with a user who may create tables.
     #[arg(long, env = "DATABASE_URL")]
     pub database_url: String,
+}
+
+#[derive(Debug, Args)]
+pub struct RepublishArgs {
+    pub service: PublishingService,
+    /// Publish what has changed at this time or later, such as 2026-11-21T12:00:00Z.
+    #[arg(long, value_name = "TIME")]
+    pub since: jiff::Timestamp,
+    /// The service's database.
+    #[arg(long, env = "DATABASE_URL")]
+    pub database_url: String,
+    #[arg(long, env = "NAMESRV_ADDR", default_value = "127.0.0.1:9876")]
+    pub namesrv_addr: String,
+    /// The delay level after which an unpaid order is closed, as for `serve`.
+    #[arg(long, env = "CLOSE_AFTER_LEVEL", default_value = "16", value_parser = delay_level)]
+    pub close_after_level: DelayLevel,
+}
+
+/// A service that publishes messages with its transactions.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum PublishingService {
+    Orders,
+    Logistics,
 }
 
 /// How a service knows its callers.

@@ -11,4 +11,5 @@ pub mod notifications;
 pub mod orders;
 pub mod points;
 pub mod red_packets;
+pub mod republish;
 pub mod schemas;

@@ -6,14 +6,15 @@ use std::time::Duration;
 use anyhow::Context;
 use order_service::analytics::{AnalyticsOptions, AnalyticsService};
 use order_service::config::{
-    AnalyticsArgs, Cli, LogisticsArgs, MigrateArgs, NotificationsArgs, PointsArgs, RedPacketsArgs, ServeArgs,
-    ServiceCommand,
+    AnalyticsArgs, Cli, LogisticsArgs, MigrateArgs, NotificationsArgs, PointsArgs, PublishingService, RedPacketsArgs,
+    RepublishArgs, ServeArgs, ServiceCommand,
 };
 use order_service::logistics::{LogisticsOptions, LogisticsService};
 use order_service::notifications::{NotificationService, NotificationsOptions};
 use order_service::orders::service::{OrderService, OrderServiceOptions};
 use order_service::points::{PointsOptions, PointsService};
 use order_service::red_packets::{RedPacketOptions, RedPacketService};
+use order_service::republish::{self, Republisher};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::http::MerchantKey;
@@ -46,6 +47,10 @@ async fn run() -> anyhow::Result<()> {
                 .await
                 .context("the migration was interrupted")?;
         }
+        ServiceCommand::Republish(args) => {
+            let republishing = shutdown.run_until_cancelled(Box::pin(publish_again(args)));
+            return republishing.await.context("the command was interrupted; run it again")?;
+        }
         ServiceCommand::Ready(args) => health_check::check(args.listen).await,
     };
     process::restart_if_database_unavailable(result, &stopping).await
@@ -54,6 +59,21 @@ async fn run() -> anyhow::Result<()> {
 async fn migrate(args: MigrateArgs) -> anyhow::Result<()> {
     let db = database::connect(&args.database_url).await?;
     args.service.schema().migrate(&db).await
+}
+
+async fn publish_again(args: RepublishArgs) -> anyhow::Result<()> {
+    let republisher = Republisher {
+        db: database::connect(&args.database_url).await?,
+        producer: mq_client::Producer::builder(&args.namesrv_addr).group(republish::GROUP).build().await?,
+        since_ms: args.since.as_millisecond(),
+    };
+    let messages = match args.service {
+        PublishingService::Orders => Box::pin(republisher.orders(args.close_after_level)).await?,
+        PublishingService::Logistics => Box::pin(republisher.logistics()).await?,
+    };
+    republisher.producer.close().await;
+    tracing::info!(messages, "the messages are published again");
+    Ok(())
 }
 
 async fn serve(args: ServeArgs, shutdown: CancellationToken) -> anyhow::Result<()> {

@@ -188,7 +188,7 @@ impl RefundProcessor {
 }
 
 /// The event that says that the buyer has the money back.
-fn refunded(order: &order::Model, refunded_ms: i64) -> Message {
+pub(crate) fn refunded(order: &order::Model, refunded_ms: i64) -> Message {
     let refunded = OrderRefunded {
         order_id: order.id.clone(),
         user_id: order.user_id.clone(),
@@ -201,7 +201,7 @@ fn refunded(order: &order::Model, refunded_ms: i64) -> Message {
     events::message(events::ORDER_REFUNDED, &order.id, &refunded)
 }
 
-fn due(payment: &payment::Model, paid_by: Option<&str>) -> Message {
+pub(crate) fn due(payment: &payment::Model, paid_by: Option<&str>) -> Message {
     let due = RefundDue {
         order_id: payment.order_id.clone(),
         pay_id: payment.id.clone(),
