@@ -68,6 +68,9 @@ pub struct UpArgs {
     /// How many processes the broker has.
     #[arg(long, default_value = "1", conflicts_with = "name_server")]
     pub nodes: BrokerNodeCount,
+    /// A setting for the broker's broker.conf. It may be given several times.
+    #[arg(long = "broker-set", value_name = "KEY=VALUE", conflicts_with = "name_server")]
+    pub broker_settings: Vec<String>,
     /// Serve the pages and the console on all addresses, as a container's published ports need it. Every visitor gets the
     /// operator's token and can kill the shop's processes.
     #[arg(long)]

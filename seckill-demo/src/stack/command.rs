@@ -27,6 +27,8 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
         redis_url: args.redis_url.clone(),
         name_server: args.name_server,
         nodes: args.nodes,
+        broker_settings: args.broker_settings.join("\n"),
+        program_directory: None,
         database: DatabaseKind::Sqlite,
         time_to_pay,
         // Only the walk on the shop's own broker waits for a packet to expire.

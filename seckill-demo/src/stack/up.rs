@@ -40,6 +40,10 @@ pub struct StackOptions {
     /// A running name server. Without one, the stack starts its own, with a broker.
     pub name_server: Option<SocketAddr>,
     pub nodes: BrokerNodeCount,
+    /// More lines for the `broker.conf` of the stack's own broker.
+    pub broker_settings: String,
+    /// The directory with `mq` and the services. `None`: they are beside the running program.
+    pub program_directory: Option<PathBuf>,
     pub database: DatabaseKind,
     pub time_to_pay: TimeToPay,
     /// The time in which friends can open a red packet. `None` leaves the service's default.
@@ -131,24 +135,27 @@ impl SupervisedProcess {
 impl ShopProcessStack {
     /// Starts every part and waits until it is ready.
     pub async fn start(data: &Path, options: StackOptions) -> Result<Self> {
-        let StackOptions { redis_url, name_server, nodes, database, time_to_pay, packet_seconds, is_exposed, log } =
-            options;
+        let StackOptions {
+            redis_url, name_server, nodes, database, time_to_pay, packet_seconds, is_exposed, log, ..
+        } = options;
+        let settings = format!("{BROKER_SETTINGS}{}", options.broker_settings);
         let mut ports =
             PortAllocator::reserving([NAME_SERVER_PORT].into_iter().chain(REPLICA_PORTS).chain(8080..=8091));
         let at = StackAddresses::choose(|name, usual, offsets| ports.pick(name, usual, offsets))?;
         let at = StackAddresses { name_server: name_server.unwrap_or(at.name_server), ..at };
         // The shell commands name files there and run in any directory, so the path must be absolute.
         let data = std::path::absolute(data)?;
-        let mut programs = ProcessSpecFactory::new(&data, at)?;
+        let mut programs = match &options.program_directory {
+            Some(directory) => ProcessSpecFactory::from_directory(directory, &data, at)?,
+            None => ProcessSpecFactory::new(&data, at)?,
+        };
         programs.is_exposed = is_exposed;
         let (group, mut first) = match (name_server, nodes) {
             (Some(_), _) => (None, Vec::new()),
-            (None, BrokerNodeCount::One) => {
-                (None, vec![(programs.broker(BROKER_SETTINGS)?, ReadinessProbe::Tcp(at.broker))])
-            }
+            (None, BrokerNodeCount::One) => (None, vec![(programs.broker(&settings)?, ReadinessProbe::Tcp(at.broker))]),
             (None, BrokerNodeCount::Three) => {
                 let group = ReplicaGroup::choose(&at, |name, usual, offsets| ports.pick(name, usual, offsets))?;
-                let parts = group.prepare(&programs, BROKER_SETTINGS).await?;
+                let parts = group.prepare(&programs, &settings).await?;
                 (Some(group), parts)
             }
         };

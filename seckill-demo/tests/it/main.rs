@@ -8,4 +8,5 @@ mod faults;
 mod images;
 mod interface;
 mod replay;
+mod tier;
 mod walk;

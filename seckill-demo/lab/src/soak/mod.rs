@@ -54,6 +54,8 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
         redis_url: None,
         name_server: None,
         nodes: BrokerNodeCount::One,
+        broker_settings: String::new(),
+        program_directory: None,
         database,
         time_to_pay: TimeToPay::FOR_PROGRAMS,
         packet_seconds: None,
