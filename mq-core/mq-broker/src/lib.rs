@@ -35,8 +35,9 @@ pub use mq_auth::Principal;
 pub use mq_replica::group::{LogRepairError, ReplicaRepairContribution};
 pub use mq_tier as tier;
 pub use node::{
-    EditUsersError, Listeners, Node, NodeOptions, StoreDirectoryError, bootstrap_group, bootstrap_group_on,
-    edit_user_table, is_replica, release_replica, repair_replica, repair_replica_on,
+    EditUsersError, Listeners, Node, NodeOptions, RestoreError, RestoreOptions, RestoreReport, RestoreWarning,
+    StoreDirectoryError, bootstrap_group, bootstrap_group_on, edit_user_table, is_replica, release_replica,
+    repair_replica, repair_replica_on, restore, restore_on,
 };
 pub use peers::client_request::{BrokerToClientRequest, ClientResponse, QueuedPushRequest};
 pub use peers::connection::{CheckScope, ClientProtocol, Connection, ConnectionId};

@@ -80,7 +80,7 @@ pub(crate) enum Command {
     Doctor(DoctorOptions),
     /// Bootstraps a replica group from a stopped broker's store, or converts a replica's store to a standalone store.
     Cluster(ClusterDirectoryCommand),
-    /// Verifies and repairs the store of a stopped broker.
+    /// Verifies and repairs the store of a stopped broker, or restores it from its archive.
     Store(StoreCommand),
     /// Puts load on any RocketMQ broker and measures throughput and latency.
     Bench(BenchOptions),

@@ -1,14 +1,17 @@
-//! `mq store`: verifies and repairs the store of a stopped broker.
+//! `mq store`: verifies and repairs the store of a stopped broker, and restores one from its archive.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
-use mq_broker::{BrokerConfig, LogRepairError, Security, StoreDirectoryError};
+use jiff::Timestamp;
+use mq_broker::{BrokerConfig, LogRepairError, RestoreOptions, RestoreReport, Security, StoreDirectoryError};
+use mq_client::UnixMillis;
 use mq_store::{Backend, FileBackend, RebuildReport, RepairAdvice, Severity, VerifyFinding, VerifyReport};
 use serde_json::{Value, json};
 
+use crate::admin::parse_time;
 use crate::arguments::BrokerConfigOptions;
 use crate::banner::print_line;
 use crate::output::OutputFormat;
@@ -53,6 +56,21 @@ enum StoreSubcommand {
         #[command(flatten)]
         security: ServerSecurityFlags,
     },
+    /// Rebuilds a broker from its archive in an empty directory, with its topics, groups, offsets, users, timers and open
+    /// transactions. Writes nothing to the bucket.
+    Restore {
+        #[command(flatten)]
+        store: BrokerConfigOptions,
+        /// Leave out what was stored after this time: `30m` (ago), milliseconds, or `2026-11-21T12:00:00+08:00`.
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        until: Option<UnixMillis>,
+        /// The history to restore, instead of the newest one. Each restore and each fork begins a history.
+        #[arg(long, value_name = "ID")]
+        history: Option<String>,
+        /// Download the whole unexpired log, and not only the part that the broker had on its disk.
+        #[arg(long)]
+        whole_log: bool,
+    },
 }
 
 /// `verify` and `repair` fail if the store is damaged.
@@ -73,6 +91,10 @@ pub(crate) fn run(command: &StoreCommand) -> Result<()> {
             );
         }
         StoreSubcommand::Repair { store, namesrv, security } => repair(store, namesrv.as_deref(), security)?,
+        StoreSubcommand::Restore { store, until, history, whole_log } => {
+            let options = RestoreOptions { until: *until, history: history.clone(), whole_log: *whole_log };
+            restore(&settings::load(store)?, options)?;
+        }
     }
     Ok(())
 }
@@ -115,6 +137,26 @@ fn repair(store: &BrokerConfigOptions, name_servers: Option<&str>, security: &Se
     }
     // A repair does not see missing files, or damage that no trusted checksum covers.
     verify(&config, OutputFormat::Table)
+}
+
+fn restore(config: &BrokerConfig, options: RestoreOptions) -> Result<()> {
+    let directory = config.store_root.display();
+    let restoring = async { Ok(Box::pin(mq_broker::restore(config, options)).await?) };
+    let RestoreReport { history, start, end, last_store_time, warnings } =
+        crate::block_on(restoring).with_context(|| format!("{directory} is not restored"))?;
+    print_line(format_args!("{directory} has log offsets {start}..{end} of history {history}"));
+    let time = Timestamp::from_millisecond(last_store_time.0).unwrap_or_default();
+    print_line(format_args!("the last restored record was stored at {time}; anything later is not in this store"));
+    for warning in warnings {
+        print_line(format_args!("warning: {warning}"));
+    }
+    print_line(format_args!("make sure that no other broker runs as {}", config.broker_name));
+    print_line(if config.replication.in_group {
+        "then run `mq cluster init` on this directory and start it, and start the other replicas on empty directories"
+    } else {
+        "then start the broker with the same settings; a slave starts on an empty directory"
+    });
+    Ok(())
 }
 
 fn advice(finding: &VerifyFinding, is_replica: bool) -> String {

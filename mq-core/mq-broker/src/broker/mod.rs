@@ -79,7 +79,7 @@ use role::RoleState;
 use settings::{hot_bytes, store_host, store_options, timer_options, transaction_options};
 use store_listener::StoreEventSink;
 use timer_state::TimerState;
-use topic_copy::TopicSyncOffsetFile;
+pub(crate) use topic_copy::TopicSyncOffsetFile;
 
 /// The region, which every message and every response to a send has. Clients write it into traces.
 pub(crate) const REGION: &str = "DefaultRegion";

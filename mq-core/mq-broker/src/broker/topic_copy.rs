@@ -48,6 +48,11 @@ impl TopicSyncOffsetFile {
         if is_slave { Ok(Some(copied)) } else { backend.remove(PATH).map(|()| None) }
     }
 
+    /// Removes the file of a closed slave whose topics are complete, so that its next start adds none.
+    pub(crate) fn remove(backend: &dyn Backend) -> io::Result<()> {
+        backend.remove(PATH)
+    }
+
     /// Adds the topics and queues that have got messages since the last copy.
     pub(crate) fn complete(&self, store: &Store, topics: &TopicTable, now: UnixMillis) -> io::Result<()> {
         let copied_at = self.0.read();

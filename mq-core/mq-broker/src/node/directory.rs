@@ -15,6 +15,7 @@ use mq_replica::group::{LogRepairError, StoreIdentity};
 use mq_store::{Backend, CloseError, FileBackend, OpenError, Store, StoreOptions, SystemClock};
 use tracing::warn;
 
+use super::restore::check_no_restore_is_unfinished;
 use crate::broker::role::COMMITTED;
 use crate::broker::settings::store_options;
 use crate::broker::{StartError, file_backend};
@@ -138,6 +139,7 @@ pub fn bootstrap_group_on(
     backend: Arc<dyn Backend>,
     config: &BrokerConfig,
 ) -> Result<(EpochStart, LogOffset), StoreDirectoryError> {
+    check_no_restore_is_unfinished(&*backend, config)?;
     // The operator's choice commits all of this log.
     let store = open(&backend, config)?;
     let identity = StoreIdentity::bootstrapping(&config.broker_name, StoreIdentity::read(&*backend)?);

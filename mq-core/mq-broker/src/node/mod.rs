@@ -10,6 +10,7 @@ mod interruption;
 mod leadership;
 mod registration_role;
 mod repair;
+mod restore;
 mod stale_log;
 mod static_role;
 mod tasks;
@@ -26,6 +27,7 @@ pub use self::directory::{
     release_replica,
 };
 pub use self::repair::{repair_replica, repair_replica_on};
+pub use self::restore::{RestoreError, RestoreOptions, RestoreReport, RestoreWarning, restore, restore_on};
 use crate::background::transactions;
 use crate::broker::{Broker, Log, ReplicationState, RunError, StartError, file_backend};
 use crate::config::BrokerConfig;
@@ -81,6 +83,7 @@ impl Node {
     pub fn open(options: NodeOptions) -> Result<Self, StartError> {
         let NodeOptions { config, backend, clock } = options;
         let backend = backend.map_or_else(|| file_backend(&config), Ok)?;
+        restore::check_no_restore_is_unfinished(&*backend, &config)?;
         stale_log::finish_deletion(&*backend, &config)?;
         let handle = if config.replication.in_group {
             let member = group::member(&config, backend.clone())?;

@@ -54,7 +54,7 @@ pub(crate) use acls::{AclCommand, acl};
 pub(crate) use explain::{ExplainOptions, explain};
 pub(crate) use health::{ConsumerLag, lags};
 pub(crate) use output_table::OutputTable;
-pub(crate) use timestamp::parse_duration;
+pub(crate) use timestamp::{parse_duration, parse_time};
 pub(crate) use users::{UserCommand, user};
 
 #[derive(Debug, Args)]

@@ -68,6 +68,15 @@ impl FromStr for TimeSpec {
     }
 }
 
+/// Parses a [`TimeSpec`] that names a time.
+pub(crate) fn parse_time(text: &str) -> Result<UnixMillis, String> {
+    let spec = text.parse::<TimeSpec>().ok().filter(|spec| *spec != TimeSpec::Start);
+    match spec.map(|spec| spec.resolve(now())) {
+        Some(OffsetResetTarget::Time(time)) => Ok(time),
+        _ => Err("write 30m (ago), milliseconds, or 2026-11-21T12:00:00+08:00".into()),
+    }
+}
+
 /// Parses `90s`, `30m`, `2h` or `1d`.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let unit = |text: &str| match text {

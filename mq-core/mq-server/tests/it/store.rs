@@ -98,3 +98,29 @@ fn verify_warns_once_when_file_sizes_differ_from_the_settings() {
     let (success, output) = run_mq_for_stderr(&["store", "verify", "--store", store.to_str().expect("a plain path")]);
     assert!(success && output.matches("set mappedFileSizeCommitLog=16777216").count() == 1, "{output}");
 }
+
+#[test]
+fn restore_rebuilds_a_broker_from_a_bucket_in_a_directory() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [bucket, conf, lost, restored] =
+        ["bucket", "broker.conf", "lost", "restored"].map(|name| directory.path().join(name));
+    fs::create_dir(&bucket).expect("created");
+    let settings = format!("mappedFileSizeCommitLog=16777216\ntieredStoreFilePath={}\n", bucket.display());
+    fs::write(&conf, settings).expect("written");
+    let conf = conf.to_str().expect("a plain path");
+    let mq = MqProcess::up(&lost, &["-c", conf]);
+    WireClient::connect(mq.broker()).send("orders", "one");
+    assert!(mq.stop().success());
+
+    let restore = ["store", "restore", "-c", conf, "--store", restored.to_str().expect("a plain path")];
+    let (success, _, error) = run_mq(&[&restore[..], &["--until", "1d"]].concat());
+    assert!(!success && error.contains("is not restored"), "{error}");
+    let (success, output, error) = run_mq(&restore);
+    assert!(success && output.contains("the last restored record was stored at 20"), "{output}{error}");
+    let (success, _, error) = run_mq(&restore);
+    assert!(!success && error.contains("is not empty"), "{error}");
+
+    let mq = MqProcess::up(&restored, &["-c", conf]);
+    assert_eq!(WireClient::connect(mq.broker()).texts("orders"), ["one"]);
+    assert!(mq.stop().success());
+}

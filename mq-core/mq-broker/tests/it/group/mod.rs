@@ -81,7 +81,7 @@ impl Group {
     }
 
     /// Starts a group in which no late heartbeat causes an election. The controller still notices a process that ends.
-    async fn start_stable(settings: &str) -> Self {
+    pub(crate) async fn start_stable(settings: &str) -> Self {
         Self::start_with_heartbeat_timeout(Duration::from_secs(3600), settings).await
     }
 

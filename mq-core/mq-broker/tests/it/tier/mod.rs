@@ -1,6 +1,7 @@
 //! Tests of the archive in object storage, and what they share: a broker with small files on a bucket that can fail.
 
 mod read;
+mod restore;
 mod upload;
 
 use std::sync::Arc;
