@@ -10,7 +10,8 @@ WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
     make node pages static-mq && install --strip -D --target-directory=/programs target/static/mq && \
-    install --directory /empty && install --directory --mode=1777 /skeleton/tmp
+    install --directory /empty && install --directory --mode=1777 /skeleton/tmp && \
+    install -D --mode=644 /etc/ssl/certs/ca-certificates.crt /skeleton/etc/ssl/certs/ca-certificates.crt
 
 FROM docker.io/library/rust:1-${DEBIAN} AS compiled-checker
 WORKDIR /source

@@ -78,6 +78,36 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has read damaged bytes from its log."
+      - alert: CheckbackTierUploadLate
+        expr: max by (cluster, node_id) (checkback_tier_pending_seconds{broker_role="master"}) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} has messages that are older than 5 minutes and not archived."
+      - alert: CheckbackTierConflict
+        expr: max by (cluster, node_id) (checkback_tier_conflict) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The bucket of {{ $labels.node_id }} conflicts with its log."
+      - alert: CheckbackTierDamaged
+        expr: sum by (cluster, node_id) (increase(checkback_tier_damaged_reads_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} has read a missing or damaged object of its archive."
+      - alert: CheckbackTierRequestsFail
+        expr: sum by (cluster, node_id, instance) (increase(checkback_tier_request_failures_total[5m])) > 3
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests of {{ $labels.instance }} to its bucket keep failing."
+      - alert: CheckbackTierGap
+        expr: >-
+          max by (cluster, node_id) (checkback_tier_gaps)
+          > max by (cluster, node_id) (max_over_time(checkback_tier_gaps[1h] offset 1h))
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} has removed messages before they were archived."
       - alert: CheckbackConsumerStalled
         expr: max by (cluster, node_id, consumer_group) (checkback_oldest_unconsumed_message_age_seconds{broker_role="master"}) > 900
         for: 5m

@@ -40,6 +40,21 @@ broker:
   tolerations: []
   priorityClassName: ""
 
+# The archive in object storage: docs/how-to/tiering.md. A bucket turns it on.
+tier:
+  bucket: ""
+  # The default is AWS.
+  endpoint: ""
+  region: us-east-1
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. All its keys become variables of the brokers.
+  credentialsSecret: ""
+  # With these, the brokers get a ServiceAccount of their own, such as one with eks.amazonaws.com/role-arn.
+  serviceAccountAnnotations: {}
+  # A Secret with the key file under `keys`. Security needs it. The chart generates none, because the key must outlive the cluster.
+  encryptionKeySecret: ""
+  # A Secret with the CA of a private endpoint under `ca.crt`.
+  caSecret: ""
+
 nameServer:
   storage:
     size: 1Gi

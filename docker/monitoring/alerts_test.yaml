@@ -156,6 +156,66 @@ tests:
           - exp_labels: {cluster: c, node_id: b, instance: a, severity: critical}
             exp_annotations: {summary: "a has read damaged bytes from its log."}
 
+  - name: CheckbackTierUploadLate fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_tier_pending_seconds{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0+60x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackTierUploadLate
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: warning}
+            exp_annotations: {summary: "b has messages that are older than 5 minutes and not archived."}
+
+  - name: CheckbackTierConflict fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_tier_conflict{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 1x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackTierConflict
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: critical}
+            exp_annotations: {summary: "The bucket of b conflicts with its log."}
+
+  - name: CheckbackTierDamaged fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_tier_damaged_reads_total{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x10 1x20
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackTierDamaged
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: critical}
+            exp_annotations: {summary: "b has read a missing or damaged object of its archive."}
+
+  - name: CheckbackTierRequestsFail fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_tier_request_failures_total{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0+3x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackTierRequestsFail
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, instance: a, severity: warning}
+            exp_annotations: {summary: "Requests of a to its bucket keep failing."}
+
+  - name: CheckbackTierGap fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_tier_gaps{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x90 1x30
+    alert_rule_test:
+      - eval_time: 100m
+        alertname: CheckbackTierGap
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, severity: warning}
+            exp_annotations: {summary: "b has removed messages before they were archived."}
+
   - name: CheckbackConsumerStalled fires
     interval: 1m
     input_series:
@@ -297,6 +357,16 @@ tests:
         values: 31536000x30
       - series: 'checkback_certificate_expiry_timestamp_seconds{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
         values: 0x30
+      - series: 'checkback_tier_pending_seconds{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 29x30
+      - series: 'checkback_tier_conflict{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x30
+      - series: 'checkback_tier_damaged_reads_total{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x30
+      - series: 'checkback_tier_request_failures_total{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 0x5 2x25
+      - series: 'checkback_tier_gaps{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
+        values: 1x30
     promql_expr_test:
       - expr: count_over_time(ALERTS[30m])
         eval_time: 30m

@@ -5,6 +5,18 @@ bindAddress=0.0.0.0
 grpcServerPort=8081
 storePathRootDir=/var/lib/checkback/store
 metricsExporterType=PROM
+{{- with .Values.tier }}
+{{- if .bucket }}
+objectStoreBucket={{ .bucket }}
+objectStoreRegion={{ .region }}
+{{- with .endpoint }}
+objectStoreEndpoint={{ . }}
+{{- end }}
+{{- if .encryptionKeySecret }}
+tieredStoreEncryptionKeyFile=/etc/checkback/tier/keys
+{{- end }}
+{{- end }}
+{{- end }}
 {{- range $key, $value := .Values.broker.settings }}
 {{- /* Helm reads numbers as floats, and would print 16777216 with an exponent. */}}
 {{ $key }}={{ kindIs "string" $value | ternary $value (toJson $value) }}
@@ -12,6 +24,15 @@ metricsExporterType=PROM
 {{- end }}
 
 {{- $component := list . "broker" .Values.broker -}}
+{{- $tier := empty .Values.tier.bucket | ternary dict .Values.tier -}}
+{{- with $tier.serviceAccountAnnotations -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "checkback.metadata" (list $ "broker") | nindent 2 }}
+  annotations: {{ toJson . }}
+---
+{{ end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -71,12 +92,25 @@ spec:
     spec:
       {{- include "checkback.podSpec" $component | nindent 6 }}
       {{- include "checkback.antiAffinity" $component | nindent 6 }}
+      {{- if $tier.serviceAccountAnnotations }}
+      serviceAccountName: {{ .Release.Name }}-broker
+      {{- end }}
       {{- /* A former master relays for up to 35 s. */}}
       terminationGracePeriodSeconds: 45
       containers:
         - {{- include "checkback.nodeContainer" $component | nindent 10 }}
             - {name: config, mountPath: /etc/checkback/config, readOnly: true}
             - {name: data, mountPath: /var/lib/checkback}
+            {{- if $tier.encryptionKeySecret }}
+            - {name: tier-keys, mountPath: /etc/checkback/tier, readOnly: true}
+            {{- end }}
+            {{- if $tier.caSecret }}
+            - {name: tier-ca, mountPath: /etc/ssl/certs, readOnly: true}
+            {{- end }}
+          {{- with $tier.credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           args:
             - broker
             - --config=/etc/checkback/config/broker.conf
@@ -92,6 +126,14 @@ spec:
       {{- include "checkback.nodeVolumes" . | nindent 6 }}
         - name: config
           configMap: {name: {{ .Release.Name }}-broker}
+        {{- with $tier.encryptionKeySecret }}
+        - name: tier-keys
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        {{- with $tier.caSecret }}
+        - name: tier-ca
+          secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca-certificates.crt}]}
+        {{- end }}
 {{- if eq .Values.mode "group" }}
 ---
 {{ include "checkback.disruptionBudget" $component }}

@@ -23,6 +23,7 @@ mod runtime_stats;
 mod search;
 mod statistics;
 mod summaries;
+mod tier;
 mod topics;
 mod transactions;
 mod users;

@@ -17,6 +17,20 @@ const MAX_RESULTS: usize = 32;
 /// Limit of messages in one response of a broker.
 const PAGE_SIZE: usize = 64;
 
+/// The store time at which a search by key begins. By default it covers everything, including the archive.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SearchStart {
+    pub(crate) all_brokers: UnixMillis,
+    /// A later time for some broker names.
+    pub(crate) by_broker: BTreeMap<String, UnixMillis>,
+}
+
+impl SearchStart {
+    fn on(&self, broker: &str) -> UnixMillis {
+        self.by_broker.get(broker).map_or(self.all_brokers, |later| self.all_brokers.max(*later))
+    }
+}
+
 impl Admin {
     /// Like [`Admin::find_message`], but a missing message is an error.
     pub async fn message_by_offset_id(&self, id: &str) -> Result<ReceivedMessage, ClientError> {
@@ -53,9 +67,20 @@ impl Admin {
         key: &str,
         unique: bool,
     ) -> Result<Vec<ReceivedMessage>, ClientError> {
-        let header = QueryMessage { unique_key_query: unique.then_some(true), ..newest(topic, key, MAX_RESULTS) };
+        self.messages_by_key_since(topic, key, unique, &SearchStart::default()).await
+    }
+
+    pub(crate) async fn messages_by_key_since(
+        &self,
+        topic: &str,
+        key: &str,
+        unique: bool,
+        start: &SearchStart,
+    ) -> Result<Vec<ReceivedMessage>, ClientError> {
+        let mut header = QueryMessage { unique_key_query: unique.then_some(true), ..newest(topic, key, MAX_RESULTS) };
         let mut found = Vec::new();
         for master in self.masters().await? {
+            header.begin_timestamp = start.on(&master.name);
             found.extend(self.query(&master, &header).await?);
         }
         found.sort_by_key(|message| (message.store_timestamp, message.log_offset));
@@ -111,8 +136,17 @@ impl Admin {
     /// Returns the trace records in this topic of the messages with this key (of KEYS, or a unique key), in the order
     /// of their times.
     pub async fn traces(&self, trace_topic: &str, key: &str) -> Result<Vec<TraceRecord>, ClientError> {
+        self.traces_since(trace_topic, key, &SearchStart::default()).await
+    }
+
+    pub(crate) async fn traces_since(
+        &self,
+        trace_topic: &str,
+        key: &str,
+        start: &SearchStart,
+    ) -> Result<Vec<TraceRecord>, ClientError> {
         let mut records = Vec::new();
-        for message in self.messages_by_key(trace_topic, key, false).await? {
+        for message in self.messages_by_key_since(trace_topic, key, false, start).await? {
             let all = TraceRecord::decode_all(&String::from_utf8_lossy(&message.body));
             records.extend(all.into_iter().filter(|record| record.index_keys().any(|its| its == key)));
         }

@@ -29,6 +29,24 @@ pub struct TopicSettings {
 }
 
 impl TopicSettings {
+    /// The attribute with the number of hours for which the archive keeps a topic's messages.
+    const RETENTION_ATTRIBUTE: &str = "reserve.time";
+
+    /// Returns a topic's own retention. `None`: the broker's setting applies.
+    #[must_use]
+    pub fn retention_hours(config: &TopicConfig) -> Option<u64> {
+        config.attributes.get(Self::RETENTION_ATTRIBUTE)?.parse::<u64>().ok().filter(|hours| *hours > 0)
+    }
+
+    /// Adds a change of the retention to the attributes. With 0 the broker's setting applies again.
+    pub fn set_retention_hours(&mut self, hours: u64) {
+        // RocketMQ writes -1 for the default.
+        let value = if hours == 0 { "-1".to_owned() } else { hours.to_string() };
+        let change = format!("+{}={value}", Self::RETENTION_ATTRIBUTE);
+        let others = self.attributes.take().filter(|others| !others.is_empty());
+        self.attributes = Some(others.into_iter().chain([change]).collect::<Vec<_>>().join(","));
+    }
+
     #[must_use]
     pub fn with_queues(queues: u32) -> Self {
         Self { read_queues: queues, write_queues: queues, perm: perm::READ_WRITE, order: false, attributes: None }

@@ -134,6 +134,16 @@ impl RawClient {
         self.0.0.peek(queue, from, max_messages, &subscription).await
     }
 
+    /// Returns the offset of the oldest message of a queue.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Route`] if the queue's broker is in no route. [`ClientError::Call`] if the broker returns no
+    /// offset.
+    pub async fn min_offset(&self, queue: &MessageQueue) -> Result<QueueOffset, ClientError> {
+        self.0.0.min_offset(queue).await
+    }
+
     /// Returns the offset that the next message of a queue gets.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use mq_broker::Host;
 use mq_log::LogOptions;
 use mq_namesrv::ControllerConfig;
 
-use crate::admin::{AclCommand, AdminOptions, ExplainOptions, UserCommand};
+use crate::admin::{AclCommand, AdminOptions, ExplainOptions, TierCommand, UserCommand};
 use crate::bench::BenchOptions;
 use crate::cert::CertCommand;
 use crate::cluster::ClusterDirectoryCommand;
@@ -82,6 +82,8 @@ pub(crate) enum Command {
     Cluster(ClusterDirectoryCommand),
     /// Verifies and repairs the store of a stopped broker, or restores it from its archive.
     Store(StoreCommand),
+    /// Shows and verifies the archive in object storage, and ends a conflict with it.
+    Tier(TierCommand),
     /// Puts load on any RocketMQ broker and measures throughput and latency.
     Bench(BenchOptions),
     /// Prints a script that completes the commands and flags of `mq` in a shell.

@@ -54,6 +54,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
         Command::Doctor(options) => doctor::run(&options),
         Command::Cluster(command) => cluster::run(&command),
         Command::Store(command) => store::run(&command),
+        Command::Tier(command) => block_on(admin::tier(&command)),
         Command::Bench(options) => bench::run(&options),
     }
 }

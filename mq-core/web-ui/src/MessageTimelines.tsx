@@ -19,6 +19,7 @@ const STAGES = {
   retry: ["warn", ["Retry", "重试"]],
   inbox: ["good", ["Effect", "已生效"]],
   deadLetter: ["bad", ["Dead letter", "死信"]],
+  archive: ["warn", ["Archive", "归档"]],
   crash: ["bad", ["Crash", "崩溃"]],
   restart: ["bad", ["Restart", "重启"]],
 } satisfies Record<string, [Tone, Text]>;
@@ -81,6 +82,8 @@ function MessageTimeline<R extends Remedy>({
   const steps = all.timeline.filter(isOwn).map((step, key) => ({ ...step, key }));
   const missing = all.missing.filter(isOwn).map((step, key) => ({ ...step, key }));
   const topic = all.topics[message];
+  const isIncomplete = missing.some(({ stage }) => stage === "archive");
+  const untitled = isIncomplete ? t("Incomplete", "结果不完整") : t("No message", "没有消息");
   // A timeline that lacked a step stays open, so that the visitor sees the step arrive.
   const [isOpen, setOpen] = useState(beginsOpen(topic));
   if (missing.length > 0 && !isOpen) setOpen(true);
@@ -90,7 +93,7 @@ function MessageTimeline<R extends Remedy>({
   return (
     <details className="message-timeline" open={isOpen}>
       <summary>
-        <code className={missing.length > 0 ? "bad" : undefined}>{topic ?? t("No message", "没有消息")}</code>
+        <code className={missing.length > 0 ? "bad" : undefined}>{topic ?? untitled}</code>
         <span className="axis" aria-hidden>
           <span className="bar" style={{ left: share(first - start), width: share(last - first) }} />
           {steps.map(({ key, at, stage }) => (

@@ -44,7 +44,12 @@ pub(super) fn analyze(facts: &MessageKeyFacts) -> Explanation {
         let (stage, what) = traced(record, facts, id);
         builder.step(id, record.at(), stage, StepSource::Trace, what);
     }
-    if builder.steps.is_empty() {
+    if let Some(error) = &facts.archive_error {
+        let why = format!(
+            "this explanation is incomplete: it covers only the brokers' disks, because the search of the archive failed: {error}"
+        );
+        builder.add_missing("", Stage::Archive, why, "`mq tier status` shows the state of the bucket; then try again");
+    } else if builder.steps.is_empty() {
         builder.nothing_found(facts);
     }
     // The sort must be stable, so that a step without a time of its own stays after the step that led to it.
@@ -145,7 +150,10 @@ impl ExplanationBuilder<'_> {
             return self.step(id, at, Stage::Delayed, StepSource::Log, what);
         }
         let overdue = due.map_or(Duration::ZERO, |due| self.now.since(due));
-        if overdue > MAX_DELIVERY_DELAY {
+        if delayed.is_archived && (due.is_none() || overdue > MAX_DELIVERY_DELAY) {
+            let why = format!("it is not in {topic}: the topic's retention has removed it, or the topic was deleted");
+            self.add_missing(id, Stage::Visible, why, "");
+        } else if overdue > MAX_DELIVERY_DELAY {
             let why =
                 format!("it was due in {topic} {} ago, but is not there: its broker is late", format_duration(overdue));
             self.add_missing(

@@ -8,26 +8,53 @@ use mq_protocol::body::{
     ConsumeType, ConsumerConnections, MessageModel, MessageQueue, PoppedMessageQuery, Subscription, TxnDetails,
     TxnSelector, TxnState,
 };
+use mq_protocol::codes::response;
 use mq_protocol::header::QueryConsumeQueue;
-use mq_protocol::ids::{QueueId, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::topic;
 
 use super::facts::{
-    DelayedMessageFacts, GroupFacts, MessageFacts, MessageKeyFacts, RetryFacts, RetryState, SendCause, TransactionFacts,
+    ArchivedOutcome, DelayedMessageFacts, GroupFacts, MessageFacts, MessageKeyFacts, RetryFacts, RetryState, SendCause,
+    TransactionFacts,
 };
+use crate::messages::SearchStart;
 use crate::resend::retry_topics;
-use crate::{Admin, GroupProgress, Master};
+use crate::{Admin, GroupProgress, Master, RuntimeStats};
 
 /// Topics in which messages wait for delivery to their own topic.
 const DELAY_TOPICS: [&str; 2] = [topic::TIMER, topic::SCHEDULE];
 
-pub(super) async fn collect(admin: &Admin, key: &str, wanted: Option<&str>) -> Result<MessageKeyFacts, ClientError> {
+/// If the search fails on brokers with an archive, it begins again on their disks alone. All steps after a local record are
+/// local too, so the conclusions from such facts are still right.
+pub(super) async fn collect(
+    admin: &Admin,
+    key: &str,
+    wanted: Option<&str>,
+    since: UnixMillis,
+) -> Result<MessageKeyFacts, ClientError> {
+    let mut collector = FactCollector::new(admin, key, wanted).await?;
+    collector.start.all_brokers = since;
+    let error = match key_facts(&collector).await {
+        Err(ClientError::Call(error)) if !collector.local_starts.is_empty() && !error.is_denied() => error,
+        facts => return facts,
+    };
+    let incomplete = |again: ClientError| {
+        ClientError::Invalid(format!(
+            "the search is incomplete, so nothing is known about the key yet: {again}; `mq tier status` shows the state of the archive"
+        ))
+    };
+    collector.exclude_archives().await.map_err(incomplete)?;
+    let facts = key_facts(&collector).await.map_err(incomplete)?;
+    Ok(MessageKeyFacts { archive_error: Some(error.to_string()), ..facts })
+}
+
+async fn key_facts(collector: &FactCollector<'_>) -> Result<MessageKeyFacts, ClientError> {
+    let FactCollector { admin, key, wanted, .. } = *collector;
     let topics = match wanted {
         Some(topic) => vec![topic.to_owned()],
         None => admin.user_topics().await?,
     };
-    let collector = FactCollector { admin, key, wanted, masters: admin.masters().await? };
     // What happens during a slow search must not look overdue.
     let now = mq_client::now();
     let (mut waiting, mut found) = collector.published(&topics).await?;
@@ -44,7 +71,8 @@ pub(super) async fn collect(admin: &Admin, key: &str, wanted: Option<&str>) -> R
     let ids = transactions.iter().map(|one| &*one.id).chain(found.iter().map(|message| &*message.message_id));
     let mut traces = BTreeMap::new();
     for id in ids.collect::<BTreeSet<_>>() {
-        let records = none_if_rejected(admin.traces(TRACE_TOPIC, id).await)?.unwrap_or_default();
+        let records =
+            none_if_rejected(admin.traces_since(TRACE_TOPIC, id, &collector.start).await)?.unwrap_or_default();
         traces.insert(id.to_owned(), records);
     }
     let mut groups = BTreeMap::new();
@@ -59,6 +87,7 @@ pub(super) async fn collect(admin: &Admin, key: &str, wanted: Option<&str>) -> R
         topics,
         all_topics: wanted.is_none(),
         brokers_without_master: admin.brokers_without_master().await?,
+        archive_error: None,
         transactions,
         messages,
         delayed: waiting.into_iter().filter(|one| !topic::is_retry(&one.topic)).collect(),
@@ -68,7 +97,11 @@ pub(super) async fn collect(admin: &Admin, key: &str, wanted: Option<&str>) -> R
 
 /// Collects the facts about each group that reads the topic of one stored message.
 pub(super) async fn groups_of(admin: &Admin, message: &ReceivedMessage) -> Result<Vec<GroupFacts>, ClientError> {
-    let collector = FactCollector { admin, key: &message.message_id, wanted: None, masters: admin.masters().await? };
+    let mut collector = FactCollector::new(admin, &message.message_id, None).await?;
+    // Retries come after the message, so a local message needs no archive.
+    if !collector.is_archived(message) {
+        collector.exclude_archives().await?;
+    }
     let waiting = collector.waiting().await?;
     Ok(collector.message(message, &waiting, &[], &mut BTreeMap::new()).await?.groups)
 }
@@ -78,6 +111,9 @@ struct FactCollector<'a> {
     key: &'a str,
     wanted: Option<&'a str>,
     masters: Vec<Master>,
+    /// Where the disk begins, for each broker name that has older records in its archive.
+    local_starts: BTreeMap<String, LogOffset>,
+    start: SearchStart,
 }
 
 /// When a message was popped, if it is not acknowledged yet, and when it is delivered again.
@@ -89,7 +125,38 @@ struct GroupTopicSnapshot {
     members: Vec<ConsumerConnections>,
 }
 
-impl FactCollector<'_> {
+impl<'a> FactCollector<'a> {
+    async fn new(admin: &'a Admin, key: &'a str, wanted: Option<&'a str>) -> Result<Self, ClientError> {
+        let masters = admin.masters().await?;
+        let mut local_starts = BTreeMap::new();
+        for master in &masters {
+            let status = none_if_rejected(admin.tier_status_at(&master.address).await)?.unwrap_or_default();
+            if status.enabled && status.local_start > LogOffset::ZERO {
+                local_starts.insert(master.name.clone(), status.local_start);
+            }
+        }
+        Ok(Self { admin, key, wanted, masters, local_starts, start: SearchStart::default() })
+    }
+
+    /// Limits all further searches to the brokers' disks.
+    async fn exclude_archives(&mut self) -> Result<(), ClientError> {
+        for master in self.masters.iter().filter(|master| self.local_starts.contains_key(&master.name)) {
+            let oldest = RuntimeStats(&self.admin.runtime(master).await?).number("earliestMessageTimeStamp");
+            // An archived record may have the same time as the oldest local one.
+            let start = oldest.map_or_else(mq_client::now, |oldest| UnixMillis(oldest as i64 + 1));
+            self.start.by_broker.insert(master.name.clone(), start);
+        }
+        Ok(())
+    }
+
+    fn is_archived(&self, message: &ReceivedMessage) -> bool {
+        self.local_starts.get(&message.queue.broker_name).is_some_and(|start| message.log_offset < *start)
+    }
+
+    async fn search(&self, topic: &str, key: &str, unique: bool) -> Result<Vec<ReceivedMessage>, ClientError> {
+        self.admin.messages_by_key_since(topic, key, unique, &self.start).await
+    }
+
     /// Finds the delayed messages of the key, and its visible messages in these topics.
     async fn published(
         &self,
@@ -98,7 +165,7 @@ impl FactCollector<'_> {
         let waiting = self.waiting().await?;
         let mut visible = Vec::new();
         for topic in topics {
-            visible.extend(self.admin.messages_by_key(topic, self.key, false).await?);
+            visible.extend(self.search(topic, self.key, false).await?);
         }
         Ok((waiting, visible))
     }
@@ -107,7 +174,7 @@ impl FactCollector<'_> {
     async fn waiting(&self) -> Result<Vec<DelayedMessageFacts>, ClientError> {
         let mut waiting: Vec<DelayedMessageFacts> = Vec::new();
         for delay_topic in DELAY_TOPICS {
-            for message in self.admin.messages_by_key(delay_topic, self.key, false).await? {
+            for message in self.search(delay_topic, self.key, false).await? {
                 let Some(topic) = message.property(name::REAL_TOPIC) else { continue };
                 let recalls = message.property(name::TIMER_DELETE_KEY).is_some();
                 if recalls || !(topic::is_retry(topic) || self.is_wanted(topic)) {
@@ -126,6 +193,7 @@ impl FactCollector<'_> {
                     due: self.due(&message).await?,
                     number: message.reconsume_times + 1,
                     error: message.property(name::HANDLER_ERROR).map(str::to_owned),
+                    is_archived: self.is_archived(&message),
                     recalled_at: self.recalled(&message).await?,
                     cause: cause_of(&message),
                 });
@@ -140,7 +208,8 @@ impl FactCollector<'_> {
         if let Some(due) = message.property(name::TIMER_OUT_MS).and_then(|due| due.parse().ok()) {
             return Ok(Some(UnixMillis(due)));
         }
-        let Some(master) = self.master_of(message) else { return Ok(None) };
+        // The archive has no queue entries.
+        let Some(master) = self.master_of(message).filter(|_| !self.is_archived(message)) else { return Ok(None) };
         let entry = QueryConsumeQueue {
             topic: message.queue.topic.as_str().into(),
             queue_id: QueueId(message.queue.queue_id),
@@ -157,7 +226,7 @@ impl FactCollector<'_> {
         if *message.topic != *topic::TIMER {
             return Ok(None);
         }
-        let same = self.admin.messages_by_key(topic::TIMER, &message.message_id, true).await?;
+        let same = self.search(topic::TIMER, &message.message_id, true).await?;
         let recalls = |one: &&ReceivedMessage| one.property(name::TIMER_DELETE_KEY).is_some();
         Ok(same.iter().find(recalls).map(|one| one.store_timestamp))
     }
@@ -169,9 +238,9 @@ impl FactCollector<'_> {
     /// Finds the transactions. One may have several half messages, because its client sent it again, or an operator
     /// resumed it.
     async fn transactions(&self) -> Result<Vec<TransactionFacts>, ClientError> {
-        let parked = self.admin.messages_by_key(topic::CHECK_MAX_TIME, self.key, false).await?;
+        let parked = self.search(topic::CHECK_MAX_TIME, self.key, false).await?;
         let mut half_messages: BTreeMap<_, Vec<ReceivedMessage>> = BTreeMap::new();
-        for half in self.admin.messages_by_key(topic::HALF, self.key, false).await? {
+        for half in self.search(topic::HALF, self.key, false).await? {
             if half.property(name::REAL_TOPIC).is_some_and(|topic| self.is_wanted(topic)) {
                 let group = half.property(name::PRODUCER_GROUP).unwrap_or_default().to_owned();
                 let topic = half.property(name::REAL_TOPIC).map(str::to_owned);
@@ -200,6 +269,13 @@ impl FactCollector<'_> {
                     named.is_none_or(|named| half_messages.iter().any(|half| half.queue_offset.0 == named));
                 *copy.message_id == *id && copy.fingerprint() == fingerprint && is_of_these
             };
+            let copies: Vec<&ReceivedMessage> = parked.iter().filter(is_it).collect();
+            let (shown, archived) = match copies.last().copied() {
+                _ if !self.is_archived(last) => (self.shown(first, last).await?, None),
+                // A copy stays on the disk until an operator has ended it.
+                Some(copy) if !self.is_archived(copy) => (self.shown_copy(copy).await?, None),
+                _ => (None, Some(self.archived_outcome(last).await?)),
+            };
             transactions.push(TransactionFacts {
                 producers: self.producers(&group).await?,
                 topic: last.property(name::REAL_TOPIC).unwrap_or_default().to_owned(),
@@ -207,8 +283,9 @@ impl FactCollector<'_> {
                 half: first.queue_offset.0,
                 stored_at: first.store_timestamp,
                 resent: half_messages[1..].iter().map(time_and_offset).collect(),
-                parked: parked.iter().filter(is_it).map(time_and_offset).collect(),
-                shown: self.shown(first, last).await?,
+                parked: copies.into_iter().map(time_and_offset).collect(),
+                shown,
+                archived,
                 sdk_transaction: last.property(name::SDK_TRANSACTION).map(str::to_owned),
                 id,
                 fingerprint,
@@ -258,6 +335,34 @@ impl FactCollector<'_> {
         let Some(master) = self.master_of(half) else { return Ok(None) };
         let name = TxnSelector { half: Some(half.queue_offset.0), ..TxnSelector::default() };
         none_if_rejected(self.admin.transaction(master, &name).await).map(Option::flatten)
+    }
+
+    async fn shown_copy(&self, copy: &ReceivedMessage) -> Result<Option<TxnDetails>, ClientError> {
+        let Some(master) = self.master_of(copy) else { return Ok(None) };
+        let name = TxnSelector { parked: Some(copy.queue_offset.0), ..TxnSelector::default() };
+        none_if_rejected(self.admin.transaction(master, &name).await).map(Option::flatten)
+    }
+
+    /// Derives the outcome from the messages, because an OP record names none and has no key by which to find it.
+    async fn archived_outcome(&self, half: &ReceivedMessage) -> Result<ArchivedOutcome, ClientError> {
+        let real_topic = half.property(name::REAL_TOPIC).unwrap_or_default();
+        for topic in [real_topic, topic::TIMER, topic::SCHEDULE] {
+            if self.copies(topic, half).await?.iter().any(|copy| copy.store_timestamp >= half.store_timestamp) {
+                return Ok(ArchivedOutcome::Committed);
+            }
+        }
+        let queue = MessageQueue {
+            topic: real_topic.to_owned(),
+            broker_name: half.queue.broker_name.clone(),
+            queue_id: half.property(name::REAL_QUEUE_ID).and_then(|queue| queue.parse().ok()).unwrap_or(0),
+        };
+        let min = match self.admin.0.min_offset(&queue).await {
+            Err(ClientError::Route(_)) => return Ok(ArchivedOutcome::Unknown),
+            min => min?,
+        };
+        // A queue loses its oldest messages first, and never uses an offset again.
+        let is_complete = min.0 == 0 || self.admin.offset_at(&queue, half.store_timestamp).await? > min;
+        Ok(if is_complete { ArchivedOutcome::RolledBack } else { ArchivedOutcome::Unknown })
     }
 
     async fn producers(&self, group: &str) -> Result<usize, ClientError> {
@@ -369,7 +474,7 @@ impl FactCollector<'_> {
 
     /// Finds the copies of a message in a topic. Other messages may have the same id.
     async fn copies(&self, topic: &str, message: &ReceivedMessage) -> Result<Vec<ReceivedMessage>, ClientError> {
-        let mut copies = self.admin.messages_by_key(topic, &message.message_id, true).await?;
+        let mut copies = self.search(topic, &message.message_id, true).await?;
         copies.retain(|copy| copy.fingerprint() == message.fingerprint());
         Ok(copies)
     }
@@ -417,11 +522,13 @@ fn excluded_by(subscription: &Subscription, message: &ReceivedMessage) -> bool {
     subscription.is_tag() && !subscription.tags_set.is_empty() && !message.tags().is_some_and(wants)
 }
 
-/// Turns a rejection into `None`, because it means that the broker has no such data.
+/// Turns a rejection into `None`, because it means that the broker has no such data. A broker that is unavailable may have it.
 fn none_if_rejected<T>(response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match response {
         Ok(response) => Ok(Some(response)),
-        Err(ClientError::Call(error)) if error.code().is_some() => Ok(None),
+        Err(ClientError::Call(error)) if error.code().is_some_and(|code| code != response::SERVICE_NOT_AVAILABLE) => {
+            Ok(None)
+        }
         Err(error) => Err(error),
     }
 }

@@ -17,6 +17,8 @@ pub(super) struct MessageKeyFacts {
     pub(super) all_topics: bool,
     /// The broker names that were not searched, because they have no master.
     pub(super) brokers_without_master: Vec<String>,
+    /// Why the archive could not be searched. The facts are then those of the brokers' disks.
+    pub(super) archive_error: Option<String>,
     pub(super) transactions: Vec<TransactionFacts>,
     pub(super) messages: Vec<MessageFacts>,
     /// Messages that wait for their delivery time.
@@ -56,10 +58,22 @@ pub(super) struct TransactionFacts {
     pub(super) parked: Vec<(UnixMillis, u64)>,
     /// The broker's report on the last half. `None`: it does not support the request.
     pub(super) shown: Option<TxnDetails>,
+    /// The outcome, if the half message is only in the archive, so that its broker has no report.
+    pub(super) archived: Option<ArchivedOutcome>,
     /// The transaction's id in its SDK.
     pub(super) sdk_transaction: Option<String>,
     /// Clients of its producer group that are connected.
     pub(super) producers: usize,
+}
+
+/// The outcome of an archived half message. A half message leaves the disk only after it has one, and a parked copy only
+/// after an operator has ended it. So the presence of its message decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ArchivedOutcome {
+    Committed,
+    RolledBack,
+    /// Its topic lacks the message, but has lost the messages of that time to its retention or to a deletion.
+    Unknown,
 }
 
 impl TransactionFacts {
@@ -166,6 +180,8 @@ pub(super) struct DelayedMessageFacts {
     pub(super) number: i32,
     /// The handler's last error, if the message waits for a retry.
     pub(super) error: Option<String>,
+    /// True if it is only in the archive.
+    pub(super) is_archived: bool,
     /// When its producer recalled it.
     pub(super) recalled_at: Option<UnixMillis>,
     pub(super) cause: Option<SendCause>,

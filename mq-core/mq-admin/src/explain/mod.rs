@@ -3,7 +3,7 @@
 //!
 //! `collector` asks the brokers, and through them the inbox of a connected consumer of each group. `analysis` draws
 //! conclusions and does no IO. If no consumer has an inbox, the group's committed position and its traces show whether
-//! a message had its effect.
+//! a message had its effect. Searches by key also cover the archive in object storage.
 
 mod analysis;
 mod collector;
@@ -118,6 +118,8 @@ pub enum Stage {
     /// The message's row in the consumer's inbox.
     Inbox,
     DeadLetter,
+    /// The search of the archive. If this step is missing, the explanation covers only the brokers' disks.
+    Archive,
 }
 
 /// The source of a step.
@@ -139,6 +141,18 @@ impl Admin {
     /// Explains what happened to the messages with this key (of KEYS, or a unique key), in one topic or in all topics
     /// of users.
     pub async fn explain(&self, key: &str, topic: Option<&str>) -> Result<Explanation, ClientError> {
-        Ok(analysis::analyze(&collector::collect(self, key, topic).await?))
+        self.explain_since(key, topic, UnixMillis(0)).await
+    }
+
+    /// Like [`Admin::explain`], but only for messages that were stored at `since` or later.
+    pub async fn explain_since(
+        &self,
+        key: &str,
+        topic: Option<&str>,
+        since: UnixMillis,
+    ) -> Result<Explanation, ClientError> {
+        // The future is large, and callers should not have to carry it.
+        let facts = Box::pin(collector::collect(self, key, topic, since)).await?;
+        Ok(analysis::analyze(&facts))
     }
 }

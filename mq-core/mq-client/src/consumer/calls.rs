@@ -215,7 +215,7 @@ impl ClientInner {
         Ok(())
     }
 
-    pub(super) async fn min_offset(&self, queue: &MessageQueue) -> Result<QueueOffset, ClientError> {
+    pub(crate) async fn min_offset(&self, queue: &MessageQueue) -> Result<QueueOffset, ClientError> {
         let topic = queue.topic.as_str().into();
         let bname = Some(queue.broker_name.as_str().into());
         let header = GetMinOffset { topic, queue_id: QueueId(queue.queue_id), bname };

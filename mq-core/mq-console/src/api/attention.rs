@@ -17,6 +17,8 @@ pub(super) const MAX_ITEMS_PER_KIND: usize = 20;
 const FILLING_PERCENT: u64 = 85;
 /// Timers are delivered within a second unless something is wrong.
 const LATE_SECONDS: u64 = 10;
+/// By default a message is uploaded within 30 s.
+const UPLOAD_LATE_MS: u64 = 300_000;
 
 /// What the overview has gathered.
 #[derive(Debug, Default)]
@@ -43,7 +45,7 @@ pub(crate) struct AttentionItem {
     broker: Option<String>,
     /// A consumer group, or for `pendingLong` and `noChecker` a producer group.
     group: Option<String>,
-    /// Messages, percent of the disk, bytes that a replica lacks, or seconds that timers are late.
+    /// Messages, percent of the disk, bytes that a replica or the archive lacks, failed reads, or seconds that timers are late.
     count: Option<u64>,
     /// The store time of the oldest message that waits.
     since: Option<i64>,
@@ -59,6 +61,8 @@ enum AttentionKind {
     NoMaster,
     BrokerDown,
     DiskFull,
+    ArchiveConflict,
+    ArchiveDamaged,
     Expiring,
     DeadLettersExpiring,
     Parked,
@@ -68,6 +72,7 @@ enum AttentionKind {
     NoConsumer,
     NoRetention,
     ReplicaBehind,
+    ArchiveBehind,
     BrokerWarning,
     DiskFilling,
     TimersLate,
@@ -83,10 +88,22 @@ enum Severity {
 
 impl AttentionItem {
     fn new(kind: AttentionKind, command: String) -> Self {
-        use AttentionKind::{BrokerDown, DeadLettersExpiring, DiskFull, Expiring, NoChecker, NoMaster, Parked, Stuck};
+        use AttentionKind::{
+            ArchiveConflict, ArchiveDamaged, BrokerDown, DeadLettersExpiring, DiskFull, Expiring, NoChecker, NoMaster,
+            Parked, Stuck,
+        };
         let severity = if matches!(
             kind,
-            NoMaster | BrokerDown | DiskFull | Expiring | DeadLettersExpiring | Parked | NoChecker | Stuck
+            NoMaster
+                | BrokerDown
+                | DiskFull
+                | ArchiveConflict
+                | ArchiveDamaged
+                | Expiring
+                | DeadLettersExpiring
+                | Parked
+                | NoChecker
+                | Stuck
         ) {
             Severity::Critical
         } else {
@@ -126,6 +143,9 @@ pub(super) fn attention(facts: &AttentionInputs, lines: &CommandLineFactory) -> 
     items.extend(
         facts.nodes.iter().filter(|node| node.row.is_master).flat_map(|master| master_items(master, facts, lines)),
     );
+    for nodes in facts.nodes.chunk_by(|one, next| one.row.name == next.row.name) {
+        items.extend(archive_items(nodes, facts.now, lines));
+    }
     items.extend(facts.groups.iter().flat_map(|group| group_items(group, facts, lines)));
     items.sort_by_key(|item| (item.severity, item.kind, Reverse(item.count)));
     let kinds = items.chunk_by(|one, next| one.kind == next.kind);
@@ -171,6 +191,33 @@ fn node_items(node: &BrokerNodeRow, lines: &CommandLineFactory) -> Vec<Attention
             detail: node.problem.clone(),
             ..item(AttentionKind::BrokerWarning, "cluster status")
         });
+    }
+    items
+}
+
+/// Reports each problem once for the nodes of one broker name, because they share an archive.
+fn archive_items(nodes: &[NodeStatus], now: i64, lines: &CommandLineFactory) -> Vec<AttentionItem> {
+    let name = &nodes[0].row.name;
+    let item = |kind| AttentionItem {
+        broker: Some(name.clone()),
+        ..AttentionItem::new(kind, lines.mq("tier status").option("broker", name).end())
+    };
+    let archives = || nodes.iter().filter_map(|node| node.row.archive.as_ref());
+    let of_master = nodes.iter().find(|node| node.row.is_master).and_then(|master| master.row.archive.as_ref());
+    let mut items = Vec::new();
+    if let Some(archive) = archives().find(|archive| archive.is_conflict) {
+        items.push(AttentionItem { detail: archive.error.clone(), ..item(AttentionKind::ArchiveConflict) });
+    } else if let Some(archive) = of_master.filter(|archive| archive.pending_ms >= UPLOAD_LATE_MS) {
+        items.push(AttentionItem {
+            count: Some(archive.pending_bytes),
+            since: Some(now.saturating_sub_unsigned(archive.pending_ms)),
+            detail: archive.error.clone(),
+            ..item(AttentionKind::ArchiveBehind)
+        });
+    }
+    let damaged_reads: u64 = archives().map(|archive| archive.damaged_reads).sum();
+    if damaged_reads > 0 {
+        items.push(AttentionItem { count: Some(damaged_reads), ..item(AttentionKind::ArchiveDamaged) });
     }
     items
 }
@@ -233,9 +280,11 @@ fn group_items(group: &GroupSummary, facts: &AttentionInputs, lines: &CommandLin
 
 #[cfg(test)]
 mod tests {
+    use mq_protocol::body::TierStatus;
+
     use super::AttentionKind::*;
     use super::*;
-    use crate::api::nodes::StoreStatus;
+    use crate::api::nodes::{ArchiveStatus, StoreStatus};
 
     const NOW: i64 = 1_000_000;
 
@@ -317,6 +366,21 @@ mod tests {
             (vec![stat(true, "timerReadBehind", 10)], vec![TimersLate]),
         ] {
             assert_eq!(kinds(&facts(nodes.clone(), Vec::new())), expected, "{nodes:?}");
+        }
+    }
+
+    #[test]
+    fn each_archive_problem_has_one_item_for_all_replicas() {
+        let late = TierStatus { pending_ms: UPLOAD_LATE_MS, ..TierStatus::default() };
+        for (status, expected) in [
+            (TierStatus { pending_ms: 30_000, ..TierStatus::default() }, vec![]),
+            (late.clone(), vec![ArchiveBehind]),
+            (TierStatus { is_conflict: true, ..late }, vec![ArchiveConflict]),
+            (TierStatus { damaged_reads: 1, ..TierStatus::default() }, vec![ArchiveDamaged]),
+        ] {
+            let replica =
+                |is_master| node(is_master, |node| node.row.archive = Some(ArchiveStatus::from(status.clone())));
+            assert_eq!(kinds(&facts(vec![replica(true), replica(false)], Vec::new())), expected, "{status:?}");
         }
     }
 

@@ -34,6 +34,8 @@ pub(crate) struct BrokerDetails {
     files: Option<u64>,
     file_bytes: Option<u64>,
     retention_hours: Option<u64>,
+    /// The command that shows the archive.
+    archive_command: String,
     settings: Table<BrokerSettingEntry>,
     stats: Table<RuntimeStat>,
 }
@@ -122,6 +124,7 @@ pub(crate) async fn details(
         files: log_bytes.zip(file_bytes).map(|(log, file)| log.div_ceil(file)),
         file_bytes,
         retention_hours: number(&settings, RETENTION),
+        archive_command: console.lines.mq("tier status").option("broker", &name).end(),
         settings: Table { rows: settings.iter().map(setting).collect(), command: line("broker config") },
         stats: Table {
             rows: shown.stats.into_iter().map(|(name, value)| RuntimeStat { name, value }).collect(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join_all;
 use mq_admin::{Admin, Master, RuntimeStats};
 use mq_client::ClientError;
-use mq_protocol::body::{ClusterInfo, MASTER_ID, ReplicationStatus};
+use mq_protocol::body::{ClusterInfo, MASTER_ID, ReplicationStatus, TierStatus};
 use mq_protocol::group::{Replica, ReplicaGroupReports, ReplicaRole};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -41,6 +41,50 @@ pub(crate) struct BrokerNodeRow {
     pub(super) problem: Option<String>,
     pub(super) is_reachable: bool,
     pub(super) store: Option<StoreStatus>,
+    /// It has no value if the tier is off.
+    pub(super) archive: Option<ArchiveStatus>,
+}
+
+/// What a node knows about its archive in object storage.
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ArchiveStatus {
+    bucket: String,
+    history: Option<String>,
+    is_encrypted: bool,
+    log_start: u64,
+    log_end: u64,
+    /// The store time of the oldest archived message.
+    oldest_at: Option<i64>,
+    /// The committed bytes that are not uploaded.
+    pub(super) pending_bytes: u64,
+    /// The age of the oldest of these bytes.
+    pub(super) pending_ms: u64,
+    /// The number of ranges of the log that were removed before they were archived.
+    gaps: u64,
+    pub(super) damaged_reads: u64,
+    pub(super) error: Option<String>,
+    /// True if the error lasts until an operator acts.
+    pub(super) is_conflict: bool,
+}
+
+impl From<TierStatus> for ArchiveStatus {
+    fn from(status: TierStatus) -> Self {
+        Self {
+            bucket: status.bucket,
+            history: status.history,
+            is_encrypted: status.is_encrypted,
+            log_start: status.start.0,
+            log_end: status.uploaded_end.0,
+            oldest_at: status.oldest_time.map(|time| time.0),
+            pending_bytes: status.committed_end.0.saturating_sub(status.uploaded_end.0),
+            pending_ms: status.pending_ms,
+            gaps: status.gaps,
+            damaged_reads: status.damaged_reads,
+            error: status.error,
+            is_conflict: status.is_conflict,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
@@ -162,6 +206,10 @@ async fn query_node(admin: &Admin, mut node: NodeStatus) -> Result<NodeStatus, C
     };
     node.stats = stats;
     node.row = with_stats(node.row, RuntimeStats(&node.stats));
+    if node.row.checkback {
+        let tier = admin.tier_status_at(&node.row.address).await.ok();
+        node.row.archive = tier.filter(|tier| tier.enabled).map(ArchiveStatus::from);
+    }
     if let Some(status) = status {
         node.row.role = Some(role_name(status.role).to_owned());
         node.row.problem = status.problem.or(node.row.problem);

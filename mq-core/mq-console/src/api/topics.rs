@@ -93,6 +93,8 @@ pub(crate) struct TopicDetails {
     name: String,
     kind: TopicKind,
     in_per_second: f64,
+    /// How long the archive keeps the topic's messages. Without a value, the broker's setting applies.
+    retention_hours: Option<u64>,
     route: Table<TopicBrokerRoute>,
     queues: Table<TopicQueue>,
     /// The first 200 groups that read the topic, by name.
@@ -155,6 +157,7 @@ pub(crate) async fn details(
         name: topic.clone(),
         kind: TopicKind::from_config(config, &master.cluster, &master.name),
         in_per_second: stats.topic_put_tps,
+        retention_hours: TopicSettings::retention_hours(config),
         route: Table { rows: route, command: line("topic route") },
         queues: Table { rows: queues.collect(), command: line("topic status") },
         groups: Table { rows: readers, command: line("topic rates") },
@@ -202,6 +205,8 @@ pub(crate) struct NewTopic {
     kind: Option<TopicKind>,
     /// `rw`, `r` or `w`.
     perm: Option<String>,
+    /// How long the archive keeps the topic's messages. With 0, the broker's setting applies.
+    retention_hours: Option<u64>,
     /// With true, the response is the problem `exists` if a broker has the topic.
     only_if_new: Option<bool>,
 }
@@ -209,7 +214,7 @@ pub(crate) struct NewTopic {
 /// Adds a topic on every broker, or changes it there. What is not given stays as it is.
 pub(crate) async fn put(
     Extension(console): Extension<Console>,
-    JsonBody(NewTopic { name, queues, kind, perm, only_if_new }): JsonBody<NewTopic>,
+    JsonBody(NewTopic { name, queues, kind, perm, retention_hours, only_if_new }): JsonBody<NewTopic>,
 ) -> ApiResult<ActionResponse> {
     topic::check_topic(&name).map_err(ApiError::invalid)?;
     let bits = perm.as_deref().map(perm::parse).transpose().map_err(ApiError::invalid)?;
@@ -231,14 +236,19 @@ pub(crate) async fn put(
     }
     let attributes = attribute.map(|value| format!("+{}={value}", TopicKind::ATTRIBUTE));
     let line = console.lines.admin("topic create").argument(&name).option("queues", queues);
-    let command = line.optional("perm", perm).optional("attributes", attributes.as_ref()).end();
-    let settings = TopicSettings {
+    let retention = retention_hours.map(|hours| if hours == 0 { "default".to_owned() } else { format!("{hours}h") });
+    let line = line.optional("perm", perm).optional("retention", retention);
+    let command = line.optional("attributes", attributes.as_ref()).end();
+    let mut settings = TopicSettings {
         read_queues: queues,
         write_queues: queues,
         perm: bits.unwrap_or(known.perm),
         attributes,
         ..known
     };
+    if let Some(hours) = retention_hours {
+        settings.set_retention_hours(hours);
+    }
     console.admin.create_topic(&name, settings).await?;
     Ok(Json(ActionResponse {
         done: format!("topic {name} has {queues} queues on every broker"),

@@ -111,7 +111,11 @@ fn every_alert_has_a_test_and_a_section_in_the_guide() {
 #[test]
 #[ignore = "needs Prometheus: make test-monitoring"]
 fn prometheus_has_data_for_every_panel_and_alerts_only_after_a_fault() -> Result<()> {
-    let configuration = format!("{SMALL_FILES}metricsExporterType=PROM\nmetricsPromExporterPort=0\n");
+    let bucket = tempfile::tempdir()?;
+    let configuration = format!(
+        "{SMALL_FILES}metricsExporterType=PROM\nmetricsPromExporterPort=0\ntieredStoreFilePath={}\n",
+        bucket.path().display()
+    );
     let options = GroupOptions { configuration: &configuration, topics: &["orders"], ..GroupOptions::default() };
     let mut group = ReplicaGroup::start(tempfile::tempdir()?, &options)?;
     let name_server = group.address(GroupNodeId::NameServer(0)).to_string();

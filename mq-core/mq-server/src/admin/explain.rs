@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use mq_admin::explain::Stage;
+use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
 
-use super::{CommonOptions, timeline};
+use super::{CommonOptions, parse_duration, timeline, timestamp};
 
 /// How often `--wait` polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -20,6 +22,9 @@ pub(crate) struct ExplainOptions {
     /// Only messages of this topic [default: all topics but the system's].
     #[arg(long)]
     topic: Option<String>,
+    /// Only messages of this recent time, such as 12h or 30d [default: all, including the archive].
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    since: Option<Duration>,
     /// Wait up to SECONDS until no step waits or is missing, then print the result.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=86_400))]
     wait: u64,
@@ -38,7 +43,7 @@ struct MessageKeyArgument {
 }
 
 /// Succeeds even if steps are missing, because reporting them is the command's purpose. Fails like `grep` if no message has the key, after it has
-/// printed the empty document.
+/// printed the empty document. It also fails if the archive could not be searched.
 pub(crate) async fn explain(options: &ExplainOptions) -> Result<()> {
     let admin = options.common.connect().await?;
     if let Some(topic) = &options.topic {
@@ -47,8 +52,10 @@ pub(crate) async fn explain(options: &ExplainOptions) -> Result<()> {
     let MessageKeyArgument { positional, key } = &options.key;
     let key = positional.as_ref().or(key.as_ref()).context("a key is required")?;
     let deadline = Instant::now() + Duration::from_secs(options.wait);
+    let age_ms = options.since.and_then(|age| i64::try_from(age.as_millis()).ok()).unwrap_or(i64::MAX);
+    let since = UnixMillis(timestamp::now().0.saturating_sub(age_ms).max(0));
     let explanation = loop {
-        let result = admin.explain(key, options.topic.as_deref()).await;
+        let result = admin.explain_since(key, options.topic.as_deref(), since).await;
         let explanation = result.map_err(|error| options.common.with_hint(error.into()))?;
         let is_settled = explanation.waiting.is_empty() && explanation.missing.is_empty();
         if is_settled || Instant::now() >= deadline {
@@ -57,6 +64,8 @@ pub(crate) async fn explain(options: &ExplainOptions) -> Result<()> {
         sleep(POLL_INTERVAL).await;
     };
     timeline::table(&explanation).document(serde_json::to_value(&explanation)?).print(options.common.output)?;
+    let is_complete = explanation.missing.iter().all(|step| step.stage != Stage::Archive);
+    ensure!(is_complete, "the explanation of {key} is incomplete, because the archive could not be searched");
     ensure!(!explanation.timeline.is_empty(), "nothing is known of {key}");
     Ok(())
 }

@@ -26,6 +26,7 @@ mod replicas;
 mod sender;
 mod status;
 mod tail;
+mod tier;
 mod timeline;
 mod timers;
 mod timestamp;
@@ -54,6 +55,7 @@ pub(crate) use acls::{AclCommand, acl};
 pub(crate) use explain::{ExplainOptions, explain};
 pub(crate) use health::{ConsumerLag, lags};
 pub(crate) use output_table::OutputTable;
+pub(crate) use tier::{TierCommand, tier};
 pub(crate) use timestamp::{parse_duration, parse_time};
 pub(crate) use users::{UserCommand, user};
 

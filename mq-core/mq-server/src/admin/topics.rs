@@ -23,6 +23,7 @@ pub(super) enum TopicSubcommand {
         all: bool,
     },
     /// Creates or changes a topic on every broker. Options that are not given leave a setting as it is.
+    #[command(visible_alias = "update")]
     Create {
         topic: String,
         /// The number of queues [default: 8 for a new topic].
@@ -34,6 +35,10 @@ pub(super) enum TopicSubcommand {
         /// What clients may do: r, w or rw [default: rw for a new topic].
         #[arg(long, value_parser = perm::parse)]
         perm: Option<u32>,
+        /// How long the archive keeps its messages: whole hours or days such as 12h or 90d, or `default` for
+        /// tieredStoreFileReservedTime. It has no effect on a broker without a tier.
+        #[arg(long, value_name = "DURATION", value_parser = parse_retention_hours)]
+        retention: Option<u64>,
         /// Attributes to set or remove, such as `+message.type=TRANSACTION,-key`.
         #[arg(long, allow_hyphen_values = true)]
         attributes: Option<String>,
@@ -115,7 +120,7 @@ impl TopicSubcommand {
 pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<OutputTable> {
     match command {
         TopicSubcommand::List { all } => list(admin, *all).await,
-        TopicSubcommand::Create { topic, queues, shrink, perm, attributes } => {
+        TopicSubcommand::Create { topic, queues, shrink, perm, retention, attributes } => {
             let known = admin.topic_settings(topic).await?;
             let before = known.as_ref().map_or(0, |known| known.read_queues);
             let mut settings = known.unwrap_or_else(|| TopicSettings::with_queues(DEFAULT_QUEUES));
@@ -130,6 +135,9 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             }
             settings.perm = perm.unwrap_or(settings.perm);
             settings.attributes.clone_from(attributes);
+            if let Some(hours) = *retention {
+                settings.set_retention_hours(hours);
+            }
             let queues = settings.read_queues;
             admin.create_topic(topic, settings).await?;
             Ok(OutputTable::done(format!("topic {topic} has {queues} queues on every broker")))
@@ -185,6 +193,17 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             entries(admin, broker.as_deref(), &query).await
         }
         TopicSubcommand::Rates { topic } => rates::table(admin, topic.as_deref()).await,
+    }
+}
+
+/// Returns 0 for the broker's default.
+fn parse_retention_hours(text: &str) -> Result<u64, String> {
+    if text == "default" {
+        return Ok(0);
+    }
+    match timestamp::parse_duration(text).map(|retention| retention.as_secs()) {
+        Ok(seconds) if seconds > 0 && seconds.is_multiple_of(3600) => Ok(seconds / 3600),
+        _ => Err("write whole hours or days, such as 12h or 90d, or default".into()),
     }
 }
 

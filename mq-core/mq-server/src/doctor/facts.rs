@@ -88,7 +88,7 @@ pub(super) struct SystemFacts {
     /// How long small writes with a sync take, or why they fail.
     pub(super) syncs: Result<SyncLatency, String>,
     pub(super) ports: Vec<PortProbe>,
-    /// The brokers that are registered at the name server's port, if one responds there.
+    /// The brokers that are registered at the name servers, if one responds.
     pub(super) running: Option<ClusterHealthFacts>,
     pub(super) open_files: Option<u64>,
     pub(super) overcommit: Option<u64>,
@@ -101,13 +101,19 @@ pub(super) struct SystemFacts {
 }
 
 impl SystemFacts {
-    pub(super) fn gather(config: &BrokerConfig, namesrv_port: u16) -> Self {
+    pub(super) fn gather(config: &BrokerConfig, namesrv_port: Option<u16>) -> Self {
         let store_root = config.store_root.clone();
         let directory = nearest_existing_directory(&store_root);
         let disk = disk(&directory);
         let bind = &config.bind_address;
-        let mut ports =
-            vec![port("name server", bind, namesrv_port, true), port("broker", bind, config.listen_port, true)];
+        let name_server = namesrv_port.map(|number| port("name server", bind, number, true));
+        let running = match &name_server {
+            Some(PortProbe { address, state: PortState::InUse, .. }) => probe_cluster(&store_root, address),
+            Some(_) => None,
+            None => probe_cluster(&store_root, &config.name_servers.join(";")),
+        };
+        let mut ports: Vec<PortProbe> = name_server.into_iter().collect();
+        ports.push(port("broker", bind, config.listen_port, true));
         ports.extend(vip_port(config).map(|vip| port("broker's VIP clients", bind, vip, false)));
         let is_explicit = config.grpc_port.is_some();
         ports.extend(config.port_for_grpc().map(|grpc| port("broker's gRPC clients", bind, grpc, is_explicit)));
@@ -124,9 +130,7 @@ impl SystemFacts {
             now: SystemTime::now(),
             disk,
             syncs: sync_times(&directory).map_err(|error| format!("{}: {error}", directory.display())),
-            running: matches!(ports[0].state, PortState::InUse)
-                .then(|| probe_cluster(&store_root, &ports[0].address))
-                .flatten(),
+            running,
             ports,
             open_files: getrlimit(Resource::Nofile).current,
             overcommit: number("/proc/sys/vm/overcommit_memory"),

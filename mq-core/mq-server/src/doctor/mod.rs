@@ -1,11 +1,12 @@
 //! `mq doctor`: checks this machine for what a broker needs, and says how to fix it.
 //!
-//! `facts` reads the machine, `checks` decides, `security` does both for its subject, and this file prints. Nothing is changed,
+//! `facts` reads the machine, `checks` decides, `security` and `tier` do both for their subjects, and this file prints. Nothing is changed,
 //! but a small file that measures the disk is written and removed again.
 
 mod checks;
 mod facts;
 mod security;
+mod tier;
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -21,9 +22,12 @@ use crate::settings;
 pub(crate) struct DoctorOptions {
     #[command(flatten)]
     store: BrokerConfigOptions,
-    /// The name server's port.
-    #[arg(long, default_value_t = NAMESRV_PORT)]
-    namesrv_port: u16,
+    /// Name servers, `host:port` each, separated by `;`. Overrides namesrvAddr of broker.conf.
+    #[arg(short, long, value_name = "ADDRESSES", env = "NAMESRV_ADDR")]
+    namesrv: Option<String>,
+    /// The port of a name server on this machine [default: 9876, or none if the settings or --namesrv name the name servers].
+    #[arg(long)]
+    namesrv_port: Option<u16>,
     #[arg(long, value_enum, default_value = "table")]
     output: OutputFormat,
     #[command(flatten)]
@@ -66,11 +70,13 @@ impl CheckResult {
 
 /// Fails if a check fails. Warnings are only printed.
 pub(crate) fn run(options: &DoctorOptions) -> Result<()> {
-    let mut config = settings::load(&options.store)?;
+    let mut config = settings::load_with_name_servers(&options.store, options.namesrv.as_deref())?;
     options.security.apply(&mut config.security_settings);
     settings::find_own_address(&mut config);
-    let mut findings = checks::all(&facts::SystemFacts::gather(&config, options.namesrv_port));
+    let namesrv_port = options.namesrv_port.or(config.name_servers.is_empty().then_some(NAMESRV_PORT));
+    let mut findings = checks::all(&facts::SystemFacts::gather(&config, namesrv_port));
     findings.extend(security::all(&config));
+    findings.extend(tier::check(&config));
     table(&findings).document(serde_json::to_value(&findings)?).print(options.output)?;
     let failed = findings.iter().filter(|finding| finding.verdict == CheckStatus::Fail).count();
     ensure!(failed == 0, "{failed} of {} checks failed", findings.len());

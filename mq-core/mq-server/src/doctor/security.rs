@@ -24,7 +24,8 @@ pub(super) fn all(config: &BrokerConfig) -> Vec<CheckResult> {
     let certificate = settings.certificate.clone().or_else(|| self_signed(NodeTls::CERTIFICATE_FILE));
     let key = settings.key.clone().or_else(|| self_signed(NodeTls::KEY_FILE));
     let user_files = nodes::stores(&config.store_root).into_iter().map(|store| store.join("config/auth/users.json"));
-    let private_files: Vec<PathBuf> = user_files.chain(key).chain(SavedCredentials::path()).collect();
+    let keys = key.into_iter().chain(config.tier.encryption_key_file.clone());
+    let private_files: Vec<PathBuf> = user_files.chain(keys).chain(SavedCredentials::path()).collect();
     let mut findings = vec![modes(config)];
     findings.extend(certificate.iter().chain(&settings.ca).map(|path| expiry(path, SystemTime::now())));
     findings.extend(private_files.iter().filter_map(|path| file_mode(path)));

@@ -76,3 +76,17 @@ fn doctor_fails_without_creating_the_store_when_a_port_cannot_be_bound() {
     assert!(error.contains("checks failed"), "{error}");
     assert!(!store.exists());
 }
+
+#[test]
+fn doctor_asks_named_name_servers_and_checks_no_port_for_them() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let running = MqProcess::up(&directory.path().join("running"), &[]);
+    let names = running.address("name server").to_string();
+    let store = directory.path().join("store");
+    let (_, output, error) = run_mq(&["doctor", "--store", store.to_str().unwrap(), "--port", "0", "-n", &names]);
+    assert!(
+        output.contains("no group of 0 is more than") && !output.contains("for the name server"),
+        "{output}{error}"
+    );
+    assert!(running.stop().success());
+}

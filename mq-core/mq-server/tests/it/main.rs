@@ -25,6 +25,7 @@ mod separate_processes;
 mod slow_peers;
 mod startup_errors;
 mod store;
+mod tier;
 mod transactions;
 mod unfinished_frames;
 mod up;

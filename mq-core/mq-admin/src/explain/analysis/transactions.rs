@@ -3,7 +3,7 @@
 use mq_protocol::body::{TxnDetails, TxnEvent, TxnState};
 use mq_protocol::ids::UnixMillis;
 
-use super::super::facts::{DelayedMessageFacts, MessageFacts, TransactionFacts};
+use super::super::facts::{ArchivedOutcome, DelayedMessageFacts, MessageFacts, TransactionFacts};
 use super::super::{PendingStep, Remedy, Stage, StepSource};
 use super::{ExplanationBuilder, MAX_DELIVERY_DELAY, SuggestedFix, clients, format_duration};
 
@@ -24,10 +24,11 @@ impl ExplanationBuilder<'_> {
         let topic = &half.topic;
         let last = self.steps_before_verdict(half);
         let is_published = visible.is_some() || delayed.is_some();
+        let source = if half.archived.is_some() { StepSource::Log } else { StepSource::Broker };
         match state_of(half, is_published) {
             Some(TxnState::Committed) => {
                 let at = committed_at(half, visible, delayed).unwrap_or(last);
-                self.step(id, at, Stage::Verdict, StepSource::Broker, "committed");
+                self.step(id, at, Stage::Verdict, source, "committed");
                 // The broker reports a commit before the message is on disk and on its replicas.
                 if !is_published && self.now.since(at) <= MAX_DELIVERY_DELAY {
                     let what = format!("it is being published to {topic}");
@@ -41,12 +42,19 @@ impl ExplanationBuilder<'_> {
             }
             Some(TxnState::RolledBack) => {
                 let event = half.events(|event| has_verdict(event, ROLLBACK)).last();
-                self.step(id, last, Stage::Verdict, StepSource::Broker, rolled_back(event, &half.group, relayed));
+                self.step(id, last, Stage::Verdict, source, rolled_back(event, &half.group, relayed));
                 self.by_client(event.and_then(client));
             }
             Some(TxnState::Parked) => self.parked(half),
             Some(TxnState::Open | TxnState::Resumed) if is_for_checker(half) => self.waits_for_checker(half),
             Some(TxnState::Open | TxnState::Resumed) => self.open(half),
+            None if half.archived.is_some() => {
+                let why = format!(
+                    "it was rolled back, or committed and has left {topic} since: the topic's retention or a deletion has removed \
+                     the messages of that time"
+                );
+                self.add_missing(id, Stage::Verdict, why, "");
+            }
             None => {
                 let why = "its broker does not report whether it is open or rolled back: Apache's does not store that, Checkback's \
                            stores it as long as the half message is on disk";
@@ -279,11 +287,14 @@ fn client(event: &TxnEvent) -> Option<&str> {
 
 /// Returns the transaction's state. `None`: the broker does not report it.
 fn state_of(half: &TransactionFacts, is_published: bool) -> Option<TxnState> {
-    match &half.shown {
-        Some(TxnDetails { half: status, .. }) => Some(status.state),
-        None if is_published => Some(TxnState::Committed),
-        None if half.parked.is_empty() => None,
-        None => Some(TxnState::Parked),
+    match (&half.shown, half.archived) {
+        (Some(TxnDetails { half: status, .. }), _) => Some(status.state),
+        (None, Some(ArchivedOutcome::Committed)) => Some(TxnState::Committed),
+        (None, Some(ArchivedOutcome::RolledBack)) => Some(TxnState::RolledBack),
+        (None, Some(ArchivedOutcome::Unknown)) => None,
+        (None, None) if is_published => Some(TxnState::Committed),
+        (None, None) if half.parked.is_empty() => None,
+        (None, None) => Some(TxnState::Parked),
     }
 }
 

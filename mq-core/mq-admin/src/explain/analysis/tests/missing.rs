@@ -479,3 +479,27 @@ fn half_message_for_a_checker_is_explained_by_what_the_checker_did() {
         assert!(missing.why.contains(expected), "{missing:?}");
     }
 }
+
+#[test]
+fn archived_half_message_is_called_rolled_back_only_if_its_topic_is_complete() {
+    let explain = |outcome| {
+        let mut facts = consumed_transaction();
+        let half = open(&mut facts);
+        half.shown = None;
+        half.archived = Some(outcome);
+        analyze(&facts)
+    };
+    let rolled_back = explain(ArchivedOutcome::RolledBack);
+    assert!(rolled_back.missing.is_empty() && rolled_back.timeline[1].what.starts_with("rolled back"));
+    let unknown = explain(ArchivedOutcome::Unknown);
+    assert_eq!(unknown.timeline.len(), 1, "{unknown:?}");
+    assert!(unknown.missing[0].why.contains("rolled back, or committed"), "{unknown:?}");
+}
+
+#[test]
+fn key_is_not_called_unknown_when_the_archive_was_not_searched() {
+    let facts = MessageKeyFacts { archive_error: Some("the bucket is down".into()), ..MessageKeyFacts::default() };
+    let missing = analyze(&facts).missing;
+    assert_eq!(missing.iter().map(|step| step.stage).collect::<Vec<_>>(), [Stage::Archive]);
+    assert!(missing[0].why.contains("incomplete") && missing[0].why.contains("the bucket is down"), "{missing:?}");
+}

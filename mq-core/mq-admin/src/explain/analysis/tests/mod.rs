@@ -7,7 +7,9 @@ use mq_client::{TracedMessage, TracedMessageKind};
 use mq_protocol::body::{HalfMessageRow, InboxStatus, TxnDetails, TxnEvent, TxnState};
 
 use super::*;
-use crate::explain::facts::{DelayedMessageFacts, GroupFacts, RetryFacts, RetryState, TransactionFacts};
+use crate::explain::facts::{
+    ArchivedOutcome, DelayedMessageFacts, GroupFacts, RetryFacts, RetryState, TransactionFacts,
+};
 
 const NOW: i64 = 1_000_000;
 const IN_12_S: RetryState = RetryState::Delayed(Some(UnixMillis(NOW + 12_000)));
@@ -37,6 +39,7 @@ fn consumed_transaction() -> MessageKeyFacts {
         resent: Vec::new(),
         parked: Vec::new(),
         shown: Some(TxnDetails { half: status, members: vec![7], history: vec![check] }),
+        archived: None,
         sdk_transaction: Some("T1".into()),
         producers: 1,
     };
@@ -124,6 +127,7 @@ fn delayed(facts: &mut MessageKeyFacts, due: Option<i64>) -> &mut DelayedMessage
         due,
         number: 1,
         error: None,
+        is_archived: false,
         recalled_at: None,
         cause: None,
     }];

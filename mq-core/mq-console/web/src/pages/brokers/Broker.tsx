@@ -5,6 +5,7 @@ import { useQuery } from "../../ui/address";
 import { Filter, Tabs } from "../../ui/fields";
 import { History } from "../../ui/History";
 import { TablePanel } from "../../ui/tables";
+import { Archive } from "./Archive";
 import { BrokerTable } from "./Brokers";
 import { matching, Settings } from "./Settings";
 import { Store } from "./Store";
@@ -31,6 +32,7 @@ export function Broker({ name }: { name: string }) {
           return (
             <>
               <Store broker={name} of={details} />
+              <Archive of={details} />
               <History of={{ broker: name }} />
               <BrokerTable title={t("Replicas", "副本")} of={details.replicas} />
             </>

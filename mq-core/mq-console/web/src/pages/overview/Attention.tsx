@@ -54,6 +54,30 @@ function describe(item: Attention, now: number): AttentionText {
       [`The disk of ${broker} is ${n} % full.`, `${broker} 的磁盘已用 ${n}%。`],
       toBroker,
     ],
+    archiveConflict: [
+      ["Archive conflict", "归档冲突"],
+      [
+        `The bucket of ${broker} conflicts with its log, so nothing is archived and no local file is removed.`,
+        `${broker} 的存储桶与日志冲突，因此不会归档，也不会删除本地文件。`,
+      ],
+      toBroker,
+    ],
+    archiveDamaged: [
+      ["Archive damaged", "归档损坏"],
+      [
+        `${broker} has found a missing or damaged object in ${some("read")} of its archive. Run mq tier verify.`,
+        `${broker} 有 ${n} 次读取归档时发现对象缺失或损坏。请运行 mq tier verify。`,
+      ],
+      toBroker,
+    ],
+    archiveBehind: [
+      ["Upload late", "归档落后"],
+      [
+        `The archive of ${broker} lacks ${bytes(item.count)}, and its upload is ${waited} behind.`,
+        `${broker} 有 ${bytes(item.count)} 尚未归档，上传已落后 ${waited}。`,
+      ],
+      toBroker,
+    ],
     noRetention: [
       ["No retention", "不保留消息"],
       [

@@ -40,6 +40,10 @@ function Details({ of }: { of: Api["TopicDetails"] }) {
             [t("Messages", "消息数"), count(stored)],
             [t("In per second", "每秒写入"), count(of.inPerSecond)],
             [t("Queues", "队列数"), count(of.queues.rows.length)],
+            [
+              t("Archive retention", "归档保留时间"),
+              of.retentionHours ? `${count(of.retentionHours)} h` : t("Default", "默认"),
+            ],
           ]}
         />
       </div>

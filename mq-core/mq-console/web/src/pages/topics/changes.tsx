@@ -18,6 +18,7 @@ export function PutTopic({ existing }: { existing?: Api["TopicDetails"] }) {
   const perm = OFFERED.find((perm) => perm === route?.perm) ?? "rw";
   // The server rejects fewer queues than any broker reads.
   const queues = Math.max(0, ...(existing?.route.rows.map(({ readQueues }) => readQueues) ?? []));
+  const retained = String(existing?.retentionHours ?? "");
   const label = existing ? t("Change", "修改") : t("Add a topic", "新建主题");
   return (
     <Change
@@ -26,10 +27,18 @@ export function PutTopic({ existing }: { existing?: Api["TopicDetails"] }) {
       disabled={existing && !route}
       label={label}
       title={existing ? t(`Change ${existing.name}`, `修改 ${existing.name}`) : label}
-      initial={{ name: existing?.name ?? "", queues: String(queues || 8), kind, perm }}
-      act={(values) =>
+      initial={{ name: existing?.name ?? "", queues: String(queues || 8), kind, perm, retention: retained }}
+      act={({ retention, ...values }) =>
         translated(
-          api.POST("/api/topics", { body: { ...values, queues: Number(values.queues), onlyIfNew: !existing } }),
+          api.POST("/api/topics", {
+            body: {
+              ...values,
+              queues: Number(values.queues),
+              // An empty field is 0, which restores the broker's default.
+              retentionHours: retention === retained ? undefined : Number(retention),
+              onlyIfNew: !existing,
+            },
+          }),
           `主题 ${values.name} 在每个 Broker 上有 ${values.queues} 个队列`,
         )
       }
@@ -56,6 +65,15 @@ export function PutTopic({ existing }: { existing?: Api["TopicDetails"] }) {
               {...bind("perm")}
             />
           </div>
+          <Field
+            label={t(
+              "Hours in the archive (empty: the broker's default)",
+              "归档保留小时数（留空则使用 Broker 默认值）",
+            )}
+            type="number"
+            min={1}
+            {...bind("retention")}
+          />
         </>
       )}
     </Change>
