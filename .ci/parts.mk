@@ -14,7 +14,7 @@ languages_tests := txn-checker/languages::
 apache_tests := $(addprefix mq-lab/,apache:: replication:: replay::half_message_that_no_replica) \
 	mq-console/apache:: txn-sdk/apache:: order-service/workflows::.*apache seckill-demo/walk::.*apache
 
-tier_tests := seckill-demo/tier::
+tier_tests := mq-lab/tier:: seckill-demo/tier::
 
 monitoring_tests := mq-lab/monitoring::prometheus
 

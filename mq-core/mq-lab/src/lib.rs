@@ -10,3 +10,4 @@ pub mod group;
 pub mod java;
 pub mod pair;
 pub mod replay;
+pub mod tier;

@@ -24,6 +24,7 @@ mod proof;
 mod replay;
 mod replication;
 mod secured_broker;
+mod tier;
 
 /// Settings that the clients' scenarios need: short delays, and the first check of a transaction after a second.
 const SHORT_TIMES: &str = "\
