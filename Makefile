@@ -357,6 +357,10 @@ bench-cluster: apache target/java-clients/java-clients.jar $(grpc_java_jar) ## A
 bench-topics: apache ## 10,000 topics: creation, sends, start after kill -9 and failover, compared with their goals; ARGS="--only send"
 	@$(laboratory) topics --dir target $(ARGS)
 
+.PHONY: bench-tier
+bench-tier: seaweedfs ## The archive on a real S3 server: sends, reads, explain, restore and memory, compared with their goals; ARGS="--only read"
+	@$(laboratory) tier --dir target $(ARGS)
+
 .PHONY: bench-security
 bench-security: apache ## Sends with TLS and signatures beside Apache's, beside ours without, and with strangers
 	@$(laboratory) security --dir target $(ARGS)

@@ -68,7 +68,8 @@ pub(crate) async fn latency(options: &LatencyOptions) -> Result<BenchmarkReport>
 async fn create_topic(destination: &TargetTopic) -> Result<()> {
     let counters = Rc::new(LoadCounters::new(Some(1)));
     counters.end();
-    let work = ProducerWorkload { size: 1, batch: 1, in_flight: 1, transactions: None, topics: 1 };
+    let work =
+        ProducerWorkload { size: 1, batch: 1, in_flight: 1, transactions: None, topics: 1, random_bodies: false };
     produce(destination.clone(), work, 0, counters.clone()).await?;
     let (failed, why) = counters.failures();
     ensure!(failed == 0, "the broker takes no sends to {}: {}", destination.topic, why.unwrap_or_default());

@@ -119,6 +119,9 @@ pub struct SendOptions {
     /// Spread the sends over this many topics of one queue each; their names are --topic and a number.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub topics: u32,
+    /// Give each message a body of random bytes, which no compression shrinks.
+    #[arg(long, conflicts_with = "batch")]
+    pub random_bodies: bool,
     #[command(flatten)]
     pub run_length: RunLength,
 }

@@ -12,6 +12,8 @@ use mq_protocol::header::{EndTransaction, SendMessage};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::message_id::parse_offset_id;
 use mq_protocol::sys_flag;
+use rand::rngs::SmallRng;
+use rand::{RngCore as _, SeedableRng as _};
 
 use crate::counters::LoadCounters;
 use crate::frames::{BORN, FIRST_OPAQUE, KEY, RequestTemplate, ResponseFrame, batch_body};
@@ -32,6 +34,7 @@ pub struct ProducerWorkload {
     pub transactions: Option<f64>,
     /// With more than one, each topic has one queue.
     pub topics: u32,
+    pub random_bodies: bool,
 }
 
 /// One of the requests that a connection has in flight.
@@ -50,6 +53,7 @@ struct Producer {
     sends: Vec<RequestTemplate>,
     slots: Vec<InFlightSlot>,
     number: u64,
+    random: SmallRng,
     rolled_back: f64,
     in_flight: usize,
     born_ms: i64,
@@ -67,6 +71,7 @@ pub(crate) async fn send(options: &SendOptions) -> Result<BenchmarkReport> {
         in_flight: load.in_flight,
         transactions: None,
         topics,
+        random_bodies: options.random_bodies,
     };
     let run = BenchmarkRun::new("send", &options.target, &options.run_length).await?;
     produce_on_all(&run, work, load.connections, "send to acknowledged").await
@@ -76,7 +81,14 @@ pub(crate) async fn txn(options: &TxnOptions) -> Result<BenchmarkReport> {
     ensure!((0.0..=1.0).contains(&options.rollback), "--rollback is a part between 0 and 1");
     let load = &options.load;
     let transactions = Some(options.rollback);
-    let work = ProducerWorkload { size: load.size, batch: 1, in_flight: load.in_flight, transactions, topics: 1 };
+    let work = ProducerWorkload {
+        size: load.size,
+        batch: 1,
+        in_flight: load.in_flight,
+        transactions,
+        topics: 1,
+        random_bodies: false,
+    };
     let run = BenchmarkRun::new("txn", &options.target, &options.run_length).await?;
     produce_on_all(&run, work, load.connections, "half message to ended").await
 }
@@ -131,6 +143,7 @@ impl Producer {
             destination: destination.clone(),
             slots: vec![slot; work.in_flight as usize],
             number: connection as u64,
+            random: SmallRng::from_os_rng(),
             rolled_back: 0.0,
             in_flight: 0,
             born_ms: unix_ms(),
@@ -144,7 +157,12 @@ impl Producer {
     fn send(&mut self, slot: usize) {
         self.number += 1;
         let template = &self.sends[(self.number % self.sends.len() as u64) as usize];
-        template.put(&mut self.out, slot as u32, self.born_ms, self.number);
+        template.put_with(&mut self.out, slot as u32, self.born_ms, self.number, |frame| {
+            if self.work.random_bodies {
+                let body = frame.len() - self.work.size;
+                self.random.fill_bytes(&mut frame[body..]);
+            }
+        });
         self.slots[slot] = InFlightSlot { began: Instant::now(), is_ending: false };
         self.in_flight += 1;
     }
@@ -245,4 +263,28 @@ fn send_command(topic: &str, queue: u32, queues: u32, work: ProducerWorkload, ru
 
 fn plain_body(size: usize) -> Bytes {
     vec![b'x'; size.max(1)].into()
+}
+
+#[cfg(test)]
+mod tests {
+    use mq_client::SecurityOptions;
+
+    use super::*;
+
+    #[test]
+    fn random_bodies_differ_between_sends() {
+        const SIZE: usize = 64;
+        let security = SecurityOptions::default();
+        let destination = TargetTopic { address: String::new(), topic: "orders".into(), queues: 1, security };
+        let work =
+            ProducerWorkload { size: SIZE, batch: 1, in_flight: 1, transactions: None, topics: 1, random_bodies: true };
+        let mut producer = Producer::new(&destination, work, 0, Rc::new(LoadCounters::new(None)));
+        let bodies = [(); 2].map(|()| {
+            producer.send(0);
+            let (header, body) = producer.out.split_at(producer.out.len() - SIZE);
+            assert_eq!(header.last(), Some(&b'}'));
+            body.to_vec()
+        });
+        assert_ne!(bodies[0], bodies[1]);
+    }
 }

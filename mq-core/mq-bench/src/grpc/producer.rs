@@ -41,6 +41,7 @@ struct MessageSource {
 
 pub(super) async fn send(options: &SendOptions, address: Option<&str>) -> Result<BenchmarkReport> {
     ensure!(options.batch == 1 && options.topics == 1, "--batch and --topics are not available with --grpc");
+    ensure!(!options.random_bodies, "--random-bodies is not available with --grpc");
     produce(Workload::Normal, &options.target, address, &options.load, &options.run_length).await
 }
 

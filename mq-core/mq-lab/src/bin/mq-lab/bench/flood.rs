@@ -66,7 +66,7 @@ async fn send(
     counters: Rc<LoadCounters>,
 ) -> Result<()> {
     let mut socket = destination.connect().await?;
-    let work = ProducerWorkload { size, batch: 1, in_flight: 1, transactions: None, topics: 1 };
+    let work = ProducerWorkload { size, batch: 1, in_flight: 1, transactions: None, topics: 1, random_bodies: false };
     let templates = send_templates(&destination, work, connection);
     let start = Instant::now();
     let mut sends = SendProgress { sent: 0, responses: 0, began: vec![start; SLOTS] };

@@ -14,6 +14,7 @@ mod scenarios;
 mod security;
 mod servers;
 mod suite;
+mod tier;
 mod timers;
 mod topics;
 mod txn;
@@ -55,6 +56,8 @@ enum BenchSubcommand {
     Cluster(cluster::ClusterBenchOptions),
     /// Measures 10,000 topics: their creation, sends, a start after `kill -9` and a failover, and prints the table of goals.
     Topics(topics::TopicsBenchOptions),
+    /// Measures the archive on a real S3 server: sends, reads, `mq explain`, a restore and memory, and prints the table of goals.
+    Tier(tier::TierBenchOptions),
     /// Measures the console's lists beside RocketMQ Dashboard's calls, and its memory, and prints the table of goals.
     Console(console::ConsoleBenchOptions),
     /// Measures sends with TLS and signatures: beside Apache's, beside ours without, and while strangers try wrong signatures.
@@ -88,6 +91,7 @@ pub(crate) fn run(options: BenchOptions) -> Result<()> {
         BenchSubcommand::Languages(options) => languages::compare(&options),
         BenchSubcommand::Cluster(options) => cluster::compare(&options),
         BenchSubcommand::Topics(options) => topics::compare(&options),
+        BenchSubcommand::Tier(options) => tier::compare(&options),
         BenchSubcommand::Console(options) => mq_bench::block_on(console::measure(&options)),
         BenchSubcommand::Security(options) => security::compare(&options),
         BenchSubcommand::Flood(options) => {

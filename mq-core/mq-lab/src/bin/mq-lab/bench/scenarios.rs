@@ -34,7 +34,7 @@ pub(crate) fn counted(messages: u64) -> RunLength {
 }
 
 pub(crate) fn send(target: TargetOptions, load: LoadOptions, batch: u32, run_length: RunLength) -> Scenario {
-    Scenario::Send(SendOptions { target, load, batch, topics: 1, run_length })
+    Scenario::Send(SendOptions { target, load, batch, topics: 1, random_bodies: false, run_length })
 }
 
 pub(crate) fn txn(target: TargetOptions, load: LoadOptions, run_length: RunLength) -> Scenario {

@@ -93,7 +93,7 @@ pub(crate) fn measure_growth(options: &CompareApacheOptions, samples: &mut Sampl
     ours.start()?;
     let target = ours.target("growth")?;
     let send = |topics, load, run_length| {
-        Scenario::Send(SendOptions { target: target.clone(), load, batch: 1, topics, run_length })
+        Scenario::Send(SendOptions { target: target.clone(), load, batch: 1, topics, random_bodies: false, run_length })
     };
     let run_length = timed(options.seconds, WARMUP_SECONDS);
     // The first send to a topic creates it, which waits for the disk. These sends are not measured.

@@ -32,7 +32,14 @@ const MAX_SEND_SECONDS: f64 = 600.0;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn send(broker: SocketAddr, topics: u32, load: LoadOptions, run_length: RunLength) -> Scenario {
-    Scenario::Send(SendOptions { target: scenarios::target(broker, &[], TOPIC), load, batch: 1, topics, run_length })
+    Scenario::Send(SendOptions {
+        target: scenarios::target(broker, &[], TOPIC),
+        load,
+        batch: 1,
+        topics,
+        random_bodies: false,
+        run_length,
+    })
 }
 
 /// Sends until the broker has acknowledged so many messages.
