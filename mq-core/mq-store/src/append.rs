@@ -363,7 +363,8 @@ fn timestamp_after(last: UnixMillis, now: UnixMillis) -> UnixMillis {
 }
 
 /// Prepared and rolled-back records have no queue entry. Brokers of version 5 never write them.
-pub(crate) fn has_entry(flags: i32) -> bool {
+#[must_use]
+pub fn has_entry(flags: i32) -> bool {
     matches!(sys_flag::transaction_bits(flags), sys_flag::TRANSACTION_NONE | sys_flag::TRANSACTION_COMMIT)
 }
 

@@ -40,7 +40,7 @@ mod threads;
 pub mod timer;
 mod verify;
 
-pub use append::AppendedRecordOffsets;
+pub use append::{AppendedRecordOffsets, has_entry};
 #[cfg(feature = "testing")]
 pub use backend::MemoryBackend;
 pub use backend::{Backend, FileBackend};

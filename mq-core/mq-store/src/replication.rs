@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
-use mq_protocol::record::MIN_RECORD_BYTES;
+use mq_protocol::record::{MIN_RECORD_BYTES, RecordError, StoredMessage};
 
 use crate::append::is_directory_name;
 use crate::backend::Backend;
@@ -70,6 +70,26 @@ impl Store {
             0 => Ok(Bytes::new()),
             bytes => self.0.core.slice(at, bytes as usize),
         }
+    }
+
+    /// Returns a written range of one segment after comparing it with the log's checksums. Single wrong bytes are
+    /// corrected, and wider damage is an error.
+    pub fn verified_log_bytes(&self, range: Range<LogOffset>) -> Result<Bytes, ReadError> {
+        let core = &self.0.core;
+        let at = range.start;
+        let need = range.end.0.saturating_sub(at.0) as usize;
+        let found = core.segments.bytes(at.0, need)?.filter(|_| range.end <= self.end());
+        let mut bytes = found.ok_or(ReadError::NotARecord { at, reason: RecordError::Short { have: 0, need } })?;
+        match core.checksums.correct(at.0, &mut bytes)?.into_iter().next() {
+            Some(mismatch) => Err(ReadError::Damaged { at: mismatch.at, mismatch }),
+            None => Ok(bytes),
+        }
+    }
+
+    /// Returns how many records directly behind this one belong to its group, by the store's rules.
+    #[must_use]
+    pub fn followers(&self, record: &StoredMessage) -> usize {
+        self.0.core.rules.followers(record)
     }
 
     /// Returns the files of this store, for [`intact_log_bytes`](crate::intact_log_bytes).

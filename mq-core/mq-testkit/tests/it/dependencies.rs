@@ -24,6 +24,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
     ("mq-bench", &["mq-protocol", "mq-auth", "mq-net", "mq-client", "mq-grpc-api"]),
     ("txn-coordinator", &["mq-protocol", "mq-store"]),
     ("mq-replica", &["mq-protocol", "mq-net", "mq-store"]),
+    ("mq-tier", &["mq-protocol", "mq-store"]),
     (
         "mq-broker",
         &[
@@ -35,6 +36,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "mq-net",
             "mq-store",
             "mq-replica",
+            "mq-tier",
             "txn-coordinator",
         ],
     ),

@@ -1,0 +1,38 @@
+//! Archives a commit log in object storage, reads messages from there, and gives the log back for a restore.
+//!
+//! [`Archive`] belongs to a running store, and [`Backup`] reads a bucket without one. The crate knows records and
+//! queues but no rules of topics: [`LogRules`] says what a control record means. `docs/design/tiering.md` has the
+//! reasons, and `docs/reference/format.md` draws the objects.
+//!
+//! Each module imports only those above it in this list. `format` and `history` do no IO.
+//!
+//! ```text
+//! error, options   the public plain types
+//! format/          names, part boundaries, and the bytes of parts, tails and footers
+//! history          manifests, and what a listing means
+//! remote/          requests to the bucket, the caches, and the catalog of a history's parts
+//! read/            reads by queue, time, log offset and key
+//! write/           compares the bucket with the log, uploads, forks and expires
+//! archive, backup  the two entry points
+//! ```
+
+mod archive;
+mod backup;
+mod error;
+mod format;
+mod history;
+mod options;
+mod read;
+mod remote;
+#[cfg(feature = "testing")]
+pub mod testing;
+mod write;
+
+pub use archive::Archive;
+pub use backup::{Backup, VerifyReport};
+pub use error::TierError;
+pub use format::seal::EncryptionKeys;
+pub use object_store;
+pub use options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, LogRules};
+pub use remote::bucket::{Bucket, BucketStats};
+pub use remote::location::BucketLocation;

@@ -1,0 +1,84 @@
+//! Reads archived records. Each read uses one [`ArchiveView`], which the writer replaces as the archive changes.
+
+mod key_search;
+mod queues;
+mod read_ahead;
+
+use std::sync::Arc;
+
+pub(crate) use key_search::KeyQuery;
+use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
+use mq_protocol::record_view::RecordView;
+use mq_store::{QueueBounds, QueueEnd, has_entry};
+pub(crate) use read_ahead::ReadAhead;
+
+use crate::error::TierError;
+use crate::format::directory::Directory;
+use crate::format::names::LogObject;
+use crate::format::part::block_at;
+use crate::options::ArchivedRecord;
+use crate::remote::catalog::Catalog;
+
+/// A part with its directory.
+#[derive(Clone)]
+pub(crate) struct OpenPart {
+    pub(crate) part: LogObject,
+    pub(crate) directory: Arc<Directory>,
+}
+
+/// The parts that a node has accepted as those of its log.
+pub(crate) struct ArchiveView {
+    pub(crate) catalog: Catalog,
+    /// `None` if there is no part, or the oldest one is missing or damaged.
+    pub(crate) oldest: Option<OpenPart>,
+    pub(crate) newest: Option<OpenPart>,
+}
+
+impl ArchiveView {
+    pub(crate) fn queue_bounds(&self, topic: &str, id: QueueId) -> Option<QueueBounds> {
+        let queue =
+            self.newest.as_ref()?.directory.queue(topic, id).filter(|it| it.last_part >= self.catalog.expired)?;
+        let oldest = self.oldest.as_ref().filter(|oldest| queue.first_part < oldest.part.log.start);
+        let unexpired = oldest.and_then(|OpenPart { directory, .. }| {
+            let then = directory.queue(topic, id)?;
+            Some(directory.runs_of(then).first().map_or(then.end, |run| run.first))
+        });
+        let min = queue.first.max(unexpired.unwrap_or_default());
+        (min < queue.end).then_some(QueueBounds { min, max: queue.end })
+    }
+
+    pub(crate) async fn read_at(&self, at: LogOffset) -> Result<Option<ArchivedRecord>, TierError> {
+        let Catalog { cache, .. } = &self.catalog;
+        if !(self.catalog.start()..self.catalog.end()).contains(&at) {
+            return Ok(None);
+        }
+        let Some(part) = self.catalog.part_from(at, at.plus(1)).await? else {
+            let from = self.catalog.part_before(at).await?.map_or(self.catalog.start(), |before| before.log.end);
+            let is_gap = self.catalog.manifest.skip_gap(at) > at;
+            return self.catalog.missing(from..at.plus(1)).filter(|_| !is_gap).map_or(Ok(None), Err);
+        };
+        let directory = cache.directory(part).await?;
+        let block = block_at(&cache.positions(part, &directory).await?, part.log.start, at);
+        let Some(block) = block.map_err(|error| cache.bucket.undecodable(&part.key(), error))? else { return Ok(None) };
+        let block = cache.block(part, &directory, block).await?;
+        let is_queued =
+            |record: &&ArchivedRecord| RecordView::read(&record.bytes).is_ok_and(|it| has_entry(it.sys_flag));
+        Ok(block.records.iter().find(|record| record.log_offset == at).filter(is_queued).map(detached))
+    }
+
+    pub(crate) async fn queue_ends_before(&self, time: UnixMillis) -> Result<Vec<QueueEnd>, TierError> {
+        let catalog = &self.catalog;
+        let is_newer = |part: LogObject| std::future::ready(Ok(part.newest >= time));
+        let newer = catalog.search(catalog.start()..catalog.end(), is_newer).await?.found;
+        let Some(part) = catalog.part_before(newer.map_or(catalog.end(), |newer| newer.log.start)).await? else {
+            return Ok(Vec::new());
+        };
+        let directory = catalog.cache.directory(part).await?;
+        Ok(directory.queues.iter().map(|queue| (queue.topic.to_string(), queue.id, queue.end)).collect())
+    }
+}
+
+/// Copies a record, so that it does not keep its whole block in memory.
+fn detached(record: &ArchivedRecord) -> ArchivedRecord {
+    ArchivedRecord { bytes: record.bytes.to_vec().into(), ..*record }
+}

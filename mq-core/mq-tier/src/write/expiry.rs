@@ -1,0 +1,146 @@
+//! Deletes parts whose retention is over, and the objects that a fork has left behind.
+
+use std::time::Duration;
+
+use mq_protocol::ids::{LogOffset, UnixMillis};
+
+use super::{ArchiveContext, Writer};
+use crate::error::TierError;
+use crate::format::names::{HistoryId, LogObject, folder_of};
+use crate::options::ArchiveRole;
+use crate::read::ArchiveView;
+
+/// One plan looks at this many parts. The next one continues.
+const MAX_PLANNED_PARTS: usize = 1024;
+
+type Retention<'r> = &'r (dyn Fn(&str) -> Duration + Sync);
+
+/// Returns the end of the oldest parts that are over, or the marker if an earlier expiry has not deleted everything.
+pub(crate) async fn plan_expiry(
+    context: &ArchiveContext,
+    view: &ArchiveView,
+    now: UnixMillis,
+    retention: Retention<'_>,
+) -> Result<Option<LogOffset>, TierError> {
+    let catalog = &view.catalog;
+    let min_local = context.store.min_local();
+    let mut end = catalog.expired;
+    for _ in 0..MAX_PLANNED_PARTS {
+        let part = catalog.part_from(end, min_local).await?;
+        let Some(part) = part.filter(|part| part.log.end <= min_local) else { break };
+        if now.since(newest_time(view, part, now).await?) < longest_retention(view, part, retention).await? {
+            break;
+        }
+        end = part.log.end;
+    }
+    if end > catalog.expired {
+        return Ok(Some(end));
+    }
+    if context.progress.lock().swept < end && !expired_parts(view).await?.is_empty() {
+        return Ok(Some(end));
+    }
+    context.progress.lock().swept = end;
+    Ok(None)
+}
+
+/// A time in the future comes from a clock that was ahead. Then the next part says how old this one is at least.
+async fn newest_time(view: &ArchiveView, part: LogObject, now: UnixMillis) -> Result<UnixMillis, TierError> {
+    let mut last = part;
+    while last.newest > now
+        && let Some(next) = view.catalog.part_from(last.log.end, view.catalog.end()).await?
+    {
+        last = next;
+    }
+    Ok(last.newest)
+}
+
+async fn longest_retention(
+    view: &ArchiveView,
+    part: LogObject,
+    retention: Retention<'_>,
+) -> Result<Duration, TierError> {
+    let (directory, has_all) = match (view.catalog.cache.directory(part).await, &view.newest) {
+        (Ok(directory), _) => (directory, false),
+        // A damaged part may have any topic.
+        (Err(error), Some(newest)) if error.is_damage() => (newest.directory.clone(), true),
+        (Err(error), _) => return Err(error),
+    };
+    let queues = directory.queues.iter().filter(|queue| has_all || !queue.runs.is_empty());
+    let mut topics: Vec<&str> = queues.map(|queue| &*queue.topic).collect();
+    topics.dedup();
+    Ok(topics.into_iter().map(retention).max().unwrap_or_default())
+}
+
+/// Returns the keys of expired parts in the first folder that has some.
+async fn expired_parts(view: &ArchiveView) -> Result<Vec<String>, TierError> {
+    let bucket = &view.catalog.cache.bucket;
+    for span in view.catalog.manifest.spans_in(LogOffset::ZERO..view.catalog.expired) {
+        let folders = folder_of(span.start)..=folder_of(span.end);
+        for folder in bucket.folders(span.history).await?.into_iter().filter(|folder| folders.contains(folder)) {
+            let parts = bucket.parts(span.history, folder).await?;
+            let keys: Vec<String> = parts.iter().filter(|part| span.contains(part)).map(LogObject::key).collect();
+            if !keys.is_empty() {
+                return Ok(keys);
+            }
+        }
+    }
+    Ok(Vec::new())
+}
+
+impl Writer {
+    pub(crate) async fn expire(&mut self, end: LogOffset) -> Result<(), TierError> {
+        let context = self.context.clone();
+        let bucket = context.bucket();
+        let mut view = self.writable_view().await?.ok_or_else(|| bucket.not_ready())?;
+        let id = view.catalog.manifest.id();
+        if let Some(last) = view.catalog.part_before(end.min(context.store.min_local())).await? {
+            self.mark_stale();
+            bucket.put_marker(id, last.log.end).await?;
+            self.refresh(ArchiveRole::Leader, false).await?;
+            view = self.state.view.clone().filter(|view| view.catalog.manifest.id() == id).unwrap_or(view);
+        }
+        let mut deleted = Vec::new();
+        // A listing that still shows the deleted parts must not make this loop endless.
+        while let keys = expired_parts(&view).await?
+            && !keys.is_empty()
+            && keys != deleted
+        {
+            bucket.delete(keys.clone()).await?;
+            deleted = keys;
+        }
+        let older = bucket.markers(id).await?.into_iter().filter(|marker| *marker < view.catalog.expired);
+        bucket.delete(older.map(|marker| id.marker(marker)).collect()).await?;
+        context.progress.lock().swept = view.catalog.expired;
+        Ok(())
+    }
+
+    /// Deletes what the current history does not inherit from older ones, if it began before `before`.
+    pub(crate) async fn delete_abandoned(&mut self, before: UnixMillis) -> Result<(), TierError> {
+        let cleaned = self.cleaned;
+        let is_due =
+            |view: &ArchiveView| view.catalog.manifest.created < before && cleaned != Some(view.catalog.manifest.id());
+        if self.state.view.as_ref().is_some_and(|view| !is_due(view)) {
+            return Ok(());
+        }
+        let Some(view) = self.writable_view().await?.filter(|view| is_due(view)) else { return Ok(()) };
+        let bucket = self.context.bucket();
+        let manifest = &view.catalog.manifest;
+        let current = manifest.id();
+        // The manifests go first, so that no restore chooses a history that lacks objects.
+        let older = bucket.histories().await?.into_iter().filter(|history| history.id < current);
+        bucket.delete(older.map(|history| history.id.manifest()).collect()).await?;
+        let mut histories = bucket.directories("", HistoryId::parse).await?;
+        histories.retain(|id| *id != current && id.generation <= current.generation);
+        for id in histories {
+            for folder in bucket.folders(id).await? {
+                let mut parts = bucket.parts(id, folder).await?;
+                parts.retain(|part| !manifest.spans().any(|span| span.contains(part)));
+                bucket.delete(parts.iter().map(LogObject::key).collect()).await?;
+            }
+            bucket.delete(bucket.tails(id).await?.iter().map(LogObject::key).collect()).await?;
+            bucket.delete(bucket.markers(id).await?.into_iter().map(|end| id.marker(end)).collect()).await?;
+        }
+        self.cleaned = Some(current);
+        Ok(())
+    }
+}

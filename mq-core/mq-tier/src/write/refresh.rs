@@ -1,0 +1,255 @@
+//! Lists the bucket, decides which history this node follows, and tells the readers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use mq_protocol::ids::LogOffset;
+use tokio::time::Instant;
+
+use super::comparison::{Comparison, Survey, conflict};
+use super::upload::UploadCursor;
+use super::{Listing, Writer};
+use crate::error::TierError;
+use crate::format::names::{HistoryId, LogObject};
+use crate::history::tails_end;
+use crate::options::ArchiveRole;
+use crate::read::{ArchiveView, OpenPart};
+use crate::remote::blocking;
+use crate::remote::catalog::Catalog;
+use crate::remote::objects::ListedHistory;
+
+/// How many of the newest histories a node compares with its log, besides the pinned one.
+const MAX_CANDIDATES: usize = 8;
+
+/// What the last listing has shown.
+#[derive(Default)]
+pub(super) struct BucketState {
+    pub(super) newest: Option<HistoryId>,
+    /// The history that has this log, as far as it does.
+    pub(super) view: Option<Arc<ArchiveView>>,
+    /// How far that history has any log.
+    pub(super) bucket_end: LogOffset,
+    /// The end of its last part. A leader that is below it repairs the history.
+    pub(super) listed_parts_end: LogOffset,
+    /// Where uploads continue. `None` if nothing may be uploaded.
+    pub(super) cursor: Option<UploadCursor>,
+    pub(super) covered_tails: Vec<LogObject>,
+    pub(super) has_unverified: bool,
+    pub(super) conflict: Option<TierError>,
+    pub(super) damage: Option<TierError>,
+}
+
+#[derive(Default)]
+struct Choice {
+    history: Option<(Survey, Comparison)>,
+    conflict: Option<TierError>,
+    /// The history is pinned, and no newer one is in doubt.
+    is_current: bool,
+}
+
+impl Writer {
+    /// `skips_damage`: the view ends before the newest parts if they are damaged, so that a fork leaves them out.
+    pub(super) async fn refresh(&mut self, role: ArchiveRole, skips_damage: bool) -> Result<(), TierError> {
+        let context = self.context.clone();
+        // Without a listing the next step refreshes, also if this one fails or is cancelled.
+        self.listing = None;
+        context.is_stale.store(false, Ordering::Relaxed);
+        let listing = Listing {
+            role,
+            min_local: context.store.min_local(),
+            committed: context.store.high_watermark(),
+            at: Instant::now(),
+            uptime: context.clock.uptime(),
+        };
+        let histories = context.bucket().histories().await?;
+        let Choice { history, conflict, is_current } = self.choose(&histories, role).await?;
+        context.progress.lock().is_empty = histories.is_empty() && conflict.is_none();
+        if conflict.is_some() {
+            context.progress.lock().removable_until = LogOffset::ZERO;
+        }
+        let mut state = BucketState { newest: histories.last().map(|it| it.id), conflict, ..BucketState::default() };
+        if let Some((survey, comparison)) = history {
+            self.verified.retain(&survey);
+            let view = self.view_of(&survey, &comparison, skips_damage).await;
+            // Local segments are the only copy of what follows a damaged newest part.
+            let view = view.inspect_err(|_| context.progress.lock().removable_until = LogOffset::ZERO)?;
+            self.follow(&mut state, Arc::new(view), &survey, comparison, is_current).await?;
+        }
+        if state.has_unverified {
+            self.mark_stale();
+        }
+        self.state = state;
+        self.listing = Some(listing);
+        Ok(())
+    }
+
+    /// Finds the newest history that has this log, and pins it.
+    async fn choose(&mut self, histories: &[ListedHistory], role: ArchiveRole) -> Result<Choice, TierError> {
+        let context = self.context.clone();
+        let pin = context.pin.get();
+        let pinned = pin.map(|pin| pin.history);
+        let newer = histories.iter().rev().take(MAX_CANDIDATES).filter(|history| Some(history.id) > pinned);
+        let candidates: Vec<_> = newer.chain(histories.iter().find(|it| Some(it.id) == pinned)).copied().collect();
+        let mut choice = Choice::default();
+        let mut is_newest = true;
+        for history in candidates {
+            let (survey, comparison) = self.compare(history, role).await?;
+            let is_pinned = Some(history.id) == pinned;
+            let is_proven = comparison.is_proven(&survey);
+            choice.conflict = choice.conflict.or_else(|| comparison.conflict.clone());
+            if is_pinned || is_proven {
+                if !is_pinned {
+                    let context = context.clone();
+                    blocking(move || context.pin.set(history.id)).await??;
+                    tracing::info!(history = %history.id, "the tier follows this history");
+                }
+                let is_restored = is_pinned && pin.is_some_and(|pin| pin.is_restored);
+                let conflict = choice.conflict.filter(|_| !is_restored);
+                let is_current = is_newest && !is_restored && conflict.is_none();
+                return Ok(Choice { history: Some((survey, comparison)), conflict, is_current });
+            }
+            // A follower, or a leader whose log is not committed yet, may still prove this history.
+            if role == ArchiveRole::Leader && survey.end().0 <= survey.committed {
+                let reason = "is a history that has nothing in common with the log";
+                choice.conflict.get_or_insert_with(|| conflict(&context, &history.id.manifest(), reason));
+            }
+            if pinned.is_none() && choice.history.is_none() && comparison.last_equal.is_some() {
+                choice.history = Some((survey, comparison));
+            }
+            is_newest = false;
+        }
+        if let Some(pinned) = pinned {
+            choice.conflict =
+                Some(conflict(&context, &pinned.manifest(), "is the history of this log, but is missing"));
+        }
+        Ok(choice)
+    }
+
+    async fn compare(&mut self, history: ListedHistory, role: ArchiveRole) -> Result<(Survey, Comparison), TierError> {
+        let context = &self.context;
+        let known = self.state.view.as_ref().map(|view| view.catalog.manifest.clone());
+        let manifest = match known.filter(|manifest| manifest.id() == history.id) {
+            Some(manifest) => manifest,
+            None => Arc::new(context.bucket().manifest(history).await?),
+        };
+        let survey = Survey::list(context, manifest).await?;
+        let mut comparison = Comparison::run(context, &survey, &mut self.verified).await?;
+        let (end, key) = survey.end();
+        let log_end = context.store.end();
+        if role == ArchiveRole::Leader && end > log_end {
+            let reason = format!("is ahead of the log, which ends at {log_end}");
+            comparison.conflict.get_or_insert_with(|| conflict(context, &key, reason));
+        }
+        Ok((survey, comparison))
+    }
+
+    async fn view_of(&self, survey: &Survey, found: &Comparison, skips_damage: bool) -> Result<ArchiveView, TierError> {
+        let cache = &self.context.cache;
+        let mut catalog = Catalog {
+            cache: cache.clone(),
+            manifest: survey.manifest.clone(),
+            expired: survey.expired,
+            listed_end: survey.floor,
+            recent: found.chain.as_slice().into(),
+        };
+        let previous = self.state.view.as_ref().filter(|view| view.catalog.manifest == catalog.manifest);
+        if previous.is_none() {
+            cache.forget_listings();
+        }
+        // An object in a segment proves that the segments before it were archived. Otherwise the parts may end earlier.
+        if survey.objects().next().is_none() {
+            cache.forget_listings();
+            let last = catalog.part_before(survey.floor).await?;
+            let own_start = survey.manifest.own.start.min(survey.floor);
+            catalog.listed_end = last.map_or(survey.expired, |last| last.log.end).max(own_start);
+        }
+        let newest = match previous.and_then(|view| view.newest.clone()) {
+            Some(open) if catalog.recent.last().map_or(open.part.log.end == catalog.end(), |it| *it == open.part) => {
+                Some(open).filter(|open| open.part.log.end > catalog.expired)
+            }
+            _ => newest_part(&mut catalog, survey.floor, skips_damage).await?,
+        };
+        let oldest = match previous.and_then(|view| view.oldest.clone()) {
+            Some(open) if open.part.log.start == catalog.start() && newest.is_some() => Some(open),
+            _ => oldest_part(&catalog).await?,
+        };
+        Ok(ArchiveView { catalog, oldest, newest })
+    }
+
+    /// Completes the state, and publishes the view.
+    async fn follow(
+        &self,
+        state: &mut BucketState,
+        view: Arc<ArchiveView>,
+        survey: &Survey,
+        comparison: Comparison,
+        is_current: bool,
+    ) -> Result<(), TierError> {
+        let context = &self.context;
+        let parts_end = survey.manifest.skip_gap(view.catalog.end());
+        let uploaded_end = if comparison.conflict.is_none() { tails_end(parts_end, &survey.tails) } else { parts_end };
+        let verified = &comparison.chain[..comparison.verified];
+        let verified_end = verified.last().map_or(view.catalog.listed_end, |last| last.log.end);
+        state.bucket_end = survey.end().0;
+        state.listed_parts_end = survey.parts.last().map_or(parts_end, |last| last.log.end);
+        state.has_unverified = comparison.has_unverified;
+        state.damage = comparison.damage;
+        if is_current && state.bucket_end <= survey.committed {
+            let previous = view.newest.clone();
+            let manifest = survey.manifest.clone();
+            state.cursor = Some(UploadCursor { manifest, expired: survey.expired, parts_end, uploaded_end, previous });
+            state.covered_tails = survey.tails.iter().filter(|tail| tail.log.end <= verified_end).copied().collect();
+        }
+        if self.state.view.as_ref().map_or(LogOffset::ZERO, |old| old.catalog.expired) < survey.expired {
+            let files = context.key_files.clone();
+            let expired = survey.expired;
+            blocking(move || files.remove_below(expired)).await?;
+        }
+        // The segment of the last object stays, so that a new replica has bytes to compare.
+        let kept = comparison.last_equal.filter(|_| is_current).map_or(LogOffset::ZERO, |last| last.log.start);
+        let mut progress = context.progress.lock();
+        progress.removable_until = survey.manifest.skip_gap(verified_end).min(kept);
+        progress.uploaded_end = uploaded_end;
+        progress.view = Some(view.clone());
+        state.view = Some(view);
+        Ok(())
+    }
+}
+
+/// Opens the last part of the catalog. The catalog loses damaged parts that are still local, so that they are uploaded
+/// again. It loses others only if `skips_damage`.
+async fn newest_part(
+    catalog: &mut Catalog,
+    floor: LogOffset,
+    skips_damage: bool,
+) -> Result<Option<OpenPart>, TierError> {
+    loop {
+        let end = catalog.end();
+        let part = catalog.part_before(end).await?;
+        let parts_end = part.map_or(catalog.expired, |part| part.log.end);
+        let (error, intact_end) = match (catalog.missing(parts_end..end), part) {
+            (Some(missing), _) => (missing, parts_end),
+            (None, None) => return Ok(None),
+            (None, Some(part)) => match catalog.cache.directory(part).await {
+                Ok(directory) => return Ok(Some(OpenPart { part, directory })),
+                Err(error) => (error, part.log.start),
+            },
+        };
+        if !error.is_damage() || intact_end < floor && !skips_damage {
+            catalog.cache.forget_listings();
+            return Err(error);
+        }
+        catalog.listed_end = catalog.listed_end.min(intact_end);
+        catalog.recent = catalog.recent.iter().filter(|part| part.log.end <= intact_end).copied().collect();
+    }
+}
+
+/// Opens the first part. Without it, queues seem to begin earlier, so their readers get the error and skip nothing.
+async fn oldest_part(catalog: &Catalog) -> Result<Option<OpenPart>, TierError> {
+    let Some(part) = catalog.part_from(catalog.start(), catalog.start().plus(1)).await? else { return Ok(None) };
+    match catalog.cache.directory(part).await {
+        Ok(directory) => Ok(Some(OpenPart { part, directory })),
+        Err(error) if error.is_damage() || matches!(error, TierError::UnknownKey { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
