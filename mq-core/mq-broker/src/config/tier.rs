@@ -69,7 +69,7 @@ impl TierConfig {
     fn encryption_keys(&self) -> Result<EncryptionKeys, TierError> {
         let Some(path) = &self.encryption_key_file else { return Ok(EncryptionKeys::default()) };
         let unusable = |reason: String| {
-            TierError::Settings(format!("tieredStoreEncryptionKeyFile={} cannot be used: {reason}", path.display()))
+            TierError::Config(format!("tieredStoreEncryptionKeyFile={} cannot be used: {reason}", path.display()))
         };
         let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
         let keys = EncryptionKeys::parse(&text).map_err(|error| unusable(error.to_string()))?;

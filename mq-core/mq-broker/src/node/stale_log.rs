@@ -59,11 +59,13 @@ pub(super) async fn is_archived(broker: &Broker, equal_until: Option<LogOffset>)
     loop {
         match Box::pin(has_log(archive, store.min_local(), end, last_record.as_deref())).await {
             Ok(has_log) => return has_log,
-            Err(error) if error.is_conflict() || error.is_damage() => {
+            Err(error @ TierError::Request { .. }) => {
+                warn!(%error, "the master's files begin after this log; waiting for the bucket");
+            }
+            Err(error) => {
                 warn!(%error, "the archive cannot replace the log of this slave");
                 return false;
             }
-            Err(error) => warn!(%error, "the master's files begin after this log; waiting for the bucket"),
         }
         sleep(RETRY_INTERVAL).await;
     }
