@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use mq_protocol::ids::LogOffset;
 use mq_protocol::record::{MAGIC_BLANK, RecordError, StoredMessage};
 use mq_protocol::record_view::RecordView;
@@ -34,11 +34,12 @@ pub(super) async fn find_log_start(backup: &Backup, log: Range<LogOffset>) -> Re
 /// A master writes a snapshot soon after the start of each segment, so this usually reads one object.
 async fn search_segment(backup: &Backup, segment: Range<LogOffset>) -> Result<Option<LogOffset>, RestoreError> {
     let mut at = segment.start;
-    let enough = at.plus(MAX_SEARCHED_BYTES);
-    let mut chunks = backup.log(segment);
+    let enough = at.plus(MAX_SEARCHED_BYTES).min(segment.end);
+    // One stream would fetch several objects ahead.
+    let mut chunks = backup.log(at..enough).chain(backup.log(enough..segment.end));
     let mut rest = Bytes::new();
     let mut found = None;
-    while (found.is_none() || at < enough)
+    while (found.is_none() || at.plus(rest.len() as u64) < enough)
         && let Some((_, chunk)) = chunks.try_next().await?
     {
         rest = joined(&rest, chunk);
