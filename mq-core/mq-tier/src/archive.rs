@@ -201,7 +201,11 @@ impl Archive {
     fn view(&self) -> Result<Option<Arc<ArchiveView>>, TierError> {
         let context = &self.0.context;
         let progress = context.progress.lock();
-        if progress.view.is_some() || progress.is_empty || context.store.min_local() == LogOffset::ZERO {
+        let min_local = context.store.min_local();
+        // A new replica's log may begin behind its last listing. Readers would take the parts between them for a gap.
+        let parts_end = progress.view.as_ref().map_or(LogOffset::ZERO, |view| view.catalog.end());
+        let is_current = min_local <= parts_end.max(progress.listed_min_local).max(progress.removable_until);
+        if (is_current && (progress.view.is_some() || progress.is_empty)) || min_local == LogOffset::ZERO {
             return Ok(progress.view.clone());
         }
         Err(progress.error.clone().unwrap_or_else(|| self.bucket().not_ready()))

@@ -60,6 +60,8 @@ pub(crate) struct Progress {
     pub(crate) view: Option<Arc<ArchiveView>>,
     /// The bucket has no history, and this node has never followed one.
     pub(crate) is_empty: bool,
+    /// Where the local log began at the listing that gave `view` or `is_empty`.
+    pub(crate) listed_min_local: LogOffset,
     pub(crate) uploaded_end: LogOffset,
     pub(crate) removable_until: LogOffset,
     /// Everything below this offset is known to be deleted.

@@ -63,7 +63,9 @@ impl Writer {
         };
         let histories = context.bucket().histories().await?;
         let Choice { history, conflict, is_current } = self.choose(&histories, role).await?;
-        context.progress.lock().is_empty = histories.is_empty() && conflict.is_none();
+        let is_empty = histories.is_empty() && conflict.is_none();
+        let is_known = is_empty || history.is_some();
+        context.progress.lock().is_empty = is_empty;
         if conflict.is_some() {
             context.progress.lock().removable_until = LogOffset::ZERO;
         }
@@ -74,6 +76,9 @@ impl Writer {
             // Local segments are the only copy of what follows a damaged newest part.
             let view = view.inspect_err(|_| context.progress.lock().removable_until = LogOffset::ZERO)?;
             self.follow(&mut state, Arc::new(view), &survey, comparison, is_current).await?;
+        }
+        if is_known {
+            context.progress.lock().listed_min_local = listing.min_local;
         }
         if state.has_unverified {
             self.mark_stale();
