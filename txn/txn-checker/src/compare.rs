@@ -198,15 +198,11 @@ async fn published<'h>(admin: &Admin, halves: &'h [UnmarkedHalf]) -> Result<Vec<
         let selector = TxnSelector { half: Some(offset.0), ..TxnSelector::default() };
         let details = admin.transaction(master, &selector).await;
         let details = details.with_context(|| format!("{} does not show the half message {offset}", master.name))?;
-        match details.map(|details| details.half.state) {
-            Some(TxnState::Committed) => {
-                published.insert(marker.id, marker);
-            }
-            Some(_) => {}
-            None => tracing::warn!(
-                id = %marker.id, topic = marker.topic, keys = marker.keys,
-                "a transaction has no marker, and its broker no longer knows the outcome; mq explain shows if it was published"
-            ),
+        let Some(details) = details else {
+            bail!("{} has deleted the half message {offset} during the comparison: run it again", master.name);
+        };
+        if matches!(details.half.state, TxnState::Committed) {
+            published.insert(marker.id, marker);
         }
     }
     Ok(published.into_values().collect())
@@ -227,7 +223,8 @@ fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String]) -
     if since < horizon {
         bail!(
             "THE LIST IS NOT RELIABLE: markers from before {} may have been deleted. Lost transactions of that time are \
-             missing from it, and its phantoms may be wrong. Publish the messages of the whole time span again",
+             missing from it, and its phantoms may be wrong. Inboxes may have forgotten that time too, so publish again \
+             only what the consumers' tables lack",
             format_time(horizon)
         );
     }

@@ -127,7 +127,9 @@ async fn comparison_fails_without_all_the_facts() {
     let options = MarkerOptions { retention: Duration::from_secs(1800), ..MarkerOptions::default() };
     let markers = MarkerStore::open(database.pool.clone(), GROUP, options).await.unwrap();
     markers.clean(mq_client::now()).await.unwrap();
-    database.compare(&cluster, GROUP).await.expect(1, &[], "NOT RELIABLE: markers from before");
+    let comparison = database.compare(&cluster, GROUP).await;
+    comparison.expect(1, &[], "NOT RELIABLE: markers from before");
+    comparison.expect(1, &[], "only what the consumers' tables lack");
 
     cluster.stop_broker().await.unwrap();
     database.compare(&cluster, GROUP).await.expect(1, &[], "nothing was compared");

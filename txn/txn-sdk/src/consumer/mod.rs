@@ -222,6 +222,9 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
     /// Deletes old inbox rows in small batches, and returns their number. Their messages are [rejected](InboxError::TooOld)
     /// from then on. A running consumer does this every few minutes.
     ///
+    /// Unlike that clean-up, this call does not wait for running deliveries. On PostgreSQL with REPEATABLE READ or SERIALIZABLE,
+    /// call it only while the group is stopped, because a delivery could miss both the row and the new horizon.
+    ///
     /// # Errors
     ///
     /// Returns the driver's error if the database cannot be reached, if the tables were not [prepared](Self::prepare),
