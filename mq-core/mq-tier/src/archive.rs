@@ -156,7 +156,7 @@ impl Archive {
         from: QueueOffset,
     ) -> Result<Vec<ArchivedRecord>, TierError> {
         let Some(view) = self.view()? else { return Ok(Vec::new()) };
-        self.read(&view, view.read_queue(topic, queue, from, &self.0.read_ahead).boxed()).await
+        self.read(&view, || view.read_queue(topic, queue, from, &self.0.read_ahead).boxed()).await
     }
 
     /// Returns the first archived offset whose store time is at least `time`. `None`: all archived ones are older.
@@ -167,13 +167,13 @@ impl Archive {
         time: UnixMillis,
     ) -> Result<Option<QueueOffset>, TierError> {
         let Some(view) = self.view()? else { return Ok(None) };
-        self.read(&view, view.offset_by_time(topic, queue, time).boxed()).await
+        self.read(&view, || view.offset_by_time(topic, queue, time).boxed()).await
     }
 
     /// Returns `None` unless a record of a queue begins exactly at `at`.
     pub async fn read_at(&self, at: LogOffset) -> Result<Option<ArchivedRecord>, TierError> {
         let Some(view) = self.view()? else { return Ok(None) };
-        self.read(&view, view.read_at(at).boxed()).await
+        self.read(&view, || view.read_at(at).boxed()).await
     }
 
     /// Returns the newest `max` records of a key below `below`, in log order. It matches like [`Store::query`].
@@ -188,13 +188,13 @@ impl Archive {
     ) -> Result<Vec<ArchivedRecord>, TierError> {
         let Some(view) = self.view()? else { return Ok(Vec::new()) };
         let query = KeyQuery { topic, key, kind, window, below, max };
-        self.read(&view, view.query(&query, &self.0.context.key_files).boxed()).await
+        self.read(&view, || view.query(&query, &self.0.context.key_files).boxed()).await
     }
 
     /// Returns the ends of all queues after the last part that has only records older than `time`.
     pub async fn queue_ends_before(&self, time: UnixMillis) -> Result<Vec<QueueEnd>, TierError> {
         let Some(view) = self.view()? else { return Ok(Vec::new()) };
-        self.read(&view, view.queue_ends_before(time).boxed()).await
+        self.read(&view, || view.queue_ends_before(time).boxed()).await
     }
 
     /// Returns `None` if nothing is archived that the store lacks.
@@ -211,15 +211,23 @@ impl Archive {
         Err(progress.error.clone().unwrap_or_else(|| self.bucket().not_ready()))
     }
 
-    /// Runs a read, and tells damage from an expiry that the view does not know yet.
-    async fn read<T>(&self, view: &ArchiveView, read: BoxFuture<'_, Result<T, TierError>>) -> Result<T, TierError> {
-        let damage = match read.await {
-            Err(error) if error.is_damage() => error,
+    /// Runs a read. Damage counts only if it is found with new listings, and is not an expiry that the view lacks.
+    async fn read<'r, T>(
+        &self,
+        view: &ArchiveView,
+        read: impl Fn() -> BoxFuture<'r, Result<T, TierError>>,
+    ) -> Result<T, TierError> {
+        match read().await {
+            Err(error) if error.is_damage() => {}
             other => return other,
-        };
+        }
         let context = &self.0.context;
         context.cache.forget_listings();
         context.is_stale.store(true, Ordering::Relaxed);
+        let damage = match read().await {
+            Err(error) if error.is_damage() => error,
+            other => return other,
+        };
         if self.bucket().expired(view.catalog.manifest.id()).boxed().await? > view.catalog.expired {
             return Err(self.bucket().not_ready());
         }

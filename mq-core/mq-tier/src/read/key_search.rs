@@ -70,7 +70,7 @@ impl ArchiveView {
         let is_newer = |part: LogObject| std::future::ready(Ok(part.newest > query.window.to));
         let last = match catalog.search(catalog.start()..below, is_newer).await?.found {
             Some(newer) => Some(newer),
-            None => catalog.part_from(below, below).await?,
+            None => catalog.part_from(LogOffset(below.0.saturating_sub(1)), below).await?,
         };
         Ok(last.map_or(below, |last| last.log.end))
     }

@@ -11,6 +11,9 @@ use crate::error::TierError;
 use crate::format::names::{LogObject, folder_of};
 use crate::history::Manifest;
 
+/// A search gives up after this many damaged parts.
+const MAX_DAMAGED_PROBES: usize = 32;
+
 #[derive(Clone)]
 pub(crate) struct Catalog {
     pub(crate) cache: Arc<CachedBucket>,
@@ -120,6 +123,3 @@ impl Catalog {
         Ok(PartSearch { found, damage: damage.or_else(|| self.missing(unknown)) })
     }
 }
-
-/// A search gives up after this many damaged parts.
-const MAX_DAMAGED_PROBES: usize = 32;

@@ -206,13 +206,16 @@ impl Writer {
 
     fn automatic_fork(&self) -> Option<ForkReason> {
         let store = &self.context.store;
+        if self.state.conflict.is_some() {
+            return None;
+        }
         if self.context.pin.get().is_some_and(|pin| pin.is_restored) {
             return Some(ForkReason::Requested);
         }
         let has_gap = self.state.cursor.as_ref().is_some_and(|cursor| cursor.parts_end < store.min_local());
         let is_first = self.state.newest.is_none();
         let has_log = store.high_watermark() > store.min_local();
-        (self.state.conflict.is_none() && has_log && (is_first || has_gap)).then_some(ForkReason::Automatic)
+        (has_log && (is_first || has_gap)).then_some(ForkReason::Automatic)
     }
 
     fn due_upload(&mut self, flush_to: LogOffset) -> Option<DueUpload> {
