@@ -216,7 +216,7 @@ impl Backup {
     /// comparing the log, which ends at `end`.
     pub fn mark_restored(&self, backend: &dyn Backend, end: LogOffset) -> Result<(), TierError> {
         tracing::info!(history = self.history, %end, "the log was restored");
-        Pin { history: self.catalog.manifest.id(), is_restored: true }.write(backend)
+        Pin { history: self.catalog.manifest.id(), restored_end: Some(end) }.write(backend)
     }
 
     fn download(&self, range: Range<LogOffset>) -> BoxStream<'_, (Extent, Result<Bytes, TierError>)> {

@@ -185,3 +185,11 @@ fn open(backend: &Arc<dyn Backend>, config: &BrokerConfig) -> Result<Store, Open
     let options = StoreOptions { is_follower: true, ..store_options(config) };
     Store::open(backend.clone(), options, Arc::new(SystemClock)).map(|(store, _)| store)
 }
+
+/// The directories stay, because an operator may have linked or mounted them.
+pub(super) fn remove_files_in(backend: &dyn Backend, directory: &str) -> io::Result<()> {
+    backend.list(directory)?.into_iter().try_for_each(|entry| {
+        let path = format!("{directory}/{}", entry.name);
+        if entry.is_directory { remove_files_in(backend, &path) } else { backend.remove(&path) }
+    })
+}

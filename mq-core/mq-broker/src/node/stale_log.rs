@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::Node;
+use super::directory::remove_files_in;
 use crate::broker::role::COMMITTED;
 use crate::broker::{Broker, RunError, StartError};
 use crate::config::BrokerConfig;
@@ -134,12 +135,4 @@ fn delete_log(backend: &dyn Backend, config: &BrokerConfig) -> io::Result<()> {
     backend.sync_all()?;
     backend.remove(MARKER)?;
     backend.sync_all()
-}
-
-/// The directories stay, because an operator may have linked or mounted them.
-fn remove_files_in(backend: &dyn Backend, directory: &str) -> io::Result<()> {
-    backend.list(directory)?.into_iter().try_for_each(|entry| {
-        let path = format!("{directory}/{}", entry.name);
-        if entry.is_directory { remove_files_in(backend, &path) } else { backend.remove(&path) }
-    })
 }

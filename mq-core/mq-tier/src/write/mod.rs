@@ -209,7 +209,7 @@ impl Writer {
         if self.state.conflict.is_some() {
             return None;
         }
-        if self.context.pin.get().is_some_and(|pin| pin.is_restored) {
+        if self.context.pin.get().is_some_and(|pin| pin.restored_end.is_some()) {
             return Some(ForkReason::Requested);
         }
         let has_gap = self.state.cursor.as_ref().is_some_and(|cursor| cursor.parts_end < store.min_local());

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use mq_protocol::ids::LogOffset;
 use mq_store::Backend;
 use mq_store::backend::{open_if_exists, replace_file};
 use parking_lot::Mutex;
@@ -18,8 +19,8 @@ const MAX_BYTES: u64 = 4096;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Pin {
     pub(crate) history: HistoryId,
-    /// The log was restored from this history, so the first leader forks it.
-    pub(crate) is_restored: bool,
+    /// The log was restored from this history up to here, so the first leader forks it.
+    pub(crate) restored_end: Option<LogOffset>,
 }
 
 impl Pin {
@@ -35,7 +36,7 @@ impl Pin {
     }
 
     pub(crate) fn write(self, backend: &dyn Backend) -> Result<(), TierError> {
-        let json = serde_json::to_vec(&self).expect("a pin has a text and a flag");
+        let json = serde_json::to_vec(&self).expect("a pin has a text and a number");
         let written = replace_file(backend, PATH, &json);
         written.map(drop).map_err(|error| TierError::Local(format!("{}: {error}", backend.locate(PATH))))
     }
@@ -65,7 +66,7 @@ impl PinFile {
     /// Waits for the disk.
     pub(crate) fn set(&self, history: HistoryId) -> Result<(), TierError> {
         let _writing = self.writing.lock();
-        let pin = Pin { history, is_restored: false };
+        let pin = Pin { history, restored_end: None };
         pin.write(&*self.backend)?;
         *self.pin.lock() = Some(pin);
         Ok(())

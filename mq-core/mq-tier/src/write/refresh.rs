@@ -103,12 +103,16 @@ impl Writer {
             let is_proven = comparison.is_proven(&survey);
             choice.conflict = choice.conflict.or_else(|| comparison.conflict.clone());
             if is_pinned || is_proven {
-                if !is_pinned {
+                let restored_end = pin.filter(|_| is_pinned).and_then(|pin| pin.restored_end);
+                // A restored slave may copy a master that continues the history. Then no fork will come.
+                let is_continued = restored_end
+                    .is_some_and(|end| is_proven && comparison.last_equal.is_some_and(|equal| equal.log.start > end));
+                if !is_pinned || is_continued {
                     let context = context.clone();
                     blocking(move || context.pin.set(history.id)).await??;
                     tracing::info!(history = %history.id, "the tier follows this history");
                 }
-                let is_restored = is_pinned && pin.is_some_and(|pin| pin.is_restored);
+                let is_restored = restored_end.is_some() && !is_continued;
                 let conflict = choice.conflict.filter(|_| !is_restored);
                 let is_current = is_newest && !is_restored && conflict.is_none();
                 return Ok(Choice { history: Some((survey, comparison)), conflict, is_current });

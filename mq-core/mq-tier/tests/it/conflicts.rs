@@ -136,6 +136,25 @@ async fn restored_log_forks_when_it_first_leads() {
 }
 
 #[tokio::test]
+async fn restored_slave_removes_files_once_its_master_continues_the_history() {
+    let objects = FaultyStore::new();
+    let master = archived_node(&objects).await;
+    let backup = backup(&objects).await;
+    let log = master.store.min_local()..backup.range().end;
+    let mut slave = Node::new(&objects);
+    slave.receive(log.start, download(&backup, log.clone()).await.unwrap().into());
+    backup.mark_restored(&*slave.backend, log.end).unwrap();
+    slave.restart();
+    slave.settle(Follower).await.unwrap();
+    assert_eq!(slave.archive.removable_until(), LogOffset::ZERO);
+    master.send(120..200);
+    master.archive.flush().await.unwrap();
+    slave.copy(&master, master.store.end());
+    slave.poll(Follower).await.unwrap();
+    assert!(slave.archive.removable_until() > log.end);
+}
+
+#[tokio::test]
 async fn restored_log_does_not_fork_on_another_prefix() {
     let objects = FaultyStore::new();
     archived_node(&objects).await;

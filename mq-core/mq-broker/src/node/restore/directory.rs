@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mq_protocol::ids::LogOffset;
-use mq_store::backend::{DirEntry, FileAllocationMode, LockGuard, open_if_exists};
+use mq_store::backend::{FileAllocationMode, LockGuard, open_if_exists};
 use mq_store::{Backend, FileBackend};
 use mq_tier::Backup;
 
 use super::RestoreError;
 use crate::broker::{StartError, TopicSyncOffsetFile};
 use crate::config::BrokerConfig;
+use crate::node::directory::remove_files_in;
 
 const MARKER: &str = "restore-unfinished";
 const LOCK: &str = "lock";
@@ -77,7 +78,11 @@ impl RestoreDirectory {
 
     fn remove_written(&self) -> io::Result<()> {
         for entry in self.backend.list("")?.iter().filter(|entry| WRITTEN_ENTRIES.contains(&entry.name.as_str())) {
-            remove_files(&*self.backend, "", entry)?;
+            if entry.is_directory {
+                remove_files_in(&*self.backend, &entry.name)?;
+            } else {
+                self.backend.remove(&entry.name)?;
+            }
         }
         for directory in WRITTEN_ENTRIES.iter().map(|name| self.root.join(name)).filter(|path| path.is_dir()) {
             fs::remove_dir_all(directory)?;
@@ -114,12 +119,4 @@ fn first_file(backend: &dyn Backend, directory: &str) -> io::Result<Option<Strin
         }
     }
     Ok(None)
-}
-
-fn remove_files(backend: &dyn Backend, directory: &str, entry: &DirEntry) -> io::Result<()> {
-    let path = path_in(directory, &entry.name);
-    if !entry.is_directory {
-        return backend.remove(&path);
-    }
-    backend.list(&path)?.iter().try_for_each(|inner| remove_files(backend, &path, inner))
 }
