@@ -28,6 +28,29 @@ pub enum BucketFault {
     PutStoredButFailed,
     /// This many more requests succeed.
     DownAfter(u64),
+    /// Becomes `Down` at this write, which fails. With `takes_effect`, only its response is lost.
+    DownAt {
+        write: BucketWrite,
+        takes_effect: bool,
+    },
+    /// Becomes `Paused` at this write, which waits.
+    PausedAt(BucketWrite),
+}
+
+/// The next put or delete of an object whose key contains this text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BucketWrite {
+    Put(&'static str),
+    Delete(&'static str),
+}
+
+impl BucketWrite {
+    fn matches(self, is_delete: bool, key: &str) -> bool {
+        match self {
+            Self::Put(text) => !is_delete && key.contains(text),
+            Self::Delete(text) => is_delete && key.contains(text),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -40,6 +63,7 @@ pub struct FaultyStore {
 struct Faults {
     fault: watch::Sender<Option<BucketFault>>,
     requests: AtomicU64,
+    writes: AtomicU64,
 }
 
 fn failure(reason: &'static str) -> Error {
@@ -68,6 +92,30 @@ impl Faults {
         }
         Ok(current)
     }
+
+    /// Admits a put or a delete. Returns true if it has to fail after it has taken effect.
+    async fn admit_write(&self, is_delete: bool, key: &str) -> Result<bool> {
+        let mut loses_response = false;
+        self.fault.send_modify(|fault| match *fault {
+            Some(BucketFault::DownAt { write, takes_effect }) if write.matches(is_delete, key) => {
+                *fault = Some(BucketFault::Down);
+                loses_response = takes_effect;
+            }
+            Some(BucketFault::PausedAt(write)) if write.matches(is_delete, key) => *fault = Some(BucketFault::Paused),
+            _ => {}
+        });
+        if loses_response {
+            self.requests.fetch_add(1, Ordering::Relaxed);
+        } else {
+            match self.admit().await? {
+                Some(BucketFault::Full) if !is_delete => return Err(failure("the bucket is full")),
+                Some(BucketFault::PutStoredButFailed) => loses_response = !is_delete,
+                _ => {}
+            }
+        }
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        Ok(loses_response)
+    }
 }
 
 impl FaultyStore {
@@ -86,6 +134,11 @@ impl FaultyStore {
         self.faults.fault.send_replace(fault);
     }
 
+    #[must_use]
+    pub fn fault(&self) -> Option<BucketFault> {
+        *self.faults.fault.borrow()
+    }
+
     /// The objects, without faults.
     #[must_use]
     pub fn objects(&self) -> Arc<InMemory> {
@@ -95,6 +148,12 @@ impl FaultyStore {
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.faults.requests.load(Ordering::Relaxed)
+    }
+
+    /// The number of puts and deletes that have taken effect.
+    #[must_use]
+    pub fn writes(&self) -> u64 {
+        self.faults.writes.load(Ordering::Relaxed)
     }
 }
 
@@ -107,12 +166,9 @@ impl fmt::Display for FaultyStore {
 #[async_trait]
 impl ObjectStore for FaultyStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let fault = self.faults.admit().await?;
-        if fault == Some(BucketFault::Full) {
-            return Err(failure("the bucket is full"));
-        }
+        let loses_response = self.faults.admit_write(false, location.as_ref()).await?;
         let stored = self.objects.put_opts(location, payload, options).await?;
-        if fault == Some(BucketFault::PutStoredButFailed) { Err(failure("internal server error")) } else { Ok(stored) }
+        if loses_response { Err(failure("internal server error")) } else { Ok(stored) }
     }
 
     async fn put_multipart_opts(&self, _: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
@@ -129,8 +185,9 @@ impl ObjectStore for FaultyStore {
         let delete = move |location: Path| {
             let store = store.clone();
             async move {
-                store.faults.admit().await?;
-                store.objects.delete(&location).await.map(|()| location)
+                let loses_response = store.faults.admit_write(true, location.as_ref()).await?;
+                store.objects.delete(&location).await?;
+                if loses_response { Err(failure("internal server error")) } else { Ok(location) }
             }
         };
         locations.and_then(delete).boxed()

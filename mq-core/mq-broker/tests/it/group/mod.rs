@@ -11,6 +11,7 @@ mod migration;
 mod name_servers;
 mod network;
 mod probes;
+mod recovery;
 mod relay;
 mod repair;
 mod roles;
@@ -388,7 +389,7 @@ async fn bodies(client: &mut Client, topic: &str) -> Vec<String> {
 }
 
 /// Returns the bodies without the copies that a repeated send has made.
-async fn distinct_bodies(client: &mut Client, topic: &str) -> Vec<String> {
+pub(crate) async fn distinct_bodies(client: &mut Client, topic: &str) -> Vec<String> {
     let mut bodies = bodies(client, topic).await;
     bodies.dedup();
     bodies

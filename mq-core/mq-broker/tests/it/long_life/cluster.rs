@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use mq_broker::tier::testing::BucketFault;
 use mq_namesrv::{NameServer, NamesrvConfig};
 use mq_protocol::body::{
     self, ConsumeType, ConsumerData, HeartbeatData, ProducerData, Subscription, SubscriptionGroupConfig,
@@ -18,17 +19,20 @@ use mq_test_support::{equal, eventually};
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::bucket::SharedBucket;
 use super::consumers::{DEAD_LETTERS, POPPERS, PULLERS, RETRIES, read_queue};
 use super::model::{RETENTION, ShardModel};
 use super::plan::{HOUR, MAX_QUEUES, MAX_SKEW, PlanStep, TOPICS, Topology};
 use super::producer::{ModelCheckedProducer, PRODUCERS};
 use super::shard::{MIN_FREE_BYTES, SEGMENT_BYTES, Shard};
+use super::tier_faults::TierCoverage;
 use crate::group::{call_ok, call_with_retry};
 use crate::harness::{Client, START, SendBuilder};
 use crate::topics_and_groups::{create, delete};
 
 /// The topic of the messages that only fill the log.
 const FILLER: &str = "Filler";
+const FILLER_BYTES: usize = SEGMENT_BYTES as usize / 3;
 /// The time that passes at each poll while the test waits for work that the broker does at an interval.
 const TICK: Duration = Duration::from_secs(5);
 
@@ -38,17 +42,21 @@ pub(super) struct ShardUnderTest {
     pub(super) model: ShardModel,
     pub(super) client: Client,
     pub(super) producer: ModelCheckedProducer,
+    pub(super) coverage: TierCoverage,
 }
 
 impl ShardUnderTest {
     /// Creates the topics, as an operator does on each new broker.
-    async fn new(shard: Shard, now: Duration) -> Self {
-        let mut client = shard.connect().await;
-        for topic in TOPICS.into_iter().chain([FILLER]) {
-            call_ok(&mut client, create(topic, MAX_QUEUES.cast_signed(), 6, "")).await;
+    async fn new(shard: Shard, now: Duration, has_tier: bool) -> Self {
+        let client = shard.connect().await;
+        let model = ShardModel::new(now, shard.clocks().len(), has_tier, [RETRIES, DEAD_LETTERS]);
+        let mut subject =
+            Self { shard, model, client, producer: ModelCheckedProducer::default(), coverage: TierCoverage::default() };
+        for topic in TOPICS {
+            subject.create_topic(topic, MAX_QUEUES).await;
         }
-        let model = ShardModel::new(now, shard.clocks().len(), [RETRIES, DEAD_LETTERS]);
-        Self { shard, model, client, producer: ModelCheckedProducer::default() }
+        call_ok(&mut subject.client, create(FILLER, MAX_QUEUES.cast_signed(), 6, "")).await;
+        subject
     }
 
     async fn heartbeat(&mut self) {
@@ -71,15 +79,17 @@ impl ShardUnderTest {
     }
 
     /// A broker closes the connection of a client that was silent during a long step of time.
-    async fn reconnect(&mut self) {
+    pub(super) async fn reconnect(&mut self) {
         self.client = self.shard.connect().await;
         self.heartbeat().await;
     }
 
     /// Reads all readable queues into the model.
     pub(super) async fn observe(&mut self) {
+        let local_start = if self.model.has_tier { self.shard.oldest_log_offset() } else { 0 };
         for name in self.model.readable_queues() {
             let contents = read_queue(&mut self.client, name).await;
+            self.coverage.archived_reads += contents.log_offsets.iter().filter(|at| **at < local_start).count();
             self.model.observe(name, &contents).unwrap_or_else(|error| panic!("{error}"));
         }
     }
@@ -96,13 +106,19 @@ impl ShardUnderTest {
         }
     }
 
+    /// Sends a message that only fills the log, and returns its log offset.
+    pub(super) async fn fill(&mut self, bytes: usize) -> u64 {
+        let sent: SendMessageResponse = call_ok(&mut self.client, filler_of(bytes)).await.header().unwrap();
+        parse_offset_id(&sent.msg_id).unwrap().1.0
+    }
+
     /// Sends enough to complete a log file, and returns the log offset of the first message.
-    async fn fill_segment(&mut self) -> u64 {
-        let sent: SendMessageResponse = call_ok(&mut self.client, filler()).await.header().unwrap();
+    pub(super) async fn fill_segment(&mut self) -> u64 {
+        let first = self.fill(FILLER_BYTES).await;
         for _ in 0..3 {
             call_ok(&mut self.client, filler()).await;
         }
-        parse_offset_id(&sent.msg_id).unwrap().1.0
+        first
     }
 
     async fn fill_disk(&mut self) {
@@ -129,7 +145,8 @@ impl ShardUnderTest {
     }
 
     async fn create_topic(&mut self, topic: &'static str, queues: u32) {
-        call_ok(&mut self.client, create(topic, queues.cast_signed(), 6, "")).await;
+        let attribute = self.model.reserve_time(topic).map(|time| format!("+reserve.time={}", time.as_secs() / 3600));
+        call_ok(&mut self.client, create(topic, queues.cast_signed(), 6, &attribute.unwrap_or_default())).await;
         self.model.resize(topic, queues);
     }
 
@@ -142,30 +159,36 @@ impl ShardUnderTest {
 }
 
 fn filler() -> Command {
-    SendBuilder::to(FILLER).body(vec![b'x'; SEGMENT_BYTES as usize / 3]).command()
+    filler_of(FILLER_BYTES)
+}
+
+fn filler_of(bytes: usize) -> Command {
+    SendBuilder::to(FILLER).body(vec![b'x'; bytes]).command()
 }
 
 pub(super) struct Cluster {
-    subjects: Vec<ShardUnderTest>,
+    pub(super) subjects: Vec<ShardUnderTest>,
+    /// The archive of the first shard. `None`: the tier is off.
+    pub(super) bucket: Option<SharedBucket>,
     name_server: SocketAddr,
     _name_server_runs: DropGuard,
 }
 
 impl Cluster {
-    pub(super) async fn start(topology: Topology) -> Self {
+    pub(super) async fn start(topology: Topology, has_tier: bool) -> Self {
+        let bucket = has_tier.then(SharedBucket::new);
         let stop = CancellationToken::new();
         let (shard, name_server) = if topology == Topology::Group {
-            let shard = Shard::start_group().await;
-            let Shard::Group { group, .. } = &shard else { unreachable!() };
-            let name_server = group.name_server();
+            let shard = Shard::start_group(bucket.as_ref()).await;
+            let name_server = shard.group().name_server();
             (shard, name_server)
         } else {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let name_server = listener.local_addr().unwrap();
             tokio::spawn(NameServer::new(NamesrvConfig::default()).unwrap().run(listener, stop.clone()));
-            (Shard::start_standalone("broker-a", topology, name_server, START).await, name_server)
+            (Shard::start_standalone("broker-a", topology, name_server, START, bucket.as_ref()).await, name_server)
         };
-        let mut first = ShardUnderTest::new(shard, Duration::ZERO).await;
+        let mut first = ShardUnderTest::new(shard, Duration::ZERO, has_tier).await;
         // Only the first broker is given the groups' start positions.
         for name in [PULLERS, POPPERS] {
             let attributes = BTreeMap::from([("+consume.from".into(), "first".into())]);
@@ -176,11 +199,15 @@ impl Cluster {
             call_ok(&mut first.client, request).await;
         }
         first.heartbeat().await;
-        Self { subjects: vec![first], name_server, _name_server_runs: stop.drop_guard() }
+        Self { subjects: vec![first], bucket, name_server, _name_server_runs: stop.drop_guard() }
     }
 
     pub(super) fn now(&self) -> Duration {
         self.subjects[0].model.now
+    }
+
+    pub(super) fn tier_coverage(&self) -> TierCoverage {
+        self.subjects[0].coverage.clone()
     }
 
     pub(super) async fn apply(&mut self, shard: usize, step: PlanStep) {
@@ -216,13 +243,20 @@ impl Cluster {
             PlanStep::Resize { topic, queues } => subject.create_topic(topic, queues).await,
             PlanStep::Recreate { topic } => subject.recreate_topic(topic).await,
             PlanStep::Restrict => subject.restrict().await,
-            PlanStep::FillDisk => subject.fill_disk().await,
+            PlanStep::FillDisk => {
+                // While the bucket works, the broker makes room by deleting what it has uploaded.
+                self.bucket.iter().for_each(|bucket| bucket.set_fault(Some(BucketFault::Down)));
+                subject.fill_disk().await;
+                self.bucket.iter().for_each(|bucket| bucket.set_fault(None));
+            }
             PlanStep::AddBroker => {
-                let added = Shard::start_standalone("broker-b", Topology::Single, self.name_server, true_time).await;
-                let mut added = ShardUnderTest::new(added, self.now()).await;
+                let added =
+                    Shard::start_standalone("broker-b", Topology::Single, self.name_server, true_time, None).await;
+                let mut added = ShardUnderTest::new(added, self.now(), false).await;
                 added.heartbeat().await;
                 self.subjects.push(added);
             }
+            PlanStep::Tier(fault) => Box::pin(self.play_tier_fault(fault)).await,
         }
         let changes_machines =
             matches!(step, PlanStep::Restart { .. } | PlanStep::Failover { .. } | PlanStep::ReplaceDisk { .. });
@@ -230,7 +264,7 @@ impl Cluster {
             self.subjects[shard].reconnect().await;
         }
         self.settle().await;
-        if changes_machines || matches!(step, PlanStep::Recreate { .. } | PlanStep::Expire) {
+        if changes_machines || matches!(step, PlanStep::Recreate { .. } | PlanStep::Expire | PlanStep::Tier(_)) {
             self.subjects[shard].check_slave().await;
         }
     }

@@ -11,23 +11,29 @@ use mq_protocol::topic::TOOLS_GROUP;
 use mq_test_support::eventually;
 
 use super::cluster::ShardUnderTest;
-use super::model::{QueueName, QueueTail};
+use super::model::{MasterIncarnation, QueueName, QueueTail};
 use super::plan::{HOUR, LEVELS, PostPullAction, QueueSelector};
 use crate::group::{call_ok, call_with_retry};
 use crate::harness::{Client, PullBuilder, commit_offset, query_offset};
-use crate::{pop, retries};
+use crate::pop::{self, PoppedMessage};
+use crate::retries;
 
 pub(super) const PULLERS: &str = "pullers";
 pub(super) const POPPERS: &str = "poppers";
 pub(super) const RETRIES: &str = "%RETRY%pullers";
 pub(super) const DEAD_LETTERS: &str = "%DLQ%pullers";
 
-fn body_of(stored: &StoredMessage) -> String {
+pub(super) fn body_of(stored: &StoredMessage) -> String {
     String::from_utf8(stored.message.body.to_vec()).unwrap()
 }
 
 /// Pulls a queue from `next` to its end. Returns the end, and the messages that lead up to it without a gap.
-async fn pull_to_end(client: &mut Client, name: QueueName, mut next: u64, group: &str) -> (u64, Vec<StoredMessage>) {
+pub(super) async fn pull_to_end(
+    client: &mut Client,
+    name: QueueName,
+    mut next: u64,
+    group: &str,
+) -> (u64, Vec<StoredMessage>) {
     let mut messages = Vec::new();
     let end =
         eventually("the queue is read", async || pull_available(client, name, group, &mut next, &mut messages).await)
@@ -81,7 +87,14 @@ pub(super) async fn read_queue(client: &mut Client, name: QueueName) -> QueueTai
     let first = call_ok(client, Command::request_with(request::GET_MIN_OFFSET, &header)).await;
     let (end, messages) =
         pull_to_end(client, name, first.header::<OffsetResponse>().unwrap().offset.0, TOOLS_GROUP).await;
-    QueueTail { end, bodies: messages.iter().map(body_of).collect() }
+    let log_offsets = messages.iter().map(|stored| stored.log_offset.0).collect();
+    QueueTail { end, bodies: messages.iter().map(body_of).collect(), log_offsets }
+}
+
+/// Makes a pop of one message.
+fn pop_header(topic: &str, invisible_for: Duration) -> PopMessage {
+    let invisible_time = invisible_for.as_millis().try_into().unwrap();
+    PopMessage { invisible_time, max_msg_nums: 1, ..pop::pop(POPPERS, topic) }
 }
 
 impl ShardUnderTest {
@@ -92,6 +105,7 @@ impl ShardUnderTest {
         self.observe().await;
         self.model.check_offset(name, offset, self.shard.term().await).unwrap_or_else(|error| panic!("{error}"));
         let (end, messages) = pull_to_end(&mut self.client, name, offset, PULLERS).await;
+        self.model.check_skip(name, offset, end - messages.len() as u64).unwrap_or_else(|error| panic!("{error}"));
         match (then, messages.last()) {
             (PostPullAction::SeekBack, Some(_)) => {
                 self.commit(name, end).await;
@@ -140,17 +154,41 @@ impl ShardUnderTest {
 
     /// Pops a message, and acknowledges it unless it `abandons` it for some time. Returns false if there is none.
     pub(super) async fn pop_one(&mut self, topic: &'static str, abandons: Option<Duration>) -> bool {
-        let invisible_time = abandons.unwrap_or(HOUR).as_millis().try_into().unwrap();
-        let header = PopMessage { invisible_time, max_msg_nums: 1, ..pop::pop(POPPERS, topic) };
+        let header = pop_header(topic, abandons.unwrap_or(HOUR));
         let term = self.shard.term().await;
         let response = call_with_retry(&mut self.client, pop::command(&header)).await;
         let Some(popped) = pop::messages(&header, &response).pop() else { return false };
+        self.handle_popped(&popped, term, abandons).await;
+        true
+    }
+
+    /// Pops messages until there is none, or a pop fails. It reads no queue, so it works while the bucket does not.
+    pub(super) async fn pop_available(&mut self, topic: &str) -> Vec<(PoppedMessage, MasterIncarnation)> {
+        let header = pop_header(topic, HOUR);
+        let mut all = Vec::new();
+        loop {
+            let term = self.shard.term().await;
+            let response = self.client.call(pop::command(&header)).await;
+            if response.code == response::SERVICE_NOT_AVAILABLE {
+                return all;
+            }
+            let Some(popped) = pop::messages(&header, &response).pop() else { return all };
+            all.push((popped, term));
+        }
+    }
+
+    /// Explains a popped message by the model, and acknowledges it unless the consumer `abandons` it.
+    pub(super) async fn handle_popped(
+        &mut self,
+        popped: &PoppedMessage,
+        term: MasterIncarnation,
+        abandons: Option<Duration>,
+    ) {
         // The message may have arrived since the queues were read last.
         self.observe().await;
         self.model.pop(popped.body(), term, abandons).unwrap_or_else(|error| panic!("{error}"));
         if abandons.is_none() {
             call_ok(&mut self.client, popped.ack()).await;
         }
-        true
     }
 }

@@ -1,14 +1,17 @@
 //! A seeded, model-based test that ages a cluster by weeks on clocks that it controls.
 //!
 //! [`plan`] turns a seed into steps. [`cluster`] applies each step to the brokers of [`shard`] and to their [`model`], and then
-//! compares both. A seed fixes the steps, and not the order of the threads.
+//! compares both. A seed fixes the steps, and not the order of the threads. Odd seeds run with the tier on a [`bucket`], and
+//! have [`tier_faults`] among their steps.
 
+mod bucket;
 mod cluster;
 mod consumers;
 mod model;
 mod plan;
 mod producer;
 mod shard;
+mod tier_faults;
 
 use std::ops::Range;
 use std::thread;
@@ -16,13 +19,16 @@ use std::thread;
 use parking_lot::Mutex;
 
 use self::cluster::Cluster;
-use self::plan::TestPlan;
+use self::plan::{TestPlan, TierFault, has_tier};
+use self::tier_faults::TierCoverage;
 
-/// `make test-rest` plays these seeds, two of each topology. `LONG_LIFE_SEEDS=FIRST..END` plays any others.
+/// `make test-rest` plays these seeds: each topology with and without the tier. `LONG_LIFE_SEEDS=FIRST..END` plays any others.
 const FIXED_SEEDS: Range<u64> = 0..6;
 /// A seed waits for the brokers most of its time, so several run side by side.
 const SEEDS_PER_THREAD: usize = 3;
 const MAX_THREADS: usize = 24;
+/// So many consecutive seeds plan each fault of the tier more than once. In such a run, each has to take effect.
+const SEEDS_WITH_ALL_FAULTS: usize = 120;
 
 fn seeds() -> Range<u64> {
     let Ok(seeds) = std::env::var("LONG_LIFE_SEEDS") else { return FIXED_SEEDS };
@@ -43,26 +49,29 @@ impl Drop for StepHistory {
 }
 
 #[tokio::main(worker_threads = 2)]
-async fn play(seed: u64) {
+async fn play(seed: u64) -> TierCoverage {
     let TestPlan { topology, steps } = TestPlan::from_seed(seed);
-    let mut history = StepHistory(vec![format!("seed {seed}: {topology:?}")]);
-    let mut cluster = Cluster::start(topology).await;
+    let mut history = StepHistory(vec![format!("seed {seed}: {topology:?}, tier: {}", has_tier(seed))]);
+    let mut cluster = Cluster::start(topology, has_tier(seed)).await;
     for (shard, step) in steps {
         history.0.push(format!("seed {seed} at {:?}, shard {shard}: {step:?}", cluster.now()));
         cluster.apply(shard, step).await;
     }
+    cluster.tier_coverage()
 }
 
 #[test]
 fn every_group_receives_what_the_model_says_however_old_the_cluster_is() {
     let remaining = Mutex::new(seeds());
     let failed = Mutex::new(Vec::new());
+    let coverage = Mutex::new(TierCoverage::default());
     let play_remaining = || {
         for seed in std::iter::from_fn(|| remaining.lock().next()) {
             // A panic prints the name of its thread, which says how to play that seed again.
             let named = thread::Builder::new().name(format!("LONG_LIFE_SEEDS={seed}..{}", seed + 1));
-            if named.spawn(move || play(seed)).unwrap().join().is_err() {
-                failed.lock().push(seed);
+            match named.spawn(move || play(seed)).unwrap().join() {
+                Ok(of_seed) => coverage.lock().add(of_seed),
+                Err(_) => failed.lock().push(seed),
             }
         }
     };
@@ -70,5 +79,13 @@ fn every_group_receives_what_the_model_says_however_old_the_cluster_is() {
     thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(play_remaining)));
     let failed = failed.into_inner();
     println!("long life: seeds {:?}, {} failed", seeds(), failed.len());
+    let TierCoverage { faults, archived_reads } = coverage.into_inner();
+    let with_tier = seeds().filter(|seed| has_tier(*seed)).count();
+    println!(
+        "with the tier: {with_tier} seeds, {archived_reads} reads of messages that no disk had, faults {faults:?}"
+    );
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+    assert!(archived_reads > 0 || seeds().count() < FIXED_SEEDS.count(), "no message was read from the archive");
+    let absent: Vec<_> = TierFault::ALL.into_iter().filter(|fault| !faults.contains_key(fault)).collect();
+    assert!(absent.is_empty() || seeds().count() < SEEDS_WITH_ALL_FAULTS, "these faults never took effect: {absent:?}");
 }

@@ -6,10 +6,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::plan::{MAX_QUEUES, MAX_SKEW, TOPICS};
+use super::plan::{MAX_QUEUES, MAX_SKEW, ORDERS, PARCELS, TOPICS};
 
 /// The default of `fileReservedTime`.
 pub(super) const RETENTION: Duration = Duration::from_hours(72);
+/// The test's `tieredStoreFileReservedTime`.
+pub(super) const ARCHIVE_RETENTION: Duration = Duration::from_hours(10 * 24);
+/// The `reserve.time` of each topic while the tier is on. One is longer than the archive's default, and one is shorter.
+const RESERVE_TIMES: [(&str, Duration); 2] =
+    [(ORDERS, Duration::from_hours(35 * 24)), (PARCELS, Duration::from_hours(5 * 24))];
 /// The default of `timerPrecisionMs`.
 const PRECISION: Duration = Duration::from_secs(1);
 
@@ -23,6 +28,8 @@ pub(super) type MasterIncarnation = u64;
 pub(super) struct QueueTail {
     pub(super) end: u64,
     pub(super) bodies: Vec<String>,
+    /// Where each of these messages is in the log.
+    pub(super) log_offsets: Vec<u64>,
 }
 
 /// A message that has to appear in a queue, or that the popping group has to receive.
@@ -89,6 +96,7 @@ struct QueueModel {
 #[derive(Clone, Debug)]
 pub(super) struct ShardModel {
     pub(super) now: Duration,
+    pub(super) has_tier: bool,
     /// The skew of each machine's clock in seconds.
     skews: Vec<i64>,
     queue_counts: BTreeMap<&'static str, u32>,
@@ -97,18 +105,19 @@ pub(super) struct ShardModel {
     pending: Vec<ExpectedDelivery>,
     /// The messages that the popping group has not acknowledged yet.
     unacknowledged: Vec<ExpectedDelivery>,
-    /// When a body first appeared in a queue.
-    first_stored: BTreeMap<String, Duration>,
+    /// The topic of a body, and when it first appeared there.
+    first_stored: BTreeMap<String, (&'static str, Duration)>,
     /// The term in which a body was first popped.
     first_popped: BTreeMap<String, MasterIncarnation>,
 }
 
 impl ShardModel {
     /// `system_topics` have one queue each, and only the brokers write to them.
-    pub(super) fn new(now: Duration, machines: usize, system_topics: [&'static str; 2]) -> Self {
+    pub(super) fn new(now: Duration, machines: usize, has_tier: bool, system_topics: [&'static str; 2]) -> Self {
         let counts = TOPICS.map(|topic| (topic, MAX_QUEUES)).into_iter().chain(system_topics.map(|topic| (topic, 1)));
         Self {
             now,
+            has_tier,
             skews: vec![0; machines],
             queue_counts: counts.collect(),
             queues: BTreeMap::new(),
@@ -189,8 +198,20 @@ impl ShardModel {
         }
     }
 
-    fn may_have_expired(&self, stored_at: Duration) -> bool {
-        stored_at + RETENTION <= self.now + 2 * MAX_SKEW
+    pub(super) fn reserve_time(&self, topic: &str) -> Option<Duration> {
+        RESERVE_TIMES.into_iter().find(|(name, _)| self.has_tier && *name == topic).map(|(_, time)| time)
+    }
+
+    fn default_retention(&self) -> Duration {
+        if self.has_tier { ARCHIVE_RETENTION } else { RETENTION }
+    }
+
+    fn may_have_passed(&self, time: Duration) -> bool {
+        time <= self.now + 2 * MAX_SKEW
+    }
+
+    fn may_have_expired(&self, topic: &str, stored_at: Duration) -> bool {
+        self.may_have_passed(stored_at + self.reserve_time(topic).unwrap_or(self.default_retention()))
     }
 
     /// Compares a queue with what it held before, and explains each new message by a pending delivery.
@@ -200,7 +221,7 @@ impl ShardModel {
             return Err(format!("{name:?} ends at {}, and it ended at {} before", contents.end, queue.end));
         }
         let first = contents.end - contents.bodies.len() as u64;
-        if let Some(lost) = queue.messages.range(..first).find(|(_, (_, at))| !self.may_have_expired(*at)) {
+        if let Some(lost) = queue.messages.range(..first).find(|(_, (_, at))| !self.may_have_expired(name.0, *at)) {
             return Err(format!("{name:?} has lost {lost:?} before its retention was over"));
         }
         for (offset, body) in (first..).zip(&contents.bodies) {
@@ -233,7 +254,7 @@ impl ShardModel {
         };
         let stored_at = delivery.ready_since.unwrap_or(self.now);
         if TOPICS.contains(&topic) {
-            self.first_stored.entry(body.to_owned()).or_insert(stored_at);
+            self.first_stored.entry(body.to_owned()).or_insert((topic, stored_at));
             self.unacknowledged.push(ExpectedDelivery {
                 queue: Some(queue),
                 window: None,
@@ -247,22 +268,28 @@ impl ShardModel {
     /// Returns a message that has to be in a queue by now, and has not been seen there.
     pub(super) fn missing(&self) -> Option<&ExpectedDelivery> {
         let mut overdue = self.pending.iter().filter(|delivery| delivery.is_overdue(self.now));
-        overdue.find(|delivery| !delivery.ready_since.is_some_and(|since| self.may_have_expired(since)))
+        overdue.find(|delivery| !delivery.ready_since.is_some_and(|since| self.may_have_expired(delivery.topic, since)))
     }
 
     /// Checks the offset at which the broker lets the pulling group continue.
     pub(super) fn check_offset(&self, name: QueueName, offset: u64, term: MasterIncarnation) -> Result<(), String> {
         let queue = &self.queues[&name];
-        let mut skipped = queue.messages.range(queue.read_until..offset.max(queue.read_until));
-        if let Some(message) = skipped.find(|(_, (_, at))| !self.may_have_expired(*at)) {
-            return Err(format!("the group continues {name:?} at {offset}, and never receives {message:?}"));
-        }
+        self.check_skip(name, queue.read_until, offset)?;
         match queue.committed {
             Some((committed, of_term)) if of_term == term && committed != offset => {
                 Err(format!("the group continues {name:?} at {offset}, although it has committed {committed}"))
             }
             _ if offset > queue.end => Err(format!("the group continues {name:?} at {offset}, behind its end")),
             _ => Ok(()),
+        }
+    }
+
+    /// Checks that the pulling group misses only expired messages if it continues at `to` instead of `from`.
+    pub(super) fn check_skip(&self, name: QueueName, from: u64, to: u64) -> Result<(), String> {
+        let mut skipped = self.queues[&name].messages.range(from..to.max(from));
+        match skipped.find(|(_, (_, at))| !self.may_have_expired(name.0, *at)) {
+            Some(message) => Err(format!("the group continues {name:?} at {to}, and never receives {message:?}")),
+            None => Ok(()),
         }
     }
 
@@ -295,11 +322,18 @@ impl ShardModel {
     /// Returns a message that the popping group has to receive by now.
     pub(super) fn not_popped(&self, topic: &str) -> Option<&ExpectedDelivery> {
         let of_topic = self.unacknowledged.iter().filter(|delivery| delivery.topic == topic);
-        of_topic.filter(|delivery| delivery.is_overdue(self.now)).find(|delivery| !self.may_be_gone(&delivery.body))
+        // An abandoned message comes again from the group's retry topic, which has no `reserve.time`.
+        let may_lack_retry = |window: ExpectedDueTime| {
+            let retried_at = window.due.saturating_sub(window.tolerance());
+            self.has_tier && self.may_have_passed(retried_at + ARCHIVE_RETENTION)
+        };
+        of_topic
+            .filter(|delivery| delivery.is_overdue(self.now))
+            .find(|delivery| !self.may_be_gone(&delivery.body) && !delivery.window.is_some_and(may_lack_retry))
     }
 
     /// Returns true if the broker may delete a message at any moment.
     pub(super) fn may_be_gone(&self, body: &str) -> bool {
-        self.first_stored.get(body).is_some_and(|stored_at| self.may_have_expired(*stored_at))
+        self.first_stored.get(body).is_some_and(|(topic, stored_at)| self.may_have_expired(topic, *stored_at))
     }
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-pub(super) const TOPICS: [&str; 2] = ["Orders", "Parcels"];
+pub(super) const ORDERS: &str = "Orders";
+pub(super) const PARCELS: &str = "Parcels";
+pub(super) const TOPICS: [&str; 2] = [ORDERS, PARCELS];
 pub(super) const MAX_QUEUES: u32 = 3;
 pub(super) const HOUR: Duration = Duration::from_hours(1);
 /// The delays of the levels, from level 1.
@@ -13,8 +15,16 @@ pub(super) const LEVELS: [Duration; 4] =
 /// No clock is ever further from the true time.
 pub(super) const MAX_SKEW: Duration = HOUR;
 /// The longest step of time, which is longer than the retention.
-const MAX_TIME_STEP: Duration = Duration::from_hours(4 * 24);
+pub(super) const MAX_TIME_STEP: Duration = Duration::from_hours(4 * 24);
 const RANDOM_STEPS: usize = 60;
+/// A fault of the tier plays several steps itself, so a seed with the tier has fewer others.
+const RANDOM_STEPS_WITH_TIER: usize = 40;
+/// Consecutive seeds of a topology take this many faults each from [`TierFault::ALL`] in turn, and a random one.
+const FAULTS_IN_TURN: usize = 4;
+
+pub(super) fn has_tier(seed: u64) -> bool {
+    seed % 2 == 1
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topology {
@@ -60,6 +70,93 @@ pub(super) enum PostPullAction {
     /// Sends the last message back with this index of [`LEVELS`], and commits.
     Retry(usize),
     DeadLetter,
+}
+
+/// A request that changes the bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WritePoint {
+    PartPut,
+    TailPut,
+    MarkerPut,
+    /// The last request of the fork that follows a restore.
+    ManifestPut,
+    TailDeletion,
+    PartDeletion,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ObjectDamage {
+    Missing,
+    Truncated,
+    Altered,
+}
+
+/// What happens to a shard with the tier. Each fault ends with a healthy bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TierFault {
+    KillBefore(WritePoint),
+    /// The request takes effect, and the master never gets its response.
+    KillAfter(WritePoint),
+    /// The request reaches the bucket after a successor has uploaded more.
+    PausedMaster(WritePoint),
+    PutStoredButFailed,
+    BucketDown,
+    BucketSlow,
+    BucketFull,
+    WrongCredentials,
+    Damage(ObjectDamage),
+    SecondBroker,
+    RecreatedTopic,
+    /// A topic's `reserve.time` passes.
+    ExpiredTopic,
+    NewGroup,
+    MonthBehind,
+    EmptyReplica,
+    AllDisksLost,
+}
+
+impl TierFault {
+    /// The faults that let weeks pass are spread over the list, so that few seeds have two of them.
+    pub(super) const ALL: [Self; 29] = [
+        Self::AllDisksLost,
+        Self::KillBefore(WritePoint::MarkerPut),
+        Self::Damage(ObjectDamage::Missing),
+        Self::KillAfter(WritePoint::PartPut),
+        Self::SecondBroker,
+        Self::BucketSlow,
+        Self::KillAfter(WritePoint::MarkerPut),
+        Self::KillBefore(WritePoint::TailPut),
+        Self::WrongCredentials,
+        Self::EmptyReplica,
+        Self::BucketDown,
+        Self::MonthBehind,
+        Self::KillBefore(WritePoint::ManifestPut),
+        Self::PutStoredButFailed,
+        Self::Damage(ObjectDamage::Truncated),
+        Self::KillBefore(WritePoint::PartDeletion),
+        Self::KillAfter(WritePoint::TailPut),
+        Self::NewGroup,
+        Self::PausedMaster(WritePoint::PartPut),
+        Self::RecreatedTopic,
+        Self::KillAfter(WritePoint::ManifestPut),
+        Self::Damage(ObjectDamage::Altered),
+        Self::KillAfter(WritePoint::PartDeletion),
+        Self::KillBefore(WritePoint::TailDeletion),
+        Self::BucketFull,
+        Self::KillBefore(WritePoint::PartPut),
+        Self::PausedMaster(WritePoint::TailPut),
+        Self::ExpiredTopic,
+        Self::KillAfter(WritePoint::TailDeletion),
+    ];
+
+    fn can_happen_in(self, topology: Topology) -> bool {
+        match self {
+            // Only a group replaces a master that still runs.
+            Self::PausedMaster(_) => topology == Topology::Group,
+            Self::EmptyReplica => topology != Topology::Single,
+            _ => true,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,8 +208,9 @@ pub(super) enum PlanStep {
     Restrict,
     /// Leaves a single broker's disk nearly full until it rejects sends.
     FillDisk,
-    /// Adds the second shard, which is a single broker.
+    /// Adds the second shard, which is a single broker without the tier.
     AddBroker,
+    Tier(TierFault),
 }
 
 pub(super) struct TestPlan {
@@ -125,17 +223,23 @@ impl TestPlan {
     pub(super) fn from_seed(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
         let topology = [Topology::Single, Topology::Pair, Topology::Group][(seed % 3) as usize];
-        let second_shard_at = rng.usize(..2 * RANDOM_STEPS);
+        let random_steps = if has_tier(seed) { RANDOM_STEPS_WITH_TIER } else { RANDOM_STEPS };
+        let second_shard_at = rng.usize(..2 * random_steps);
         let mut steps = Vec::new();
-        for number in 0..RANDOM_STEPS {
+        for number in 0..random_steps {
             let shard = usize::from(number > second_shard_at && rng.u32(..4) == 0);
             steps.push((shard, if number == second_shard_at { PlanStep::AddBroker } else { step(rng) }));
+        }
+        if has_tier(seed) {
+            for fault in tier_faults(rng, seed, topology) {
+                steps.insert(rng.usize(..=steps.len()), (0, PlanStep::Tier(fault)));
+            }
         }
         // Everything that still waits becomes due, and both groups read it.
         for _ in 0..5 {
             steps.push((0, PlanStep::Wait(MAX_TIME_STEP)));
         }
-        for shard in 0..=usize::from(second_shard_at < RANDOM_STEPS) {
+        for shard in 0..=usize::from(second_shard_at < random_steps) {
             for topic in TOPICS {
                 let pull =
                     |queue| PlanStep::Pull { from: QueueSelector { topic, queue }, then: PostPullAction::Commit };
@@ -149,6 +253,14 @@ impl TestPlan {
 
 fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.usize(..choices.len())]
+}
+
+fn tier_faults(rng: &mut Rng, seed: u64, topology: Topology) -> Vec<TierFault> {
+    let possible: Vec<_> = TierFault::ALL.into_iter().filter(|fault| fault.can_happen_in(topology)).collect();
+    // One of six seeds has this topology and the tier. Each topology begins at another third of the list.
+    let first = (seed / 6) as usize * FAULTS_IN_TURN + topology as usize * (possible.len() / 3);
+    let in_turn = (first..first + FAULTS_IN_TURN).map(|position| possible[position % possible.len()]);
+    in_turn.chain([one_of(rng, &possible)]).collect()
 }
 
 fn step(rng: &mut Rng) -> PlanStep {

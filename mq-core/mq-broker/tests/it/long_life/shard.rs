@@ -3,7 +3,8 @@
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use mq_broker::Listeners;
+use mq_broker::tier::testing::{BucketFault, FaultyStore};
+use mq_broker::{BrokerConfig, Listeners, RestoreOptions, RestoreReport, restore_on};
 use mq_protocol::body::{self, ReplicationStatus, SubscriptionGroupTable, TopicConfigTable};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
@@ -12,22 +13,27 @@ use mq_store::backend::CrashBackend;
 use mq_store::{Backend, ManualClock};
 use mq_test_support::eventually;
 
-use super::model::MasterIncarnation;
+use super::bucket::SharedBucket;
+use super::model::{ARCHIVE_RETENTION, MasterIncarnation};
 use super::plan::Topology;
 use crate::group::Group;
 use crate::harness::{BrokerEnv, Client, TestBroker};
+use crate::tier::use_bucket;
 
 pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
 pub(super) const MIN_FREE_BYTES: u64 = 1 << 20;
 
-/// Files are small and expire at any hour. The retention, and what happens on a full disk, are the defaults.
+/// Files are small and expire at any hour. The retention, and what happens on a full disk, are the defaults. The
+/// settings of the tier count only with a bucket. They also make each node poll it every 20 ms.
 fn common_settings() -> String {
     let hours: Vec<_> = (0..24).map(|hour| format!("{hour:02}")).collect();
     format!(
         "mappedFileSizeCommitLog={SEGMENT_BYTES}\nmappedFileSizeConsumeQueue=400\nmappedFileSizeTimerLog=65536\n\
          minFreeDiskBytes={MIN_FREE_BYTES}\nmessageIndexEnable=false\ncleanResourceInterval=50\ndeleteWhen={}\n\
-         messageDelayLevel=10s 30m 2h 15d\nserverChannelMaxIdleTimeSeconds=0\nautoCreateTopicEnable=false\n",
-        hours.join(";")
+         messageDelayLevel=10s 30m 2h 15d\nserverChannelMaxIdleTimeSeconds=0\nautoCreateTopicEnable=false\n\
+         tieredStorePartBytes=16384\ntieredStoreGroupCommitTimeout=20\ntieredStoreFileReservedTime={}\n",
+        hours.join(";"),
+        ARCHIVE_RETENTION.as_secs() / 3600
     )
 }
 
@@ -51,13 +57,14 @@ pub(super) struct StandaloneShard {
 struct StandaloneBrokerMachine {
     env: BrokerEnv,
     disk: CrashBackend,
+    bucket: Option<Arc<FaultyStore>>,
     /// For clients, and one above it for slaves. They outlive a broker, so that nobody else takes their ports.
     ports: [TcpListener; 2],
     broker: Option<TestBroker>,
 }
 
 impl StandaloneBrokerMachine {
-    fn new(clock: Arc<ManualClock>) -> Self {
+    fn new(clock: Arc<ManualClock>, bucket: Option<Arc<FaultyStore>>) -> Self {
         let ports = loop {
             let clients = TcpListener::bind("127.0.0.1:0").unwrap();
             if let Ok(slaves) = TcpListener::bind(("127.0.0.1", clients.local_addr().unwrap().port().saturating_add(1)))
@@ -66,17 +73,25 @@ impl StandaloneBrokerMachine {
             }
         };
         let disk = CrashBackend::new();
-        Self { env: BrokerEnv { clock, ..BrokerEnv::on(Arc::new(disk.clone())) }, disk, ports, broker: None }
+        Self { env: BrokerEnv { clock, ..BrokerEnv::on(Arc::new(disk.clone())) }, disk, bucket, ports, broker: None }
     }
 
     async fn halt(&mut self, kills: bool) {
         let broker = self.broker.take().unwrap();
+        // The tasks of an abandoned broker end a moment after its connections. A killed process uploads nothing more.
+        let disconnected = self.bucket.as_ref().filter(|_| kills).map(|bucket| (bucket, bucket.fault()));
+        if let Some((bucket, _)) = disconnected {
+            bucket.set_fault(Some(BucketFault::Down));
+        }
         if kills {
             broker.abandon().await;
         } else {
             broker.stop().await.unwrap();
         }
         self.env.wait_unlocked().await;
+        if let Some((bucket, fault)) = disconnected {
+            bucket.set_fault(fault);
+        }
     }
 
     fn wipe(&mut self) {
@@ -115,7 +130,7 @@ impl StandaloneShard {
         };
         let settings =
             format!("{}brokerName={}\nnamesrvAddr={}\n{role}", common_settings(), self.name, self.name_server);
-        let StandaloneBrokerMachine { env, ports, broker, .. } = &mut self.machines[machine];
+        let StandaloneBrokerMachine { env, bucket, ports, broker, .. } = &mut self.machines[machine];
         let [clients, slaves] = ports.each_ref().map(|port| {
             port.set_nonblocking(true).unwrap();
             tokio::net::TcpListener::from_std(port.try_clone().unwrap()).unwrap()
@@ -125,7 +140,28 @@ impl StandaloneShard {
             slaves: Some(slaves.into()).filter(|_| machine == self.master),
             http2: None,
         };
-        *broker = Some(env.start_on(listeners, |config| assert_eq!(config.apply(&settings).unwrap(), [])));
+        *broker = Some(env.start_on(listeners, |config| {
+            assert_eq!(config.apply(&settings).unwrap(), []);
+            if let Some(bucket) = bucket {
+                use_bucket(config, bucket);
+            }
+        }));
+    }
+
+    /// Restores the master on its empty disk, and starts all machines.
+    async fn restore(&mut self) -> RestoreReport {
+        let StandaloneBrokerMachine { env, bucket, .. } = &self.machines[self.master];
+        let store_root = env.directory.path().to_owned();
+        let mut config = BrokerConfig { broker_name: self.name.into(), store_root, ..BrokerConfig::default() };
+        assert_eq!(config.apply(&common_settings()).unwrap(), []);
+        use_bucket(&mut config, bucket.as_ref().unwrap());
+        let report = Box::pin(restore_on(env.backend.clone(), &config, RestoreOptions::default())).await.unwrap();
+        self.restarts += 1;
+        for machine in [self.master].into_iter().chain(self.slave()) {
+            self.power_on(machine);
+        }
+        self.in_sync().await;
+        report
     }
 
     fn slave(&self) -> Option<usize> {
@@ -176,9 +212,12 @@ impl StandaloneShard {
 
 impl Shard {
     /// Starts a group with a name server of its own.
-    pub(super) async fn start_group() -> Self {
+    pub(super) async fn start_group(bucket: Option<&SharedBucket>) -> Self {
         let mut group = Group::prepare(1, &common_settings()).await;
         group.machines.iter_mut().for_each(|machine| machine.clock = machine.env.clock.clone());
+        if let Some(bucket) = bucket {
+            (0..3).for_each(|machine| group.use_bucket(machine, bucket.view(machine)));
+        }
         group.bootstrap().await;
         Self::Group { group: Box::new(group), restarts: 0 }
     }
@@ -188,9 +227,14 @@ impl Shard {
         topology: Topology,
         name_server: SocketAddr,
         now: UnixMillis,
+        bucket: Option<&SharedBucket>,
     ) -> Self {
         let count = if topology == Topology::Pair { 2 } else { 1 };
-        let machines = (0..count).map(|_| StandaloneBrokerMachine::new(Arc::new(ManualClock::at(now)))).collect();
+        let new_machine = |machine| {
+            let view = bucket.map(|bucket| bucket.view(machine).clone());
+            StandaloneBrokerMachine::new(Arc::new(ManualClock::at(now)), view)
+        };
+        let machines = (0..count).map(new_machine).collect();
         let mut standalone = StandaloneShard { name, name_server, machines, master: 0, restarts: 0 };
         (0..count).for_each(|machine| standalone.power_on(machine));
         standalone.in_sync().await;
@@ -222,6 +266,13 @@ impl Shard {
             Self::Standalone(standalone) => standalone.restarts,
             // A busy machine may add an election at any time.
             Self::Group { group, restarts } => restarts + group.state().await.epoch.0,
+        }
+    }
+
+    pub(super) async fn master(&self) -> usize {
+        match self {
+            Self::Standalone(standalone) => standalone.master,
+            Self::Group { group, .. } => group.master_where(|_| true).await,
         }
     }
 
@@ -273,6 +324,35 @@ impl Shard {
                 group.in_sync(3).await;
             }
         }
+    }
+
+    /// Kills all machines, and gives them empty disks.
+    pub(super) async fn destroy_disks(&mut self) {
+        match self {
+            Self::Standalone(standalone) => {
+                for machine in &mut standalone.machines {
+                    machine.halt(true).await;
+                    machine.wipe();
+                }
+            }
+            Self::Group { group, .. } => group.destroy_disks().await,
+        }
+    }
+
+    /// Restores one machine from the bucket, and lets the others copy it.
+    pub(super) async fn restore(&mut self) -> RestoreReport {
+        match self {
+            Self::Standalone(standalone) => standalone.restore().await,
+            Self::Group { group, restarts } => {
+                *restarts += 1;
+                group.restore().await
+            }
+        }
+    }
+
+    pub(super) fn group(&self) -> &Group {
+        let Self::Group { group, .. } = self else { panic!("this shard is not a group") };
+        group
     }
 
     /// Replaces the disk of the machine that the next hand-over makes the master. A single broker keeps its disk.

@@ -1,5 +1,6 @@
 //! Tests of the archive in object storage, and what they share: a broker with small files on a bucket that can fail.
 
+mod accepted_loss;
 mod read;
 mod restore;
 mod upload;
