@@ -28,7 +28,9 @@ pub(crate) async fn plan_expiry(
     for _ in 0..MAX_PLANNED_PARTS {
         let part = catalog.part_from(end, min_local).await?;
         let Some(part) = part.filter(|part| part.log.end <= min_local) else { break };
-        if now.since(newest_time(view, part, now).await?) < longest_retention(view, part, retention).await? {
+        let follows_missing = catalog.missing(end..part.log.start).is_some();
+        let kept_for = longest_retention(view, part, follows_missing, retention).await?;
+        if now.since(newest_time(view, part, now).await?) < kept_for {
             break;
         }
         end = part.log.end;
@@ -54,14 +56,17 @@ async fn newest_time(view: &ArchiveView, part: LogObject, now: UnixMillis) -> Re
     Ok(last.newest)
 }
 
+/// `follows_missing`: the part before this one is missing, and expires with it.
 async fn longest_retention(
     view: &ArchiveView,
     part: LogObject,
+    follows_missing: bool,
     retention: Retention<'_>,
 ) -> Result<Duration, TierError> {
     let (directory, has_all) = match (view.catalog.cache.directory(part).await, &view.newest) {
+        // A missing or damaged part may have any topic.
+        (Ok(_), Some(newest)) if follows_missing => (newest.directory.clone(), true),
         (Ok(directory), _) => (directory, false),
-        // A damaged part may have any topic.
         (Err(error), Some(newest)) if error.is_damage() => (newest.directory.clone(), true),
         (Err(error), _) => return Err(error),
     };

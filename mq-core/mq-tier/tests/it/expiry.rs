@@ -35,6 +35,21 @@ async fn part_stays_until_its_longest_retention_is_over() {
 }
 
 #[tokio::test]
+async fn missing_part_stays_for_the_longest_retention_of_all_topics() {
+    let objects = FaultyStore::new();
+    let mut node = Node::new(&objects);
+    node.append(vec![message("long", 0, "k", "x")]);
+    node.send(0..120);
+    node.archive_all().await;
+    delete(&objects, &keys(&objects, "/log/").await[0]).await;
+    node.restart();
+    node.settle(Follower).await.unwrap();
+    let retention = |topic: &str| if topic == "long" { 9 * HOUR } else { HOUR };
+    assert_eq!(node.archive.plan_expiry(node.clock.now().plus(2 * HOUR), &retention).await, Ok(None));
+    assert!(node.archive.plan_expiry(node.clock.now().plus(10 * HOUR), &retention).await.unwrap().is_some());
+}
+
+#[tokio::test]
 async fn local_log_never_expires() {
     let objects = FaultyStore::new();
     let node = Node::new(&objects);
