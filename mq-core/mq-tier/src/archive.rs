@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_store::{Backend, Clock, QueryKeyKind, QueueBounds, QueueEnd, Store, TimeWindow};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::error::TierError;
 use crate::options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, LogRules};
@@ -20,6 +21,10 @@ use crate::remote::key_files::KeyIndexFiles;
 use crate::write::pin::{Pin, PinFile};
 use crate::write::{ArchiveContext, Writer, plan_expiry};
 
+/// Limit of the reads that wait for the bucket. A read outlives its client, and a connection that has 4,096 waiting
+/// requests stops taking sends.
+const MAX_OPEN_READS: usize = 2048;
+
 /// Clones are handles to the same archive. Its local files are below `checkback/tier/`.
 #[derive(Clone)]
 pub struct Archive(Arc<ArchiveInner>);
@@ -29,6 +34,7 @@ struct ArchiveInner {
     /// Reads never wait for this lock.
     writer: tokio::sync::Mutex<Writer>,
     read_ahead: ReadAhead,
+    open_reads: Semaphore,
     damaged_reads: AtomicU64,
 }
 
@@ -56,7 +62,8 @@ impl Archive {
         });
         let writer = Writer::new(context.clone()).into();
         let read_ahead = ReadAhead::new(&context.options);
-        Ok(Self(Arc::new(ArchiveInner { context, writer, read_ahead, damaged_reads: AtomicU64::new(0) })))
+        let open_reads = Semaphore::new(MAX_OPEN_READS);
+        Ok(Self(Arc::new(ArchiveInner { context, writer, read_ahead, open_reads, damaged_reads: AtomicU64::new(0) })))
     }
 
     /// Returns true if this store has followed a history, or was restored from one.
@@ -147,6 +154,14 @@ impl Archive {
         Ok(self.view()?.and_then(|view| view.queue_bounds(topic, queue)))
     }
 
+    /// Returns the store time of the message before `end`, if that is the queue's last archived one. Makes no request.
+    #[must_use]
+    pub fn last_store_time(&self, topic: &str, queue: QueueId, end: QueueOffset) -> Option<UnixMillis> {
+        let view = self.view().ok()??;
+        let summary = view.newest.as_ref()?.directory.queue(topic, queue)?;
+        (summary.first < end && summary.end == end).then_some(summary.newest)
+    }
+
     /// Returns consecutive records of a queue from the first archived one at or after `from`: usually the rest of a
     /// block, and none if nothing is archived there. Sequential readers get the following blocks fetched ahead.
     pub async fn read_queue(
@@ -217,6 +232,10 @@ impl Archive {
         view: &ArchiveView,
         read: impl Fn() -> BoxFuture<'r, Result<T, TierError>>,
     ) -> Result<T, TierError> {
+        let _permit = self.0.open_reads.try_acquire().map_err(|_| TierError::Request {
+            object: self.bucket().to_string(),
+            reason: "too many reads are waiting for the bucket".into(),
+        })?;
         match read().await {
             Err(error) if error.is_damage() => {}
             other => return other,

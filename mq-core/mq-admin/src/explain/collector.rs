@@ -113,6 +113,8 @@ struct FactCollector<'a> {
     masters: Vec<Master>,
     /// Where the disk begins, for each broker name that has older records in its archive.
     local_starts: BTreeMap<String, LogOffset>,
+    /// The broker names that have removed a part of their log before it was archived.
+    brokers_with_gaps: BTreeSet<String>,
     start: SearchStart,
 }
 
@@ -129,13 +131,17 @@ impl<'a> FactCollector<'a> {
     async fn new(admin: &'a Admin, key: &'a str, wanted: Option<&'a str>) -> Result<Self, ClientError> {
         let masters = admin.masters().await?;
         let mut local_starts = BTreeMap::new();
+        let mut brokers_with_gaps = BTreeSet::new();
         for master in &masters {
             let status = none_if_rejected(admin.tier_status_at(&master.address).await)?.unwrap_or_default();
             if status.enabled && status.local_start > LogOffset::ZERO {
                 local_starts.insert(master.name.clone(), status.local_start);
             }
+            if status.gaps > 0 {
+                brokers_with_gaps.insert(master.name.clone());
+            }
         }
-        Ok(Self { admin, key, wanted, masters, local_starts, start: SearchStart::default() })
+        Ok(Self { admin, key, wanted, masters, local_starts, brokers_with_gaps, start: SearchStart::default() })
     }
 
     /// Limits all further searches to the brokers' disks.
@@ -350,6 +356,9 @@ impl<'a> FactCollector<'a> {
             if self.copies(topic, half).await?.iter().any(|copy| copy.store_timestamp >= half.store_timestamp) {
                 return Ok(ArchivedOutcome::Committed);
             }
+        }
+        if self.brokers_with_gaps.contains(&half.queue.broker_name) {
+            return Ok(ArchivedOutcome::Unknown);
         }
         let queue = MessageQueue {
             topic: real_topic.to_owned(),

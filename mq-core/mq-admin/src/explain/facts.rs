@@ -72,7 +72,7 @@ pub(super) struct TransactionFacts {
 pub(super) enum ArchivedOutcome {
     Committed,
     RolledBack,
-    /// Its topic lacks the message, but has lost the messages of that time to its retention or to a deletion.
+    /// Its topic lacks the message, but may have lost it to its retention, a deletion or a gap in the archive.
     Unknown,
 }
 

@@ -248,6 +248,20 @@ impl Log {
         let known = times.get(&(topic.to_owned(), queue)).and_then(|times| times.range(..=offset).next_back());
         known.map(|(_, time)| *time).or_else(|| self.first_local_time())
     }
+
+    /// Returns when the message before `end` was stored, if it is archived. It never waits for the bucket, so the time is
+    /// an estimate unless the message is the last archived one of its queue.
+    pub(crate) fn archived_time_before(&self, topic: &str, queue: QueueId, end: QueueOffset) -> Option<UnixMillis> {
+        let last = QueueOffset(end.0.checked_sub(1)?);
+        let archive = self.archive_of(topic).filter(|_| self.is_archived(topic, queue, last))?;
+        archive.last_store_time(topic, queue, end).or_else(|| {
+            if self.is_archived(topic, queue, end) {
+                self.known_store_time(topic, queue, end)
+            } else {
+                self.first_local_time()
+            }
+        })
+    }
 }
 
 fn expired_below(table: &TopicExpiryTable, topic: &str, queue: QueueId) -> QueueOffset {

@@ -87,6 +87,10 @@ impl FetchedRecords {
         limits: PullLimits,
         filter: PullFilter<'_>,
     ) -> Option<PulledRecords> {
+        // The topic may have been deleted, or its messages may have expired, since the fetch began.
+        if from < bounds.min {
+            return Some(offset_too_small(bounds));
+        }
         let rest = &self.records[self.records.partition_point(|record| record.queue_offset < from)..];
         let first = match rest.first() {
             _ if from < self.from => return None,
@@ -165,5 +169,11 @@ mod tests {
             let pulled = fetched.pull(QueueOffset(from), bounds, limits, PullFilter { entry: &|_| true, record: None });
             assert_eq!(pulled.map(|pulled| (pulled.status, pulled.next.0)), expected, "{what}");
         }
+        let records = (10..20).map(record).collect();
+        let fetched = FetchedRecords { from: QueueOffset(10), local_min: QueueOffset(50), records };
+        let deleted = QueueBounds { min: QueueOffset(50), max: QueueOffset(100) };
+        let limits = PullLimits { messages: 32, bytes: 300 };
+        let pulled = fetched.pull(QueueOffset(10), deleted, limits, PullFilter { entry: &|_| true, record: None });
+        assert_eq!(pulled.map(|pulled| (pulled.status, pulled.next.0)), Some((OffsetTooSmall, 50)));
     }
 }

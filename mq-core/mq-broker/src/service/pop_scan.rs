@@ -100,6 +100,19 @@ impl QueueFetch {
         Self { read, sets_start: false }
     }
 
+    /// Fetches `other` if this fetch fails.
+    fn or(self, other: Self) -> Self {
+        let Self { read: first, sets_start } = self;
+        let second = other.read;
+        let read: ArchiveRead<FetchedQueue> = Box::pin(async move {
+            match first.await {
+                Ok(fetched) => Ok(fetched),
+                Err(error) => second.await.map_err(|_| error),
+            }
+        });
+        Self { read, sets_start }
+    }
+
     fn at_start(broker: &Arc<Broker>, group_queue: &GroupQueue, start: ArchiveRead<QueueOffset>) -> Self {
         let broker = Arc::downgrade(broker);
         let group_queue = group_queue.clone();
@@ -122,10 +135,17 @@ impl QueueFetch {
 pub(super) fn next_fetch(broker: &Broker, request: &PopRequest) -> Option<QueueFetch> {
     let Broker { log, metadata, delivery, clock, .. } = broker;
     log.archive.as_ref()?;
-    group_queues(metadata, &delivery.pops, request, false).iter().find_map(|(_, group_queue)| {
+    let queues = group_queues(metadata, &delivery.pops, request, false);
+    let mut archived = queues.iter().filter_map(|(_, group_queue)| {
         let position = open_position(&metadata.offsets, &delivery.pops, &**clock, request, group_queue)??;
-        log.is_archived(&group_queue.topic, group_queue.queue_id, position)
-            .then(|| QueueFetch::at(log, group_queue, position))
+        log.is_archived(&group_queue.topic, group_queue.queue_id, position).then_some((group_queue, position))
+    });
+    let fetch = |(group_queue, position): (&GroupQueue, QueueOffset)| QueueFetch::at(log, group_queue, position);
+    let first = fetch(archived.next()?);
+    // Priorities and retries have a fixed order, so a damaged object would stop all queues after its own.
+    Some(match fastrand::choice(archived.collect::<Vec<_>>()) {
+        Some(other) => first.or(fetch(other)),
+        None => first,
     })
 }
 

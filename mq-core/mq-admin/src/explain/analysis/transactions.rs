@@ -50,8 +50,8 @@ impl ExplanationBuilder<'_> {
             Some(TxnState::Open | TxnState::Resumed) => self.open(half),
             None if half.archived.is_some() => {
                 let why = format!(
-                    "it was rolled back, or committed and has left {topic} since: the topic's retention or a deletion has removed \
-                     the messages of that time"
+                    "it was rolled back, or committed and has left {topic} since: the topic's retention, a deletion or a gap in \
+                     the archive may have removed it"
                 );
                 self.add_missing(id, Stage::Verdict, why, "");
             }

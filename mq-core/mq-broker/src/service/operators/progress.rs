@@ -1,6 +1,6 @@
 //! The progress of producers and consumers. It reads store times from the log, so it runs on the blocking pool.
 //!
-//! Tools poll the statistics of topics and groups, so these never wait for the bucket. They omit archived store times.
+//! Tools poll the statistics of topics and groups, so these never wait for the bucket. They may estimate archived times.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_store::{ReadError, Store};
 
 use crate::background::unread::still_subscribed;
-use crate::broker::{Broker, LogRead, Target};
+use crate::broker::{Broker, Log, LogRead, Target};
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::peers::connection::Connection;
@@ -37,8 +37,7 @@ impl Service {
             for queue in 0..config.read_queue_nums.max(config.write_queue_nums) {
                 let bounds = broker.log.known_bounds(&topic, QueueId(queue));
                 let row = TopicOffset {
-                    last_update_timestamp: time_before(&broker.log.store, &topic, QueueId(queue), bounds.max)?
-                        .unwrap_or(0),
+                    last_update_timestamp: time_before(&broker.log, &topic, QueueId(queue), bounds.max)?.unwrap_or(0),
                     max_offset: bounds.max.0,
                     min_offset: bounds.min.0,
                 };
@@ -144,7 +143,7 @@ fn group_in_topic(broker: &Broker, group: &str, topic: &TopicConfig, queues: u32
         let row = QueueConsumeProgress {
             broker_offset: broker.log.store.queue_bounds(name, id).max.0,
             consumer_offset: consumed.0,
-            last_timestamp: time_before(&broker.log.store, name, id, consumed)?.unwrap_or(0),
+            last_timestamp: time_before(&broker.log, name, id, consumed)?.unwrap_or(0),
             popped: broker.popped_before_offset(group, name, id),
             pull_offset: broker.delivered_offset(group, name, id, consumed).0,
         };
@@ -204,11 +203,10 @@ fn key(config: &BrokerConfig, topic: &str, queue: u32) -> QueueKey {
     QueueKey::new(&config.broker_name, topic, queue)
 }
 
-fn time_before(store: &Store, topic: &str, queue: QueueId, offset: QueueOffset) -> Result<Option<i64>, ReadError> {
-    match offset.0.checked_sub(1) {
-        Some(before) => time_of(store, topic, queue, QueueOffset(before)),
-        None => Ok(None),
-    }
+fn time_before(log: &Log, topic: &str, queue: QueueId, offset: QueueOffset) -> Result<Option<i64>, ReadError> {
+    let Some(before) = offset.0.checked_sub(1) else { return Ok(None) };
+    let local = time_of(&log.store, topic, queue, QueueOffset(before))?;
+    Ok(local.or_else(|| log.archived_time_before(topic, queue, offset).map(|time| time.0)))
 }
 
 /// Returns a message's store time. `None`: the store does not have the message.

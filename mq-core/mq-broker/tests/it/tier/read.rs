@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
+use mq_broker::tier::object_store::{ObjectStore, ObjectStoreExt};
 use mq_broker::tier::testing::BucketFault;
-use mq_protocol::body::{self, SubscriptionGroupConfig};
+use mq_protocol::body::{self, ConsumeStats, QueueKey, SubscriptionGroupConfig, TopicStats};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{OffsetResponse, PopMessage};
@@ -190,6 +192,62 @@ async fn pop_serves_local_queues_while_the_bucket_hangs() {
     tier.bucket.set_fault(Some(BucketFault::Paused));
     let popped = pop::popped(&mut client, &pop::pop("g", "T")).await;
     assert!(popped.iter().any(|message| message.body() == "local"), "{popped:?}");
+}
+
+#[tokio::test]
+async fn pop_serves_lower_priorities_while_an_object_of_a_higher_one_is_missing() {
+    let tier = TierEnv::new();
+    let broker = tier.start_with(SETTINGS).await;
+    let mut client = broker.connect().await;
+    call_ok(&mut client, create("T", 2, 6, "+message.type=PRIORITY")).await;
+    for (priority, queue) in [("1", 1), ("0", 0)] {
+        client.send(SendBuilder::to("T").property("_SYS_MSG_PRIORITY_", priority).body(priority)).await;
+        tier.remove_local_files(&mut client).await;
+        call_ok(&mut client, commit_offset("g", "T", queue, 0)).await;
+    }
+    let objects = tier.bucket.objects();
+    let listed: Vec<_> = objects.list(None).try_collect().await.unwrap();
+    let first_part =
+        listed.iter().map(|object| &object.location).filter(|path| path.to_string().contains("/log/")).min();
+    objects.delete(first_part.unwrap()).await.unwrap();
+    let request = pop::pop("g", "T");
+    let response = eventually("the lower priority is served", async || {
+        matching(client.call(pop::command(&request)).await, |response| response.code == response::SUCCESS)
+    })
+    .await;
+    let popped = record::decode_all(&response.body).unwrap();
+    assert_eq!(popped.iter().map(|stored| &stored.message.body[..]).collect::<Vec<_>>(), [b"0"]);
+}
+
+#[tokio::test]
+async fn reads_beyond_the_limit_fail_at_once_while_the_bucket_hangs() {
+    let (tier, _broker, mut client, _) = archived().await;
+    tier.bucket.set_fault(Some(BucketFault::Paused));
+    let mut last = 0;
+    for _ in 0..23 {
+        for _ in 0..100 {
+            last = client.post(PullBuilder::new("T", 0, 0).command()).await;
+        }
+        client.send(SendBuilder::to("T")).await;
+    }
+    let response = client.response(last).await;
+    assert_eq!(response.code, response::SERVICE_NOT_AVAILABLE);
+    assert!(response.remark.unwrap().contains("too many reads"));
+}
+
+#[tokio::test]
+async fn statistics_have_the_time_of_the_last_archived_message_without_the_bucket() {
+    let (tier, _broker, mut client, _) = archived().await;
+    call_ok(&mut client, commit_offset("g", "T", 0, 6)).await;
+    tier.bucket.set_fault(Some(BucketFault::Paused));
+    let queue = QueueKey::new("broker-a", "T", 0);
+    let stored = START.plus(5 * SECOND).0;
+    let response = call_ok(&mut client, command(request::GET_TOPIC_STATS_INFO, &[("topic", "T")])).await;
+    let topic: TopicStats = body::from_json("topic stats", &response.body).unwrap();
+    assert_eq!(topic.offset_table[&queue].last_update_timestamp, stored);
+    let response = call_ok(&mut client, command(request::GET_CONSUME_STATS, &[("consumerGroup", "g")])).await;
+    let group: ConsumeStats = body::from_json("consume stats", &response.body).unwrap();
+    assert_eq!(group.offset_table[&queue].last_timestamp, stored);
 }
 
 #[tokio::test]
