@@ -83,7 +83,7 @@ impl TxnProducer<CustomChecker> {
         let sent = async {
             shared.validate(&message)?;
             let message = trace::with_context(message);
-            shared.try_send_half(TransactionId::generate(), message, HalfDropAction::LeaveToCheckback).await
+            Box::pin(shared.try_send_half(TransactionId::generate(), message, HalfDropAction::LeaveToCheckback)).await
         };
         Ok(PendingTransaction { half: sent.await.inspect_err(|_| shared.counters.rejected.add_one())? })
     }
