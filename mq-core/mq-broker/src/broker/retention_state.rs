@@ -45,8 +45,10 @@ impl RetentionState {
         let wall = clock.now();
         let last_stored = Some(store.visible_until()).filter(|at| at.0 > 0).map_or(wall, |at| at.min(wall));
         let last = saved.unwrap_or_else(|| RetentionClockState::trusting(last_stored));
-        let clock = RetentionClock::start(last, wall, clock.uptime(), config.live.file_reserved_time);
-        let clock = SharedRetentionClock(Arc::new(Mutex::new(clock)));
+        let archive_retention = if config.tier.is_enabled() { config.tier.retention } else { Duration::ZERO };
+        let retention = config.live.file_reserved_time.max(archive_retention);
+        let clock = RetentionClock::start(last, wall, clock.uptime(), retention);
+        let clock = SharedRetentionClock { clock: Arc::new(Mutex::new(clock)), archive_retention };
         Self { clock, file, saved_at: None, kept_file: None, unread_scan: None }
     }
 
@@ -57,7 +59,7 @@ impl RetentionState {
         let now = self.clock.now(clock, retention);
         if self.saved_at.is_none_or(|at| differ(at, wall)) {
             self.saved_at = Some(wall);
-            let last = self.clock.0.lock().last;
+            let last = self.clock.clock.lock().last;
             if let Err(error) = self.file.save(&last) {
                 warn!(%error, "the retention clock could not be saved; this will be retried");
             }
@@ -73,11 +75,15 @@ pub(crate) fn warning_period(retention: Duration) -> Duration {
 
 /// The [`RetentionClock`], by which lite topics expire too. Reading it never waits for a round of retention.
 #[derive(Clone)]
-pub(crate) struct SharedRetentionClock(Arc<Mutex<RetentionClock>>);
+pub(crate) struct SharedRetentionClock {
+    clock: Arc<Mutex<RetentionClock>>,
+    /// A jump has to last this long, too, or a wrong clock would expire the archive after the files' retention.
+    archive_retention: Duration,
+}
 
 impl SharedRetentionClock {
     pub(crate) fn now(&self, clock: &dyn Clock, retention: Duration) -> UnixMillis {
-        self.0.lock().now(clock.now(), clock.uptime(), retention)
+        self.clock.lock().now(clock.now(), clock.uptime(), retention.max(self.archive_retention))
     }
 }
 
@@ -143,7 +149,23 @@ fn millis(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use mq_store::ManualClock;
+
     use super::*;
+
+    #[test]
+    fn clock_jump_counts_only_after_the_retention_of_the_archive() {
+        const DAY: Duration = Duration::from_secs(24 * 3600);
+        let start = UnixMillis(0);
+        let wall = ManualClock::at(start);
+        let clock = RetentionClock::start(RetentionClockState::trusting(start), start, Duration::ZERO, 30 * DAY);
+        let shared = SharedRetentionClock { clock: Arc::new(Mutex::new(clock)), archive_retention: 30 * DAY };
+        wall.set(start.plus(1000 * DAY));
+        for (passed, expected) in [(0, 0), (29, 29), (1, 1030)] {
+            wall.advance(passed * DAY);
+            assert_eq!(shared.now(&wall, 3 * DAY), start.plus(expected * DAY));
+        }
+    }
 
     #[test]
     fn clock_jump_counts_only_after_a_whole_retention_time() {
