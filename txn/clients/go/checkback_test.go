@@ -99,9 +99,10 @@ func TestInboxRejectsKeyThatDoesNotFit(t *testing.T) {
 }
 
 func TestFingerprintMatchesTheExampleOfTheContract(t *testing.T) {
-	properties := map[string]string{"region": "eu", "traceparent": "00", "DELAY": "3", "note": ""}
+	properties := map[string]string{"region": "eu", "traceparent": "00", "DELAY": "3", "note": "",
+		"OrderId": "7", "ORDER_ID": "8", "CHECKBACK_ERROR": "x"}
 	message := checkback.Message{Body: []byte("123456789"), Keys: []string{"b", "a"}, Properties: properties}
-	if got := (checkback.Delivery{Message: message}).Fingerprint(); got != 0xcec828fe {
+	if got := (checkback.Delivery{Message: message}).Fingerprint(); got != 0x8d7e40b0 {
 		t.Errorf("got %08x", got)
 	}
 }

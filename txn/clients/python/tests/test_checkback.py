@@ -126,8 +126,9 @@ class FormatTest(unittest.TestCase):
 
     def test_fingerprint_matches_the_example_of_the_contract(self):
         properties = {"region": "eu", "traceparent": "00", "DELAY": "3", "note": ""}
+        properties |= {"OrderId": "7", "ORDER_ID": "8", "CHECKBACK_ERROR": "x"}
         message = Message("01AB", "ORDER_PAID", b"123456789", keys=frozenset("ba"), properties=properties)
-        self.assertEqual(inbox_row("points", message, None)["fingerprint"], 0xCEC828FE)
+        self.assertEqual(inbox_row("points", message, None)["fingerprint"], 0x8D7E40B0)
 
     def test_business_key_is_never_cut(self):
         message = Message("01AB", "ORDER_PAID", b"{}")

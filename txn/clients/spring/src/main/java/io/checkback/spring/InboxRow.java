@@ -18,8 +18,19 @@ record InboxRow(String group, String topic, String tag, String key, String messa
     private static final int MAX_BYTES = 1024;
     /** All copies from an outbox of the Rust SDK share this id. */
     private static final String OUTBOX_ID = "CHECKBACK_OUTBOX_TX_ID";
-    /** Each attempt to send has other values of these. */
-    private static final Set<String> TRACE_PROPERTIES = Set.of("traceparent", "tracestate");
+    /** A fingerprint leaves out the reserved properties of the SQL contract. */
+    private static final Set<String> RESERVED_NAMES = Set.of("""
+            1ST_POP_TIME ARRIVE_TIME BORN_TIMESTAMP BUYER_ID CHECK_IMMUNITY_TIME_IN_SECONDS CLUSTER CONSUME_START_TIME
+            CORRECTION_FLAG CORRELATION_ID DELAY DLQ_ORIGIN_MESSAGE_ID DLQ_ORIGIN_TOPIC DUP_INFO EXTEND_UNIQ_INFO
+            INNER_MULTI_DISPATCH INNER_MULTI_QUEUE_OFFSET INSTANCE_ID KEYS MAX_OFFSET MAX_RECONSUME_TIMES MIN_OFFSET
+            MQ2_FLAG MSG_REGION MSG_TYPE ORIGIN_GROUP ORIGIN_MESSAGE_ID PGROUP POP_CK POP_CK_OFFSET PUSH_REPLY_TIME
+            REAL_QID REAL_TOPIC RECONSUME_TIME REPLY_TO_CLIENT RETRY_TOPIC TAGS TIMER_DELAY_LEVEL TIMER_DELAY_MS
+            TIMER_DELAY_SEC TIMER_DELIVER_MS TIMER_DEL_UNIQKEY TIMER_DEQUEUE_MS TIMER_ENQUEUE_MS TIMER_OUT_MS
+            TIMER_ROLL_LABEL TIMER_ROLL_TIMES TRACE_CONTEXT TRACE_ON TRANSACTION_CHECK_TIMES TRANSFER_FLAG
+            TRANS_OFFSET TRAN_MSG TRAN_PREPARED_QUEUE_OFFSET TTL UNIQ_KEY WAIT _SYS_MSG_PRIORITY_ __BORNHOST __CRC32#
+            __LITE_TOPIC __SHARDINGKEY __transactionId__ traceparent tracestate
+            """.strip().split("\\s+"));
+    private static final Set<String> RESERVED_PREFIXES = Set.of("CHECKBACK_", "__RMQ.TRANSIENT.");
 
     InboxRow {
         if (key.isEmpty()) {
@@ -54,8 +65,8 @@ record InboxRow(String group, String topic, String tag, String key, String messa
             }
         }
         requireNonNullElse(message.getProperties(), Map.<String, String>of()).forEach((name, value) -> {
-            boolean isLowerCase = !name.isEmpty() && name.charAt(0) >= 'a' && name.charAt(0) <= 'z';
-            if (isLowerCase && !value.isEmpty() && !TRACE_PROPERTIES.contains(name)) {
+            boolean isReserved = RESERVED_NAMES.contains(name) || RESERVED_PREFIXES.stream().anyMatch(name::startsWith);
+            if (!isReserved && !value.isEmpty()) {
                 entries.add(name + "=" + value);
             }
         });

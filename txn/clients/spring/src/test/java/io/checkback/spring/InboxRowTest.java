@@ -23,7 +23,8 @@ class InboxRowTest {
         var message = message("PAID");
         message.setKeys("b a");
         message.getProperties().putAll(Map.of("region", "eu", "traceparent", "00", "DELAY", "3", "note", ""));
-        assertEquals(0xcec828feL, InboxRow.of("points", message).fingerprint());
+        message.getProperties().putAll(Map.of("OrderId", "7", "ORDER_ID", "8", "CHECKBACK_ERROR", "x"));
+        assertEquals(0x8d7e40b0L, InboxRow.of("points", message).fingerprint());
     }
 
     @Test
