@@ -308,7 +308,8 @@ async fn replay_after_the_inbox_was_cleaned_issues_no_second_packet() {
     db.execute_unprepared("UPDATE checkback_inbox SET created_ms = born_ms").await.unwrap();
     rewards.pay("young", "ann", 1000).await;
     rewards.packet("ann", "young").await.unwrap();
-    let cleaner = Consumer::builder("no broker").group(GROUP).inbox(Inbox::new(db.clone()));
+    let cleaner =
+        Consumer::builder("no broker").group(GROUP).inbox(Inbox::new(db.clone()).delete_delay(Duration::ZERO));
     assert_eq!(cleaner.clean(mq_client::now().plus(7 * DAY)).await.unwrap(), 1);
     // Without its row, the table's own key cannot prevent a second packet.
     db.execute_unprepared("DELETE FROM red_packets WHERE order_id = 'old'").await.unwrap();

@@ -20,9 +20,6 @@ use crate::{
 const MIN_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// A message that was born this close to the present is after every horizon, so its delivery needs no query.
 const RECENT_MS: u64 = 3600 * 1000;
-/// The pause between raising horizons and deleting rows. With REPEATABLE READ, a transaction of PostgreSQL that began before
-/// the raise reads the old horizon. The pause lets its insert still find the row.
-const DELETE_DELAY: Duration = Duration::from_secs(60);
 
 /// Returns when the message was sent. A message without that time counts as sent now.
 pub(super) fn born(message: &ReceivedMessage) -> UnixMillis {
@@ -55,22 +52,31 @@ pub(crate) struct InboxCleaner<D> {
     maintenance_pool: MaintenancePool<D>,
     group: String,
     half_retention_ms: i64,
+    /// The pause between raising horizons and deleting rows. With REPEATABLE READ, a transaction of PostgreSQL that began
+    /// before the raise reads the old horizon. The pause lets its insert still find the row.
+    delete_delay: Duration,
 }
 
 impl<D: Database> InboxCleaner<D> {
-    pub(super) fn new(maintenance_pool: MaintenancePool<D>, group: &str, retention: Duration) -> Self {
+    pub(super) fn new(
+        maintenance_pool: MaintenancePool<D>,
+        group: &str,
+        retention: Duration,
+        delete_delay: Duration,
+    ) -> Self {
         let half_retention_ms = i64::try_from(retention.max(MIN_RETENTION).as_millis() / 2).unwrap_or(i64::MAX);
-        Self { maintenance_pool, group: group.to_owned(), half_retention_ms }
+        Self { maintenance_pool, group: group.to_owned(), half_retention_ms, delete_delay }
     }
 
     pub(crate) async fn run_until(self, shutdown: CancellationToken) {
         while shutdown.run_until_cancelled(cleanup::wait_for_next_round()).await.is_some() {
-            cleanup::log_round(self.clean(clock::now(), DELETE_DELAY).await);
+            cleanup::log_round(self.clean(clock::now(), &shutdown).await);
         }
     }
 
     /// Raises the horizons, waits for `delete_delay`, and deletes the rows that are too old at `now`. Returns their number.
-    pub(super) async fn clean(&self, now: UnixMillis, delete_delay: Duration) -> Result<u64, DatabaseError> {
+    /// A shutdown ends the wait, and leaves the rows to a later clean-up.
+    pub(super) async fn clean(&self, now: UnixMillis, shutdown: &CancellationToken) -> Result<u64, DatabaseError> {
         let Some(cutoff) = self.cutoff(now).await? else { return Ok(0) };
         let pool = &self.maintenance_pool;
         let group = SqlValue::Bytes(self.group.as_bytes());
@@ -80,7 +86,9 @@ impl<D: Database> InboxCleaner<D> {
             let values = [group, SqlValue::Bytes(topic), SqlValue::Number(*horizon)];
             pool.execute(pool.dialect().raise_inbox_horizon, &values).await?;
         }
-        tokio::time::sleep(delete_delay).await;
+        if horizons.is_empty() || shutdown.run_until_cancelled(tokio::time::sleep(self.delete_delay)).await.is_none() {
+            return Ok(0);
+        }
         let mut deleted = 0;
         for RowColumns { bytes: [topic], numbers: [horizon] } in &horizons {
             let values =

@@ -91,6 +91,7 @@ pub struct Inbox<D> {
     replication: ReplicationMonitor<D>,
     key: DedupeKey,
     retention: Duration,
+    delete_delay: Duration,
     /// The producer that sends what handlers publish. It lives as long as the consumer.
     producer: Option<Arc<ProducerState>>,
     describe: Option<EffectDescriber>,
@@ -106,6 +107,7 @@ impl<D: Database> Inbox<D> {
             replication: ReplicationMonitor::new(&database),
             key: DedupeKey::default(),
             retention: Duration::from_secs(7 * 24 * 3600),
+            delete_delay: Duration::from_secs(60),
             producer: None,
             describe: None,
         }
@@ -133,6 +135,15 @@ impl<D: Database> Inbox<D> {
     #[must_use]
     pub fn retention(mut self, retention: Duration) -> Self {
         self.retention = retention;
+        self
+    }
+
+    /// Sets how long a clean-up waits between raising the horizon and deleting rows. The default is a minute. It must exceed
+    /// the time from the start of a delivery's transaction to the insert of its row. Otherwise, on PostgreSQL with REPEATABLE
+    /// READ or SERIALIZABLE, a duplicate could miss both the row and the new horizon. Use zero only in tests.
+    #[must_use]
+    pub fn delete_delay(mut self, delay: Duration) -> Self {
+        self.delete_delay = delay;
         self
     }
 
@@ -195,7 +206,7 @@ impl<D: Database> Inbox<D> {
 
     pub(crate) fn cleaner(&self, group: &str) -> Result<InboxCleaner<D>, DatabaseError> {
         let maintenance_pool = MaintenancePool::new(&self.database, 1, LOCK_TIMEOUT)?;
-        Ok(InboxCleaner::new(maintenance_pool, group, self.retention))
+        Ok(InboxCleaner::new(maintenance_pool, group, self.retention, self.delete_delay))
     }
 
     /// Writes the message's row into `tx`. `None` means that the handler may run: the message is new, or an operator repeats

@@ -7,11 +7,12 @@ mod identity;
 mod inbox;
 mod run;
 
-use std::{marker::PhantomData, sync::Arc, time::Duration};
+use std::{marker::PhantomData, sync::Arc};
 
 use mq_client::{ReceivedMessage, SecurityOptions};
 use mq_protocol::ids::UnixMillis;
 use serde::de::DeserializeOwned;
+use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::{
@@ -222,15 +223,14 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
     /// Deletes old inbox rows in small batches, and returns their number. Their messages are [rejected](InboxError::TooOld)
     /// from then on. A running consumer does this every few minutes.
     ///
-    /// Unlike that clean-up, this call does not wait for running deliveries. On PostgreSQL with REPEATABLE READ or SERIALIZABLE,
-    /// call it only while the group is stopped, because a delivery could miss both the row and the new horizon.
+    /// If there are old rows, the call takes at least the [delete delay](Inbox::delete_delay), so it is safe while the group runs.
     ///
     /// # Errors
     ///
     /// Returns the driver's error if the database cannot be reached, if the tables were not [prepared](Self::prepare),
     /// or if a batch waits five seconds for a lock. Earlier batches stay deleted.
     pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
-        self.inbox.cleaner(&self.group)?.clean(now, Duration::ZERO).await
+        self.inbox.cleaner(&self.group)?.clean(now, &CancellationToken::new()).await
     }
 
     /// Handles a message once more although it had its effect, to repair something. `mq admin message repeat` has a running

@@ -409,8 +409,8 @@ async fn each_group_forgets_its_own_messages_in_its_own_time<D: TestDatabase>(en
         builder.on("ORDER_PAID", async |tx, _: Msg<OrderPaid>| D::run(tx, INSERT_ORDER).await)
     };
     let (short, long) = (
-        consumer("short", Inbox::new(file.open::<D>().await).retention(7 * DAY)),
-        consumer("long", Inbox::new(file.open::<D>().await).retention(30 * DAY)),
+        consumer("short", Inbox::new(file.open::<D>().await).retention(7 * DAY).delete_delay(Duration::ZERO)),
+        consumer("long", Inbox::new(file.open::<D>().await).retention(30 * DAY).delete_delay(Duration::ZERO)),
     );
     short.prepare().await.unwrap();
     file.run("INSERT INTO checkback_marker VALUES ('0123456789abcdef', 'g', 't', 1, 0, 0, '')").await;

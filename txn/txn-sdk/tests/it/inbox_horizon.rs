@@ -1,7 +1,10 @@
 //! Old messages: an inbox rejects those that it may have forgotten, and no others.
 
+use std::time::Duration;
+
 use mq_client::{Message, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
+use mq_test_support::eventually;
 use txn_sdk::{Consumer, DedupeKey, DeliveryResult, Inbox, Msg};
 
 use crate::{
@@ -16,13 +19,17 @@ on_all_databases!(
     group_that_is_a_month_behind_loses_nothing,
     row_stays_for_a_younger_message_with_its_business_key,
     clock_of_a_sender_cannot_push_the_horizon_ahead,
+    row_stays_for_running_deliveries_after_the_horizon_is_raised,
 );
 
 macro_rules! prepared_consumer {
-    ($inbox:expr) => {{
+    ($inbox:expr) => {
+        prepared_consumer!($inbox, Duration::ZERO)
+    };
+    ($inbox:expr, $delete_delay:expr) => {{
         let consumer = Consumer::builder("no broker")
             .group("red-packet")
-            .inbox($inbox)
+            .inbox($inbox.delete_delay($delete_delay))
             .on("PAID", async |tx, _: Msg<u8>| D::run(tx, INSERT_ORDER).await)
             .on("OTHER", async |tx, _: Msg<u8>| D::run(tx, INSERT_ORDER).await);
         consumer.prepare().await.unwrap();
@@ -118,4 +125,23 @@ async fn clock_of_a_sender_cannot_push_the_horizon_ahead<D: TestDatabase>(engine
     assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 0);
     assert_eq!(consumer.deliver(paid(20)).await, DeliveryResult::Done);
     assert_eq!(consumer.deliver(future_dated).await, DeliveryResult::Duplicate);
+}
+
+async fn row_stays_for_running_deliveries_after_the_horizon_is_raised<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await), Duration::from_secs(3600));
+    let old = paid(30);
+    assert_eq!(consumer.deliver(old.clone()).await, DeliveryResult::Done);
+    age_rows(&file, 25).await;
+    assert_eq!(consumer.deliver(paid(5)).await, DeliveryResult::Done);
+    age_rows(&file, 5).await;
+    let redelivery = async {
+        let horizons = "SELECT count(*) FROM checkback_inbox_horizon";
+        eventually("the horizon is raised", async || file.count(horizons).await == 1).await;
+        consumer.deliver(old).await
+    };
+    tokio::select! {
+        deleted = Box::pin(consumer.clean(mq_client::now())) => panic!("the clean-up did not wait: {deleted:?}"),
+        result = Box::pin(redelivery) => assert_eq!(result, DeliveryResult::Duplicate),
+    }
 }
