@@ -40,6 +40,7 @@ pub struct VerifyReport {
 pub struct Backup {
     catalog: Catalog,
     history: String,
+    older_history: Option<String>,
     /// The tails that reach beyond the parts.
     tails: Vec<LogObject>,
 }
@@ -58,10 +59,11 @@ impl Backup {
 
     async fn list(bucket: Bucket, history: Option<&str>) -> Result<Self, TierError> {
         let histories = bucket.histories().await?;
-        let found = histories.into_iter().rfind(|listed| history.is_none_or(|id| listed.id.to_string() == id));
+        let found = histories.iter().copied().rfind(|listed| history.is_none_or(|id| listed.id.to_string() == id));
         let object = history.map_or_else(|| bucket.to_string(), |id| bucket.locate(id));
         let manifest = bucket.manifest(found.ok_or(TierError::NoHistory { object })?).await?;
         let id = manifest.id();
+        let older_history = histories.iter().rfind(|listed| listed.id < id).map(|listed| listed.id.to_string());
         let mut tails = bucket.tails(id).await?;
         let mut end = manifest.own.start;
         for folder in bucket.folders(id).await?.into_iter().rev() {
@@ -75,7 +77,7 @@ impl Backup {
         tails.retain(|tail| tail.log.end > listed_end);
         let cache = Arc::new(CachedBucket::new(bucket, 0));
         let catalog = Catalog { cache, manifest: Arc::new(manifest), expired, listed_end, recent: Arc::default() };
-        Ok(Self { catalog, history: id.to_string(), tails })
+        Ok(Self { catalog, history: id.to_string(), older_history, tails })
     }
 
     fn bucket(&self) -> &Bucket {
@@ -85,6 +87,12 @@ impl Backup {
     #[must_use]
     pub fn history(&self) -> &str {
         &self.history
+    }
+
+    /// The id of the history before this one, if the bucket has one.
+    #[must_use]
+    pub fn older_history(&self) -> Option<&str> {
+        self.older_history.as_deref()
     }
 
     #[must_use]

@@ -24,6 +24,11 @@ pub enum TierError {
          damage"
     )]
     Damaged { object: String, reason: String },
+    #[error(
+        "{0}; uploads have stopped, because this is the newest part and its log is no longer local; if there is no copy, \
+         give the part up as a gap with `mq tier fork`"
+    )]
+    NewestPartLost(Box<TierError>),
     #[error("{object} is encrypted with a key that is not configured; add that key to tieredStoreEncryptionKeyFile")]
     UnknownKey { object: String },
     #[error(
@@ -58,7 +63,7 @@ impl TierError {
     /// Returns true if an object is missing, truncated or altered.
     #[must_use]
     pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Missing { .. } | Self::Damaged { .. })
+        matches!(self, Self::Missing { .. } | Self::Damaged { .. } | Self::NewestPartLost(_))
     }
 
     pub(crate) fn local(error: impl Display) -> Self {

@@ -8,7 +8,7 @@ use mq_protocol::ids::LogOffset;
 
 use super::cache::CachedBucket;
 use crate::error::TierError;
-use crate::format::names::{LogObject, folder_of};
+use crate::format::names::{HistoryId, LogObject, folder_of};
 use crate::history::Manifest;
 
 /// A search gives up after this many damaged parts.
@@ -51,10 +51,13 @@ impl Catalog {
             let whole = *self.manifest.span_from(span.start);
             // A part lies in the folder of its start, which is in the same segment.
             let segment = LogOffset(span.start.0 - span.start.0 % self.manifest.segment_bytes);
-            for folder in folder_of(segment.max(whole.start))..=folder_of(LogOffset(span.end.0 - 1)) {
+            let last = folder_of(LogOffset(span.end.0 - 1));
+            let mut next = Some(folder_of(segment.max(whole.start)));
+            while let Some(folder) = next {
                 if let Some(part) = first_in(&self.cache.listing(whole, folder, self.listed_end).await?) {
                     return Ok(Some(part).filter(|part| part.log.start < until));
                 }
+                next = self.folders_in(whole.history, folder + 1..last + 1).await?.into_iter().min();
             }
         }
         Ok(first_in(&self.recent).filter(|part| part.log.start < until))
@@ -68,13 +71,25 @@ impl Catalog {
         }
         for span in self.manifest.spans_in(self.expired..end.min(self.listed_end)).into_iter().rev() {
             let whole = *self.manifest.span_from(span.start);
-            for folder in (folder_of(span.start)..=folder_of(LogOffset(span.end.0 - 1))).rev() {
+            let mut next = Some(folder_of(LogOffset(span.end.0 - 1)));
+            while let Some(folder) = next {
                 if let Some(part) = last_in(&self.cache.listing(whole, folder, self.listed_end).await?) {
                     return Ok(Some(part).filter(|part| part.log.end > self.expired));
                 }
+                next = self.folders_in(whole.history, folder_of(span.start)..folder).await?.into_iter().max();
             }
         }
         Ok(None)
+    }
+
+    /// Returns the folders in `range` that may have parts. One stray object can make the range millions of folders long, so
+    /// the bucket is asked which ones exist.
+    async fn folders_in(&self, history: HistoryId, range: Range<u64>) -> Result<Vec<u64>, TierError> {
+        if range.end <= range.start + 1 {
+            return Ok(range.collect());
+        }
+        let folders = Box::pin(self.cache.bucket.folders(history)).await?;
+        Ok(folders.into_iter().filter(|folder| range.contains(folder)).collect())
     }
 
     /// Returns the error for a range without parts, unless it is a gap or has expired.

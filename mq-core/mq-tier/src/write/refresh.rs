@@ -246,7 +246,7 @@ async fn newest_part(
         };
         if !error.is_damage() || intact_end < floor && !skips_damage {
             catalog.cache.forget_listings();
-            return Err(error);
+            return Err(if error.is_damage() { TierError::NewestPartLost(Box::new(error)) } else { error });
         }
         catalog.listed_end = catalog.listed_end.min(intact_end);
         catalog.recent = catalog.recent.iter().filter(|part| part.log.end <= intact_end).copied().collect();

@@ -110,9 +110,12 @@ async fn lost_newest_part_is_a_gap_only_after_a_fork() {
     assert_eq!(range_of(&key).end, node.store.min_local());
     delete(&objects, &key).await;
     node.restart();
-    assert!(node.settle(Leader).await.unwrap_err().is_damage());
+    let error = node.settle(Leader).await.unwrap_err();
+    assert!(error.is_damage() && error.to_string().contains("mq tier fork"), "{error}");
     assert!(node.archive.queue_bounds("T", QueueId(0)).is_err());
+    let before = backup(&objects).await;
     node.archive.fork().await.unwrap();
+    assert_eq!(backup(&objects).await.older_history(), Some(before.history()));
     assert_eq!(backup(&objects).await.verify().await.unwrap().gaps, [range_of(&key)]);
 }
 
@@ -126,4 +129,17 @@ async fn restore_reaches_the_last_object_before_damage() {
     let backup = backup(&objects).await;
     assert_eq!(backup.end_at(time).await, Ok(range_of(&parts[1]).end));
     assert!(backup.end_at(UnixMillis(time.0 + 2)).await.unwrap_err().is_damage());
+}
+
+#[tokio::test]
+async fn verification_skips_the_empty_folders_before_a_stray_object() {
+    let objects = FaultyStore::new();
+    archived_node(&objects).await;
+    let folder: u64 = 200_000_000;
+    let start = folder * (64 << 30);
+    let name = format!("{start:020}-{:020}-00000000-{:013}", start + 100, START.0);
+    let key = format!("{PREFIX}/{}/log/{folder}/{name}", backup(&objects).await.history());
+    put(&objects, &Path::from(key), vec![0; 100]).await;
+    let report = backup(&objects).await.verify().await.unwrap();
+    assert!(report.records > 100 && report.errors.iter().any(|error| error.to_string().contains(&name)), "{report:?}");
 }

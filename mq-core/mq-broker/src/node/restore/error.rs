@@ -24,9 +24,10 @@ pub enum RestoreError {
     Tier(#[from] TierError),
     #[error(
         "the archive has no complete snapshot of the broker's tables in log offsets {start}..{end}, and no earlier \
-         part of the log adjoins them; choose a later point, or another history"
+         part of the log adjoins them; {}",
+        no_snapshot_remedy(.older_history.as_deref())
     )]
-    NoSnapshot { start: LogOffset, end: LogOffset },
+    NoSnapshot { start: LogOffset, end: LogOffset, older_history: Option<String> },
     #[error("the archive has no valid record at log offset {at}: {error}; run `mq tier verify`")]
     Record { at: LogOffset, error: RecordError },
     #[error("the archived log ends at offset {found} instead of {expected}; run `mq tier verify`")]
@@ -45,6 +46,13 @@ pub enum RestoreError {
     Tables(String),
     #[error(transparent)]
     Close(Box<RunError>),
+}
+
+fn no_snapshot_remedy(older_history: Option<&str>) -> String {
+    match older_history {
+        Some(id) => format!("choose a later point, or restore the older history with `--history {id}`"),
+        None => "choose a later point".to_owned(),
+    }
 }
 
 impl RestoreError {

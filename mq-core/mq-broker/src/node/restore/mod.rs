@@ -79,11 +79,12 @@ pub async fn restore_on(
 
     let (sender, chunks) = mpsc::channel(MAX_WAITING_CHUNKS);
     let config = slave_config(config, backup.segment_bytes());
+    let older_history = backup.older_history().map(str::to_owned);
     let writing = spawn_blocking(move || -> Result<_, RestoreError> {
         super::directory::make_log_private(&config);
         let broker = Broker::open(None, backend, config, Arc::new(SystemClock))?;
         write_log(&broker, chunks, end)?;
-        let warnings = replay(&broker, recorded_start)?;
+        let warnings = replay(&broker, recorded_start, older_history)?;
         Ok((broker, warnings))
     });
     let downloaded = download(&backup, start..end, sender).await;
@@ -120,7 +121,8 @@ async fn plan(backup: &Backup, options: &RestoreOptions) -> Result<RestorePlan, 
     };
     let contiguous_start = backup.contiguous_start(end);
     let start = LogOffset(contiguous_start.0.next_multiple_of(backup.segment_bytes()));
-    let no_snapshot = RestoreError::NoSnapshot { start: contiguous_start.min(end), end };
+    let older_history = backup.older_history().map(str::to_owned);
+    let no_snapshot = RestoreError::NoSnapshot { start: contiguous_start.min(end), end, older_history };
     if start >= end {
         return Err(no_snapshot);
     }
@@ -190,11 +192,15 @@ fn joined(rest: &[u8], chunk: Bytes) -> Bytes {
 }
 
 /// Derives the tables from the log, and returns what they may lack.
-fn replay(broker: &Broker, recorded_start: LogOffset) -> Result<Vec<RestoreWarning>, RestoreError> {
+fn replay(
+    broker: &Broker,
+    recorded_start: LogOffset,
+    older_history: Option<String>,
+) -> Result<Vec<RestoreWarning>, RestoreError> {
     let store = &broker.log.store;
     let start = store.min_local();
     let snapshot = last_snapshot(store, LogOffset::ZERO).map_err(RestoreError::tables)?;
-    let snapshot = snapshot.ok_or(RestoreError::NoSnapshot { start, end: store.end() })?;
+    let snapshot = snapshot.ok_or(RestoreError::NoSnapshot { start, end: store.end(), older_history })?;
     broker.replay_restored_log().map_err(RestoreError::tables)?;
 
     let mut warnings = Vec::new();

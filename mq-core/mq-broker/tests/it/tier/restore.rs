@@ -289,6 +289,9 @@ async fn restored_broker_continues_in_a_history_of_its_own() {
     let third = second.with_empty_disk();
     let second_report = third.restore_to_end().await;
     assert_ne!(second_report.history, report.history, "the restored broker has forked");
+    let too_early = RestoreOptions { until: Some(UnixMillis(0)), ..RestoreOptions::default() };
+    let error = second.with_empty_disk().restore_with("", too_early).await.unwrap_err();
+    assert!(error.to_string().contains(&format!("--history {}", report.history)), "{error}");
     let broker = third.start().await;
     let mut client = broker.connect().await;
     assert_eq!(client.max_offset("T", 0).await, 3);
