@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn only_requests_about_one_replica_are_not_relayed() {
         let local = codes(|operation| !operation.is_relayed());
-        assert_eq!(local, [25, 26, 28, 306, 329, 907, 1007, 7016, 7111, 7112, 7114, 7115]);
+        assert_eq!(local, [25, 26, 28, 306, 329, 907, 1007, 7016, 7019, 7111, 7112, 7114, 7115]);
     }
 
     #[test]

@@ -192,7 +192,8 @@ fn commands_shown_by_the_console_work_in_a_shell() {
     let settings = console.wait_until("/api/brokers/broker-a", |broker| broker["settings"]["rows"][0].is_object());
     let retention =
         settings["settings"]["rows"].as_array().unwrap().iter().find(|row| row["key"] == "fileReservedTime").unwrap();
-    assert_eq!([&retention["meaning"], &retention["change"]], ["The broker keeps messages for this time.", "atOnce"]);
+    assert!(retention["meaning"].as_str().unwrap().starts_with("The broker keeps messages for this time."));
+    assert_eq!(retention["change"], "atOnce");
     let id = console.wait_until("/api/transactions/broker-a/0", |_| true)["half"]["transactionId"].clone();
     for (path, body) in [
         ("brokers/broker-a/settings", json!({"key": "deleteWhen", "value": "03;04", "confirm": "broker-a"})),

@@ -320,7 +320,7 @@ async fn messages_are_distinguished_by_group_topic_tag_and_key<D: TestDatabase>(
         ("A", "t", "k", "1", DeliveryResult::Done),
         ("A", "T", "k", "1", DeliveryResult::Done),
         ("B", "", "k", "1", DeliveryResult::Done),
-        ("A", "", "k ", "1", key_taken("1")), // a blank separates KEYS
+        ("A", "", "k ", "2", key_taken("1")), // a blank separates KEYS
         ("A", "", "", "1", DeliveryResult::Done),
         ("A", "", "", "1", DeliveryResult::Duplicate),
         ("A", "", "", "2", DeliveryResult::Done),

@@ -200,6 +200,8 @@ async fn pop_serves_lower_priorities_while_an_object_of_a_higher_one_is_missing(
     let broker = tier.start_with(SETTINGS).await;
     let mut client = broker.connect().await;
     call_ok(&mut client, create("T", 2, 6, "+message.type=PRIORITY")).await;
+    let group = body::to_json(&SubscriptionGroupConfig { group_name: "g".into(), ..Default::default() });
+    call_ok(&mut client, Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(group)).await;
     for (priority, queue) in [("1", 1), ("0", 0)] {
         client.send(SendBuilder::to("T").property("_SYS_MSG_PRIORITY_", priority).body(priority)).await;
         tier.remove_local_files(&mut client).await;
