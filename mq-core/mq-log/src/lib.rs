@@ -45,9 +45,18 @@ pub struct LogOptions {
 impl LogOptions {
     /// Sends this process's log to stderr. Call it once, and before [`mq_panic::exit_on_panic`].
     pub fn init(&self) {
+        self.init_with_default(Level::INFO);
+    }
+
+    /// Like [`Self::init`], but logs only warnings and errors unless a level is given.
+    pub fn init_quiet(&self) {
+        self.init_with_default(Level::WARN);
+    }
+
+    fn init_with_default(&self, default: Level) {
         ACTIVE.get_or_init(|| self.clone());
         let wanted = self.log_level.clone().or_else(|| std::env::var("RUST_LOG").ok()?.parse().ok());
-        let levels = restrict_libraries(wanted.unwrap_or_else(|| Targets::new().with_default(Level::INFO)));
+        let levels = restrict_libraries(wanted.unwrap_or_else(|| Targets::new().with_default(default)));
         let lines = tracing_subscriber::fmt().with_max_level(Level::TRACE).with_writer(std::io::stderr);
         // By default a failed write is reported with `eprintln!`, which panics if stderr is closed or its disk is full.
         let lines = lines.log_internal_errors(false);

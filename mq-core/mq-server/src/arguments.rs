@@ -34,13 +34,21 @@ pub struct Arguments {
     #[arg(long, hide = true)]
     pub(crate) end_with_parent: bool,
     #[command(flatten)]
-    pub log: LogOptions,
+    pub(crate) log: LogOptions,
 }
 
 impl Arguments {
     /// Returns all commands, with the variables of their flags.
     pub(crate) fn definition() -> clap::Command {
         environment::with_variables(Self::command(), &[])
+    }
+
+    /// Starts the log. A restore opens a broker, whose INFO lines would hide the result.
+    pub fn init_log(&self) {
+        match &self.command {
+            Command::Store(command) if command.is_restore() => self.log.init_quiet(),
+            _ => self.log.init(),
+        }
     }
 
     /// Parses the command line and the environment of this process.

@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     let _ = rlimit::increase_nofile_limit(MAX_DESCRIPTORS);
     mq_store::arm_failpoints();
     let arguments = Arguments::from_process().unwrap_or_else(|error| mq_log::exit_with_usage(&error));
-    arguments.log.init();
+    arguments.init_log();
     match mq_server::run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

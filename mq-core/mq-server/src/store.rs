@@ -28,6 +28,12 @@ pub(crate) struct StoreCommand {
     command: StoreSubcommand,
 }
 
+impl StoreCommand {
+    pub(crate) fn is_restore(&self) -> bool {
+        matches!(self.command, StoreSubcommand::Restore { .. })
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum StoreSubcommand {
     /// Reads every file and reports what is damaged, which messages it affects and what to do. Writes nothing.

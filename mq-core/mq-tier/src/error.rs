@@ -11,8 +11,8 @@ pub enum TierError {
     #[error("a request for {object} failed: {reason}; check the bucket's endpoint, credentials and free space")]
     Request { object: String, reason: String },
     #[error(
-        "access to {object} was denied: {reason}; check the credentials (objectStoreAccessKey, objectStoreSecretKey) \
-         and their permissions"
+        "access to {object} was denied: {reason}; check the credentials (AWS_ACCESS_KEY_ID and \
+         AWS_SECRET_ACCESS_KEY, or objectStoreAccessKey and objectStoreSecretKey) and their permissions"
     )]
     Denied { object: String, reason: String },
     #[error(
@@ -32,8 +32,8 @@ pub enum TierError {
     #[error("{object} is encrypted with a key that is not configured; add that key to tieredStoreEncryptionKeyFile")]
     UnknownKey { object: String },
     #[error(
-        "the bucket conflicts with this broker's log: {object} {reason}; give each broker a prefix of its own, restore \
-         this one with `mq store restore`, or continue from this log with `mq tier fork`"
+        "the bucket conflicts with this broker's log: {object} {reason}; give each installation its own bucket or \
+         brokerName, restore this broker with `mq store restore`, or continue from this log with `mq tier fork`"
     )]
     Conflict { object: String, reason: String },
     #[error(
@@ -47,7 +47,10 @@ pub enum TierError {
     NotReady { bucket: String },
     #[error("the search needs too many footers from {bucket}; repeat it with a shorter time window")]
     WindowTooLong { bucket: String },
-    #[error("{object} has no history; check the bucket, the cluster name, the broker name and the history's id")]
+    #[error(
+        "{object} has no history; check the bucket, the history's id, brokerClusterName and brokerName, which is the \
+         host name unless it is set"
+    )]
     NoHistory { object: String },
     #[error("the log from {start} to {end} is not in the archive; choose a range without this gap")]
     Gap { start: LogOffset, end: LogOffset },

@@ -97,7 +97,7 @@ async fn status(admin: &Admin, wanted: Option<&str>) -> Result<OutputTable> {
     nodes.sort_by(|one, other| one.1.cmp(&other.1));
     let mut table = OutputTable::new(&STATUS_COLUMNS)
         .times(&["oldest"])
-        .optional(&["history", "start", "local start", "uploaded end"])
+        .optional(&["start", "local start", "uploaded end"])
         .json_only(&["bucket", "encrypted", "gets", "downloaded bytes", "error"]);
     let mut buckets = Vec::new();
     let mut failures = Vec::new();
@@ -164,7 +164,7 @@ async fn fork(admin: &Admin, broker: &str, confirmation: &ConfirmationFlag) -> R
     let consequence = format!(
         "{name} reports: {conflict}\nAfter a fork, consumers and restores follow the log of this broker. Messages that only the \
          bucket has stay in the old history until it expires, and only `mq store restore --history` reaches them. If another broker \
-         uses this prefix, do not fork: give it another name or bucket"
+         uses this archive, do not fork: give it another brokerName or bucket"
     );
     confirmation.wait_for(&consequence, name)?;
     let history = admin.fork_tier_history(&master).await?.history.unwrap_or_default();

@@ -49,7 +49,7 @@ pub(super) enum TopicSubcommand {
         #[command(flatten)]
         confirmation: ConfirmationFlag,
     },
-    /// Shows the offsets and the last message of each queue.
+    /// Shows the offsets, the last message and the retention of each queue.
     Status { topic: String },
     /// Shows the brokers of a topic and their queues.
     Route { topic: String },
@@ -140,7 +140,10 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             }
             let queues = settings.read_queues;
             admin.create_topic(topic, settings).await?;
-            Ok(OutputTable::done(format!("topic {topic} has {queues} queues on every broker")))
+            let configs = admin.topic_configs(topic).await?;
+            let retention = configs.first().map(|(_, config)| format!("; retention: {}", retention_text(config)));
+            let retention = retention.unwrap_or_default();
+            Ok(OutputTable::done(format!("topic {topic} has {queues} queues on every broker{retention}")))
         }
         TopicSubcommand::Delete { topic, confirmation } => {
             confirmation.wait_for(&format!("topic {topic} and all its messages will be deleted"), topic)?;
@@ -207,6 +210,11 @@ fn parse_retention_hours(text: &str) -> Result<u64, String> {
     }
 }
 
+/// Returns a topic's retention in the form that `--retention` takes.
+fn retention_text(config: &TopicConfig) -> String {
+    TopicSettings::retention_hours(config).map_or_else(|| "default".to_owned(), |hours| format!("{hours}h"))
+}
+
 async fn allocate(admin: &Admin, topic: &str, clients: &[String]) -> Result<OutputTable> {
     let mut queues: Vec<Arc<MessageQueue>> = admin.readable_queues(topic).await?.into_iter().map(Arc::new).collect();
     queues.sort();
@@ -261,9 +269,13 @@ async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
 }
 
 async fn status(admin: &Admin, topic: &str) -> Result<OutputTable> {
-    let mut table =
-        OutputTable::new(&["broker", "queue", "first", "next", "messages", "last stored"]).times(&["last stored"]);
-    for (queue, offsets) in admin.topic_stats(topic).await?.offset_table {
+    let mut table = OutputTable::new(&["broker", "queue", "first", "next", "messages", "last stored", "retention"])
+        .times(&["last stored"]);
+    let stats = admin.topic_stats(topic).await?;
+    let configs = admin.topic_configs(topic).await?;
+    for (queue, offsets) in stats.offset_table {
+        let config = configs.iter().find(|(master, _)| master.name == queue.0.broker_name);
+        let retention = config.map(|(_, config)| retention_text(config));
         table.row([
             queue.0.broker_name.into(),
             queue.0.queue_id.into(),
@@ -271,6 +283,7 @@ async fn status(admin: &Admin, topic: &str) -> Result<OutputTable> {
             offsets.max_offset.into(),
             offsets.max_offset.saturating_sub(offsets.min_offset).into(),
             timestamp::format(UnixMillis(offsets.last_update_timestamp)),
+            retention.into(),
         ]);
     }
     Ok(table)

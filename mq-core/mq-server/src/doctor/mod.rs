@@ -74,9 +74,10 @@ pub(crate) fn run(options: &DoctorOptions) -> Result<()> {
     options.security.apply(&mut config.security_settings);
     settings::find_own_address(&mut config);
     let namesrv_port = options.namesrv_port.or(config.name_servers.is_empty().then_some(NAMESRV_PORT));
-    let mut findings = checks::all(&facts::SystemFacts::gather(&config, namesrv_port));
+    let system = facts::SystemFacts::gather(&config, namesrv_port);
+    let mut findings = checks::all(&system);
     findings.extend(security::all(&config));
-    findings.extend(tier::check(&config));
+    findings.extend(tier::check(&config, system.segments == 0));
     table(&findings).document(serde_json::to_value(&findings)?).print(options.output)?;
     let failed = findings.iter().filter(|finding| finding.verdict == CheckStatus::Fail).count();
     ensure!(failed == 0, "{failed} of {} checks failed", findings.len());

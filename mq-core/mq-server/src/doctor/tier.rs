@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use mq_broker::BrokerConfig;
 use mq_broker::tier::{Backup, Bucket, TierError};
+use mq_broker::{BrokerConfig, BrokerRole};
 
 use super::CheckResult;
 use crate::nodes;
@@ -13,7 +13,7 @@ const WHAT: &str = "archive";
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns no finding if the tier is off.
-pub(super) fn check(config: &BrokerConfig) -> Option<CheckResult> {
+pub(super) fn check(config: &BrokerConfig, is_store_empty: bool) -> Option<CheckResult> {
     let bucket = match config.bucket() {
         Ok(bucket) => bucket?,
         Err(error) => return Some(CheckResult::fail(WHAT, error.to_string(), "correct the setting or the key file")),
@@ -25,8 +25,16 @@ pub(super) fn check(config: &BrokerConfig) -> Option<CheckResult> {
     }
     let url = bucket.to_string();
     let encryption = if is_encrypted { "encrypted" } else { "not encrypted" };
-    Some(match crate::block_on(contents(bucket)) {
-        Ok(contents) => CheckResult::ok(WHAT, format!("{url} {contents}; {encryption}")),
+    // A replica or a slave gets its log from the master.
+    let may_join_empty = config.replication.in_group || matches!(config.replication.role, BrokerRole::Slave);
+    Some(match crate::block_on(newest_history(bucket)) {
+        Ok(None) => CheckResult::ok(WHAT, format!("{url} has no history yet; {encryption}")),
+        Ok(Some(history)) if is_store_empty && !may_join_empty => CheckResult::warn(
+            WHAT,
+            format!("{url} has the history {history}, and the store {} is empty", config.store_root.display()),
+            "run `mq store restore` before the first start, or give a new installation its own bucket or brokerName",
+        ),
+        Ok(Some(history)) => CheckResult::ok(WHAT, format!("{url} has the history {history}; {encryption}")),
         Err(error) => CheckResult::fail(
             WHAT,
             format!("{url}: {}", crate::format_error(&error)),
@@ -35,11 +43,11 @@ pub(super) fn check(config: &BrokerConfig) -> Option<CheckResult> {
     })
 }
 
-async fn contents(bucket: Bucket) -> Result<String> {
+async fn newest_history(bucket: Bucket) -> Result<Option<String>> {
     let opening = tokio::time::timeout(BUCKET_TIMEOUT, Box::pin(Backup::open(bucket, None)));
     match opening.await.context("the bucket does not respond")? {
-        Ok(backup) => Ok(format!("has the history {}", backup.history())),
-        Err(TierError::NoHistory { .. }) => Ok("has no history yet".to_owned()),
+        Ok(backup) => Ok(Some(backup.history().to_owned())),
+        Err(TierError::NoHistory { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

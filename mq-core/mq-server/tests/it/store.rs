@@ -114,9 +114,10 @@ fn restore_rebuilds_a_broker_from_a_bucket_in_a_directory() {
 
     let restore = ["store", "restore", "-c", conf, "--store", restored.to_str().expect("a plain path")];
     let (success, _, error) = run_mq(&[&restore[..], &["--until", "1d"]].concat());
-    assert!(!success && error.contains("is not restored"), "{error}");
+    assert!(!success && error.contains("is not restored") && error.contains("precedes the archive"), "{error}");
     let (success, output, error) = run_mq(&restore);
     assert!(success && output.contains("the last restored record was stored at 20"), "{output}{error}");
+    assert!(!error.contains("INFO"), "{error}");
     let (success, _, error) = run_mq(&restore);
     assert!(!success && error.contains("is not empty"), "{error}");
 

@@ -192,15 +192,42 @@ fn conflict_fails_the_status_until_a_confirmed_fork() {
 #[test]
 fn retention_of_a_topic_is_set_and_reset() {
     let fixture = TierFixture::start();
-    for (retention, expected) in [("2d", Some(48)), ("default", None)] {
-        let (success, _, error) = fixture.run(&format!("admin topic update ORDERS --retention {retention}"));
+    for (retention, expected, shown) in [("2d", Some(48), "48h"), ("default", None, "default")] {
+        let (success, output, error) = fixture.run(&format!("admin topic update ORDERS --retention {retention}"));
         assert!(success, "{error}");
+        assert!(output.contains(&format!("retention: {shown}")), "{output}");
+        assert_eq!(fixture.json("admin topic status ORDERS")[0]["retention"], shown);
         let configs = fixture.runtime.block_on(async {
             Admin::new(ClientOptions::new(&fixture.names)).unwrap().topic_configs("ORDERS").await.unwrap()
         });
         assert_eq!(TopicSettings::retention_hours(&configs[0].1), expected);
     }
     assert!(fixture.run("admin topic update ORDERS --retention 90m").2.contains("whole hours"));
+}
+
+#[test]
+fn piped_status_shows_the_history() {
+    let fixture = TierFixture::start();
+    WireClient::connect(fixture.mq.broker()).send("ORDERS", "first");
+    fixture.wait_uploaded();
+    let status = fixture.json("tier status");
+    let (_, output, _) = run_mq(&["tier", "status", "-n", &fixture.names]);
+    assert!(output.contains(status[0]["history"].as_str().unwrap()), "{output}");
+}
+
+#[test]
+fn doctor_warns_of_an_empty_master_whose_archive_has_a_history() {
+    let fixture = TierFixture::start();
+    WireClient::connect(fixture.mq.broker()).send("ORDERS", "first");
+    fixture.wait_uploaded();
+    let empty = fixture.directory.path().join("empty").display().to_string();
+    for (role, expected) in [("brokerRole=ASYNC_MASTER", "WARN"), ("brokerRole=SLAVE", "OK")] {
+        let (_, output, error) =
+            run_mq(&["doctor", "-c", &fixture.conf, "--store", &empty, "--set", role, "--output", "json"]);
+        let findings: Vec<Value> = serde_json::from_str(&output).expect(&error);
+        let archive = findings.iter().find(|finding| finding["what"] == "archive").unwrap();
+        assert_eq!(archive["verdict"], expected, "{archive}");
+    }
 }
 
 #[test]

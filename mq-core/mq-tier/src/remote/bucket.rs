@@ -108,9 +108,9 @@ impl Bucket {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(Error::NotFound { .. })) => return Err(TierError::Missing { object: self.locate(key) }),
             Ok(Err(error @ (Error::PermissionDenied { .. } | Error::Unauthenticated { .. }))) => {
-                TierError::Denied { object: self.locate(key), reason: error.to_string() }
+                TierError::Denied { object: self.locate(key), reason: failure_reason(&error) }
             }
-            Ok(Err(error)) => TierError::Request { object: self.locate(key), reason: error.to_string() },
+            Ok(Err(error)) => TierError::Request { object: self.locate(key), reason: failure_reason(&error) },
             Err(_) => TierError::Request { object: self.locate(key), reason: format!("no response in {timeout:?}") },
         };
         self.0.stats.lock().failures += 1;
@@ -211,6 +211,31 @@ impl Bucket {
     }
 }
 
+/// Returns the code and the message of S3's response, or else the error with its causes.
+fn failure_reason(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    if let Some(code) = xml_element(&text, "Code") {
+        return xml_element(&text, "Message").map_or_else(|| code.to_owned(), |message| format!("{code}: {message}"));
+    }
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    if text.contains("peer certificate") {
+        text.push_str("; if a private CA has signed the endpoint's certificate, name the CA's file in SSL_CERT_FILE");
+    }
+    text
+}
+
+fn xml_element<'t>(text: &'t str, name: &str) -> Option<&'t str> {
+    let (_, rest) = text.split_once(format!("<{name}>").as_str())?;
+    rest.split_once('<').map(|(content, _)| content)
+}
+
 fn transfer_timeout(bytes: u64) -> Duration {
     REQUEST_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }
@@ -224,5 +249,29 @@ impl fmt::Display for Bucket {
 impl fmt::Debug for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::failure_reason;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("error sending request")]
+    struct SendError(#[source] io::Error);
+
+    #[test]
+    fn response_of_s3_is_reduced_to_its_code_and_message() {
+        let response =
+            "403: <Error><Code>AccessDenied</Code><Message>Access Denied</Message><HostId>7</HostId></Error>";
+        assert_eq!(failure_reason(&io::Error::other(response)), "AccessDenied: Access Denied");
+    }
+
+    #[test]
+    fn untrusted_certificate_is_reported_with_its_remedy() {
+        let reason = failure_reason(&SendError(io::Error::other("invalid peer certificate: UnknownIssuer")));
+        assert!(reason.contains("UnknownIssuer") && reason.contains("SSL_CERT_FILE"), "{reason}");
     }
 }

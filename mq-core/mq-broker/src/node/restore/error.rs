@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use jiff::Timestamp;
 use mq_protocol::ids::LogOffset;
 use mq_protocol::record::RecordError;
 use mq_store::{DiskError, PoisonedError, ReadError, ReplicaAppendError};
@@ -25,9 +26,15 @@ pub enum RestoreError {
     #[error(
         "the archive has no complete snapshot of the broker's tables in log offsets {start}..{end}, and no earlier \
          part of the log adjoins them; {}",
-        no_snapshot_remedy(.older_history.as_deref())
+        later_point_remedy(.older_history.as_deref())
     )]
     NoSnapshot { start: LogOffset, end: LogOffset, older_history: Option<String> },
+    #[error(
+        "the time precedes the archive{}; {}",
+        oldest_record_clause(.oldest.as_ref()),
+        later_point_remedy(.older_history.as_deref())
+    )]
+    BeforeArchive { oldest: Option<Timestamp>, older_history: Option<String> },
     #[error("the archive has no valid record at log offset {at}: {error}; run `mq tier verify`")]
     Record { at: LogOffset, error: RecordError },
     #[error("the archived log ends at offset {found} instead of {expected}; run `mq tier verify`")]
@@ -48,7 +55,11 @@ pub enum RestoreError {
     Close(Box<RunError>),
 }
 
-fn no_snapshot_remedy(older_history: Option<&str>) -> String {
+fn oldest_record_clause(oldest: Option<&Timestamp>) -> String {
+    oldest.map(|time| format!(", whose oldest record was stored at {time}")).unwrap_or_default()
+}
+
+fn later_point_remedy(older_history: Option<&str>) -> String {
     match older_history {
         Some(id) => format!("choose a later point, or restore the older history with `--history {id}`"),
         None => "choose a later point".to_owned(),

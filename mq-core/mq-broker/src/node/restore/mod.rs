@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures_util::TryStreamExt;
+use jiff::Timestamp;
 use mq_protocol::ids::{LogOffset, UnixMillis};
+use mq_protocol::record_view::RecordView;
 use mq_protocol::topic;
 use mq_store::{Backend, SystemClock};
 use mq_tier::{Backup, TierError};
@@ -122,6 +124,9 @@ async fn plan(backup: &Backup, options: &RestoreOptions) -> Result<RestorePlan, 
     let contiguous_start = backup.contiguous_start(end);
     let start = LogOffset(contiguous_start.0.next_multiple_of(backup.segment_bytes()));
     let older_history = backup.older_history().map(str::to_owned);
+    if end <= archived.start && !archived.is_empty() {
+        return Err(RestoreError::BeforeArchive { oldest: oldest_store_time(backup).await, older_history });
+    }
     let no_snapshot = RestoreError::NoSnapshot { start: contiguous_start.min(end), end, older_history };
     if start >= end {
         return Err(no_snapshot);
@@ -132,6 +137,14 @@ async fn plan(backup: &Backup, options: &RestoreOptions) -> Result<RestorePlan, 
     }
     let recorded_start = snapshots::find_log_start(backup, start..end).await?.ok_or(no_snapshot)?;
     Ok(RestorePlan { log: start.max(recorded_start)..end, recorded_start, warnings: Vec::new() })
+}
+
+/// Returns `None` if the first record cannot be read, because the time only completes another error.
+async fn oldest_store_time(backup: &Backup) -> Option<Timestamp> {
+    let mut chunks = backup.log(backup.range());
+    let (_, chunk) = chunks.try_next().await.ok()??;
+    let stored_at = RecordView::read(&chunk).ok()?.store_timestamp;
+    Timestamp::from_millisecond(stored_at.0).ok()
 }
 
 /// Returns the settings of a broker that appends nothing, and does not open the archive.

@@ -355,6 +355,15 @@ async fn restore_rejects_a_directory_with_a_store() {
 }
 
 #[tokio::test]
+async fn restore_of_a_time_before_the_archive_names_the_oldest_time() {
+    let source = TierEnv::new();
+    archive_log(&source).await;
+    let options = RestoreOptions { until: Some(UnixMillis(0)), ..RestoreOptions::default() };
+    let error = source.with_empty_disk().restore_with("", options).await.unwrap_err();
+    assert!(matches!(error, RestoreError::BeforeArchive { oldest: Some(_), .. }), "{error}");
+}
+
+#[tokio::test]
 async fn restore_fails_for_a_point_before_the_tier_was_on() {
     let source = TierEnv::new();
     let broker = source.start_with("tieredStorageLevel=DISABLE\n").await;
