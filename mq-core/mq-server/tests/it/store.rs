@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::process::{MqProcess, run_mq, run_mq_for_stderr};
+use crate::process::{MqProcess, run_mq, run_mq_for_stderr, run_mq_with_environment};
 use crate::wire::WireClient;
 
 /// A broker that holds three messages.
@@ -115,7 +115,8 @@ fn restore_rebuilds_a_broker_from_a_bucket_in_a_directory() {
     let restore = ["store", "restore", "-c", conf, "--store", restored.to_str().expect("a plain path")];
     let (success, _, error) = run_mq(&[&restore[..], &["--until", "1d"]].concat());
     assert!(!success && error.contains("is not restored") && error.contains("precedes the archive"), "{error}");
-    let (success, output, error) = run_mq(&restore);
+    // An invalid RUST_LOG leaves the default level.
+    let (success, output, error) = run_mq_with_environment(&restore, &[("RUST_LOG", "mq=invalid")]);
     assert!(success && output.contains("the last restored record was stored at 20"), "{output}{error}");
     assert!(!error.contains("INFO"), "{error}");
     let (success, _, error) = run_mq(&restore);

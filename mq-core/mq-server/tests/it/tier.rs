@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::process::{MqProcess, run_mq, run_mq_with_input};
+use crate::process::{MqProcess, render_at_width, run_mq, run_mq_with_input};
 use crate::wire::WireClient;
 
 /// Each message of [`TierFixture::archive_all`] ends a part, and an archived file is removed at once.
@@ -206,12 +206,12 @@ fn retention_of_a_topic_is_set_and_reset() {
 }
 
 #[test]
-fn piped_status_shows_the_history() {
+fn narrow_status_shows_the_history() {
     let fixture = TierFixture::start();
     WireClient::connect(fixture.mq.broker()).send("ORDERS", "first");
     fixture.wait_uploaded();
     let status = fixture.json("tier status");
-    let (_, output, _) = run_mq(&["tier", "status", "-n", &fixture.names]);
+    let output = render_at_width(120, &["tier", "status", "-n", &fixture.names]);
     assert!(output.contains(status[0]["history"].as_str().unwrap()), "{output}");
 }
 
