@@ -31,7 +31,7 @@ impl Default for ArchiveOptions {
             part_bytes: 32 << 20,
             part_span: Duration::from_secs(3600),
             tail_interval: Duration::from_secs(30),
-            cache_bytes: 64 << 20,
+            cache_bytes: 32 << 20,
             footer_cache_bytes: 1 << 30,
             read_ahead_bytes: 4 << 20,
         }

@@ -534,7 +534,7 @@ const TIER: &[Setting] = &[
     .help("The broker fetches this much ahead of a consumer that reads the archive."),
     setting(
         "tieredStoreCacheBytes",
-        "67108864",
+        "33554432",
         NextStart,
         &ConfigField(|c| &mut c.tier.archive.cache_bytes, IntegerCodec(.., "bytes")),
     )

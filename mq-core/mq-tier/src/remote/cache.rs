@@ -23,7 +23,7 @@ use crate::history::{Span, without_overlaps};
 use crate::options::ArchivedRecord;
 
 /// How many fetches run at once. A long section counts as several, which limits their memory.
-const FETCH_SLOTS: u32 = 32;
+const FETCH_SLOTS: u32 = 16;
 const SLOT_BYTES: u64 = 384 << 10;
 /// How long a fetch waits for its slot.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,6 +13,10 @@ use crate::format::seal::{ObjectEncoder, Section, SectionDecoder};
 use crate::format::{part, tail};
 use crate::history::Manifest;
 
+/// A section up to this size is decoded on the runtime's thread, in less than a millisecond. On the blocking pool, each
+/// of many threads would keep allocator pages of its own for the cached blocks.
+const MAX_INLINE_BYTES: u64 = 384 << 10;
+
 /// Enough for thousands of forks.
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
@@ -109,7 +113,8 @@ impl Bucket {
     ) -> Result<T, TierError> {
         let keys = self.keys().clone();
         let open = move || decode(SectionDecoder::new(&keys, part.key()).open(section.at, &sealed, max_bytes)?);
-        blocking(open).await?.map_err(|error| self.undecodable(&part.key(), error))
+        let opened = if max_bytes <= MAX_INLINE_BYTES { open() } else { blocking(open).await? };
+        opened.map_err(|error| self.undecodable(&part.key(), error))
     }
 
     /// Fetches a whole part or tail, and returns its log.
