@@ -49,10 +49,12 @@ pub struct DeadLetterIdentity {
 
 impl From<&ReceivedMessage> for DeadLetterIdentity {
     fn from(dead_letter: &ReceivedMessage) -> Self {
+        // Only one of equal dead letters is sent again, so all user properties count.
+        let properties = dead_letter.properties.iter().map(|(name, value)| (&**name, &**value));
         Self {
             original_topic: dead_letter.original_topic().map(str::to_owned),
-            unique_id: dead_letter.unique_id().to_owned(),
-            fingerprint: dead_letter.fingerprint(),
+            unique_id: dead_letter.message_id.to_string(),
+            fingerprint: MessageContentHash::new(properties, &dead_letter.body),
         }
     }
 }

@@ -305,19 +305,12 @@ impl ReceivedMessage {
         }
     }
 
-    /// Returns the id that all copies of one message share. Copies come from a send that was retried after a lost
-    /// response, from failed deliveries, and from an outbox. If a database was copied, two outboxes publish the same
-    /// row under different unique keys. Then the id is that of the row's transaction.
-    #[must_use]
-    pub fn unique_id(&self) -> &str {
-        self.property(name::SDK_OUTBOX_TRANSACTION).unwrap_or(&self.message_id)
-    }
-
-    /// Returns a hash of the body and the user properties. Clients reuse ids, so two deliveries are the same message
-    /// only if their [`unique_id`](Self::unique_id) and their fingerprint are equal.
+    /// Returns a hash of the body, the tag and the keys. Clients reuse ids, so two deliveries are the same message only
+    /// if their [`message_id`](Self::message_id) and their fingerprint are equal.
     #[must_use]
     pub fn fingerprint(&self) -> MessageContentHash {
-        MessageContentHash::new(self.properties.iter().map(|(name, value)| (&**name, &**value)), &self.body)
+        let labels = [name::TAGS, name::KEYS].map(|name| (name, self.property(name).unwrap_or_default()));
+        MessageContentHash::new(labels, &self.body)
     }
 
     /// Reads the body as JSON.

@@ -12,8 +12,8 @@ use crate::properties::name;
 
 /// A hash of a message's body and user properties, including its tags and keys.
 ///
-/// All copies of a message have the same fingerprint: a repeated send, a redelivery, a retry and a dead letter. It does
-/// not cover the id or the topic.
+/// Brokers and clients do not change it in a repeated send, a redelivery, a retry or a dead letter, but a tracing agent
+/// may. It does not cover the id or the topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageContentHash(pub u64);
 
@@ -35,50 +35,18 @@ impl fmt::Display for MessageContentHash {
     }
 }
 
-/// The names that RocketMQ's brokers and clients use for themselves, and those of trace contexts. The SQL contract and the
-/// libraries in other languages have copies, which a test compares.
-#[rustfmt::skip]
-pub const RESERVED_NAMES: &[&str] = &[
-    "1ST_POP_TIME", "ARRIVE_TIME", "BORN_TIMESTAMP", "BUYER_ID", "CHECK_IMMUNITY_TIME_IN_SECONDS", "CLUSTER",
-    "CONSUME_START_TIME", "CORRECTION_FLAG", "CORRELATION_ID", "DELAY", "DLQ_ORIGIN_MESSAGE_ID", "DLQ_ORIGIN_TOPIC",
-    "DUP_INFO", "EXTEND_UNIQ_INFO", "INNER_MULTI_DISPATCH", "INNER_MULTI_QUEUE_OFFSET", "INSTANCE_ID", "KEYS",
-    "MAX_OFFSET", "MAX_RECONSUME_TIMES", "MIN_OFFSET", "MQ2_FLAG", "MSG_REGION", "MSG_TYPE", "ORIGIN_GROUP",
-    "ORIGIN_MESSAGE_ID", "PGROUP", "POP_CK", "POP_CK_OFFSET", "PUSH_REPLY_TIME", "REAL_QID", "REAL_TOPIC",
-    "RECONSUME_TIME", "REPLY_TO_CLIENT", "RETRY_TOPIC", "TAGS", "TIMER_DELAY_LEVEL", "TIMER_DELAY_MS",
-    "TIMER_DELAY_SEC", "TIMER_DELIVER_MS", "TIMER_DEL_UNIQKEY", "TIMER_DEQUEUE_MS", "TIMER_ENQUEUE_MS",
-    "TIMER_OUT_MS", "TIMER_ROLL_LABEL", "TIMER_ROLL_TIMES", "TRACE_CONTEXT", "TRACE_ON", "TRANSACTION_CHECK_TIMES",
-    "TRANSFER_FLAG", "TRANS_OFFSET", "TRAN_MSG", "TRAN_PREPARED_QUEUE_OFFSET", "TTL", "UNIQ_KEY", "WAIT",
-    "_SYS_MSG_PRIORITY_", "__BORNHOST", "__CRC32#", "__LITE_TOPIC", "__SHARDINGKEY", "__transactionId__",
-    "traceparent", "tracestate",
-];
-
-/// Names that begin with one of these are reserved, too.
-pub const RESERVED_PREFIXES: &[&str] = &["CHECKBACK_", "__RMQ.TRANSIENT."];
-
-/// Returns true unless the name is reserved.
-#[must_use]
-pub fn is_user_property(property: &str) -> bool {
-    !RESERVED_NAMES.contains(&property) && !RESERVED_PREFIXES.iter().any(|prefix| property.starts_with(*prefix))
-}
-
 /// Returns the fingerprint that inboxes store, as the SQL contract defines it for all languages. It must not change.
 ///
-/// It covers the body, the keys, and all [user properties](is_user_property).
+/// `keys` is the value of the property KEYS. No other property counts, because tracing agents rewrite theirs at each
+/// attempt to send, under names that nobody can list.
 #[must_use]
-pub fn inbox_fingerprint<'p>(properties: impl IntoIterator<Item = (&'p str, &'p str)>, body: &[u8]) -> u32 {
-    let mut entries = BTreeSet::new();
-    for (property, value) in properties {
-        let checksum = |text: &str| crc32fast::hash(format!("{property}={text}").as_bytes());
-        if property == name::KEYS {
-            entries.extend(value.split(' ').filter(|key| !key.is_empty()).map(checksum));
-        } else if !value.is_empty() && is_user_property(property) {
-            entries.insert(checksum(value));
-        }
-    }
+pub fn inbox_fingerprint(keys: &str, body: &[u8]) -> u32 {
+    let keys = keys.split(' ').filter(|key| !key.is_empty());
+    let checksums: BTreeSet<u32> = keys.map(|key| crc32fast::hash(key.as_bytes())).collect();
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(body);
-    for entry in entries {
-        hasher.update(&entry.to_be_bytes());
+    for checksum in checksums {
+        hasher.update(&checksum.to_be_bytes());
     }
     hasher.finalize()
 }
@@ -117,9 +85,7 @@ mod tests {
     /// The tests of each library have the same example.
     #[test]
     fn inbox_fingerprint_matches_the_example_of_the_contract() {
-        let properties = [("KEYS", "b a"), ("region", "eu"), ("traceparent", "00"), ("DELAY", "3"), ("note", "")];
-        let more = [("OrderId", "7"), ("ORDER_ID", "8"), ("CHECKBACK_ERROR", "x")];
-        assert_eq!(inbox_fingerprint(properties.into_iter().chain(more), b"123456789"), 0x8d7e_40b0);
+        assert_eq!(inbox_fingerprint("b a", b"123456789"), 0x83c9_fa2a);
     }
 
     #[test]

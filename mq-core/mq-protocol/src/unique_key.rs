@@ -48,6 +48,17 @@ impl UniqueKeyGenerator {
     }
 }
 
+/// Returns a key in the layout of [`UniqueKeyGenerator`] that depends only on its arguments, so that several senders can
+/// give one message the same key. `random` replaces the address, the process id and the salt. The day replaces the counter.
+#[must_use]
+pub fn derive_unique_key(random: &[u8; 10], born: UnixMillis) -> String {
+    let mut key = String::with_capacity(32);
+    push_hex(&mut key, random);
+    push_hex(&mut key, &since_month_start_ms(born).to_be_bytes());
+    push_hex(&mut key, &(born.0.div_euclid(DAY_MS) as u16).to_be_bytes());
+    key
+}
+
 /// Returns the milliseconds since the first of the month, UTC. Tools read a key's time from this.
 fn since_month_start_ms(now: UnixMillis) -> u32 {
     let days = now.0.div_euclid(DAY_MS);

@@ -99,10 +99,9 @@ func TestInboxRejectsKeyThatDoesNotFit(t *testing.T) {
 }
 
 func TestFingerprintMatchesTheExampleOfTheContract(t *testing.T) {
-	properties := map[string]string{"region": "eu", "traceparent": "00", "DELAY": "3", "note": "",
-		"OrderId": "7", "ORDER_ID": "8", "CHECKBACK_ERROR": "x"}
+	properties := map[string]string{"x-acme-span": "1"}
 	message := checkback.Message{Body: []byte("123456789"), Keys: []string{"b", "a"}, Properties: properties}
-	if got := (checkback.Delivery{Message: message}).Fingerprint(); got != 0x8d7e40b0 {
+	if got := (checkback.Delivery{Message: message}).Fingerprint(); got != 0x83c9fa2a {
 		t.Errorf("got %08x", got)
 	}
 }

@@ -24,8 +24,6 @@ const (
 	longPollDuration = 20 * time.Second
 	// receiveBackoff keeps a worker from spinning while the broker is down.
 	receiveBackoff = time.Second
-	// outboxIDProperty has the id that all copies from an outbox of the Rust SDK share.
-	outboxIDProperty = "CHECKBACK_OUTBOX_TX_ID"
 )
 
 // ConsumerConfig describes a [Consumer]. Broker and Topic are required. The group is that of the inbox.
@@ -153,9 +151,7 @@ func NewDelivery(view *rmq.MessageView) Delivery {
 	if tag := view.GetTag(); tag != nil {
 		message.Tag = *tag
 	}
-	id := cmp.Or(message.Properties[outboxIDProperty], view.GetMessageId())
-	delete(message.Properties, outboxIDProperty)
-	delivery := Delivery{Message: message, ID: id, Attempt: int(view.GetDeliveryAttempt())}
+	delivery := Delivery{Message: message, ID: view.GetMessageId(), Attempt: int(view.GetDeliveryAttempt())}
 	if born := view.GetBornTimestamp(); born != nil {
 		delivery.Born = *born
 	}

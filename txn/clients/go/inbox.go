@@ -38,40 +38,12 @@ type Delivery struct {
 	Attempt int
 }
 
-// A fingerprint leaves out the reserved properties of the SQL contract.
-var reservedNames = strings.Fields(`
-	1ST_POP_TIME ARRIVE_TIME BORN_TIMESTAMP BUYER_ID CHECK_IMMUNITY_TIME_IN_SECONDS CLUSTER CONSUME_START_TIME
-	CORRECTION_FLAG CORRELATION_ID DELAY DLQ_ORIGIN_MESSAGE_ID DLQ_ORIGIN_TOPIC DUP_INFO EXTEND_UNIQ_INFO
-	INNER_MULTI_DISPATCH INNER_MULTI_QUEUE_OFFSET INSTANCE_ID KEYS MAX_OFFSET MAX_RECONSUME_TIMES MIN_OFFSET
-	MQ2_FLAG MSG_REGION MSG_TYPE ORIGIN_GROUP ORIGIN_MESSAGE_ID PGROUP POP_CK POP_CK_OFFSET PUSH_REPLY_TIME
-	REAL_QID REAL_TOPIC RECONSUME_TIME REPLY_TO_CLIENT RETRY_TOPIC TAGS TIMER_DELAY_LEVEL TIMER_DELAY_MS
-	TIMER_DELAY_SEC TIMER_DELIVER_MS TIMER_DEL_UNIQKEY TIMER_DEQUEUE_MS TIMER_ENQUEUE_MS TIMER_OUT_MS
-	TIMER_ROLL_LABEL TIMER_ROLL_TIMES TRACE_CONTEXT TRACE_ON TRANSACTION_CHECK_TIMES TRANSFER_FLAG TRANS_OFFSET
-	TRAN_MSG TRAN_PREPARED_QUEUE_OFFSET TTL UNIQ_KEY WAIT _SYS_MSG_PRIORITY_ __BORNHOST __CRC32# __LITE_TOPIC
-	__SHARDINGKEY __transactionId__ traceparent tracestate
-`)
-
-var reservedPrefixes = strings.Fields(`CHECKBACK_ __RMQ.TRANSIENT.`)
-
-func isUserProperty(name string) bool {
-	isPrefix := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
-	return !slices.Contains(reservedNames, name) && !slices.ContainsFunc(reservedPrefixes, isPrefix)
-}
-
-// Fingerprint returns the checksum of the body, the keys and the user properties, as the SQL contract defines it.
+// Fingerprint returns the checksum of the body and the keys, as the SQL contract defines it.
 func (d Delivery) Fingerprint() uint32 {
 	var entries []uint32
-	add := func(name, value string) {
-		if value != "" {
-			entries = append(entries, crc32.ChecksumIEEE([]byte(name+"="+value)))
-		}
-	}
 	for _, key := range strings.Split(strings.Join(d.Keys, " "), " ") {
-		add("KEYS", key)
-	}
-	for name, value := range d.Properties {
-		if isUserProperty(name) {
-			add(name, value)
+		if key != "" {
+			entries = append(entries, crc32.ChecksumIEEE([]byte(key)))
 		}
 	}
 	slices.Sort(entries)

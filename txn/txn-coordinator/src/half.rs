@@ -200,7 +200,7 @@ pub(crate) struct RealMessage {
 pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<RealMessage> {
     let (mut real_topic, mut queue_id, mut delay_ms) = (None, None, None);
     let mut is_for_checker = false;
-    let mut marker_properties = SmallVec::<[Range<usize>; 3]>::new();
+    let mut marker_properties = SmallVec::<[Range<usize>; 2]>::new();
     let mut text = String::with_capacity(half.message.properties.len());
     for (name, value) in properties::pairs(&half.message.properties) {
         match name {
@@ -208,20 +208,16 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
             name::REAL_QUEUE_ID => queue_id = queue_id.or(Some(value)),
             // These are on the copy of a parked half message that an operator publishes.
             name::PARKED_HALF | name::PARKED_REASON | name::PARKED_HISTORY => {}
-            // A consumer that forwards the message in a transaction of its own must not make it part of a set.
-            name::SHARED_ID | name::PART => {}
+            // These control one transaction. Frameworks copy the properties of a consumed message to the next one.
+            name::SHARED_ID | name::PART | name::ORDER_KEY | name::MAX_CHECKS | name::SDK_DATABASE => {}
+            name::DELAY_FROM_COMMIT_MS => delay_ms = delay_ms.or(value.parse().ok()),
             name::CHECKER_GROUP => is_for_checker = true,
-            name::TRANSACTION_PREPARED | name::SDK_TRANSACTION | name::SDK_DATABASE => {
+            name::TRANSACTION_PREPARED | name::SDK_TRANSACTION => {
                 let start = text.len();
                 properties::push(&mut text, name, value);
                 marker_properties.push(start..text.len());
             }
-            name => {
-                if name == name::DELAY_FROM_COMMIT_MS {
-                    delay_ms = delay_ms.or(value.parse().ok());
-                }
-                properties::push(&mut text, name, value);
-            }
+            name => properties::push(&mut text, name, value),
         }
     }
     if is_for_checker {

@@ -18,8 +18,6 @@ const MAX_NAME_BYTES: usize = 255;
 /// Highest limit of checks. With more, a transaction would be checked for longer than its messages are kept.
 const MAX_CHECKS: u16 = 1_000;
 const MAX_ORDER_KEY_BYTES: usize = 128;
-/// The name under which a marker's id enters a transaction's key. No property can have it.
-const MARKER_IN_KEY: &str = "\u{1}marker";
 
 /// The properties of a message that describe its transaction.
 #[derive(Default)]
@@ -60,16 +58,18 @@ impl<'t> TxnProperties<'t> {
     pub(crate) fn key(&self, message: &Message, topic: &str) -> Option<TransactionKey> {
         let group = message.properties.slice_ref(self.group?);
         let id = self.id?;
-        Some(match self.shared_id.filter(|_| self.part().total > 1) {
-            Some(shared_id) => TransactionKey::shared(group, shared_id),
-            None => {
-                // Half messages for a checker are copies only if they have the same marker.
-                let marker = self.checker_group.and(self.marker_id).map(|id| (MARKER_IN_KEY, id));
-                let content = properties::pairs(&message.properties).chain(marker);
-                let fingerprint = MessageContentHash::new(content, &message.body);
-                TransactionKey::new(group, id, topic, fingerprint)
-            }
-        })
+        if self.part().total > 1
+            && let Some(shared_id) = self.shared_id
+        {
+            return Some(TransactionKey::shared(group, shared_id));
+        }
+        let content = match (self.marker_id, self.database) {
+            // Our libraries write a marker for each message, so it identifies the message whatever a retry adds.
+            (Some(marker_id), Some(_)) => MessageContentHash::new([("marker", marker_id)], &message.body),
+            // Other senders reuse ids. No consumer gets a discarded copy, so it must not differ in any user property.
+            _ => MessageContentHash::new(properties::pairs(&message.properties), &message.body),
+        };
+        Some(TransactionKey::new(group, id, topic, content))
     }
 
     pub(crate) fn fields(&self, transaction: TransactionKey) -> HalfTransactionFields {

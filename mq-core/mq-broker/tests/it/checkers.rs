@@ -8,7 +8,7 @@ use mq_protocol::properties::name;
 use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_NONE};
 use mq_test_support::eventually;
 
-use crate::harness::{BrokerEnv, Client, PullBuilder, SendBuilder, end_at};
+use crate::harness::{BrokerEnv, Client, PullBuilder, SendBuilder, end, end_at};
 
 const GROUP: &str = "orders";
 
@@ -68,6 +68,21 @@ async fn published_message_cannot_be_forwarded_as_a_half_message() {
     for property in [name::TRANSACTION_PREPARED, name::CHECKER_GROUP, name::SDK_TRANSACTION, name::SDK_DATABASE] {
         assert_eq!(message.property(property), None, "{property}");
     }
+}
+
+/// A tracing agent writes a new value at each attempt, under a name of its own choice.
+#[tokio::test]
+async fn retry_with_other_properties_is_published_once() {
+    let broker = BrokerEnv::new().start().await;
+    let mut client = broker.connect().await;
+    let mut attempts = Vec::new();
+    for span in ["1", "2"] {
+        attempts.push(client.send(half_for_checker("T", "K").property("x-acme-span", span)).await);
+    }
+    for attempt in &attempts {
+        assert_eq!(client.call(end(attempt, GROUP, TRANSACTION_COMMIT)).await.code, response::SUCCESS);
+    }
+    assert_eq!(client.max_offset("T", 0).await, 1);
 }
 
 #[tokio::test]

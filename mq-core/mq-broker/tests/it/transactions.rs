@@ -267,6 +267,30 @@ async fn a_delay_begins_at_the_commit() {
     broker.stop().await.unwrap();
 }
 
+/// Spring Cloud Stream copies all properties of a function's input to its output, except Apache's own.
+#[tokio::test]
+async fn consumers_get_no_property_that_would_control_a_forwarded_message() {
+    for (property, value) in [
+        ("CHECKBACK_DELAY_MS", "15000"),
+        ("CHECKBACK_ORDER_KEY", "account"),
+        ("CHECKBACK_MAX_CHECKS", "1"),
+        ("CHECKBACK_DATABASE", "orders"),
+        ("CHECKBACK_DELAYED_SINCE_MS", "1"),
+        ("CHECKBACK_DELAYED_LEVEL", "3"),
+    ] {
+        let env = BrokerEnv::new();
+        let broker = env.start().await;
+        let mut client = broker.connect().await;
+        let sent = client.send(SendBuilder::to("T").half("K").property(property, value).property("own", "1")).await;
+        assert_eq!(client.call(end(&sent, GROUP, TRANSACTION_COMMIT)).await.code, response::SUCCESS);
+        env.clock.advance(Duration::from_secs(20));
+        let pull = PullBuilder::new("T", sent.queue_id.0, 0).waiting(ENDLESS_HOLD);
+        let message = client.pull(pull).await.remove(0).message;
+        assert_eq!((message.property(property), message.property("own")), (None, Some("1")), "{property}");
+        broker.stop().await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn messages_of_an_order_key_stand_in_one_queue_in_the_order_of_their_commits() {
     let broker = BrokerEnv::new().start().await;

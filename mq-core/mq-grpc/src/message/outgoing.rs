@@ -163,11 +163,6 @@ mod tests {
     }
 
     #[test]
-    fn id_of_an_outbox_row_is_shown() {
-        assert_eq!(converted("CHECKBACK_OUTBOX_TX_ID=7").1[name::SDK_OUTBOX_TRANSACTION], "7");
-    }
-
-    #[test]
     fn type_follows_from_the_properties() {
         for (properties, expected) in [
             ("DELAY=0;TRAN_MSG=false", MessageType::Normal),

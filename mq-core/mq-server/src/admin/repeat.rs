@@ -109,7 +109,7 @@ pub(super) async fn repeat(admin: &Admin, options: &RepeatMessagesOptions) -> Re
 /// Leaves only the first of several copies of a message, because an inbox takes them for one message.
 fn deduplicate(messages: &mut Vec<ReceivedMessage>) {
     let mut known = BTreeSet::new();
-    messages.retain(|message| known.insert((message.topic.clone(), message.unique_id().to_owned())));
+    messages.retain(|message| known.insert((message.topic.clone(), message.message_id.to_string())));
 }
 
 /// Finds the messages to repeat, each once, in the order in which they were stored.

@@ -8,4 +8,3 @@ mod doc_links;
 mod doc_programs;
 mod folders;
 mod request_codes;
-mod reserved_properties;

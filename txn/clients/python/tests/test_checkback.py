@@ -125,10 +125,9 @@ class FormatTest(unittest.TestCase):
         self.assertEqual((row["key"], row["fingerprint"], row["tag"]), (b"01AB#cbf43926", 0xCBF43926, b""))
 
     def test_fingerprint_matches_the_example_of_the_contract(self):
-        properties = {"region": "eu", "traceparent": "00", "DELAY": "3", "note": ""}
-        properties |= {"OrderId": "7", "ORDER_ID": "8", "CHECKBACK_ERROR": "x"}
+        properties = {"x-acme-span": "1"}
         message = Message("01AB", "ORDER_PAID", b"123456789", keys=frozenset("ba"), properties=properties)
-        self.assertEqual(inbox_row("points", message, None)["fingerprint"], 0x8D7E40B0)
+        self.assertEqual(inbox_row("points", message, None)["fingerprint"], 0x83C9FA2A)
 
     def test_business_key_is_never_cut(self):
         message = Message("01AB", "ORDER_PAID", b"{}")

@@ -3,7 +3,7 @@
 
 use std::{fmt, iter, sync::Arc};
 
-use mq_client::ReceivedMessage;
+use mq_client::{ReceivedMessage, property};
 use mq_protocol::{fingerprint::inbox_fingerprint, ids::UnixMillis};
 
 use super::InboxError;
@@ -21,7 +21,7 @@ const MAX_NAME_BYTES: usize = 255;
 pub enum DedupeKey {
     /// The message's unique id together with its [fingerprint](inbox_fingerprint). Redeliveries, retries of the
     /// send, dead letters that are sent again and copies of one row of an outbox share both. A message that reuses an id
-    /// with another fingerprint is a different message.
+    /// with another body, tag or keys is a different message. Its other properties do not count.
     #[default]
     Message,
     /// The message's one KEYS entry (an order number): **only the first of all messages with this entry has an
@@ -89,18 +89,17 @@ impl InboxRowKey {
     }
 }
 
-/// The key of a message's inbox row, and the other keys under which a row of the message may be.
+/// The key of a message's inbox row, and the other key under which a row of the message may be.
 #[derive(Debug)]
 pub(super) struct InboxLookupKeys {
     group: String,
     topic: String,
     tag: String,
     key: InboxRowKey,
-    /// The message's unique id and its unique key.
-    unique_ids: [String; 2],
+    message_id: String,
     fingerprint: i64,
-    /// Keys of rows that a consumer with another [`DedupeKey`], or an operator's repeat, may have written for this message.
-    earlier: Vec<InboxRowKey>,
+    /// The key of a row that a consumer with another [`DedupeKey`], or an operator's repeat, may have written for this message.
+    earlier: Option<InboxRowKey>,
 }
 
 /// What the inbox has for a message.
@@ -123,24 +122,21 @@ pub(crate) struct MatchedRow {
 
 impl InboxLookupKeys {
     pub(super) fn new(group: &str, message: &ReceivedMessage, key: &DedupeKey) -> Result<Self, InboxError> {
-        let properties = message.properties.iter().map(|(name, value)| (&**name, &**value));
-        let fingerprint = inbox_fingerprint(properties, &message.body);
-        let unique_ids = [message.unique_id().to_owned(), message.message_id.to_string()];
-        let own_keys = unique_ids.each_ref().map(|id| InboxRowKey::unique(id, fingerprint));
-        let mut earlier = own_keys.to_vec();
-        if matches!(key, DedupeKey::Message) {
+        let fingerprint = inbox_fingerprint(message.property(property::KEYS).unwrap_or_default(), &message.body);
+        let own_key = InboxRowKey::unique(&message.message_id, fingerprint);
+        let earlier = match key {
             // The consumer may have used the business key before.
-            earlier.extend(DedupeKey::Business.row_key(message, &own_keys[0]));
-        }
-        let key = key.row_key(message, &own_keys[0])?;
-        earlier.retain(|other| other.stored != key.stored && other.is_valid());
-        earlier.dedup();
+            DedupeKey::Message => DedupeKey::Business.row_key(message, &own_key).ok(),
+            DedupeKey::Business | DedupeKey::By(_) => Some(own_key.clone()),
+        };
+        let key = key.row_key(message, &own_key)?;
+        let earlier = earlier.filter(|other| other.stored != key.stored && other.is_valid());
         let identity = Self {
             group: group.to_owned(),
             topic: message.topic.to_string(),
             tag: message.tags().unwrap_or_default().to_owned(),
             key,
-            unique_ids,
+            message_id: message.message_id.to_string(),
             fingerprint: i64::from(fingerprint),
             earlier,
         };
@@ -154,7 +150,7 @@ impl InboxLookupKeys {
             ("topic", &self.topic, MAX_NAME_BYTES),
             ("tag", &self.tag, MAX_KEY_BYTES),
             ("key", &self.key.stored, MAX_KEY_BYTES),
-            ("unique key", &self.unique_ids[1], MAX_KEY_BYTES),
+            ("unique key", &self.message_id, MAX_KEY_BYTES),
         ] {
             if text.len() > limit {
                 return Err(InboxError::TooLong { part, bytes: text.len(), limit });
@@ -175,7 +171,7 @@ impl InboxLookupKeys {
     }
 
     fn row_under<'v>(&'v self, key: &'v InboxRowKey) -> [SqlValue<'v>; 6] {
-        let texts = [&self.group, &self.topic, &self.tag, &key.stored, &self.unique_ids[1]];
+        let texts = [&self.group, &self.topic, &self.tag, &key.stored, &self.message_id];
         let [group, topic, tag, key, message_id] = texts.map(|text| SqlValue::Bytes(text.as_bytes()));
         [group, topic, tag, key, message_id, SqlValue::Number(self.fingerprint)]
     }
@@ -191,14 +187,14 @@ impl InboxLookupKeys {
 
     /// Says whether a row of the message may be under another key.
     pub(super) fn has_earlier(&self) -> bool {
-        !self.earlier.is_empty()
+        self.earlier.is_some()
     }
 
     /// Returns the values that find all rows which may belong to the message.
-    pub(super) fn lookup_values(&self) -> [SqlValue<'_>; 6] {
+    pub(super) fn lookup_values(&self) -> [SqlValue<'_>; 5] {
         let [group, topic, tag, key, ..] = self.row();
-        let earlier = |index: usize| self.earlier.get(index).map_or(key, |key| SqlValue::Bytes(key.stored.as_bytes()));
-        [group, topic, tag, key, earlier(0), earlier(1)]
+        let earlier = self.earlier.as_ref().map_or(key, |key| SqlValue::Bytes(key.stored.as_bytes()));
+        [group, topic, tag, key, earlier]
     }
 
     /// Decides from the rows found by [`InboxLookupKeys::lookup_values`]. `is_written`: this delivery has just written
@@ -213,7 +209,7 @@ impl InboxLookupKeys {
         let [fingerprint, created_ms, born_ms] = row.numbers;
         let row_key = self.keys().find(|key| key.stored.as_bytes() == stored_key.as_slice())?;
         let is_its_key = *row_key == self.key;
-        let has_its_id = self.unique_ids.iter().any(|own| own.as_bytes() == id.as_slice());
+        let has_its_id = self.message_id.as_bytes() == id.as_slice();
         let key = row_key.name.clone();
         let at = UnixMillis(created_ms);
         let row = MatchedRow { stored_key: row_key.stored.clone(), born: UnixMillis(born_ms) };

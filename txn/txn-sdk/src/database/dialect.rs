@@ -55,7 +55,7 @@ pub struct Dialect {
     pub(crate) transaction_probe: TransactionProbe,
     /// `(group, topic, tag, key, message_id, fingerprint, born_ms, created_ms)`
     pub(crate) insert_inbox: &'static str,
-    /// `(group, topic, tag, key, key, key) -> key, message_id, fingerprint, created_ms, born_ms` of the rows that exist
+    /// `(group, topic, tag, key, key) -> key, message_id, fingerprint, created_ms, born_ms` of the rows that exist
     pub(crate) select_inbox: &'static str,
     /// `(born_ms, group, topic, tag, key)`
     pub(crate) raise_inbox_born: &'static str,

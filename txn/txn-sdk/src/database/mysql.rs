@@ -82,7 +82,7 @@ pub(super) static MYSQL: Dialect = Dialect {
     ),
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
-        WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key IN (?, ?, ?)",
+        WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key IN (?, ?)",
     raise_inbox_born: "
         UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)
         WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?",

@@ -75,7 +75,7 @@ pub(crate) static POSTGRES: Dialect = Dialect {
     ),
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
-        WHERE consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key IN ($4, $5, $6)",
+        WHERE consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key IN ($4, $5)",
     raise_inbox_born: "
         UPDATE checkback_inbox SET born_ms = greatest(born_ms, $1)
         WHERE consumer_group = $2 AND topic = $3 AND tag = $4 AND message_key = $5",

@@ -60,7 +60,7 @@ pub(super) static SQLITE: Dialect = Dialect {
         ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING",
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
-        WHERE consumer_group = ?1 AND topic = ?2 AND tag = ?3 AND message_key IN (?4, ?5, ?6)",
+        WHERE consumer_group = ?1 AND topic = ?2 AND tag = ?3 AND message_key IN (?4, ?5)",
     raise_inbox_born: "
         UPDATE checkback_inbox SET born_ms = max(born_ms, ?1)
         WHERE consumer_group = ?2 AND topic = ?3 AND tag = ?4 AND message_key = ?5",

@@ -178,8 +178,7 @@ async fn publish_batch(batch: &[CommittedMessage]) -> bool {
     }
 }
 
-/// Returns the message as it is published. It carries the transaction's id, by which an inbox knows another copy of it.
-/// The broker responds only once the copy is on disk, because the row is deleted then.
+/// Returns the message as it is published. The broker responds only once the copy is on disk, because the row is deleted then.
 pub(super) fn copy(message: &Message, id: TransactionId) -> Message {
     relayed(message.clone(), id).property(DATABASE_PROPERTY, "").wait_stored(true)
 }

@@ -10,8 +10,8 @@ use crate::{
     producer::TxnError,
 };
 
-/// The property that names the original transaction on a message that the relay published.
-pub(super) const OUTBOX_ID_PROPERTY: &str = property::SDK_OUTBOX_TRANSACTION;
+/// The property that names the original transaction on a message that the relay published. `mq explain` reads it.
+const OUTBOX_ID_PROPERTY: &str = property::SDK_OUTBOX_TRANSACTION;
 
 /// Returns the row of a message.
 pub(crate) fn row<'m>(id: TransactionId, group: &'m str, message: &'m Message, route: OutboxRoute) -> OutboxRow<'m> {
@@ -82,9 +82,8 @@ impl PendingOutboxMessage {
     }
 }
 
-/// Makes the copy that the relay sends. It gets a new unique key. With the old key, the broker would treat it as a copy of a
-/// half message that reached it before, and that one has to be rolled back.
+/// Makes the copy that leaves the outbox. All copies of a row have one unique key, by which consumers recognise them.
 pub(crate) fn relayed(message: Message, id: TransactionId) -> Message {
-    let message = message.property(property::UNIQ_KEY, "").property(TRANSACTION_ID_PROPERTY, "");
+    let message = message.property(property::UNIQ_KEY, id.outbox_unique_key()).property(TRANSACTION_ID_PROPERTY, "");
     message.property(OUTBOX_ID_PROPERTY, id.to_string())
 }

@@ -110,8 +110,8 @@ async fn two_messages_with_the_same_keys_have_two_effects<D: TestDatabase>(engin
     let file = ScratchDatabase::with_orders(engine).await;
     let consumer = packets!(Inbox::new(file.open::<D>().await));
     consumer.prepare().await.unwrap();
-    // One row of an outbox that two relays published, each under a unique key of its own.
-    let relayed = |id| {
+    // A framework has copied the properties of a message from an outbox to two new messages.
+    let forwarded = |id| {
         let properties = [("KEYS", "order-1"), ("UNIQ_KEY", id), ("CHECKBACK_OUTBOX_TX_ID", "row")];
         message("ORDER_PAID", &properties, r#"{"order":1}"#)
     };
@@ -121,8 +121,8 @@ async fn two_messages_with_the_same_keys_have_two_effects<D: TestDatabase>(engin
         ("second", paid_by("b", 1), DeliveryResult::Done, 2),
         ("both again", paid_by("a", 1), DeliveryResult::Duplicate, 2),
         ("both again", paid_by("b", 1), DeliveryResult::Duplicate, 2),
-        ("from an outbox", relayed("c"), DeliveryResult::Done, 3),
-        ("from a copy of the outbox", relayed("d"), DeliveryResult::Duplicate, 3),
+        ("forwarded", forwarded("c"), DeliveryResult::Done, 3),
+        ("forwarded again", forwarded("d"), DeliveryResult::Done, 4),
     ] {
         assert_eq!((consumer.deliver(delivery).await, file.orders().await), (expected, effects), "{what}");
     }
@@ -139,7 +139,9 @@ async fn a_different_message_with_a_reused_id_has_its_own_effect<D: TestDatabase
         ("its retry", &retry, 1, DeliveryResult::Duplicate),
         ("another body", &[], 2, DeliveryResult::Done),
         ("its retry", &retry, 2, DeliveryResult::Duplicate),
-        ("another user property", &[("amount", "5")], 1, DeliveryResult::Done),
+        ("a repeated send under a tracing agent", &[("x-acme-span", "2")], 1, DeliveryResult::Duplicate),
+        ("another key", &[("KEYS", "k")], 1, DeliveryResult::Done),
+        ("another tag", &[("TAGS", "t")], 1, DeliveryResult::Done),
         ("first again", &[], 1, DeliveryResult::Duplicate),
         ("from an outbox", &[forwarded], 3, DeliveryResult::Done),
         ("forwarded with another body", &[forwarded], 4, DeliveryResult::Done),
@@ -148,7 +150,7 @@ async fn a_different_message_with_a_reused_id_has_its_own_effect<D: TestDatabase
         let delivery = message("ORDER_PAID", &properties, &format!(r#"{{"order":{order}}}"#));
         assert_eq!(consumer.deliver(delivery).await, expected, "{what}");
     }
-    assert_eq!(file.orders().await, 5);
+    assert_eq!(file.orders().await, 6);
 }
 
 async fn business_key_admits_only_the_first_message<D: TestDatabase>(engine: DatabaseEngine) {

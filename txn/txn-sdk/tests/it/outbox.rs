@@ -153,7 +153,7 @@ async fn a_half_that_did_reach_the_broker_is_rolled_back_and_its_copy_relayed<D:
         eventually("relayed", async || broker.published().len() == 1).await;
         // Whatever the relay had tried before is rolled back.
         let ids: Vec<_> =
-            broker.half_messages().iter().map(|half| half.property("UNIQ_KEY").map(str::to_owned)).collect();
+            broker.half_messages().iter().map(|half| half.property("CHECKBACK_TX_ID").map(str::to_owned)).collect();
         for index in 0..broker.half_messages().len() {
             let verdict = broker.settle(index).await;
             assert_eq!(
@@ -161,7 +161,7 @@ async fn a_half_that_did_reach_the_broker_is_rolled_back_and_its_copy_relayed<D:
                 broker.half_messages()[index].ends == [Verdict::Commit],
                 "{on_send:?}"
             );
-            assert_eq!(ids.iter().filter(|id| **id == ids[index]).count(), 1, "no two share a key: {ids:?}");
+            assert_eq!(ids.iter().filter(|id| **id == ids[index]).count(), 1, "no two share a marker: {ids:?}");
         }
         assert_eq!((broker.published(), file.orders().await), (keys([1]), 1), "{on_send:?}");
     }
@@ -419,9 +419,7 @@ async fn relay_takes_over_when_direct_publishing_fails<D: TestDatabase>(engine: 
         let copies = broker.half_messages();
         let of_transaction = |key: &String| {
             let copies = copies.iter().filter(|copy| copy.property("KEYS") == Some(key));
-            copies
-                .filter_map(|copy| copy.property("CHECKBACK_OUTBOX_TX_ID").map(str::to_owned))
-                .collect::<BTreeSet<_>>()
+            copies.filter_map(|copy| copy.property("UNIQ_KEY").map(str::to_owned)).collect::<BTreeSet<_>>()
         };
         let published: BTreeSet<_> = broker.published().into_iter().collect();
         assert_eq!(published, keys(0..12).into_iter().collect(), "{on_send:?}");

@@ -148,7 +148,7 @@ fn points(name_server: &str) -> PushConsumerBuilder {
     let inbox = Arc::new(Mutex::new(HashMap::new()));
     let rows = inbox.clone();
     let look = move |message: ReceivedMessage| {
-        let key = message.unique_id().to_owned();
+        let key = message.message_id.to_string();
         let response = match rows.lock().get(&key) {
             Some(&at) => InboxStatus::Done { key, at, effect: Some("+88 points".into()) },
             None => InboxStatus::NotThere { key },
@@ -156,7 +156,7 @@ fn points(name_server: &str) -> PushConsumerBuilder {
         async move { response }
     };
     let handle = each("points", move |message| {
-        inbox.lock().insert(message.unique_id().to_owned(), message.store_timestamp);
+        inbox.lock().insert(message.message_id.to_string(), message.store_timestamp);
         Ok(())
     });
     consumer(name_server, "points", "ORDER_PAID").inbox(look).concurrent(handle)

@@ -218,8 +218,10 @@ impl Simulator {
                 );
             }
         }
+        let ordered_halves = view.half_messages.values().filter(|half| half.message.property(ORDER_KEY).is_some());
+        let ordered_ids: BTreeSet<_> = ordered_halves.map(id_of).collect();
         let mut in_order: Vec<_> =
-            view.visible.values().flatten().filter(|it| it.message.property(ORDER_KEY).is_some()).collect();
+            view.visible.values().flatten().filter(|it| ordered_ids.contains(&id_of(it))).collect();
         in_order.sort_by_key(|record| record.queue_offset);
         let position =
             |record: &&StoredMessage| self.facts.features.committed.iter().position(|id| *id == id_of(record));

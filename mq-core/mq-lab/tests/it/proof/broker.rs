@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use mq_client::{HalfReceipt, Message as ClientMessage, Verdict as ClientVerdict};
 use mq_protocol::ids::{LogOffset, QueueId};
-use mq_protocol::properties::Properties;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_store::backend::{CrashMode, InjectedFault};
 use mq_store::{Clock, DispatchRules, FlushMode, Store, StoreOptions};
@@ -20,6 +19,7 @@ use txn_coordinator::{
 use super::audit::{AuditedLogContents, check_key};
 use super::features::TimerPlacementPolicy;
 use super::mutants::is_active;
+use super::outbox::stored_properties;
 use super::points::{FaultPoint, ProcessRole};
 use super::process::RequestFailure;
 use super::simulator::{ProcessKilledError, Simulator, StepFaultDecision};
@@ -233,8 +233,9 @@ impl Simulator {
     }
 
     fn message(&self, group: &str, sent: &ClientMessage, unique_key: &str) -> Message {
-        let own = [("PGROUP", group), ("UNIQ_KEY", unique_key), ("TRAN_MSG", "true")];
-        let properties = Properties::parse(&sent.properties().encode());
+        let mut properties = stored_properties(sent, unique_key);
+        properties.set("PGROUP", group.to_owned());
+        properties.set("TRAN_MSG", "true");
         Message {
             topic: sent.topic().into(),
             queue_id: QUEUE,
@@ -245,9 +246,7 @@ impl Simulator {
             store_host: "127.0.0.1:10911".parse().expect("an address"),
             reconsume_times: 0,
             prepared_transaction_offset: LogOffset::ZERO,
-            properties: [properties.encode().to_string(), Properties::from_iter(own).encode().to_string()]
-                .concat()
-                .into(),
+            properties: properties.encode(),
             body: sent.body().clone(),
         }
     }

@@ -8,6 +8,7 @@ use super::broker::{QUEUE, TOPIC};
 use super::database::{Database, insert};
 use super::features::{PACKETS, PACKETS_GROUP};
 use super::mutants::is_active;
+use super::outbox::unique_id;
 use super::points::{FaultPoint, ProcessRole, WorkloadKind};
 use super::process::SimulatedProcess;
 use super::service::received;
@@ -95,7 +96,8 @@ impl Simulator {
         self.facts.effects += 1;
         self.facts.delivering = Some(message.clone());
         let number = self.number_of(ProcessRole::Consumer);
-        let delivers = Box::pin(delivered_to(inbox, received(message), self.facts.effects, publishes));
+        let delivery = ReceivedMessage { message_id: unique_id(message).into(), ..received(message) };
+        let delivers = Box::pin(delivered_to(inbox, delivery, self.facts.effects, publishes));
         let delivered = self.drive_cancellable(ProcessRole::Consumer, delivers).await.ok_or(ProcessKilledError)?;
         self.note(format!("{} is delivered: {delivered:?}", message.queue_offset));
         // The verdict for the handler's message is sent in the background.

@@ -21,10 +21,21 @@ pub(crate) fn is_plain(record: &StoredMessage) -> bool {
     has(property::SDK_OUTBOX_TRANSACTION) && !has(TRANSACTION_ID_PROPERTY)
 }
 
+/// The audit needs a unique key for each send. This property keeps the one that the SDK has set, if any.
+const SDK_UNIQUE_KEY: &str = "sdk-unique-key";
+
+/// Returns the properties with which a message is stored under the audit's `unique_key`.
+pub(crate) fn stored_properties(sent: &ClientMessage, unique_key: &str) -> Properties {
+    let mut properties = sent.properties().clone();
+    properties.set(SDK_UNIQUE_KEY, properties.get(property::UNIQ_KEY).cloned().unwrap_or_default());
+    properties.set(property::UNIQ_KEY, unique_key.to_owned());
+    properties
+}
+
 /// The id by which an inbox recognises the copies of a message.
-fn unique_id(record: &StoredMessage) -> &str {
+pub(crate) fn unique_id(record: &StoredMessage) -> &str {
     let id = |name| record.message.property(name);
-    id(property::SDK_OUTBOX_TRANSACTION).or(id(property::UNIQ_KEY)).unwrap_or_default()
+    id(SDK_UNIQUE_KEY).or(id(property::UNIQ_KEY)).unwrap_or_default()
 }
 
 impl Simulator {
@@ -92,8 +103,6 @@ impl Simulator {
     }
 
     fn plain(&self, sent: &ClientMessage, unique_key: &str) -> Message {
-        let mut properties = Properties::parse(&sent.properties().encode());
-        properties.set(property::UNIQ_KEY, unique_key.to_owned());
         Message {
             topic: sent.topic().into(),
             queue_id: QUEUE,
@@ -104,7 +113,7 @@ impl Simulator {
             store_host: "127.0.0.1:10911".parse().expect("an address"),
             reconsume_times: 0,
             prepared_transaction_offset: LogOffset::ZERO,
-            properties: properties.encode(),
+            properties: stored_properties(sent, unique_key).encode(),
             body: sent.body().clone(),
         }
     }

@@ -106,15 +106,13 @@ class _Listener(rocketmq.MessageListener):  # type: ignore[misc]
         if self._abandoned.is_set():
             # This acknowledges nothing. After FAILURE, an orderly consumer would wait and call the listener again.
             return rocketmq.ConsumeResult.SUCCESS
-        properties = dict(received.properties)
         message = Message(
-            # All copies from an outbox of the Rust SDK share this id.
-            id=properties.pop("CHECKBACK_OUTBOX_TX_ID", received.message_id),
+            id=received.message_id,
             topic=received.topic,
             body=received.body,
             tag=received.tag,
             keys=frozenset(received.keys),
-            properties=properties,
+            properties=dict(received.properties),
             delivery_attempt=received.delivery_attempt or 1,
             born_ms=int(received.born_timestamp or 0),
         )

@@ -17,20 +17,6 @@ ConnectionT = TypeVar("ConnectionT", bound=Connection)
 _MAX_BYTES = {"group": 255, "topic": 255, "tag": 1024, "key": 1024, "id": 1024}
 # A message that was born this close to the present is after every horizon, so its delivery needs no query.
 _RECENT_MS = 3_600_000
-# A fingerprint leaves out the reserved properties of the SQL contract.
-_NAMES = """
-    1ST_POP_TIME ARRIVE_TIME BORN_TIMESTAMP BUYER_ID CHECK_IMMUNITY_TIME_IN_SECONDS CLUSTER CONSUME_START_TIME
-    CORRECTION_FLAG CORRELATION_ID DELAY DLQ_ORIGIN_MESSAGE_ID DLQ_ORIGIN_TOPIC DUP_INFO EXTEND_UNIQ_INFO
-    INNER_MULTI_DISPATCH INNER_MULTI_QUEUE_OFFSET INSTANCE_ID KEYS MAX_OFFSET MAX_RECONSUME_TIMES MIN_OFFSET
-    MQ2_FLAG MSG_REGION MSG_TYPE ORIGIN_GROUP ORIGIN_MESSAGE_ID PGROUP POP_CK POP_CK_OFFSET PUSH_REPLY_TIME
-    REAL_QID REAL_TOPIC RECONSUME_TIME REPLY_TO_CLIENT RETRY_TOPIC TAGS TIMER_DELAY_LEVEL TIMER_DELAY_MS
-    TIMER_DELAY_SEC TIMER_DELIVER_MS TIMER_DEL_UNIQKEY TIMER_DEQUEUE_MS TIMER_ENQUEUE_MS TIMER_OUT_MS
-    TIMER_ROLL_LABEL TIMER_ROLL_TIMES TRACE_CONTEXT TRACE_ON TRANSACTION_CHECK_TIMES TRANSFER_FLAG TRANS_OFFSET
-    TRAN_MSG TRAN_PREPARED_QUEUE_OFFSET TTL UNIQ_KEY WAIT _SYS_MSG_PRIORITY_ __BORNHOST __CRC32# __LITE_TOPIC
-    __SHARDINGKEY __transactionId__ traceparent tracestate
-"""
-_RESERVED_NAMES = frozenset(_NAMES.split())
-_RESERVED_PREFIXES = ("CHECKBACK_", "__RMQ.TRANSIENT.")
 
 
 @dataclass(frozen=True)
@@ -117,12 +103,7 @@ def inbox_row(group: str, message: Message, business_key: Callable[[Message], st
 
 
 def _fingerprint(message: Message) -> int:
-    entries = [("KEYS", key) for key in " ".join(message.keys).split(" ")] + [
-        (name, value)
-        for name, value in message.properties.items()
-        if name not in _RESERVED_NAMES and not name.startswith(_RESERVED_PREFIXES)
-    ]
-    checksums = sorted({zlib.crc32(f"{name}={value}".encode()) for name, value in entries if value})
+    checksums = sorted({zlib.crc32(key.encode()) for key in " ".join(message.keys).split(" ") if key})
     return zlib.crc32(b"".join(checksum.to_bytes(4, "big") for checksum in checksums), zlib.crc32(message.body))
 
 

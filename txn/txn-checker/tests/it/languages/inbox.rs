@@ -25,7 +25,7 @@ async fn repeated_delivery_changes_the_database_once(variant: Variant, kind: Dat
     let mut service = ServiceProcess::driver(&deployment, variant).await;
     assert_eq!(service.run("commit", "order-1").await, "done");
     let original = deployment.wait_for_message(TOPIC, "order-1").await;
-    let copy = Message::new(TOPIC, "order-1").key("order-1").property("UNIQ_KEY", original.unique_id().to_owned());
+    let copy = Message::new(TOPIC, "order-1").key("order-1").property("UNIQ_KEY", original.message_id.to_string());
 
     // The first copy may be delivered together with the original. The second one comes after the commit.
     deployment.send(copy.clone()).await;
@@ -70,20 +70,20 @@ async fn message_has_the_row_that_the_rust_sdk_writes(variant: Variant, kind: Da
     let mut service = ServiceProcess::driver(&deployment, variant).await;
     assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
 
-    // Two copies from an outbox, each with a unique key of its own.
-    let properties = [("KEYS", "b a"), ("region", "eu"), ("CHECKBACK_OUTBOX_TX_ID", "row")];
+    // Two attempts of one send. A tracing agent has added a property to the second.
+    let properties = [("KEYS", "b a"), ("region", "eu"), ("UNIQ_KEY", "row")];
     let message =
         properties.iter().fold(Message::new(TOPIC, "order-1"), |all, (name, value)| all.property(*name, *value));
     deployment.send(message.clone().born_at(UnixMillis(1000))).await;
     service.responses("order-1", 1).await;
-    deployment.send(message.born_at(UnixMillis(2000))).await;
+    deployment.send(message.property("x-acme-span", "2").born_at(UnixMillis(2000))).await;
     assert_eq!(service.responses("order-1", 2).await, ["handled", "duplicate"]);
 
     let query = match kind {
         DatabaseKind::Postgres => "SELECT convert_from(message_key, 'UTF8') FROM checkback_inbox WHERE born_ms = 2000",
         _ => "SELECT CAST(message_key AS CHAR) FROM checkback_inbox WHERE born_ms = 2000",
     };
-    let key = format!("row#{:08x}", inbox_fingerprint(properties, b"order-1"));
+    let key = format!("row#{:08x}", inbox_fingerprint("b a", b"order-1"));
     assert_eq!(deployment.database.texts(query).await, [key]);
 }
 

@@ -4,7 +4,6 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
-import java.util.Map;
 import org.apache.rocketmq.common.message.MessageAccessor;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.junit.jupiter.api.Test;
@@ -22,16 +21,8 @@ class InboxRowTest {
     void fingerprintMatchesTheExampleOfTheContract() {
         var message = message("PAID");
         message.setKeys("b a");
-        message.getProperties().putAll(Map.of("region", "eu", "traceparent", "00", "DELAY", "3", "note", ""));
-        message.getProperties().putAll(Map.of("OrderId", "7", "ORDER_ID", "8", "CHECKBACK_ERROR", "x"));
-        assertEquals(0x8d7e40b0L, InboxRow.of("points", message).fingerprint());
-    }
-
-    @Test
-    void copyFromAnOutboxHasTheIdOfItsRow() {
-        var copy = message("PAID");
-        MessageAccessor.putProperty(copy, "CHECKBACK_OUTBOX_TX_ID", "ROW");
-        assertEquals("ROW#cbf43926", InboxRow.of("points", copy).key());
+        message.putUserProperty("x-acme-span", "1");
+        assertEquals(0x83c9fa2aL, InboxRow.of("points", message).fingerprint());
     }
 
     @Test
