@@ -1,6 +1,6 @@
 //! A view of a stored message in the log, without a copy and without checking its checksum. The index uses it.
 
-use crate::ids::{LogOffset, UnixMillis};
+use crate::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use crate::properties::{self, name};
 use crate::record::{MAGIC_V1, MAGIC_V2, MIN_RECORD_BYTES, RecordError};
 use crate::{java, sys_flag};
@@ -9,6 +9,8 @@ use crate::{java, sys_flag};
 pub struct RecordView<'b> {
     /// The size of the whole record in bytes.
     pub size: u32,
+    pub queue_id: QueueId,
+    pub queue_offset: QueueOffset,
     pub sys_flag: i32,
     pub log_offset: LogOffset,
     pub store_timestamp: UnixMillis,
@@ -28,7 +30,10 @@ impl<'b> RecordView<'b> {
         if (size as usize) < MIN_RECORD_BYTES || bytes.len() < size as usize {
             return Err(RecordError::Short { have: bytes.len(), need: (size as usize).max(MIN_RECORD_BYTES) });
         }
-        reader.at = 28;
+        let _body_crc = reader.u32()?;
+        let queue_id = QueueId(reader.u32()?);
+        let _flag = reader.u32()?;
+        let queue_offset = QueueOffset(reader.u64()?);
         let log_offset = LogOffset(reader.u64()?);
         let sys_flag = reader.u32()?.cast_signed();
         let host = |bit| if sys_flag & bit == 0 { 8 } else { 20 };
@@ -44,7 +49,7 @@ impl<'b> RecordView<'b> {
         if reader.at != size as usize {
             return Err(RecordError::Size { stated: size as usize, computed: reader.at });
         }
-        Ok(Self { size, sys_flag, log_offset, store_timestamp, topic, properties })
+        Ok(Self { size, queue_id, queue_offset, sys_flag, log_offset, store_timestamp, topic, properties })
     }
 
     /// Calls `each` with the keys of the message: its unique key, then each word of its keys. Rolled-back records have

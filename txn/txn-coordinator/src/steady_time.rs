@@ -19,7 +19,7 @@ pub(crate) struct MonotonicClock {
 impl MonotonicClock {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         let (wall, uptime) = (clock.now(), clock.uptime());
-        let origin = UnixMillis(wall.0 - UnixMillis(0).plus(uptime).0);
+        let origin = wall.minus(uptime);
         Self { clock, origin, wall, steady: wall }
     }
 

@@ -70,7 +70,7 @@ impl<D: Database> RowCleaner<D> {
     }
 
     fn horizon(&self, now: UnixMillis) -> UnixMillis {
-        UnixMillis(now.0.saturating_sub(i64::try_from(self.retention.as_millis()).unwrap_or(i64::MAX)))
+        now.minus(self.retention)
     }
 
     async fn clean_between(&self, from: UnixMillis, horizon: UnixMillis) -> Result<u64, DatabaseError> {

@@ -82,7 +82,7 @@ async fn expire(broker: &Broker, archive: &Archive, scanned_at: &mut Option<Unix
     }
     if scanned_at.is_none_or(|at| now.since(at) >= ABANDONED_SCAN_INTERVAL) && broker.confirm_leadership().await {
         *scanned_at = Some(now);
-        archive.delete_abandoned(UnixMillis(now.0.saturating_sub(UnixMillis(0).plus(default).0))).await?;
+        archive.delete_abandoned(now.minus(default)).await?;
     }
     Ok(())
 }

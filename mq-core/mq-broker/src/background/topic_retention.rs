@@ -63,10 +63,9 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
     let mut outcome = Ok(());
     for (retention, topics) in blocking(broker, topics_by_retention).await? {
         let now = broker.log.retention_clock.now(&*broker.clock, broker.settings.live().file_reserved_time);
-        let ago = |age: Duration| UnixMillis(now.0.saturating_sub(UnixMillis(0).plus(age).0));
         let mut found = [Vec::new(), Vec::new()];
         for (ends, age) in found.iter_mut().zip([retention, retention - warning_period(retention)]) {
-            match ends_before(broker, &topics, ago(age)).await {
+            match ends_before(broker, &topics, now.minus(age)).await {
                 Ok(read) => *ends = read,
                 Err(error) => outcome = Err(error),
             }

@@ -72,8 +72,8 @@ pub(crate) fn expiring_until(broker: &Broker) -> Result<LogOffset, DiskError> {
         return Ok(LogOffset::ZERO);
     }
     let retention = broker.settings.live().file_reserved_time;
-    let age = UnixMillis(0).plus(retention - warning_period(retention));
-    broker.log.store.closed_until(UnixMillis(broker.clock.now().0.saturating_sub(age.0)))
+    let age = retention - warning_period(retention);
+    broker.log.store.closed_until(broker.clock.now().minus(age))
 }
 
 /// Counts some of a queue's messages from a group's offset on.

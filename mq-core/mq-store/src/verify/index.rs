@@ -145,6 +145,8 @@ impl IndexVerifier {
             self.topic = (message.topic.to_string(), IndexKeyHasher::new(&message.topic));
         }
         let view = RecordView {
+            queue_id: record.message.queue_id,
+            queue_offset: record.queue_offset,
             size: record.size,
             sys_flag: message.sys_flag,
             log_offset: record.log_offset,

@@ -53,7 +53,7 @@ pub(crate) fn encode(
         places.push(RecordPlace {
             at: record.at as u32,
             bytes: record.view.size,
-            queue_offset: record.queue_offset(),
+            queue_offset: record.view.queue_offset,
             time,
         });
         record.view.each_key(|key| key_index.add(key, number));

@@ -34,7 +34,7 @@ impl QueueTable {
 
     pub(crate) fn add(&mut self, number: u32, record: &Record<'_>) {
         let part = self.part;
-        let offset = record.queue_offset();
+        let offset = record.view.queue_offset;
         let add = |queue: &mut QueueRecords| {
             let summary = &mut queue.summary;
             // A queue that uses its offsets again hides its earlier records.
@@ -48,9 +48,9 @@ impl QueueTable {
             queue.records.push(number);
             queue.bytes += record.bytes.len();
         };
-        match self.topics.get_mut(record.view.topic).and_then(|queues| queues.get_mut(&record.queue())) {
+        match self.topics.get_mut(record.view.topic).and_then(|queues| queues.get_mut(&record.view.queue_id)) {
             Some(queue) => add(queue),
-            None => add(self.get_or_insert(record.view.topic, record.queue())),
+            None => add(self.get_or_insert(record.view.topic, record.view.queue_id)),
         }
     }
 

@@ -1,16 +1,14 @@
 //! Steps through the records in bytes of the log or of a block, without copying them.
 
 use bytes::Bytes;
-use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
-use mq_protocol::record::{MAGIC_BLANK, QUEUE_OFFSET_AT, StoredMessage};
+use mq_protocol::ids::{LogOffset, UnixMillis};
+use mq_protocol::record::{MAGIC_BLANK, StoredMessage};
 use mq_protocol::record_view::RecordView;
 use mq_protocol::topic;
 
 use super::codec::{DecodeError, u32_at};
 use crate::error::TierError;
 use crate::options::LogRules;
-
-const QUEUE_ID_AT: usize = 12;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Record<'b> {
@@ -23,14 +21,6 @@ pub(crate) struct Record<'b> {
 impl Record<'_> {
     pub(crate) fn end(&self) -> usize {
         self.at + self.bytes.len()
-    }
-
-    pub(crate) fn queue(&self) -> QueueId {
-        QueueId(u32_at(self.bytes, QUEUE_ID_AT).expect("a record has its head"))
-    }
-
-    pub(crate) fn queue_offset(&self) -> QueueOffset {
-        QueueOffset(u64::from_be_bytes(*self.bytes[QUEUE_OFFSET_AT..].first_chunk().expect("a record has its head")))
     }
 
     /// Decodes the record, which was found in `log`.

@@ -34,7 +34,7 @@ pub(crate) struct KeyQuery<'q> {
 
 /// The key indexes that a search has fetched.
 #[derive(Default)]
-struct Fetched {
+struct FetchTotals {
     indexes: usize,
     bytes: u64,
 }
@@ -46,7 +46,7 @@ impl ArchiveView {
         files: &Arc<KeyIndexFiles>,
     ) -> Result<Vec<ArchivedRecord>, TierError> {
         let mut end = self.search_end(query).await?;
-        let mut fetched = Fetched::default();
+        let mut fetched = FetchTotals::default();
         let mut found = Vec::new();
         while found.len() < query.max {
             let parts = self.batch_before(end, query.window).await?;
@@ -100,7 +100,7 @@ impl ArchiveView {
         parts: Vec<LogObject>,
         hash: KeyHash,
         files: &Arc<KeyIndexFiles>,
-        fetched: &mut Fetched,
+        fetched: &mut FetchTotals,
     ) -> Result<Vec<(LogObject, CandidateBlocks)>, TierError> {
         let cache = &self.catalog.cache;
         let local = files.clone();
@@ -161,7 +161,7 @@ impl ArchiveView {
         view.each_key(|key| has_key |= key == query.key);
         let is_unique = || properties::find(view.properties, name::UNIQ_KEY) == Some(query.key);
         let is_deleted = || {
-            let bounds = self.queue_bounds(view.topic, record.queue());
+            let bounds = self.queue_bounds(view.topic, record.view.queue_id);
             has_entry(view.sys_flag) && bounds.is_none_or(|bounds| archived.queue_offset < bounds.min)
         };
         has_key && (query.kind == QueryKeyKind::Any || is_unique()) && !is_deleted()

@@ -44,7 +44,7 @@ impl Block {
         let bytes = Bytes::from(raw);
         let mut found = Records::new(&bytes, 0);
         let records = found.by_ref().map(|record| ArchivedRecord {
-            queue_offset: record.queue_offset(),
+            queue_offset: record.view.queue_offset,
             log_offset: record.view.log_offset,
             store_timestamp: record.view.store_timestamp,
             bytes: bytes.slice(record.at..record.end()),

@@ -96,7 +96,7 @@ impl ArchiveContext {
 }
 
 /// The circumstances of a listing. It is repeated when they change.
-struct Listing {
+struct ListingContext {
     role: ArchiveRole,
     min_local: LogOffset,
     committed: LogOffset,
@@ -106,7 +106,7 @@ struct Listing {
 
 pub(crate) struct Writer {
     context: Arc<ArchiveContext>,
-    listing: Option<Listing>,
+    listing: Option<ListingContext>,
     state: BucketState,
     verified: VerifiedObjects,
     draft: Option<Draft>,

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::comparison::{Comparison, Survey, conflict};
 use super::upload::UploadCursor;
-use super::{Listing, Writer};
+use super::{ListingContext, Writer};
 use crate::error::TierError;
 use crate::format::names::{HistoryId, LogObject};
 use crate::history::tails_end;
@@ -54,7 +54,7 @@ impl Writer {
         // Without a listing the next step refreshes, also if this one fails or is cancelled.
         self.listing = None;
         context.is_stale.store(false, Ordering::Relaxed);
-        let listing = Listing {
+        let listing = ListingContext {
             role,
             min_local: context.store.min_local(),
             committed: context.store.high_watermark(),

@@ -104,7 +104,7 @@ fn producers(clients: &Clients, clock: &dyn Clock) -> ProducerTable {
         client_id: client.id.clone(),
         grpc_version: client.grpc_version.as_deref().map(str::to_owned),
         language: client.language.name().to_owned(),
-        last_update_timestamp: now.0 - UnixMillis(0).plus(uptime.saturating_sub(client.last_heartbeat)).0,
+        last_update_timestamp: now.minus(uptime.saturating_sub(client.last_heartbeat)).0,
         remote_ip: client.connection.peer().ip().to_string(),
         version: client.version,
     };
