@@ -184,7 +184,7 @@ test-clients: servers clients test-build ## All scenarios of all official client
 	$(call run_part,$(call filterset,$(clients_tests)),,$(with_faults))
 
 .PHONY: test-grpc-clients
-test-grpc-clients: grpc-clients test-build ## All scenarios of the official gRPC clients, and transactions through failovers
+test-grpc-clients: grpc-clients hosts test-build ## All scenarios of the official gRPC clients, and transactions through failovers; needs root
 	$(call run_part,$(call filterset,$(grpc_clients_tests)),,$(with_faults))
 
 include txn/clients/clients.mk

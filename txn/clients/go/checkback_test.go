@@ -133,6 +133,16 @@ func TestInvalidMessageAbortsTheTransaction(t *testing.T) {
 	}
 }
 
+func TestPanicAbortsTheTransaction(t *testing.T) {
+	var tx abortOnlyTx
+	defer func() {
+		if recover() == nil || !tx.isAborted {
+			t.Error("want a panic and an aborted transaction")
+		}
+	}()
+	_ = new(checkback.Publisher).PublishWith(t.Context(), &tx, checkback.Message{Topic: "PAID", Body: []byte("7")})
+}
+
 func TestBrokerDoesNotPrintItsSecret(t *testing.T) {
 	config := publisherConfig("127.0.0.1:8081")
 	config.Broker.SecretKey = "hunter2"

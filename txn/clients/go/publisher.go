@@ -112,10 +112,17 @@ func (p *Publisher) PublishWith(ctx context.Context, tx TxAdapter, message Messa
 	if tx == nil {
 		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, ErrNoTransaction)
 	}
+	isPublished := false
+	// This also covers a panic from which the caller recovers.
+	defer func() {
+		if !isPublished {
+			tx.Abort(ctx)
+		}
+	}()
 	if err := p.publish(ctx, tx, message); err != nil {
-		tx.Abort(ctx)
 		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, err)
 	}
+	isPublished = true
 	return nil
 }
 

@@ -8,6 +8,9 @@ import unittest
 import uuid
 from contextlib import suppress
 
+import django.conf
+import django.db
+from django.db.transaction import atomic
 from sqlalchemy import create_engine, text
 from sqlalchemy.exc import OperationalError, PendingRollbackError
 from sqlalchemy.orm import Session
@@ -39,15 +42,29 @@ class PublishTest(unittest.TestCase):
         with self.engine.connect() as connection:
             return connection.scalar(text("SELECT count(*) FROM orders"))
 
-    def test_publish_fails_outside_a_transaction(self):
+    def test_nothing_commits_when_the_failed_publish_was_the_first_statement(self):
         for owner in (Session(self.engine), self.engine.connect()):
-            with owner, self.assertRaises(NoTransactionError):
-                self.publish(owner)
+            with owner:
+                self.assertRaises(SetupError, self.publish, owner)
+                self.assertRaises(PendingRollbackError, owner.execute, INSERT)
 
-    def test_publish_fails_in_autocommit_mode(self):
+    def test_nothing_commits_after_a_publish_in_autocommit_mode(self):
         engine = self.engine.execution_options(isolation_level="AUTOCOMMIT")
-        with engine.begin() as connection, self.assertRaisesRegex(NoTransactionError, "autocommit"):
-            self.publish(connection)
+        for owner in (Session(engine), engine.connect()):
+            with owner:
+                owner.begin()
+                self.assertRaisesRegex(NoTransactionError, "autocommit", self.publish, owner)
+                self.assertRaises(PendingRollbackError, owner.execute, INSERT)
+
+    def test_nothing_commits_when_django_has_an_unsupported_driver(self):
+        django.conf.settings.configure(
+            DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": self.engine.url.database}}
+        )
+        django.setup()
+        with atomic():
+            django.db.connection.cursor().execute(INSERT.text)
+            self.assertRaisesRegex(SetupError, "psycopg 3", self.publish, django.db.connection)
+        self.assertEqual(self.count_orders(), 0)
 
     def test_nothing_commits_after_a_caught_failure(self):
         for owner in (Session(self.engine), self.engine.connect()):

@@ -19,6 +19,7 @@ on_all_databases!(
     each_publish_gets_its_own_marker,
     a_rollback_cancels_every_publish,
     one_rejected_message_cancels_the_others,
+    nothing_commits_when_the_address_leads_to_another_database,
     a_transaction_without_messages_needs_no_broker,
     a_silent_broker_holds_locks_only_until_the_send_timeout,
     other_writers_go_on_while_begin_with_waits_for_a_silent_broker,
@@ -85,6 +86,26 @@ async fn a_publish_over_the_limit_is_rejected_alone() {
     assert_eq!(tx.commit().await.unwrap().len(), MAX_PUBLICATIONS);
     eventually("the others are published", async || equal(broker.published().len(), MAX_PUBLICATIONS)).await;
     assert_eq!(broker.half_messages().len(), MAX_PUBLICATIONS);
+}
+
+async fn nothing_commits_when_the_address_leads_to_another_database<D: TestDatabase>(engine: DatabaseEngine) {
+    let broker = FakeBroker::start().await;
+    let file = ScratchDatabase::with_orders(engine).await;
+    let txn = producer(&broker, file.open::<D>().await, LONG).await;
+    pay(&txn, message()).await.unwrap();
+    file.run("DELETE FROM orders").await;
+    file.run("UPDATE checkback_database SET id = (SELECT tx_id FROM checkback_marker)").await;
+
+    let marked_at_begin = pay(&txn, message()).await.unwrap_err();
+    let mut tx = txn.begin().await.unwrap();
+    D::run(&mut tx, INSERT_ORDER).await.unwrap();
+    tx.publish(message()).unwrap();
+    let marked_at_commit = tx.commit().await.unwrap_err();
+    for error in [marked_at_begin, marked_at_commit] {
+        assert!(matches!(error, CommitError::RolledBack(_)), "{error}");
+        assert!(error.to_string().contains("another database"), "{error}");
+    }
+    assert_eq!(file.orders().await, 0);
 }
 
 async fn a_rollback_cancels_every_publish<D: TestDatabase>(engine: DatabaseEngine) {

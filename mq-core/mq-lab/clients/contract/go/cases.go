@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 
 	"checkback.example/checkback"
 )
@@ -16,6 +17,15 @@ func runCase(ctx context.Context, db database, name, key string) error {
 		return db.consume(ctx, key)
 	case "no-transaction":
 		return db.publishWithoutTransaction(ctx, message(*topic, key))
+	case "other-database":
+		other, err := url.Parse(*databaseURL)
+		if err != nil {
+			return err
+		}
+		other.Path = "/" + key
+		if db, err = db.withURL(ctx, other.String()); err != nil {
+			return err
+		}
 	}
 	tx, err := db.begin(ctx)
 	if err != nil {
@@ -41,6 +51,13 @@ func runBody(ctx context.Context, tx transaction, name, key string) error {
 		return errors.Join(placeOrder(ctx, tx, key+"-1"), placeOrder(ctx, tx, key+"-2"))
 	case "stop-after-marker":
 		return placeOrder(context.WithValue(ctx, stopBeforeSend{}, true), tx, key)
+	case "first-commit":
+		return errors.Join(tx.publish(ctx, message(*topic, key)), tx.insertOrder(ctx, key))
+	case "first-exception":
+		return errors.Join(runBody(ctx, tx, "first-commit", key), errors.New("the business logic failed"))
+	case "first-send-fails":
+		_ = tx.publish(ctx, message("no such topic!", key))
+		return tx.insertOrder(ctx, key)
 	case "savepoint":
 		return tx.withUndoneSavepoint(ctx, func(nested transaction) error { return placeOrder(ctx, nested, key) })
 	case "send-fails":
@@ -56,7 +73,7 @@ func runBody(ctx context.Context, tx transaction, name, key string) error {
 		return err
 	}
 	switch name {
-	case "commit", "stop-after-commit":
+	case "commit", "other-database", "stop-after-commit":
 	case "stop-after-half", "stop-before-commit":
 		stop(key)
 	case "exception":

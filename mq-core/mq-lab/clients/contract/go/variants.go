@@ -19,6 +19,8 @@ import (
 const poolSize = 32
 
 type database interface {
+	// withURL opens another database with the same publisher.
+	withURL(ctx context.Context, url string) (database, error)
 	begin(ctx context.Context) (transaction, error)
 	publishWithoutTransaction(ctx context.Context, message checkback.Message) error
 	consume(ctx context.Context, group string) error
@@ -74,6 +76,11 @@ func (d sqlDatabase) insert(ctx context.Context, tx *sql.Tx, table, key string) 
 	return err
 }
 
+func (d sqlDatabase) withURL(_ context.Context, url string) (database, error) {
+	db, dialect, err := databaseurl.Open(url)
+	return sqlDatabase{db, dialect, d.publisher}, err
+}
+
 func (d sqlDatabase) begin(ctx context.Context) (transaction, error) {
 	tx, err := d.db.BeginTx(ctx, nil)
 	return sqlTransaction{d, tx}, err
@@ -118,6 +125,11 @@ func (t sqlTransaction) rollback(context.Context) error { return t.tx.Rollback()
 type pgxDatabase struct {
 	pool      *pgxpool.Pool
 	publisher *checkback.Publisher
+}
+
+func (d pgxDatabase) withURL(ctx context.Context, url string) (database, error) {
+	pool, err := pgxpool.New(ctx, url)
+	return pgxDatabase{pool, d.publisher}, err
 }
 
 func (d pgxDatabase) begin(ctx context.Context) (transaction, error) {

@@ -4,13 +4,16 @@ import argparse
 import os
 import sys
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from urllib.parse import urlsplit
 
+import django.db.transaction
 import psycopg
 import rocketmq
 from checkback import Broker, CheckbackError, Consumer, Inbox, Publisher
+from django.conf import settings
 from sqlalchemy import String, create_engine, make_url, text
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 
 POOL_SIZE = 32
 
@@ -34,12 +37,17 @@ class PsycopgDatabase:
     def __init__(self, url):
         self.url = url
 
-    def connect(self):
+    def autocommit(self):
+        return psycopg.connect(self.url, sslmode="disable", autocommit=True)
+
+    def begin_lazily(self):
         return psycopg.connect(self.url, sslmode="disable")
 
     @contextmanager
     def begin(self):
-        with self.connect() as connection, connection.transaction():
+        # These cases follow the advice of the error for autocommit mode.
+        connect = self.autocommit if getattr(current, "case", None) in ("twice", "exception") else self.begin_lazily
+        with connect() as connection, connection.transaction():
             yield connection
 
     def insert_order(self, connection, key):
@@ -68,8 +76,15 @@ class SqlAlchemyDatabase:
             # PyMySQL does not know sqlx's query parameters.
             options = {"ssl_disabled": True, "unix_socket": url.query.get("socket")}
             url = url.set(drivername="mysql+pymysql", query={})
-        self.connect = sessionmaker(create_engine(url, pool_size=POOL_SIZE, pool_pre_ping=True, connect_args=options))
-        self.begin = self.connect.begin
+        self.engine = create_engine(url, pool_size=POOL_SIZE, pool_pre_ping=True, connect_args=options)
+        self.autocommit = sessionmaker(self.engine.execution_options(isolation_level="AUTOCOMMIT"))
+        self.begin = sessionmaker(self.engine).begin
+
+    @contextmanager
+    def begin_lazily(self):
+        with Session(self.engine) as session:
+            yield session
+            session.commit()
 
     def insert_order(self, session, key):
         session.add(Order(order_key=key))
@@ -85,6 +100,44 @@ class SqlAlchemyDatabase:
 
     def roll_back(self, session):
         session.rollback()
+
+
+class DjangoDatabase:
+    def __init__(self, url):
+        options = psycopg.conninfo.conninfo_to_dict(url, sslmode="disable")
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
+        if settings.configured:
+            self.alias = database["NAME"]
+            settings.DATABASES[self.alias] = settings.DATABASES["default"] | database
+        else:
+            self.alias = "default"
+            settings.configure(DATABASES={self.alias: database})
+            django.setup()
+
+    def autocommit(self):
+        return closing(django.db.connection if self.alias == "default" else django.db.connections[self.alias])
+
+    @contextmanager
+    def begin(self):
+        with self.autocommit() as connection, django.db.transaction.atomic(self.alias):
+            yield connection
+
+    begin_lazily = begin
+
+    def insert_order(self, connection, key):
+        connection.cursor().execute("INSERT INTO orders VALUES (%s)", [key])
+
+    def insert_effect(self, connection, key):
+        connection.cursor().execute("INSERT INTO effects VALUES (%s)", [key])
+
+    def execute(self, connection, statement):
+        connection.cursor().execute(statement)
+
+    def savepoint(self, connection):
+        return django.db.transaction.atomic(self.alias)
+
+    def roll_back(self, connection):
+        connection.set_rollback(True)
 
 
 class PlannedError(Exception):
@@ -125,6 +178,7 @@ def add_stops_to_the_official_producer():
 class Driver:
     def __init__(self, arguments):
         self.database = VARIANTS[arguments.variant](arguments.database)
+        self.url = urlsplit(arguments.database)
         self.broker = Broker(arguments.broker)
         self.publisher = Publisher(self.broker, arguments.group)
         self.topic = arguments.topic
@@ -137,8 +191,18 @@ class Driver:
             if case == "consume":
                 self.consume(key)
             elif case == "no-transaction":
-                with self.database.connect() as connection:
+                with self.database.autocommit() as connection:
                     self.publisher.publish(connection, self.topic, key, keys=key)
+            elif case == "other-database":
+                other = type(self.database)(self.url._replace(path=key).geturl())
+                with other.begin() as connection:
+                    self.order(connection, key)
+            elif case.startswith("first-"):
+                with self.database.begin_lazily() as connection:
+                    self.publish_first(connection, case, key)
+                    self.database.insert_order(connection, key)
+                    if case.endswith("-exception"):
+                        raise PlannedError("after the row")
             else:
                 with self.database.begin() as connection:
                     self.run_statements(connection, case, key)
@@ -180,6 +244,22 @@ class Driver:
             case _:
                 raise ValueError(f"unknown case {case}")
 
+    def publish_first(self, connection, case, key):
+        match case:
+            case "first-commit" | "first-exception":
+                self.publisher.publish(connection, self.topic, key, keys=key)
+            case "first-send-fails":
+                with suppress(Exception):
+                    self.publisher.publish(connection, "no such topic!", key, keys=key)
+            case "first-psycopg-caught":
+                with suppress(Exception):
+                    self.publisher.publish(connection.connection, self.topic, key, keys=key)
+            case "first-psycopg-block-exception":
+                with connection.connection.transaction():
+                    self.publisher.publish(connection.connection, self.topic, key, keys=key)
+            case _:
+                raise ValueError(f"unknown case {case}")
+
     def order(self, connection, key):
         self.database.insert_order(connection, key)
         self.publisher.publish(connection, self.topic, key, keys=key)
@@ -192,7 +272,7 @@ class Driver:
         self.consumers.append(Consumer(self.broker, inbox, {self.topic: add_effect}))
 
 
-VARIANTS = {"psycopg": PsycopgDatabase, "sqlalchemy": SqlAlchemyDatabase}
+VARIANTS = {"psycopg": PsycopgDatabase, "sqlalchemy": SqlAlchemyDatabase, "django": DjangoDatabase}
 
 
 def main():

@@ -2,7 +2,7 @@
 //! (HA6), and a rolling restart (HA8).
 
 pub(crate) mod clients;
-mod operations_guide;
+pub(crate) mod operations_guide;
 mod state;
 
 use std::time::Duration;

@@ -16,10 +16,10 @@ use mq_testkit::child::LoggedChild;
 use mq_testkit::process::{START_TIMEOUT, is_ready_in, mq_binary};
 use tempfile::TempDir;
 
-const PAGE: &str = include_str!("../../../../../docs/how-to/operations.md");
-const MACHINES: usize = 3;
+pub(crate) const PAGE: &str = include_str!("../../../../../docs/how-to/operations.md");
+pub(crate) const MACHINES: usize = 3;
 /// The operator and the client run on the router, in this directory.
-const OPERATOR: usize = MACHINES;
+pub(crate) const OPERATOR: usize = MACHINES;
 
 /// Returns the section's code blocks without their fences.
 fn code_blocks() -> Vec<&'static str> {
@@ -27,13 +27,65 @@ fn code_blocks() -> Vec<&'static str> {
     section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1).collect()
 }
 
-struct Site {
+pub(crate) struct Site {
+    /// The name servers of all machines, and then their brokers.
+    servers: Vec<LoggedChild>,
+    /// The guide's blocks with the operator's variables, and with a client's first send.
+    operator: &'static str,
+    client: &'static str,
     network: NamespaceNetwork,
     directory: TempDir,
 }
 
 impl Site {
-    fn home(&self, machine: usize) -> PathBuf {
+    /// Follows the guide. Only the calling thread reaches the machines, and what it starts afterwards.
+    pub(crate) fn set_up() -> Result<Self> {
+        let blocks = code_blocks();
+        assert!(blocks.iter().all(|block| !block.contains("--insecure")));
+        let [certificates, configuration, servers, operator, bootstrap, users, client] = blocks[..] else {
+            panic!("the guide has other steps: {blocks:#?}");
+        };
+        let directory = tempfile::tempdir()?;
+        // Cargo may have to build the program, and cannot reach a registry from a namespace.
+        std::os::unix::fs::symlink(mq_binary()?.canonicalize()?, directory.path().join("mq"))?;
+        let network = NamespaceNetwork::enter(MACHINES)?;
+        let mut site = Self { servers: Vec::new(), operator, client, network, directory };
+        (0..=OPERATOR).try_for_each(|machine| fs::create_dir(site.home(machine)))?;
+
+        site.run(OPERATOR, certificates)?;
+        for machine in 0..MACHINES {
+            site.run(
+                machine,
+                &format!("for file in ca mq1 mq1-key; do cp ../{OPERATOR}/certs/$file.pem /etc/checkback; done"),
+            )?;
+            fs::write(site.home(machine).join("broker.conf"), site.adapt(configuration, machine))?;
+        }
+        let servers = servers.replace("\\\n", "");
+        let commands = servers.lines().flat_map(|command| (0..MACHINES).map(move |machine| (machine, command)));
+        site.servers = commands.map(|(machine, command)| site.start(machine, command)).collect::<Result<_>>()?;
+        site.administer(bootstrap)?;
+        eventually_blocking("three replicas are in sync", || {
+            let status = site.administer("mq admin cluster status").map_err(|error| error.to_string())?;
+            let is_in_sync = |row: &&str| row.contains(":10911") && row.contains("in sync");
+            equal(status.lines().filter(is_in_sync).count(), MACHINES).map_err(|_| status)
+        });
+        site.administer(users)?;
+        // Name servers learn of a user a moment after the master.
+        eventually_blocking("the client sends a message", || site.run(OPERATOR, client));
+        Ok(site)
+    }
+
+    /// Runs a script with the operator's certificate, and returns stdout.
+    pub(crate) fn administer(&self, script: &str) -> Result<String> {
+        self.run(OPERATOR, &format!("{}{script}", self.operator))
+    }
+
+    /// Kills the name server and the broker of a machine.
+    pub(crate) fn kill(&mut self, machine: usize) -> Result<()> {
+        self.servers.iter_mut().skip(machine).step_by(MACHINES).try_for_each(LoggedChild::kill)
+    }
+
+    pub(crate) fn home(&self, machine: usize) -> PathBuf {
         self.directory.path().join(machine.to_string())
     }
 
@@ -78,40 +130,8 @@ impl Site {
 
 #[test]
 fn three_machines_set_up_by_the_guide_serve_only_their_users() -> Result<()> {
-    let blocks = code_blocks();
-    assert!(blocks.iter().all(|block| !block.contains("--insecure")));
-    let [certificates, configuration, servers, operator, bootstrap, users, client] = blocks[..] else {
-        panic!("the guide has other steps: {blocks:#?}");
-    };
-    let directory = tempfile::tempdir()?;
-    // Cargo may have to build the program, and cannot reach a registry from a namespace.
-    std::os::unix::fs::symlink(mq_binary()?.canonicalize()?, directory.path().join("mq"))?;
-    let site = Site { network: NamespaceNetwork::enter(MACHINES)?, directory };
-    (0..=OPERATOR).try_for_each(|machine| fs::create_dir(site.home(machine)))?;
-
-    site.run(OPERATOR, certificates)?;
-    for machine in 0..MACHINES {
-        site.run(
-            machine,
-            &format!("for file in ca mq1 mq1-key; do cp ../{OPERATOR}/certs/$file.pem /etc/checkback; done"),
-        )?;
-        fs::write(site.home(machine).join("broker.conf"), site.adapt(configuration, machine))?;
-    }
-    let servers = servers.replace("\\\n", "");
-    let commands = servers.lines().flat_map(|command| (0..MACHINES).map(move |machine| (machine, command)));
-    let _running: Vec<_> = commands.map(|(machine, command)| site.start(machine, command)).collect::<Result<_>>()?;
-    site.run(OPERATOR, &format!("{operator}{bootstrap}"))?;
-    eventually_blocking("three replicas are in sync", || {
-        let status =
-            site.run(OPERATOR, &format!("{operator}mq admin cluster status")).map_err(|error| error.to_string())?;
-        let is_in_sync = |row: &&str| row.contains(":10911") && row.contains("in sync");
-        equal(status.lines().filter(is_in_sync).count(), MACHINES).map_err(|_| status)
-    });
-    site.run(OPERATOR, &format!("{operator}{users}"))?;
-    // Name servers learn of a user a moment after the master.
-    eventually_blocking("the client sends a message", || site.run(OPERATOR, client));
-
-    let denied = site.run(OPERATOR, &client.replace("send orders", "send payments"));
+    let site = Site::set_up()?;
+    let denied = site.run(OPERATOR, &site.client.replace("send orders", "send payments"));
     assert!(denied.is_err_and(|error| error.to_string().contains("Topic:payments")));
     let unsigned = SecurityOptions::default().tls(TlsConnector::from_ca_file(&site.home(0).join("ca.pem"))?);
     for (stranger, reason) in [(SecurityOptions::default(), "requires TLS"), (unsigned, "not signed")] {

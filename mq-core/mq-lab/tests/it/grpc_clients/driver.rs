@@ -67,41 +67,12 @@ impl Driver {
 
     /// Runs these scenarios, or the program's usual ones, and returns the lines that are not requests.
     pub(super) fn run(&self, mut program: Command, scenarios: &[&str]) -> Result<Vec<String>> {
-        program.arg(self.common_broker.lock().grpc.to_string()).args(scenarios).env("HOME", self.home());
+        program.arg(self.common_broker.lock().grpc.to_string()).args(scenarios);
         if let Some(security) = &self.security {
             program.envs(security.user_environment(USER));
             program.env("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", &security.ca).env("SSL_CERT_FILE", &security.ca);
         }
-        program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(self.home().join("stderr"))?);
-        let mut child = program.spawn().context("the program does not start; `make grpc-clients` builds it")?;
-        let responses = &Mutex::new(child.stdin.take().expect("it is piped"));
-        let output = BufReader::new(child.stdout.take().expect("it is piped"));
-        let mut lines = Vec::new();
-        std::thread::scope(|scope| {
-            for line in output.split(b'\n').map_while(Result::ok) {
-                let line = String::from_utf8_lossy(&line).into_owned();
-                match line.strip_prefix("ASK ").map(str::to_owned) {
-                    // A request may wait for long, and other scenarios go on meanwhile.
-                    Some(request) => _ = scope.spawn(move || self.respond(&request, responses)),
-                    None => lines.push(line),
-                }
-            }
-        });
-        let status = child.wait()?;
-        if !status.success() {
-            lines.push(format!("FAIL program: it ended with {status}"));
-        }
-        Ok(lines)
-    }
-
-    fn respond(&self, request: &str, responses: &Mutex<impl Write>) {
-        let (scenario, request) = request.split_once(' ').unwrap_or((request, ""));
-        let response = match self.serve(scenario, &request.split_whitespace().collect::<Vec<_>>()) {
-            Ok(text) => format!("{scenario} OK {text}"),
-            Err(error) => format!("{scenario} ERROR {request}: {error:#}"),
-        };
-        // A program that has ended lacks the scenario's outcome, which fails the test.
-        let _ = writeln!(responses.lock(), "{}", response.replace('\n', " "));
+        run_program(program, self.home(), &|scenario, request| self.serve(scenario, request))
     }
 
     fn serve(&self, scenario: &str, request: &[&str]) -> Result<String> {
@@ -161,6 +132,45 @@ impl Driver {
         let own_brokers = self.own_brokers.lock();
         own_brokers.values().chain([&self.common_broker]).try_for_each(|broker| stop(&mut broker.lock()))
     }
+}
+
+/// Gives each request to `serve` with the name of its scenario, and returns the other lines.
+pub(super) fn run_program(
+    mut program: Command,
+    home: &Path,
+    serve: &(impl Fn(&str, &[&str]) -> Result<String> + Sync),
+) -> Result<Vec<String>> {
+    program.env("HOME", home);
+    program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(home.join("stderr"))?);
+    let mut child = program.spawn().context("the program does not start; `make grpc-clients` builds it")?;
+    let responses = &Mutex::new(child.stdin.take().expect("it is piped"));
+    let output = BufReader::new(child.stdout.take().expect("it is piped"));
+    let mut lines = Vec::new();
+    std::thread::scope(|scope| {
+        for line in output.split(b'\n').map_while(Result::ok) {
+            let line = String::from_utf8_lossy(&line).into_owned();
+            match line.strip_prefix("ASK ").map(str::to_owned) {
+                // A request may wait for long, and other scenarios go on meanwhile.
+                Some(request) => _ = scope.spawn(move || respond(&request, serve, responses)),
+                None => lines.push(line),
+            }
+        }
+    });
+    let status = child.wait()?;
+    if !status.success() {
+        lines.push(format!("FAIL program: it ended with {status}"));
+    }
+    Ok(lines)
+}
+
+fn respond(request: &str, serve: &impl Fn(&str, &[&str]) -> Result<String>, responses: &Mutex<impl Write>) {
+    let (scenario, request) = request.split_once(' ').unwrap_or((request, ""));
+    let response = match serve(scenario, &request.split_whitespace().collect::<Vec<_>>()) {
+        Ok(text) => format!("{scenario} OK {text}"),
+        Err(error) => format!("{scenario} ERROR {request}: {error:#}"),
+    };
+    // A program that has ended lacks the scenario's outcome, which fails the test.
+    let _ = writeln!(responses.lock(), "{}", response.replace('\n', " "));
 }
 
 fn start_broker(directory: &Path, settings: &[&str], security: Option<&TestSecurity>) -> Result<SharedBroker> {

@@ -4,6 +4,7 @@
 mod driver;
 mod failover;
 mod forwarder;
+mod operations_guide;
 mod quickstarts;
 mod remoting;
 mod secured;

@@ -1,4 +1,4 @@
-"""Recognises the caller's database library. Both libraries are optional, so this module imports them lazily."""
+"""Recognises the caller's database library. All libraries are optional, so this module imports them lazily."""
 
 import sys
 from contextlib import AbstractContextManager, nullcontext
@@ -16,6 +16,13 @@ Connection: TypeAlias = (
 
 
 def current_transaction(connection: Any) -> Transaction:
+    if "django.db" in sys.modules:
+        from . import _django
+
+        _django.reject_driver_connection(connection)
+        is_proxy = _is_instance(connection, "django.utils.connection", "ConnectionProxy")
+        if is_proxy or _is_instance(connection, "django.db.backends.base.base", "BaseDatabaseWrapper"):
+            connection = _django.driver_connection(connection)
     if _is_instance(connection, "psycopg", "Connection"):
         from ._psycopg import PsycopgTransaction
 
@@ -26,8 +33,8 @@ def current_transaction(connection: Any) -> Transaction:
 
         return SqlAlchemyTransaction(connection)
     raise TypeError(
-        f"expected a psycopg 3 Connection, or a SQLAlchemy Session or Connection, got {type(connection).__name__}; "
-        "asyncio connections are not supported"
+        "expected a connection of psycopg 3 or Django, or a SQLAlchemy Session or Connection, "
+        f"got {type(connection).__name__}; asyncio connections are not supported"
     )
 
 

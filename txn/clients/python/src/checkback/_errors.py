@@ -6,7 +6,7 @@ class CheckbackError(Exception):
 
 
 class NoTransactionError(CheckbackError):
-    """The connection is not in a transaction. Nothing was written or sent."""
+    """The connection is in autocommit mode, outside a transaction. Nothing was written or sent."""
 
 
 class SetupError(CheckbackError):

@@ -14,8 +14,13 @@ from ._sql import Dialect, Parameters
 class PsycopgTransaction:
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         is_pipelined = connection.pgconn.pipeline_status != PipelineStatus.OFF
-        if connection.info.transaction_status == TransactionStatus.IDLE and not is_pipelined:
-            raise NoTransactionError("the connection is not in a transaction: use `with connection.transaction():`")
+        is_idle = connection.info.transaction_status == TransactionStatus.IDLE
+        # Without autocommit, the first statement begins the transaction.
+        if connection.autocommit and is_idle and not is_pipelined:
+            raise NoTransactionError(
+                "the connection is in autocommit mode: "
+                "put your statements and the publish in one `with connection.transaction():`"
+            )
         self._connection = connection
         self._is_pipelined = is_pipelined
 
@@ -33,7 +38,8 @@ class PsycopgTransaction:
 
     def abort(self) -> None:
         # A failing statement is not enough: a rollback to a savepoint would make the transaction usable again.
-        self._connection.close()
+        # `close()` is not enough either: with psycopg_pool's `close_returns`, the connection stays usable.
+        self._connection.pgconn.finish()
 
     def _execute(self, statement: str, parameters: Parameters) -> psycopg.Cursor[tuple[Any, ...]]:
         if self._is_pipelined:

@@ -37,9 +37,9 @@ class Publisher:
         keys: str | Iterable[str] = (),
         properties: Mapping[str, str] | None = None,
     ) -> str:
-        """Publishes a message if and only if the connection's open transaction commits. Returns the message id.
+        """Publishes a message if and only if the connection's transaction commits. Returns the message id.
 
-        Raises NoTransactionError outside a transaction. Any failure inside one closes the database connection,
+        Raises NoTransactionError in autocommit mode. Any failure in a transaction closes the database connection,
         so the transaction cannot commit even if the caller catches the error.
         """
         transaction = current_transaction(connection)

@@ -14,16 +14,19 @@ _ABORTED = "checkback.aborted_transaction"
 class SqlAlchemyTransaction:
     def __init__(self, owner: Connection | Session | scoped_session[Any]) -> None:
         self._owner: Connection | Session = owner() if isinstance(owner, scoped_session) else owner
-        if not self._owner.in_transaction():
-            raise NoTransactionError("the session or connection is not in a transaction: call its `begin()` first")
         try:
             self._connection = self._owner.connection() if isinstance(self._owner, Session) else self._owner
+            if not self._connection.in_transaction():
+                # The first statement would begin it, but `abort` needs it even if no statement has run.
+                self._connection.begin()
             is_autocommit = _is_autocommit(self._connection)
         except BaseException:
             # The session's pending objects could still be committed on another connection.
             _abort(self._owner)
             raise
         if is_autocommit:
+            # SQLAlchemy accepts `begin()` in this mode, so the caller may count on a transaction.
+            self.abort()
             raise NoTransactionError("the connection is in autocommit mode: use another isolation level")
 
     def dialect(self) -> Dialect:

@@ -29,6 +29,7 @@ impl AnyPool {
 
 pub(super) struct ServiceDatabase {
     pub(super) kind: DatabaseKind,
+    pub(super) name: String,
     /// Checkers connect to the server's socket.
     pub(super) url: String,
     /// Services connect through the proxy.
@@ -53,7 +54,7 @@ impl ServiceDatabase {
         // It has no unique key, so that a repeated effect is visible.
         pool.execute("CREATE TABLE effects (order_key VARCHAR(100) NOT NULL)").await;
         let proxy = CuttingProxy::start(&url).await.unwrap();
-        Self { kind, url, proxy, pool }
+        Self { kind, name, url, proxy, pool }
     }
 
     pub(super) async fn execute(&self, sql: &str) {

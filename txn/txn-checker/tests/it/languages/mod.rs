@@ -2,6 +2,7 @@
 //! language. `make test-languages` builds the services and runs these tests.
 
 mod bad_input;
+mod connections;
 mod crash_table;
 mod crashes;
 mod database;
@@ -53,6 +54,7 @@ macro_rules! in_each_variant {
             go_sql_on_mysql(GO_SQL, MySql),
             go_pgx_on_postgres(GO_PGX, Postgres),
             python_psycopg_on_postgres(PYTHON_PSYCOPG, Postgres),
+            python_django_on_postgres(PYTHON_DJANGO, Postgres),
             python_sqlalchemy_on_postgres(PYTHON_SQLALCHEMY, Postgres),
             python_sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
         );

@@ -19,12 +19,16 @@ pub(super) struct Variant {
 
 pub(super) const SPRING_JDBC: Variant = Variant { language: "spring", name: "jdbc" };
 pub(super) const SPRING_JPA: Variant = Variant { language: "spring", name: "jpa" };
+/// These two have a routing `DataSource` that connects lazily.
+pub(super) const SPRING_JDBC_ROUTING: Variant = Variant { language: "spring", name: "jdbc,routing" };
+pub(super) const SPRING_JPA_ROUTING: Variant = Variant { language: "spring", name: "jpa,routing" };
 /// It does not use our starter, and takes its verdict from `afterCompletion`.
 pub(super) const SPRING_CONTROL: Variant = Variant { language: "spring", name: "control" };
 pub(super) const GO_SQL: Variant = Variant { language: "go", name: "sql" };
 pub(super) const GO_PGX: Variant = Variant { language: "go", name: "pgx" };
 pub(super) const PYTHON_PSYCOPG: Variant = Variant { language: "python", name: "psycopg" };
 pub(super) const PYTHON_SQLALCHEMY: Variant = Variant { language: "python", name: "sqlalchemy" };
+pub(super) const PYTHON_DJANGO: Variant = Variant { language: "python", name: "django" };
 
 /// Dropping it kills it. If the test has failed, that also prints its output.
 pub(super) struct ServiceProcess {

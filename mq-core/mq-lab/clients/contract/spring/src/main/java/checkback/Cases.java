@@ -64,6 +64,19 @@ class Cases {
         switch (name) {
             case "commit", "stop-after-marker", "stop-after-half", "stop-before-commit", "stop-after-commit" ->
                 insertAndPublish(key);
+            case "other-database" -> insertAndPublish(key);
+            case "first-commit" -> {
+                publish(key);
+                insert(key);
+            }
+            case "first-exception" -> {
+                runInTransaction("first-commit", key, status);
+                throw new IllegalStateException("the business logic failed");
+            }
+            case "first-send-fails" -> {
+                swallow(CheckbackException.class, () -> checkback.publish("no such topic!", key));
+                insert(key);
+            }
             case "twice" -> {
                 insertAndPublish(key + "-1");
                 insertAndPublish(key + "-2");
