@@ -41,7 +41,8 @@ const (
 var dialects = map[Dialect]*statements{
 	PostgreSQL: {
 		selectDatabaseID: selectDatabaseID + `$1`,
-		insertMarker:     `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint, $5::bytea WHERE ` + postgresDurable,
+		insertMarker: `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint, $5::bytea
+			FROM checkback_database WHERE id = $6 AND ` + postgresDurable,
 		insertInbox: `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint, $8::bigint
 			WHERE ` + postgresDurable + ` ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING`,
 		selectInbox: selectInbox + `consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key = $4`,
@@ -51,7 +52,7 @@ var dialects = map[Dialect]*statements{
 	},
 	MySQL: {
 		selectDatabaseID: selectDatabaseID + `?`,
-		insertMarker:     `INSERT ` + intoMarker + `VALUES (?, ?, ?, 1, 0, ?, ?)`,
+		insertMarker:     `INSERT ` + intoMarker + `SELECT ?, ?, ?, 1, 0, ?, ? FROM checkback_database WHERE id = ?`,
 		// IGNORE would also cut a long value, so the inbox checks lengths first.
 		insertInbox: `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
 		selectInbox: selectInbox + `consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,

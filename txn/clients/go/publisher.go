@@ -3,6 +3,7 @@
 package checkback
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"encoding/binary"
@@ -21,6 +22,8 @@ var (
 	ErrNoTransaction = errors.New("a message can only be published in a database transaction")
 	// ErrNoChecker means that txn-checker has never run for this group on this database.
 	ErrNoChecker = errors.New("no checker has prepared this database")
+	// ErrOtherDatabase means that the transaction is not in the database of the publisher's first message.
+	ErrOtherDatabase = errors.New("this publisher has published in another database: give each database its own publisher and group")
 	// ErrNotDurable means that PostgreSQL runs with fsync off, so it could lose a commit whose message was delivered.
 	ErrNotDurable = errors.New("the database is not durable: set fsync = on")
 )
@@ -55,7 +58,7 @@ type Publisher struct {
 	producer   rmq.Producer
 	statements *statements
 	group      string
-	databaseID atomic.Pointer[string]
+	databaseID atomic.Pointer[[]byte]
 }
 
 // NewPublisher connects to the broker. ctx limits only this call.
@@ -130,10 +133,14 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 	if err := message.validate(); err != nil {
 		return err
 	}
-	databaseID, err := p.readDatabaseID(ctx, tx)
-	if err != nil {
-		return err
+	if p.databaseID.Load() == nil {
+		first, err := p.readDatabaseID(ctx, tx)
+		if err != nil {
+			return err
+		}
+		p.databaseID.CompareAndSwap(nil, &first)
 	}
+	databaseID := *p.databaseID.Load()
 	id, err := uuid.NewV7()
 	if err != nil {
 		return err
@@ -144,17 +151,24 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 		keys = keys[:maxMarkerKeyBytes]
 	}
 	// The marker comes first, so that the checker's tombstone waits for this transaction.
-	inserted, err := tx.Exec(ctx, p.statements.insertMarker, id[:], p.group, message.Topic, createdMs, keys)
+	inserted, err := tx.Exec(ctx, p.statements.insertMarker, id[:], p.group, message.Topic, createdMs, keys, databaseID)
 	if err != nil {
 		return fmt.Errorf("insert the marker: %w", err)
 	}
 	if inserted != 1 {
+		actual, err := p.readDatabaseID(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if !bytes.Equal(actual, databaseID) {
+			return ErrOtherDatabase
+		}
 		return ErrNotDurable
 	}
 
 	half := message.toClientMessage()
 	half.AddProperty("CHECKBACK_TX_ID", id.String())
-	half.AddProperty("CHECKBACK_DATABASE", databaseID)
+	half.AddProperty("CHECKBACK_DATABASE", hex.EncodeToString(databaseID))
 	half.AddProperty("CHECKBACK_CHECKER_GROUP", p.group)
 	// The client's transaction is never ended. The producer keeps no reference to it, so it is garbage after the send.
 	if _, err := p.producer.SendWithTransaction(ctx, half, p.producer.BeginTransaction()); err != nil {
@@ -163,22 +177,17 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 	return nil
 }
 
-// readDatabaseID also proves that a checker has registered the group. It queries until it has succeeded once.
-func (p *Publisher) readDatabaseID(ctx context.Context, tx TxAdapter) (string, error) {
-	if known := p.databaseID.Load(); known != nil {
-		return *known, nil
-	}
+// readDatabaseID also proves that a checker has registered the group.
+func (p *Publisher) readDatabaseID(ctx context.Context, tx TxAdapter) ([]byte, error) {
 	var id []byte
 	err := tx.QueryRow(ctx, p.statements.selectDatabaseID, []byte(p.group)).Scan(&id)
 	if errors.Is(err, sql.ErrNoRows) || isMissingTable(err) {
-		return "", fmt.Errorf("%w: start `txn-checker --group %s` on this database (%w)", ErrNoChecker, p.group, err)
+		return nil, fmt.Errorf("%w: start `txn-checker --group %s` on this database (%w)", ErrNoChecker, p.group, err)
 	}
 	if err != nil {
-		return "", fmt.Errorf("read the database's id: %w", err)
+		return nil, fmt.Errorf("read the database's id: %w", err)
 	}
-	text := hex.EncodeToString(id)
-	p.databaseID.Store(&text)
-	return text, nil
+	return id, nil
 }
 
 func (m Message) validate() error {

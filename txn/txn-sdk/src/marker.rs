@@ -191,7 +191,7 @@ impl<D: Database> MarkerStore<D> {
         id: TransactionId,
         owner: MarkerGroupAndTopic<'_>,
     ) -> Result<(), MarkerInsertError> {
-        Self::mark_all(tx, &[MarkerInsert { id, owner, row: MarkerRow::COMMITTED, keys: "" }]).await
+        Self::mark_all(tx, &[MarkerInsert { id, owner, row: MarkerRow::COMMITTED, keys: "", database: None }]).await
     }
 
     pub(crate) async fn mark_all(tx: &mut D::Tx, marks: &[MarkerInsert<'_>]) -> Result<(), MarkerInsertError> {
@@ -256,7 +256,7 @@ impl<D: Database> MarkerStore<D> {
                 tracing::warn!(%id, %error, "checkback verdict is unknown: the database is unavailable");
                 CheckResponse::Unavailable
             }
-            Ok(Ok(Err(error @ DatabaseError::DatabaseChanged(_)))) => {
+            Ok(Ok(Err(error @ DatabaseError::DatabaseChanged))) => {
                 tracing::error!(%id, %error, "checkback verdict is unknown: this is not the transaction's database");
                 CheckResponse::Unavailable
             }
@@ -358,7 +358,7 @@ impl<D: Database> MarkerStore<D> {
         if rows.first().and_then(|row| DatabaseId::from_slice(&row.bytes[0])) == Some(self.database_id) {
             Ok(())
         } else {
-            Err(DatabaseError::DatabaseChanged(self.database_name()))
+            Err(DatabaseError::DatabaseChanged)
         }
     }
 

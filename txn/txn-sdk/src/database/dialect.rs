@@ -161,6 +161,8 @@ pub(crate) struct MarkerInsert<'m> {
     pub(crate) row: MarkerRow,
     /// The message's KEYS. They tell an operator which message a restore of the broker has lost.
     pub(crate) keys: &'m str,
+    /// The database that the half message names. The insert fails in any other, because `created_ms` is NULL there.
+    pub(crate) database: Option<DatabaseId>,
 }
 
 /// A message to insert into the outbox.
@@ -240,17 +242,9 @@ pub(crate) struct SqlWriter {
     pub(super) first_if: Option<&'static str>,
     /// Decides about `mode` of a marker, and `attempts` of a message.
     pub(super) second_if: Option<&'static str>,
-    /// Decides about `created_ms` of a marker.
-    pub(super) database_if: Option<String>,
 }
 
 impl SqlWriter {
-    /// Makes a marker's insert fail in any other database than this one: its `created_ms` is NULL there.
-    pub(crate) fn only_in(self, database: DatabaseId) -> Self {
-        let id = (self.bytes)(&hex::encode(database.as_bytes()));
-        Self { database_if: Some(format!("EXISTS (SELECT 1 FROM checkback_database WHERE id = {id})")), ..self }
-    }
-
     /// Each row has a statement of its own, because every SQL mode of MySQL rejects NULL in an insert of one row.
     pub(crate) fn statements(&self, writes: &[SdkWrite<'_>]) -> Vec<String> {
         let sets = self.sets.filter(|_| !writes.is_empty()).map(str::to_owned);
@@ -290,8 +284,12 @@ impl SqlWriter {
         format!("tx_id IN ({})", ids.join(", "))
     }
 
-    fn marker(&self, MarkerInsert { id, owner, row, keys }: &MarkerInsert<'_>) -> String {
+    fn marker(&self, MarkerInsert { id, owner, row, keys, database }: &MarkerInsert<'_>) -> String {
         let keys = keys.as_bytes();
+        let database_if = database.map(|database| {
+            let id = (self.bytes)(&hex::encode(database.as_bytes()));
+            format!("EXISTS (SELECT 1 FROM checkback_database WHERE id = {id})")
+        });
         format!(
             "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) VALUES \
              ({id}, {group}, {topic}, {state}, {mode}, {born}, {keys})",
@@ -300,7 +298,7 @@ impl SqlWriter {
             topic = self.name(owner.topic),
             state = value_if(self.first_if, row.state),
             mode = value_if(self.second_if, row.mode),
-            born = value_if(self.database_if.as_deref(), id.born().0),
+            born = value_if(database_if.as_deref(), id.born().0),
             id = (self.bytes)(&hex::encode(id.as_bytes())),
         )
     }

@@ -364,12 +364,12 @@ pub enum DatabaseError {
          the row changed?"
     )]
     NoDatabaseName,
-    /// The table `checkback_database` no longer has this name, which it had at the start.
+    /// The table `checkback_database` no longer has the name that it had at the start.
     #[error(
-        "the database's address now leads to another database: the id in checkback_database is no longer {0}. Correct the \
+        "the database's address now leads to another database: the id in checkback_database has changed. Correct the \
          address, or restart this process if the change is intended"
     )]
-    DatabaseChanged(String),
+    DatabaseChanged,
     /// Another instance held the migration lock for this long.
     #[error("another instance has held the lock for creating the checkback_* tables for {0:?}: does it hang?")]
     SchemaLocked(Duration),
@@ -412,7 +412,8 @@ impl SqlCommitError {
             SqlErrorClass::NotDurable(index) => {
                 Self::Rejected(DatabaseError::NotDurable(dialect.durability_errors[index]))
             }
-            SqlErrorClass::Rejected | SqlErrorClass::OtherDatabase => Self::Rejected(error),
+            SqlErrorClass::OtherDatabase => Self::Rejected(DatabaseError::DatabaseChanged),
+            SqlErrorClass::Rejected => Self::Rejected(error),
             SqlErrorClass::Unknown => Self::Unknown(error),
         }
     }
@@ -432,11 +433,6 @@ impl DatabaseError {
 
     pub(crate) fn is_lock_timeout(&self, dialect: &Dialect) -> bool {
         self.database_error().is_some_and(dialect.is_lock_timeout)
-    }
-
-    /// Says whether a marker was rejected because it was meant for another database.
-    pub(crate) fn is_other_database(&self, dialect: &Dialect) -> bool {
-        self.database_error().map(dialect.classify_error) == Some(SqlErrorClass::OtherDatabase)
     }
 
     /// Says whether the connection is gone. Otherwise the database rejected a statement.

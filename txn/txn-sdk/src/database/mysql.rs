@@ -188,7 +188,6 @@ fn sql_writer(_: DurabilityEnforcement) -> SqlWriter {
         text: |hex| format!("CONVERT(x'{hex}' USING utf8mb4)"),
         first_if: Some(log_is_durable!()),
         second_if: Some(binary_log_is_durable!()),
-        database_if: None,
     }
 }
 

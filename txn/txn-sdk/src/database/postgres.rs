@@ -174,7 +174,6 @@ fn sql_writer(durability: DurabilityEnforcement) -> SqlWriter {
         text: |hex| format!(r"convert_from(E'\\x{hex}', 'UTF8')"),
         first_if: None,
         second_if,
-        database_if: None,
     }
 }
 

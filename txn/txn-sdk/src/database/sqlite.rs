@@ -134,7 +134,6 @@ fn sql_writer(_: DurabilityEnforcement) -> SqlWriter {
         text: |hex| format!("CAST(x'{hex}' AS TEXT)"),
         first_if: None,
         second_if: Some("(SELECT synchronous FROM pragma_synchronous) >= 2"),
-        database_if: None,
     }
 }
 

@@ -222,7 +222,8 @@ impl<D: Database> Relay<D> {
             if D::execute(&mut tx, delete, &[SqlValue::Bytes(&row.id)]).await? != 1 {
                 continue; // Another relay was faster, and its copy is the one: this half message is cancelled.
             }
-            marks.push(MarkerInsert { id: half.id(), owner, row: MarkerRow::COMMITTED, keys: row.keys() });
+            let database = shared.database_id;
+            marks.push(MarkerInsert { id: half.id(), owner, row: MarkerRow::COMMITTED, keys: row.keys(), database });
             taken.push(half);
         }
         if taken.is_empty() {

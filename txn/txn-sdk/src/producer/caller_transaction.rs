@@ -7,7 +7,7 @@ use super::{
     publication::{MessageSet, Publication, PublishReceipt},
 };
 use crate::{
-    database::{self, Database, DurabilityEnforcement, SqlCommitError},
+    database::{self, Database, DatabaseError, DurabilityEnforcement, SqlCommitError},
     failpoints::reach,
     marker::MarkerInsertError,
 };
@@ -55,7 +55,7 @@ impl<D: Database> TxnProducer<D> {
             publication.reject();
             return Err(TxnError::NoTransaction);
         }
-        let writer = (dialect.sql_writer)(DurabilityEnforcement::Check).only_in(self.checker.database_id());
+        let writer = (dialect.sql_writer)(DurabilityEnforcement::Check);
         let sql = writer.statements(&publication.writes(true)).join("; ");
         let guard = publication.take_guard().expect("the publication is prepared");
         let receipt = guard.receipt();
@@ -66,9 +66,9 @@ impl<D: Database> TxnProducer<D> {
             // The marker may be there without the outbox row, and must not publish the message then.
             watch.guard = None;
         }
-        inserted.map_err(|error| match error.is_other_database(dialect) {
-            true => TxnError::OtherDatabase,
-            false => MarkerInsertError::from(SqlCommitError::classify(dialect, error)).into(),
+        inserted.map_err(|error| match SqlCommitError::classify(dialect, error) {
+            SqlCommitError::Rejected(DatabaseError::DatabaseChanged) => TxnError::OtherDatabase,
+            error => MarkerInsertError::from(error).into(),
         })?;
         reach("txn-marked");
         Ok(receipt)

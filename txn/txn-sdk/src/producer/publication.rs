@@ -129,7 +129,8 @@ impl Publication {
         let group = self.shared.producer.group();
         let owner = MarkerGroupAndTopic { group, topic: &self.topic };
         let keys = self.keys.as_deref().unwrap_or_default();
-        let marker = |row| SdkWrite::Marker(MarkerInsert { id: self.id, owner, row, keys });
+        let database = self.shared.database_id;
+        let marker = |row| SdkWrite::Marker(MarkerInsert { id: self.id, owner, row, keys, database });
         match &self.stage {
             _ if self.is_written => Vec::new(),
             PublicationStage::Prepared { outboxed: Some((message, route)), .. } => {

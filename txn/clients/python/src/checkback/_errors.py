@@ -10,7 +10,7 @@ class NoTransactionError(CheckbackError):
 
 
 class SetupError(CheckbackError):
-    """The database lacks the checker's tables or the group, is not durable, or is of an unsupported kind."""
+    """The database lacks the checker's tables or the group, or is not durable, supported or the publisher's."""
 
 
 class SendError(CheckbackError):

@@ -22,7 +22,7 @@ class Publisher:
     def __init__(self, broker: Broker, group: str) -> None:
         self._address = broker.address
         self._group = group
-        self._database_id: str | None = None
+        self._database_id: bytes | None = None
         # Without a checker, the official producer answers no checks. It connects at the first send.
         self._producer = rocketmq.Producer(client_configuration(broker), tls_enable=broker.tls)
         self._producer.startup()
@@ -65,24 +65,29 @@ class Publisher:
 
     def _write_marker(self, transaction: _sql.Transaction, message: rocketmq.Message) -> None:
         insert_marker = _sql.INSERT_MARKER[transaction.dialect()]
-        if self._database_id is None:
-            self._database_id = self._read_database_id(transaction)
+        # The marker and the message must name the same database, even if another thread sets the attribute meanwhile.
+        database_id = self._database_id = self._database_id or self._read_database_id(transaction)
         now_ms = time.time_ns() // 1_000_000
         transaction_id = new_transaction_id(now_ms)
         marker = {
             "id": transaction_id.bytes,
+            "database": database_id,
             "group": self._group,
             "topic": message.topic,
             "created_ms": now_ms,
             "keys": " ".join(sorted(message.keys)).encode()[:_MAX_MARKER_KEY_BYTES],
         }
         if not transaction.insert(insert_marker, marker):
+            if self._read_database_id(transaction) != database_id:
+                raise SetupError(
+                    "this publisher has published in another database: give each database its own Publisher and group"
+                )
             raise SetupError("the database is not durable: set fsync = on")
         message.add_property("CHECKBACK_TX_ID", str(transaction_id))
-        message.add_property("CHECKBACK_DATABASE", self._database_id)
+        message.add_property("CHECKBACK_DATABASE", database_id.hex())
         message.add_property("CHECKBACK_CHECKER_GROUP", self._group)
 
-    def _read_database_id(self, transaction: _sql.Transaction) -> str:
+    def _read_database_id(self, transaction: _sql.Transaction) -> bytes:
         advice = f"start `txn-checker --group {self._group}` on this database"
         try:
             database_id = transaction.select(_sql.SELECT_DATABASE_ID, {"group": self._group.encode()})
@@ -92,7 +97,7 @@ class Publisher:
             raise
         if database_id is None:
             raise SetupError(f"the group {self._group} is not registered: {advice}")
-        return bytes(database_id).hex()
+        return bytes(database_id)
 
     def _send_half(self, message: rocketmq.Message) -> str:
         try:

@@ -31,10 +31,10 @@ _DURABLE = """current_setting('fsync') = 'on' AND set_config('synchronous_commit
     CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) <> 'off'"""
 
 _MARKER = "checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys)"
-_MARKER_VALUES = ":id, :group, :topic, 1, 0, :created_ms, :keys"
+_MARKER_ROW = "SELECT :id, :group, :topic, 1, 0, :created_ms, :keys FROM checkback_database WHERE id = :database"
 INSERT_MARKER: Mapping[Dialect, str] = {
-    "postgresql": f"INSERT INTO {_MARKER} SELECT {_MARKER_VALUES} WHERE {_DURABLE}",
-    "mysql": f"INSERT INTO {_MARKER} VALUES ({_MARKER_VALUES})",
+    "postgresql": f"INSERT INTO {_MARKER} {_MARKER_ROW} AND {_DURABLE}",
+    "mysql": f"INSERT INTO {_MARKER} {_MARKER_ROW}",
 }
 
 _INBOX = "checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)"

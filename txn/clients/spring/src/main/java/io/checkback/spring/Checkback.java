@@ -8,6 +8,7 @@ import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicReference;
 import org.apache.rocketmq.client.Validators;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
@@ -42,7 +43,8 @@ public class Checkback implements InitializingBean, DisposableBean {
     private final Database database;
     private final DefaultMQProducer producer;
     private final ObjectMapper json;
-    private volatile String databaseId;
+    /** The first publish sets it, and it never changes. */
+    private final AtomicReference<byte[]> databaseId = new AtomicReference<>();
 
     /**
      * Creates a bean that publishes in the transactions of one JDBC or JPA transaction manager.
@@ -138,16 +140,21 @@ public class Checkback implements InitializingBean, DisposableBean {
 
     private void insertMarker(TransactionId id, String topic, byte[] keys) {
         var jdbc = database.inTransaction();
-        if (databaseId == null) {
-            databaseId = registeredDatabaseId();
+        if (databaseId.get() == null) {
+            databaseId.compareAndSet(null, registeredDatabaseId());
         }
         var cutKeys = Arrays.copyOf(keys, Math.min(keys.length, MAX_MARKER_KEY_BYTES));
-        if (jdbc.update(database.dialect().insertMarker, id.bytes(), group, topic, id.unixMillis(), cutKeys) == 0) {
+        var insert = database.dialect().insertMarker;
+        if (jdbc.update(insert, id.bytes(), group, topic, id.unixMillis(), cutKeys, databaseId.get()) == 0) {
+            if (!Arrays.equals(registeredDatabaseId(), databaseId.get())) {
+                throw new CheckbackException("this bean has published in another database:"
+                        + " give each database its own Checkback bean and group");
+            }
             throw new CheckbackException("the database is not durable: set fsync = on");
         }
     }
 
-    private String registeredDatabaseId() {
+    private byte[] registeredDatabaseId() {
         var fix = ": start `txn-checker --group " + group + "` on this database";
         List<byte[]> ids;
         try {
@@ -158,12 +165,12 @@ public class Checkback implements InitializingBean, DisposableBean {
         if (ids.isEmpty()) {
             throw new CheckbackException("no checker has registered the group " + group + fix);
         }
-        return HexFormat.of().formatHex(ids.get(0));
+        return ids.get(0);
     }
 
     private void sendHalf(TransactionId id, Message message) throws Exception {
         message.putUserProperty(TRANSACTION_ID, id.uuid().toString());
-        message.putUserProperty(DATABASE_ID, databaseId);
+        message.putUserProperty(DATABASE_ID, HexFormat.of().formatHex(databaseId.get()));
         message.putUserProperty(CHECKER_GROUP, group);
         // putUserProperty rejects system properties.
         message.getProperties().put(MessageConst.PROPERTY_TRANSACTION_PREPARED, "true");

@@ -3,25 +3,25 @@ package io.checkback.spring;
 /** The statements of the SQL contract that differ between databases. */
 enum Dialect {
     POSTGRESQL(
-            " WHERE current_setting('fsync') = 'on' AND set_config('synchronous_commit',"
+            "current_setting('fsync') = 'on' AND set_config('synchronous_commit',"
                     + " CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END,"
                     + " true) <> 'off'",
-            "SELECT %s",
+            "SELECT %s WHERE %s",
             " ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING"),
-    MYSQL("", "VALUES (%s)", "");
+    MYSQL("TRUE", "VALUES (%s)", "");
 
-    /** Inserts no row if the commit would not be durable. */
+    /** Inserts no row in another database than the given one, or if the commit would not be durable. */
     final String insertMarker;
     /** If the key is taken, PostgreSQL inserts no row and MySQL reports a duplicate key. */
     final String insertInbox;
 
-    Dialect(String ifDurable, String row, String onConflict) {
+    Dialect(String isDurable, String inboxRow, String onConflict) {
         insertMarker = "INSERT INTO checkback_marker"
                 + " (tx_id, producer_group, topic, state, mode, created_ms, message_keys) "
-                + row.formatted("?, ?, ?, 1, 0, ?, ?") + ifDurable;
+                + "SELECT ?, ?, ?, 1, 0, ?, ? FROM checkback_database WHERE id = ? AND " + isDurable;
         insertInbox = "INSERT INTO checkback_inbox"
                 + " (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) "
-                + row.formatted("?, ?, ?, ?, ?, ?, ?, ?") + ifDurable + onConflict;
+                + inboxRow.formatted("?, ?, ?, ?, ?, ?, ?, ?", isDurable) + onConflict;
     }
 
     static Dialect of(String product) {
