@@ -7,7 +7,7 @@ use aide::OperationInput;
 use aide::generate::GenContext;
 use aide::openapi::Operation;
 use axum::extract::{FromRef, FromRequest, Request};
-use sea_orm::{ColumnTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel, QueryFilter};
+use sea_orm::{ColumnTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel, QueryFilter, QuerySelect};
 use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::gateway::ChargeReport;
@@ -22,6 +22,8 @@ use super::tables::callback_nonce::{Column, Entity, Model};
 /// twice the age, and only whole seconds are compared.
 const NONCE_RETENTION_MS: i64 = (2 * MAX_AGE_SECONDS + 1) * 1000;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+/// Nonces that one transaction deletes. It is small, because callbacks wait for it on SQLite.
+const CLEANUP_BATCH_ROWS: u64 = 100;
 const MAX_NONCE_BYTES: usize = 64;
 
 #[derive(Debug, Error)]
@@ -73,7 +75,19 @@ impl CallbackVerifier {
     /// Deletes the nonces of callbacks that would be stale now.
     pub async fn delete_expired_nonces(&self) -> Result<(), DbErr> {
         let before_ms = self.clock.now_ms().saturating_sub(NONCE_RETENTION_MS);
-        Entity::delete_many().filter(Column::SeenMs.lt(before_ms)).exec(&self.db).await.map(drop)
+        loop {
+            let expired =
+                Entity::find().filter(Column::SeenMs.lt(before_ms)).limit(CLEANUP_BATCH_ROWS).all(&self.db).await?;
+            if expired.is_empty() {
+                return Ok(());
+            }
+            let tx = database::begin(&self.db).await?;
+            // Each statement names one key, because MySQL locks all rows that a DELETE scans.
+            for row in expired {
+                Entity::delete_by_id(row.nonce).exec(&tx).await?;
+            }
+            tx.commit().await?;
+        }
     }
 }
 

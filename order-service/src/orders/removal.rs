@@ -39,9 +39,12 @@ impl OrderRemover {
         if order.sale_id.is_some() {
             return Err(RemoveOrderError::OfSale(order.id));
         }
+        let items = order_item::Entity::find().filter(order_item::Column::OrderId.eq(&order.id)).all(&self.db).await?;
         let tx = database::begin(&self.db).await?;
         // Not by a cascade, because the binary log of MySQL and MariaDB would not have it.
-        order_item::Entity::delete_many().filter(order_item::Column::OrderId.eq(&order.id)).exec(&tx).await?;
+        for item in items {
+            order_item::Entity::delete_by_id((item.order_id, item.product)).exec(&tx).await?;
+        }
         order::Entity::delete_by_id(order.id).exec(&tx).await?;
         Ok(tx.commit().await?)
     }

@@ -1,6 +1,7 @@
 //! Which callbacks are accepted.
 
 use order_service::orders::callbacks::{CallbackError, CallbackVerifier};
+use sea_orm::{ConnectionTrait, TransactionTrait};
 use shop_platform::signature::{RequestSignature, Secret, SignatureError};
 use tokio::task::JoinSet;
 
@@ -103,5 +104,22 @@ async fn callbacks_at_the_same_time_do_not_disturb_each_other() {
         for outcome in calls.join_all().await {
             assert!(outcome.is_ok(), "{engine:?}: {outcome:?}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_nonces_are_deleted_beside_an_open_transaction_on_every_database_server() {
+    for engine in [DatabaseEngine::MariaDb, DatabaseEngine::MySql, DatabaseEngine::Postgres] {
+        let database = TestDatabase::on(engine).await;
+        let clock = ManualClock::at_ms(NOW_S * 1000);
+        let callbacks = CallbackVerifier::new(database.db.clone(), clock.clock(), Secret::new("shared"));
+        let expired = "INSERT INTO callback_nonces (nonce, seen_ms) VALUES ('a', 1), ('c', 1)";
+        database.db.execute_unprepared(expired).await.unwrap();
+        let open = database.db.begin().await.unwrap();
+        let fresh = format!("INSERT INTO callback_nonces (nonce, seen_ms) VALUES ('b', {})", NOW_S * 1000);
+        open.execute_unprepared(&fresh).await.unwrap();
+        callbacks.delete_expired_nonces().await.unwrap();
+        open.commit().await.unwrap();
+        database.db.execute_unprepared(expired).await.expect("the keys are free again");
     }
 }

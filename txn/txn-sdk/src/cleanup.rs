@@ -9,12 +9,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     clock,
-    database::{Database, DatabaseError, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue},
+    database::{
+        Database, DatabaseError, DurabilityEnforcement, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue,
+        SqlWriter, commit,
+    },
     decision::{self, MarkerRow},
     id::TransactionId,
 };
 
-/// Rows that one statement deletes. It is small, so that the write lock is held for a moment only.
+/// Rows that one transaction deletes. It is small, so that the write lock is held for a moment only.
 pub(crate) const BATCH_ROWS: i64 = 500;
 /// Average time between two clean-ups. Jitter spreads the instances that share a database.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
@@ -79,9 +82,7 @@ impl<D: Database> RowCleaner<D> {
         // Raise the horizon before the first row is deleted, because checkbacks must know that a missing row proves nothing.
         self.maintenance_pool.execute(dialect.raise_horizon, &[group, SqlValue::Number(horizon.0)]).await?;
         let [from, to] = [from, horizon].map(TransactionId::lower_bound);
-        let state = SqlValue::Number(MarkerRow::COMMITTED.state);
-        let values = [group, state, SqlValue::Bytes(&from), SqlValue::Bytes(&to), SqlValue::Number(BATCH_ROWS)];
-        let markers = delete_in_batches(&self.maintenance_pool, dialect.clean_markers, &values).await?;
+        let markers = self.delete(MarkerRow::COMMITTED.state, &from, &to).await?;
         Ok(markers + self.clean_tombstones(group, &to, self.tombstones).await?)
     }
 
@@ -94,8 +95,15 @@ impl<D: Database> RowCleaner<D> {
             .await?;
         let Some(RowColumns { bytes: [bound], .. }) = found.first() else { return Ok(0) };
         // The row at the bound stays, too.
-        let values = [group, state, SqlValue::Bytes(&[]), SqlValue::Bytes(bound), SqlValue::Number(BATCH_ROWS)];
-        delete_in_batches(&self.maintenance_pool, dialect.clean_markers, &values).await
+        self.delete(MarkerRow::TOMBSTONE.state, &[], bound).await
+    }
+
+    async fn delete(&self, state: i64, from: &[u8], to: &[u8]) -> Result<u64, DatabaseError> {
+        let pool = &self.maintenance_pool;
+        let [group, from, to] = [self.group.as_bytes(), from, to].map(SqlValue::Bytes);
+        let values = [group, SqlValue::Number(state), from, to, SqlValue::Number(BATCH_ROWS)];
+        let delete = |writer: &SqlWriter, rows: &[RowColumns<1, 0>]| writer.delete_markers(state, rows);
+        delete_in_batches(pool, pool.dialect().expired_markers, &values, delete).await
     }
 
     /// Returns when the newest row was written.
@@ -120,18 +128,28 @@ pub(crate) fn log_round(deleted: Result<u64, DatabaseError>) {
     }
 }
 
-/// Repeats a statement that deletes up to [`BATCH_ROWS`] rows, and returns the number of all.
-pub(crate) async fn delete_in_batches<D: Database>(
-    maintenance_pool: &MaintenancePool<D>,
-    sql: &'static str,
+/// Repeats a query for the keys of up to [`BATCH_ROWS`] rows, deletes those rows, and returns the number of all. The query
+/// takes no locks, so no plan for it makes another transaction wait.
+pub(crate) async fn delete_in_batches<D: Database, const B: usize>(
+    pool: &MaintenancePool<D>,
+    select: &'static str,
     values: &[SqlValue<'_>],
+    delete: impl Fn(&SqlWriter, &[RowColumns<B, 0>]) -> Vec<String>,
 ) -> Result<u64, DatabaseError> {
+    let writer = (pool.dialect().sql_writer)(DurabilityEnforcement::Check);
     let mut deleted = 0;
+    let mut last_sql = String::new();
     loop {
-        let batch = maintenance_pool.execute(sql, values).await?;
-        deleted += batch;
-        if batch < BATCH_ROWS.unsigned_abs() {
+        let rows = pool.rows::<B, 0>(select, values).await?;
+        let sql = delete(&writer, &rows).join("; ");
+        // The same rows come again if a trigger or a policy keeps them.
+        if rows.is_empty() || sql == last_sql {
             return Ok(deleted);
         }
+        let mut tx = pool.begin(SqlTransactionPurpose::Write).await?;
+        D::run_sql(&mut tx, &sql).await?;
+        commit::<D>(tx).await?;
+        deleted += rows.len() as u64;
+        last_sql = sql;
     }
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use mq_client::PopConsumer;
-use mq_grpc_api::v2::{self, Code};
+use mq_grpc_api::v2::{self, ClientType, Code};
 use mq_test_support::{equal, eventually};
 
-use crate::consumer::{GROUP, HOUR, TOPIC, summary};
-use crate::fixture::{Cluster, START, code};
+use crate::consumer::{Consumer, GROUP, HOUR, TOPIC, summary};
+use crate::fixture::{Cluster, START, Telemetry, code, consumer_settings};
 
 const INVALID: Code = Code::InvalidReceiptHandle;
 
@@ -155,6 +155,16 @@ async fn first_handle_of_a_lease_counts_after_a_restart() {
     first_message_is_settled(&cluster).await;
 }
 
+/// Announces the consumer as the official push consumer of a language, and gives its next receive an attempt id.
+async fn start_as(consumer: &mut Consumer, language: v2::Language) -> Telemetry {
+    consumer.request.attempt_id = Some("first".into());
+    let user_agent = Some(v2::Ua { language: language.into(), version: "5.1.0".into(), ..v2::Ua::default() });
+    consumer
+        .client
+        .start(v2::Settings { user_agent, ..consumer_settings(ClientType::PushConsumer, GROUP, TOPIC) })
+        .await
+}
+
 async fn first_handle_counts_after_a_renewal(is_orderly: bool) {
     let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
     let consumer = cluster.set_up_consumer(|group| {
@@ -162,8 +172,10 @@ async fn first_handle_counts_after_a_renewal(is_orderly: bool) {
         group.consume_message_orderly = is_orderly;
     });
     let mut consumer = consumer.await.with_leases();
+    let _stream = start_as(&mut consumer, v2::Language::Java).await;
     cluster.produce(&["a"]).await;
     let handle = consumer.receive().await.remove(0).handle;
+    consumer.request.attempt_id = Some("second".into());
     clock.advance(Duration::from_secs(40));
     let renewed_until = Some(START.0 + 100_000);
     eventually("the renewal", async || equal(cluster.first_message_state().await.until, renewed_until)).await;
@@ -188,8 +200,11 @@ async fn lease_is_not_renewed_if_its_response_may_be_lost_with_its_connection() 
     let mut consumer = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_leases();
     cluster.produce(&["a", "b"]).await;
     consumer.request.batch_size = 1;
+    let _stream = start_as(&mut consumer, v2::Language::Java).await;
     assert_eq!(summary(&consumer.receive().await), "a#1");
+    consumer.request.attempt_id = Some("second".into());
     let mut second_connection = cluster.consumer("c", GROUP, TOPIC).await.with_leases();
+    second_connection.request.attempt_id = Some("third".into());
     assert_eq!(summary(&second_connection.receive().await), "b#1");
     drop(second_connection);
     cluster.consumer("other", GROUP, TOPIC).await.assert_nothing_to_receive().await;
@@ -199,6 +214,81 @@ async fn lease_is_not_renewed_if_its_response_may_be_lost_with_its_connection() 
     eventually("the renewal of a", async || equal(cluster.first_message_state().await.until, renewed_until)).await;
     clock.advance(Duration::from_secs(25));
     assert_eq!(summary(&consumer.receive().await), "b#2");
+}
+
+#[tokio::test]
+async fn lease_of_a_discarded_response_is_not_renewed() {
+    // Each row has the client, whether its group is orderly, whether its telemetry stream ends, and its next attempt id.
+    let cases = [
+        (v2::Language::Golang, true, false, "second"),
+        (v2::Language::Golang, false, false, "second"),
+        (v2::Language::Java, false, false, "first"),
+        (v2::Language::Java, true, true, "second"),
+    ];
+    let checks = cases.map(|(language, is_orderly, ends_stream, next_id)| {
+        Box::pin(async move {
+            let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
+            let mut holder = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_leases();
+            let created = cluster.create_group("discarding", |group| {
+                group.consume_timeout_minute = 1;
+                group.consume_message_orderly = is_orderly;
+            });
+            created.await;
+            let mut consumer = cluster.consumer("c", "discarding", TOPIC).await.with_leases();
+            let stream = start_as(&mut consumer, language).await;
+            cluster.produce(&["a", "b"]).await;
+            consumer.request.batch_size = 1;
+            assert_eq!(summary(&consumer.receive().await), "a#1");
+            if ends_stream {
+                stream.close().await;
+            }
+            consumer.request.attempt_id = Some(next_id.into());
+            for other in consumer.try_receive().await.unwrap_or_default() {
+                assert_eq!(consumer.ack(&other.handle).await, Code::Ok);
+            }
+            // This acknowledgement shows that the holder has `a`. Its renewal shows that the session's leases were checked.
+            let held = holder.receive().await;
+            assert_eq!(holder.ack(&held[1].handle).await, Code::Ok);
+            clock.advance(Duration::from_secs(40));
+            let renewed_until = Some(START.0 + 100_000);
+            eventually("the renewal", async || equal(cluster.first_message_state().await.until, renewed_until)).await;
+            clock.advance(Duration::from_secs(25));
+            assert_eq!(summary(&consumer.receive().await), "a#2", "{language:?}, orderly: {is_orderly}");
+        })
+    });
+    futures_util::future::join_all(checks).await;
+}
+
+#[tokio::test]
+async fn second_attempt_is_renewed_without_a_sign_of_its_arrival() {
+    let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
+    let consumer = cluster.set_up_consumer(|group| {
+        group.consume_timeout_minute = 1;
+        group.consume_message_orderly = true;
+    });
+    let mut consumer = consumer.await.with_leases();
+    cluster.produce(&["a"]).await;
+    consumer.receive().await;
+    clock.advance(Duration::from_secs(65));
+    assert_eq!(summary(&consumer.receive().await), "a#2");
+    clock.advance(Duration::from_secs(40));
+    let renewed_until = Some(START.0 + 165_000);
+    eventually("the renewal", async || equal(cluster.first_message_state().await.until, renewed_until)).await;
+}
+
+#[tokio::test]
+async fn repeated_attempt_frees_an_orderly_queue_that_it_does_not_read() {
+    let (cluster, _clock) = Cluster::start_with_manual_clock(|_| {}).await;
+    let mut consumer = cluster.set_up_consumer(|group| group.consume_message_orderly = true).await.with_leases();
+    cluster.produce(&["a"]).await;
+    consumer.request.attempt_id = Some("first".into());
+    consumer.receive().await;
+    // A receive begins at a random queue, and may be full before it gets to the last one's. Another topic makes that certain.
+    cluster.create_topic("other", 1, "MIXED").await;
+    let mut repeated = cluster.consumer("c", GROUP, "other").await.with_leases();
+    repeated.request.attempt_id = consumer.request.attempt_id.replace("second".into());
+    repeated.assert_nothing_to_receive().await;
+    assert_eq!(summary(&consumer.receive().await), "a#1");
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use super::InboxError;
 use crate::{
     cleanup::{self, BATCH_ROWS},
     clock,
-    database::{Database, DatabaseError, MaintenancePool, RowColumns, SqlValue},
+    database::{Database, DatabaseError, InboxExpiry, MaintenancePool, RowColumns, SqlValue, SqlWriter},
 };
 
 /// Rows stay for at least this long. So every horizon is at least half of it in the past, whatever the cleaner's clock says.
@@ -77,10 +77,10 @@ impl<D: Database> InboxCleaner<D> {
     /// Raises the horizons, waits for `delete_delay`, and deletes the rows that are too old at `now`. Returns their number.
     /// A shutdown ends the wait, and leaves the rows to a later clean-up.
     pub(super) async fn clean(&self, now: UnixMillis, shutdown: &CancellationToken) -> Result<u64, DatabaseError> {
-        let Some(cutoff) = self.cutoff(now).await? else { return Ok(0) };
+        let Some(UnixMillis(created_before_ms)) = self.cutoff(now).await? else { return Ok(0) };
         let pool = &self.maintenance_pool;
         let group = SqlValue::Bytes(self.group.as_bytes());
-        let cutoff = SqlValue::Number(cutoff.0);
+        let cutoff = SqlValue::Number(created_before_ms);
         let horizons = pool.rows::<1, 1>(pool.dialect().next_inbox_horizons, &[group, cutoff]).await?;
         for RowColumns { bytes: [topic], numbers: [horizon] } in &horizons {
             let values = [group, SqlValue::Bytes(topic), SqlValue::Number(*horizon)];
@@ -93,7 +93,9 @@ impl<D: Database> InboxCleaner<D> {
         for RowColumns { bytes: [topic], numbers: [horizon] } in &horizons {
             let values =
                 [cutoff, group, SqlValue::Bytes(topic), SqlValue::Number(*horizon), SqlValue::Number(BATCH_ROWS)];
-            deleted += cleanup::delete_in_batches(pool, pool.dialect().clean_inbox, &values).await?;
+            let expiry = InboxExpiry { group: &self.group, topic, created_before_ms, born_before_ms: *horizon };
+            let delete = |writer: &SqlWriter, rows: &[RowColumns<2, 0>]| writer.delete_inbox(expiry, rows);
+            deleted += cleanup::delete_in_batches(pool, pool.dialect().expired_inbox, &values, delete).await?;
         }
         Ok(deleted)
     }

@@ -9,13 +9,14 @@
 //! * A row goes in only if the commit will be durable.
 //! * A row that is seen is durable before anybody is told of it (`barrier`).
 //! * The synchronous standbys have that row, too (`replication`).
+//! * A statement locks only the rows that it names, whatever plan the optimizer chooses.
 
 use std::time::Duration;
 
 use mq_protocol::{ByteString, ids::UnixMillis};
 use sqlx::error::DatabaseError;
 
-use super::SqlTransactionPurpose;
+use super::{RowColumns, SqlTransactionPurpose};
 use crate::{
     decision::MarkerRow,
     id::{DatabaseId, TransactionId},
@@ -84,12 +85,12 @@ pub struct Dialect {
     pub(crate) newest_marker: &'static str,
     /// `(group, latest created_ms to look at) -> created_ms`
     pub(crate) newest_inbox: &'static str,
-    /// `(group, state, smallest tx_id to look at, smallest one to keep, rows)`
-    pub(crate) clean_markers: &'static str,
+    /// `(group, state, smallest tx_id to look at, smallest one to keep, rows) -> tx_id`
+    pub(crate) expired_markers: &'static str,
     /// `(group, state, smallest tx_id not to look at, n) -> tx_id`, the newest is 0
     pub(crate) nth_newest: &'static str,
-    /// `(created_ms to keep, group, topic, born_ms to keep, rows)`
-    pub(crate) clean_inbox: &'static str,
+    /// `(created_ms to keep, group, topic, born_ms to keep, rows) -> tag, message_key`
+    pub(crate) expired_inbox: &'static str,
     /// `(group, topic, now_ms, rows) -> tx_id, properties, body, flag, attempts`, oldest first
     pub(crate) outbox_batch: &'static str,
     /// `(due_ms, tx_id)`
@@ -179,6 +180,15 @@ pub(crate) struct OutboxRow<'r> {
     pub(crate) due: UnixMillis,
 }
 
+/// Says which inbox rows of a topic are too old.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct InboxExpiry<'e> {
+    pub(crate) group: &'e str,
+    pub(crate) topic: &'e [u8],
+    pub(crate) created_before_ms: i64,
+    pub(crate) born_before_ms: i64,
+}
+
 /// A row that the SDK writes in a transaction, in the same message to the database as the begin or the commit.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
@@ -242,24 +252,51 @@ pub(crate) struct SqlWriter {
     pub(super) first_if: Option<&'static str>,
     /// Decides about `mode` of a marker, and `attempts` of a message.
     pub(super) second_if: Option<&'static str>,
+    /// How many rows an UPDATE or DELETE may name without locking others.
+    pub(super) ids_per_statement: usize,
 }
 
 impl SqlWriter {
     /// Each row has a statement of its own, because every SQL mode of MySQL rejects NULL in an insert of one row.
     pub(crate) fn statements(&self, writes: &[SdkWrite<'_>]) -> Vec<String> {
         let sets = self.sets.filter(|_| !writes.is_empty()).map(str::to_owned);
-        sets.into_iter().chain(writes.iter().map(|write| self.statement(write))).collect()
-    }
-
-    fn statement(&self, write: &SdkWrite<'_>) -> String {
-        match write {
-            SdkWrite::Marker(marker) => self.marker(marker),
-            SdkWrite::Message(row) => self.message(row),
-            SdkWrite::DeletePublished(ids) => format!("DELETE FROM checkback_outbox WHERE {}", self.id_condition(ids)),
-            SdkWrite::SetDue(ids, UnixMillis(due)) => {
-                format!("UPDATE checkback_outbox SET due_ms = {due} WHERE {}", self.id_condition(ids))
+        let mut statements = Vec::from_iter(sets);
+        for write in writes {
+            match write {
+                SdkWrite::Marker(marker) => statements.push(self.marker(marker)),
+                SdkWrite::Message(row) => statements.push(self.message(row)),
+                SdkWrite::DeletePublished(ids) => {
+                    statements
+                        .extend(self.by_id("DELETE FROM checkback_outbox WHERE", ids.iter().map(|id| id.as_bytes())));
+                }
+                SdkWrite::SetDue(ids, UnixMillis(due)) => {
+                    let update = format!("UPDATE checkback_outbox SET due_ms = {due} WHERE");
+                    statements.extend(self.by_id(&update, ids.iter().map(|id| id.as_bytes())));
+                }
             }
         }
+        statements
+    }
+
+    /// Deletes rows that [`Dialect::expired_markers`] has found.
+    pub(crate) fn delete_markers(&self, state: i64, rows: &[RowColumns<1, 0>]) -> Vec<String> {
+        let delete = format!("DELETE FROM checkback_marker WHERE state = {state} AND");
+        self.by_id(&delete, rows.iter().map(|row| &row.bytes[0]))
+    }
+
+    /// Deletes rows that [`Dialect::expired_inbox`] has found, unless a delivery has changed them since. `+ 0` keeps the
+    /// optimizer from using the index of `created_ms`.
+    pub(crate) fn delete_inbox(&self, expiry: InboxExpiry<'_>, rows: &[RowColumns<2, 0>]) -> Vec<String> {
+        let InboxExpiry { group, topic, created_before_ms, born_before_ms } = expiry;
+        let delete = |row: &RowColumns<2, 0>| {
+            let key: [&[u8]; 4] = [group.as_bytes(), topic, &row.bytes[0], &row.bytes[1]];
+            let [group, topic, tag, key] = key.map(|bytes| (self.bytes)(&hex::encode(bytes)));
+            format!(
+                "DELETE FROM checkback_inbox WHERE consumer_group = {group} AND topic = {topic} AND tag = {tag} \
+                 AND message_key = {key} AND created_ms + 0 < {created_before_ms} AND born_ms < {born_before_ms}"
+            )
+        };
+        rows.iter().map(delete).collect()
     }
 
     fn message(&self, row: &OutboxRow<'_>) -> String {
@@ -279,9 +316,10 @@ impl SqlWriter {
         )
     }
 
-    fn id_condition(&self, ids: &[TransactionId]) -> String {
-        let ids: Vec<_> = ids.iter().map(|id| (self.bytes)(&hex::encode(id.as_bytes()))).collect();
-        format!("tx_id IN ({})", ids.join(", "))
+    /// Returns statements that begin with `prefix`, and together name all `ids`.
+    fn by_id(&self, prefix: &str, ids: impl Iterator<Item = impl AsRef<[u8]>>) -> Vec<String> {
+        let ids: Vec<_> = ids.map(|id| (self.bytes)(&hex::encode(id))).collect();
+        ids.chunks(self.ids_per_statement).map(|ids| format!("{prefix} tx_id IN ({})", ids.join(", "))).collect()
     }
 
     fn marker(&self, MarkerInsert { id, owner, row, keys, database }: &MarkerInsert<'_>) -> String {

@@ -27,7 +27,9 @@ use ::sqlx::{Connection, Pool, pool::PoolOptions};
 use futures_util::future::BoxFuture;
 
 use self::dialect::SqlErrorClass;
-pub(crate) use self::dialect::{Dialect, DurabilityEnforcement, IDS_PER_QUERY, MarkerInsert, OutboxRow, SdkWrite};
+pub(crate) use self::dialect::{
+    Dialect, DurabilityEnforcement, IDS_PER_QUERY, InboxExpiry, MarkerInsert, OutboxRow, SdkWrite, SqlWriter,
+};
 pub(crate) use self::maintenance_pool::{MaintenancePool, commit};
 pub(crate) use self::replication::{MAX_STATUS_AGE, ReplicationBarrier, ReplicationMonitor};
 pub(crate) use self::transaction_pool::{TransactionPool, UserTransaction};

@@ -6,6 +6,8 @@
 //! * The SDK's own transactions are REPEATABLE READ: a server set to READ UNCOMMITTED would show them rows that may yet be
 //!   rolled back.
 //! * With a binary log, recovery reads there whether a transaction committed. So the binary log must be synced, too.
+//! * An UPDATE or DELETE locks every row that it scans. The optimizer may scan the table even for a list of primary keys,
+//!   and FORCE INDEX does not prevent that. So each such statement names one row by its whole primary key.
 //! * DDL commits by itself, so a migration may find that an interrupted start has run it.
 
 use std::time::Duration;
@@ -123,14 +125,14 @@ pub(super) static MYSQL: Dialect = Dialect {
         SELECT created_ms FROM checkback_inbox WHERE consumer_group = ? AND created_ms <= ?
         ORDER BY created_ms DESC LIMIT 1",
     // The column's collation treats groups that differ only in case as equal.
-    clean_markers: "
-        DELETE FROM checkback_marker
+    expired_markers: "
+        SELECT tx_id FROM checkback_marker
         WHERE CAST(producer_group AS BINARY) = ? AND state = ? AND tx_id >= ? AND tx_id < ? ORDER BY tx_id LIMIT ?",
     nth_newest: "
         SELECT tx_id FROM checkback_marker
         WHERE CAST(producer_group AS BINARY) = ? AND state = ? AND tx_id < ? ORDER BY tx_id DESC LIMIT 1 OFFSET ?",
-    clean_inbox: "
-        DELETE FROM checkback_inbox
+    expired_inbox: "
+        SELECT tag, message_key FROM checkback_inbox
         WHERE created_ms < ? AND consumer_group = ? AND topic = ? AND born_ms < ? ORDER BY created_ms LIMIT ?",
     outbox_batch: "
         SELECT tx_id, properties, body, flag, attempts FROM checkback_outbox
@@ -188,6 +190,7 @@ fn sql_writer(_: DurabilityEnforcement) -> SqlWriter {
         text: |hex| format!("CONVERT(x'{hex}' USING utf8mb4)"),
         first_if: Some(log_is_durable!()),
         second_if: Some(binary_log_is_durable!()),
+        ids_per_statement: 1,
     }
 }
 

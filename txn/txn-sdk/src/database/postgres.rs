@@ -112,22 +112,16 @@ pub(crate) static POSTGRES: Dialect = Dialect {
     newest_inbox: "
         SELECT created_ms FROM checkback_inbox WHERE consumer_group = $1 AND created_ms <= $2
         ORDER BY created_ms DESC LIMIT 1",
-    clean_markers: "
-        DELETE FROM checkback_marker
-        WHERE tx_id IN (
-            SELECT tx_id FROM checkback_marker
-            WHERE convert_to(producer_group, 'UTF8') = $1 AND state = $2 AND tx_id >= $3 AND tx_id < $4
-            ORDER BY tx_id LIMIT $5)",
+    expired_markers: "
+        SELECT tx_id FROM checkback_marker
+        WHERE convert_to(producer_group, 'UTF8') = $1 AND state = $2 AND tx_id >= $3 AND tx_id < $4 ORDER BY tx_id LIMIT $5",
     nth_newest: "
         SELECT tx_id FROM checkback_marker
         WHERE convert_to(producer_group, 'UTF8') = $1 AND state = $2 AND tx_id < $3
         ORDER BY tx_id DESC LIMIT 1 OFFSET $4",
-    // The outer condition is evaluated again for a row that a duplicate changes meanwhile.
-    clean_inbox: "
-        DELETE FROM checkback_inbox
-        WHERE born_ms < $4 AND ctid = ANY (ARRAY(
-            SELECT ctid FROM checkback_inbox WHERE created_ms < $1 AND consumer_group = $2 AND topic = $3 AND born_ms < $4
-            ORDER BY created_ms LIMIT $5))",
+    expired_inbox: "
+        SELECT tag, message_key FROM checkback_inbox
+        WHERE created_ms < $1 AND consumer_group = $2 AND topic = $3 AND born_ms < $4 ORDER BY created_ms LIMIT $5",
     outbox_batch: "
         SELECT tx_id, properties, body, flag, attempts FROM checkback_outbox
         WHERE producer_group = $1 AND topic = $2 AND due_ms <= $3 ORDER BY tx_id LIMIT $4",
@@ -174,6 +168,7 @@ fn sql_writer(durability: DurabilityEnforcement) -> SqlWriter {
         text: |hex| format!(r"convert_from(E'\\x{hex}', 'UTF8')"),
         first_if: None,
         second_if,
+        ids_per_statement: usize::MAX,
     }
 }
 

@@ -86,21 +86,16 @@ pub(super) static SQLITE: Dialect = Dialect {
     newest_inbox: "
         SELECT created_ms FROM checkback_inbox WHERE consumer_group = ?1 AND created_ms <= ?2
         ORDER BY created_ms DESC LIMIT 1",
-    clean_markers: "
-        DELETE FROM checkback_marker
-        WHERE tx_id IN (
-            SELECT tx_id FROM checkback_marker
-            WHERE CAST(producer_group AS BLOB) = ?1 AND state = ?2 AND tx_id >= ?3 AND tx_id < ?4
-            ORDER BY tx_id LIMIT ?5)",
+    expired_markers: "
+        SELECT tx_id FROM checkback_marker
+        WHERE CAST(producer_group AS BLOB) = ?1 AND state = ?2 AND tx_id >= ?3 AND tx_id < ?4 ORDER BY tx_id LIMIT ?5",
     nth_newest: "
         SELECT tx_id FROM checkback_marker
         WHERE CAST(producer_group AS BLOB) = ?1 AND state = ?2 AND tx_id < ?3
         ORDER BY tx_id DESC LIMIT 1 OFFSET ?4",
-    clean_inbox: "
-        DELETE FROM checkback_inbox
-        WHERE rowid IN (
-            SELECT rowid FROM checkback_inbox WHERE created_ms < ?1 AND consumer_group = ?2 AND topic = ?3 AND born_ms < ?4
-            ORDER BY created_ms LIMIT ?5)",
+    expired_inbox: "
+        SELECT tag, message_key FROM checkback_inbox
+        WHERE created_ms < ?1 AND consumer_group = ?2 AND topic = ?3 AND born_ms < ?4 ORDER BY created_ms LIMIT ?5",
     outbox_batch: "
         SELECT tx_id, properties, body, flag, attempts FROM checkback_outbox
         WHERE producer_group = ?1 AND topic = ?2 AND due_ms <= ?3 ORDER BY tx_id LIMIT ?4",
@@ -134,6 +129,7 @@ fn sql_writer(_: DurabilityEnforcement) -> SqlWriter {
         text: |hex| format!("CAST(x'{hex}' AS TEXT)"),
         first_if: None,
         second_if: Some("(SELECT synchronous FROM pragma_synchronous) >= 2"),
+        ids_per_statement: usize::MAX,
     }
 }
 

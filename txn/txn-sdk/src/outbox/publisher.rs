@@ -28,7 +28,7 @@ const MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// Shortest time from one request of a topic to the next. A message that comes alone goes at once. Under load the broker has
 /// fewer requests and syncs, and consumers are woken less often.
 const MIN_REQUEST_INTERVAL: Duration = Duration::from_millis(4);
-/// Rows that one statement deletes at most.
+/// Rows that one transaction deletes at most.
 const MAX_DELETE_ROWS: usize = 500;
 /// How long a published message waits for others, so that one commit deletes all of their rows. The messages of this time
 /// are published again if the process dies.

@@ -39,6 +39,16 @@ macro_rules! on_all_databases {
         }
     };
 }
+/// Like `on_all_databases`, for tests with two transactions that write at the same time. SQLite has only one.
+macro_rules! on_database_servers {
+    ($($name:ident),+ $(,)?) => {
+        mod on_servers {
+            crate::databases::column!(mariadb, sqlx::MySqlPool, MariaDb, $($name),+);
+            crate::databases::column!(mysql, sqlx::MySqlPool, MySql, $($name),+);
+            crate::databases::column!(postgres, sqlx::PgPool, Postgres, $($name),+);
+        }
+    };
+}
 macro_rules! column {
     ($module:ident, $database:ty, $engine:ident, $($name:ident),+) => {
         mod $module {
@@ -49,7 +59,7 @@ macro_rules! column {
         }
     };
 }
-pub(crate) use {column, on_all_databases};
+pub(crate) use {column, on_all_databases, on_database_servers};
 
 /// A service's pool.
 #[derive(Clone, Copy, Debug)]

@@ -8,7 +8,7 @@ use mq_test_support::eventually;
 use txn_sdk::{Consumer, DedupeKey, DeliveryResult, Inbox, Msg};
 
 use crate::{
-    databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
+    databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
     producer::{INSERT_ORDER, sample},
 };
 
@@ -21,6 +21,7 @@ on_all_databases!(
     clock_of_a_sender_cannot_push_the_horizon_ahead,
     row_stays_for_running_deliveries_after_the_horizon_is_raised,
 );
+on_database_servers!(cleanup_does_not_wait_for_an_open_handler);
 
 macro_rules! prepared_consumer {
     ($inbox:expr) => {
@@ -144,4 +145,19 @@ async fn row_stays_for_running_deliveries_after_the_horizon_is_raised<D: TestDat
         deleted = Box::pin(consumer.clean(mq_client::now())) => panic!("the clean-up did not wait: {deleted:?}"),
         result = Box::pin(redelivery) => assert_eq!(result, DeliveryResult::Duplicate),
     }
+}
+
+async fn cleanup_does_not_wait_for_an_open_handler<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    let insert = |rows: &str| format!("INSERT INTO checkback_inbox VALUES {rows}").leak();
+    let row = |key: u32, time: i64| format!("('red-packet', 'PAID', '', '{key}', '', 0, {time}, {time})");
+    // Nearly all rows are due, so the optimizer prefers a scan of the primary key.
+    let due: Vec<_> = (0..1200).map(|key| row(key, 1)).collect();
+    file.run(insert(&due.join(", "))).await;
+    file.run(insert(&row(2000, 100 * DAY_MS))).await;
+    let handler = file.lock(insert(&row(3000, mq_client::now().0))).await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1200);
+    handler.commit().await.unwrap();
+    assert_eq!(file.count("SELECT count(*) FROM checkback_inbox").await, 2);
 }

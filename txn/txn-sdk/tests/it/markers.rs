@@ -16,7 +16,9 @@ use txn_sdk::{
     Verdict,
 };
 
-use crate::databases::{DatabaseEngine, Isolation, ScratchDatabase, TestDatabase, TestPoolOptions, on_all_databases};
+use crate::databases::{
+    DatabaseEngine, Isolation, ScratchDatabase, TestDatabase, TestPoolOptions, on_all_databases, on_database_servers,
+};
 
 const OWNER: MarkerGroupAndTopic<'static> = MarkerGroupAndTopic { group: "order-service", topic: "ORDER_PAID" };
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -38,6 +40,7 @@ on_all_databases!(
     weak_durability_is_rejected,
     instances_may_start_at_once,
 );
+on_database_servers!(cleanup_does_not_wait_for_an_open_transaction);
 
 fn now() -> UnixMillis {
     UnixMillis(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64)
@@ -255,6 +258,19 @@ async fn cleaned_rows_are_unknown_never_rollback<D: TestDatabase>(engine: Databa
 }
 
 /// Two groups share a database and keep their rows for different times.
+async fn cleanup_does_not_wait_for_an_open_transaction<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let markers = markers::<D>(&file).await;
+    for _ in 0..40 {
+        transaction(markers.database(), born(8 * DAY), true).await.unwrap();
+    }
+    let mut open = markers.database().begin().await.unwrap();
+    MarkerStore::<D>::mark(&mut open, born(Duration::ZERO), OWNER).await.unwrap();
+    assert_eq!(markers.clean(now()).await.unwrap(), 40);
+    D::commit(open).await.unwrap();
+    assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 1);
+}
+
 async fn each_group_cleans_its_own_markers<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
     let database = file.open::<D>().await;

@@ -14,7 +14,7 @@ use txn_sdk::{
 };
 
 use crate::{
-    databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
+    databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
     fake_broker::{EndBehavior, FakeBroker, SendBehavior},
     inbox::paid,
     producer::{self, LONG, sample},
@@ -42,6 +42,7 @@ on_all_databases!(
     a_commit_publishes_from_the_outbox_at_once,
     relay_takes_over_when_direct_publishing_fails,
 );
+on_database_servers!(published_rows_are_deleted_beside_an_open_transaction);
 
 fn message(order: usize) -> Message {
     Message::new("ORDER_PAID", format!(r#"{{"order":{order}}}"#)).key(format!("order-{order}")).tags("gift").flag(7)
@@ -396,6 +397,18 @@ async fn a_commit_publishes_from_the_outbox_at_once<D: TestDatabase>(engine: Dat
     assert_eq!((copies[0].property("TAGS"), copies[0].header.flag), (Some("gift"), 7), "as it was given");
     assert_eq!(copies[40].property("CHECKBACK_OUTBOX_TX_ID"), Some(&*sent.transaction_id.to_string()));
     assert_eq!((copies[40].body.len(), file.count(row).await), (70_000, 0), "none has a marker");
+}
+
+async fn published_rows_are_deleted_beside_an_open_transaction<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
+    let txn = always::<D>(&broker.address(), &file).await;
+    let open = file.lock("INSERT INTO checkback_outbox VALUES ('', 'other', 't', '', '', 0, 0, 0)").await;
+    // A batch is most of the table, so the optimizer prefers a scan.
+    futures_util::future::join_all((0..40).map(|order| pay(&txn, order))).await;
+    eventually("the rows are deleted", async || file.count(WAITING).await == 0).await;
+    let relayed = file.count("SELECT count(*) FROM checkback_marker").await;
+    assert_eq!(relayed, 0, "no row was left to the relay");
+    open.rollback().await.unwrap();
 }
 
 async fn relay_takes_over_when_direct_publishing_fails<D: TestDatabase>(engine: DatabaseEngine) {

@@ -124,3 +124,56 @@ async fn damaged_retry_message_does_not_affect_its_neighbours() {
     .await;
     assert_eq!(found, ["first", "last"]);
 }
+
+/// Lets `billing` fail once on `order_paid`, beside a group and a topic whose names join to the same text.
+async fn retry_beside_similar_names(env: &BrokerEnv, client: &mut Client) {
+    for (group_name, topic) in [("billing_order", "paid"), ("billing", "order_paid")] {
+        set_group(client, SubscriptionGroupConfig { group_name: group_name.into(), ..group() }).await;
+        client.send(SendBuilder::to(topic).body(topic)).await;
+    }
+    assert_eq!(popped(client, &pop("billing", "order_paid")).await.len(), 1);
+    env.clock.advance(INVISIBLE);
+    assert_eq!(bodies(&popped(client, &waiting(pop("billing", "order_paid"))).await), ["order_paid"]);
+}
+
+#[tokio::test]
+async fn retry_reaches_only_its_group_when_joined_names_are_equal() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let mut client = broker.connect().await;
+    retry_beside_similar_names(&env, &mut client).await;
+    assert_eq!(bodies(&popped(&mut client, &pop("billing_order", "paid")).await), ["paid"]);
+}
+
+#[tokio::test]
+async fn waiting_retry_reaches_its_group_when_the_kind_of_retry_topic_changes() {
+    for was_v2 in [false, true] {
+        let env = BrokerEnv::new();
+        let broker = env.start_with(move |config| config.pop.retry_topic_v2 = was_v2).await;
+        retry_beside_similar_names(&env, &mut broker.connect().await).await;
+        broker.stop().await.unwrap();
+        let broker = env.start_with(move |config| config.pop.retry_topic_v2 = !was_v2).await;
+        let mut client = broker.connect().await;
+        env.clock.advance(INVISIBLE);
+        assert_eq!(bodies(&popped(&mut client, &waiting(pop("billing", "order_paid"))).await), ["order_paid"]);
+        assert_eq!(bodies(&popped(&mut client, &pop("billing_order", "paid")).await), ["paid"]);
+    }
+}
+
+#[tokio::test]
+async fn retry_is_settled_by_a_client_that_does_not_know_the_newer_retry_topic() {
+    let env = BrokerEnv::new();
+    let broker = env.start_with(|config| config.pop.retry_topic_v2 = true).await;
+    let mut client = member(&broker).await;
+    send(&mut client, &["a", "b"]).await;
+    assert_eq!(popped(&mut client, &pop("g", "T")).await.len(), 2);
+    env.clock.advance(INVISIBLE);
+    eventually("the retries are stored", async || equal(client.max_offset("%RETRY%g+T", 0).await, 2)).await;
+    let retries = popped(&mut client, &pop("g", "T")).await;
+    // Java 5.1 names the original topic.
+    let ack = AckMessage { topic: "T".into(), ..retries[0].ack().header().unwrap() };
+    call_ok(&mut client, Command::request_with(request::ACK_MESSAGE, &ack)).await;
+    let change = ChangeInvisibleTime { topic: "T".into(), ..retries[1].change(INVISIBLE).header().unwrap() };
+    call_ok(&mut client, Command::request_with(request::CHANGE_MESSAGE_INVISIBLETIME, &change)).await;
+    eventually("one is in flight", async || equal(broker.broker.pop_in_flight("%RETRY%g+T", "g", QueueId(0)), 1)).await;
+}
