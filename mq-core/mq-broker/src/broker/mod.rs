@@ -404,7 +404,8 @@ fn open_store(
         config.flush_disk_type = FlushDiskType::Sync;
     }
     // The older name of a pop retry topic may also be that of another user's group.
-    config.pop.retry_topic_v2 |= config.security.authentication != AuthenticationMode::Disabled;
+    config.pop.isolates_groups = config.security.authentication != AuthenticationMode::Disabled;
+    config.pop.retry_topic_v2 |= config.pop.isolates_groups;
     let io_error = |error| StartError::Config { directory: config.store_root.clone(), error };
     let disk = backend.usage().map_err(io_error)?;
     let (committed, file) = role::committed_at_start(&config.replication, &*backend).map_err(io_error)?;

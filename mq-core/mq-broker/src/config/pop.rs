@@ -16,6 +16,8 @@ fields! {
         /// kind of retry topic.
         pub retry_topic_v2: bool,
         pub read_retry_topic_v1: bool,
+        /// True if groups may belong to different users. The broker derives it from the authentication mode.
+        pub isolates_groups: bool = false,
         /// True if `threshold` applies.
         pub has_threshold: bool,
         pub threshold: usize,

@@ -716,8 +716,8 @@ const POP: &[Setting] = &[
     .help("At most this many pops of all groups wait."),
     setting("popFromRetryProbability", "20", NextStart, &ConfigField(|c| &mut c.pop.retry_first_percent, PERCENTAGE))
         .help("Retries come first in this part of the pops."),
-    setting("enableRetryTopicV2", "false", NextStart, &ConfigField(|c| &mut c.pop.retry_topic_v2, BoolCodec))
-        .help("Retries go to `%RETRY%group+topic`. Authentication turns it on."),
+    setting("enableRetryTopicV2", "true", NextStart, &ConfigField(|c| &mut c.pop.retry_topic_v2, BoolCodec))
+        .help("Retries go to `%RETRY%group+topic`, which no two groups share. Authentication turns it on."),
     setting(
         "retrieveMessageFromPopRetryTopicV1",
         "true",

@@ -3,12 +3,14 @@
 //! A handle that no longer names a message in flight gets the same response. Its record is written and changes nothing.
 //! A message that is archived or has expired since the pop is still in flight, so only its queue's end limits the offset.
 
+use std::borrow::Cow;
+
 use mq_protocol::body::{BatchAck, BatchAcks, PopAckRecord, PopCheckpointRecord, PreviousPopCheckpoint};
 use mq_protocol::header::{AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::{MAX_MESSAGES, ORDERLY, PopTopicKind, ReceiptHandle};
 use mq_protocol::record::Message as Record;
-use mq_protocol::topic::check_group;
+use mq_protocol::topic::{check_group, is_retry};
 
 use super::append::{AtomicMessageBatch, PreparedAppend, append_one};
 use super::completion::ready;
@@ -95,9 +97,20 @@ fn prepare(mut records: Vec<Record>) -> Option<PreparedAppend> {
 }
 
 fn ack(broker: &Broker, header: &AckMessage) -> Result<Vec<Record>, BrokerError> {
-    let message = AckTarget::find(broker, &header.consumer_group, &header.topic, header.queue_id, header.offset)?;
-    let handle: ReceiptHandle = header.extra_info.parse()?;
+    let handle = header.extra_info.parse::<ReceiptHandle>();
+    let topic = stored_topic(&header.topic, &header.consumer_group, handle.as_ref().ok());
+    let message = AckTarget::find(broker, &header.consumer_group, &topic, header.queue_id, header.offset)?;
+    let handle = handle?;
     Ok(ack_message(broker, &message, &handle)?.into_iter().collect())
+}
+
+/// Returns the topic that has a popped message. Clients derive it from the handle's mark. Java before 5.2 does not know
+/// the mark of V2, and names the original topic.
+fn stored_topic<'t>(named: &'t str, group: &str, handle: Option<&ReceiptHandle>) -> Cow<'t, str> {
+    if handle.is_some_and(|handle| handle.mark == PopTopicKind::RetryV2) && !is_retry(named) {
+        return Cow::Owned(PopTopicKind::RetryV2.topic(named, group));
+    }
+    Cow::Borrowed(named)
 }
 
 /// Returns the record that acknowledges a message. `None`: the message of an orderly pop is acknowledged without one.
@@ -170,8 +183,10 @@ fn change_invisible_time(
     broker: &Broker,
     header: &ChangeInvisibleTime,
 ) -> CompletionResult<ChangeInvisibleTimeResponse> {
-    let message = AckTarget::find(broker, &header.consumer_group, &header.topic, header.queue_id, header.offset)?;
-    let handle: ReceiptHandle = header.extra_info.parse()?;
+    let handle = header.extra_info.parse::<ReceiptHandle>();
+    let topic = stored_topic(&header.topic, &header.consumer_group, handle.as_ref().ok());
+    let message = AckTarget::find(broker, &header.consumer_group, &topic, header.queue_id, header.offset)?;
+    let handle = handle?;
     let (changed, end) = change_message(broker, &message, &handle, header.invisible_time, false)?;
     let ReceiptHandle { pop_time, invisible_time, revive_qid, .. } = changed;
     let header = ChangeInvisibleTimeResponse { pop_time, invisible_time, revive_qid };

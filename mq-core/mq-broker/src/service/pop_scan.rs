@@ -297,17 +297,18 @@ fn group_queues(
     };
     let marks: &[PopTopicKind] = match &pops.config {
         _ if request.order => &[],
-        config if config.retry_topic_v2 && config.read_retry_topic_v1 => {
-            &[PopTopicKind::RetryV2, PopTopicKind::RetryV1]
-        }
-        config if config.retry_topic_v2 => &[PopTopicKind::RetryV2],
-        _ => &[PopTopicKind::RetryV1],
+        config if config.retry_topic_v2 && !config.read_retry_topic_v1 => &[PopTopicKind::RetryV2],
+        // An earlier start or master may have written the other kind.
+        _ => &[PopTopicKind::RetryV2, PopTopicKind::RetryV1],
     };
     let retry = |mark: &PopTopicKind| {
         let config = metadata.topics.get(&mark.topic(&request.topic, &request.group))?;
-        // Without V2 the group's own retries go there too, so it has to read them.
-        let is_foreign =
-            pops.config.retry_topic_v2 && metadata.is_retry_topic_of_other_group(&config.topic_name, &request.group);
+        let name = &config.topic_name;
+        // A V1 name may fit several groups. It has retries of this one if V2 is off, or was off while the group read it.
+        let has_own_retries =
+            || !pops.config.retry_topic_v2 || metadata.offsets.get(&request.group, name, QueueId(0)).is_some();
+        let is_foreign = metadata.is_retry_topic_of_other_group(name, &request.group)
+            && (pops.config.isolates_groups || !has_own_retries());
         (!is_foreign).then(|| all_queues(*mark, &config))
     };
     let retries: Vec<_> = marks.iter().filter_map(retry).flatten().collect();

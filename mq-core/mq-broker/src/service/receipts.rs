@@ -196,7 +196,7 @@ impl<'r> VerifiedReceipt<'r> {
         };
         // Only `topic` is authorized, and a changed visibility would copy the message to this group's dead letters.
         if handle.mark == PopTopicKind::RetryV1
-            && broker.delivery.pops.config.retry_topic_v2
+            && broker.delivery.pops.config.isolates_groups
             && broker.metadata.is_retry_topic_of_other_group(&stored_topic, group)
         {
             return Err(BrokerError::invalid_receipt("it names the retry topic of another group"));

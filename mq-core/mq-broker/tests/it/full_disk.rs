@@ -116,7 +116,7 @@ async fn sends_resume_by_expiry_although_a_waiting_delivery_keeps_the_oldest_fil
         (vec![message().property("DELAY", "1")], "T"),
         // The second timer is beyond the roll window.
         (vec![timer("60"), timer("216000")], "T"),
-        (vec![message()], "%RETRY%g_T"),
+        (vec![message()], "%RETRY%g+T"),
     ] {
         let (_disk, env, broker, mut client) = start().await;
         let count = sends.len() as u64;

@@ -125,6 +125,10 @@ impl TestBroker {
         let mut options = ApacheOptions::new(directory.path());
         options.name_server = Some(namesrv);
         options.configuration = CONFIGURATION.to_owned();
+        if directory.path().join("store/commitlog").exists() {
+            // The migration guide asks for this on the way back.
+            options.configuration.push_str("enableRetryTopicV2=true\n");
+        }
         let broker = tokio::task::spawn_blocking(|| ApacheBroker::start(options)).await.unwrap().unwrap();
         let address = broker.broker;
         Self {

@@ -24,7 +24,7 @@ async fn only_unacknowledged_messages_are_redelivered() {
         assert!(popped(&mut client, &pop("g", "T")).await.is_empty(), "not before its time");
         env.clock.advance(Duration::from_millis(1));
         let again = popped(&mut client, &waiting(pop("g", "T"))).await;
-        assert_eq!((bodies(&again), again[0].tries(), again[0].handle.mark), (vec!["b"], 1, PopTopicKind::RetryV1));
+        assert_eq!((bodies(&again), again[0].tries(), again[0].handle.mark), (vec!["b"], 1, PopTopicKind::RetryV2));
         let again = &again[0].message.message;
         assert_eq!(again.property(name::FIRST_POP_TIME), Some(START.to_string().as_str()));
         assert_eq!(again.property(name::UNIQ_KEY), first[1].message.message.property(name::UNIQ_KEY));

@@ -48,7 +48,7 @@ async fn a_crash_loses_no_message_that_is_in_flight_and_brings_none_back_that_is
     let mut client = member(&broker).await;
     assert!(popped(&mut client, &pop("g", "T")).await.is_empty(), "what was given out stays away for its time");
     assert_eq!(broker.broker.pop_in_flight("T", "g", QueueId(0)), 2);
-    assert_eq!(broker.broker.pop_in_flight("%RETRY%g_T", "g", QueueId(0)), 1);
+    assert_eq!(broker.broker.pop_in_flight("%RETRY%g+T", "g", QueueId(0)), 1);
     call_ok(&mut client, revived[0].ack()).await;
     env.clock.advance(INVISIBLE - Duration::from_secs(2));
     assert_eq!(bodies(&popped(&mut client, &waiting(pop("g", "T"))).await), ["flying"]);

@@ -33,7 +33,7 @@ async fn a_message_that_fails_as_often_as_its_group_allows_becomes_a_dead_letter
     }
     assert!(popped(&mut client, &pop("g", "T")).await.is_empty());
     // The dead letter is visible before its message is removed from those in flight.
-    eventually("nothing is in flight", async || equal(broker.broker.pop_in_flight("%RETRY%g_T", "g", QueueId(0)), 0))
+    eventually("nothing is in flight", async || equal(broker.broker.pop_in_flight("%RETRY%g+T", "g", QueueId(0)), 0))
         .await;
 }
 
@@ -68,7 +68,7 @@ async fn group_retry_policy_delays_redelivery_unless_the_consumer_chose_the_time
 #[tokio::test]
 async fn newer_retry_topics_are_written_and_older_ones_still_read() {
     let env = BrokerEnv::new();
-    let broker = env.start().await;
+    let broker = env.start_with(|config| config.pop.retry_topic_v2 = false).await;
     let mut client = member(&broker).await;
     send(&mut client, &["old", "new"]).await;
     let one = PopMessage { max_msg_nums: 1, ..pop("g", "T") };
@@ -106,7 +106,7 @@ async fn damaged_retry_message_does_not_affect_its_neighbours() {
     send(&mut client, &["first", "damaged", "last"]).await;
     assert_eq!(popped(&mut client, &pop("g", "T")).await.len(), 3);
     env.clock.advance(INVISIBLE);
-    let retry = PopTopicKind::RetryV1.topic("T", "g");
+    let retry = PopTopicKind::RetryV2.topic("T", "g");
     eventually("the retries are stored", async || equal(client.max_offset(&retry, 0).await, 3)).await;
     let log = env.backend.open("commitlog/00000000000000000000").unwrap();
     let mut bytes = vec![0; 256 << 10];

@@ -164,7 +164,7 @@ pub(super) fn pops(group: &ReplicaGroup, name: &str) -> Result<StateCheckFn> {
     ensure!(began.elapsed() < SHORT_POP, "the acknowledgement came too late");
     let mut has_come_again = false;
     Ok(Box::new(move |group| {
-        has_exactly(group, &PopTopicKind::RetryV1.topic(&topic, &topic), &["expires"])?;
+        has_exactly(group, &PopTopicKind::RetryV2.topic(&topic, &topic), &["expires"])?;
         for body in bodies(&pop(group, &topic, 32, HOUR, None)?) {
             assert!(body == "expires" && !has_come_again, "{topic} gives {body:?} once too often");
             has_come_again = true;
