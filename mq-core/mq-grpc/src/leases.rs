@@ -3,10 +3,13 @@
 //!
 //! A lease is one long invisible time, so the client's handle is valid by itself, also after a restart. This table only
 //! serves to return messages early, and to renew the few that take longer.
+//!
+//! No call says which messages a client holds, and it never settles those of a lost response. So renewals depend on the
+//! signs that a response has arrived: see [`Arrival`].
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mq_broker::{Connection, ErrorKind, PopReceipt, ReceivedMessage, Service, VisibilityChange};
@@ -60,8 +63,22 @@ struct Lease {
     term: Duration,
     /// The receipt that counts now.
     receipt: PopReceipt,
-    /// The connection that has carried the message. `None` once it is certain that the message has arrived.
-    carrier: Option<Weak<Peer>>,
+    /// How long the lease may last without a sign that its response has arrived. It doubles with each attempt, so that
+    /// the slow handler of any client gets to finish.
+    max_hold_in_doubt: Duration,
+    /// The id of the receive.
+    attempt_id: Option<ByteString>,
+    /// The leases of one response share this.
+    arrival: Arc<Mutex<Arrival>>,
+}
+
+/// What is known about the arrival of a response. A client takes all of its messages or none.
+pub(crate) enum Arrival {
+    InDoubt,
+    /// The client would report a loss by repeating its attempt id, unless this connection breaks.
+    Presumed(Weak<Peer>),
+    /// The client has settled one of the messages, or has not reported a loss in time.
+    Confirmed,
 }
 
 impl Leases {
@@ -73,32 +90,82 @@ impl Leases {
         Err(Rejection::new(Code::TooManyRequests, message))
     }
 
-    /// Notes the messages of a receive, whose response goes to `peer`. It fails if the session has ended meanwhile.
-    pub(crate) fn grant(&self, messages: &[ReceivedMessage], peer: &Weak<Peer>) -> Result<(), Rejection> {
+    /// Notes the messages of a receive. It fails if the session has ended meanwhile.
+    pub(crate) fn grant(
+        &self,
+        messages: &[ReceivedMessage],
+        attempt_id: Option<&ByteString>,
+        arrival: Arrival,
+    ) -> Result<(), Rejection> {
+        let arrival = Arc::new(Mutex::new(arrival));
         let mut table = self.0.lock();
         if table.is_released {
             return Err(Rejection::new(Code::MessageNotFound, "the client's session ended during this receive"));
         }
-        for ReceivedMessage { receipt, .. } in messages {
+        for ReceivedMessage { receipt, failed_attempts, .. } in messages {
             let received_at = receipt.handle.pop_time;
             let term = receipt.handle.expires_at().since(received_at);
-            let lease = Lease { received_at, term, receipt: receipt.clone(), carrier: Some(peer.clone()) };
+            let lease = Lease {
+                received_at,
+                term,
+                receipt: receipt.clone(),
+                max_hold_in_doubt: term.saturating_mul(2_u32.saturating_pow(failed_attempts.unsigned_abs())),
+                attempt_id: attempt_id.cloned(),
+                arrival: arrival.clone(),
+            };
             table.next_renewal = table.next_renewal.into_iter().chain([lease.renews_at()]).min();
             table.by_message.insert(LeaseKey::new(receipt), lease);
         }
         Ok(())
     }
 
-    /// Ends the lease of a message that the client settles. Returns the receipt that counts now, which differs from the
-    /// client's if the lease was renewed.
-    pub(crate) fn take(&self, receipt: PopReceipt) -> PopReceipt {
-        match self.0.lock().by_message.entry(LeaseKey::new(&receipt)) {
-            Entry::Occupied(lease) if lease.get().is_named_by(&receipt) => lease.remove().receipt,
-            _ => receipt,
+    /// Notes the id of a new receive. If an earlier one had it, its response was lost. Its orderly messages return at once,
+    /// because they block their queues. The others wait for their leases to end, which counts as an attempt: the client may
+    /// be unable to read one of them.
+    pub(crate) fn note_attempt(&self, service: &Service, from: &Connection, attempt_id: &ByteString) {
+        let at_once = VisibilityChange { invisible_time: Duration::ZERO, is_suspended: true };
+        self.0.lock().by_message.retain(|_, lease| {
+            if lease.attempt_id.as_ref() != Some(attempt_id) {
+                return true;
+            }
+            *lease.arrival.lock() = Arrival::InDoubt;
+            let is_returned =
+                lease.is_orderly() && service.change_visibility_now(from, &lease.receipt, at_once).is_ok();
+            !is_returned
+        });
+    }
+
+    /// Notes that a telemetry stream has ended. Behind a proxy, nothing else shows that the client's connection broke.
+    pub(crate) fn note_stream_end(&self) {
+        for lease in self.0.lock().by_message.values() {
+            let mut arrival = lease.arrival.lock();
+            if matches!(*arrival, Arrival::Presumed(_)) {
+                *arrival = Arrival::InDoubt;
+            }
         }
     }
 
-    /// Renews the leases that are about to end. It keeps the lock, so that [`Leases::take`] returns no stale receipt.
+    /// Ends the lease of a message that the client settles. Returns the receipt that counts now, which differs from the
+    /// client's if the lease was renewed.
+    pub(crate) fn settle(&self, receipt: PopReceipt) -> PopReceipt {
+        let Some(lease) = self.remove(&receipt) else { return receipt };
+        *lease.arrival.lock() = Arrival::Confirmed;
+        lease.receipt
+    }
+
+    /// Ends the lease of a message that the client does not get. Returns the receipt that counts now.
+    pub(crate) fn take(&self, receipt: PopReceipt) -> PopReceipt {
+        self.remove(&receipt).map_or(receipt, |lease| lease.receipt)
+    }
+
+    fn remove(&self, receipt: &PopReceipt) -> Option<Lease> {
+        match self.0.lock().by_message.entry(LeaseKey::new(receipt)) {
+            Entry::Occupied(lease) if lease.get().is_named_by(receipt) => Some(lease.remove()),
+            _ => None,
+        }
+    }
+
+    /// Renews the leases that are about to end. It keeps the lock, so that [`Leases::settle`] returns no stale receipt.
     pub(crate) fn renew(&self, service: &Service, from: &Connection) {
         let now = service.now();
         let mut table = self.0.lock();
@@ -129,6 +196,10 @@ impl Lease {
         self.received_at == receipt.handle.pop_time && self.receipt.topic == receipt.topic
     }
 
+    fn is_orderly(&self) -> bool {
+        self.receipt.handle.revive_qid == ORDERLY
+    }
+
     fn renews_at(&self) -> UnixMillis {
         let ends_in = self.receipt.handle.expires_at().since(self.received_at);
         self.received_at.plus(ends_in.saturating_sub(RENEWAL_MARGIN))
@@ -136,16 +207,12 @@ impl Lease {
 
     /// Returns false if the lease is over. After a failure that may pass, the next call tries again.
     fn renew(&mut self, service: &Service, from: &Connection, now: UnixMillis) -> bool {
-        let limit = if self.receipt.handle.revive_qid == ORDERLY { MAX_ORDERLY_HOLD } else { MAX_HOLD };
+        let limit = if self.is_orderly() { MAX_ORDERLY_HOLD } else { MAX_HOLD };
         let held_for = now.since(self.received_at);
-        // If the response was lost with its connection, the client will never settle the message.
-        let is_in_doubt = self.carrier.as_ref().is_some_and(|peer| peer.strong_count() == 0);
-        if is_in_doubt || held_for >= limit {
+        let has_arrived = self.arrival.lock().check(held_for);
+        if held_for >= limit || (!has_arrived && held_for + self.term > self.max_hold_in_doubt) {
             // The lease runs out. Until then the client's first handle still names it.
             return now < self.receipt.handle.expires_at();
-        }
-        if held_for >= PROOF_OF_DELIVERY {
-            self.carrier = None;
         }
         let change = VisibilityChange { invisible_time: self.term, is_suspended: false };
         match service.change_visibility_now(from, &self.receipt, change) {
@@ -156,5 +223,17 @@ impl Lease {
             Err(error) => debug!(%error, "a lease is not renewed yet"),
         }
         true
+    }
+}
+
+impl Arrival {
+    /// Returns true if the response counts as arrived. A presumption that has lasted long enough becomes final.
+    fn check(&mut self, held_for: Duration) -> bool {
+        match self {
+            Self::Presumed(peer) if peer.strong_count() == 0 => *self = Self::InDoubt,
+            Self::Presumed(_) if held_for >= PROOF_OF_DELIVERY => *self = Self::Confirmed,
+            _ => {}
+        }
+        !matches!(self, Self::InDoubt)
     }
 }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::call::Call;
 use crate::delivery::Delivery;
+use crate::leases::Arrival;
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::{group_name, topic_name};
 use crate::transport::Peer;
@@ -62,6 +63,9 @@ pub(crate) fn responses(
 async fn receive(call: &Call, request: &ReceiveRequest, peer: &Weak<Peer>) -> Result<Delivery, Rejection> {
     let is_leased = request.invisible_time.is_none();
     if is_leased {
+        if let Some(attempt_id) = &request.attempt_id {
+            call.session.leases.note_attempt(call.service(), call.connection(), attempt_id);
+        }
         call.session.leases.check_room()?;
     }
     let received = call.service().receive(call.connection(), request).await;
@@ -71,7 +75,9 @@ async fn receive(call: &Call, request: &ReceiveRequest, peer: &Weak<Peer>) -> Re
         received => received?,
     };
     if is_leased {
-        call.session.leases.grant(batch.messages(), peer)?;
+        let reports_loss = request.attempt_id.is_some() && call.session.membership().repeats_attempt_ids();
+        let arrival = if reports_loss { Arrival::Presumed(peer.clone()) } else { Arrival::InDoubt };
+        call.session.leases.grant(batch.messages(), request.attempt_id.as_ref(), arrival)?;
     }
     Delivery::new(call.clone(), batch).ok_or_else(|| Rejection::new(Code::MessageNotFound, "no new message"))
 }

@@ -85,7 +85,7 @@ impl MessageSource {
     fn receipt(&self, call: &Call, handle: &str) -> Result<PopReceipt, Rejection> {
         let handle = handle.parse::<ReceiptHandle>();
         let handle = handle.map_err(|error| Rejection::new(Code::InvalidReceiptHandle, error.to_string()))?;
-        Ok(call.session.leases.take(PopReceipt { group: self.group.clone(), topic: self.topic.clone(), handle }))
+        Ok(call.session.leases.settle(PopReceipt { group: self.group.clone(), topic: self.topic.clone(), handle }))
     }
 }
 

@@ -65,6 +65,18 @@ impl Membership {
         self.library.language
     }
 
+    /// Returns true if the client's library repeats the attempt id of a receive that has timed out. Go's makes a new one.
+    pub(crate) fn repeats_attempt_ids(&self) -> bool {
+        let ClientLibrary { language, version } = self.library;
+        match language.name() {
+            // Earlier versions send no id.
+            "JAVA" => Some(version) != release_version("5.0.6"),
+            // Node's client calls itself HTTP until it sends its settings.
+            "CPP" | "DOTNET" | "PYTHON" | "NODE_JS" | "HTTP" => true,
+            _ => false,
+        }
+    }
+
     /// Takes over a client's settings. An invalid topic is skipped: clients keep each topic that they have ever tried.
     fn apply(&mut self, settings: Arc<ClientSettings>, now_millis: i64) -> Result<(), Rejection> {
         match &settings.pub_sub {

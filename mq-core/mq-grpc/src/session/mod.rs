@@ -166,5 +166,6 @@ impl StreamRegistration {
 impl Drop for StreamRegistration {
     fn drop(&mut self) {
         self.session.change_streams(|open| open.retain(|id| *id != self.id));
+        self.session.leases.note_stream_end();
     }
 }
