@@ -576,3 +576,67 @@ async fn audit_shows_changes_of_users_only_to_super_users() {
         from_json("audit", &auditor.call_ok(Command::request(request::LIST_AUDIT)).await.body).unwrap();
     assert_eq!((audit[0].action.as_str(), audit[0].change.as_deref()), ("change user bob", None));
 }
+
+/// Makes the recall of a message that is due a minute after the start.
+pub(crate) fn recall(topic: &str) -> Command {
+    let handle = RecallHandle {
+        topic: topic.into(),
+        broker_name: "broker-a".into(),
+        deliver_ms: START.0 + 60_001,
+        unique_key: "key".into(),
+    };
+    command(request::RECALL_MESSAGE, &[("topic", topic), ("recallHandle", handle.encode().as_str())])
+}
+
+#[tokio::test]
+async fn every_request_that_stores_a_message_uses_up_the_quota() {
+    for kind in ["reply without a requester", "retry", "dead letter", "recall"] {
+        let env = BrokerEnv::new();
+        let (broker, mut alice, _) = start_enforcing(&env).await;
+        alice.call_ok(heartbeat("a", "alice")).await;
+        let send = || SendBuilder::to("alice-orders").body(vec![0_u8; 4096]);
+        let at = log_offset(&alice.send(send()).await);
+        let write = match kind {
+            "retry" => back(at, "alice", 0, None),
+            "dead letter" => back(at, "alice", -1, None),
+            "recall" => recall("alice-orders"),
+            _ => SendBuilder { code: request::SEND_REPLY_MESSAGE_V2, ..send() }.command(),
+        };
+        let mut limited = UserClient::connect(&broker, "limited").await;
+        assert_ne!(limited.call(write.clone()).await.code, SYSTEM_BUSY, "{kind}");
+        assert_eq!(limited.call(write).await.code, SYSTEM_BUSY, "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn search_among_waiting_messages_needs_get_on_their_own_topic() {
+    let env = BrokerEnv::new();
+    edit_user_table(env.directory.path(), |users| {
+        users.add_user("support", PASSWORD, UserType::Normal)?;
+        users.allow("support", "Topic:alice*", &[Get])
+    })
+    .unwrap();
+    let (broker, mut alice, mut bob) = start_enforcing(&env).await;
+    for (user, topic) in [(&mut bob, "bob-orders"), (&mut alice, "alice-orders")] {
+        let send = || SendBuilder::to(topic).property(name::KEYS, "key");
+        for send in [send().half(topic), send().property(name::DELAY, "1"), send().property("TIMER_DELAY_SEC", "60")] {
+            user.send(send).await;
+        }
+    }
+    let mut support = UserClient::connect(&broker, "support").await;
+    for topic in [topic::HALF, topic::SCHEDULE, topic::TIMER] {
+        let fields = [
+            ("topic", topic),
+            ("key", "key"),
+            ("maxNum", "32"),
+            ("beginTimestamp", "0"),
+            ("endTimestamp", "9000000000000"),
+        ];
+        let search = command(request::QUERY_MESSAGE, &fields);
+        eventually("the index has the key", async || support.call(search.clone()).await.code == SUCCESS).await;
+        let found = record::decode_all(&support.call_ok(search.clone()).await.body).unwrap();
+        let topics: Vec<_> = found.iter().map(|stored| stored.message.property(name::REAL_TOPIC)).collect();
+        assert_eq!(topics, [Some("alice-orders")], "{topic}");
+        assert!(alice.denied(search).await.contains("Get Topic:alice-orders"), "{topic}");
+    }
+}

@@ -11,6 +11,7 @@ use mq_protocol::sys_flag::TRANSACTION_COMMIT;
 use mq_store::backend::{Backend, CrashBackend};
 use mq_test_support::{equal, eventually};
 
+use crate::access::recall;
 use crate::harness::{BrokerEnv, Client, PullBuilder, SendBuilder, TestBroker, end};
 use crate::pop::{call_ok, pop, popped};
 use crate::retention::{HOUR, clean};
@@ -22,8 +23,10 @@ const FILE_BYTES: u64 = 256 << 10;
 async fn start() -> (CrashBackend, BrokerEnv, TestBroker, Client) {
     let disk = CrashBackend::new();
     let env = BrokerEnv::on(Arc::new(disk.clone()));
-    let settings =
-        format!("mappedFileSizeCommitLog={FILE_BYTES}\nminFreeDiskBytes={FILE_BYTES}\nmessageIndexEnable=false");
+    let settings = format!(
+        "mappedFileSizeCommitLog={FILE_BYTES}\nminFreeDiskBytes={FILE_BYTES}\nmessageIndexEnable=false\n\
+         recallMessageEnable=true"
+    );
     let broker = env.start_with(|config| drop(config.apply(&settings).unwrap())).await;
     // With room for a whole number of files, the last one would fit only until the store writes its queue files in the
     // background. Sends could have used up the reserve by then.
@@ -96,6 +99,32 @@ async fn retries_leave_a_part_of_the_reserve_for_verdicts() {
     call_ok(&mut client, retry.clone()).await;
     while client.call(retry.clone()).await.code == response::SUCCESS {}
     call_ok(&mut client, end(&half, "producers", TRANSACTION_COMMIT)).await;
+}
+
+#[tokio::test]
+async fn repeated_requests_leave_a_part_of_the_reserve_for_accepted_work() {
+    for kind in ["reply without a requester", "recall", "acknowledgement", "renewal"] {
+        let (_disk, _env, _broker, mut client) = start().await;
+        let half = client.send(SendBuilder::to("T").half("key").body(vec![7; 8 << 10])).await;
+        client.send(SendBuilder::to("T")).await;
+        client.send(SendBuilder::to("T")).await;
+        let messages = popped(&mut client, &pop("g", "T")).await;
+        fill(&mut client).await;
+        let repeated = match kind {
+            "recall" => recall("T"),
+            "acknowledgement" => messages[0].ack(),
+            "renewal" => messages[0].change(HOUR),
+            _ => SendBuilder { code: request::SEND_REPLY_MESSAGE_V2, ..SendBuilder::to("T") }.command(),
+        };
+        // The reserve is a quarter of the file, and each record has more than 128 bytes.
+        for _ in 0..FILE_BYTES / 4 / 128 {
+            client.call(repeated.clone()).await;
+        }
+        for request in [end(&half, "producers", TRANSACTION_COMMIT), messages[1].ack()] {
+            let response = client.call(request).await;
+            assert_eq!(response.code, response::SUCCESS, "{kind}: {:?}", response.remark);
+        }
+    }
 }
 
 /// Fills the disk, and then the deliveries' share of the reserve until less than 5 KiB of it are left.

@@ -231,15 +231,45 @@ async fn forwarded_call_is_judged_by_the_address_of_its_client() {
 
 #[tokio::test]
 async fn only_a_node_may_name_another_address() {
+    for mode in [AuthenticationMode::Enforcing, AuthenticationMode::Permissive] {
+        let mut certificate = Certificate::new();
+        certificate.security.authentication = mode;
+        let group = certificate.start_group(&users()).await;
+        let channel = certificate.channel(&group.master.address).await;
+        let announcement = http::Request::post("/checkback.Replica/ForwardFor")
+            .header("x-checkback-origin", "192.0.2.1:1 192.0.2.2:2 1")
+            .body(Body::empty());
+        let response =
+            channel.with_credentials(Credentials::new("shop", SECRET)).call(announcement.unwrap()).await.unwrap();
+        assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), tonic::Code::PermissionDenied);
+    }
+}
+
+#[tokio::test]
+async fn dead_letter_beyond_the_quota_stays_in_flight() {
     let certificate = Certificate::new();
-    let group = certificate.start_group(&users()).await;
-    let channel = certificate.channel(&group.master.address).await;
-    let announcement = http::Request::post("/checkback.Replica/ForwardFor")
-        .header("x-checkback-origin", "192.0.2.1:1 192.0.2.2:2 1")
-        .body(Body::empty());
-    let response =
-        channel.with_credentials(Credentials::new("shop", SECRET)).call(announcement.unwrap()).await.unwrap();
-    assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), tonic::Code::PermissionDenied);
+    let (cluster, _) = certificate.start_broker(&users()).await;
+    let set_quota = async |bytes: u64| {
+        let quotas = Quotas { bytes_per_second: Some(bytes), ..Quotas::default() };
+        let change = UserChange { username: "packer".into(), quotas, ..UserChange::default() };
+        cluster.admin().users_at(&cluster.address).change_user(&change).await.all().unwrap();
+    };
+    set_quota(1).await;
+    let channel = certificate.channel(&cluster.address).await;
+    let mut packer = cluster.set_up_consumer(|_| {}).await;
+    packer.client = client(&channel, "packer", "c");
+    let mut handles = Vec::new();
+    for id in ["A", "B"] {
+        let large = v2::Message { body: "x".repeat(1000).into(), ..message(TOPIC, id, |_| {}) };
+        send_one(&mut client(&channel, "shop", "shop"), large).await;
+        handles.push(packer.receive().await.remove(0).handle);
+    }
+    assert_eq!(packer.forward(&handles[0]).await, Code::Ok);
+    assert_eq!(packer.forward(&handles[1]).await, Code::TooManyRequests);
+    set_quota(0).await;
+    assert_eq!(packer.forward(&handles[1]).await, Code::Ok);
+    let dead_letters = format!("%DLQ%{GROUP}");
+    eventually("it is a dead letter", async || visible(&cluster, &dead_letters, "B").await.len() == 1).await;
 }
 
 #[tokio::test]

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mq_client::{
-    ConsumeAction, ConsumeFrom, Filter, Message, PopConsumer, Producer, PushConsumer, ReceivedMessage, TRACE_TOPIC,
-    TransactionCheck, Verdict,
+    ConsumeAction, ConsumeFrom, Credentials, Filter, Message, PopConsumer, Producer, PushConsumer, ReceivedMessage,
+    SecurityOptions, TRACE_TOPIC, TransactionCheck, Verdict,
 };
 use mq_test_support::{eventually, eventually_blocking, matching};
 use serde_json::Value;
 
 use crate::process::{MqProcess, TIMEOUT, run_mq};
+use crate::security::Operator;
 
 const GROUP: &str = "order-service";
 
@@ -321,4 +322,34 @@ fn redelivery_is_predicted_when_a_consumer_left_without_committing() {
     assert!(success, "{error}");
     wait_for_step(prediction);
     assert!(mq.stop().success());
+}
+
+#[test]
+fn reader_of_topics_and_groups_gets_the_explanation_of_a_super_user() {
+    let operator = Operator::new();
+    let credentials = Credentials::new("admin", operator.add_admin().as_str());
+    std::fs::write(operator.path("secret"), operator.succeed("user add support --store @store")).unwrap();
+    operator.succeed("acl allow support Get Topic:* Group:* --store @store");
+    let mq = operator.up("");
+    let names = mq.address("name server").to_string();
+    operator.eventually_succeed(&format!("admin topic create orders -n {names}"));
+    operator.succeed(&format!("admin message send orders later --key order-7 --delay 1h -n {names}"));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let producer =
+            Producer::builder(&names).group(GROUP).security(SecurityOptions::default().credentials(credentials));
+        let producer = producer.checker(async |_: TransactionCheck| Verdict::Unknown).build().await.unwrap();
+        for verdict in [Verdict::Rollback, Verdict::Commit] {
+            let half = producer.send_half(Message::new("orders", "{}").key("order-7")).await.unwrap();
+            producer.end(&half, verdict).await.unwrap();
+        }
+        // Verdicts may still be on their way, so the producer has to stay.
+        let explain = |flags: &str| operator.json(&format!("explain order-7 -n {names} {flags}"));
+        eventually_blocking("both users see the same steps", || {
+            let both = [explain(""), explain("--access-key support --secret-key-file @secret")];
+            matching(both, |[admin, support]| {
+                stages(admin, "timeline").iter().any(|stage| stage == "visible")
+                    && admin["timeline"] == support["timeline"]
+            })
+        });
+    });
 }

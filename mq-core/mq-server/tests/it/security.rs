@@ -287,6 +287,7 @@ fn a_local_replica_group_takes_over_the_users_of_its_directory() {
     let names = banner_line(&mq, "name servers").to_owned();
     assert!(banner_line(&mq, "security").starts_with("authentication enforcing, TLS enforcing"));
     operator.eventually_succeed(&format!("admin topic create orders -n {names}"));
+    operator.eventually_succeed(&format!("admin cluster verify -n {names}"));
     operator.eventually_succeed("acl allow admin Get Cluster:* --store @store");
     assert!(Operator::new().fail(&format!("admin topic list -n {names}")).contains("not signed"));
     assert!(mq.stop().success());

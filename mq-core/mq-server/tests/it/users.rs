@@ -11,7 +11,7 @@ use crate::security::{Operator, SAVED_CREDENTIALS, USERS_FILE};
 fn manages_a_user(operator: &Operator, target: &str, place: &str) {
     let change = |line: &str| {
         let (success, _, error) = operator.run(&format!("{line} {target}"));
-        assert!(success && error.contains(place), "{line}: {error}");
+        assert!(success && error.contains(place) && !error.contains("restart"), "{line}: {error}");
     };
     let shop = || {
         let users = operator.json(&format!("user list {target}"));
@@ -83,9 +83,12 @@ fn an_unreachable_cluster_never_leads_to_a_local_file() {
 #[test]
 fn the_first_user_of_an_open_server_asks_for_a_restart() {
     let operator = Operator::new();
-    let _mq = operator.up("");
-    let (success, _, error) = operator.run("user add shop --store @store");
-    assert!(success && error.contains("only after a restart"), "{error}");
+    let mq = operator.up("");
+    let names = mq.address("name server").to_string();
+    for line in ["user add shop", "user add billing --store @store"] {
+        let (success, _, error) = operator.run_with(line, &[("NAMESRV_ADDR", names.as_str())]);
+        assert!(success && error.contains("only after a restart"), "{line}: {error}");
+    }
 }
 
 #[test]
@@ -161,6 +164,16 @@ fn apply_makes_a_changed_user_equal_to_a_new_one() {
     let table = |operator: &Operator| fs::read_to_string(operator.path(USERS_FILE)).unwrap();
     assert_eq!(table(&changed), table(&new));
     assert_eq!(changed.json("acl explain shop Pub Topic:orders --store @store")[0]["decision"], "allowed");
+}
+
+#[test]
+fn apply_says_when_it_has_created_a_user() {
+    let operator = Operator::new();
+    declare_shop(&operator, "secret", json!({}));
+    for is_new in [true, false] {
+        let (success, _, error) = operator.run("user apply @users.json --store @store");
+        assert!(success && error.contains("user shop is created") == is_new, "{error}");
+    }
 }
 
 #[test]

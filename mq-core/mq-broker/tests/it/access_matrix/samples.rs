@@ -161,6 +161,7 @@ pub(super) const BROKER: &[Sample] = &[
     (GET_ALL_CONSUMER_OFFSET, GET_CLUSTER, "", ""),
     (GET_ALL_DELAY_OFFSET, GET_CLUSTER, "", ""),
     (GET_ALL_PRODUCER_INFO, GET_CLUSTER, "", ""),
+    (GET_PRODUCER_CONNECTION_LIST, GET_GROUP, "producerGroup=packers", ""),
     (GET_PRODUCER_CONNECTION_LIST, GET_CLUSTER, "producerGroup=producers", ""),
     (GET_TIMER_CHECK_POINT, GET_CLUSTER, "", ""),
     (GET_TIMER_METRICS, GET_CLUSTER, "", ""),
@@ -169,6 +170,7 @@ pub(super) const BROKER: &[Sample] = &[
     (LIST_DUE, GET_CLUSTER, "", ""),
     (LIST_AUDIT, GET_CLUSTER, "", ""),
     (TXN_LIST, GET_CLUSTER, "", "{}"),
+    (TXN_SHOW, GET_TOPIC, "", r#"{"half":0}"#),
     (TXN_SHOW, GET_CLUSTER, "", r#"{"half":0}"#),
 
     (UPDATE_BROKER_CONFIG, UPDATE_CLUSTER, "", "rejectTransactionMessage=true"),
@@ -202,8 +204,8 @@ pub(super) const BROKER: &[Sample] = &[
     (EXPLAIN_ACCESS, ANY_USER, "username=$user&resource=Topic:orders&actions=Pub", ""),
 
     (GET_USER_TABLE, Node, "", ""),
-    (GET_QUEUE_RANGES, Node, "", ""),
-    (GET_LOG_CHECKSUM, Node, "", RANGE),
+    (GET_QUEUE_RANGES, GET_CLUSTER, "", ""),
+    (GET_LOG_CHECKSUM, SuperUser, "", RANGE),
     (GET_LOG_BYTES, Node, "", RANGE),
     // It only counts as the first frame of a node. Otherwise the requests after it would be those of a node.
     (RELAYED_FOR, Unsupported, "", r#"{"client":"192.0.2.1:1","is_node":true,"epoch":1}"#),

@@ -5,14 +5,18 @@ use mq_net::TlsMode;
 use mq_protocol::body::{ConsumerIds, from_json, to_json};
 use mq_protocol::codes::request;
 use mq_protocol::codes::response::{NO_PERMISSION, SUCCESS};
-use mq_protocol::command::Command;
-use mq_protocol::group::RelayedClientAnnouncement;
+use mq_protocol::command::{Command, Language};
+use mq_protocol::group::{LogChecksum, LogRange, RelayedClientAnnouncement};
+use mq_protocol::header::SendMessageResponse;
+use mq_protocol::ids::LogOffset;
+use mq_protocol::message_id::parse_offset_id;
 use mq_test_support::{FrameClient, eventually};
 
-use super::{Group, others};
+use super::{Group, call_ok, others};
 use crate::access::{PASSWORD, heartbeat, pull, signed};
 use crate::harness::{Client, ENDLESS_HOLD, SendBuilder, pulled};
 use crate::node_certificates::NodeCertificates;
+use crate::retries::back;
 use crate::users::command;
 
 /// Starts an enforcing group. A node gives it the user `alice`, who may use the topic `T` and the group `readers`.
@@ -98,4 +102,47 @@ async fn signed_heartbeat_and_held_pull_pass_to_the_next_master() {
     eventually("a send is committed", async || client.call(send.clone()).await.code == SUCCESS).await;
     let (.., bodies) = pulled(&client.response(held).await);
     assert_eq!(bodies[0], "after");
+}
+
+/// Go's client takes any response for success, and then commits the offset behind the message.
+#[tokio::test]
+async fn go_client_gets_a_response_only_to_a_send_back_that_is_stored() {
+    let certificates = NodeCertificates::generate();
+    let group = Box::pin(start(&certificates)).await;
+    let master = group.in_sync(3).await;
+    for machine in [master, others(master)[0]] {
+        let mut client = join(&group, machine).await;
+        let sent: SendMessageResponse =
+            call_ok(&mut client, signed("alice", SendBuilder::to("T").command())).await.header().unwrap();
+        let (_, at) = parse_offset_id(&sent.msg_id).unwrap();
+        let send_back = |group: &str| signed("alice", back(at, group, 0, None));
+        client.language = Language::GO;
+        let rejected = client.post(send_back("forbidden")).await;
+        assert_eq!(client.call(send_back("readers")).await.code, SUCCESS);
+        assert!(!client.has_response(rejected));
+    }
+}
+
+#[tokio::test]
+async fn checksums_for_a_super_user_reveal_no_part_of_a_signing_key() {
+    let certificates = NodeCertificates::generate();
+    let mut users = UserTable::default();
+    users.add_user("admin", PASSWORD, UserType::Super).unwrap();
+    let table = users.to_json();
+    let key = table.split(|byte| *byte == b'"').max_by_key(|text| text.len()).unwrap();
+    let group = Box::pin(start_with_users(&certificates, &users)).await;
+    let master = group.in_sync(3).await;
+    let up_to =
+        |code: i32, to: LogOffset| Command::request(code).with_body(to_json(&LogRange { from: LogOffset::ZERO, to }));
+    let read = up_to(request::GET_LOG_BYTES, group.status(master).unwrap().committed);
+    let log = call_ok(&mut group.connect_as_node(master).await, read).await.body;
+    let start = log.windows(key.len()).position(|bytes| bytes == key).unwrap();
+    let mut admin = group.connect(master).await;
+    for end in start..=start + key.len() + 1 {
+        let response =
+            call_ok(&mut admin, signed("admin", up_to(request::GET_LOG_CHECKSUM, LogOffset(end as u64)))).await;
+        let sum: LogChecksum = from_json("checksum", &response.body).unwrap();
+        let covered = if end <= start + key.len() { start } else { end };
+        assert_eq!(sum.crc32, crc32fast::hash(&log[..covered]), "{} bytes into the key", end - start);
+    }
 }

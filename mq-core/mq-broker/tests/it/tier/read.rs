@@ -183,6 +183,17 @@ async fn reads_fail_without_moving_an_offset_while_the_bucket_is_down() {
 }
 
 #[tokio::test]
+async fn failed_read_by_log_offset_names_no_object() {
+    let (tier, _broker, mut client, places) = archived().await;
+    tier.bucket.set_fault(Some(BucketFault::WrongCredentials));
+    for read in [view(places[1]), back(places[2], "g", 0, None)] {
+        let response = client.call(read).await;
+        assert_eq!(response.code, response::SERVICE_NOT_AVAILABLE);
+        assert!(!response.remark.as_deref().unwrap().contains('/'), "{:?}", response.remark);
+    }
+}
+
+#[tokio::test]
 async fn pop_serves_local_queues_while_the_bucket_hangs() {
     let (tier, _broker, mut client, _) = archived().await;
     let mut send = SendBuilder::to("T").body("local");
