@@ -7,8 +7,8 @@ use bytes::Bytes;
 use mq_net::LogThrottle;
 use mq_protocol::ByteString;
 use mq_protocol::body::{to_json, to_json_with_object_keys};
-use mq_protocol::codes::response;
-use mq_protocol::command::Command;
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::{Command, Language};
 use mq_protocol::frame::{HeaderFormat, MAX_FRAME_BYTES};
 use mq_protocol::header::Header;
 use serde::Serialize;
@@ -133,11 +133,20 @@ pub(crate) struct RequestHead {
     pub(super) opaque: i32,
     pub(super) oneway: bool,
     format: HeaderFormat,
+    /// Go's client takes every response to a send-back for success, and drops its message. It keeps the message after a
+    /// timeout. So an error gets the inverted `opaque`, which the client ignores and a relay recognizes.
+    pub(super) ignores_errors: bool,
 }
 
 impl RequestHead {
     pub(super) fn new(request: &Command) -> Self {
-        Self { code: request.code, opaque: request.opaque, oneway: request.is_oneway(), format: request.format }
+        Self {
+            code: request.code,
+            opaque: request.opaque,
+            oneway: request.is_oneway(),
+            format: request.format,
+            ignores_errors: request.code == request::CONSUMER_SEND_MSG_BACK && request.language == Language::GO,
+        }
     }
 
     /// Returns what a held poll keeps of its request. A one-way request gets no response, so it must not wait.
@@ -151,12 +160,13 @@ impl RequestHead {
     pub(super) fn from_waiter(code: i32, waiter: PollResumeTarget) -> Option<Self> {
         let PollResumeTarget::Session(id) = waiter else { return None };
         let format = if id >> 32 == 0 { HeaderFormat::Json } else { HeaderFormat::Binary };
-        Some(Self { code, opaque: (id as u32).cast_signed(), oneway: false, format })
+        Some(Self { code, opaque: (id as u32).cast_signed(), oneway: false, format, ignores_errors: false })
     }
 
     /// Makes a command the response to this request.
     pub(super) fn address(self, response: Command) -> Command {
-        Command { opaque: self.opaque, format: self.format, ..response }
+        let opaque = if self.ignores_errors && response.code != response::SUCCESS { !self.opaque } else { self.opaque };
+        Command { opaque, format: self.format, ..response }
     }
 
     pub(super) fn success(self) -> Command {
@@ -202,7 +212,7 @@ mod tests {
     fn held_poll_keeps_number_and_format_of_its_request() {
         for (opaque, format) in [(0, HeaderFormat::Binary), (-1, HeaderFormat::Json), (i32::MIN, HeaderFormat::Binary)]
         {
-            let head = RequestHead { code: 11, opaque, oneway: false, format };
+            let head = RequestHead { code: 11, opaque, oneway: false, format, ignores_errors: false };
             assert_eq!(RequestHead::from_waiter(11, head.waiter()), Some(head));
             assert_eq!(RequestHead { oneway: true, ..head }.waiter(), PollResumeTarget::Nobody);
         }

@@ -85,7 +85,7 @@ impl<T: Send + 'static> Completion<T> {
         Self::Blocking(Box::new(move || work(&broker)))
     }
 
-    pub(super) fn from_future(work: impl Future<Output = CompletionResult<T>> + Send + 'static) -> Self {
+    pub(crate) fn from_future(work: impl Future<Output = CompletionResult<T>> + Send + 'static) -> Self {
         Self::Async(Box::pin(work))
     }
 

@@ -68,7 +68,13 @@ pub(crate) fn change_invisible_time(service: &Service, from: &Connection, reques
 }
 
 pub(crate) fn send_back(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.send_back(from, request.header()?).and_then(empty)
+    let outcome = service.send_back(from, request.header()?).and_then(empty);
+    if !RequestHead::new(request).ignores_errors {
+        return outcome;
+    }
+    // The session's commit queue would report a failed wait under the request's own `opaque`.
+    let service = service.clone();
+    Ok(Completion::from_future(async move { service.complete(outcome).await.map(Completion::Ready) }))
 }
 
 pub(crate) fn encode_pull(pulled: PullResult) -> ResponseResult {

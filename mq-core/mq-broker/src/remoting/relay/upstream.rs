@@ -93,7 +93,7 @@ impl UpstreamConnection {
     pub(super) fn send(&mut self, frame: &Command, since: Instant) {
         self.output.push(frame);
         if !frame.is_response() && !frame.is_oneway() {
-            let bare = || Command { flag: frame.flag, ..frame.response(frame.code) };
+            let bare = || Command { flag: frame.flag, language: frame.language, ..frame.response(frame.code) };
             self.open.insert(frame.opaque, (since, if is_retryable(frame.code) { detached(frame) } else { bare() }));
         }
     }
@@ -124,7 +124,12 @@ impl UpstreamConnection {
         while let Some(next) = stream.reader.take()? {
             frames.push(next);
         }
-        frames.iter().filter(|frame| frame.is_response()).for_each(|response| _ = self.open.remove(&response.opaque));
+        for response in frames.iter().filter(|frame| frame.is_response()) {
+            if self.open.remove(&response.opaque).is_none() {
+                // The master has inverted it for `RequestHead::ignores_errors`.
+                self.open.remove(&!response.opaque);
+            }
+        }
         Ok(UpstreamEvent::Frames(frames))
     }
 
