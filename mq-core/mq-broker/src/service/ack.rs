@@ -11,6 +11,7 @@ use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::{MAX_MESSAGES, ORDERLY, PopTopicKind, ReceiptHandle};
 use mq_protocol::record::Message as Record;
 use mq_protocol::topic::{check_group, is_retry};
+use mq_store::AppendPriority;
 
 use super::append::{AtomicMessageBatch, PreparedAppend, append_one};
 use super::completion::ready;
@@ -124,7 +125,20 @@ pub(super) fn ack_message(
         return Ok(None);
     }
     let queue = revive_queue(&broker.delivery.pops, handle.revive_qid)?;
-    Ok(Some(broker.delivery.pops.ack(&message.ack_record(handle), queue, broker.clock.now())))
+    admit_ack(broker, &message.ack_record(handle), queue).map(Some)
+}
+
+/// Returns the record of an acknowledgement. A client can repeat one without end, so the last part of a full disk's
+/// reserve only takes those that end a delivery.
+fn admit_ack(broker: &Broker, ack: &PopAckRecord, revive_queue: QueueId) -> Result<Record, BrokerError> {
+    let pops = &broker.delivery.pops;
+    if let Err(error) = broker.log.store.check_reserve(AppendPriority::Delivery, 0) {
+        pops.catch_up(&broker.metadata.offsets)?;
+        if !pops.ends_delivery(ack) {
+            return Err(error.into());
+        }
+    }
+    Ok(pops.ack(ack, revive_queue, broker.clock.now()))
 }
 
 fn batch_ack(broker: &Broker, batch: &BatchAcks) -> Result<Vec<Record>, BrokerError> {
@@ -176,7 +190,7 @@ fn batch_entry_ack(broker: &Broker, acks: &BatchAck) -> Result<Option<Record>, B
         ack_offsets: offsets,
     };
     let queue = revive_queue(&broker.delivery.pops, acks.revive_qid)?;
-    Ok(Some(broker.delivery.pops.ack(&record, queue, broker.clock.now())))
+    admit_ack(broker, &record, queue).map(Some)
 }
 
 fn change_invisible_time(
@@ -212,6 +226,8 @@ pub(super) fn change_message(
         let invisible_time = visible_at.0.saturating_sub(handle.pop_time.0);
         return Ok((ReceiptHandle { invisible_time, ..handle.clone() }, None));
     }
+    // A client can repeat this without end, so it leaves the last part of the reserve.
+    broker.log.store.check_reserve(AppendPriority::Delivery, 0)?;
     // It must be later than the old one, so that the two handles differ.
     let pop_time = now.max(UnixMillis(handle.pop_time.0.saturating_add(1)));
     let record = PopCheckpointRecord {

@@ -9,6 +9,7 @@ use mq_protocol::properties::Properties;
 use mq_protocol::recall::RecallHandle;
 use mq_protocol::record::Message;
 
+use super::access::charge_send;
 use super::{Completion, Operation, PendingResult, Service};
 use crate::broker::{Broker, REGION, Target};
 use crate::delivery::timers::{self, DeliveryTime};
@@ -18,10 +19,12 @@ use crate::peers::connection::Connection;
 impl Service {
     /// Recalls a delayed message before it is due.
     pub fn recall(&self, from: &Connection, header: RecallMessage) -> PendingResult<'_, RecallMessageResponse> {
-        let peer = from.peer();
+        let caller = from.clone();
         self.begin(from, Operation::Recall, [Target::Topic(&header.topic)]).run_blocking(move |broker| {
-            let (handle, message) = prepare(broker, &header, peer)?;
-            let appended = broker.log.store.append(&[[message]])?;
+            let (handle, message) = prepare(broker, &header, caller.peer())?;
+            // A recall has its content in its properties.
+            charge_send(broker, &caller, 1, message.properties.len())?;
+            let appended = broker.log.store.append_deliveries(&[[message]], || None)?;
             let region = Some(ByteString::from_static(REGION));
             Ok(Completion::appended(
                 &broker.log,

@@ -13,6 +13,7 @@ use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::{ByteString, topic};
 use mq_store::QueueBounds;
 
+use super::access::charge_send;
 use super::ack::{AckTarget, MAX_BATCH_ENTRIES, ack_message, append_acks, change_message};
 use super::completion::{after_read, ready};
 use super::lite::LiteReceipt;
@@ -101,9 +102,10 @@ impl Service {
     /// Moves a message to the dead letters of its group. It does nothing if the message is no longer in flight, so a
     /// repeated request makes no second copy.
     pub async fn dead_letter(&self, from: &Connection, receipt: &PopReceipt) -> Result<(), BrokerError> {
+        let caller = from.clone();
         let moved = receipt.clone();
         self.begin(from, Operation::SendBack, [receipt.target()])
-            .run_blocking(move |broker| store_dead_letter(broker, moved))
+            .run_blocking(move |broker| store_dead_letter(broker, caller, moved))
             .await?;
         if receipt.handle.revive_qid != ORDERLY {
             return Ok(());
@@ -130,10 +132,10 @@ pub(super) fn millis(duration: Duration) -> i64 {
 }
 
 /// Appends the copy of a message, and with it the acknowledgement unless its pop is orderly.
-fn store_dead_letter(broker: &Arc<Broker>, receipt: PopReceipt) -> CompletionResult<()> {
+fn store_dead_letter(broker: &Arc<Broker>, from: Connection, receipt: PopReceipt) -> CompletionResult<()> {
     if let Some(lite) = LiteReceipt::new(broker, &receipt)? {
         return if lite.is_in_flight() {
-            append_dead_letter(broker, &receipt, broker.log.store.read(lite.id.log_offset)?, None)
+            append_dead_letter(broker, &from, &receipt, broker.log.store.read(lite.id.log_offset)?, None)
         } else {
             ready(())
         };
@@ -150,12 +152,13 @@ fn store_dead_letter(broker: &Arc<Broker>, receipt: PopReceipt) -> CompletionRes
             return ready(());
         }
         let ack = if handle.revive_qid == ORDERLY { None } else { ack_message(broker, &target, handle)? };
-        append_dead_letter(broker, &receipt, stored, ack)
+        append_dead_letter(broker, &from, &receipt, stored, ack)
     })
 }
 
 fn append_dead_letter(
     broker: &Broker,
+    from: &Connection,
     receipt: &PopReceipt,
     stored: Option<StoredMessage>,
     ack: Option<Message>,
@@ -167,6 +170,7 @@ fn append_dead_letter(
     if *receipt.topic != *topic::dead_letter_topic(group)
         && let Some(stored) = stored
     {
+        charge_send(broker, from, 1, stored.message.body.len())?;
         let dead_letters = broker.metadata.topics.dead_letter(group, broker.clock.now())?;
         records.push(dead_letter_copy(broker.log.store_host, stored, &dead_letters.topic_name, handle.pop_time, group));
     }

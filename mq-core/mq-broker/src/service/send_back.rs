@@ -13,7 +13,7 @@ use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic;
 use mq_store::Clock;
 
-use super::access::with_authorized_message;
+use super::access::{charge_send, with_authorized_message};
 use super::completion::ready;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, PopAndDelayState, Settings, Target};
@@ -49,7 +49,9 @@ fn store_again(broker: &Arc<Broker>, from: &Connection, header: ConsumerSendMsgB
         return Err(BrokerError::not_writable(&retries.topic_name));
     }
     let name = Some(header.group.to_string());
+    let caller = from.clone();
     with_authorized_message(broker, from, Operation::SendBack, name, header.offset, move |broker, stored| {
+        charge_send(broker, &caller, 1, stored.message.body.len())?;
         append_copy(broker, &header, &group, &retries, stored)
     })
 }

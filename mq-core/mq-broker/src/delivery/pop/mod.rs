@@ -208,6 +208,13 @@ impl PopState {
         self.writer.ack(record, revive_queue, now)
     }
 
+    /// Returns true if the acknowledgement names a message in flight.
+    pub(crate) fn ends_delivery(&self, ack: &PopAckRecord) -> bool {
+        let id = checkpoint_of(ack);
+        let journal = self.journal.lock();
+        ack.offsets().any(|offset| journal.engine.is_open(&id, offset))
+    }
+
     /// Records a new time for a message of a checkpoint. Writes the new checkpoint, and the old one's acknowledgement
     /// for brokers that do not know `from`. `None`: too late, the message is being revived or has been in
     /// flight for too long.
@@ -218,13 +225,7 @@ impl PopState {
         revive_queue: QueueId,
         now: UnixMillis,
     ) -> Result<Option<LogOffset>, AppendError> {
-        let group_queue = GroupQueue {
-            topic: old.topic.as_str().into(),
-            group: old.consumer_group.as_str().into(),
-            queue_id: old.queue_id,
-        };
-        let id =
-            PopCheckpointId { group_queue: Arc::new(group_queue), start: old.start_offset, pop_time: old.pop_time };
+        let id = checkpoint_of(old);
         let journal = self.journal.lock();
         if journal.engine.is_expired(&id, journal.round.map(|round| round.due_until))
             || journal.engine.is_past_renewal(&id, now)
@@ -398,6 +399,15 @@ pub(crate) enum InFlightLimitError {
         "{count} popped messages of this broker are not acknowledged, its limit is {limit}; acknowledge some first"
     )]
     Broker { count: usize, limit: usize },
+}
+
+fn checkpoint_of(ack: &PopAckRecord) -> PopCheckpointId {
+    let group_queue = GroupQueue {
+        topic: ack.topic.as_str().into(),
+        group: ack.consumer_group.as_str().into(),
+        queue_id: ack.queue_id,
+    };
+    PopCheckpointId { group_queue: Arc::new(group_queue), start: ack.start_offset, pop_time: ack.pop_time }
 }
 
 #[cfg(test)]
