@@ -8,6 +8,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_auth::AuthenticationMode;
 use mq_net::Readiness;
 use mq_protocol::ids::Epoch;
 use mq_replica::group::{Member, Membership};
@@ -171,6 +172,16 @@ impl NodeHandle {
 
     pub(crate) fn member(&self) -> Option<&Arc<Member>> {
         self.member.as_ref()
+    }
+
+    /// Returns true if only a node may relay a client. Whoever names a client's address evades the limit of failed
+    /// authentications, and the source addresses of access lists.
+    #[must_use]
+    pub fn relays_must_be_nodes(&self) -> bool {
+        match self.member() {
+            Some(member) => member.port().is_nodes_only(),
+            None => self.config.security.authentication != AuthenticationMode::Disabled,
+        }
     }
 
     /// Returns each `host:port` at which a replica of the group serves clients or other replicas. Outside a group there

@@ -149,9 +149,7 @@ impl ClientRouter {
         }
         let Ok(Ok(first)) = timeout_at(deadline, client.stream.reader.next()).await else { return };
         let mut relayed_in = None;
-        // Whoever chooses its address evades the limit of failed authentications, and the source addresses of access lists.
-        let may_relay =
-            client.authentication.is_node || self.node.member().is_some_and(|member| !member.port().is_nodes_only());
+        let may_relay = client.authentication.is_node || !self.node.relays_must_be_nodes();
         if may_relay && first.code == request::RELAYED_FOR && !first.is_response() {
             let Ok(relayed) = group::decode::<RelayedClientAnnouncement>(&first.body) else { return };
             client.address = relayed.client;

@@ -11,7 +11,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response};
-use mq_auth::AuthenticationMode;
 use mq_broker::NodeHandle;
 use mq_grpc_api::Channel;
 use mq_protocol::ids::Epoch;
@@ -72,13 +71,13 @@ impl Origin {
     }
 }
 
-/// Notes the origin of a connection. Only a node may name one if authentication is enforced.
+/// Notes the origin of a connection. Only a node may name one if authentication is enforced, or permissive with users.
 ///
-/// In the other modes a replica may have no certificate, so the addresses also count if the peer is on the host of one.
+/// Otherwise a replica may have no certificate, so the addresses also count if the peer is on the host of one.
 /// Another peer is served under its own address then, because it may be a replica behind a NAT.
 pub(crate) async fn accept_origin(server: Arc<ServerState>, request: Request<Body>, peer: Arc<Peer>) -> Response<Body> {
     let is_node = peer.admission.is_node;
-    if !is_node && server.node.config().security.authentication == AuthenticationMode::Enforcing {
+    if !is_node && server.node.relays_must_be_nodes() {
         peer.admission.record_failure();
         return Status::permission_denied("only a peer with a node certificate may forward calls").into_http();
     }
