@@ -4,21 +4,23 @@
 //! which names what it touches.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use mq_auth::{
     AuthenticationError, AuthenticationMode, AuthenticationRequest, FailureCause, Principal, QuotaExceeded, User,
     UserTable,
 };
+use mq_net::LogThrottle;
 use mq_protocol::ids::LogOffset;
 use mq_protocol::record::StoredMessage;
+use mq_store::ReadError;
 use tracing::warn;
 
 use super::completion::after_read;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
-use crate::broker::{Broker, Requirement, Target};
+use crate::broker::{Broker, LogRead, Requirement, Target};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::{ClientProtocol, Connection, ConnectionId};
 
@@ -243,7 +245,7 @@ pub(super) fn with_authorized_message<T: Send + 'static>(
     next: impl FnOnce(&Arc<Broker>, StoredMessage) -> CompletionResult<T> + Send + 'static,
 ) -> CompletionResult<T> {
     let from = from.clone();
-    after_read(broker, broker.log.message_at(at)?, move |broker, stored| {
+    after_read(broker, read_before_authorization(broker.log.message_at(at))?, move |broker, stored| {
         // A message that has expired while its consumer worked on it still gets its retry.
         let stored = stored.filter(|stored| matches!(operation, Operation::SendBack) || !broker.log.is_expired(stored));
         let stored = stored.ok_or_else(|| BrokerError::no_message_at(at))?;
@@ -252,6 +254,25 @@ pub(super) fn with_authorized_message<T: Send + 'static>(
         broker.authorize_stored(&from, operation.requirement(), target)?;
         next(broker, stored)
     })
+}
+
+/// Keeps the errors of a read from a caller that may have no right to its records, because they name files, objects and
+/// topics.
+pub(super) fn read_before_authorization<T: Send + 'static>(
+    read: Result<LogRead<T>, ReadError>,
+) -> Result<LogRead<T>, BrokerError> {
+    static THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
+    let redact = |error: BrokerError| {
+        if let Some(suppressed) = THROTTLE.count() {
+            warn!(%error, suppressed, "a client's read has failed");
+        }
+        BrokerError::new(error.kind(), "the disk or the archive cannot be read; the broker's log has the reason")
+    };
+    match read {
+        Ok(LogRead::Archived(read)) => Ok(LogRead::archived(async move { read.await.map_err(redact) })),
+        Ok(local) => Ok(local),
+        Err(error) => Err(redact(error.into())),
+    }
 }
 
 /// Returns a filter for the entries of a list. With Get on the cluster a caller sees all of them.
