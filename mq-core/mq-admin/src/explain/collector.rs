@@ -375,7 +375,7 @@ impl<'a> FactCollector<'a> {
     }
 
     async fn producers(&self, group: &str) -> Result<usize, ClientError> {
-        let brokers = none_if_rejected(self.admin.producers(group).await)?.unwrap_or_default();
+        let brokers = default_if_unknown(self.admin.producers(group).await)?;
         let clients = brokers.into_iter().flat_map(|(_, producers)| producers.connection_set);
         Ok(clients.map(|client| client.client_id).collect::<BTreeSet<_>>().len())
     }
@@ -411,8 +411,8 @@ impl<'a> FactCollector<'a> {
         for group in readers {
             let pair = (group, facts.topic.clone());
             if !groups.contains_key(&pair) {
-                let progress = none_if_rejected(self.admin.progress(&pair.0, Some(&pair.1)).await)?.unwrap_or_default();
-                let members = none_if_rejected(self.admin.consumers(&pair.0).await)?.unwrap_or_default();
+                let progress = default_if_unknown(self.admin.progress(&pair.0, Some(&pair.1)).await)?;
+                let members = default_if_unknown(self.admin.consumers(&pair.0).await)?;
                 let members = members.into_iter().map(|(_, members)| members).collect();
                 groups.insert(pair.clone(), GroupTopicSnapshot { progress, members });
             }
@@ -539,6 +539,14 @@ fn none_if_rejected<T>(response: Result<T, ClientError>) -> Result<Option<T>, Cl
             Ok(None)
         }
         Err(error) => Err(error),
+    }
+}
+
+/// Like [`none_if_rejected`], but a denial stays an error, because the explanation would claim that nobody is connected.
+fn default_if_unknown<T: Default>(response: Result<T, ClientError>) -> Result<T, ClientError> {
+    match response {
+        Err(error) if error.is_denied() => Err(error),
+        response => Ok(none_if_rejected(response)?.unwrap_or_default()),
     }
 }
 

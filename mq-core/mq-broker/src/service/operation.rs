@@ -115,6 +115,8 @@ operations! {
     ReadOwnUser:              Authenticated,             Any,           None,       false,     true;
     DescribeCluster:          Cluster[Get],              Any,           None,       false,     true;
     DescribeTransactions:     Cluster[Get],              MasterInGroup, Leadership, false,     true;
+    // Get on the cluster suffices too.
+    ShowTransaction:          Topic[Get],                MasterInGroup, Leadership, false,     true;
     CheckTransaction:         Cluster[Update],           LeadingMaster, None,       false,     true;
     ResolveTransactions:      Cluster[Update],           InSyncMaster,  None,       false,     true;
     ResumeHalfMessage:        Topic[Update],             InSyncMaster,  None,       false,     true;

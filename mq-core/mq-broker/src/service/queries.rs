@@ -4,12 +4,13 @@
 use bytes::Bytes;
 use mq_protocol::header::{QueryMessage, SearchOffset};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
 use mq_protocol::{ByteString, record, topic};
 use mq_store::{BoundaryType, KeyQueryResult, QueryKeyKind, TimeWindow};
 
-use super::access::with_authorized_message;
-use super::completion::{ready, when_read};
+use super::access::{read_before_authorization, with_authorized_message};
+use super::completion::{after_read, ready, when_read};
 use super::{Completion, Operation, PendingResult, Service};
 use crate::broker::{Broker, Target};
 use crate::control::RECORDS;
@@ -19,6 +20,8 @@ use crate::peers::connection::Connection;
 /// `maxMsgsNumBatch` and `defaultQueryMaxNum`.
 const MAX_MESSAGES: i32 = 64;
 const MAX_PER_UNIQUE_KEY: i32 = 32;
+/// The topics in which messages wait for their `REAL_TOPIC`.
+const WAITING_TOPICS: [&str; 4] = [topic::HALF, topic::CHECK_MAX_TIME, topic::SCHEDULE, topic::TIMER];
 
 impl Service {
     pub fn max_offset(&self, from: &Connection, topic: &str, queue: QueueId) -> PendingResult<'_, QueueOffset> {
@@ -55,7 +58,12 @@ impl Service {
 
     /// Finds messages by key in the index. Also a result without records says how far the index has come.
     pub fn query_messages(&self, from: &Connection, header: QueryMessage) -> PendingResult<'_, KeyQueryResult> {
-        self.begin(from, Operation::FindMessages, [Target::Topic(&header.topic)]).run(|broker| {
+        let named = Target::Topic(&header.topic);
+        let is_filtered = WAITING_TOPICS.contains(&&*header.topic)
+            && !self.broker.allows(from, Operation::FindMessages.requirement(), named);
+        let target = if is_filtered { Target::Record { group: None } } else { named };
+        let caller = from.clone();
+        self.begin(from, Operation::FindMessages, [target]).run(|broker| {
             if !broker.settings.config.index_messages {
                 return Err(BrokerError::not_indexed());
             }
@@ -65,7 +73,13 @@ impl Service {
             let max = max.clamp(0, MAX_MESSAGES) as usize;
             let window = TimeWindow { from: header.begin_timestamp, to: header.end_timestamp };
             Ok(Completion::blocking(broker, move |broker| {
-                when_read(broker.log.query(&header.topic, &header.key, kind, window, max)?)
+                let read = broker.log.query(&header.topic, &header.key, kind, window, max);
+                if !is_filtered {
+                    return when_read(read?);
+                }
+                after_read(broker, read_before_authorization(read)?, move |broker, found| {
+                    ready(KeyQueryResult { records: filter_by_real_topic(broker, &caller, found.records)?, ..found })
+                })
             }))
         })
     }
@@ -98,6 +112,22 @@ impl Service {
             ready(Bytes::copy_from_slice(&record))
         })
     }
+}
+
+/// Leaves out the waiting messages of topics that the caller may not search. The others need Get, because a consumer must
+/// not see a message before it is committed and due.
+fn filter_by_real_topic(broker: &Broker, from: &Connection, records: Vec<Bytes>) -> Result<Vec<Bytes>, BrokerError> {
+    let mut allowed = Vec::new();
+    for record in records {
+        if let Ok(stored) = StoredMessage::decode(&record)
+            && let Some(topic) = stored.message.property(name::REAL_TOPIC)
+            && broker.allows(from, Operation::FindMessages.requirement(), Target::Topic(topic))
+        {
+            broker.authorize(from, Operation::DescribeTopic.requirement(), [Target::Topic(topic)])?;
+            allowed.push(record);
+        }
+    }
+    Ok(allowed)
 }
 
 /// Returns true if the log has control records that only nodes may read. A master decides as its port for slaves does,

@@ -209,7 +209,12 @@ impl Service {
     }
 
     pub fn producer_connections(&self, from: &Connection, group: &str) -> PendingResult<'_, ProducerConnections> {
-        self.run(from, Operation::DescribeCluster, |broker| {
+        let admission = if self.broker.allows(from, Operation::DescribeCluster.requirement(), Target::Cluster) {
+            self.begin(from, Operation::DescribeCluster, [Target::Cluster])
+        } else {
+            self.begin(from, Operation::DescribeGroup, [Target::Group(group)])
+        };
+        admission.run(|broker| {
             let members = broker.peers.clients.producers(group);
             if members.is_empty() {
                 return Err(BrokerError::no_members(group));

@@ -48,8 +48,15 @@ impl Service {
 
     /// Returns a half message with its history.
     pub fn show_transaction(&self, from: &Connection, name: TxnSelector) -> PendingResult<'_, TxnDetails> {
-        self.run_blocking(from, Operation::DescribeTransactions, move |broker| {
-            ready(show(broker.log.store_host, &broker.transactions, &name)?)
+        let caller = from.clone();
+        self.begin(from, Operation::ShowTransaction, [Target::Record { group: None }]).run_blocking(move |broker| {
+            let shown = show(broker.log.store_host, &broker.transactions, &name);
+            let may_get =
+                |topic: &str| broker.allows(&caller, Operation::ShowTransaction.requirement(), Target::Topic(topic));
+            if !shown.as_ref().is_ok_and(|shown| may_get(&shown.half.topic)) {
+                broker.authorize(&caller, Operation::DescribeTransactions.requirement(), [Target::Cluster])?;
+            }
+            ready(shown?)
         })
     }
 
