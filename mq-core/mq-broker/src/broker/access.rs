@@ -268,7 +268,7 @@ impl Denial<'_> {
             Self::Unsigned => return AuthenticationError::Unsigned.into(),
             Self::Revoked => return AuthenticationError::Failed(FailureCause::DisabledUser).into(),
             Self::WrongTarget => return BrokerError::internal(),
-            Self::NotSuperUser => format!("user {user} may not read or change users; that needs a Super user"),
+            Self::NotSuperUser => format!("user {user} may not send this request; that needs a Super user"),
             Self::NotNode => return BrokerError::not_a_node(),
             Self::Cluster(action) => may_not(Resource::cluster(cluster), action),
             Self::Resource(resource, action) => may_not(resource, action),

@@ -129,8 +129,9 @@ operations! {
     CleanStore:               Cluster[Update],           Any,           None,       false,     false;
 
     ReadDurableRecord:        Node,                      Any,           Leadership, false,     true;
-    ReadQueueRanges:          Node,                      Any,           None,       false,     false;
-    // The log of a group has the users' keys, and the checksum of a short range reveals its bytes.
+    // The checksum of a short range reveals its bytes, and so the messages of every topic.
+    ReadLogChecksum:          SuperUser,                 Any,           None,       false,     false;
+    // The log of a group has the users' keys.
     ReadLog:                  VerifiedNode,              Any,           None,       false,     false;
     CopyUsers:                VerifiedNode,              Any,           None,       false,     false;
 }

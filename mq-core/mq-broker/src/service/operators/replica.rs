@@ -19,6 +19,8 @@ use crate::service::{Completion, Operation, PendingResult, Service};
 
 /// A page of ranges ends with the topic that reaches this number of queues, so that it fits into a frame.
 const MAX_RANGES_PER_PAGE: usize = 10_000;
+/// A control record has a signing key as so many hexadecimal digits between quotes.
+const SIGNING_KEY_DIGITS: u64 = 80;
 
 impl Service {
     pub fn replica_status(&self, from: &Connection) -> PendingResult<'_, ReplicaStatus> {
@@ -41,14 +43,16 @@ impl Service {
 
     /// Returns the checksum of committed bytes of the log.
     pub fn log_checksum(&self, from: &Connection, range: LogRange) -> PendingResult<'_, LogChecksum> {
-        self.run(from, Operation::ReadLog, |broker| {
+        self.run(from, Operation::ReadLogChecksum, |broker| {
             let range = check_range(
                 range,
                 broker.log.store.min_local()..broker.log.store.high_watermark(),
                 LogRange::MAX_BYTES,
             )?;
             Ok(Completion::blocking(broker, move |broker| {
-                ready(LogChecksum { crc32: broker.log.store.checksum_of(range)? })
+                let store = &broker.log.store;
+                let range = outside_keys(store, range.start)?..outside_keys(store, range.end)?;
+                ready(LogChecksum { crc32: store.checksum_of(range)? })
             }))
         })
     }
@@ -71,7 +75,7 @@ impl Service {
 
     /// Returns a page of the ranges of those queues whose topics follow `after_topic`.
     pub fn queue_ranges(&self, from: &Connection, after_topic: Bytes) -> PendingResult<'_, Vec<QueueRange>> {
-        self.run_blocking(from, Operation::ReadQueueRanges, move |broker| {
+        self.run_blocking(from, Operation::DescribeBroker, move |broker| {
             ready(queue_ranges(&broker.log.store, &after_topic)?)
         })
     }
@@ -93,6 +97,15 @@ pub(crate) async fn read_closed_log(
     let bytes =
         spawn_blocking(move || intact_log_bytes(&*files, range)).await.map_err(|_| BrokerError::internal())??;
     Ok(bytes.into())
+}
+
+/// Moves a bound of a checksum back until it cannot lie within a signing key. Otherwise the checksums of growing ranges
+/// would reveal the key digit by digit. Equal logs move a bound equally, and adjacent ranges stay adjacent.
+fn outside_keys(store: &Store, at: LogOffset) -> Result<LogOffset, BrokerError> {
+    let reach = SIGNING_KEY_DIGITS.min(at.0 % store.segment_bytes());
+    let before = store.log_bytes(LogOffset(at.0 - reach)..at)?;
+    let digits = before.iter().rev().take_while(|byte| byte.is_ascii_hexdigit()).count();
+    Ok(LogOffset(at.0 - digits as u64))
 }
 
 /// The range has to lie `within` the log, and to have at most `limit` bytes.
