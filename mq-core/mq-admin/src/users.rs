@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mq_client::ClientError;
 use mq_protocol::ByteString;
 use mq_protocol::body::{
-    AccessExplanation, AclInfo, ImportedUsers, MASTER_ID, UserChange, UserDetails, UserInfo, to_json,
+    AccessExplanation, AclInfo, ImportedUsers, KvTable, MASTER_ID, UserChange, UserDetails, UserInfo, to_json,
 };
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
@@ -192,6 +192,13 @@ impl UserAdmin {
     /// Says whether a user may do something, and which entry decides. Only Checkback's brokers support this.
     pub async fn explain_access(&self, query: &ExplainAccess) -> BrokerResults<AccessExplanation> {
         self.read(Command::request_with(request::EXPLAIN_ACCESS, query)).await
+    }
+
+    /// Returns the broker names that report that their authentication is disabled.
+    pub async fn open_brokers(&self) -> Vec<String> {
+        let is_open = |info: &KvTable| info.table.get("authenticationMode").is_some_and(|mode| mode == "disabled");
+        let BrokerResults(rows) = self.read::<KvTable>(Command::request(request::GET_BROKER_RUNTIME_INFO)).await;
+        rows.into_iter().filter(|row| row.result.as_ref().is_ok_and(is_open)).map(|row| row.broker).collect()
     }
 
     async fn write(&self, command: Command) -> BrokerResults<()> {

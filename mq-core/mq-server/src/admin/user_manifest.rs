@@ -49,7 +49,11 @@ struct DeclaredEntry {
 pub(super) async fn apply(target: &UserTarget, file: &Path, keep: Duration) -> Result<()> {
     let (table, secrets) =
         read(file).with_context(|| format!("cannot apply {}, so nothing was done", file.display()))?;
-    target.import(&table).await?;
+    let imported = target.import(&table).await?;
+    let created: BTreeSet<String> = imported.into_iter().flat_map(|(_, users)| users.added).collect();
+    for name in created {
+        note(format_args!("user {name} is created"));
+    }
     let existing = target.users(None).await?;
     // These users have no previous key, so the time does not matter.
     let mut wanted: Vec<UserDetails> = table.users().map(|user| user.details(UnixMillis(0))).collect();

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mq_admin::{Admin, BrokerResults, UserAdmin};
-use mq_auth::{AuthenticationMode, UserError, UserTable};
+use mq_auth::{UserError, UserTable};
 use mq_broker::{BrokerConfig, edit_user_table, read_user_table};
 use mq_client::ClientOptions;
 use mq_protocol::body::{AccessExplanation, AclInfo, ImportedUsers, UserChange, UserDetails, UserInfo};
@@ -64,7 +64,8 @@ enum UserBackend {
         users: UserAdmin,
         /// Says what the brokers are, before their names.
         description: String,
-        is_authentication_disabled: bool,
+        /// The broker names whose authentication is disabled.
+        open_brokers: Vec<String>,
     },
 }
 
@@ -123,7 +124,7 @@ impl UserTargetOptions {
         let users = admin.users(self.broker.as_deref()).await.map_err(|error| with_credentials_hint(error.into()));
         let users = users.with_context(|| format!("cannot find the brokers at {addresses}, so nothing was done"))?;
         let description = format!("in the cluster at {addresses}");
-        let backend = UserBackend::Brokers { users, description, is_authentication_disabled: false };
+        let backend = UserBackend::Brokers { open_brokers: users.open_brokers().await, users, description };
         Ok(UserTarget { backend, credentials_store })
     }
 
@@ -141,8 +142,7 @@ impl UserTargetOptions {
             EndpointAddress::NameServers(_) => admin.users(None).await?,
         };
         let description = format!("through the running server on {}", store.display());
-        let is_authentication_disabled = endpoint.authentication == AuthenticationMode::Disabled;
-        Ok(UserBackend::Brokers { users, description, is_authentication_disabled })
+        Ok(UserBackend::Brokers { open_brokers: users.open_brokers().await, users, description })
     }
 }
 
@@ -204,15 +204,16 @@ impl UserTarget {
     }
 
     fn report<T>(&self, done: &str, brokers: &[(String, T)]) {
-        let UserBackend::Brokers { is_authentication_disabled, .. } = &self.backend else {
+        let UserBackend::Brokers { open_brokers, .. } = &self.backend else {
             return note(format_args!("{done} {}", self.description()));
         };
         let names: Vec<&str> = brokers.iter().map(|(name, _)| name.as_str()).collect();
         note(format_args!("{done} {} (broker {})", self.description(), names.join(", ")));
-        if *is_authentication_disabled {
-            note(
-                "this server was started with authentication disabled, so users and access lists apply only after a restart",
-            );
+        for broker in open_brokers {
+            note(format_args!(
+                "broker {broker} was started with authentication disabled and stays open: users and access lists apply \
+                 only after a restart"
+            ));
         }
     }
 }

@@ -219,6 +219,7 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
         "brokerRole",
         broker.replication.role.replica().map_or(broker.settings.config.replication.role, |_| in_group).name(),
     );
+    put(table, "authenticationMode", broker.authentication_mode());
     put(table, "commitLogDurableOffset", broker.log.store.durable());
     put(table, "commitLogCommittedOffset", broker.log.store.high_watermark());
     put(table, "popInFlightMessages", broker.delivery.pops.in_flight_in_total());
