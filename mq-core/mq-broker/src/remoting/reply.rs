@@ -174,6 +174,12 @@ impl RequestHead {
     }
 
     pub(super) fn error(self, error: &BrokerError) -> Command {
+        static THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
+        if self.ignores_errors
+            && let Some(suppressed) = THROTTLE.count()
+        {
+            warn!(suppressed, "a Go consumer's send-back is rejected, so it retries the message itself: {error}");
+        }
         let mut response = self.address(Response::error(error).head);
         // Java reads the fields of a send's response without checking that they exist.
         if matches!(request_table::operation(self.code), Some(Operation::Send | Operation::Reply)) {

@@ -17,6 +17,7 @@ var consuming = []scenario{
 	{"consume-shared", shared},
 	{"consume-broadcast", broadcast},
 	{"consume-retry", retry},
+	{"consume-retry-rejected", rejectedRetry},
 }
 
 func tags(s *fixture) error {
@@ -150,4 +151,24 @@ func retry(s *fixture) error {
 		return err
 	}
 	return attempts.becomes("0", "1", "2")
+}
+
+// This client takes any response to a send-back for success: findings/rocketmq-go-send-back-ignores-errors.sh.
+func rejectedRetry(s *fixture) error {
+	if err := sendAll(s, []string{"kept"}); err != nil {
+		return err
+	}
+	retried := &seen{}
+	handle := func(_ *primitive.ConsumeConcurrentlyContext, message *primitive.MessageExt) consumer.ConsumeResult {
+		if message.ReconsumeTimes > 0 {
+			return retried.note(nil, message)
+		}
+		// The broker has no message there, so it rejects the send-back.
+		message.CommitLogOffset = 1 << 50
+		return consumer.ConsumeRetryLater
+	}
+	if err := s.consumes(s.group("retry"), "*", handle); err != nil {
+		return err
+	}
+	return retried.becomes("kept")
 }

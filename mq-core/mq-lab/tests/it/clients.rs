@@ -130,7 +130,7 @@ fn the_official_java_client_4_works() {
 
 #[test]
 fn the_official_go_client_works() {
-    every_scenario_passes("Go 2.1.2", 17, go);
+    every_scenario_passes("Go 2.1.2", 18, go);
 }
 
 #[test]
