@@ -40,12 +40,15 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails at the first queue for which [`Client::committed`] fails.
+    /// Fails at the first queue whose broker does not return its offsets.
     pub async fn lag_before(&self, group: &str, ends: &[(MessageQueue, QueueOffset)]) -> Result<u64, ClientError> {
         let mut lag = 0;
         for (queue, end) in ends {
             let done = self.0.committed(&group.into(), queue).await?.unwrap_or_default();
-            lag += end.0.saturating_sub(done.0);
+            if done < *end {
+                // The messages before the queue's first have expired, or belong to a deleted topic.
+                lag += end.0.saturating_sub(done.max(self.0.min_offset(queue).await?).0);
+            }
         }
         Ok(lag)
     }

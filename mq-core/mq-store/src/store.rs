@@ -339,6 +339,12 @@ impl Store {
         self.0.core.queues.get(topic, queue_id).map_or(Ok(0), |queue| queue.count_below(from, end))
     }
 
+    /// Returns true if no message of a queue has expired since it began in this store. The deletion of its topic begins
+    /// it anew.
+    pub fn has_first_message(&self, topic: &str, queue_id: QueueId) -> Result<bool, DiskError> {
+        self.0.core.queues.get(topic, queue_id).map_or(Ok(true), |queue| queue.has_first_message())
+    }
+
     /// The store time of the last visible message.
     #[must_use]
     pub fn visible_until(&self) -> UnixMillis {

@@ -10,7 +10,7 @@ use mq_protocol::topic;
 
 use super::barrier::PreResponseCheck;
 use super::completion::{after_read, ready};
-use super::read_rules::{self, starts_in_memory};
+use super::read_rules::{self, young_queue_start};
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, MetadataTables, Target};
 use crate::error::{BrokerError, ErrorKind};
@@ -28,7 +28,7 @@ pub enum OffsetCommitAckMode {
 
 impl Service {
     /// Returns a group's offset in a queue. A group without one starts where its settings say. Without such a setting
-    /// it starts at 0 if the queue's first message is still young, whatever the consumer asks for, so that messages
+    /// it starts at the queue's first message if that is still young, whatever the consumer asks for, so that messages
     /// sent during its setup are not skipped.
     pub fn fetch_offset(&self, from: &Connection, header: QueryConsumerOffset) -> PendingResult<'_, QueueOffset> {
         self.begin(from, Operation::FetchOffset, [Target::GroupAndTopic(&header.consumer_group, &header.topic)])
@@ -97,8 +97,10 @@ fn fetch(broker: &Arc<Broker>, from: &Connection, header: QueryConsumerOffset) -
                 ready(read_rules::begin(&broker.metadata.offsets, &group, &topic, queue_id, offset)?)
             })
         }
-        None if starts_in_memory(&broker.log, &topic, queue_id)? => ready(QueueOffset::ZERO),
-        None => Err(BrokerError::no_offset(&group, &topic)),
+        None => {
+            let start = young_queue_start(&broker.log, &topic, queue_id)?;
+            ready(start.ok_or_else(|| BrokerError::no_offset(&group, &topic))?)
+        }
     }))
 }
 

@@ -13,9 +13,7 @@ use mq_protocol::record::{self, QUEUE_OFFSET_AT, StoredMessage};
 use mq_store::{Clock, PullFilter, PullLimits, PullStatus, PulledRecords, ReadError};
 use parking_lot::MutexGuard;
 
-use super::read_rules::{
-    self, first_local_offset, is_cold, is_far_behind, record_filter, starts_in_memory, touch, transfer_limits,
-};
+use super::read_rules::{self, first_local_offset, is_cold, is_far_behind, record_filter, touch, transfer_limits};
 use crate::broker::{ArchiveRead, Broker, FetchedRecords, Log, LogRead, MetadataTables};
 use crate::delivery::pop::{DeliveryCounts, GroupQueue, PopState};
 use crate::error::BrokerError;
@@ -496,7 +494,8 @@ impl QueueScan<'_> {
         let end = log.store.queue_bounds(topic, *queue_id).max;
         let in_memory = || {
             Ok::<_, BrokerError>(
-                broker.delivery.pops.config.start_of_young_queues && starts_in_memory(log, topic, *queue_id)?,
+                broker.delivery.pops.config.start_of_young_queues
+                    && read_rules::young_queue_start(log, topic, *queue_id)?.is_some(),
             )
         };
         let start = if !self.options.from_last || self.mark != PopTopicKind::Normal || in_memory()? {

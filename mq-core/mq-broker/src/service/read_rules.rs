@@ -94,14 +94,17 @@ pub(crate) fn begin(
     Ok(offsets.begin(group, topic, queue, offset))
 }
 
-/// Returns true if offset 0 is still local and may still be in the machine's memory. An archived one is not young.
-pub(crate) fn starts_in_memory(log: &Log, topic: &str, queue: QueueId) -> Result<bool, BrokerError> {
-    if first_local_offset(log, topic, queue) > QueueOffset::ZERO {
-        return Ok(false);
+/// Returns the first offset of a young queue: one whose first message is still local and may be in the machine's memory.
+/// Apache looks at offset 0, but our queues continue their offsets when a topic is deleted and created again.
+pub(crate) fn young_queue_start(log: &Log, topic: &str, queue: QueueId) -> Result<Option<QueueOffset>, BrokerError> {
+    let start = log.store.queue_bounds(topic, queue).min;
+    let is_first = start == log.deletions.deleted_below(topic, queue) || log.store.has_first_message(topic, queue)?;
+    if !is_first || start != log.known_bounds(topic, queue).min {
+        return Ok(None);
     }
-    let first =
-        log.store.entry(topic, queue, QueueOffset::ZERO)?.filter(|first| first.log_offset >= log.store.min_local());
-    Ok(first.is_some_and(|first| log.store.visible().0.saturating_sub(first.log_offset.0) <= log.hot_bytes))
+    let first = log.store.entry(topic, queue, start)?.filter(|first| first.log_offset >= log.store.min_local());
+    let is_young = first.is_some_and(|first| log.store.visible().0.saturating_sub(first.log_offset.0) <= log.hot_bytes);
+    Ok(is_young.then_some(start))
 }
 
 /// Returns the first offset that is neither archived nor expired.

@@ -32,6 +32,7 @@ mod pop_simulation;
 mod probes;
 mod pulls;
 mod queries;
+mod recreated_topics;
 mod registration;
 mod replication;
 mod replies;

@@ -20,13 +20,6 @@ pub enum ConsumeFrom {
     Time(UnixMillis),
 }
 
-/// Where a group continues in a queue.
-pub(super) struct GroupPosition {
-    pub(super) offset: QueueOffset,
-    /// False if the broker may not have stored it. It starts a new group at 0 in a young queue without storing that.
-    pub(super) is_stored: bool,
-}
-
 impl ConsumeFrom {
     pub(super) fn to_wire(self) -> ConsumeFromWhere {
         match self {
@@ -57,10 +50,10 @@ impl ConsumeFrom {
         client: &ClientInner,
         group: &ByteString,
         queue: &MessageQueue,
-    ) -> Result<GroupPosition, ClientError> {
-        Ok(match client.start_offset(group, queue).await? {
-            Some(offset) => GroupPosition { offset, is_stored: offset != QueueOffset::ZERO },
-            None => GroupPosition { offset: self.first_position(client, queue).await?, is_stored: false },
-        })
+    ) -> Result<QueueOffset, ClientError> {
+        match client.start_offset(group, queue).await? {
+            Some(offset) => Ok(offset),
+            None => self.first_position(client, queue).await,
+        }
     }
 }

@@ -212,7 +212,7 @@ impl PullConsumer {
     }
 
     async fn first_position(&self, queue: &MessageQueue) -> Result<QueueOffset, ClientError> {
-        Ok(self.inner.consume_from.position(&self.inner.client.0, &self.inner.group, queue).await?.offset)
+        self.inner.consume_from.position(&self.inner.client.0, &self.inner.group, queue).await
     }
 
     /// Returns the assigned queues, sorted.

@@ -12,7 +12,6 @@ use mq_protocol::ids::QueueOffset;
 use tokio::time::Instant;
 
 use super::assigned_queue::AssignedQueue;
-use super::consume_from::GroupPosition;
 use super::local_offsets::LocalOffsets;
 use super::push_consumer::{ConsumeMode, PushConsumerInner};
 use crate::error::{CallError, ClientError};
@@ -159,11 +158,12 @@ impl PushConsumerInner {
 
     async fn group_position(&self, queue: &MessageQueue) -> Result<QueueOffset, ClientError> {
         let client = self.inner();
-        let GroupPosition { offset, is_stored } = self.options.consume_from.position(client, &self.name, queue).await?;
+        let offset = self.options.consume_from.position(client, &self.name, queue).await?;
         // Every consumer begins a retry topic at its oldest message.
-        if is_stored || mq_protocol::topic::is_retry(&queue.topic) {
+        if mq_protocol::topic::is_retry(&queue.topic) {
             return Ok(offset);
         }
+        // A broker starts a new group at the first message of a young queue without storing that.
         if let Some(committed) = client.committed(&self.name, queue).await? {
             return Ok(committed);
         }

@@ -7,6 +7,7 @@ mod consumer;
 mod fixture;
 mod forwarding;
 mod fuzz;
+mod group_commands;
 mod lite;
 mod operators;
 mod receive;

@@ -141,6 +141,16 @@ impl ConsumeQueue {
         (QueueOffset(state.min), QueueOffset(state.max()))
     }
 
+    /// Returns true if no message has expired since [`Self::begin_at`] or offset 0. A queue that begins with a file has
+    /// no filler to show that, so it gets the benefit of the doubt.
+    pub(crate) fn has_first_message(&self) -> Result<bool, DiskError> {
+        let min = self.state.lock().min;
+        if min == self.files.first_of(min) {
+            return Ok(true);
+        }
+        Ok(self.files.read_one(&self.directory, min - 1)?.is_some_and(|entry| entry.is_filler()))
+    }
+
     /// Makes the entry visible. Returns true if it is the first that waits to be written.
     pub(crate) fn publish(&self, offset: QueueOffset, entry: QueueEntry) -> bool {
         let mut state = self.state.lock();

@@ -4,11 +4,15 @@ use mq_broker::LiteSubscriptionChange;
 use mq_protocol::body::{BrokerLiteInfo, LiteClientInfo, LiteGroupInfo, LiteTopicInfo, ParentTopicInfo};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::header::{BrokerConsumeStats, GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, TopicName};
+use mq_protocol::header::{
+    BrokerConsumeStats, GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, ResetOffset, TopicName,
+};
 
-use super::{ADD, GROUP, LiteClient, NOTHING, PARENT, bodies, read};
-use crate::harness::BrokerEnv;
-use crate::retention::metric;
+use super::{ADD, GROUP, INVISIBLE, LiteClient, NOTHING, PARENT, bodies, read};
+use crate::expired_queues::SETTINGS;
+use crate::harness::{BrokerEnv, START, SendBuilder};
+use crate::pop::call_ok;
+use crate::retention::{HOUR, metric};
 
 #[tokio::test]
 async fn tools_read_offsets_subscribers_and_lag() {
@@ -65,4 +69,42 @@ async fn lag_of_a_lite_group_is_the_sum_of_its_lite_topics() {
     let stats = client.service.broker_consume_stats(&client.connection, header).await.unwrap();
     let topics = stats.consume_stats_list.iter().find_map(|group| group.get(GROUP)).unwrap();
     assert_eq!((topics[0].lag(), topics[0].in_flight()), (4, 3));
+}
+
+#[tokio::test]
+async fn reset_to_a_time_moves_a_lite_group_in_each_of_its_lite_topics() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    client.subscribe(ADD, &["a", "b"]).await.unwrap();
+    client.send("a0 b0").await;
+    env.clock.advance(INVISIBLE);
+    client.send("a1 b1 c0").await;
+    client.consume().await;
+    let header = ResetOffset {
+        topic: PARENT.into(),
+        group: GROUP.into(),
+        timestamp: START.plus(INVISIBLE),
+        is_force: Some(true),
+        queue_id: Some(-1),
+        offset: None,
+    };
+    call_ok(&mut broker.connect().await, Command::request_with(request::INVOKE_BROKER_TO_RESET_OFFSET, &header)).await;
+    assert_eq!(bodies(&client.consume().await), ["a1", "b1"]);
+}
+
+#[tokio::test]
+async fn unread_lite_messages_count_as_expiring() {
+    let env = BrokerEnv::new();
+    let broker = env.start_with(|config| assert_eq!(config.apply(SETTINGS).unwrap(), [])).await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    client.subscribe(ADD, &["a"]).await.unwrap();
+    client.send("a0 a1 a2 b0").await;
+    client.ack(&client.pop().await[0]).await.unwrap();
+    let mut producer = broker.connect().await;
+    for _ in 0..10 {
+        producer.send(SendBuilder::to("Fill").body(vec![7; 32 << 10])).await;
+    }
+    env.clock.advance(HOUR - INVISIBLE);
+    assert_eq!(metric(&broker, "checkback_expiring_messages"), 2);
 }
