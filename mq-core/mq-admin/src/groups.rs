@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use mq_client::ClientError;
 use mq_protocol::ByteString;
 use mq_protocol::body::{
-    BrokerConsumeStats, ConsumeStats, ConsumeTimeSpans, ConsumerConnections, ConsumerRunningInfoBody, MessageQueue,
-    PoppedMessageQuery, PoppedMessageState, ProducerConnections, ProducerTable, RequestModeSetting,
+    BrokerConsumeStats, ConsumeStats, ConsumeTimeSpans, ConsumerConnections, ConsumerRunningInfoBody, LiteGroupInfo,
+    MessageQueue, PoppedMessageQuery, PoppedMessageState, ProducerConnections, ProducerTable, RequestModeSetting,
     SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{
-    self, CloneGroupOffset, ConsumerConnectionList, ConsumerRunningInfo, DeleteSubscriptionGroup, GroupName,
-    ProducerConnectionList, ResetOffset, ResetOffsetOptions,
+    self, CloneGroupOffset, ConsumerConnectionList, ConsumerRunningInfo, DeleteSubscriptionGroup, GetLiteGroupInfo,
+    GroupName, ProducerConnectionList, ResetOffset, ResetOffsetOptions,
 };
 use mq_protocol::ids::{QueueOffset, UnixMillis};
 
@@ -43,6 +43,8 @@ pub struct GroupProgress {
     pub queues: Vec<QueueProgress>,
     /// Messages a second, over the last minute.
     pub rate: f64,
+    /// The topic whose rows are no queues, but the sums of the group's lite topics on each broker.
+    pub lite_parent: Option<String>,
 }
 
 impl QueueProgress {
@@ -115,6 +117,7 @@ impl Admin {
         let mut progress = GroupProgress::default();
         for (_, stats) in self.read_all::<ConsumeStats>(&command, &[]).await? {
             progress.rate += stats.consume_tps;
+            progress.lite_parent = progress.lite_parent.or(stats.lite_parent);
             progress.queues.extend(stats.offset_table.into_iter().map(|(queue, offsets)| QueueProgress {
                 queue: queue.0,
                 end: QueueOffset(offsets.broker_offset),
@@ -133,8 +136,8 @@ impl Admin {
         group: &str,
         progress: &GroupProgress,
     ) -> Result<BTreeMap<MessageQueue, UnixMillis>, ClientError> {
-        let behind: BTreeSet<&MessageQueue> =
-            progress.queues.iter().filter(|it| it.committed < it.end).map(|it| &it.queue).collect();
+        let queues = progress.queues.iter().filter(|it| progress.lite_parent.as_ref() != Some(&it.queue.topic));
+        let behind: BTreeSet<&MessageQueue> = queues.filter(|it| it.committed < it.end).map(|it| &it.queue).collect();
         let mut since = BTreeMap::new();
         for topic in behind.iter().map(|queue| queue.topic.as_str()).collect::<BTreeSet<_>>() {
             let header = header::ConsumeTimeSpan { topic: topic.into(), group: group.into() };
@@ -246,6 +249,10 @@ impl Admin {
         topic: &str,
         to: OffsetResetTarget,
     ) -> Result<Vec<QueueOffsetReset>, ClientError> {
+        let progress = self.progress(group, None).await?;
+        if progress.lite_parent.as_deref() == Some(topic) {
+            return self.plan_lite_reset(group, topic, &progress, to).await;
+        }
         let mut plan = Vec::new();
         for queue in &self.0.refresh_queues(topic).await? {
             let offset = match to {
@@ -256,6 +263,44 @@ impl Admin {
             plan.push(QueueOffsetReset { queue: queue.as_ref().clone(), from, to: offset });
         }
         Ok(plan)
+    }
+
+    /// Returns one row for each broker, with the sums of the group's offsets in its lite topics.
+    async fn plan_lite_reset(
+        &self,
+        group: &str,
+        topic: &str,
+        progress: &GroupProgress,
+        to: OffsetResetTarget,
+    ) -> Result<Vec<QueueOffsetReset>, ClientError> {
+        let header = GetLiteGroupInfo {
+            group: group.into(),
+            lite_topic: None,
+            top_k: Some(1),
+            reset_to: Some(to.as_timestamp()),
+        };
+        let command = Command::request_with(request::GET_LITE_GROUP_INFO, &header);
+        let mut plan = Vec::new();
+        for (master, info) in self.read_all::<LiteGroupInfo>(&command, NO_TOPIC).await? {
+            let queue = MessageQueue { topic: topic.to_owned(), broker_name: master.name, queue_id: 0 };
+            let from = progress.queues.iter().find(|row| row.queue == queue).map(|row| row.committed);
+            plan.extend(info.consumed_after_reset.map(|to| QueueOffsetReset { queue, from, to: QueueOffset(to) }));
+        }
+        Ok(plan)
+    }
+
+    /// Returns how many popped messages and retries of pops a reset drops besides the messages of [`Admin::plan_reset`].
+    pub async fn retries_dropped_by_reset(
+        &self,
+        group: &str,
+        topic: &str,
+        to: OffsetResetTarget,
+    ) -> Result<u64, ClientError> {
+        if to != OffsetResetTarget::End {
+            return Ok(0);
+        }
+        let rows = self.progress(group, Some(topic)).await?.queues;
+        Ok(rows.iter().map(|row| if row.queue.topic == topic { row.popped } else { row.lag() }).sum())
     }
 
     /// Resets a group's offsets on every broker of the topic. Connected consumers continue there.

@@ -30,7 +30,7 @@ impl Admin {
 
     /// Returns a group's lag on each broker, with the `top` lite topics in which it is largest.
     pub async fn lite_lag(&self, group: &str, top: i32) -> Result<Vec<(Master, LiteGroupInfo)>, ClientError> {
-        let header = GetLiteGroupInfo { group: group.into(), lite_topic: None, top_k: Some(top) };
+        let header = GetLiteGroupInfo { group: group.into(), lite_topic: None, top_k: Some(top), reset_to: None };
         self.read_all(&Command::request_with(request::GET_LITE_GROUP_INFO, &header), NO_TOPIC).await
     }
 }

@@ -416,7 +416,10 @@ impl<'a> FactCollector<'a> {
                 let members = members.into_iter().map(|(_, members)| members).collect();
                 groups.insert(pair.clone(), GroupTopicSnapshot { progress, members });
             }
-            facts.groups.push(self.group(message, &pair.0, &groups[&pair], waiting).await?);
+            // A lite group has no offset in the message's queue, so the message would count as unread for ever.
+            if groups[&pair].progress.lite_parent.is_none() {
+                facts.groups.push(self.group(message, &pair.0, &groups[&pair], waiting).await?);
+            }
         }
         Ok(facts)
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mq_protocol::body::{HISTORY_STEP_MS, HistorySubject};
 use mq_protocol::ids::{QueueId, UnixMillis};
+use mq_protocol::pop::normal_topic;
 use mq_protocol::topic::is_system_group;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -48,17 +49,16 @@ fn step_of(time: UnixMillis) -> i64 {
 fn measure(broker: &Broker) -> Activities {
     let mut activities = broker.metrics.stats.take_activities();
     for group in broker.metadata.groups.names() {
-        let topics = still_subscribed(&broker.peers.clients, &group, broker.metadata.offsets.topics_of(&group));
+        let topics = still_subscribed(&broker.peers.clients, &group, broker.topics_of(&group));
         let mut lags: Vec<(u64, String)> = topics.map(|topic| (lag_in(broker, &group, &topic), topic)).collect();
         lags.extend(broker.lite_backlog(&group).map(|(parent, backlog)| (backlog.lag, parent)));
         for (lag, topic) in lags {
-            let topic = HistorySubject::topic(&topic);
-            let arrived = activities.get(&topic).map_or(0, |activity| activity.arrived);
+            let arrived = activities.get(&HistorySubject::topic(&topic)).map_or(0, |activity| activity.arrived);
             let of_group = activities.entry(HistorySubject::group(&group)).or_default();
             of_group.arrived = of_group.arrived.saturating_add(arrived);
             of_group.lag += lag;
             if !is_system_group(&group) {
-                activities.entry(topic).or_default().lag += lag;
+                activities.entry(HistorySubject::topic(normal_topic(&topic, &group))).or_default().lag += lag;
                 activities.entry(HistorySubject::broker()).or_default().lag += lag;
             }
         }
@@ -68,12 +68,10 @@ fn measure(broker: &Broker) -> Activities {
 
 /// Returns the messages of a topic that a group has not committed or acknowledged.
 fn lag_in(broker: &Broker, group: &str, topic: &str) -> u64 {
-    let Some(config) = broker.metadata.topics.get(topic) else { return 0 };
-    let offsets = broker.metadata.offsets.queue_offsets(group, topic);
     let lag = |queue: QueueId| {
-        let consumed = offsets.get(&queue).map_or(0, |offset| offset.0);
+        let consumed = broker.consumed_offset(group, topic, queue).0;
         let end = broker.log.store.queue_bounds(topic, queue).max.0;
         end.saturating_sub(consumed) + broker.popped_before_offset(group, topic, queue)
     };
-    (0..config.read_queue_nums).map(QueueId).map(lag).sum()
+    broker.read_queues(topic).map(lag).sum()
 }

@@ -86,12 +86,19 @@ pub(crate) fn expiring_in_group(
     end: LogOffset,
 ) -> Result<Vec<UnreadMessageCount>, DiskError> {
     let log = &broker.log;
-    for_group(broker, group, &|topic, queue, consumed| {
+    let mut unread = for_group(broker, group, &|topic, queue, consumed| {
         let from = consumed.max(log.known_bounds(topic, queue).min);
         let by_topic =
             log.topic_expiry.load().get(topic).map_or(0, |expiry| expiry.expiring(queue).0.saturating_sub(from.0));
         Ok(log.store.count_below(topic, queue, from, end)?.max(by_topic))
-    })
+    })?;
+    if !broker.replication.is_slave()
+        && end > log.store.min_local()
+        && let Some((topic, count @ 1..)) = broker.lite_unread_below(group, end)
+    {
+        unread.push(UnreadMessageCount { group: group.to_owned(), topic, count });
+    }
+    Ok(unread)
 }
 
 /// A slave reports no unread messages, because it does not know the subscriptions.
@@ -101,8 +108,7 @@ fn for_group(broker: &Broker, group: &str, count_from: CountFrom<'_>) -> Result<
     if replication.is_slave() || topic::is_system_group(group) {
         return Ok(unread);
     }
-    let subscribed =
-        still_subscribed(&peers.clients, group, metadata.offsets.topics_of(group)).map(|name| (group, name));
+    let subscribed = still_subscribed(&peers.clients, group, broker.topics_of(group)).map(|name| (group, name));
     for (reader, name) in subscribed.chain([(topic::TOOLS_GROUP, topic::dead_letter_topic(group))]) {
         let Some(config) = metadata.topics.get(&name) else { continue };
         let offsets = metadata.offsets.queue_offsets(reader, &name);

@@ -1,6 +1,8 @@
 //! Gives the parents of lite topics what they need of the broker's other parts.
 
 use mq_protocol::body::TopicConfig;
+use mq_protocol::ids::LogOffset;
+use mq_protocol::lite::LiteGroupSettings;
 use mq_store::ReadError;
 
 use super::Broker;
@@ -28,5 +30,22 @@ impl Broker {
         let parent = self.delivery.lite.get(&settings.parent)?;
         let backlog = parent.backlog(self.lite_context(&settings.parent), group, settings.is_wildcard).ok()?;
         Some((settings.parent, backlog))
+    }
+
+    /// Like [`Self::lite_backlog`], but counts only the unconsumed messages that lie below `end`.
+    pub(crate) fn lite_unread_below(&self, group: &str, end: LogOffset) -> Option<(String, u64)> {
+        let settings = self.metadata.lite_group(group)?;
+        let parent = self.delivery.lite.get(&settings.parent)?;
+        let context = self.lite_context(&settings.parent);
+        let mut count = 0;
+        for progress in parent.all_progress(context, group, settings.is_wildcard).ok()? {
+            count += parent.offset_at(context, &progress.name, end).ok()?.saturating_sub(progress.consumed);
+        }
+        Some((settings.parent, count))
+    }
+
+    /// `None`: the group does not consume the lite topics of this topic.
+    pub(crate) fn lite_binding(&self, group: &str, topic: &str) -> Option<LiteGroupSettings> {
+        self.metadata.lite_group(group).filter(|settings| settings.parent == topic)
     }
 }

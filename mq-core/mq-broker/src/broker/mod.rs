@@ -6,6 +6,7 @@ mod archive_files;
 mod config_update;
 mod control_records;
 mod errors;
+mod group_progress;
 mod leader_state;
 mod lite;
 mod live;
@@ -277,40 +278,6 @@ impl Broker {
         log.store.subscribe(Arc::new(sink));
         log.store.subscribe(Arc::new(leader_state.notifiers.clone()));
         log.store.subscribe(self.delivery.lite.clone());
-    }
-
-    /// Returns the offset after the last message that a group received. `position` is its committed offset. A group
-    /// without consumers has no message in flight.
-    pub(crate) fn delivered_offset(
-        &self,
-        group: &str,
-        topic: &str,
-        queue_id: QueueId,
-        position: QueueOffset,
-    ) -> QueueOffset {
-        if self.peers.clients.consumer(group, |_| ()).is_none() {
-            return position;
-        }
-        let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
-        let popped_in_order = self.delivery.pops.orders().in_flight(&group_queue);
-        let pulled = self.metrics.stats.pulled_to(group, topic, queue_id).unwrap_or(position);
-        pulled.max(position.plus(popped_in_order as u64))
-    }
-
-    /// Returns how many messages before a group's offset it has not acknowledged. A pop moves the offset at once,
-    /// unless it is orderly.
-    pub(crate) fn popped_before_offset(&self, group: &str, topic: &str, queue_id: QueueId) -> u64 {
-        let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
-        self.delivery.pops.in_flight_unordered(&group_queue) as u64
-    }
-
-    /// Moves a group to any offset of a queue, for an operator.
-    pub(crate) fn reset_offset(&self, group: &str, topic: &str, queue_id: QueueId, to: QueueOffset) {
-        self.delivery.pops.reset(
-            &GroupQueue { topic: topic.into(), group: group.into(), queue_id },
-            to,
-            &self.metadata.offsets,
-        );
     }
 
     /// Reads the part of the log that was not committed at the start. It may wait for the disk.

@@ -30,6 +30,14 @@ impl BrokerError {
         Self::new(ErrorKind::InvalidArgument, message)
     }
 
+    pub(crate) fn lite_queue_reset(group: &str, topic: &str) -> Self {
+        let message = format!(
+            "group [{group}] consumes lite topics, and has no offset in a queue; run `mq admin offset reset {group} \
+             {topic} --to TIME`"
+        );
+        Self::new(ErrorKind::InvalidArgument, message)
+    }
+
     pub(crate) fn wildcard_subscription(group: &str) -> Self {
         let message = format!("group [{group}] receives every lite topic (lite.sub.wildcard); do not subscribe to one");
         Self::new(ErrorKind::InvalidArgument, message)

@@ -65,7 +65,7 @@ pub(super) fn binding(
     topic: &str,
 ) -> Result<(LiteGroupSettings, Arc<TopicConfig>), BrokerError> {
     let config = parent_config(broker, topic)?;
-    let settings = broker.metadata.lite_group(group).filter(|settings| settings.parent == topic);
+    let settings = broker.lite_binding(group, topic);
     Ok((settings.ok_or_else(|| BrokerError::not_a_lite_group(group, topic))?, config))
 }
 

@@ -10,11 +10,12 @@ use mq_protocol::topic;
 
 use super::barrier::PreResponseCheck;
 use super::completion::{after_read, ready};
+use super::lite::binding;
 use super::read_rules::{self, young_queue_start};
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
-use crate::broker::{Broker, MetadataTables, Target};
+use crate::broker::{Broker, Target};
 use crate::error::{BrokerError, ErrorKind};
-use crate::peers::clients::{Clients, ConsumerGroup};
+use crate::peers::clients::ConsumerGroup;
 use crate::peers::connection::Connection;
 use crate::tables::offsets::{OffsetCommit, OffsetCommitOutcome, OffsetTable, RewindPolicy};
 use crate::tables::topics::TopicTable;
@@ -58,7 +59,7 @@ impl Service {
     pub fn clone_offsets(&self, from: &Connection, header: CloneGroupOffset) -> PendingResult<'_, ()> {
         self.begin(from, Operation::ChangeGroup, [Target::Group(&header.dest_group)]).run(|broker| {
             broker.authorize(from, Operation::DescribeGroup.requirement(), [Target::Group(&header.src_group)])?;
-            clone_group(&broker.metadata, &broker.peers.clients, header)
+            Ok(Completion::blocking(broker, move |broker| clone_group(broker, header)))
         })
     }
 
@@ -171,6 +172,9 @@ fn commit(
         may_seek: broker.peers.clients.consumer(group, |members| may_seek(members, from, topic)).unwrap_or(true),
     };
     let OffsetRewindAuthority::Consumer(rewind) = sender.authority() else {
+        if broker.lite_binding(group, topic).is_some() {
+            return Err(BrokerError::lite_queue_reset(group, topic));
+        }
         return persist(broker, move |broker| {
             broker.reset_offset(&header.consumer_group, &header.topic, header.queue_id, offset);
         });
@@ -208,22 +212,43 @@ fn may_seek(members: &ConsumerGroup, from: &Connection, topic: &str) -> bool {
         && (members.has(from.id()) || members.subscription(topic).is_none())
 }
 
-fn clone_group(metadata: &MetadataTables, clients: &Clients, header: CloneGroupOffset) -> CompletionResult<()> {
+fn clone_group(broker: &Broker, header: CloneGroupOffset) -> CompletionResult<()> {
+    let metadata = &broker.metadata;
     let CloneGroupOffset { src_group, dest_group, topic, offline } = header;
     topic::check_group(&dest_group)?;
     let named = topic.filter(|topic| !topic.trim().is_empty()).map(|topic| vec![topic.to_string()]);
-    let subscribed = clients.consumer(&src_group, |group| {
+    let subscribed = broker.peers.clients.consumer(&src_group, |group| {
         group.subscriptions().map(|subscription| subscription.topic.clone()).collect::<Vec<_>>()
     });
-    for topic in named.unwrap_or_else(|| metadata.offsets.topics_of(&src_group)) {
+    let mut consumed = metadata.offsets.topics_of(&src_group);
+    // Each group has its own retry topics.
+    consumed.retain(|name| !topic::is_retry(name));
+    consumed.extend(metadata.lite_group(&src_group).map(|settings| settings.parent));
+    for topic in named.unwrap_or(consumed) {
         // A connected group no longer uses topics without a subscription, so they are skipped unless the tool says
         // that the group is offline.
         let past = subscribed.as_ref().is_some_and(|topics| !topics.contains(&topic));
         if metadata.topics.get(&topic).is_some() && (offline == Some(true) || !past) {
-            metadata.offsets.copy(&src_group, &dest_group, &topic)?;
+            clone_topic(broker, &src_group, &dest_group, &topic)?;
         }
     }
+    metadata.offsets.write_journal_blocking();
     ready(())
+}
+
+fn clone_topic(broker: &Broker, source: &str, target: &str, topic: &str) -> Result<(), BrokerError> {
+    if broker.lite_binding(source, topic).is_none() && broker.lite_binding(target, topic).is_none() {
+        return broker.redirect(target, topic, &broker.metadata.offsets.queue_offsets(source, topic));
+    }
+    // Offsets in queues and positions in lite topics do not translate into each other.
+    binding(broker, source, topic)?;
+    binding(broker, target, topic)?;
+    let parent = broker.delivery.lite.get_or_create(topic);
+    let context = broker.lite_context(topic);
+    for name in context.offsets.begun_by(source).union(&context.offsets.begun_by(target)) {
+        parent.seek(context, target, name, context.offsets.position(source, name).unwrap_or_default())?;
+    }
+    Ok(())
 }
 
 fn correction(offsets: &OffsetTable, header: CorrectionOffset) -> CorrectionOffsets {

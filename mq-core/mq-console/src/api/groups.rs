@@ -133,6 +133,8 @@ struct GroupQueueProgress {
     waiting_since: Option<i64>,
     /// The client that holds the queue.
     member: Option<String>,
+    /// True if the row is no queue, but the sum of the group's lite topics.
+    lite: bool,
 }
 
 pub(crate) async fn details(
@@ -156,6 +158,7 @@ pub(crate) async fn details(
         consumed_at: of.consumed_at.map(|at| at.0),
         waiting_since: since.get(&of.queue).map(|at| at.0),
         member: members.iter().find(|member| member.held.contains(&of.queue)).map(|member| member.client.clone()),
+        lite: progress.lite_parent.as_ref() == Some(&of.queue.topic),
     };
     let line = |words| console.lines.admin(words).argument(&group).end();
     Ok(Json(GroupDetails {

@@ -77,7 +77,8 @@ pub(crate) async fn plan(
     groups::existing(&console, &group).await?;
     let moves = console.admin.plan_reset(&group, &topic, target(&to)?).await?;
     let again = moves.iter().map(QueueOffsetReset::redelivered).sum();
-    let skipped = moves.iter().filter_map(|one| Some(one.to.0.saturating_sub(one.from?.0))).sum();
+    let unread: u64 = moves.iter().filter_map(|one| Some(one.to.0.saturating_sub(one.from?.0))).sum();
+    let skipped = unread + console.admin.retries_dropped_by_reset(&group, &topic, target(&to)?).await?;
     let consumers = GroupConsumers::fetch(&console.admin, &group).await?;
     let InboxSkipCounts { sampled, skips } =
         if consumers.is_empty() { InboxSkipCounts::default() } else { consumers.sample(&moves).await };

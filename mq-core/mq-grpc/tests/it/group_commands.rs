@@ -118,6 +118,8 @@ async fn run(cluster: &Cluster, admin: &Admin, mut member: Member, command: Oper
             };
             let plan = admin.plan_reset(GROUP, TOPIC, target).await.unwrap().remove(0);
             assert_eq!((plan.from, plan.to.0), (Some(row.committed), to), "{kind:?}: the dry run");
+            let dropped = if kind == GroupKind::Pop && command == OperatorCommand::SkipAll { 2 } else { 0 };
+            assert_eq!(admin.retries_dropped_by_reset(GROUP, TOPIC, target).await, Ok(dropped), "{kind:?}");
             admin.reset(GROUP, TOPIC, target).await.unwrap();
         }
         OperatorCommand::SkipOne => {

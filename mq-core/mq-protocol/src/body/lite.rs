@@ -81,6 +81,9 @@ pub struct LiteGroupInfo {
     /// The progress in the lite topic that the request names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lite_topic_offset_wrapper: Option<QueueConsumeProgress>,
+    /// Checkback's addition: the sum of the group's offsets after the reset that the request names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumed_after_reset: Option<u64>,
     pub lag_count_top_k: Vec<LiteTopicLag>,
     pub lag_timestamp_top_k: Vec<LiteTopicLag>,
 }

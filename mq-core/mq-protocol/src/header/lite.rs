@@ -3,6 +3,7 @@
 use bytestring::ByteString;
 
 use super::headers;
+use crate::ids::UnixMillis;
 
 headers! {
     /// NOTIFY_UNSUBSCRIBE_LITE (200073).
@@ -31,5 +32,7 @@ headers! {
         group: ByteString = "group",
         lite_topic: Option<ByteString> = "liteTopic",
         top_k: Option<i32> = "topK",
+        /// Checkback's addition: the timestamp of a reset, for its dry run.
+        reset_to: Option<UnixMillis> = "checkbackResetTo",
     }
 }

@@ -41,7 +41,7 @@ pub(super) enum GroupSubcommand {
         #[arg(long = "attribute", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         attributes: Vec<(String, String)>,
     },
-    /// Deletes a group with its committed offsets.
+    /// Deletes a group with its committed offsets and its retries. Its dead letters stay.
     Delete {
         group: String,
         #[command(flatten)]
@@ -131,7 +131,8 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
             Ok(OutputTable::done(format!("group {group} is set on every broker")))
         }
         GroupSubcommand::Delete { group, confirmation } => {
-            confirmation.wait_for(&format!("group {group} and its committed offsets will be deleted"), group)?;
+            confirmation
+                .wait_for(&format!("group {group}, its committed offsets and its retries will be deleted"), group)?;
             let existed = admin.groups().await?.contains_key(group);
             // Offsets of an unknown group may still exist.
             admin.delete_group(group).await?;
@@ -213,7 +214,7 @@ async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
 async fn progress(admin: &Admin, group: &str, topic: Option<&str>) -> Result<OutputTable> {
     let progress = admin.progress(group, topic).await?;
     let lag: u64 = progress.queues.iter().map(mq_admin::QueueProgress::lag).sum();
-    let is_empty = progress.queues.is_empty();
+    let is_empty = progress.queues.is_empty() || progress.lite_parent.is_some();
     let columns = ["topic", "broker", "queue", "next", "committed", "lag", "in flight", "last consumed"];
     let mut table = OutputTable::new(&columns).times(&["last consumed"]).optional(&["last consumed"]);
     for queue in progress.queues {

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::Subcommand;
-use mq_admin::{Admin, QueueOffsetReset};
+use mq_admin::{Admin, OffsetResetTarget, QueueOffsetReset};
 use mq_protocol::topic;
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ pub(super) enum OffsetSubcommand {
         #[arg(long)]
         apply: bool,
     },
-    /// Skips all messages that a group has not read yet, like `reset --to end`.
+    /// Skips all messages that a group has not consumed yet, like `reset --to end`.
     Skip {
         group: String,
         topic: String,
@@ -64,7 +64,21 @@ async fn reset(admin: &Admin, group: &str, topic: &str, to: TimeSpec, apply: boo
     let to = to.resolve(timestamp::now());
     let resets = admin.plan_reset(group, topic, to).await?;
     let skipped = repeat::inbox_skip_remark(admin, group, &resets, !apply).await;
-    let skipped = skipped.map(|skipped| format!("\n{skipped}")).unwrap_or_default();
+    let mut skipped = skipped.map(|skipped| format!("\n{skipped}")).unwrap_or_default();
+    let dropped = admin.retries_dropped_by_reset(group, topic, to).await?;
+    if dropped > 0 {
+        skipped.push_str(&format!("\nthis also skips the messages that are in flight or wait for a retry: {dropped}"));
+    }
+    let retries = topic::retry_topic(group);
+    if to == OffsetResetTarget::End && topic != retries {
+        let waiting: u64 = admin.progress(group, Some(&retries)).await?.queues.iter().map(|queue| queue.lag()).sum();
+        if waiting > 0 {
+            skipped.push_str(&format!(
+                "\nthe retries of all the group's topics still come: {waiting}; `mq admin offset skip {group} \
+                 {retries}` skips them"
+            ));
+        }
+    }
     let table = plan(resets);
     if !apply {
         return Ok(table.remark(format!("{DRY_RUN_REMARK}{skipped}")));

@@ -9,6 +9,7 @@ mod parent;
 mod position;
 mod queue;
 mod report;
+mod reset;
 mod scan;
 mod subscriptions;
 

@@ -52,6 +52,11 @@ impl LiteParent {
         Ok(Some(TopicOffset { last_update_timestamp: topic.last_stored().0, max_offset: topic.end(), min_offset }))
     }
 
+    /// Returns the offset of a lite topic's first message at or after a place in the log.
+    pub(crate) fn offset_at(&self, context: LiteContext<'_>, name: &str, at: LogOffset) -> Result<u64, BrokerError> {
+        self.index.lock().topic(name, context.offsets)?.map_or(Ok(0), |topic| topic.offset_at(at))
+    }
+
     pub(crate) fn subscribers(&self, name: &str) -> Vec<LiteSubscriber> {
         let mut rows = Vec::new();
         for (group_name, group) in self.groups.lock().iter() {

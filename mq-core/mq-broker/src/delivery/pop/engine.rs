@@ -257,6 +257,27 @@ impl PopEngine {
         self.checkpoints.iter().find(holds).map(|(id, checkpoint)| (id.pop_time, checkpoint.due))
     }
 
+    /// Returns the records that acknowledge all messages in flight of a queue, each with its revive queue. Scans all
+    /// checkpoints if the queue has any.
+    pub(crate) fn missing_acks(&self, group_queue: &GroupQueue) -> Vec<(PopAckRecord, QueueId)> {
+        let mut acks = Vec::new();
+        let Some((known, _)) = self.group_queues.get_key_value(group_queue) else { return acks };
+        for (id, checkpoint) in self.checkpoints.iter().filter(|(id, _)| Arc::ptr_eq(&id.group_queue, known)) {
+            let record = PopAckRecord {
+                ack_offset: -1,
+                start_offset: id.start,
+                consumer_group: known.group.to_string(),
+                topic: known.topic.to_string(),
+                queue_id: known.queue_id,
+                pop_time: id.pop_time,
+                broker_name: None,
+                ack_offsets: checkpoint.open.clone(),
+            };
+            acks.push((record, checkpoint.needs.queue_id));
+        }
+        acks
+    }
+
     pub(crate) fn in_flight_of_group(&self, group: &str) -> usize {
         self.groups.get(group).copied().unwrap_or(0)
     }

@@ -155,6 +155,23 @@ impl PopState {
         offsets.reset(&group_queue.group, &group_queue.topic, group_queue.queue_id, to);
     }
 
+    /// Acknowledges all messages in flight of a queue, for an operator. It waits for the disk.
+    pub(crate) fn discard(&self, group_queue: &GroupQueue, now: UnixMillis) -> Result<(), AppendError> {
+        self.orders.lock().forget(group_queue);
+        let acks = self.journal.lock().engine.missing_acks(group_queue);
+        if acks.is_empty() {
+            return Ok(());
+        }
+        let mut groups = Vec::new();
+        for (record, revive_queue) in acks {
+            let record = PopAckRecord { broker_name: Some(self.writer.broker_name.clone()), ..record };
+            groups.push([self.writer.ack(&record, revive_queue, now)]);
+        }
+        self.store.append(&groups)?;
+        self.store.flush()?;
+        Ok(())
+    }
+
     /// Returns where the group's next pop of a queue starts, if the group has popped it or has an offset there.
     pub(crate) fn position(&self, group_queue: &GroupQueue, offsets: &OffsetTable) -> Option<QueueOffset> {
         let cursor = self.cursors.lock().get(group_queue).map(|cursor| cursor.next);

@@ -118,7 +118,14 @@ fn group_info(broker: &Broker, from: &Connection, header: &GetLiteGroupInfo) -> 
     rows.sort_unstable_by_key(|row| row.next);
     let lag_timestamp_top_k = lags(&rows);
     rows.sort_by_key(|row| Reverse(row.lag()));
+    let mut consumed_after_reset = None;
+    if let Some(time) = header.reset_to {
+        let positions = parent.reset_positions(context, group, settings.is_wildcard, time)?;
+        let offsets = positions.iter().map(|(name, at)| parent.offset_at(context, name, *at));
+        consumed_after_reset = Some(offsets.sum::<Result<u64, _>>()?);
+    }
     Ok(LiteGroupInfo {
+        consumed_after_reset,
         group: group.to_owned(),
         earliest_unconsumed_timestamp: lag_timestamp_top_k.first().map_or(-1, |lag| lag.earliest_unconsumed_timestamp),
         total_lag_count: rows.iter().map(LiteProgress::lag).sum::<u64>().cast_signed(),

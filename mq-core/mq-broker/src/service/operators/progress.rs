@@ -60,20 +60,27 @@ impl Service {
                     .split(';')
                     .filter(|topic| !topic.is_empty())
                     .collect();
-                let mut topics: BTreeSet<String> =
-                    match header.topic.as_deref().map(str::trim).filter(|topic| !topic.is_empty()) {
-                        _ if !listed.is_empty() => listed.into_iter().map(Into::into).collect(),
-                        Some(topic) => still_subscribed(&broker.peers.clients, group, vec![topic.to_owned()]).collect(),
-                        None => {
-                            still_subscribed(&broker.peers.clients, group, broker.metadata.offsets.topics_of(group))
-                                .collect()
-                        }
-                    };
+                let named = header.topic.as_deref().map(str::trim).filter(|topic| !topic.is_empty());
+                let consumed = broker.topics_of(group);
+                let lite_parent = broker.metadata.lite_group(group).map(|settings| settings.parent);
+                let mut topics: BTreeSet<String> = match named {
+                    _ if !listed.is_empty() => listed.into_iter().map(Into::into).collect(),
+                    Some(topic) => {
+                        let mut topics = broker.pop_retry_topics(group, topic);
+                        topics.push(topic.to_owned());
+                        still_subscribed(&broker.peers.clients, group, topics).collect()
+                    }
+                    None => still_subscribed(&broker.peers.clients, group, consumed.clone())
+                        .chain(lite_parent.clone())
+                        .collect(),
+                };
                 // A request may name any topic, and the result has its offsets.
-                let consumed = broker.metadata.offsets.topics_of(group);
                 let is_listed = list_filter(broker, &caller);
                 topics.retain(|topic| is_listed(Target::Topic(topic)) || consumed.contains(topic));
                 let mut stats = ConsumeStats::default();
+                if lite_parent.is_some_and(|parent| topics.remove(&parent)) {
+                    stats = group_in_lite_topics(broker, group).unwrap_or_default();
+                }
                 for config in topics.iter().filter_map(|topic| broker.metadata.topics.get(topic)) {
                     let topic_stats = group_in_topic(broker, group, &config, config.read_queue_nums)?;
                     stats.consume_tps += topic_stats.consume_tps;
@@ -94,8 +101,7 @@ impl Service {
             let mut all = BrokerConsumeStats { broker_addr: broker.log.store_host.to_string(), ..Default::default() };
             for group in broker.metadata.groups.snapshot().subscription_group_table.into_keys() {
                 let mut topics = Vec::new();
-                for topic in still_subscribed(&broker.peers.clients, &group, broker.metadata.offsets.topics_of(&group))
-                {
+                for topic in still_subscribed(&broker.peers.clients, &group, broker.topics_of(&group)) {
                     let Some(config) = broker.metadata.topics.get(&topic) else { continue };
                     if header.is_order == Some(true) && !config.order {
                         continue;
@@ -139,7 +145,7 @@ fn group_in_topic(broker: &Broker, group: &str, topic: &TopicConfig, queues: u32
     };
     for queue in 0..queues {
         let id = QueueId(queue);
-        let consumed = broker.metadata.offsets.get(group, name, id).unwrap_or(QueueOffset::ZERO);
+        let consumed = broker.consumed_offset(group, name, id);
         let row = QueueConsumeProgress {
             broker_offset: broker.log.store.queue_bounds(name, id).max.0,
             consumer_offset: consumed.0,
@@ -165,6 +171,7 @@ fn group_in_lite_topics(broker: &Broker, group: &str) -> Option<ConsumeStats> {
     Some(ConsumeStats {
         consume_tps: broker.metrics.stats.group_get_tps(group, &parent, broker.clock.now()),
         offset_table: BTreeMap::from([(key(&broker.settings.config, &parent, 0), row)]),
+        lite_parent: Some(parent),
     })
 }
 

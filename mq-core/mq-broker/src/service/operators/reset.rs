@@ -11,19 +11,19 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mq_protocol::ByteString;
 use mq_protocol::body::{QueueKey, ResetOffsetBody, TopicConfig};
 use mq_protocol::header::{ResetOffset, ResetOffsetOptions};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_store::BoundaryType;
 
-use crate::broker::{Broker, Log, LogRead, MetadataTables, PeerRegistries, Target};
+use crate::broker::{Broker, Log, LogRead, Target};
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::clients::{Clients, ConsumerGroup};
 use crate::peers::connection::Connection;
 use crate::service::completion::{after_read, ready};
+use crate::service::lite::{binding, caught_up};
 use crate::service::{CompletionResult, Operation, PendingResult, Service};
 use crate::tables::audit::AuditEntry;
 use crate::tables::offsets::OffsetTable;
@@ -48,6 +48,9 @@ impl Service {
                 if broker.settings.live().server_side_reset {
                     broker.metadata.group(&header.group)?;
                 }
+                if broker.lite_binding(&header.group, &header.topic).is_some() {
+                    return finish(broker, &by, &header, &reset_lite_topics(broker, &header)?);
+                }
                 let read = targets(&broker.log, &header, &topic)?;
                 let asks_stuck = stuck.asks_stuck == Some(true);
                 after_read(broker, read, move |broker, targets| apply(broker, &by, &header, asks_stuck, targets))
@@ -63,8 +66,15 @@ fn apply(
     asks_stuck: bool,
     mut targets: ResetOffsetsByQueue,
 ) -> CompletionResult<ResetOffsetBody> {
-    if broker.settings.live().server_side_reset {
-        redirect(&broker.metadata, &broker.peers, header, &targets)?;
+    let is_server_side = broker.settings.live().server_side_reset;
+    // A client-side reset needs members, and only goes back unless it is forced.
+    let may_skip = is_server_side
+        || header.is_force == Some(true) && broker.peers.clients.consumer(&header.group, |_| ()).is_some();
+    let is_skip = may_skip && header.timestamp.0 < 0 && single_queue(header).is_none();
+    // This comes first, so that it drops no pop from the new offsets. A full disk must not prevent the move.
+    let skipped = if is_skip { skip_pop_retries(broker, &header.group, &header.topic) } else { Ok(()) };
+    if is_server_side {
+        broker.redirect(&header.group, &header.topic, &targets)?;
         if asks_stuck {
             tokio::spawn(notify_stuck(Arc::downgrade(broker), header.clone(), targets.clone()));
         }
@@ -77,33 +87,59 @@ fn apply(
             targets,
         )?;
     }
+    let response = finish(broker, by, header, &targets);
+    skipped.and(response)
+}
+
+/// Saves and audits a reset.
+fn finish(
+    broker: &Broker,
+    by: &str,
+    header: &ResetOffset,
+    targets: &ResetOffsetsByQueue,
+) -> CompletionResult<ResetOffsetBody> {
+    tracing::info!(group = %header.group, topic = %header.topic, queues = targets.len(), "offsets reset");
     if let Err(error) = broker.metadata.offsets.save(broker.clock.now()) {
         tracing::warn!(%error, "the reset is not on disk yet; a restart before the next save may undo it");
     }
     let offsets: Vec<_> = targets.iter().map(|(queue, offset)| format!("{queue}:{offset}")).collect();
     let entry = AuditEntry::new("reset offsets", &format!("{} in {}", header.group, header.topic));
     broker.audit_completed(by, &entry.with_change(offsets.join(" ")));
-    ready(as_body(&broker.settings.config, &header.topic, &targets))
+    ready(as_body(&broker.settings.config, &header.topic, targets))
 }
 
-fn redirect(
-    metadata: &MetadataTables,
-    peers: &PeerRegistries,
-    header: &ResetOffset,
-    targets: &ResetOffsetsByQueue,
-) -> Result<(), BrokerError> {
-    let name = ByteString::from(&*header.topic);
-    let group = ByteString::from(&*header.group);
-    for queue in targets.keys() {
-        metadata.offsets.admit(&group, &name, *queue)?;
+/// Drops the part of a pop group's backlog that lies before its offsets.
+fn skip_pop_retries(broker: &Broker, group: &str, topic: &str) -> Result<(), BrokerError> {
+    broker.discard_pops(group, topic)?;
+    for retries in broker.pop_retry_topics(group, topic) {
+        broker.discard_pops(group, &retries)?;
+        let ends =
+            broker.read_queues(&retries).map(|queue| (queue, broker.log.store.queue_bounds(&retries, queue).max));
+        broker.redirect(group, &retries, &ends.collect())?;
     }
-    for (queue, offset) in targets {
-        metadata.offsets.redirect(&group, &name, *queue, *offset);
-        peers.held.pulls.release(&name, *queue);
-        peers.held.pops.wake(&name, &group, Some(*queue));
-    }
-    tracing::info!(group = %header.group, topic = %header.topic, queues = targets.len(), "offsets reset");
     Ok(())
+}
+
+/// Moves a lite group. Returns the sum of its new offsets as that of queue 0, as its progress shows it.
+fn reset_lite_topics(broker: &Broker, header: &ResetOffset) -> Result<ResetOffsetsByQueue, BrokerError> {
+    let ResetOffset { group, topic, timestamp, .. } = header;
+    if single_queue(header).is_some() {
+        return Err(BrokerError::lite_queue_reset(group, topic));
+    }
+    let (settings, config) = binding(broker, group, topic)?;
+    let parent = caught_up(broker, &config)?;
+    let context = broker.lite_context(topic);
+    let mut consumed = 0;
+    for (name, position) in parent.reset_positions(context, group, settings.is_wildcard, *timestamp)? {
+        parent.seek(context, group, &name, position)?;
+        consumed += parent.offset_at(context, &name, position)?;
+    }
+    Ok(ResetOffsetsByQueue::from([(QueueId(0), QueueOffset(consumed))]))
+}
+
+/// `None`: the reset is for all queues.
+fn single_queue(header: &ResetOffset) -> Option<u32> {
+    u32::try_from(header.queue_id?).ok()
 }
 
 async fn notify_stuck(broker: Weak<Broker>, header: ResetOffset, mut targets: ResetOffsetsByQueue) {
@@ -169,7 +205,7 @@ fn targets(log: &Log, header: &ResetOffset, topic: &TopicConfig) -> Result<LogRe
         time => log.offset_by_time(&header.topic, queue, time, BoundaryType::Lower),
     };
     let queues = topic.read_queue_nums;
-    let Some(queue) = header.queue_id.and_then(|queue| u32::try_from(queue).ok()) else {
+    let Some(queue) = single_queue(header) else {
         let reads = (0..queues).map(QueueId).map(by_time).collect::<Result<Vec<_>, BrokerError>>()?;
         return Ok(LogRead::all(reads).map(|offsets| (0..).map(QueueId).zip(offsets).collect()));
     };

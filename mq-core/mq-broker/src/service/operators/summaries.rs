@@ -87,7 +87,7 @@ impl Service {
 fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary {
     let members = broker.peers.clients.consumer(name, |group| group.client_ids().len()).unwrap_or(0);
     let mut summary = GroupSummary { name: name.to_owned(), members: Some(members as u32), ..GroupSummary::default() };
-    let topics = still_subscribed(&broker.peers.clients, name, broker.metadata.offsets.topics_of(name));
+    let topics = still_subscribed(&broker.peers.clients, name, broker.topics_of(name));
     let lite = broker.lite_backlog(name).map(|(_, backlog)| backlog).unwrap_or_default();
     summary.lag = lite.lag;
     summary.in_flight = lite.in_flight;
@@ -112,11 +112,10 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
 /// Adds the group's statistics in one topic. Returns where the oldest local message lies that it has not consumed.
 fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option<LogOffset> {
     let config = broker.metadata.topics.get(topic)?;
-    let offsets = broker.metadata.offsets.queue_offsets(&summary.name, topic);
     summary.rate += broker.metrics.stats.group_get_tps(&summary.name, topic, broker.clock.now());
     let mut oldest = None;
     for queue in (0..config.read_queue_nums).map(QueueId) {
-        let consumed = offsets.get(&queue).copied().unwrap_or(QueueOffset::ZERO);
+        let consumed = broker.consumed_offset(&summary.name, topic, queue);
         let bounds = broker.log.known_bounds(topic, queue);
         let popped = broker.popped_before_offset(&summary.name, topic, queue);
         summary.lag += popped;
@@ -124,7 +123,10 @@ fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option
         if consumed < bounds.max {
             summary.lag += bounds.max.0 - consumed.0;
             summary.in_flight += broker.delivered_offset(&summary.name, topic, queue, consumed).0 - consumed.0;
-            let next = consumed.max(bounds.min);
+        }
+        // Popped messages are taken to lie right before the offset.
+        let next = QueueOffset(consumed.0.saturating_sub(popped)).max(bounds.min);
+        if next < bounds.max {
             if broker.log.is_archived(topic, queue, next) {
                 let stored = broker.log.known_store_time(topic, queue, next).map(|time| time.0);
                 summary.waiting_since = summary.waiting_since.into_iter().chain(stored).min();

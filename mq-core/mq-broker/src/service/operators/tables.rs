@@ -13,7 +13,6 @@ use mq_protocol::body::{
 use mq_protocol::header::{
     CreateTopic, DeleteSubscriptionGroup, GetAllSubscriptionGroup, GetAllTopicConfig, GroupForbidden,
 };
-use mq_protocol::pop::PopTopicKind;
 use serde_json::json;
 
 use crate::broker::role::RoleState;
@@ -70,18 +69,8 @@ impl Service {
     pub fn delete_topic(&self, from: &Connection, topic: ByteString) -> PendingResult<'_, ()> {
         self.begin(from, Operation::DeleteTopic, [Target::Topic(&topic)]).run_blocking(move |broker| {
             let groups = broker.metadata.offsets.groups_of(&topic);
-            let mut retries = Vec::new();
-            for group in &groups {
-                let is_own = |name: &String| {
-                    broker.metadata.topics.get(name).is_some()
-                        && !broker.metadata.is_retry_topic_of_other_group(name, group)
-                };
-                retries.extend(PopTopicKind::RETRIES.map(|mark| mark.topic(&topic, group)).into_iter().filter(is_own));
-            }
-            let names: Vec<&str> = retries.iter().map(String::as_str).chain([&*topic]).collect();
-            // An error skips no topic, because a repeated request finds only the topics that are still in the table.
-            let forget_all = || names.iter().map(|name| broker.forget_topic(name)).fold(Ok(()), Result::and);
-            broker.metadata.topics.delete(&names, broker.clock.now(), forget_all)?;
+            let retries = groups.iter().flat_map(|group| broker.pop_retry_topics(group, &topic));
+            delete_topics(broker, &retries.chain([topic.to_string()]).collect::<Vec<_>>())?;
             ready(())
         })
     }
@@ -128,12 +117,18 @@ impl Service {
             })
     }
 
+    /// Deletes a group. Its retries go with its offsets, or a new group of its name would get all of them again.
     pub fn delete_group(&self, from: &Connection, header: DeleteSubscriptionGroup) -> PendingResult<'_, ()> {
         let DeleteSubscriptionGroup { group_name, clean_offset } = header;
         self.begin(from, Operation::DeleteGroup, [Target::Group(&group_name)]).run_blocking(move |broker| {
             broker.metadata.groups.delete(&group_name, broker.clock.now())?;
             broker.metrics.stats.forget_group(&group_name);
             if clean_offset == Some(true) {
+                broker.delivery.lite.all().iter().for_each(|(_, parent)| parent.forget_group(&group_name));
+                for topic in broker.metadata.offsets.topics_of(&group_name) {
+                    broker.discard_pops(&group_name, &topic)?;
+                }
+                delete_topics(broker, &broker.retry_topics(&group_name))?;
                 broker.metadata.offsets.forget_group(&group_name);
             }
             ready(())
@@ -185,14 +180,25 @@ impl Service {
     pub fn groups_of_topic(&self, from: &Connection, topic: &str) -> PendingResult<'_, BTreeSet<String>> {
         self.begin(from, Operation::DescribeTopic, [Target::Topic(topic)]).run(|broker| {
             let connected = broker.peers.clients.groups_of_topic(topic);
-            ready(broker.metadata.offsets.groups_of(topic).into_iter().chain(connected).collect())
+            let mut groups: BTreeSet<String> =
+                broker.metadata.offsets.groups_of(topic).into_iter().chain(connected).collect();
+            if broker.delivery.lite.get(topic).is_some() {
+                let names = broker.metadata.groups.names();
+                groups.extend(
+                    names.iter().filter(|name| broker.lite_binding(name, topic).is_some()).map(ToString::to_string),
+                );
+            }
+            ready(groups)
         })
     }
 
     /// Returns the topics that a group has consumed.
     pub fn topics_of_group(&self, from: &Connection, group: &str) -> PendingResult<'_, Vec<String>> {
-        self.begin(from, Operation::DescribeGroup, [Target::Group(group)])
-            .run(|broker| ready(broker.metadata.offsets.topics_of(group)))
+        self.begin(from, Operation::DescribeGroup, [Target::Group(group)]).run(|broker| {
+            let mut topics = broker.metadata.offsets.topics_of(group);
+            topics.extend(broker.metadata.lite_group(group).map(|settings| settings.parent));
+            ready(topics)
+        })
     }
 
     pub fn consumer_connections(&self, from: &Connection, group: &str) -> PendingResult<'_, ConsumerConnections> {
@@ -222,6 +228,18 @@ impl Service {
             ready(ProducerConnections { connection_set: connections(&broker.replication.role, &members) })
         })
     }
+}
+
+fn delete_topics(broker: &Broker, names: &[String]) -> Result<(), BrokerError> {
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    for name in &names {
+        for group in broker.metadata.offsets.groups_of(name) {
+            broker.discard_pops(&group, name)?;
+        }
+    }
+    // An error skips no topic, because a repeated request finds only the topics that are still in the table.
+    let forget_all = || names.iter().map(|name| broker.forget_topic(name)).fold(Ok(()), Result::and);
+    broker.metadata.topics.delete(&names, broker.clock.now(), forget_all)
 }
 
 fn put_topics(broker: &Arc<Broker>, from: &Connection, wanted: &[CreateTopicRequest<'_>]) -> CompletionResult<()> {

@@ -289,18 +289,6 @@ impl OffsetTable {
         self.table.lock().offsets.get(group).and_then(|topics| topics.get(topic)).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn copy(&self, source: &str, target: &str, topic: &str) -> Result<(), TooManyOffsets> {
-        let mut table = self.table.lock();
-        let queues = table.offsets.get(source).and_then(|topics| topics.get(topic)).cloned().unwrap_or_default();
-        if table.count + queues.len() > self.limit {
-            return Err(TooManyOffsets { limit: self.limit });
-        }
-        for (queue, offset) in queues {
-            table.reset(target, topic, queue, offset);
-        }
-        Ok(())
-    }
-
     /// Deletes one offset on a slave, whose master no longer has it.
     pub(crate) fn forget(&self, group: &str, topic: &str, queue: QueueId) {
         self.table.lock().change(OffsetChange::OffsetDeleted { group, topic, queue });

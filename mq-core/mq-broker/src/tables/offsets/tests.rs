@@ -156,7 +156,7 @@ fn killed_process_loses_only_changes_that_are_not_in_the_journal() {
     }
     offsets.reset("g", "t", Q0, QueueOffset(4));
     offsets.forget_group("gone");
-    offsets.copy("g", "h", "t").expect("there is room");
+    offsets.reset("h", "t", Q0, QueueOffset(4));
     commit(&offsets, "single", 1);
     offsets.forget("single", "t", Q0);
     assert_eq!(offsets.topics_of("single"), [""; 0]);

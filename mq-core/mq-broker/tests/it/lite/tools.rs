@@ -40,7 +40,7 @@ async fn tools_read_offsets_subscribers_and_lag() {
     };
     let names: LiteClientInfo = read(tool, Command::request_with(request::GET_LITE_CLIENT_INFO, &header)).await;
     assert_eq!(Vec::from_iter(names.lite_topic_set), ["%LMQ%$chat$a", "%LMQ%$chat$b"]);
-    let header = GetLiteGroupInfo { group: GROUP.into(), lite_topic: None, top_k: Some(1) };
+    let header = GetLiteGroupInfo { group: GROUP.into(), lite_topic: None, top_k: Some(1), reset_to: None };
     let lag: LiteGroupInfo = read(tool, Command::request_with(request::GET_LITE_GROUP_INFO, &header)).await;
     let (largest, oldest) = (&lag.lag_count_top_k[0], &lag.lag_timestamp_top_k[0]);
     assert_eq!((lag.total_lag_count, &*largest.lite_topic, &*oldest.lite_topic), (3, "b", "a"));

@@ -101,7 +101,17 @@ fn backlogs_by_key(broker: &Broker) -> BTreeMap<String, Backlog> {
             backlogs.insert(format!("{parent}@{group}"), Backlog::from_lite(broker, &lite));
         }
     }
-    for (key, queues) in broker.metadata.offsets.snapshot_without_lite().offset_table {
+    let mut offsets = broker.metadata.offsets.snapshot_without_lite().offset_table;
+    // A queue without an offset counts from its first message.
+    for group in &user_groups(broker) {
+        for topic in broker.topics_of(group) {
+            let queues = offsets.entry(format!("{topic}@{group}")).or_default();
+            for queue in broker.read_queues(&topic) {
+                queues.entry(queue.0).or_default();
+            }
+        }
+    }
+    for (key, queues) in offsets {
         let Some((topic, group)) = key.split_once('@') else { continue };
         let backlog: &mut Backlog = backlogs.entry(key.clone()).or_default();
         for (queue, offset) in queues {

@@ -81,8 +81,8 @@ function Queues({ of }: { of: Api["GroupDetails"] }) {
   const rows = of.queues.rows.toSorted(
     (one, other) => Math.sign(other.lag) - Math.sign(one.lag) || retriesLast(one.topic, other.topic),
   );
-  const oldest = ({ topic, broker, queue, committed, next, waitingSince }: Api["GroupQueueProgress"]) =>
-    committed < next ? (
+  const oldest = ({ topic, broker, queue, committed, next, waitingSince, lite }: Api["GroupQueueProgress"]) =>
+    !lite && committed < next ? (
       <Link href={address(["messages"], { topic, broker, queue, offset: committed })} className="unbroken">
         {waitingSince ? age(waitingSince) : t("Show", "查看")}
       </Link>
@@ -98,11 +98,11 @@ function Queues({ of }: { of: Api["GroupDetails"] }) {
       columns={[
         [
           t("Queue", "队列"),
-          ({ topic, broker, queue }) => (
+          ({ topic, broker, queue, lite }) => (
             <>
               <Name of="topics" is={topic} />
               <small>
-                {broker} · {t("queue", "队列")} {queue}
+                {broker} · {lite ? t("lite topics", "轻量主题") : `${t("queue", "队列")} ${queue}`}
               </small>
             </>
           ),
@@ -112,7 +112,7 @@ function Queues({ of }: { of: Api["GroupDetails"] }) {
         [t("Lag", "堆积"), ({ lag }) => <AlertCount value={lag} tone="warn" />, "right"],
         [t("In flight", "处理中"), ({ inFlight }) => count(inFlight), "right"],
         [t("Longest wait", "最长等待"), oldest, "right"],
-        [t("Action", "操作"), (queue) => queue.committed < queue.next && <Skip group={of.name} of={queue} />, "right"],
+        [t("Action", "操作"), (it) => !it.lite && it.committed < it.next && <Skip group={of.name} of={it} />, "right"],
       ]}
     />
   );

@@ -1,0 +1,121 @@
+//! Where a group stands in its queues, for every figure of lag, and how an operator moves it.
+
+use std::collections::BTreeMap;
+
+use mq_protocol::ids::{QueueId, QueueOffset};
+use mq_protocol::pop::PopTopicKind;
+use mq_protocol::topic;
+
+use super::Broker;
+use crate::delivery::pop::GroupQueue;
+use crate::error::BrokerError;
+
+impl Broker {
+    /// Returns the topics in which a group has an offset, and the retry topics with messages that it has not begun.
+    pub(crate) fn topics_of(&self, group: &str) -> Vec<String> {
+        let mut topics = self.metadata.offsets.topics_of(group);
+        for retry in self.retry_topics(group) {
+            let mut bounds = self.read_queues(&retry).map(|queue| self.log.known_bounds(&retry, queue));
+            if !topics.contains(&retry) && bounds.any(|bounds| bounds.min < bounds.max) {
+                topics.push(retry);
+            }
+        }
+        topics
+    }
+
+    /// Returns the retry topics of a group's pulls and pops.
+    pub(crate) fn retry_topics(&self, group: &str) -> Vec<String> {
+        let of_pulls = Some(topic::retry_topic(group)).filter(|name| self.has_retry_topic(group, name));
+        let topics = self.metadata.offsets.topics_of(group);
+        topics.iter().flat_map(|topic| self.pop_retry_topics(group, topic)).chain(of_pulls).collect()
+    }
+
+    /// Returns the retry topics that a group's pops of a topic have made.
+    pub(crate) fn pop_retry_topics(&self, group: &str, topic: &str) -> Vec<String> {
+        let names = PopTopicKind::RETRIES.map(|mark| mark.topic(topic, group));
+        names.into_iter().filter(|name| self.has_retry_topic(group, name)).collect()
+    }
+
+    fn has_retry_topic(&self, group: &str, name: &str) -> bool {
+        self.metadata.topics.get(name).is_some() && !self.metadata.is_retry_topic_of_other_group(name, group)
+    }
+
+    pub(crate) fn read_queues(&self, topic: &str) -> impl Iterator<Item = QueueId> + use<> {
+        (0..self.metadata.topics.get(topic).map_or(0, |config| config.read_queue_nums)).map(QueueId)
+    }
+
+    /// Returns the offset from which a group's lag counts. Expired messages and those of a deleted topic are no lag.
+    pub(crate) fn consumed_offset(&self, group: &str, topic: &str, queue_id: QueueId) -> QueueOffset {
+        let first = self.log.queue_bounds(topic, queue_id).map_or(QueueOffset::ZERO, |bounds| bounds.min);
+        self.metadata.offsets.get(group, topic, queue_id).map_or(first, |offset| offset.max(first))
+    }
+
+    /// Returns the offset after the last message that a group received. `position` is its committed offset. A group
+    /// without consumers has no message in flight, nor has one that was just reset.
+    pub(crate) fn delivered_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: QueueId,
+        position: QueueOffset,
+    ) -> QueueOffset {
+        if self.peers.clients.consumer(group, |_| ()).is_none()
+            || self.metadata.offsets.redirection(group, topic, queue_id).is_some()
+        {
+            return position;
+        }
+        let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
+        let popped_in_order = self.delivery.pops.orders().in_flight(&group_queue);
+        let pulled = self.metrics.stats.pulled_to(group, topic, queue_id).unwrap_or(position);
+        pulled.max(position.plus(popped_in_order as u64))
+    }
+
+    /// Returns how many messages before a group's offset it has not acknowledged. A pop moves the offset at once,
+    /// unless it is orderly.
+    pub(crate) fn popped_before_offset(&self, group: &str, topic: &str, queue_id: QueueId) -> u64 {
+        let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
+        self.delivery.pops.in_flight_unordered(&group_queue) as u64
+    }
+
+    /// Moves a group to any offset of a queue, for an operator.
+    pub(crate) fn reset_offset(&self, group: &str, topic: &str, queue_id: QueueId, to: QueueOffset) {
+        self.delivery.pops.reset(
+            &GroupQueue { topic: topic.into(), group: group.into(), queue_id },
+            to,
+            &self.metadata.offsets,
+        );
+    }
+
+    /// Moves a group in these queues of a topic, and has its connected consumers continue there.
+    pub(crate) fn redirect(
+        &self,
+        group: &str,
+        topic: &str,
+        targets: &BTreeMap<QueueId, QueueOffset>,
+    ) -> Result<(), BrokerError> {
+        let offsets = &self.metadata.offsets;
+        for queue_id in targets.keys() {
+            offsets.admit(group, topic, *queue_id)?;
+        }
+        for (&queue_id, &to) in targets {
+            let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
+            let no_pop = self.delivery.pops.lock(&group_queue);
+            self.delivery.pops.seek_locked(&group_queue, to, offsets);
+            offsets.redirect(group, topic, queue_id, to);
+            drop(no_pop);
+            self.peers.held.pulls.release(&group_queue.topic, queue_id);
+            self.peers.held.pops.wake(&group_queue.topic, &group_queue.group, Some(queue_id));
+        }
+        Ok(())
+    }
+
+    /// Ends a group's pops of a topic, so that their messages neither come again nor block a queue.
+    pub(crate) fn discard_pops(&self, group: &str, topic: &str) -> Result<(), BrokerError> {
+        self.delivery.pops.catch_up(&self.metadata.offsets)?;
+        for queue_id in self.read_queues(topic) {
+            let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
+            self.delivery.pops.discard(&group_queue, self.clock.now())?;
+        }
+        Ok(())
+    }
+}
