@@ -34,6 +34,8 @@ pub struct QueueProgress {
     pub in_flight: u64,
     /// The part of `in_flight` that lies before `committed`, because a pop moves the offset at once.
     pub popped: u64,
+    /// The number of retries that enter the topic when they are due.
+    pub delayed: u64,
     /// Store time of the last message that it consumed.
     pub consumed_at: Option<UnixMillis>,
 }
@@ -50,7 +52,7 @@ pub struct GroupProgress {
 impl QueueProgress {
     #[must_use]
     pub fn lag(&self) -> u64 {
-        self.end.0.saturating_sub(self.committed.0) + self.popped
+        self.end.0.saturating_sub(self.committed.0) + self.popped + self.delayed
     }
 }
 
@@ -124,6 +126,7 @@ impl Admin {
                 committed: QueueOffset(offsets.consumer_offset),
                 in_flight: offsets.in_flight(),
                 popped: offsets.popped,
+                delayed: offsets.delayed,
                 consumed_at: (offsets.last_timestamp > 0).then_some(UnixMillis(offsets.last_timestamp)),
             }));
         }
@@ -301,6 +304,22 @@ impl Admin {
         }
         let rows = self.progress(group, Some(topic)).await?.queues;
         Ok(rows.iter().map(|row| if row.queue.topic == topic { row.popped } else { row.lag() }).sum())
+    }
+
+    /// Returns how many retries a group that pulls still gets after a skip, or 0 for another reset. They stay in its
+    /// retry topic, or are not due yet.
+    pub async fn retries_left_by_skip(
+        &self,
+        group: &str,
+        topic: &str,
+        to: OffsetResetTarget,
+    ) -> Result<u64, ClientError> {
+        if to != OffsetResetTarget::End {
+            return Ok(0);
+        }
+        let retries = mq_protocol::topic::retry_topic(group);
+        let rows = self.progress(group, Some(&retries)).await?.queues;
+        Ok(rows.iter().map(|row| if topic == retries { row.delayed } else { row.lag() }).sum())
     }
 
     /// Resets a group's offsets on every broker of the topic. Connected consumers continue there.

@@ -71,7 +71,9 @@ fn lag_in(broker: &Broker, group: &str, topic: &str) -> u64 {
     let lag = |queue: QueueId| {
         let consumed = broker.consumed_offset(group, topic, queue).0;
         let end = broker.log.store.queue_bounds(topic, queue).max.0;
-        end.saturating_sub(consumed) + broker.popped_before_offset(group, topic, queue)
+        end.saturating_sub(consumed)
+            + broker.popped_before_offset(group, topic, queue)
+            + broker.delayed_retries(group, topic, queue)
     };
     broker.read_queues(topic).map(lag).sum()
 }

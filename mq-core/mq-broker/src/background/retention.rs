@@ -231,9 +231,11 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
         if segment.end > input.waiting_from {
             log_lost_transactions(&broker.transactions, segment.end)?;
         }
+        let unread_lite = unread::lite_below(broker, segment.end);
         if let Err(error) = broker.log.store.remove_segment(segment) {
             break Err(error);
         }
+        unread::record_deleted(broker, unread_lite);
         removed += 1;
     };
     broker.log.store.set_overdue_end(overdue_end.unwrap_or(LogOffset::ZERO));

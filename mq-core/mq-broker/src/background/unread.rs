@@ -92,13 +92,22 @@ pub(crate) fn expiring_in_group(
             log.topic_expiry.load().get(topic).map_or(0, |expiry| expiry.expiring(queue).0.saturating_sub(from.0));
         Ok(log.store.count_below(topic, queue, from, end)?.max(by_topic))
     })?;
-    if !broker.replication.is_slave()
-        && end > log.store.min_local()
-        && let Some((topic, count @ 1..)) = broker.lite_unread_below(group, end)
-    {
-        unread.push(UnreadMessageCount { group: group.to_owned(), topic, count });
-    }
+    unread.extend(lite_in_group(broker, group, end));
     Ok(unread)
+}
+
+/// Returns a lite group's unread messages that expire with the files below `end`.
+fn lite_in_group(broker: &Broker, group: &str, end: LogOffset) -> Option<UnreadMessageCount> {
+    if broker.replication.is_slave() || broker.log.archive.is_some() || end <= broker.log.store.min_local() {
+        return None;
+    }
+    let (topic, count) = broker.lite_unread_below(group, end)?;
+    (count > 0).then(|| UnreadMessageCount { group: group.to_owned(), topic, count })
+}
+
+/// Like [`lite_in_group`], for all groups. Call it before the files are removed, because the index then forgets them.
+pub(super) fn lite_below(broker: &Broker, end: LogOffset) -> Vec<UnreadMessageCount> {
+    broker.metadata.groups.names().iter().filter_map(|group| lite_in_group(broker, group, end)).collect()
 }
 
 /// A slave reports no unread messages, because it does not know the subscriptions.
@@ -210,6 +219,10 @@ pub(super) fn record_expired_by_topic(broker: &Broker, next: &HashMap<String, To
 fn record(broker: &Broker, count_from: CountFrom<'_>) {
     let found = for_all_groups(broker, |group| for_group(broker, group, count_from));
     let unread = found.inspect_err(|error| warn!(%error, "unread messages could not be counted")).unwrap_or_default();
+    record_deleted(broker, unread);
+}
+
+pub(super) fn record_deleted(broker: &Broker, unread: Vec<UnreadMessageCount>) {
     broker.metrics.instruments.expired_unread.fetch_add(unread.iter().map(|unread| unread.count).sum(), Relaxed);
     for UnreadMessageCount { group, topic, count } in unread.into_iter().take(MAX_LOGGED) {
         error!(group, topic, count, "unread messages were deleted");

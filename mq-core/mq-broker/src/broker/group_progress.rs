@@ -15,8 +15,11 @@ impl Broker {
     pub(crate) fn topics_of(&self, group: &str) -> Vec<String> {
         let mut topics = self.metadata.offsets.topics_of(group);
         for retry in self.retry_topics(group) {
-            let mut bounds = self.read_queues(&retry).map(|queue| self.log.known_bounds(&retry, queue));
-            if !topics.contains(&retry) && bounds.any(|bounds| bounds.min < bounds.max) {
+            let has_messages = |queue| {
+                let bounds = self.log.known_bounds(&retry, queue);
+                bounds.min < bounds.max || self.delayed_retries(group, &retry, queue) > 0
+            };
+            if !topics.contains(&retry) && self.read_queues(&retry).any(has_messages) {
                 topics.push(retry);
             }
         }
@@ -75,6 +78,16 @@ impl Broker {
     pub(crate) fn popped_before_offset(&self, group: &str, topic: &str, queue_id: QueueId) -> u64 {
         let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
         self.delivery.pops.in_flight_unordered(&group_queue) as u64
+    }
+
+    /// Returns how many retries of a group that pulls are not due yet. They count for queue 0 of its retry topic.
+    pub(crate) fn delayed_retries(&self, group: &str, topic: &str, queue_id: QueueId) -> u64 {
+        if queue_id != QueueId(0) || topic.strip_prefix(topic::RETRY_PREFIX) != Some(group) {
+            return 0;
+        }
+        let waiting = self.delivery.delivered.waiting(&self.settings.config.delay_levels);
+        let in_levels = self.delivery.delayed_retries.count(&self.log.store, &waiting, topic);
+        in_levels + self.delivery.timers().map_or(0, |timers| timers.waiting_for(topic))
     }
 
     /// Moves a group to any offset of a queue, for an operator.

@@ -32,14 +32,16 @@ impl Broker {
         Some((settings.parent, backlog))
     }
 
-    /// Like [`Self::lite_backlog`], but counts only the unconsumed messages that lie below `end`.
+    /// Like [`Self::lite_backlog`], but counts only the unconsumed local messages that lie below `end`.
     pub(crate) fn lite_unread_below(&self, group: &str, end: LogOffset) -> Option<(String, u64)> {
         let settings = self.metadata.lite_group(group)?;
         let parent = self.delivery.lite.get(&settings.parent)?;
         let context = self.lite_context(&settings.parent);
         let mut count = 0;
         for progress in parent.all_progress(context, group, settings.is_wildcard).ok()? {
-            count += parent.offset_at(context, &progress.name, end).ok()?.saturating_sub(progress.consumed);
+            // The index may not know yet that a file is gone.
+            let first = parent.offset_at(context, &progress.name, self.log.store.min_local()).ok()?;
+            count += parent.offset_at(context, &progress.name, end).ok()?.saturating_sub(progress.consumed.max(first));
         }
         Some((settings.parent, count))
     }

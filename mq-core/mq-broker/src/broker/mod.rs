@@ -46,6 +46,7 @@ use txn_coordinator::Coordinator;
 pub(crate) use self::readiness::STORE_IS_CLOSED;
 use crate::config::{BrokerConfig, BrokerRole, ConfigError, FlushDiskType};
 use crate::control::{ControlRecorder, TopicDeletionTracker};
+use crate::delivery::delayed_retries::DelayedRetries;
 use crate::delivery::lite::LiteParents;
 use crate::delivery::placement::DelayedMessageRouter;
 use crate::delivery::pop::{self, GroupQueue, PopState};
@@ -249,6 +250,7 @@ impl Broker {
                 lite: Arc::new(LiteParents::new(config.store_root.clone())),
                 timer_state,
                 delivered,
+                delayed_retries: DelayedRetries::default(),
                 unique_keys: UniqueKeyGenerator::new(store_host.ip()),
                 broker_properties: BrokerAddedProperties::new(REGION, TRACE_ON, &config.cluster_name),
             },

@@ -14,6 +14,7 @@ use super::role::initial_registration_role;
 use super::timer_state::TimerState;
 use super::topic_copy::TopicSyncOffsetFile;
 use crate::config::BrokerConfig;
+use crate::delivery::delayed_retries::DelayedRetries;
 use crate::delivery::lite::LiteParents;
 use crate::delivery::pop::PopState;
 use crate::delivery::schedule_progress::SharedDelayProgress;
@@ -100,6 +101,7 @@ pub(crate) struct PopAndDelayState {
     pub(crate) lite: Arc<LiteParents>,
     pub(crate) timer_state: TimerState,
     pub(crate) delivered: Arc<SharedDelayProgress>,
+    pub(crate) delayed_retries: DelayedRetries,
     pub(crate) unique_keys: UniqueKeyGenerator,
     pub(crate) broker_properties: BrokerAddedProperties,
 }

@@ -1,6 +1,7 @@
 //! Later and repeated deliveries: delayed messages, timers, pops and lite topics, each with its own state.
 
 mod deadlines;
+pub(crate) mod delayed_retries;
 pub(crate) mod lite;
 pub(crate) mod placement;
 pub(crate) mod pop;

@@ -28,6 +28,8 @@ pub(crate) struct OffsetResetPlan {
     again: u64,
     /// The number of messages that the group never gets.
     skipped: u64,
+    /// The number of retries that the group still gets after a skip.
+    retries: u64,
     inbox: InboxDedupForecast,
 }
 
@@ -79,6 +81,7 @@ pub(crate) async fn plan(
     let again = moves.iter().map(QueueOffsetReset::redelivered).sum();
     let unread: u64 = moves.iter().filter_map(|one| Some(one.to.0.saturating_sub(one.from?.0))).sum();
     let skipped = unread + console.admin.retries_dropped_by_reset(&group, &topic, target(&to)?).await?;
+    let retries = console.admin.retries_left_by_skip(&group, &topic, target(&to)?).await?;
     let consumers = GroupConsumers::fetch(&console.admin, &group).await?;
     let InboxSkipCounts { sampled, skips } =
         if consumers.is_empty() { InboxSkipCounts::default() } else { consumers.sample(&moves).await };
@@ -96,7 +99,7 @@ pub(crate) async fn plan(
     };
     let command = console.lines.admin("offset reset").argument(&group).argument(&topic).option("to", to).end();
     let moves = Table { rows: moves.into_iter().map(row).collect(), command };
-    Ok(Json(OffsetResetPlan { moves, again, skipped, inbox: InboxDedupForecast { state, sampled, skips } }))
+    Ok(Json(OffsetResetPlan { moves, again, skipped, retries, inbox: InboxDedupForecast { state, sampled, skips } }))
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]

@@ -71,6 +71,28 @@ async fn lag_and_deliveries_follow_each_command_for_each_kind_of_group() {
     }
 }
 
+#[tokio::test]
+async fn delayed_retry_is_lag_without_an_age_after_a_restart() {
+    // The messages of a long level wait as timers.
+    for delay in ["1h", "3h"] {
+        let setting = format!("messageDelayLevel={delay}");
+        let (mut cluster, _clock) =
+            Cluster::start_with_manual_clock(|config| assert_eq!(config.apply(&setting).unwrap(), [])).await;
+        fill_topic(&cluster, GroupKind::Pull, &["a", "b"]).await;
+        cluster.produce_with("no retry", 0, &[(name::DELAY, "1")]).await;
+        Member::join(&cluster, GroupKind::Pull, GROUP).await.send_second_back().await;
+        cluster.restart().await;
+        let admin = cluster.admin();
+        let masters = admin.masters().await.unwrap();
+        eventually(delay, async || {
+            let groups = admin.group_summaries(&masters).await.unwrap();
+            let group = groups.iter().find(|group| group.name == GROUP).unwrap();
+            equal((group.lag, group.in_flight, group.waiting_since), (1, 0, None))
+        })
+        .await;
+    }
+}
+
 async fn check(kind: GroupKind, command: OperatorCommand, expected: &str) {
     let case = format!("{kind:?}, {command:?}");
     let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
@@ -120,6 +142,8 @@ async fn run(cluster: &Cluster, admin: &Admin, mut member: Member, command: Oper
             assert_eq!((plan.from, plan.to.0), (Some(row.committed), to), "{kind:?}: the dry run");
             let dropped = if kind == GroupKind::Pop && command == OperatorCommand::SkipAll { 2 } else { 0 };
             assert_eq!(admin.retries_dropped_by_reset(GROUP, TOPIC, target).await, Ok(dropped), "{kind:?}");
+            let left = u64::from(kind == GroupKind::Pull && command == OperatorCommand::SkipAll);
+            assert_eq!(admin.retries_left_by_skip(GROUP, TOPIC, target).await, Ok(left), "{kind:?}");
             admin.reset(GROUP, TOPIC, target).await.unwrap();
         }
         OperatorCommand::SkipOne => {
@@ -191,29 +215,42 @@ impl Member {
     /// Consumes the first message, fails at the second, and holds the third.
     async fn begin(&mut self, cluster: &Cluster, clock: &ManualClock) {
         if self.kind == GroupKind::Pull {
-            let failure = ConsumerSendMsgBack {
-                offset: self.pull(TOPIC, 2).await[1].log_offset,
-                group: self.group.into(),
-                delay_level: 1,
-                origin_msg_id: None,
-                origin_topic: None,
-                unit_mode: None,
-                max_reconsume_times: None,
-                bname: None,
-                error: None,
-            };
-            self.service.send_back(&self.connection, failure).await.unwrap();
+            self.send_second_back().await;
         } else {
             let received = self.receive(3).await;
             self.ack(&received[0]).await;
             let failure = VisibilityChange { invisible_time: RETRY_DELAY, is_suspended: false };
             self.service.change_visibility(&self.connection, &received[1].receipt, failure).await.unwrap();
         }
+        self.wait_for_lag(cluster, 3, &format!("{:?}, before the retry is due", self.kind)).await;
         clock.advance(RETRY_DELAY * 2);
+        if self.kind == GroupKind::Pull {
+            let admin = cluster.admin();
+            eventually("the retry is in its topic", async || {
+                let rows = admin.progress(GROUP, Some(&topic::retry_topic(GROUP))).await.unwrap().queues;
+                rows.iter().any(|row| row.end.0 == 1)
+            })
+            .await;
+        }
         if self.kind == GroupKind::Pop {
             let broker = cluster.node.broker().unwrap();
             eventually("the retry is in its topic", async || broker.pop_in_flight(TOPIC, GROUP, QUEUE) == 1).await;
         }
+    }
+
+    async fn send_second_back(&mut self) {
+        let failure = ConsumerSendMsgBack {
+            offset: self.pull(TOPIC, 2).await[1].log_offset,
+            group: self.group.into(),
+            delay_level: 1,
+            origin_msg_id: None,
+            origin_topic: None,
+            unit_mode: None,
+            max_reconsume_times: None,
+            bname: None,
+            error: None,
+        };
+        self.service.send_back(&self.connection, failure).await.unwrap();
     }
 
     async fn consume(&mut self) -> Vec<StoredMessage> {

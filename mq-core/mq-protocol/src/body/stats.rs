@@ -40,6 +40,9 @@ pub struct ConsumeStats {
 pub struct QueueConsumeProgress {
     pub broker_offset: u64,
     pub consumer_offset: u64,
+    /// Retries that enter the topic when they are due. Apache's broker does not report them.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub delayed: u64,
     /// Store time of the last consumed message, or 0 if there is none.
     pub last_timestamp: i64,
     /// Messages before `consumer_offset` that are popped and not acknowledged. Apache's broker does not report them.
@@ -56,7 +59,7 @@ impl QueueConsumeProgress {
     /// Messages that nobody has consumed yet.
     #[must_use]
     pub fn lag(&self) -> u64 {
-        self.broker_offset.saturating_sub(self.consumer_offset).saturating_add(self.popped)
+        self.broker_offset.saturating_sub(self.consumer_offset).saturating_add(self.popped).saturating_add(self.delayed)
     }
 
     /// Messages that were delivered but not consumed yet.

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::Subcommand;
-use mq_admin::{Admin, OffsetResetTarget, QueueOffsetReset};
+use mq_admin::{Admin, QueueOffsetReset};
 use mq_protocol::topic;
 use serde_json::Value;
 
@@ -69,15 +69,12 @@ async fn reset(admin: &Admin, group: &str, topic: &str, to: TimeSpec, apply: boo
     if dropped > 0 {
         skipped.push_str(&format!("\nthis also skips the messages that are in flight or wait for a retry: {dropped}"));
     }
-    let retries = topic::retry_topic(group);
-    if to == OffsetResetTarget::End && topic != retries {
-        let waiting: u64 = admin.progress(group, Some(&retries)).await?.queues.iter().map(|queue| queue.lag()).sum();
-        if waiting > 0 {
-            skipped.push_str(&format!(
-                "\nthe retries of all the group's topics still come: {waiting}; `mq admin offset skip {group} \
-                 {retries}` skips them"
-            ));
-        }
+    let left = admin.retries_left_by_skip(group, topic, to).await?;
+    if left > 0 {
+        let retries = topic::retry_topic(group);
+        skipped.push_str(&format!(
+            "\nretries that still come: {left}; `mq admin offset skip {group} {retries}` skips them once they are due"
+        ));
     }
     let table = plan(resets);
     if !apply {

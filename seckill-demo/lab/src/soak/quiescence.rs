@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use mq_admin::{Admin, QueueProgress};
+use mq_admin::Admin;
 use mq_client::ClientOptions;
 use reqwest::Client;
 use seckill_demo::stack::programs::{ADMIN_TOKEN, StackAddresses};
@@ -63,12 +63,12 @@ async fn consumed(admin: &Admin) -> InvariantResult {
     }
 }
 
-/// Returns each group with the messages that it has not consumed.
+/// Returns each group with the messages that are due and not consumed.
 async fn lags(admin: &Admin) -> Result<Vec<(String, u64)>> {
     let mut lags = Vec::new();
     for group in admin.groups().await?.into_keys().filter(|group| !group.starts_with(SYSTEM_GROUP_PREFIX)) {
         let progress = admin.progress(&group, None).await?;
-        lags.push((group, progress.queues.iter().map(QueueProgress::lag).sum()));
+        lags.push((group, progress.queues.iter().map(|queue| queue.lag() - queue.delayed).sum()));
     }
     Ok(lags)
 }

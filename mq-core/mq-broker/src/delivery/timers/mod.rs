@@ -127,6 +127,11 @@ impl SharedTimerIndex {
         self.counts.lock().metrics().clone()
     }
 
+    /// Returns the number of messages that wait for their delivery to a topic.
+    pub(crate) fn waiting_for(&self, topic: &str) -> u64 {
+        self.counts.lock().metrics().timing_count.get(topic).map_or(0, |counted| counted.count.max(0).unsigned_abs())
+    }
+
     /// Returns the counts of each topic since the start.
     pub(crate) fn topic_stats(&self) -> Vec<(String, TimerStats)> {
         self.counts.lock().topic_stats()

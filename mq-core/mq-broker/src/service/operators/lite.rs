@@ -132,6 +132,7 @@ fn group_info(broker: &Broker, from: &Connection, header: &GetLiteGroupInfo) -> 
         lite_topic_offset_wrapper: name.and(rows.first()).map(|row| QueueConsumeProgress {
             broker_offset: row.end,
             consumer_offset: row.consumed,
+            delayed: 0,
             last_timestamp: 0,
             popped: 0,
             pull_offset: row.consumed,

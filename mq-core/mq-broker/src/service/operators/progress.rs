@@ -149,6 +149,7 @@ fn group_in_topic(broker: &Broker, group: &str, topic: &TopicConfig, queues: u32
         let row = QueueConsumeProgress {
             broker_offset: broker.log.store.queue_bounds(name, id).max.0,
             consumer_offset: consumed.0,
+            delayed: broker.delayed_retries(group, name, id),
             last_timestamp: time_before(&broker.log, name, id, consumed)?.unwrap_or(0),
             popped: broker.popped_before_offset(group, name, id),
             pull_offset: broker.delivered_offset(group, name, id, consumed).0,
@@ -164,6 +165,7 @@ fn group_in_lite_topics(broker: &Broker, group: &str) -> Option<ConsumeStats> {
     let row = QueueConsumeProgress {
         broker_offset: backlog.consumed + backlog.lag,
         consumer_offset: backlog.consumed,
+        delayed: 0,
         last_timestamp: 0,
         popped: 0,
         pull_offset: backlog.consumed + backlog.in_flight,

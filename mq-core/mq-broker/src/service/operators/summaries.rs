@@ -118,7 +118,7 @@ fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option
         let consumed = broker.consumed_offset(&summary.name, topic, queue);
         let bounds = broker.log.known_bounds(topic, queue);
         let popped = broker.popped_before_offset(&summary.name, topic, queue);
-        summary.lag += popped;
+        summary.lag += popped + broker.delayed_retries(&summary.name, topic, queue);
         summary.in_flight += popped;
         if consumed < bounds.max {
             summary.lag += bounds.max.0 - consumed.0;

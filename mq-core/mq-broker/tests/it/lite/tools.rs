@@ -9,7 +9,7 @@ use mq_protocol::header::{
 };
 
 use super::{ADD, GROUP, INVISIBLE, LiteClient, NOTHING, PARENT, bodies, read};
-use crate::expired_queues::SETTINGS;
+use crate::expired_queues::{SETTINGS, expire_all};
 use crate::harness::{BrokerEnv, START, SendBuilder};
 use crate::pop::call_ok;
 use crate::retention::{HOUR, metric};
@@ -94,7 +94,7 @@ async fn reset_to_a_time_moves_a_lite_group_in_each_of_its_lite_topics() {
 }
 
 #[tokio::test]
-async fn unread_lite_messages_count_as_expiring() {
+async fn unread_lite_messages_count_as_expiring_then_as_expired() {
     let env = BrokerEnv::new();
     let broker = env.start_with(|config| assert_eq!(config.apply(SETTINGS).unwrap(), [])).await;
     let client = LiteClient::set_up(&broker.node, &[]).await;
@@ -107,4 +107,6 @@ async fn unread_lite_messages_count_as_expiring() {
     }
     env.clock.advance(HOUR - INVISIBLE);
     assert_eq!(metric(&broker, "checkback_expiring_messages"), 2);
+    expire_all(&mut producer, &env.clock).await;
+    assert_eq!(metric(&broker, "checkback_expired_unread_messages"), 2);
 }

@@ -150,7 +150,7 @@ impl Backlog {
         let position = position.max(bounds.min).min(bounds.max);
         let delivered = broker.delivered_offset(group, topic, queue_id, position).min(bounds.max);
         let consumed = QueueOffset(position.0.saturating_sub(popped)).max(bounds.min);
-        self.unconsumed += bounds.max.0 - position.0 + popped;
+        self.unconsumed += bounds.max.0 - position.0 + popped + broker.delayed_retries(group, topic, queue_id);
         self.in_flight += delivered.0 - position.0 + popped;
         self.ready += bounds.max.0 - delivered.0;
         let stored = |at: QueueOffset| broker.log.known_store_time(topic, queue_id, at);

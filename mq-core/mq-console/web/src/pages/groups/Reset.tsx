@@ -75,6 +75,7 @@ function DryRun({ group, finish, ...query }: { group: string; topic: string; to:
             of={[
               [t("Delivered again", "将重新投递"), count(plan.again)],
               [t("Never delivered", "将被跳过"), <AlertCount key="skipped" value={plan.skipped} />],
+              [t("Retries left by a skip", "跳过后仍会重试"), <AlertCount key="retries" value={plan.retries} />],
             ]}
           />
           {plan.inbox.state !== "notNeeded" && (
