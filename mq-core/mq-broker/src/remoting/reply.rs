@@ -8,7 +8,7 @@ use mq_net::LogThrottle;
 use mq_protocol::ByteString;
 use mq_protocol::body::{to_json, to_json_with_object_keys};
 use mq_protocol::codes::{request, response};
-use mq_protocol::command::{Command, Language};
+use mq_protocol::command::{Command, Language, release_name};
 use mq_protocol::frame::{HeaderFormat, MAX_FRAME_BYTES};
 use mq_protocol::header::Header;
 use serde::Serialize;
@@ -126,6 +126,30 @@ pub(super) fn json_with_object_keys(value: impl Serialize) -> ResponseResult {
     body(to_json_with_object_keys(&value))
 }
 
+/// How an error is reported, so that the client takes it for one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ErrorFormat {
+    Code,
+    /// Go's client takes every response to a send-back for success, and drops its message. It keeps the message after a
+    /// timeout. So an error gets the inverted `opaque`, which the client ignores and a relay recognizes.
+    InvertedOpaque,
+    /// Java 4.x takes every error code of an offset query for "no offset", and skips or repeats messages. So a
+    /// temporary error becomes a success without the offset. The client fails on that, and asks again later.
+    EmptySuccess,
+}
+
+impl ErrorFormat {
+    fn of(request: &Command) -> Self {
+        match (request.code, request.language) {
+            (request::CONSUMER_SEND_MSG_BACK, Language::GO) => Self::InvertedOpaque,
+            (request::QUERY_CONSUMER_OFFSET, Language::JAVA) if release_name(request.version).starts_with("4.") => {
+                Self::EmptySuccess
+            }
+            _ => Self::Code,
+        }
+    }
+}
+
 /// What is kept of a request until its response is sent. It holds no part of the receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RequestHead {
@@ -133,9 +157,7 @@ pub(crate) struct RequestHead {
     pub(super) opaque: i32,
     pub(super) oneway: bool,
     format: HeaderFormat,
-    /// Go's client takes every response to a send-back for success, and drops its message. It keeps the message after a
-    /// timeout. So an error gets the inverted `opaque`, which the client ignores and a relay recognizes.
-    pub(super) ignores_errors: bool,
+    pub(super) error_format: ErrorFormat,
 }
 
 impl RequestHead {
@@ -145,7 +167,7 @@ impl RequestHead {
             opaque: request.opaque,
             oneway: request.is_oneway(),
             format: request.format,
-            ignores_errors: request.code == request::CONSUMER_SEND_MSG_BACK && request.language == Language::GO,
+            error_format: ErrorFormat::of(request),
         }
     }
 
@@ -160,13 +182,20 @@ impl RequestHead {
     pub(super) fn from_waiter(code: i32, waiter: PollResumeTarget) -> Option<Self> {
         let PollResumeTarget::Session(id) = waiter else { return None };
         let format = if id >> 32 == 0 { HeaderFormat::Json } else { HeaderFormat::Binary };
-        Some(Self { code, opaque: (id as u32).cast_signed(), oneway: false, format, ignores_errors: false })
+        Some(Self { code, opaque: (id as u32).cast_signed(), oneway: false, format, error_format: ErrorFormat::Code })
     }
 
     /// Makes a command the response to this request.
     pub(super) fn address(self, response: Command) -> Command {
-        let opaque = if self.ignores_errors && response.code != response::SUCCESS { !self.opaque } else { self.opaque };
-        Command { opaque, format: self.format, ..response }
+        let mut response = Command { opaque: self.opaque, format: self.format, ..response };
+        let is_temporary =
+            matches!(response.code, response::SYSTEM_ERROR | response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE);
+        match self.error_format {
+            ErrorFormat::InvertedOpaque if response.code != response::SUCCESS => response.opaque = !self.opaque,
+            ErrorFormat::EmptySuccess if is_temporary => response.code = response::SUCCESS,
+            _ => {}
+        }
+        response
     }
 
     pub(super) fn success(self) -> Command {
@@ -175,7 +204,7 @@ impl RequestHead {
 
     pub(super) fn error(self, error: &BrokerError) -> Command {
         static THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
-        if self.ignores_errors
+        if self.error_format == ErrorFormat::InvertedOpaque
             && let Some(suppressed) = THROTTLE.count()
         {
             warn!(suppressed, "a Go consumer's send-back is rejected, so it retries the message itself: {error}");
@@ -218,7 +247,7 @@ mod tests {
     fn held_poll_keeps_number_and_format_of_its_request() {
         for (opaque, format) in [(0, HeaderFormat::Binary), (-1, HeaderFormat::Json), (i32::MIN, HeaderFormat::Binary)]
         {
-            let head = RequestHead { code: 11, opaque, oneway: false, format, ignores_errors: false };
+            let head = RequestHead { code: 11, opaque, oneway: false, format, error_format: ErrorFormat::Code };
             assert_eq!(RequestHead::from_waiter(11, head.waiter()), Some(head));
             assert_eq!(RequestHead { oneway: true, ..head }.waiter(), PollResumeTarget::Nobody);
         }

@@ -24,6 +24,11 @@ async fn read(tool: &mut Client) -> (HashMap<String, String>, String) {
     )
 }
 
+/// Returns the value that a broker reports for a setting.
+pub(crate) async fn value_of(tool: &mut Client, key: &str) -> String {
+    read(tool).await.0.remove(key).unwrap()
+}
+
 pub(crate) fn update(text: impl Into<Bytes>) -> Command {
     Command::request(request::UPDATE_BROKER_CONFIG).with_body(text)
 }

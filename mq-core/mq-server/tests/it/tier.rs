@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::process::{MqProcess, render_at_width, run_mq, run_mq_with_input};
+use crate::process::{MqProcess, render_at_width, run_mq, run_mq_with_environment, run_mq_with_input};
 use crate::wire::WireClient;
 
 /// Each message of [`TierFixture::archive_all`] ends a part, and an archived file is removed at once.
@@ -244,5 +244,21 @@ fn doctor_checks_the_bucket_and_the_key_file() {
         let findings: Vec<Value> = serde_json::from_str(&output).unwrap();
         let archive = findings.iter().find(|finding| finding["what"] == "archive").unwrap();
         assert_eq!(archive["verdict"], expected, "{archive}");
+    }
+}
+
+#[test]
+fn doctor_says_when_a_bucket_has_no_credentials() {
+    let store = tempfile::tempdir().unwrap();
+    for key in ["", "key"] {
+        let variables = [
+            ("MQ_CONF_objectStoreBucket", "archive"),
+            ("MQ_CONF_objectStoreEndpoint", "http://127.0.0.1:1"),
+            ("AWS_ACCESS_KEY_ID", key),
+            ("AWS_SECRET_ACCESS_KEY", key),
+        ];
+        let arguments = ["doctor", "--store", store.path().to_str().unwrap(), "--output", "json"];
+        let (_, output, _) = run_mq_with_environment(&arguments, &variables);
+        assert_eq!(output.contains("credentials are missing"), key.is_empty(), "{output}");
     }
 }

@@ -10,7 +10,7 @@ use mq_store::PullStatus;
 
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
-use crate::remoting::reply::{HandlerResult, RequestHead, Response, ResponseResult, empty, fields};
+use crate::remoting::reply::{ErrorFormat, HandlerResult, RequestHead, Response, ResponseResult, empty, fields};
 use crate::service::{AckRequest, AppendBatch, Completion, PopResult, PopStatus, PullOutcome, PullResult, Service};
 
 const FOUND: &str = "FOUND";
@@ -69,7 +69,7 @@ pub(crate) fn change_invisible_time(service: &Service, from: &Connection, reques
 
 pub(crate) fn send_back(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     let outcome = service.send_back(from, request.header()?).and_then(empty);
-    if !RequestHead::new(request).ignores_errors {
+    if RequestHead::new(request).error_format == ErrorFormat::Code {
         return outcome;
     }
     // The session's commit queue would report a failed wait under the request's own `opaque`.

@@ -126,7 +126,7 @@ impl UpstreamConnection {
         }
         for response in frames.iter().filter(|frame| frame.is_response()) {
             if self.open.remove(&response.opaque).is_none() {
-                // The master has inverted it for `RequestHead::ignores_errors`.
+                // The master has inverted it for `ErrorFormat::InvertedOpaque`.
                 self.open.remove(&!response.opaque);
             }
         }

@@ -16,6 +16,7 @@ mod relay;
 mod repair;
 mod roles;
 mod service;
+mod shared_settings;
 mod stale_log;
 mod tables;
 mod users;

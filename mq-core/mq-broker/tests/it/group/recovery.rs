@@ -11,6 +11,11 @@ impl Group {
         crate::tier::use_bucket(&mut self.machines[machine].config, bucket);
     }
 
+    /// Adds lines to the `broker.conf` of a machine, for its next start.
+    pub(crate) fn configure(&mut self, machine: usize, settings: &str) {
+        assert_eq!(self.machines[machine].config.apply(settings).unwrap(), []);
+    }
+
     /// Cuts a machine off from the others, and waits until one of them leads.
     pub(crate) async fn depose(&self, machine: usize) {
         self.cut_off(machine, CutDirection::Both);

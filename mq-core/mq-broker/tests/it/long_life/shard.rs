@@ -37,6 +37,15 @@ fn common_settings() -> String {
     )
 }
 
+/// Returns what a machine sets after [`common_settings`]. Machine 0 is the first master, so the model has its retention.
+fn own_settings(machine: usize) -> &'static str {
+    match machine {
+        0 => "",
+        1 => "fileReservedTime=1\ntieredStoreFileReservedTime=24\ntieredStoreCacheBytes=4194304\n",
+        _ => "fileReservedTime=24\ntieredStoreFileReservedTime=1\nreadAheadMessageSizeThreshold=16384\n",
+    }
+}
+
 pub(super) enum Shard {
     /// A single broker, or a master and its slave.
     Standalone(StandaloneShard),
@@ -142,6 +151,7 @@ impl StandaloneShard {
         };
         *broker = Some(env.start_on(listeners, |config| {
             assert_eq!(config.apply(&settings).unwrap(), []);
+            assert_eq!(config.apply(own_settings(machine)).unwrap(), []);
             if let Some(bucket) = bucket {
                 use_bucket(config, bucket);
             }
@@ -215,6 +225,7 @@ impl Shard {
     pub(super) async fn start_group(bucket: Option<&SharedBucket>) -> Self {
         let mut group = Group::prepare(1, &common_settings()).await;
         group.machines.iter_mut().for_each(|machine| machine.clock = machine.env.clock.clone());
+        (0..3).for_each(|machine| group.configure(machine, own_settings(machine)));
         if let Some(bucket) = bucket {
             (0..3).for_each(|machine| group.use_bucket(machine, bucket.view(machine)));
         }

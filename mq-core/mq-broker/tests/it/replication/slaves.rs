@@ -274,3 +274,12 @@ async fn a_slave_returns_to_its_broker_conf_when_the_master_no_longer_has_a_rest
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_promoted_slave_keeps_the_retention_of_its_master() {
+    let master = master(&BrokerEnv::new(), "fileReservedTime=2160").await;
+    let env = BrokerEnv::new();
+    slave(&env, &master, "").await.stop().await.unwrap();
+    let promoted = env.start().await;
+    assert_eq!(crate::settings::value_of(&mut promoted.connect().await, "fileReservedTime").await, "2160");
+}

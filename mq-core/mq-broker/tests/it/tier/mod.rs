@@ -13,9 +13,10 @@ use mq_broker::{BrokerConfig, TierConfig};
 use mq_protocol::body::{TierStatus, from_json};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
+use mq_store::ManualClock;
 use mq_test_support::{eventually, matching};
 
-use crate::group::call_ok;
+use crate::group::{call_ok, distinct_bodies};
 use crate::harness::{BrokerEnv, Client, SendBuilder, TestBroker};
 use crate::retention::clean;
 
@@ -67,14 +68,7 @@ impl TierEnv {
 
     /// Fills the log until the local files with all that is committed now are gone. It advances the clock a little.
     pub(crate) async fn remove_local_files(&self, client: &mut Client) -> TierStatus {
-        let end = status(client).await.committed_end;
-        fill_files(client, 2).await;
-        eventually("the local files are gone", async || {
-            self.env.clock.advance(TAIL_INTERVAL);
-            clean(client).await;
-            matching(status(client).await, |status| status.local_start >= end)
-        })
-        .await
+        archive_all(client, &self.env.clock).await
     }
 }
 
@@ -87,4 +81,30 @@ pub(crate) async fn fill_files(client: &mut Client, files: usize) {
 
 pub(crate) async fn status(client: &mut Client) -> TierStatus {
     from_json("tier status", &call_ok(client, Command::request(request::GET_TIER_STATUS)).await.body).unwrap()
+}
+
+/// Waits until the master has removed its local files with all that is committed now.
+pub(crate) async fn archive_all(client: &mut Client, clock: &ManualClock) -> TierStatus {
+    let end = status(client).await.committed_end;
+    fill_files(client, 2).await;
+    eventually("the local files are gone", async || {
+        clock.advance(TAIL_INTERVAL);
+        clean(client).await;
+        matching(status(client).await, |status| status.local_start >= end)
+    })
+    .await
+}
+
+/// Asserts that a retention of 90 days applies: the archive loses a message of 100 days, and keeps one of 40 days.
+pub(crate) async fn assert_archive_keeps_90_days(client: &mut Client, clock: &ManualClock) {
+    const DAY: Duration = Duration::from_hours(24);
+    call_ok(client, SendBuilder::to("T").body("100 days").command()).await;
+    let expired_end = status(client).await.committed_end;
+    clock.advance(60 * DAY);
+    call_ok(client, SendBuilder::to("T").body("40 days").command()).await;
+    // Nothing expires while it is local, so one round of expiry decides about both.
+    clock.advance(40 * DAY);
+    archive_all(client, clock).await;
+    eventually("objects expire", async || matching(status(client).await, |now| now.start >= expired_end)).await;
+    assert_eq!(distinct_bodies(client, "T").await, ["40 days"]);
 }

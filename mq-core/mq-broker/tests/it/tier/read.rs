@@ -7,7 +7,7 @@ use mq_broker::tier::object_store::{ObjectStore, ObjectStoreExt};
 use mq_broker::tier::testing::BucketFault;
 use mq_protocol::body::{self, ConsumeStats, QueueKey, SubscriptionGroupConfig, TopicStats};
 use mq_protocol::codes::{request, response};
-use mq_protocol::command::Command;
+use mq_protocol::command::{Command, Language, release_version};
 use mq_protocol::header::{OffsetResponse, PopMessage};
 use mq_protocol::ids::LogOffset;
 use mq_protocol::message_id::parse_offset_id;
@@ -180,6 +180,27 @@ async fn reads_fail_without_moving_an_offset_while_the_bucket_is_down() {
     })
     .await;
     assert_eq!(outcomes(&mut client, &places).await, expected);
+}
+
+/// That client takes every error code for "no offset", and would start at the end. It asks again if the field is missing.
+#[tokio::test]
+async fn java_4_gets_neither_an_offset_nor_an_error_code_while_the_bucket_is_down() {
+    let (tier, broker, ..) = archived().await;
+    broker.stop().await.unwrap();
+    tier.bucket.set_fault(Some(BucketFault::Down));
+    let broker = tier.start_with(SETTINGS).await;
+    let mut client = broker.connect().await;
+    for (release, group, code) in [
+        ("4.9.8", "first", response::SUCCESS),
+        ("4.9.8", "time", response::SUCCESS),
+        ("4.9.8", "g", response::QUERY_NOT_FOUND),
+        ("5.0.0", "first", response::SERVICE_NOT_AVAILABLE),
+    ] {
+        let version = release_version(release).unwrap();
+        let query = Command { language: Language::JAVA, version, ..query_offset(group, "T", 0, None) };
+        let response = client.call(query).await;
+        assert_eq!((response.code, response.ext.get("offset")), (code, None), "{release} {group}");
+    }
 }
 
 #[tokio::test]

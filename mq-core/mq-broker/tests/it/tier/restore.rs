@@ -22,6 +22,7 @@ use crate::group::{Group, call_ok};
 use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, commit_offset, end, pulled};
 use crate::pop::{PoppedMessage, pop, popped, waiting};
 use crate::retention::clean;
+use crate::settings::value_of;
 use crate::topics_and_groups::{create, delete, group, read};
 use crate::users::{add_offline, saved_names};
 
@@ -391,4 +392,14 @@ async fn restore_warns_of_a_topic_that_was_created_while_the_tier_was_off() {
     let options = RestoreOptions { until: Some(point), ..RestoreOptions::default() };
     let report = source.with_empty_disk().restore_with("", options).await.unwrap();
     assert_eq!(report.warnings, [RestoreWarning::UnknownTopic("Unrecorded".into())]);
+}
+
+#[tokio::test]
+async fn restored_broker_keeps_the_retention_of_its_archive() {
+    let source = TierEnv::new();
+    source.start_with("tieredStoreFileReservedTime=8760").await.stop().await.unwrap();
+    let target = source.with_empty_disk();
+    target.restore_to_end().await;
+    let broker = target.start().await;
+    assert_eq!(value_of(&mut broker.connect().await, "tieredStoreFileReservedTime").await, "8760");
 }

@@ -11,7 +11,7 @@ use mq_protocol::sys_flag::TRANSACTION_COMMIT;
 use mq_store::backend::{Backend, CrashBackend};
 use mq_test_support::{eventually, matching};
 
-use super::{SMALL_FILES, TAIL_INTERVAL, TierEnv, fill_files, status, use_bucket};
+use super::{SMALL_FILES, TAIL_INTERVAL, TierEnv, assert_archive_keeps_90_days, fill_files, status, use_bucket};
 use crate::group::call_ok;
 use crate::harness::{BrokerEnv, Client, SendBuilder, end};
 use crate::retention::{HOUR, clean, metric};
@@ -153,6 +153,13 @@ async fn objects_expire_after_the_longest_retention_of_their_topics() {
     assert!(start_after(LogOffset(first_kept.0 - (64 << 10))).await < long_end);
     tier.env.clock.advance(2 * HOUR);
     start_after(LogOffset(long_end.0 - 1)).await;
+}
+
+#[tokio::test]
+async fn archive_keeps_messages_for_a_file_retention_that_is_longer_than_its_default() {
+    let tier = TierEnv::new();
+    let broker = tier.start_with("fileReservedTime=2160\nserverChannelMaxIdleTimeSeconds=0").await;
+    assert_archive_keeps_90_days(&mut broker.connect().await, &tier.env.clock).await;
 }
 
 #[tokio::test]
