@@ -20,7 +20,7 @@ use super::kinds::{
 };
 use super::setting::SettingChangePolicy::{AtOnce, Never, NextStart};
 use super::setting::{ConfigField, FixedValueSetting, Setting, SettingAccessor, setting};
-use super::tier::{BucketField, DEFAULT_REGION, EndpointCodec};
+use super::tier::{DEFAULT_REGION, EndpointCodec};
 use super::{BrokerConfig, BrokerRole, DeleteHours, FlushDiskType, Host, MAX_QUEUES_PER_TOPIC};
 use crate::limits::{MAX_PULL_BYTES, MAX_PULL_MESSAGES};
 
@@ -466,20 +466,31 @@ impl SettingAccessor for CommitLogPathAccessor {
 }
 
 const TIER: &[Setting] = &[
-    setting("objectStoreBucket", "", Never, &BucketField(|s| &mut s.bucket, BUCKET_NAME))
+    setting("objectStoreBucket", "", Never, &ConfigField(|c| &mut c.tier.bucket_settings.bucket, BUCKET_NAME))
         .help("The broker archives its log in this S3 bucket. Naming it turns the tier on."),
-    setting("objectStoreEndpoint", "", Never, &BucketField(|s| &mut s.endpoint, EndpointCodec))
+    setting("objectStoreEndpoint", "", Never, &ConfigField(|c| &mut c.tier.bucket_settings.endpoint, EndpointCodec))
         .help("The S3 server of the bucket. Without it the bucket is at AWS."),
-    setting("objectStoreRegion", DEFAULT_REGION, Never, &BucketField(|s| &mut s.region, BUCKET_NAME))
-        .help("The region of the bucket."),
-    setting("objectStoreAccessKey", "", Never, &BucketField(|s| &mut s.access_key, CREDENTIAL)).help(
-        "The id of the key for the bucket. Without it the `AWS_*` variables apply. Tools cannot read this \
+    setting(
+        "objectStoreRegion",
+        DEFAULT_REGION,
+        Never,
+        &ConfigField(|c| &mut c.tier.bucket_settings.region, BUCKET_NAME),
+    )
+    .help("The region of the bucket."),
+    setting("objectStoreAccessKey", "", Never, &ConfigField(|c| &mut c.tier.bucket_settings.access_key, CREDENTIAL))
+        .help(
+            "The id of the key for the bucket. Without it the `AWS_*` variables apply. Tools cannot read this \
          setting.",
-    ),
-    setting("objectStoreSecretKey", "", Never, &BucketField(|s| &mut s.secret_key, CREDENTIAL))
+        ),
+    setting("objectStoreSecretKey", "", Never, &ConfigField(|c| &mut c.tier.bucket_settings.secret_key, CREDENTIAL))
         .help("The secret of `objectStoreAccessKey`. Tools cannot read this setting."),
-    setting("tieredStoreFilePath", "", Never, &BucketField(|s| &mut s.directory, ARCHIVE_DIRECTORY))
-        .help("The broker archives its log in this directory instead of a bucket. Naming it turns the tier on."),
+    setting(
+        "tieredStoreFilePath",
+        "",
+        Never,
+        &ConfigField(|c| &mut c.tier.bucket_settings.directory, ARCHIVE_DIRECTORY),
+    )
+    .help("The broker archives its log in this directory instead of a bucket. Naming it turns the tier on."),
     setting("tieredStorageLevel", "NOT_IN_DISK", Never, &ConfigField(|c| &mut c.tier.is_disabled, TIER_LEVEL)).help(
         "`DISABLE` turns the tier off, also for a store that has an archive. Consumers then skip the messages \
          that only the archive has.",

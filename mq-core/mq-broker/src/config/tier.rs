@@ -10,14 +10,11 @@ use mq_tier::object_store::ObjectStore;
 use mq_tier::{ArchiveOptions, Bucket, BucketLocation, EncryptionKeys, TierError};
 
 use super::kinds::{SettingCodec, SettingValueError};
-use super::setting::SettingAccessor;
 use super::{BrokerConfig, ConfigError};
 
 fields! {
     /// Settings of the archive in object storage.
     pub struct TierConfig {
-        /// It is derived from `bucket_settings` whenever one of them is set.
-        pub location: Option<BucketLocation>,
         pub bucket_settings: BucketSettings,
         /// True with `tieredStorageLevel=DISABLE`, which turns the tier off although a bucket is named.
         pub is_disabled: bool,
@@ -28,7 +25,7 @@ fields! {
         /// How long an archived segment stays on a disk that has room.
         pub local_retention: Duration,
         pub deletes_expired: bool,
-        /// It is used instead of `location`. Only tests set it.
+        /// It is used instead of `bucket_settings`. Only tests set it.
         pub object_store: Option<SharedObjectStore>,
     }
 }
@@ -42,7 +39,8 @@ impl Default for TierConfig {
 impl TierConfig {
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        !self.is_disabled && (self.location.is_some() || self.object_store.is_some())
+        let BucketSettings { bucket, directory, .. } = &self.bucket_settings;
+        !self.is_disabled && (bucket.is_some() || directory.is_some() || self.object_store.is_some())
     }
 
     #[must_use]
@@ -72,11 +70,7 @@ impl TierConfig {
             TierError::Config(format!("tieredStoreEncryptionKeyFile={} cannot be used: {reason}", path.display()))
         };
         let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
-        let keys = EncryptionKeys::parse(&text).map_err(|error| unusable(error.to_string()))?;
-        if keys.is_empty() {
-            return Err(unusable("it has no key; write one with `openssl rand -hex 32`".to_owned()));
-        }
-        Ok(keys)
+        EncryptionKeys::parse(&text).map_err(|error| unusable(error.to_string()))
     }
 }
 
@@ -85,7 +79,7 @@ impl BrokerConfig {
     pub fn bucket(&self) -> Result<Option<Bucket>, TierError> {
         let tier = &self.tier;
         let prefix = format!("{}/{}", self.cluster_name, self.broker_name);
-        match (&tier.object_store, &tier.location) {
+        match (&tier.object_store, &tier.bucket_settings.location()) {
             _ if tier.is_disabled => Ok(None),
             (Some(store), _) => Ok(Some(Bucket::with_store(store.0.clone(), &prefix, tier.encryption_keys()?))),
             (None, Some(location)) => Bucket::open(location, &prefix, tier.encryption_keys()?).map(Some),
@@ -118,7 +112,8 @@ pub struct BucketSettings {
 }
 
 impl BucketSettings {
-    fn location(&self) -> Option<BucketLocation> {
+    #[must_use]
+    pub fn location(&self) -> Option<BucketLocation> {
         let Self { endpoint, bucket, region, access_key, secret_key, directory } = self.clone();
         match bucket {
             Some(bucket) => {
@@ -137,26 +132,6 @@ impl fmt::Debug for BucketSettings {
 }
 
 pub(super) const DEFAULT_REGION: &str = "us-east-1";
-
-/// One of the [`BucketSettings`], and the kind of its values.
-pub(super) struct BucketField<K>(pub(super) fn(&mut BucketSettings) -> &mut Option<String>, pub(super) K);
-
-impl<K: SettingCodec<Option<String>>> SettingAccessor for BucketField<K> {
-    fn expected(&self) -> Cow<'static, str> {
-        self.1.expected()
-    }
-
-    fn set(&self, config: &mut BrokerConfig, text: &str) -> Result<(), SettingValueError> {
-        let tier = &mut config.tier;
-        *(self.0)(&mut tier.bucket_settings) = self.1.read(text)?;
-        tier.location = tier.bucket_settings.location();
-        Ok(())
-    }
-
-    fn show(&self, config: &mut BrokerConfig) -> Option<String> {
-        self.1.show((self.0)(&mut config.tier.bucket_settings))
-    }
-}
 
 /// Tools can read the endpoint, so a URL with credentials is rejected, and the error does not quote it.
 pub(super) struct EndpointCodec;

@@ -35,8 +35,8 @@ pub(super) enum TopicSubcommand {
         /// What clients may do: r, w or rw [default: rw for a new topic].
         #[arg(long, value_parser = perm::parse)]
         perm: Option<u32>,
-        /// How long the archive keeps its messages: whole hours or days such as 12h or 90d, or `default` for
-        /// tieredStoreFileReservedTime. It has no effect on a broker without a tier.
+        /// How long its messages are kept: whole hours or days such as 12h or 90d, or `default` for the broker's
+        /// retention. Without a tier it can be at most fileReservedTime.
         #[arg(long, value_name = "DURATION", value_parser = parse_retention_hours)]
         retention: Option<u64>,
         /// Attributes to set or remove, such as `+message.type=TRANSACTION,-key`.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use mq_broker::tier::{Backup, Bucket, TierError};
+use mq_broker::tier::{Backup, Bucket, BucketLocation, TierError};
 use mq_broker::{BrokerConfig, BrokerRole};
 
 use super::CheckResult;
@@ -35,12 +35,25 @@ pub(super) fn check(config: &BrokerConfig, is_store_empty: bool) -> Option<Check
             "run `mq store restore` before the first start, or give a new installation its own bucket or brokerName",
         ),
         Ok(Some(history)) => CheckResult::ok(WHAT, format!("{url} has the history {history}; {encryption}")),
+        Err(error) if lacks_access_key(config) => CheckResult::fail(
+            WHAT,
+            format!(
+                "{url}: the credentials are missing, unless the machine has a role: {}",
+                crate::format_error(&error)
+            ),
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or objectStoreAccessKey and objectStoreSecretKey",
+        ),
         Err(error) => CheckResult::fail(
             WHAT,
             format!("{url}: {}", crate::format_error(&error)),
             "check the endpoint, the credentials and the key; a broker starts, but archives nothing and fills its disk",
         ),
     })
+}
+
+fn lacks_access_key(config: &BrokerConfig) -> bool {
+    matches!(config.tier.bucket_settings.location(), Some(BucketLocation::S3 { access_key: None, .. }))
+        && std::env::var_os("AWS_ACCESS_KEY_ID").is_none_or(|key| key.is_empty())
 }
 
 async fn newest_history(bucket: Bucket) -> Result<Option<String>> {
