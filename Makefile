@@ -194,7 +194,7 @@ test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) 
 	$(call run_part,$(call filterset,$(apache_tests)),,$(with_faults))
 
 .PHONY: test-tier
-test-tier: servers seaweedfs target/java-clients/java-clients.jar $(grpc_java_jar) test-build ## The archive on a real S3 server: official clients, failovers, damage and restores; needs micromamba
+test-tier: servers seaweedfs $(java_jars) $(grpc_java_jar) test-build ## The archive on a real S3 server: official clients, failovers, damage and restores; needs micromamba
 	$(call run_part,$(call filterset,$(tier_tests)),,$(with_faults))
 
 .PHONY: test-images

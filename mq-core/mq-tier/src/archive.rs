@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::error::TierError;
+use crate::format::names::HistoryId;
 use crate::options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, LogRules};
 use crate::read::{ArchiveView, KeyQuery, ReadAhead};
 use crate::remote::bucket::Bucket;
@@ -69,6 +70,26 @@ impl Archive {
     /// Returns true if this store has followed a history, or was restored from one.
     pub fn is_pinned(backend: &dyn Backend) -> io::Result<bool> {
         Pin::exists(backend)
+    }
+
+    /// Returns the id of the newest history that this node or its master has followed. Makes no request.
+    #[must_use]
+    pub fn known_history(&self) -> Option<String> {
+        self.0.context.known_history().map(String::from)
+    }
+
+    /// Takes the [`Self::known_history`] of the master. A bucket without that history is then a conflict, and not a new
+    /// archive.
+    pub fn expect_history(&self, id: Option<&str>) {
+        let context = &self.0.context;
+        context.progress.lock().expected = id.and_then(HistoryId::parse);
+        context.is_stale.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true if the bucket lacks the expected history, and this node has never followed one.
+    #[must_use]
+    pub fn is_wrong_bucket(&self) -> bool {
+        self.0.context.progress.lock().is_wrong_bucket
     }
 
     /// Does one bounded step, which may be cancelled: lists and verifies, and as leader uploads a part or a due tail.
@@ -220,7 +241,8 @@ impl Archive {
         // A new replica's log may begin behind its last listing. Readers would take the parts between them for a gap.
         let parts_end = progress.view.as_ref().map_or(LogOffset::ZERO, |view| view.catalog.end());
         let is_current = min_local <= parts_end.max(progress.listed_min_local).max(progress.removable_until);
-        if (is_current && (progress.view.is_some() || progress.is_empty)) || min_local == LogOffset::ZERO {
+        let is_empty = progress.is_empty && progress.expected.is_none();
+        if (is_current && (progress.view.is_some() || is_empty)) || min_local == LogOffset::ZERO {
             return Ok(progress.view.clone());
         }
         Err(progress.error.clone().unwrap_or_else(|| self.bucket().not_ready()))

@@ -32,8 +32,9 @@ pub enum TierError {
     #[error("{object} is encrypted with a key that is not configured; add that key to tieredStoreEncryptionKeyFile")]
     UnknownKey { object: String },
     #[error(
-        "the bucket conflicts with this broker's log: {object} {reason}; give each installation its own bucket or \
-         brokerName, restore this broker with `mq store restore`, or continue from this log with `mq tier fork`"
+        "the bucket conflicts with this broker's log: {object} {reason}; name the same bucket on all replicas, give \
+         each installation its own bucket or brokerName, restore this broker with `mq store restore`, or continue \
+         from this log with `mq tier fork`"
     )]
     Conflict { object: String, reason: String },
     #[error(

@@ -68,8 +68,8 @@ impl TransactionStateMachine {
     }
 
     pub fn set_schedule(&mut self, schedule: CheckTimingSettings) {
-        let CheckTimingSettings { timeout, check_interval, check_max } = schedule;
-        self.rules = CheckSettingsAndLimits { timeout, check_interval, check_max, ..self.rules.clone() };
+        let CheckTimingSettings { timeout, check_interval, check_max, retention } = schedule;
+        self.rules = CheckSettingsAndLimits { timeout, check_interval, check_max, retention, ..self.rules.clone() };
     }
 
     /// `now` never goes back, and never faster than time does.

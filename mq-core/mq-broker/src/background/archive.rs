@@ -57,7 +57,9 @@ async fn keep_expiring(broker: &Broker, archive: &Archive, interval: Duration) -
     let mut scanned_at = None;
     loop {
         sleep(interval).await;
-        if broker.settings.config.tier.deletes_expired && broker.replication.leads() && archive.status().error.is_none()
+        if broker.settings.live().deletes_expired_objects
+            && broker.replication.leads()
+            && archive.status().error.is_none()
         {
             failures.observe(expire(broker, archive, &mut scanned_at).await);
         }
@@ -67,7 +69,7 @@ async fn keep_expiring(broker: &Broker, archive: &Archive, interval: Duration) -
 /// Deletes what has expired. A deposed master may have old retention times, so each deletion follows a confirmation of
 /// leadership. `scanned_at` is the time of the last search for abandoned objects.
 async fn expire(broker: &Broker, archive: &Archive, scanned_at: &mut Option<UnixMillis>) -> Result<(), TierError> {
-    let default = broker.settings.config.tier.retention;
+    let default = broker.settings.live().archive_retention();
     let file_retention = broker.settings.live().file_reserved_time;
     let now = broker.log.retention_clock.now(&*broker.clock, file_retention);
     let retention = |topic: &str| broker.metadata.topics.reserve_time(topic).unwrap_or(default);

@@ -142,8 +142,9 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
             () = stop.cancelled() => return,
         }
         let broker = broker.clone();
-        let cleaned = tokio::task::spawn_blocking(move || clean(&broker, false)).await;
-        if let Ok(Err(error)) = cleaned {
+        let cleaned =
+            tokio::task::spawn_blocking(move || (!broker.defers_expiry()).then(|| clean(&broker, false))).await;
+        if let Ok(Some(Err(error))) = cleaned {
             error!(%error, "old messages could not be deleted; this will be retried");
         }
     }

@@ -99,7 +99,7 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
 /// System topics have no retention of their own. Without a tier, neither has a topic without `reserve.time`.
 fn topics_by_retention(broker: &Broker) -> BTreeMap<Duration, Topics> {
     let topics = &broker.metadata.topics;
-    let default = broker.log.archive.is_some().then_some(broker.settings.config.tier.retention);
+    let default = broker.log.archive.is_some().then(|| broker.settings.live().archive_retention());
     let mut by_retention: BTreeMap<Duration, Vec<(String, u32)>> = BTreeMap::new();
     for name in broker.log.store.topics().iter().filter(|name| !topic::is_system(name)) {
         if let Some(retention) = topics.reserve_time(name).or(default)

@@ -9,19 +9,21 @@ use mq_protocol::body::TierStatus;
 use mq_store::{AppendError, Backend, Clock, Store};
 use mq_tier::{Archive, TierError};
 
-use super::{Broker, Log, StartError};
-use crate::config::{BrokerConfig, ConfigError};
+use super::{Broker, Log, Settings, StartError};
+use crate::config::ConfigError;
 use crate::control::ControlRecordRules;
 use crate::error::BrokerError;
 
 /// Returns `None` if the tier is off. It sends no request, so a bucket that is down does not delay a start.
 pub(super) fn open_archive(
-    config: &BrokerConfig,
+    settings: &Settings,
     store: &Store,
     backend: Arc<dyn Backend>,
     users: &UserTable,
     clock: &Arc<dyn Clock>,
 ) -> Result<Option<Archive>, StartError> {
+    let config = &settings.config;
+    settings.check_bucket_is_named()?;
     let may_have_users = !users.is_empty()
         || config.security_settings.initial_user.is_some()
         || config.security.authentication != AuthenticationMode::Disabled;
@@ -37,10 +39,29 @@ pub(super) fn open_archive(
     };
     let options = config.tier.archive.clone();
     let rules = Arc::new(ControlRecordRules);
-    Ok(Some(Archive::open(bucket, store.clone(), backend, options, rules, clock.clone())?))
+    let archive = Archive::open(bucket, store.clone(), backend, options, rules, clock.clone())?;
+    archive.expect_history(settings.inherited().history.as_deref());
+    Ok(Some(archive))
+}
+
+impl Settings {
+    /// Fails if the master has an archive, and this node has neither named a bucket nor turned the tier off.
+    pub(super) fn check_bucket_is_named(&self) -> Result<(), ConfigError> {
+        let tier = &self.config.tier;
+        if !tier.is_enabled() && !tier.is_disabled && self.inherited().history.is_some() {
+            return Err(ConfigError::ArchiveWithoutTier);
+        }
+        Ok(())
+    }
 }
 
 impl Broker {
+    /// Returns true if this node's settings do not lead to the archive of its master.
+    pub(crate) fn lacks_archive(&self) -> bool {
+        self.settings.check_bucket_is_named().is_err()
+            || self.log.archive.as_ref().is_some_and(Archive::is_wrong_bucket)
+    }
+
     /// Returns what this broker knows about its archive. It sends no request.
     #[must_use]
     pub fn tier_status(&self) -> TierStatus {
@@ -48,6 +69,7 @@ impl Broker {
         let local = TierStatus {
             local_start: store.min_local(),
             committed_end: store.high_watermark(),
+            error: self.settings.check_bucket_is_named().err().map(|error| error.to_string()),
             ..TierStatus::default()
         };
         let Some(archive) = &self.log.archive else { return local };

@@ -13,23 +13,22 @@ use mq_store::DiskError;
 use mq_store::backend::DiskUsage;
 use tracing::{info, warn};
 
-use crate::config::{BrokerConfig, ConfigError, ConfigWarning, SettingChangePolicy, change_of, java_properties};
+use crate::config::{
+    BrokerConfig, ConfigError, ConfigWarning, SettingChangePolicy, SettingScope, change_of, java_properties, scope_of,
+};
+use crate::tables::config_file::ConfigSaveError;
 use crate::tables::topics::TopicError;
 
 /// Limit of the bytes of one update, and of the file.
 const MAX_BYTES: usize = 64 << 10;
 
-/// The settings that restrict clients. A tool changes them at the master, and slaves copy the change, so that a
-/// failover does not end a restriction.
-const REPLICATED: [&str; 4] =
-    ["brokerPermission", "rejectTransactionMessage", "autoCreateTopicEnable", "autoCreateSubscriptionGroup"];
-/// The field in which the response to GET_BROKER_CONFIG (26) has these changes, in the format of `broker.conf`.
+/// The field in which the response to GET_BROKER_CONFIG (26) has the JSON of what slaves copy.
 pub(crate) const REPLICATED_FIELD: &str = "checkbackReplicated";
 
 /// Returns true if slaves copy a change of this setting from their master, and reject one from a tool.
 #[must_use]
 pub fn is_replicated(key: &str) -> bool {
-    REPLICATED.contains(&key)
+    matches!(scope_of(key), SettingScope::Replicated | SettingScope::Retention)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +55,8 @@ pub(crate) enum ConfigUpdateError {
     Save { path: String, error: io::Error },
     #[error(transparent)]
     Topics(#[from] TopicError),
+    #[error(transparent)]
+    Inherited(#[from] ConfigSaveError),
 }
 
 /// A checked update.
@@ -134,8 +135,8 @@ impl BrokerConfig {
                 value, "a tool changed this setting (config/broker.properties); it takes precedence over broker.conf"
             );
         }
-        let overridden = self.configured_restrictions(|key| pairs.contains_key(key));
-        // A replica calls this again when it reopens its store. A restriction may have left the file by then.
+        let overridden = self.configured_values(|key| pairs.contains_key(key));
+        // A replica calls this again when it reopens its store. A setting may have left the file by then.
         let former = std::mem::replace(&mut self.overridden, overridden);
         self.apply_pairs(former.into_iter().chain(pairs))
             .map_err(|error| SettingOverridesError::Value { path: path(), error })?;
@@ -152,8 +153,8 @@ impl BrokerConfig {
         }
     }
 
-    /// Returns the values that the selected restrictions have without the changes of tools.
-    pub(super) fn configured_restrictions(&self, is_selected: impl Fn(&str) -> bool) -> BTreeMap<String, String> {
+    /// Returns the values that the selected replicated settings have without the changes of tools.
+    pub(super) fn configured_values(&self, is_selected: impl Fn(&str) -> bool) -> BTreeMap<String, String> {
         let selected = self.values().into_iter().filter(|(key, _)| is_replicated(key) && is_selected(key));
         selected.map(|(key, value)| (key.to_owned(), self.overridden.get(key).cloned().unwrap_or(value))).collect()
     }

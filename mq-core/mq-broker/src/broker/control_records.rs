@@ -112,7 +112,7 @@ impl Broker {
         recorder.table(ReplicatedTableName::QueueLocks, &self.leader_state.queue_locks.owners());
         recorder.table(ReplicatedTableName::OrderlyPops, &self.delivery.pops.orders().file());
         recorder.table(ReplicatedTableName::Resets, &self.metadata.offsets.resets());
-        recorder.table(ReplicatedTableName::Settings, &self.settings.replicated());
+        recorder.table(ReplicatedTableName::Settings, &self.shared_settings());
         self.record_deliveries(recorder);
     }
 
@@ -147,7 +147,7 @@ impl Broker {
             recorder.table(ReplicatedTableName::QueueLocks, &self.leader_state.queue_locks.owners());
         }
         recorder.table(ReplicatedTableName::Resets, &self.metadata.offsets.resets());
-        recorder.table(ReplicatedTableName::Settings, &self.settings.replicated());
+        recorder.table(ReplicatedTableName::Settings, &self.shared_settings());
         let orders = self.delivery.pops.orders().take_unrecorded();
         orders.inspect(|orders| recorder.table(ReplicatedTableName::OrderlyPops, orders));
         let wants_snapshot = recorder.wants_snapshot() || self.log.archive.is_some() && recorder.has_log_start_moved();

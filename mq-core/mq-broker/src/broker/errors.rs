@@ -175,9 +175,10 @@ impl From<ConfigUpdateError> for BrokerError {
             | ConfigUpdateError::Unknown(_)
             | ConfigUpdateError::TooLarge(_)
             | ConfigUpdateError::RemovesMessages { .. } => ErrorKind::InvalidArgument,
-            ConfigUpdateError::Save { .. } | ConfigUpdateError::Disk(_) | ConfigUpdateError::Topics(_) => {
-                ErrorKind::Unavailable
-            }
+            ConfigUpdateError::Save { .. }
+            | ConfigUpdateError::Disk(_)
+            | ConfigUpdateError::Topics(_)
+            | ConfigUpdateError::Inherited(_) => ErrorKind::Unavailable,
         };
         Self::new(kind, error.to_string())
     }

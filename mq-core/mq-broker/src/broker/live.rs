@@ -8,14 +8,17 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use mq_protocol::body::DataVersion;
 use mq_protocol::ids::UnixMillis;
+use mq_tier::Archive;
 use parking_lot::Mutex;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Broker;
 use super::config_update::{self, ConfigUpdateError, SettingOverridesFile, is_replicated};
 use super::settings::{timer_settings, transaction_schedule};
-use crate::config::{BrokerConfig, LiveConfig, change_of, java_properties};
+use super::shared_settings::{InheritedSettings, SharedSettings};
+use crate::config::{BrokerConfig, LiveConfig, SettingScope, change_of, java_properties, scope_of};
 use crate::tables::audit::AuditEntry;
+use crate::tables::config_file::ConfigFile;
 use crate::tables::topics::next_version;
 
 /// The settings of the start, and the changes that tools have made since.
@@ -24,6 +27,10 @@ pub(crate) struct Settings {
     pub(crate) config: BrokerConfig,
     /// The configuration with the changes of all tools. Running code reads only [`Self::live`].
     next: ArcSwap<BrokerConfig>,
+    /// The live part of `next`, with the inherited retention.
+    live: ArcSwap<LiveConfig>,
+    inherited: Mutex<InheritedSettings>,
+    inherited_file: ConfigFile,
     /// The file of changed settings. Its lock is held during a change.
     changed: Mutex<SettingOverridesFile>,
     /// The part of that file which slaves copy.
@@ -36,9 +43,14 @@ impl Settings {
         let changed = SettingOverridesFile::in_directory(&config.config_directory());
         let mut replicated = changed.load()?;
         replicated.retain(|key, _| is_replicated(key));
+        let inherited_file = ConfigFile::new(&config.config_directory(), "inheritedSettings.json");
+        let inherited: InheritedSettings = inherited_file.load()?.unwrap_or_default();
         Ok(Self {
             config: config.clone(),
             next: ArcSwap::from_pointee(config.clone()),
+            live: ArcSwap::from_pointee(effective_settings(&config.live, &inherited)),
+            inherited: Mutex::new(inherited),
+            inherited_file,
             changed: Mutex::new(changed),
             replicated: Mutex::new(replicated),
             version: Mutex::new(DataVersion { timestamp: now.0, ..DataVersion::default() }),
@@ -46,17 +58,28 @@ impl Settings {
     }
 
     pub(crate) fn live(&self) -> LiveConfigGuard {
-        LiveConfigGuard(self.next.load())
+        LiveConfigGuard(self.live.load())
     }
 
     /// Returns the settings of the next start, for tools only.
-    pub(crate) fn next_config(&self) -> Guard<Arc<BrokerConfig>> {
-        self.next.load()
+    pub(crate) fn next_config(&self) -> BrokerConfig {
+        BrokerConfig { live: self.live().clone(), ..BrokerConfig::clone(&self.next.load()) }
     }
 
     /// Returns the settings that tools have changed and that slaves copy.
-    pub(crate) fn replicated(&self) -> BTreeMap<String, String> {
+    fn replicated(&self) -> BTreeMap<String, String> {
         self.replicated.lock().clone()
+    }
+
+    pub(super) fn inherited(&self) -> InheritedSettings {
+        self.inherited.lock().clone()
+    }
+
+    /// Returns true if a flag or a variable forbids this change. A tool may repeat a pinned retention, because nothing
+    /// else ends a longer one that was inherited.
+    fn is_pinned_against(&self, key: &str, value: &str) -> bool {
+        let is_repeated = || self.config.values().get(key).is_some_and(|pinned| pinned == value);
+        self.config.pinned.contains(key) && !(scope_of(key) == SettingScope::Retention && is_repeated())
     }
 
     pub(crate) fn version(&self) -> DataVersion {
@@ -65,14 +88,26 @@ impl Settings {
 }
 
 /// The present values of the settings that can change while the broker runs.
-pub(crate) struct LiveConfigGuard(Guard<Arc<BrokerConfig>>);
+pub(crate) struct LiveConfigGuard(Guard<Arc<LiveConfig>>);
 
 impl Deref for LiveConfigGuard {
     type Target = LiveConfig;
 
     fn deref(&self) -> &LiveConfig {
-        &self.0.live
+        &self.0
     }
+}
+
+fn effective_settings(own: &LiveConfig, inherited: &InheritedSettings) -> LiveConfig {
+    let live = inherited.apply_to(own);
+    if live != InheritedSettings::default().apply_to(own) {
+        warn!(
+            ?inherited,
+            "a master has kept messages for longer than this broker's settings say, so its retention applies; only \
+             `mq admin broker set` shortens it"
+        );
+    }
+    live
 }
 
 /// Omits the values of settings that only Apache's broker has, because some of them are secrets.
@@ -86,21 +121,34 @@ impl Broker {
     /// Changes settings for a tool: saves them, then applies them. Returns a message for the tool's user.
     pub(crate) fn change_settings(&self, by: &str, text: &str) -> Result<Option<String>, ConfigUpdateError> {
         let pairs = java_properties::parse(text);
-        if let Some((key, _)) = pairs.iter().find(|(key, _)| self.settings.config.pinned.contains(key)) {
+        if let Some((key, _)) = pairs.iter().find(|(key, value)| self.settings.is_pinned_against(key, value)) {
             return Err(ConfigUpdateError::Pinned(key.clone()));
         }
-        let remark = self.update_settings(text, &[])?;
+        let remark =
+            self.update_settings(text, &[], |inherited| pairs.iter().for_each(|(key, _)| inherited.remove(key)))?;
         self.audit_completed(by, &AuditEntry::new("change settings", &describe(&pairs)));
         Ok(remark)
     }
 
     /// Applies and saves `text`. The `removed` keys no longer count as changed, so they are not saved or replicated.
-    fn update_settings(&self, text: &str, removed: &[String]) -> Result<Option<String>, ConfigUpdateError> {
+    fn update_settings(
+        &self,
+        text: &str,
+        removed: &[String],
+        change_inherited: impl FnOnce(&mut InheritedSettings),
+    ) -> Result<Option<String>, ConfigUpdateError> {
         let changed = self.settings.changed.lock();
         let planned = config_update::plan(&self.settings.next.load(), text, self.log.store.disk_usage()?)?;
-        changed.update(&planned.pairs, removed)?;
-        info!(settings = describe(&planned.pairs), "settings changed");
-        let live = &planned.config.live;
+        if !planned.pairs.is_empty() {
+            changed.update(&planned.pairs, removed)?;
+            info!(settings = describe(&planned.pairs), "settings changed");
+        }
+        let mut inherited = self.settings.inherited();
+        change_inherited(&mut inherited);
+        if inherited != self.settings.inherited() {
+            self.settings.inherited_file.save(&inherited)?;
+        }
+        let live = &effective_settings(&planned.config.live, &inherited);
         self.metadata.topics.apply_settings(&self.settings.config, live, self.clock.now())?;
         self.metadata.groups.apply_settings(live);
         self.log.store.set_min_free_bytes(live.min_free_disk_bytes);
@@ -109,6 +157,12 @@ impl Broker {
             timers.apply_settings(timer_settings(&self.settings.config, live));
             self.leader_state.notifiers.timers.notify();
         }
+        if let Some(archive) = &self.log.archive {
+            archive.expect_history(inherited.history.as_deref());
+            self.log.retention_clock.set_archive_retention(live.archive_retention());
+        }
+        *self.settings.inherited.lock() = inherited;
+        self.settings.live.store(Arc::new(live.clone()));
         self.settings.next.store(Arc::new(planned.config));
         let mut replicated = self.settings.replicated.lock();
         replicated.extend(planned.pairs);
@@ -119,20 +173,28 @@ impl Broker {
         Ok(planned.remark)
     }
 
-    /// Applies the master's [`Settings::replicated`] on a slave. A setting that the master no longer has returns to
+    /// Returns what slaves copy.
+    pub(crate) fn shared_settings(&self) -> SharedSettings {
+        let archive = self.log.archive.as_ref();
+        let history = archive.and_then(Archive::known_history);
+        let inherited = self.settings.inherited().for_slaves(&self.settings.live(), archive.is_some(), history);
+        SharedSettings { changes: self.settings.replicated(), inherited }
+    }
+
+    /// Applies the master's [`Self::shared_settings`] on a slave. A setting that the master no longer has returns to
     /// its value in this broker's `broker.conf`.
-    pub(crate) fn copy_settings(&self, mut master: BTreeMap<String, String>) -> Result<(), ConfigUpdateError> {
+    pub(crate) fn copy_settings(&self, shared: SharedSettings) -> Result<(), ConfigUpdateError> {
+        let SharedSettings { changes: mut master, inherited } = shared;
         let own = self.settings.replicated();
         master.retain(|key, _| is_replicated(key));
-        if master == own {
+        if master == own && inherited == self.settings.inherited() {
             return Ok(());
         }
         self.settings.config.warn_of_pinned(&master);
-        let restored =
-            self.settings.config.configured_restrictions(|key| own.contains_key(key) && !master.contains_key(key));
+        let restored = self.settings.config.configured_values(|key| own.contains_key(key) && !master.contains_key(key));
         let removed: Vec<String> = restored.keys().cloned().collect();
         master.extend(restored);
-        self.update_settings(&java_properties::print(master), &removed).map(drop)
+        self.update_settings(&java_properties::print(master), &removed, |own| *own = inherited).map(drop)
     }
 
     /// Returns the settings of the start.

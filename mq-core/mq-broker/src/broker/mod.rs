@@ -20,6 +20,7 @@ pub(crate) mod retention_state;
 pub(crate) mod role;
 mod security;
 pub(crate) mod settings;
+mod shared_settings;
 pub(crate) mod standby;
 mod store_listener;
 mod timer_state;
@@ -79,6 +80,7 @@ use retention_state::RetentionState;
 pub(crate) use role::ReplicationState;
 use role::RoleState;
 use settings::{hot_bytes, store_host, store_options, timer_options, transaction_options};
+pub(crate) use shared_settings::SharedSettings;
 use store_listener::StoreEventSink;
 use timer_state::TimerState;
 pub(crate) use topic_copy::TopicSyncOffsetFile;
@@ -172,9 +174,12 @@ impl Broker {
         let leads = role.master().is_some() && store.visible() == store.end();
         let now = clock.now();
         let on_config = |error| StartError::Config { directory: config.config_directory(), error };
+        let settings = Settings::open(&config, now).map_err(on_config)?;
+        // The parts open with the inherited retention.
+        let config = settings.next_config();
         let users = Arc::new(DurableUserTable::open(&config.store_root).map_err(on_config)?);
         let archive_files = ArchiveFiles::new(backend.clone());
-        let archive = open_archive(&config, &store, archive_files.clone(), &users.load(), &clock)?;
+        let archive = open_archive(&settings, &store, archive_files.clone(), &users.load(), &clock)?;
         let topics = Arc::new(TopicTable::open(&config, now).map_err(on_config)?);
         let placement = Arc::new(DelayedMessageRouter {
             topics: topics.clone(),
@@ -218,7 +223,7 @@ impl Broker {
         let delivered = schedule.delivered();
         let recorder = ControlRecorder::new(store.clone(), store_host, clock.clone());
         let broker = Arc::new(Self {
-            settings: Settings::open(&config, now).map_err(on_config)?,
+            settings,
             clock,
             log: Log {
                 durability: DurabilityState::new(&store, config.flush_disk_type),

@@ -45,10 +45,13 @@ impl RetentionState {
         let wall = clock.now();
         let last_stored = Some(store.visible_until()).filter(|at| at.0 > 0).map_or(wall, |at| at.min(wall));
         let last = saved.unwrap_or_else(|| RetentionClockState::trusting(last_stored));
-        let archive_retention = if config.tier.is_enabled() { config.tier.retention } else { Duration::ZERO };
+        let archive_retention = if config.tier.is_enabled() { config.live.archive_retention() } else { Duration::ZERO };
         let retention = config.live.file_reserved_time.max(archive_retention);
         let clock = RetentionClock::start(last, wall, clock.uptime(), retention);
-        let clock = SharedRetentionClock { clock: Arc::new(Mutex::new(clock)), archive_retention };
+        let clock = SharedRetentionClock {
+            clock: Arc::new(Mutex::new(clock)),
+            archive_retention: Arc::new(Mutex::new(archive_retention)),
+        };
         Self { clock, file, saved_at: None, kept_file: None, unread_scan: None }
     }
 
@@ -78,12 +81,16 @@ pub(crate) fn warning_period(retention: Duration) -> Duration {
 pub(crate) struct SharedRetentionClock {
     clock: Arc<Mutex<RetentionClock>>,
     /// A jump has to last this long, too, or a wrong clock would expire the archive after the files' retention.
-    archive_retention: Duration,
+    archive_retention: Arc<Mutex<Duration>>,
 }
 
 impl SharedRetentionClock {
     pub(crate) fn now(&self, clock: &dyn Clock, retention: Duration) -> UnixMillis {
-        self.clock.lock().now(clock.now(), clock.uptime(), retention.max(self.archive_retention))
+        self.clock.lock().now(clock.now(), clock.uptime(), retention.max(*self.archive_retention.lock()))
+    }
+
+    pub(super) fn set_archive_retention(&self, retention: Duration) {
+        *self.archive_retention.lock() = retention;
     }
 }
 
@@ -159,7 +166,10 @@ mod tests {
         let start = UnixMillis(0);
         let wall = ManualClock::at(start);
         let clock = RetentionClock::start(RetentionClockState::trusting(start), start, Duration::ZERO, 30 * DAY);
-        let shared = SharedRetentionClock { clock: Arc::new(Mutex::new(clock)), archive_retention: 30 * DAY };
+        let shared = SharedRetentionClock {
+            clock: Arc::new(Mutex::new(clock)),
+            archive_retention: Arc::new(Mutex::new(30 * DAY)),
+        };
         wall.set(start.plus(1000 * DAY));
         for (passed, expected) in [(0, 0), (29, 29), (1, 1030)] {
             wall.advance(passed * DAY);

@@ -98,9 +98,9 @@ pub(crate) fn transaction_options(
     placement: Arc<dyn DelayedDeliveryPolicy>,
 ) -> CoordinatorOptions {
     let mut options = CoordinatorOptions::new(config.broker_name.as_str(), store_host);
-    let CheckTimingSettings { timeout, check_interval, check_max } = transaction_schedule(&config.live);
-    options.rules = txn_coordinator::CheckSettingsAndLimits { timeout, check_interval, check_max, ..options.rules };
-    options.rules.retention = config.live.file_reserved_time;
+    let CheckTimingSettings { timeout, check_interval, check_max, retention } = transaction_schedule(&config.live);
+    options.rules =
+        txn_coordinator::CheckSettingsAndLimits { timeout, check_interval, check_max, retention, ..options.rules };
     // A segment must have room for all messages of a transaction and their headers.
     options.max_set_bytes =
         options.max_set_bytes.min(usize::try_from(config.commit_log_segment_bytes / 2).unwrap_or(0));
@@ -113,5 +113,6 @@ pub(crate) fn transaction_schedule(live: &LiveConfig) -> CheckTimingSettings {
         timeout: live.transaction_timeout,
         check_interval: live.transaction_check_interval,
         check_max: live.transaction_check_max,
+        retention: live.file_reserved_time,
     }
 }

@@ -18,6 +18,7 @@ use txn_coordinator::{CheckCount, HalfOffset};
 use super::Broker;
 use super::control_records::DelayAndTimerProgress;
 use super::replica::GroupReplicaState;
+use crate::config::ConfigError;
 use crate::control::{ControlRecordReplayer, ControlReplayBatch, ControlReplayError, ReplicatedTableName, has_users};
 
 type TableError = Box<dyn Error + Send + Sync>;
@@ -30,6 +31,8 @@ pub(crate) enum StandbyError {
     Replay(#[from] ControlReplayError),
     #[error("a table cannot be changed: {0}")]
     Table(#[from] TableError),
+    #[error(transparent)]
+    Settings(#[from] ConfigError),
 }
 
 impl StandbyError {
@@ -50,6 +53,17 @@ impl Broker {
     pub(crate) fn replay_committed(&self, replica: &GroupReplicaState) -> Result<(), StandbyError> {
         let replay = replica.replay.lock();
         if replica.leader.get().is_some() { Ok(()) } else { self.catch_up(replica, replay) }
+    }
+
+    /// Returns true if files should not expire yet, because this replica is behind and its group may have a longer
+    /// retention by now. It may wait for the disk.
+    pub(crate) fn defers_expiry(&self) -> bool {
+        let Some(replica) = self.replication.role.replica() else { return false };
+        // With a tier the archive has the files, and a full disk could never catch up.
+        if self.log.archive.is_some() || !self.log.store.has_room() {
+            return false;
+        }
+        self.readiness().is_err() || self.replay_committed(replica).is_err()
     }
 
     fn catch_up(
@@ -84,6 +98,8 @@ impl Broker {
     /// Makes an elected replica ready to lead, once its whole log is committed. It may wait for the disk.
     pub(crate) fn take_over(&self, replica: &GroupReplicaState) -> Result<(), StandbyError> {
         self.catch_up(replica, replica.replay.lock())?;
+        // The election may have come before this replica learnt of the archive.
+        self.settings.check_bucket_is_named()?;
         *replica.replay.lock() = ControlRecordReplayer::default();
         replica.member.mark_bootstrapped().map_err(TableError::from)?;
         self.delivery.pops.reload(&self.metadata.offsets);

@@ -1,7 +1,7 @@
 //! Explains names in a `broker.conf` that this broker does not have: what it does instead, or which setting was
 //! probably meant.
 
-use super::{ConfigWarning, SettingChangePolicy, table};
+use super::{ConfigWarning, SettingChangePolicy, SettingScope, table};
 
 /// Settings that tools may not change in RocketMQ either, and one with a secret, which a change would save and log.
 const FORBIDDEN: &[&str] =
@@ -16,6 +16,10 @@ pub(crate) fn change_of(key: &str) -> Option<SettingChangePolicy> {
     } else {
         table::find(key).map(|setting| setting.change)
     }
+}
+
+pub(crate) fn scope_of(key: &str) -> SettingScope {
+    table::find(key).map_or(SettingScope::Local, |setting| setting.scope)
 }
 
 /// The most edits by which a typo differs from its key. Many keys differ from each other by a single short word.

@@ -10,6 +10,7 @@ use super::{BrokerConfig, DeleteHours};
 /// The largest number that a timer slot can count on disk, and Apache's default of `timerCongestNumEachSlot`. It means
 /// no limit.
 pub(crate) const UNLIMITED_SLOT: u64 = i32::MAX as u64;
+const DEFAULT_ARCHIVE_RETENTION: Duration = Duration::from_hours(720);
 
 fields! {
     /// Settings whose changes apply at once.
@@ -33,6 +34,9 @@ fields! {
         /// True if consumers may filter by SQL92.
         pub property_filter: bool,
         pub file_reserved_time: Duration,
+        /// Read it through [`LiveConfig::archive_retention`].
+        pub archive_reserved_time: Option<Duration>,
+        pub deletes_expired_objects: bool,
         pub delete_hours: DeleteHours,
         /// Above this use of the disk, expired messages are deleted at any hour.
         pub max_used_disk_percent: u8,
@@ -52,6 +56,15 @@ fields! {
         pub reject_transactions: bool,
         /// A connection is closed after this time of silence. Clients send a heartbeat every 30 s.
         pub max_idle: Duration,
+    }
+}
+
+impl LiveConfig {
+    /// Returns how long the archive keeps the messages of a topic without `reserve.time`. Turning the tier on does not
+    /// shorten their life.
+    #[must_use]
+    pub fn archive_retention(&self) -> Duration {
+        self.archive_reserved_time.unwrap_or_else(|| DEFAULT_ARCHIVE_RETENTION.max(self.file_reserved_time))
     }
 }
 

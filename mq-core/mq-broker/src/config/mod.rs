@@ -51,7 +51,7 @@ use mq_store::IndexOptions;
 use delay_levels::DelayLevels;
 pub use host::{Host, HostError};
 pub(crate) use hours::DeleteHours;
-pub(crate) use keys::change_of;
+pub(crate) use keys::{change_of, scope_of};
 pub use keys::{is_secret, key_of_variable};
 pub use live::LiveConfig;
 pub(crate) use live::UNLIMITED_SLOT;
@@ -60,7 +60,7 @@ pub(crate) use memory::usable_memory_bytes;
 pub use pop::PopConfig;
 pub use replication::{BrokerRole, ReplicationConfig};
 pub use security::{Security, SecurityError, SecuritySettings};
-pub use setting::{Setting, SettingChangePolicy};
+pub use setting::{Setting, SettingChangePolicy, SettingScope};
 pub use table::settings;
 pub use tier::{BucketSettings, SharedObjectStore, TierConfig};
 
@@ -142,7 +142,7 @@ fields! {
         pub replication: ReplicationConfig = ReplicationConfig::empty(),
         pub pop: PopConfig = PopConfig::empty(),
         pub tier: TierConfig = TierConfig::empty(),
-        /// The values from `broker.conf` of the restrictions that [`BrokerConfig::apply_changed`] has overwritten.
+        /// The values from `broker.conf` of the replicated settings that [`BrokerConfig::apply_changed`] has overwritten.
         pub overridden: BTreeMap<String, String>,
         /// The keys that a flag or an environment variable has set. Tools cannot change them.
         pub pinned: BTreeSet<String>,
@@ -221,9 +221,9 @@ pub enum ConfigError {
     )]
     UsersWithoutTierKey,
     #[error(
-        "this store has messages in an archive (checkback/tier/state.json), and no bucket is named, so consumers would \
-         skip them: set objectStoreBucket or tieredStoreFilePath as before, or set tieredStorageLevel=DISABLE to go on \
-         without the archived messages"
+        "this store has messages in an archive, and no bucket is named, so consumers would skip them: set \
+         objectStoreBucket or tieredStoreFilePath as before or as at the master, or set tieredStorageLevel=DISABLE to go \
+         on without the archived messages"
     )]
     ArchiveWithoutTier,
 }

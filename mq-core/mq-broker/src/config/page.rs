@@ -6,13 +6,13 @@ use std::fmt::Write;
 
 use mq_test_support::assert_golden_text;
 
-use super::setting::{Setting, SettingChangePolicy};
+use super::setting::{Setting, SettingChangePolicy, SettingScope};
 use super::{BrokerConfig, table};
 
 const PAGE: &str = include_str!("../../../../docs/reference/settings.md");
 
 fn rows(settings: &[Setting]) -> String {
-    let mut rows = String::from("| key | value | default | changed | |\n|---|---|---|---|---|\n");
+    let mut rows = String::from("| key | value | default | changed | scope | |\n|---|---|---|---|---|---|\n");
     for setting in settings {
         let Setting { key, default, help, .. } = setting;
         let value = setting.expected().trim_end_matches(',').replace('|', "\\|");
@@ -22,7 +22,14 @@ fn rows(settings: &[Setting]) -> String {
             SettingChangePolicy::NextStart => "restart",
             SettingChangePolicy::Never => "file",
         };
-        writeln!(rows, "| `{key}` | {value} | {default} | {changed} | {help} |").expect("a string takes it");
+        let scope = match setting.scope {
+            SettingScope::Local => "local",
+            SettingScope::Replicated => "shared: replicated",
+            SettingScope::Retention => "shared: retention",
+            SettingScope::Archive => "shared: archive",
+            SettingScope::Identical => "shared: identical",
+        };
+        writeln!(rows, "| `{key}` | {value} | {default} | {changed} | {scope} | {help} |").expect("a string takes it");
     }
     rows
 }

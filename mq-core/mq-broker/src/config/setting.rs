@@ -16,6 +16,21 @@ pub enum SettingChangePolicy {
     Never,
 }
 
+/// How the nodes of one broker name share a setting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingScope {
+    /// Each node has its own value.
+    Local,
+    /// A tool changes it at the master, and slaves copy the change.
+    Replicated,
+    /// It is replicated, and a node also keeps messages at least as long as its master did (`InheritedSettings`).
+    Retention,
+    /// It locates the archive. A node that does not find its master's history there cannot lead.
+    Archive,
+    /// The master of a group rejects a replica with another value.
+    Identical,
+}
+
 /// A setting of `broker.conf`.
 pub struct Setting {
     /// Its name in `broker.conf`.
@@ -24,6 +39,7 @@ pub struct Setting {
     /// `$HOSTNAME` stand for the machine's.
     pub default: &'static str,
     pub change: SettingChangePolicy,
+    pub scope: SettingScope,
     value: &'static dyn SettingAccessor,
     /// Explains the setting to operators.
     pub help: &'static str,
@@ -35,12 +51,16 @@ pub(super) const fn setting(
     change: SettingChangePolicy,
     value: &'static dyn SettingAccessor,
 ) -> Setting {
-    Setting { key, default, change, value, help: "" }
+    Setting { key, default, change, scope: SettingScope::Local, value, help: "" }
 }
 
 impl Setting {
     pub(super) const fn help(self, help: &'static str) -> Self {
         Self { help, ..self }
+    }
+
+    pub(super) const fn shared(self, scope: SettingScope) -> Self {
+        Self { scope, ..self }
     }
 
     /// Returns true if the default is a value that every machine has.

@@ -2,7 +2,7 @@
 //!
 //! To add a setting, write its row here and the field that it names. Everything else follows from the row: valid lines
 //! of `broker.conf`, what tools read and change, the errors, and the tables of `docs/reference/settings.md`, which
-//! `BLESS=1 cargo test -p mq-broker settings_page` writes.
+//! `BLESS=1 cargo test -p mq-broker settings_page` writes. A row without `shared` is local to each node.
 
 use std::borrow::Cow;
 use std::ops::{RangeFrom, RangeFull, RangeInclusive};
@@ -19,6 +19,7 @@ use super::kinds::{
     SECONDS, SettingCodec, SettingValueError, ValidatingCodec, has_port,
 };
 use super::setting::SettingChangePolicy::{AtOnce, Never, NextStart};
+use super::setting::SettingScope::{Archive, Identical, Replicated, Retention};
 use super::setting::{ConfigField, FixedValueSetting, Setting, SettingAccessor, setting};
 use super::tier::{DEFAULT_REGION, EndpointCodec};
 use super::{BrokerConfig, BrokerRole, DeleteHours, FlushDiskType, Host, MAX_QUEUES_PER_TOPIC};
@@ -62,8 +63,10 @@ const PERCENTAGE: FnCodec<u8> = FnCodec {
 
 const NAME_AND_ADDRESSES: &[Setting] = &[
     setting("brokerClusterName", "DefaultCluster", NextStart, &ConfigField(|c| &mut c.cluster_name, NAME))
+        .shared(Identical)
         .help("The cluster that the broker belongs to."),
     setting("brokerName", "$HOSTNAME", NextStart, &ConfigField(|c| &mut c.broker_name, NAME))
+        .shared(Identical)
         .help("Name servers and clients know the broker by this name."),
     setting("bindAddress", "127.0.0.1", Never, &ConfigField(|c| &mut c.bind_address, HOST))
         .help("The broker listens on this address; RocketMQ listens on all addresses."),
@@ -93,6 +96,7 @@ const NAME_AND_ADDRESSES: &[Setting] = &[
              connections.",
     ),
     setting("brokerPermission", "6", AtOnce, &ConfigField(|c| &mut c.live.permission, PERMISSION))
+        .shared(Replicated)
         .help("What clients may do on this broker, even if a topic allows more."),
 ];
 
@@ -351,6 +355,7 @@ const FILES: &[Setting] = &[
         Never,
         &ConfigField(|c| &mut c.commit_log_segment_bytes, LOG_FILE),
     )
+    .shared(Identical)
     .help("The length of a file of the log. The files of an existing store keep their length."),
     setting(
         "mappedFileSizeConsumeQueue",
@@ -388,6 +393,7 @@ const FILES: &[Setting] = &[
     )
     .help("The entries of an index file."),
     setting("fileReservedTime", "72", AtOnce, &ConfigField(|c| &mut c.live.file_reserved_time, HOURS))
+        .shared(Retention)
         .help("The broker keeps messages for this time. With a tier, `tieredStoreFileReservedTime` does that."),
     setting("deleteWhen", "04", AtOnce, &ConfigField(|c| &mut c.live.delete_hours, HOURS_OF_THE_DAY))
         .help("The broker deletes messages older than `fileReservedTime` at these hours, local time."),
@@ -437,6 +443,11 @@ const HOURS: FnCodec<Duration> = FnCodec {
     read: |text| text.parse::<u32>().ok().map(|hours| Duration::from_secs(3600 * u64::from(hours))),
     show: |time| Some((time.as_secs() / 3600).to_string()),
 };
+const OPTIONAL_HOURS: FnCodec<Option<Duration>> = FnCodec {
+    expected: HOURS.expected,
+    read: |text| if text.is_empty() { Some(None) } else { (HOURS.read)(text).map(Some) },
+    show: |time| time.as_ref().map_or(Some(String::new()), HOURS.show),
+};
 const HOURS_OF_THE_DAY: FnCodec<DeleteHours> = FnCodec {
     expected: "hours of the day like 04 or 04;16",
     read: DeleteHours::parse,
@@ -467,8 +478,10 @@ impl SettingAccessor for CommitLogPathAccessor {
 
 const TIER: &[Setting] = &[
     setting("objectStoreBucket", "", Never, &ConfigField(|c| &mut c.tier.bucket_settings.bucket, BUCKET_NAME))
+        .shared(Archive)
         .help("The broker archives its log in this S3 bucket. Naming it turns the tier on."),
     setting("objectStoreEndpoint", "", Never, &ConfigField(|c| &mut c.tier.bucket_settings.endpoint, EndpointCodec))
+        .shared(Archive)
         .help("The S3 server of the bucket. Without it the bucket is at AWS."),
     setting(
         "objectStoreRegion",
@@ -476,6 +489,7 @@ const TIER: &[Setting] = &[
         Never,
         &ConfigField(|c| &mut c.tier.bucket_settings.region, BUCKET_NAME),
     )
+    .shared(Archive)
     .help("The region of the bucket."),
     setting("objectStoreAccessKey", "", Never, &ConfigField(|c| &mut c.tier.bucket_settings.access_key, CREDENTIAL))
         .help(
@@ -490,6 +504,7 @@ const TIER: &[Setting] = &[
         Never,
         &ConfigField(|c| &mut c.tier.bucket_settings.directory, ARCHIVE_DIRECTORY),
     )
+    .shared(Archive)
     .help("The broker archives its log in this directory instead of a bucket. Naming it turns the tier on."),
     setting("tieredStorageLevel", "NOT_IN_DISK", Never, &ConfigField(|c| &mut c.tier.is_disabled, TIER_LEVEL)).help(
         "`DISABLE` turns the tier off, also for a store that has an archive. Consumers then skip the messages \
@@ -505,17 +520,31 @@ const TIER: &[Setting] = &[
         "Each line has a key of 64 hex digits. The first key encrypts new objects, and all decrypt. A broker with \
          users or authentication needs it. RocketMQ does not have this setting.",
     ),
-    setting("tieredStoreFileReservedTime", "720", NextStart, &ConfigField(|c| &mut c.tier.retention, HOURS)).help(
+    setting(
+        "tieredStoreFileReservedTime",
+        "",
+        AtOnce,
+        &ConfigField(|c| &mut c.live.archive_reserved_time, OPTIONAL_HOURS),
+    )
+    .shared(Retention)
+    .help(
         "The archive keeps messages for this time, unless their topic's `reserve.time` has a number of hours \
-         above 0. RocketMQ's default is 72.",
+         above 0. Without it, the time is 720 hours, or `fileReservedTime` if that is longer. RocketMQ's \
+         default is 72.",
     ),
     setting("tieredStoreLocalReservedTime", "600", NextStart, &ConfigField(|c| &mut c.tier.local_retention, SECONDS))
         .help(
             "An archived file of the log stays on the disk for this time after its last message, unless the disk is \
          fuller than `diskMaxUsedSpaceRatio`. RocketMQ does not have this setting.",
         ),
-    setting("tieredStoreDeleteFileEnable", "true", NextStart, &ConfigField(|c| &mut c.tier.deletes_expired, BoolCodec))
-        .help("The master deletes expired objects from the bucket."),
+    setting(
+        "tieredStoreDeleteFileEnable",
+        "true",
+        AtOnce,
+        &ConfigField(|c| &mut c.live.deletes_expired_objects, BoolCodec),
+    )
+    .shared(Retention)
+    .help("The master deletes expired objects from the bucket."),
     setting(
         "tieredStoreGroupCommitTimeout",
         "30000",
@@ -572,10 +601,13 @@ const PART_BYTES: IntegerCodec<RangeInclusive<u64>> = IntegerCodec(1024..=256 <<
 
 const MESSAGES: &[Setting] = &[
     setting("autoCreateTopicEnable", "true", AtOnce, &ConfigField(|c| &mut c.live.auto_create_topic, BoolCodec))
+        .shared(Replicated)
         .help("A send creates its topic."),
     setting("autoCreateSubscriptionGroup", "true", AtOnce, &ConfigField(|c| &mut c.live.auto_create_group, BoolCodec))
+        .shared(Replicated)
         .help("A consumer creates its group."),
     setting("defaultTopicQueueNums", "8", AtOnce, &ConfigField(|c| &mut c.live.default_topic_queues, QUEUES))
+        .shared(Replicated)
         .help("A topic that a send creates has at most this many queues."),
     setting("traceTopicEnable", "false", NextStart, &ConfigField(|c| &mut c.trace_topic, BoolCodec))
         .help("The broker has the topic for clients' message traces."),
@@ -585,6 +617,7 @@ const MESSAGES: &[Setting] = &[
         NextStart,
         &ConfigField(|c| &mut c.max_message_bytes, IntegerCodec(1024.., "bytes")),
     )
+    .shared(Replicated)
     .help("The broker rejects longer messages."),
     setting(
         "maxTransferCountOnMessageInMemory",
@@ -621,10 +654,12 @@ const MESSAGES: &[Setting] = &[
     )
     .help("The limit of bytes if the first message comes from the disk. RocketMQ has 65,536."),
     setting("enablePropertyFilter", "false", AtOnce, &ConfigField(|c| &mut c.live.property_filter, BoolCodec))
+        .shared(Replicated)
         .help("Consumers may filter by SQL92."),
     setting("longPollingEnable", "true", AtOnce, &ConfigField(|c| &mut c.live.long_polling, BoolCodec))
         .help("A pull that finds no message waits for one."),
     setting("storeReplyMessageEnable", "true", AtOnce, &ConfigField(|c| &mut c.live.store_replies, BoolCodec))
+        .shared(Replicated)
         .help("The broker stores replies to requests, besides pushing them to the requester."),
     setting("useServerSideResetOffset", "true", AtOnce, &ConfigField(|c| &mut c.live.server_side_reset, BoolCodec))
         .help("The broker resets offsets itself, instead of asking the connected consumers to do it."),
@@ -639,18 +674,24 @@ const TRANSFER_BYTES: ValidatingCodec<IntegerCodec<RangeFull>, usize> =
     ValidatingCodec(IntegerCodec(.., "bytes"), |bytes| Ok(bytes.min(MAX_PULL_BYTES)));
 
 const DELAY: &[Setting] = &[
-    setting("messageDelayLevel", DEFAULT_LEVELS, NextStart, &ConfigField(|c| &mut c.delay_levels, DELAY_LEVELS)).help(
-        "The delays of the levels, from level 1. From the third on they are also the waits before retries. A \
+    setting("messageDelayLevel", DEFAULT_LEVELS, NextStart, &ConfigField(|c| &mut c.delay_levels, DELAY_LEVELS))
+        .shared(Replicated)
+        .help(
+            "The delays of the levels, from level 1. From the third on they are also the waits before retries. A \
          message that waits in a level that is gone comes at its time.",
-    ),
+        ),
     setting("timerWheelEnable", "true", NextStart, &ConfigField(|c| &mut c.timer_wheel, BoolCodec))
+        .shared(Identical)
         .help("Producers may send messages for any time."),
     setting("timerMaxDelaySec", "259200", AtOnce, &ConfigField(|c| &mut c.live.timer_max_delay, SECONDS))
+        .shared(Replicated)
         .help("The broker rejects messages for a time that is farther ahead."),
-    setting("timerPrecisionMs", "1000", NextStart, &ConfigField(|c| &mut c.timer_precision, TIMER_PRECISION)).help(
-        "How exactly messages come at their time. The broker uses the next smaller one of 100, 200, 500 and \
+    setting("timerPrecisionMs", "1000", NextStart, &ConfigField(|c| &mut c.timer_precision, TIMER_PRECISION))
+        .shared(Identical)
+        .help(
+            "How exactly messages come at their time. The broker uses the next smaller one of 100, 200, 500 and \
          1000.",
-    ),
+        ),
     setting(
         "timerRollWindowSlot",
         "172800",
@@ -667,8 +708,10 @@ const DELAY: &[Setting] = &[
         AtOnce,
         &ConfigField(|c| &mut c.live.timer_congestion, TIMER_CONGESTION),
     )
+    .shared(Replicated)
     .help("One slot of the timer takes this many messages; the broker rejects further ones."),
     setting("recallMessageEnable", "false", NextStart, &ConfigField(|c| &mut c.recall, BoolCodec))
+        .shared(Replicated)
         .help("Producers may recall messages that wait."),
 ];
 
@@ -682,6 +725,7 @@ const TIMER_PRECISION: ValidatingCodec<DurationCodec, Duration> = ValidatingCode
 
 const TRANSACTIONS: &[Setting] = &[
     setting("transactionTimeOut", "6000", AtOnce, &ConfigField(|c| &mut c.live.transaction_timeout, MILLISECONDS))
+        .shared(Replicated)
         .help("The time from a half message to its first check. A check that is planned already keeps its time."),
     setting(
         "transactionCheckInterval",
@@ -689,6 +733,7 @@ const TRANSACTIONS: &[Setting] = &[
         AtOnce,
         &ConfigField(|c| &mut c.live.transaction_check_interval, MILLISECONDS),
     )
+    .shared(Replicated)
     .help("The time between two checks of a half message."),
     setting(
         "transactionCheckMax",
@@ -696,13 +741,16 @@ const TRANSACTIONS: &[Setting] = &[
         AtOnce,
         &ConfigField(|c| &mut c.live.transaction_check_max, IntegerCodec(.., "checks")),
     )
+    .shared(Replicated)
     .help("The broker parks a half message after this many checks."),
     setting("rejectTransactionMessage", "false", AtOnce, &ConfigField(|c| &mut c.live.reject_transactions, BoolCodec))
+        .shared(Replicated)
         .help("The broker rejects half messages."),
 ];
 
 const POP: &[Setting] = &[
     setting("defaultMessageRequestMode", "PULL", NextStart, &ConfigField(|c| &mut c.pop.default_mode, REQUEST_MODE))
+        .shared(Replicated)
         .help("With `POP`, groups whose queues the broker assigns pop instead of pulling."),
     setting(
         "defaultPopShareQueueNum",
@@ -710,6 +758,7 @@ const POP: &[Setting] = &[
         NextStart,
         &ConfigField(|c| &mut c.pop.default_share_queues, IntegerCodec(.., "queues")),
     )
+    .shared(Replicated)
     .help("In a group that pops by this default, each consumer shares this many queues; -1 means all."),
     setting(
         "popPollingSize",
@@ -728,6 +777,7 @@ const POP: &[Setting] = &[
     setting("popFromRetryProbability", "20", NextStart, &ConfigField(|c| &mut c.pop.retry_first_percent, PERCENTAGE))
         .help("Retries come first in this part of the pops."),
     setting("enableRetryTopicV2", "true", NextStart, &ConfigField(|c| &mut c.pop.retry_topic_v2, BoolCodec))
+        .shared(Replicated)
         .help("Retries go to `%RETRY%group+topic`, which no two groups share. Authentication turns it on."),
     setting(
         "retrieveMessageFromPopRetryTopicV1",
@@ -735,6 +785,7 @@ const POP: &[Setting] = &[
         NextStart,
         &ConfigField(|c| &mut c.pop.read_retry_topic_v1, BoolCodec),
     )
+    .shared(Replicated)
     .help("With `enableRetryTopicV2`, pops read the old retry topic too."),
     setting("enablePopMessageThreshold", "false", NextStart, &ConfigField(|c| &mut c.pop.has_threshold, BoolCodec))
         .help("The broker applies `popInflightMessageThreshold`."),

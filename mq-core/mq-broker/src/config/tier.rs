@@ -20,11 +20,8 @@ fields! {
         pub is_disabled: bool,
         pub encryption_key_file: Option<PathBuf>,
         pub archive: ArchiveOptions,
-        /// How long the archive keeps the messages of a topic without `reserve.time`.
-        pub retention: Duration,
         /// How long an archived segment stays on a disk that has room.
         pub local_retention: Duration,
-        pub deletes_expired: bool,
         /// It is used instead of `bucket_settings`. Only tests set it.
         pub object_store: Option<SharedObjectStore>,
     }

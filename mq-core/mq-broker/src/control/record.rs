@@ -46,7 +46,7 @@ pub(crate) enum ReplicatedTableName {
     Resets,
     /// The progress of delay levels and timers.
     Deliveries,
-    /// The restrictions that tools have set, such as `brokerPermission`.
+    /// The replicated settings that tools have changed, the retention, and the archive's history.
     Settings,
 }
 

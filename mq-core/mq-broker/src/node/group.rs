@@ -27,7 +27,7 @@ use crate::background::archive;
 use crate::broker::replica::GroupReplicaState;
 use crate::broker::settings::{address_for_slaves, advertised_host, replication_port};
 use crate::broker::{Broker, RunError, StartError};
-use crate::config::{BrokerConfig, Host};
+use crate::config::{BrokerConfig, Host, SettingScope, scope_of};
 use crate::handle::RequestTarget;
 
 /// How often a slave applies control records, and a replica tests its disk.
@@ -45,16 +45,16 @@ pub(super) fn member(config: &BrokerConfig, backend: Arc<dyn Backend>) -> Result
     let identity = directory::identity(&*backend, config)?;
     directory::make_log_private(config);
     let host = advertised_host(config);
+    let mut identical = config.values();
+    // The member adds the length that the files of its store really have.
+    identical.retain(|key, _| scope_of(key) == SettingScope::Identical && *key != "mappedFileSizeCommitLog");
     let options = MemberOptions {
         cluster: config.cluster_name.clone(),
         addresses: ReplicaAddresses { clients: host.with_port(config.listen_port), slaves: address_for_slaves(config) },
         // A replica that is bound to one IP, or has a host name, was given that address on purpose.
         has_dynamic_address: config.bind_address.is_unspecified() && matches!(host, Host::Ip(_)),
         name_servers: config.name_servers.clone(),
-        shared_settings: vec![
-            format!("brokerClusterName={}", config.cluster_name),
-            format!("timerPrecisionMs={}", config.timer_precision.as_millis()),
-        ],
+        shared_settings: identical.iter().map(|(key, value)| format!("{key}={value}")).collect(),
         max_lag: config.replication.max_lag,
         connector: config.security.connector(),
         port: replication_port(config),
@@ -242,7 +242,7 @@ async fn follow(
     Ok(elected)
 }
 
-/// Saves the committed mark, and tells the controller whether the disk has room.
+/// Saves the committed mark, and tells the controller whether the disk has room and the replica may lead.
 ///
 /// The mark is also saved while the log stands still, as a test of the disk. Free space does not show that a disk is
 /// broken, or that a full copy-on-write file system rejects writes into reserved files. Slaves test theirs in the same
@@ -256,6 +256,11 @@ async fn watch_disk(broker: &Arc<Broker>) -> Infallible {
             }
             replica.member.set_full(saved.is_err() || !broker.log.store.has_room());
             broker.log.store.set_replicas_full(replica.member.are_too_many_full());
+            let lacks_archive = broker.lacks_archive();
+            let was_ineligible = replica.member.set_ineligible(lacks_archive);
+            if lacks_archive && !was_ineligible {
+                warn!("this replica cannot lead, because it lacks the archive of its group; see `mq tier status`");
+            }
         });
         probe.await;
         sleep(TICK_INTERVAL).await;

@@ -152,7 +152,7 @@ pub(crate) async fn set(
     confirmed(&confirm, &name)?;
     let mut nodes = nodes_of(&console.admin, &name).await?;
     let doc = console.setting_doc(&key);
-    // Slaves copy a restriction from their master, and would reject the request.
+    // Slaves copy a replicated setting from their master, and would reject the request.
     let is_copied = doc.is_some_and(|doc| doc.is_replicated) && nodes.iter().any(|node| node.row.checkback);
     if is_copied || doc.is_none_or(|doc| doc.change != SettingEffectTime::AtOnce) {
         nodes.truncate(1);

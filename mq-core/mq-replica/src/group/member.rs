@@ -52,6 +52,7 @@ struct MemberLocalState {
     /// `None` while the store is closed.
     store: Option<Store>,
     is_full: bool,
+    is_ineligible: bool,
     /// `None` until the store was open once.
     is_empty: Option<bool>,
     /// True if the next registration asks to leave the in-sync set.
@@ -99,6 +100,11 @@ impl Member {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.own.lock().is_full
+    }
+
+    /// Says whether the controller must not elect this replica, which still copies the log. Returns the former value.
+    pub fn set_ineligible(&self, is_ineligible: bool) -> bool {
+        std::mem::replace(&mut self.own.lock().is_ineligible, is_ineligible)
     }
 
     /// Ends the present role before the store closes. A replica that `leaves` is not coming back soon.
@@ -247,7 +253,7 @@ impl Member {
             token,
             incarnation,
             end: end.unwrap_or_default(),
-            can_lead: end.is_some(),
+            can_lead: end.is_some() && !own.is_ineligible,
             is_full: own.is_full,
         }
     }

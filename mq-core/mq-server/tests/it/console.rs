@@ -111,9 +111,9 @@ fn the_lists_add_up_two_brokers_and_show_a_slave_with_its_master() {
     console.wait_until("/api/brokers", |brokers| cells(brokers, ["name", "inSync"]) == nodes);
     let page = console.wait_until("/api/topics?from=1", |page| page["total"] == 3);
     assert_eq!(cells(&page, ["name", "messages"]), json!([["b-only", 1], ["shared", 2]]));
-    let retention = json!({"key": "fileReservedTime", "value": "5", "confirm": "broker-b"});
-    let done = console.post("/api/brokers/broker-b/settings", &retention);
-    assert_eq!(done["done"].as_str().unwrap().matches("fileReservedTime is 5").count(), 2, "{done}");
+    let local = json!({"key": "deleteWhen", "value": "05", "confirm": "broker-b"});
+    let done = console.post("/api/brokers/broker-b/settings", &local);
+    assert_eq!(done["done"].as_str().unwrap().matches("deleteWhen is 05").count(), 2, "{done}");
     let restriction = json!({"key": "brokerPermission", "value": "4", "confirm": "broker-b"});
     let done = console.post("/api/brokers/broker-b/settings", &restriction);
     assert_eq!(done["isPartial"], false, "the slave copies a restriction: {done}");

@@ -74,7 +74,7 @@ impl Writer {
             bytes: context.options.part_bytes.clamp(1, MAX_OBJECT_LOG_BYTES / 2),
             span_ms: i64::try_from(context.options.part_span.as_millis()).unwrap_or(i64::MAX).max(1),
         };
-        let last = self.state.newest.max(context.pin.get().map(|pin| pin.history));
+        let last = self.state.newest.max(context.known_history());
         let generation = last.map_or(0, |last| last.generation).saturating_add(1);
         let id = HistoryId { generation, tag: self.tag(reason, start, limits).await? };
         let manifest = Manifest {

@@ -58,8 +58,12 @@ pub(crate) struct ArchiveContext {
 #[derive(Clone, Default)]
 pub(crate) struct Progress {
     pub(crate) view: Option<Arc<ArchiveView>>,
-    /// The bucket has no history, and this node has never followed one.
+    /// The bucket has no history, and this node knows of none.
     pub(crate) is_empty: bool,
+    /// The history that a master of this log has followed.
+    pub(crate) expected: Option<HistoryId>,
+    /// The last listing lacks `expected`, and this node has never followed a history.
+    pub(crate) is_wrong_bucket: bool,
     /// Where the local log began at the listing that gave `view` or `is_empty`.
     pub(crate) listed_min_local: LogOffset,
     pub(crate) uploaded_end: LogOffset,
@@ -72,6 +76,12 @@ pub(crate) struct Progress {
 impl ArchiveContext {
     pub(crate) fn bucket(&self) -> &Bucket {
         &self.cache.bucket
+    }
+
+    /// Returns the newest history that this node or its master has followed.
+    pub(crate) fn known_history(&self) -> Option<HistoryId> {
+        let pinned = self.pin.get().map(|pin| pin.history);
+        pinned.max(self.progress.lock().expected)
     }
 
     fn segment_end(&self, at: LogOffset) -> LogOffset {

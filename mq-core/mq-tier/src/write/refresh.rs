@@ -45,6 +45,7 @@ struct Choice {
     conflict: Option<TierError>,
     /// The history is pinned, and no newer one is in doubt.
     is_current: bool,
+    is_wrong_bucket: bool,
 }
 
 impl Writer {
@@ -61,11 +62,14 @@ impl Writer {
             at: Instant::now(),
             uptime: context.clock.uptime(),
         };
+        // It is read first, because its manifest may be newer than the listing otherwise.
+        let expected = context.progress.lock().expected;
         let histories = context.bucket().histories().await?;
-        let Choice { history, conflict, is_current } = self.choose(&histories, role).await?;
+        let Choice { history, conflict, is_current, is_wrong_bucket } = self.choose(&histories, expected, role).await?;
         let is_empty = histories.is_empty() && conflict.is_none();
         let is_known = is_empty || history.is_some();
         context.progress.lock().is_empty = is_empty;
+        context.progress.lock().is_wrong_bucket = is_wrong_bucket;
         if conflict.is_some() {
             context.progress.lock().removable_until = LogOffset::ZERO;
         }
@@ -89,7 +93,12 @@ impl Writer {
     }
 
     /// Finds the newest history that has this log, and pins it.
-    async fn choose(&mut self, histories: &[ListedHistory], role: ArchiveRole) -> Result<Choice, TierError> {
+    async fn choose(
+        &mut self,
+        histories: &[ListedHistory],
+        expected: Option<HistoryId>,
+        role: ArchiveRole,
+    ) -> Result<Choice, TierError> {
         let context = self.context.clone();
         let pin = context.pin.get();
         let pinned = pin.map(|pin| pin.history);
@@ -100,7 +109,11 @@ impl Writer {
         for history in candidates {
             let (survey, comparison) = self.compare(history, role).await?;
             let is_pinned = Some(history.id) == pinned;
-            let is_proven = comparison.is_proven(&survey);
+            // A follower, or a leader whose log is not committed yet, may still find an equal object.
+            let is_final = role == ArchiveRole::Leader && survey.end().0 <= survey.committed;
+            // The former master may have uploaded only log that is older than this node's files.
+            let is_inherited = is_final && Some(history.id) == expected && comparison.conflict.is_none();
+            let is_proven = is_inherited || comparison.is_proven(&survey);
             choice.conflict = choice.conflict.or_else(|| comparison.conflict.clone());
             if is_pinned || is_proven {
                 let restored_end = pin.filter(|_| is_pinned).and_then(|pin| pin.restored_end);
@@ -115,10 +128,14 @@ impl Writer {
                 let is_restored = restored_end.is_some() && !is_continued;
                 let conflict = choice.conflict.filter(|_| !is_restored);
                 let is_current = is_newest && !is_restored && conflict.is_none();
-                return Ok(Choice { history: Some((survey, comparison)), conflict, is_current });
+                return Ok(Choice {
+                    history: Some((survey, comparison)),
+                    conflict,
+                    is_current,
+                    is_wrong_bucket: false,
+                });
             }
-            // A follower, or a leader whose log is not committed yet, may still prove this history.
-            if role == ArchiveRole::Leader && survey.end().0 <= survey.committed {
+            if is_final {
                 let reason = "is a history that has nothing in common with the log";
                 choice.conflict.get_or_insert_with(|| conflict(&context, &history.id.manifest(), reason));
             }
@@ -127,9 +144,11 @@ impl Writer {
             }
             is_newest = false;
         }
-        if let Some(pinned) = pinned {
+        let unlisted = expected.filter(|expected| histories.iter().all(|history| history.id != *expected));
+        choice.is_wrong_bucket = pinned.is_none() && unlisted.is_some();
+        if let Some(missing) = pinned.or(unlisted) {
             choice.conflict =
-                Some(conflict(&context, &pinned.manifest(), "is the history of this log, but is missing"));
+                Some(conflict(&context, &missing.manifest(), "is the history of this log, but is missing"));
         }
         Ok(choice)
     }

@@ -183,3 +183,34 @@ async fn files_removed_before_their_upload_make_a_counted_gap() {
     let report = backup.verify().await.unwrap();
     assert_eq!((report.gaps, report.errors), (vec![gap], vec![]));
 }
+
+#[tokio::test]
+async fn successor_continues_an_expected_history_that_ends_before_its_files() {
+    let objects = FaultyStore::new();
+    let master = Node::new(&objects);
+    master.send(0..20);
+    master.archive.flush().await.unwrap();
+    master.send(20..120);
+    let successor = Node::new(&objects);
+    successor.copy(&master, master.store.end());
+    successor.remove_below(LogOffset(2 * SEGMENT_BYTES));
+    assert!(successor.settle(Leader).await.unwrap_err().is_conflict(), "no object proves the history");
+    successor.archive.expect_history(master.archive.known_history().as_deref());
+    successor.archive.flush().await.unwrap();
+    assert_eq!(backup(&objects).await.range(), LogOffset::ZERO..successor.store.end());
+    assert_eq!(successor.archive.status().gaps, 1);
+}
+
+#[tokio::test]
+async fn bucket_without_the_expected_history_is_a_conflict_until_a_fork() {
+    let master = archived_node(&FaultyStore::new()).await;
+    let node = Node::new(&FaultyStore::new());
+    node.copy(&master, master.store.end());
+    node.settle(Follower).await.unwrap();
+    node.archive.expect_history(master.archive.known_history().as_deref());
+    assert!(node.archive.queue_bounds("T", QueueId(0)).is_err(), "no reader skips the archive");
+    assert!(node.settle(Leader).await.unwrap_err().is_conflict());
+    assert!(node.archive.is_wrong_bucket());
+    node.archive.fork().await.unwrap();
+    assert!(!node.archive.is_wrong_bucket());
+}

@@ -29,6 +29,7 @@ pub struct CheckTimingSettings {
     pub timeout: Duration,
     pub check_interval: Duration,
     pub check_max: u32,
+    pub retention: Duration,
 }
 
 impl Default for CheckSettingsAndLimits {

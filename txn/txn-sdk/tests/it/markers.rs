@@ -257,7 +257,6 @@ async fn cleaned_rows_are_unknown_never_rollback<D: TestDatabase>(engine: Databa
     assert_eq!(markers.verdict(old, OWNER).await, Verdict::Unknown, "a clock that falls back lowers no horizon");
 }
 
-/// Two groups share a database and keep their rows for different times.
 async fn cleanup_does_not_wait_for_an_open_transaction<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
     let markers = markers::<D>(&file).await;
@@ -271,6 +270,7 @@ async fn cleanup_does_not_wait_for_an_open_transaction<D: TestDatabase>(engine: 
     assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 1);
 }
 
+/// Two groups share a database and keep their rows for different times.
 async fn each_group_cleans_its_own_markers<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
     let database = file.open::<D>().await;

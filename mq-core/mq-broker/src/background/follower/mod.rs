@@ -111,6 +111,8 @@ async fn follow(
     slave.synced_to(broker.log.store.end()).await;
     log_comparison::compare_logs(&broker.log.store, &mut master).await?;
     queues::copy_starts(&broker.log, &broker.replication, &mut master).await?;
+    // Old files of the log must not arrive before the master's retention.
+    tables::copy_settings(broker, &mut master).await?;
     let tables = async {
         let ended = copy_tables(broker, slave, &mut master).await;
         slave.set_caught_up(false);

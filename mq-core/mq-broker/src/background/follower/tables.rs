@@ -1,16 +1,16 @@
-//! Copies the master's topics, groups, request modes and restrictions.
+//! Copies the master's topics, groups, request modes and shared settings.
 
 use std::sync::Arc;
 
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::ids::LogOffset;
-use mq_protocol::{java_properties, topic};
+use mq_protocol::{body, topic};
 use mq_store::{Clock, Store};
 
 use super::master::MasterClient;
 use super::{FollowError, TableError, run_blocking, unless_rejected};
-use crate::broker::{Broker, MetadataTables, REPLICATED_FIELD};
+use crate::broker::{Broker, MetadataTables, REPLICATED_FIELD, SharedSettings};
 use crate::tables::topics::TopicTable;
 
 pub(super) async fn copy_topics(broker: &Arc<Broker>, master: &mut MasterClient) -> Result<(), FollowError> {
@@ -34,9 +34,11 @@ pub(super) async fn copy_topics(broker: &Arc<Broker>, master: &mut MasterClient)
 pub(super) async fn copy_settings(broker: &Arc<Broker>, master: &mut MasterClient) -> Result<(), FollowError> {
     let response = master.find(Command::request(request::GET_BROKER_CONFIG)).await?;
     if let Some(response) = response {
-        // A master without restrictions omits the field.
-        let text = response.ext.get(REPLICATED_FIELD).cloned().unwrap_or_default();
-        let settings = java_properties::parse(&text).into_iter().collect();
+        let settings = match response.ext.get(REPLICATED_FIELD) {
+            Some(json) => body::from_json("shared settings", json.as_bytes())?,
+            // Apache's master has no such field.
+            None => SharedSettings::default(),
+        };
         run_blocking(broker, move |broker| Ok(broker.copy_settings(settings)?)).await;
     }
     Ok(())

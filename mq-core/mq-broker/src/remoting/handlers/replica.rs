@@ -20,9 +20,7 @@ pub(crate) fn settings(service: &Service, from: &Connection, _: &Command) -> Han
     service.settings(from).and_then(|BrokerSettingsSnapshot { values, version, replicated }| {
         let version = String::from_utf8(to_json(&version).into()).expect("JSON is UTF-8").into();
         let mut response = body(java_properties::print(values).into())?.with_header(&BrokerConfigResponse { version });
-        if !replicated.is_empty() {
-            response.head.ext.push(REPLICATED_FIELD, java_properties::print(replicated));
-        }
+        response.head.ext.push(REPLICATED_FIELD, replicated);
         Ok(response)
     })
 }

@@ -16,19 +16,19 @@ pub struct BrokerSettingsSnapshot {
     /// Changed settings have their new values, even if they wait for a restart.
     pub values: BTreeMap<&'static str, String>,
     pub version: DataVersion,
-    /// The changes that slaves copy.
-    pub replicated: BTreeMap<String, String>,
+    /// The JSON of what slaves copy.
+    pub replicated: String,
 }
 
 impl Service {
     /// Saves and applies settings in the format of `broker.conf`. Returns a message for the operator, if there is one.
     pub fn change_settings(&self, from: &Connection, text: String) -> PendingResult<'_, Option<String>> {
-        let restricts = java_properties::parse(&text).iter().any(|(key, _)| is_replicated(key));
-        let operation = if restricts { Operation::ChangeReplicatedSettings } else { Operation::ChangeSettings };
+        let is_shared = java_properties::parse(&text).iter().any(|(key, _)| is_replicated(key));
+        let operation = if is_shared { Operation::ChangeReplicatedSettings } else { Operation::ChangeSettings };
         let by = from.audit_name();
         self.run_blocking(from, operation, move |broker| {
             let changed = Completion::Ready(broker.change_settings(&by, &text)?);
-            Ok(if restricts { once_routed(broker, changed) } else { changed })
+            Ok(if is_shared { once_routed(broker, changed) } else { changed })
         })
     }
 
@@ -38,7 +38,7 @@ impl Service {
             ready(BrokerSettingsSnapshot {
                 values,
                 version: broker.settings.version(),
-                replicated: broker.settings.replicated(),
+                replicated: serde_json::to_string(&broker.shared_settings()).expect("settings have text keys"),
             })
         })
     }

@@ -263,14 +263,14 @@ async fn a_slave_returns_to_its_broker_conf_when_the_master_no_longer_has_a_rest
     let env = BrokerEnv::new();
     let file = env.directory.path().join("config/broker.properties");
     std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-    std::fs::write(&file, "brokerPermission=4\ntransactionCheckMax=3\n").unwrap();
+    std::fs::write(&file, "brokerPermission=4\ndeleteWhen=03\n").unwrap();
     let master = master(&BrokerEnv::new(), "").await;
     let slave = slave(&env, &master, "brokerPermission=2").await;
     let mut tool = slave.connect().await;
     eventually("the slave restores its setting", async || {
         let settings = tool.call(Command::request(request::GET_BROKER_CONFIG)).await.body;
         let is_restored = String::from_utf8_lossy(&settings).contains("brokerPermission=2");
-        is_restored && std::fs::read_to_string(&file).unwrap().trim() == "transactionCheckMax=3"
+        is_restored && std::fs::read_to_string(&file).unwrap().trim() == "deleteWhen=03"
     })
     .await;
 }
@@ -282,4 +282,18 @@ async fn a_promoted_slave_keeps_the_retention_of_its_master() {
     slave(&env, &master, "").await.stop().await.unwrap();
     let promoted = env.start().await;
     assert_eq!(crate::settings::value_of(&mut promoted.connect().await, "fileReservedTime").await, "2160");
+}
+
+#[tokio::test]
+async fn a_tool_ends_an_inherited_retention_by_repeating_the_pinned_one() {
+    let master = master(&BrokerEnv::new(), "fileReservedTime=2160").await;
+    let env = BrokerEnv::new();
+    slave(&env, &master, "").await.stop().await.unwrap();
+    let pinned = [("fileReservedTime".to_owned(), "5".to_owned())];
+    let promoted = env.start_with(|config| assert_eq!(config.pin(pinned.into()).unwrap(), [])).await;
+    let mut tool = promoted.connect().await;
+    for (hours, code, applied) in [(6, response::NO_PERMISSION, "2160"), (5, response::SUCCESS, "5")] {
+        assert_eq!(tool.call(crate::settings::update(format!("fileReservedTime={hours}"))).await.code, code);
+        assert_eq!(crate::settings::value_of(&mut tool, "fileReservedTime").await, applied);
+    }
 }

@@ -26,13 +26,13 @@ const MESSAGES: u32 = 600;
 const DAMAGE_REMEDY: &str = "put it back";
 
 /// `mq up` whose topics have one queue.
-struct ArchivingBroker {
-    process: MqProcess,
-    directory: TempDir,
+pub(super) struct ArchivingBroker {
+    pub(super) process: MqProcess,
+    pub(super) directory: TempDir,
 }
 
 impl ArchivingBroker {
-    fn start(bucket: &str) -> Self {
+    pub(super) fn start(bucket: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let configuration = format!("brokerName=broker-a\n{SMALL_FILES}{QUICK_ARCHIVE}{bucket}");
         let mut process = MqProcess::new(directory.path(), &configuration).unwrap();
@@ -41,7 +41,7 @@ impl ArchivingBroker {
         Self { process, directory }
     }
 
-    fn remove_local_messages(&self) {
+    pub(super) fn remove_local_messages(&self) {
         let end = close_segments(self.process.broker);
         wait_until_only_archived(self.process.broker, &self.process.store(), end);
     }

@@ -1,0 +1,60 @@
+//! What a master tells its slaves, and a restore, about its settings. With it, one node's `broker.conf` cannot delete or
+//! hide the messages of all.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::LiveConfig;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SharedSettings {
+    /// The replicated settings that tools have changed.
+    pub(super) changes: BTreeMap<String, String>,
+    pub(super) inherited: InheritedSettings,
+}
+
+/// How long a master keeps messages, and where. The default demands nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct InheritedSettings {
+    file_retention_seconds: u64,
+    archive_retention_seconds: u64,
+    keeps_expired_objects: bool,
+    /// The id of the archive's history. `None`: the master has no archive.
+    pub(super) history: Option<String>,
+}
+
+impl InheritedSettings {
+    /// Returns the settings that apply on a node: its own, unless the inherited ones keep messages for longer.
+    pub(super) fn apply_to(&self, own: &LiveConfig) -> LiveConfig {
+        let mut live = own.clone();
+        live.file_reserved_time = own.file_reserved_time.max(Duration::from_secs(self.file_retention_seconds));
+        let archive_retention = live.archive_retention().max(Duration::from_secs(self.archive_retention_seconds));
+        live.archive_reserved_time = Some(archive_retention);
+        live.deletes_expired_objects &= !self.keeps_expired_objects;
+        live
+    }
+
+    /// Returns what the slaves of this node inherit. Without a tier, its own settings of the archive have no effect.
+    pub(super) fn for_slaves(mut self, live: &LiveConfig, has_tier: bool, history: Option<String>) -> Self {
+        self.file_retention_seconds = live.file_reserved_time.as_secs();
+        if has_tier {
+            self.archive_retention_seconds = live.archive_retention().as_secs();
+            self.keeps_expired_objects = !live.deletes_expired_objects;
+        }
+        Self { history, ..self }
+    }
+
+    /// Drops the inherited value of a setting, because an operator has chosen another.
+    pub(super) fn remove(&mut self, key: &str) {
+        match key {
+            "fileReservedTime" => self.file_retention_seconds = 0,
+            "tieredStoreFileReservedTime" => self.archive_retention_seconds = 0,
+            "tieredStoreDeleteFileEnable" => self.keeps_expired_objects = false,
+            _ => {}
+        }
+    }
+}
