@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
-use mq_protocol::{lite, topic};
+use mq_protocol::topic;
 use mq_store::backend::DiskUsage;
 use mq_store::{Clock, OldestSegment, ReadError, Store};
 use mq_tier::Archive;
@@ -29,8 +29,7 @@ const MAX_LOGGED_HALF_MESSAGES: usize = 1_000;
 pub(crate) const MAX_REMOVED_FILES: usize = 10;
 /// Why a segment that is due may not be deleted.
 const STILL_NEEDED: &str = "it has messages that are still to be delivered, half messages that are pending \
-    or parked (`mq admin txn list --parked`), pops that are under way, messages that a slave lacks, or messages of lite \
-    topics that are younger than fileReservedTime";
+    or parked (`mq admin txn list --parked`), pops that are under way, or messages that a slave lacks";
 const NOT_ARCHIVED: &str = "it is not archived yet; `mq tier status` shows why";
 const CLOCK_JUMPED: &str = "an expired file is kept for now, because the clock has jumped ahead or the broker was down \
     for long; if the clock is right, `mq admin broker clean log` deletes it";
@@ -85,8 +84,6 @@ struct RetentionInput {
     waiting_from: LogOffset,
     /// The archive has the files that end at or below this.
     archived_until: LogOffset,
-    /// The first message of a parent of lite topics. These are not read from the archive, so they stay until they expire.
-    lite_from: LogOffset,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,26 +108,27 @@ fn decide(rules: &RetentionRules, input: &RetentionInput, segment: OldestSegment
     let is_full = !input.usage.has_room(rules.segment_bytes, rules.min_free_bytes);
     let forced = rules.forcibly && is_full;
     let needs_room = fills || is_full;
-    let is_held_by_lite = segment.end > input.lite_from && !expired;
     let is_due = match rules.local_reserved {
         Some(local) => expired || needs_room || segment.closed_at.plus(local) <= input.wall,
         None => expired && (rules.hours.has(input.hour) || input.is_manual || needs_room),
     };
-    let reason = match () {
-        () if is_due && rules.local_reserved.is_none() => RetentionDecision::Expired,
-        () if is_due && segment.end <= input.archived_until && !is_held_by_lite => RetentionDecision::Archived,
-        () if forced => RetentionDecision::Forced,
-        () if !is_due => return RetentionDecision::Keep,
-        () if segment.end > input.archived_until => return RetentionDecision::NotArchived,
-        () => RetentionDecision::Needed,
+    let reason = if is_due && rules.local_reserved.is_none() {
+        RetentionDecision::Expired
+    } else if is_due && segment.end <= input.archived_until {
+        RetentionDecision::Archived
+    } else if forced {
+        RetentionDecision::Forced
+    } else if is_due {
+        return RetentionDecision::NotArchived;
+    } else {
+        return RetentionDecision::Keep;
     };
     let kept_from = if forced { input.needed_from } else { input.needed_from.min(input.waiting_from) };
-    match reason {
-        _ if reason != RetentionDecision::Needed && segment.end <= kept_from => reason,
-        // Timers often keep a young archived file. That is no cause for a warning, or for moving parked half messages.
-        _ if !(expired || needs_room || input.is_manual) => RetentionDecision::Keep,
-        _ => RetentionDecision::Needed,
+    if segment.end <= kept_from {
+        return reason;
     }
+    // A young archived file often stays for a few rounds. That is no cause for a warning.
+    if expired || needs_room || input.is_manual { RetentionDecision::Needed } else { RetentionDecision::Keep }
 }
 
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
@@ -259,22 +257,8 @@ fn read_input(broker: &Broker, is_manual: bool) -> Result<RetentionInput, ReadEr
     let uncopied_from = broker.replication.role.uncopied_from();
     let waiting_from = waiting_from.into_iter().chain(uncopied_from).min().unwrap_or(LogOffset(u64::MAX));
     let archived_until = broker.log.archive.as_ref().map_or(LogOffset::ZERO, Archive::removable_until);
-    let lite_from = if broker.log.archive.is_some() { lite_from(broker)? } else { LogOffset(u64::MAX) };
     let hour = local_hour(now);
-    Ok(RetentionInput { now, wall: now, hour, usage, is_manual, needed_from, waiting_from, archived_until, lite_from })
-}
-
-/// Returns where the first message of a parent of lite topics lies.
-fn lite_from(broker: &Broker) -> Result<LogOffset, ReadError> {
-    let store = &broker.log.store;
-    let topics = broker.metadata.topics.version();
-    let mut first = LogOffset(u64::MAX);
-    for parent in topics.changed_since(None).into_iter().filter(|config| lite::is_parent(config)) {
-        for (topic, queue, _) in store.queue_ends(&parent.topic_name) {
-            first = first.min(first_at(store, &topic, queue, QueueOffset::ZERO)?.unwrap_or(first));
-        }
-    }
-    Ok(first)
+    Ok(RetentionInput { now, wall: now, hour, usage, is_manual, needed_from, waiting_from, archived_until })
 }
 
 /// Logs transactions that have no verdict and can no longer get one.
@@ -394,7 +378,6 @@ mod tests {
         needed_from: LogOffset(u64::MAX),
         waiting_from: LogOffset(u64::MAX),
         archived_until: LogOffset(100),
-        lite_from: LogOffset(u64::MAX),
     };
 
     #[test]
@@ -408,7 +391,6 @@ mod tests {
         let unarchived = RetentionInput { archived_until: LogOffset(99), ..INPUT };
         let needed = RetentionInput { needed_from: LogOffset(99), ..INPUT };
         let waiting = RetentionInput { waiting_from: LogOffset(99), ..INPUT };
-        let lite = RetentionInput { lite_from: LogOffset(99), ..INPUT };
         let [expired, due, fresh] = [3_600_000, 6_600_000, 6_600_001].map(UnixMillis);
         for (what, rules, input, closed_at, decision) in [
             ("due, at any hour", rules, INPUT, due, Archived),
@@ -430,11 +412,6 @@ mod tests {
             ("needed, no room, may be forced", forcing, used(99, needed), due, Needed),
             ("a slave lacks it", rules, waiting, due, Keep),
             ("a slave lacks it, no room", rules, used(99, waiting), due, Needed),
-            ("lite", rules, lite, due, Keep),
-            ("lite, no room", rules, used(99, lite), due, Needed),
-            ("lite, no room, may be forced", forcing, used(99, lite), due, Forced),
-            ("lite, expired", rules, lite, expired, Archived),
-            ("lite from its end on", rules, RetentionInput { lite_from: LogOffset(100), ..INPUT }, due, Archived),
         ] {
             let segment = OldestSegment { base: LogOffset(0), end: LogOffset(100), closed_at };
             assert_eq!(decide(&rules, &input, segment), decision, "{what}");

@@ -1,5 +1,5 @@
 //! The log as clients see it: local and archived messages as one, without deleted and expired ones. Every read for a
-//! client comes here. The broker's own readers of system topics and lite topics read the store.
+//! client comes here. The broker's own readers of system topics read the store.
 //!
 //! Functions that return a [`LogRead`] may wait for the disk. A segment may be removed at any moment, so each of them
 //! reads the store first and checks afterwards whether the result still holds.
@@ -135,6 +135,36 @@ impl Log {
         }))
     }
 
+    /// Returns where the first message of a topic lies that was stored at or after `time`. `None`: the store has it, if
+    /// there is one.
+    pub(crate) fn first_archived_since(
+        &self,
+        topic: &str,
+        queues: u32,
+        time: UnixMillis,
+    ) -> LogRead<Option<LogOffset>> {
+        let Some(archive) = self.archive_of(topic).cloned() else { return LogRead::Local(None) };
+        if self.is_local_since(time) {
+            return LogRead::Local(None);
+        }
+        let topic = topic.to_owned();
+        LogRead::archived(async move {
+            let mut places = Vec::new();
+            for queue in 0..queues {
+                if let Some(offset) = archive.offset_by_time(&topic, QueueId(queue), time).await? {
+                    let records = archive.read_queue(&topic, QueueId(queue), offset).await?;
+                    places.extend(records.first().map(|record| record.log_offset));
+                }
+            }
+            Ok(places.into_iter().min())
+        })
+    }
+
+    /// Returns when the record at `at` was stored, for display. An archived one gets the time of the first local record.
+    pub(crate) fn known_time_at(&self, at: LogOffset) -> Option<UnixMillis> {
+        Some(self.store.read(at.max(self.store.min_local())).ok()??.store_timestamp)
+    }
+
     /// Returns true if the store has all messages that were stored at `time` or later.
     fn is_local_since(&self, time: UnixMillis) -> bool {
         self.store.min_local() == LogOffset::ZERO || self.first_local_time().is_some_and(|first| first < time)
@@ -142,7 +172,7 @@ impl Log {
 
     /// Returns the store time of the first local record. `None`: there is none, or it is unreadable.
     pub(crate) fn first_local_time(&self) -> Option<UnixMillis> {
-        Some(self.store.read(self.store.min_local()).ok()??.store_timestamp)
+        self.known_time_at(LogOffset::ZERO)
     }
 
     /// Reads a message of a queue. It finds one that has [expired](Log::is_expired) while it was in flight.

@@ -4,6 +4,7 @@ use std::pin::Pin;
 
 use mq_protocol::ids::{QueueOffset, UnixMillis};
 use mq_protocol::properties::{self, name};
+use mq_protocol::record::StoredMessage;
 use mq_protocol::{java, record};
 use mq_store::{PullFilter, PullLimits, PullStatus, PulledRecords, QueueBounds};
 use mq_tier::ArchivedRecord;
@@ -77,6 +78,16 @@ pub(crate) struct FetchedRecords {
 impl FetchedRecords {
     pub(crate) fn first_store_time(&self) -> Option<UnixMillis> {
         self.records.first().map(|record| record.store_timestamp)
+    }
+
+    /// Returns the offset at which a reader continues after these records.
+    pub(crate) fn end(&self) -> QueueOffset {
+        self.records.last().map_or(self.local_min, |last| last.queue_offset.plus(1))
+    }
+
+    /// Decodes the records, and leaves out damaged ones.
+    pub(crate) fn messages(&self) -> Vec<StoredMessage> {
+        self.records.iter().filter_map(|record| StoredMessage::decode(&record.bytes).ok()).collect()
     }
 
     /// Selects messages as a pull of the store does. `None`: the records do not tell what lies at `from`.

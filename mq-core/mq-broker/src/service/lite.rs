@@ -2,27 +2,28 @@
 //!
 //! Subscriptions and pops run on the blocking pool, because the index and the messages may be on disk only.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::body::TopicConfig;
-use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::lite::{self, LiteGroupSettings};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, ReceiptHandle};
 use mq_protocol::record::StoredMessage;
 use tokio::time::{Instant, timeout_at};
 use tracing::{debug, error, warn};
 
-use super::completion::ready;
+use super::completion::{after_read, ready};
 use super::pop::admit_invisible_time;
 use super::read_rules::check_restrictions;
 use super::receipts::{check_handle, millis};
 use super::{
     Completion, CompletionResult, Operation, PendingResult, PopReceipt, ReceivedMessage, Service, VisibilityChange,
 };
-use crate::broker::{Broker, Target};
+use crate::broker::{Broker, LogRead, Target};
 use crate::delivery::lite::{
-    InFlightMessage, LiteDeliveryId, LiteName, LiteParent, LitePopRequest, LiteSubscriptionChange,
+    InFlightMessage, LiteDeliveryId, LiteName, LiteParent, LitePopRequest, LiteStart, LiteSubscriptionChange,
     LiteSubscriptionRequest, TakenMessages,
 };
 use crate::error::BrokerError;
@@ -48,12 +49,25 @@ impl Service {
                 if settings.is_wildcard && !request.names.is_empty() {
                     return Err(BrokerError::wildcard_subscription(&request.group));
                 }
-                let parent = match request.change {
-                    LiteSubscriptionChange::Add(Some(_)) => caught_up(broker, &config)?,
-                    _ => broker.delivery.lite.get_or_create(&request.topic),
+                let queues = config.read_queue_nums.max(config.write_queue_nums);
+                let archived = match request.change {
+                    LiteSubscriptionChange::Add(Some(LiteStart::Time(time))) => {
+                        broker.log.first_archived_since(&request.topic, queues, time)
+                    }
+                    _ => LogRead::Local(None),
                 };
-                parent.subscribe(broker.lite_context(&request.topic), &client, settings, &request)?;
-                ready(())
+                after_read(broker, archived, move |broker, archived| {
+                    let mut request = request;
+                    if let Some(at) = archived {
+                        request.change = LiteSubscriptionChange::Add(Some(LiteStart::Position(at)));
+                    }
+                    let parent = match request.change {
+                        LiteSubscriptionChange::Add(Some(_)) => caught_up(broker, &config)?,
+                        _ => broker.delivery.lite.get_or_create(&request.topic),
+                    };
+                    parent.subscribe(broker.lite_context(&request.topic), &client, settings, &request)?;
+                    ready(())
+                })
             })
     }
 }
@@ -116,18 +130,55 @@ fn pop(
         debug!(%error, "the pop goes on with the messages that are indexed");
     }
     let TakenMessages { messages, offered } = parent.take(context, &from, settings, &request);
-    let messages = read(broker, &parent, &request, messages);
-    if !messages.is_empty() || Instant::now() >= until {
-        return ready(messages);
-    }
-    let broker = broker.clone();
-    Ok(Completion::from_future(async move {
-        let woken = timeout_at(until, offered.notified());
-        if broker.peers.held.revoked.run_until_cancelled(woken).await.is_none() {
-            return Err(BrokerError::stops_serving());
+    after_read(broker, fetch_archived(broker, &messages), move |broker, archived| {
+        let messages = read(broker, &parent, &request, messages, archived);
+        if !messages.is_empty() || Instant::now() >= until {
+            return ready(messages);
         }
-        Ok(Completion::blocking(&broker, move |broker| pop(broker, from, request, until)))
-    }))
+        let broker = broker.clone();
+        Ok(Completion::from_future(async move {
+            let woken = timeout_at(until, offered.notified());
+            if broker.peers.held.revoked.run_until_cancelled(woken).await.is_none() {
+                return Err(BrokerError::stops_serving());
+            }
+            Ok(Completion::blocking(&broker, move |broker| pop(broker, from, request, until)))
+        }))
+    })
+}
+
+/// Archived messages by their places. `None`: the message has expired, or lies in a gap of the archive.
+type ArchivedMessages = HashMap<LogOffset, Option<StoredMessage>>;
+
+/// Fetches those of the taken messages that are not local, until the response is full or a request fails.
+fn fetch_archived(broker: &Broker, taken: &[(LiteName, InFlightMessage)]) -> LogRead<ArchivedMessages> {
+    let mut reads = Vec::new();
+    for (_, message) in taken {
+        let at = message.id.log_offset;
+        if at < broker.log.store.min_local()
+            && let Ok(LogRead::Archived(read)) = broker.log.message_at(at)
+        {
+            reads.push((at, read));
+        }
+    }
+    if reads.is_empty() {
+        return LogRead::Local(ArchivedMessages::new());
+    }
+    LogRead::archived(async move {
+        let mut archived = ArchivedMessages::new();
+        let mut bytes = 0;
+        for (at, read) in reads {
+            let Ok(stored) = read.await.inspect_err(|error| warn!(%at, %error, "a lite message cannot be fetched"))
+            else {
+                break;
+            };
+            bytes += stored.as_ref().map_or(0, |stored| stored.size as usize);
+            archived.insert(at, stored);
+            if bytes >= MAX_POP_BYTES {
+                break;
+            }
+        }
+        Ok(archived)
+    })
 }
 
 /// Reads the messages that a pop has taken, without the parent's lock. Gives back those that do not fit into the
@@ -137,6 +188,7 @@ fn read(
     parent: &LiteParent,
     request: &LitePopRequest,
     taken: Vec<(LiteName, InFlightMessage)>,
+    mut archived: ArchivedMessages,
 ) -> Vec<ReceivedMessage> {
     let mut messages = Vec::new();
     let mut bytes = 0;
@@ -146,7 +198,13 @@ fn read(
             parent.change(&request.group, &name, message.id, UnixMillis(0), true);
             continue;
         }
-        match broker.log.store.read(message.id.log_offset) {
+        let fetched = archived.remove(&message.id.log_offset);
+        let is_archived = fetched.is_some();
+        match fetched.map_or_else(|| broker.log.store.read(message.id.log_offset), Ok) {
+            Ok(None) if is_archived => {
+                warn!(lite_topic = &*name, group = %request.group, "a message that the archive lacks is skipped");
+                let _ = parent.ack(broker.lite_context(&request.topic), &request.group, &name, message.id);
+            }
             Ok(Some(stored)) => {
                 bytes += stored.size as usize;
                 messages.push(received(broker, request, &name, message, stored));

@@ -134,11 +134,14 @@ pub(super) fn millis(duration: Duration) -> i64 {
 /// Appends the copy of a message, and with it the acknowledgement unless its pop is orderly.
 fn store_dead_letter(broker: &Arc<Broker>, from: Connection, receipt: PopReceipt) -> CompletionResult<()> {
     if let Some(lite) = LiteReceipt::new(broker, &receipt)? {
-        return if lite.is_in_flight() {
-            append_dead_letter(broker, &from, &receipt, broker.log.store.read(lite.id.log_offset)?, None)
-        } else {
-            ready(())
-        };
+        if !lite.is_in_flight() {
+            return ready(());
+        }
+        let read = broker.log.message_at(lite.id.log_offset)?;
+        let receipt = receipt.clone();
+        return after_read(broker, read, move |broker, stored| {
+            append_dead_letter(broker, &from, &receipt, stored, None)
+        });
     }
     let VerifiedReceipt { stored_topic, offset, .. } = VerifiedReceipt::new(broker, &receipt)?;
     let topic = stored_topic.into_owned();

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ByteString;
-use mq_protocol::ids::UnixMillis;
+use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_store::{MessageArrival, Store, StoreListener};
 use parking_lot::RwLock;
 use tokio::sync::Notify;
@@ -27,6 +27,7 @@ use tokio::sync::Notify;
 pub(crate) use self::batch::{InFlightMessage, LiteDeliveryId};
 pub(crate) use self::parent::{LiteParent, TakenMessages};
 pub(crate) use self::report::{LiteBacklog, LiteProgress};
+pub(crate) use self::scan::ArchivedRun;
 use crate::error::BrokerError;
 use crate::limits::MAX_LITE_TOPICS;
 use crate::tables::offsets::LiteOffsets;
@@ -63,6 +64,8 @@ pub enum LiteStart {
     Tail(u64),
     /// The first message that was stored at or after this time.
     Time(UnixMillis),
+    /// The first message at or after this place in the log.
+    Position(LogOffset),
 }
 
 pub(crate) struct LitePopRequest {
@@ -92,11 +95,13 @@ pub(crate) struct LiteParents {
     by_topic: RwLock<HashMap<String, Arc<LiteParent>>>,
     /// Notified when a parent has messages that are not indexed.
     pub(crate) unindexed: Notify,
+    /// Notified when the index of a parent waits for archived messages.
+    pub(crate) unfetched: Notify,
 }
 
 impl LiteParents {
     pub(crate) fn new(directory: PathBuf) -> Self {
-        Self { directory, by_topic: RwLock::default(), unindexed: Notify::new() }
+        Self { directory, by_topic: RwLock::default(), unindexed: Notify::new(), unfetched: Notify::new() }
     }
 
     pub(crate) fn get(&self, topic: &str) -> Option<Arc<LiteParent>> {

@@ -39,6 +39,7 @@ pub(super) fn start_position(
     let offset = match start {
         LiteStart::Offset(offset) => offset,
         LiteStart::Tail(messages) => topic.end().saturating_sub(messages),
+        LiteStart::Position(at) => topic.offset_at(at)?,
         LiteStart::Time(time) => {
             let mut range = topic.offset_at(LogOffset::ZERO)?..topic.end();
             while !range.is_empty() {

@@ -144,11 +144,11 @@ fn group_info(broker: &Broker, from: &Connection, header: &GetLiteGroupInfo) -> 
 }
 
 fn lag(broker: &Broker, progress: &LiteProgress) -> LiteTopicLag {
-    let next = progress.next.and_then(|at| broker.log.store.read(at).ok().flatten());
+    let next = progress.next.and_then(|at| broker.log.known_time_at(at));
     LiteTopicLag {
         lite_topic: progress.name.to_string(),
         lag_count: progress.lag(),
-        earliest_unconsumed_timestamp: next.map_or(-1, |stored| stored.store_timestamp.0),
+        earliest_unconsumed_timestamp: next.map_or(-1, |time| time.0),
     }
 }
 

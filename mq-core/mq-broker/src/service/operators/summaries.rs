@@ -93,9 +93,9 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     summary.in_flight = lite.in_flight;
     let oldest = topics.filter_map(|topic| add_topic(broker, &topic, &mut summary)).chain(lite.oldest).min();
     // A damaged record leaves its group without this value, and must not hide the other groups.
-    let oldest = oldest.and_then(|at| broker.log.store.read(at).ok().flatten());
+    let oldest = oldest.and_then(|at| broker.log.known_time_at(at));
     // A time that is set already is that of an archived message.
-    summary.waiting_since = summary.waiting_since.or(oldest.map(|message| message.store_timestamp.0));
+    summary.waiting_since = summary.waiting_since.or(oldest.map(|time| time.0));
     let dead_letters = unread::dead_letters(&broker.log, &broker.metadata, name);
     summary.dead_letters = dead_letters.stored;
     summary.open_dead_letters = dead_letters.open;

@@ -1,5 +1,6 @@
 //! Tests of lite topics at the service, and their client. `group/service.rs` has the one with a failover.
 
+mod archive;
 mod delivery;
 mod expiry;
 mod tools;

@@ -22,7 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::bucket::SharedBucket;
 use super::consumers::{DEAD_LETTERS, POPPERS, PULLERS, RETRIES, read_queue};
 use super::model::{RETENTION, ShardModel};
-use super::plan::{HOUR, MAX_QUEUES, MAX_SKEW, PlanStep, TOPICS, Topology};
+use super::plan::{HOUR, MAX_QUEUES, MAX_SKEW, MessageKind, PARCELS, PlanStep, QueueSelector, TOPICS, Topology};
 use super::producer::{ModelCheckedProducer, PRODUCERS};
 use super::shard::{MIN_FREE_BYTES, SEGMENT_BYTES, Shard};
 use super::tier_faults::TierCoverage;
@@ -321,9 +321,20 @@ impl Cluster {
     }
 
     async fn expire(&mut self, shard: usize) {
+        let subject = &mut self.subjects[shard];
+        if subject.model.has_tier {
+            // Whatever waits, a healthy tier leaves each machine only the files of the last hours.
+            subject.send(QueueSelector { topic: PARCELS, queue: 0 }, MessageKind::Timer(24 * HOUR), false).await;
+            self.outlive_files(shard, Duration::ZERO).await;
+        }
+        self.outlive_files(shard, RETENTION).await;
+    }
+
+    /// Lets `retention` and some hours pass. Then no machine may have any of the present log files.
+    async fn outlive_files(&mut self, shard: usize, retention: Duration) {
         let old = self.subjects[shard].fill_segment().await;
         // After a clock was set back, only a file from a later time shows when the older ones were closed.
-        for time in [2 * MAX_SKEW, RETENTION + 2 * MAX_SKEW + HOUR] {
+        for time in [2 * MAX_SKEW, retention + 2 * MAX_SKEW + HOUR] {
             self.advance(time).await;
             self.settle().await;
             self.subjects[shard].fill_segment().await;

@@ -2,6 +2,7 @@
 
 mod accepted_loss;
 mod read;
+mod renewal;
 mod restore;
 mod upload;
 

@@ -81,20 +81,6 @@ async fn archived_file_stays_until_its_half_message_is_decided() {
 }
 
 #[tokio::test]
-async fn archived_file_with_a_lite_message_stays_for_the_file_retention() {
-    let tier = TierEnv::new();
-    let broker = tier.start_with("fileReservedTime=1").await;
-    let mut client = broker.connect().await;
-    call_ok(&mut client, create("Parent", 1, 6, "+message.type=LITE")).await;
-    client.send(SendBuilder::to("Parent").property(mq_protocol::properties::name::LITE_TOPIC, "a")).await;
-    fill_files(&mut client, 3).await;
-    wait_until_kept_because(&mut client, "lite topics").await;
-    assert_eq!(status(&mut client).await.local_start, LogOffset::ZERO);
-    tier.env.clock.advance(HOUR);
-    eventually("a file is deleted", async || clean(&mut client).await > 0).await;
-}
-
-#[tokio::test]
 async fn full_disk_names_the_bucket_that_keeps_its_files() {
     let disk = CrashBackend::new();
     let tier = TierEnv { env: BrokerEnv::on(Arc::new(disk.clone())), ..TierEnv::new() };

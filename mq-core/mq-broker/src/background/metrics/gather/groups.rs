@@ -133,7 +133,7 @@ pub(super) fn expiry(broker: &Broker) -> [MetricFamily; 2] {
 
 impl Backlog {
     fn from_lite(broker: &Broker, lite: &LiteBacklog) -> Self {
-        let stored = |at: LogOffset| Some(broker.log.store.read(at).ok().flatten()?.store_timestamp);
+        let stored = |at: LogOffset| broker.log.known_time_at(at);
         Self {
             unconsumed: lite.lag,
             in_flight: lite.in_flight,
