@@ -1,19 +1,78 @@
-//! Stores parked copies again before their log file is deleted, so that they wait for an operator without keeping the
-//! log.
+//! Stores open half messages and parked copies again before their log file is deleted, so that they wait without keeping
+//! the log.
 //!
-//! The new copy names the old one in PREPARED_TX_OFFSET, like everything that is made from a copy. So the old one counts as
-//! used, also after a start and on a slave.
+//! A new parked copy names the old one in PREPARED_TX_OFFSET, like everything that is made from a copy. So the old one
+//! counts as used, also after a start and on a slave.
+//!
+//! A new half message joins its transaction like one that was sent twice. An OP record then ends the old one as parked,
+//! which decides nothing. If a crash tears that record off, both stay open, and a commit publishes one of them.
+
+use std::time::Duration;
 
 use mq_protocol::ids::LogOffset;
-use mq_protocol::record::Message;
+use mq_protocol::properties::name;
+use mq_protocol::record::{Message, StoredMessage};
 
 use crate::coordinator::Coordinator;
-use crate::engine::StateMachineInput;
+use crate::engine::{CheckCount, StateMachineInput};
+use crate::op::{op_record, set_outcome};
 use crate::parked_actions::ParkedActionError;
-use crate::recovery::copy_at;
-use crate::types::ParkedCopyOutcome;
+use crate::recovery::{copy_at, half_at};
+use crate::txn_properties::read_properties;
+use crate::types::{HalfOffset, Outcome, ParkedCopyOutcome};
 
 impl Coordinator {
+    /// Appends the half messages of the oldest open transaction again, if it begins below `end` of the log and its
+    /// sender's verdict is overdue. Returns its new offset with its count of checks. The log has to be committed before
+    /// the old records are deleted.
+    pub fn renew_oldest_open(&self, end: LogOffset) -> Result<Option<(HalfOffset, CheckCount)>, ParkedActionError> {
+        let store = &self.0.store;
+        let now = self.0.clock.now();
+        let state = self.0.state.lock();
+        let Some(first) = state.engine.first_open() else { return Ok(None) };
+        let members = state.engine.half_messages_with(first);
+        drop(state);
+        let mut old = Vec::new();
+        for half in &members {
+            let Some(record) = half_at(store, *half)? else { return Ok(None) };
+            old.push(record);
+        }
+
+        let mut state = self.0.state.lock();
+        state.ensure_leader()?;
+        let Some((open, count)) = state.engine.pending_of(first).zip(state.engine.count(first)) else {
+            return Ok(None);
+        };
+        let is_due = old[0].log_offset < end && now.since(old[0].store_timestamp) >= state.engine.rules().timeout;
+        if !is_due || state.loading.is_some() || open.decided.is_some() || open.half_messages != members {
+            return Ok(None);
+        }
+        let mut op = op_record(&members, now, self.0.options.store_host);
+        set_outcome(&mut op, Outcome::Parked);
+        let copies = old.iter().map(|half| renewed(&half.message, now.since(half.store_timestamp)));
+        let groups: Vec<[Message; 1]> = copies.chain([op]).map(|message| [message]).collect();
+        let appended = store.append_deliveries(&groups, || Some(old[0].log_offset))?;
+        let (op, copies) = appended.split_last().expect("the OP record is there");
+        for ([message], copy) in groups.into_iter().zip(copies) {
+            let (log_offset, queue_offset) = copy.records[0];
+            let size = message.record_bytes() as u32;
+            state.track_half(
+                &StoredMessage { message, queue_offset, log_offset, store_timestamp: copy.store_timestamp, size },
+                now,
+            );
+        }
+        state.ops.record(op.records[0].1, &members);
+        state.written_to = op.end;
+        state.apply(now, StateMachineInput::Closed(members, Outcome::Parked));
+        // The response to the last check would name the old offset, so that check is repeated.
+        let checks = count.checks.saturating_sub(u16::from(open.checks >= open.check_max));
+        let counted = (HalfOffset::from(copies[0].records[0].1), CheckCount { checks, ..count });
+        state.apply(now, StateMachineInput::Counted(counted.0, counted.1));
+        drop(state);
+        self.0.save_counts(&[counted]);
+        Ok(Some(counted))
+    }
+
     /// Appends the waiting copies below `end` of the log again, under new numbers, and returns how many there were. Sync
     /// the log before the old ones are deleted.
     pub fn renew_parked(&self, end: LogOffset) -> Result<usize, ParkedActionError> {
@@ -33,4 +92,15 @@ impl Coordinator {
         }
         Ok(renewed)
     }
+}
+
+/// Returns a half message of this `age` as its sender would send it now.
+fn renewed(half: &Message, age: Duration) -> Message {
+    let mut properties = half.parsed_properties();
+    properties.remove(name::TRANSACTION_CHECK_TIMES);
+    let immunity = read_properties(half).immunity;
+    if !immunity.is_zero() {
+        properties.set(name::CHECK_IMMUNITY_SECONDS, immunity.as_secs().saturating_sub(age.as_secs()).to_string());
+    }
+    Message { prepared_transaction_offset: LogOffset::ZERO, properties: properties.encode(), ..half.clone() }
 }

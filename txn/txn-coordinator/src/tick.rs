@@ -133,6 +133,10 @@ impl CoordinatorInner {
     /// Reads a due half message. `None`: the disk fails now and may work later. An error means that the half message is
     /// lost for good.
     fn read(&self, half: HalfOffset) -> Result<Option<StoredMessage>, String> {
+        // A half message that was stored again is open before it is visible.
+        if half >= HalfOffset::from(self.store.queue_bounds(topic::HALF, half::QUEUE).max) {
+            return Ok(None);
+        }
         match half_at(&self.store, half) {
             Ok(Some(record)) => Ok(Some(record)),
             Ok(None) => Err("it is no longer on disk".into()),

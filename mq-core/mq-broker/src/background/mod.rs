@@ -10,6 +10,7 @@ pub(crate) mod history;
 pub(crate) mod housekeeping;
 pub(crate) mod lite;
 mod metrics;
+mod pins;
 pub(crate) mod rebalance;
 pub(crate) mod recording;
 pub(crate) mod registration;

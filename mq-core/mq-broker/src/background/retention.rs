@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::topic;
 use mq_store::backend::DiskUsage;
 use mq_store::{Clock, OldestSegment, ReadError, Store};
@@ -15,21 +15,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use txn_coordinator::{Coordinator, HalfSummary};
 
+use super::pins::{self, LogPin};
 use super::unread;
 use crate::broker::retention_state::MAX_DRIFT;
 use crate::broker::{Broker, ReplicationState};
 use crate::config::{BrokerConfig, DeleteHours, LiveConfig};
-use crate::delivery::scheduled_messages::first_at;
 use crate::error::BrokerError;
-use crate::limits::MAX_RENEWAL;
 
 /// Limit of parked half messages that are logged when their file is deleted.
 const MAX_LOGGED_HALF_MESSAGES: usize = 1_000;
 /// Limit of files in one round, so that changed settings apply soon.
 pub(crate) const MAX_REMOVED_FILES: usize = 10;
-/// Why a segment that is due may not be deleted.
-const STILL_NEEDED: &str = "it has messages that are still to be delivered, half messages that are pending \
-    or parked (`mq admin txn list --parked`), pops that are under way, or messages that a slave lacks";
+/// How long a round waits for the commit of records that were appended again.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Records may be appended again on a full disk if they take this fraction of a file, which the reserve has.
+const RESERVE_FRACTION: u64 = 16;
 const NOT_ARCHIVED: &str = "it is not archived yet; `mq tier status` shows why";
 const CLOCK_JUMPED: &str = "an expired file is kept for now, because the clock has jumped ahead or the broker was down \
     for long; if the clock is right, `mq admin broker clean log` deletes it";
@@ -52,7 +52,7 @@ impl RetentionRules {
     fn new(config: &BrokerConfig, live: &LiveConfig) -> Self {
         Self {
             reserved: live.file_reserved_time,
-            local_reserved: local_retention(config),
+            local_reserved: config.tier.is_enabled().then_some(config.tier.local_retention),
             hours: live.delete_hours,
             max_used_percent: live.max_used_disk_percent,
             min_free_bytes: live.min_free_disk_bytes,
@@ -60,10 +60,12 @@ impl RetentionRules {
             forcibly: live.clean_forcibly,
         }
     }
-}
 
-fn local_retention(config: &BrokerConfig) -> Option<Duration> {
-    config.tier.is_enabled().then_some(config.tier.local_retention)
+    fn needs_room(&self, usage: DiskUsage) -> bool {
+        let fills =
+            u128::from(usage.used_bytes) * 100 > u128::from(usage.limit_bytes) * u128::from(self.max_used_percent);
+        fills || !usage.has_room(self.segment_bytes, self.min_free_bytes)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,11 +105,8 @@ enum RetentionDecision {
 
 fn decide(rules: &RetentionRules, input: &RetentionInput, segment: OldestSegment) -> RetentionDecision {
     let expired = segment.closed_at.plus(rules.reserved) <= input.now;
-    let DiskUsage { used_bytes, limit_bytes } = input.usage;
-    let fills = u128::from(used_bytes) * 100 > u128::from(limit_bytes) * u128::from(rules.max_used_percent);
-    let is_full = !input.usage.has_room(rules.segment_bytes, rules.min_free_bytes);
-    let forced = rules.forcibly && is_full;
-    let needs_room = fills || is_full;
+    let forced = rules.forcibly && !input.usage.has_room(rules.segment_bytes, rules.min_free_bytes);
+    let needs_room = rules.needs_room(input.usage);
     let is_due = match rules.local_reserved {
         Some(local) => expired || needs_room || segment.closed_at.plus(local) <= input.wall,
         None => expired && (rules.hours.has(input.hour) || input.is_manual || needs_room),
@@ -165,6 +164,7 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     // can continue without it.
     rules.forcibly &= broker.replication.role.replica().is_none_or(|replica| replica.member.is_needed());
     let trusted_now = state.trusted_now(&*broker.clock, rules.reserved);
+    state.renewed_below = state.renewed_below.max(renew_pins(broker, &rules)?);
     let mut removed = 0;
     let mut overdue_end = None;
     let mut blocked_because = None;
@@ -173,7 +173,8 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
             break Ok(());
         }
         let Some(segment) = broker.log.store.oldest_segment()? else { break Ok(()) };
-        let input = read_input(broker, is_manual)?;
+        let pins = pins::find(broker)?;
+        let input = read_input(broker, &pins, is_manual)?;
         let until = segment.closed_at;
         // An operator's request goes by the wall clock, as the console's preview does.
         let now = if is_manual { input.now } else { trusted_now };
@@ -199,20 +200,21 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
                 continue;
             }
             RetentionDecision::Needed => {
+                let reason = pins.first().expect("a needed file has a pin").kind.reason();
                 if state.kept_file.replace(segment.base) != Some(segment.base) {
-                    let RetentionInput { needed_from, waiting_from, .. } = input;
-                    warn!(
-                        file = %segment.base, %needed_from, %waiting_from,
-                        "expired segment was not deleted: {STILL_NEEDED}"
-                    );
+                    warn!(file = %segment.base, "expired segment was not deleted: {reason}");
                 }
                 overdue_end = Some(segment.end);
-                blocked_because = Some(STILL_NEEDED);
+                blocked_because = Some(reason);
                 break Ok(());
             }
             // The task of the archive logs the cause.
             RetentionDecision::NotArchived => {
                 blocked_because = Some(NOT_ARCHIVED);
+                break Ok(());
+            }
+            // Until the new records are committed, a crash or a failover needs the old ones.
+            RetentionDecision::Archived if segment.base < state.renewed_below && !commit_log(&broker.log.store) => {
                 break Ok(());
             }
             RetentionDecision::Archived => {
@@ -246,16 +248,62 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     Ok(LogCleanupResult { files: removed, blocked_because })
 }
 
-fn read_input(broker: &Broker, is_manual: bool) -> Result<RetentionInput, ReadError> {
+/// Lets a master append the records again that keep archived files which are due. Returns the end of those files, or
+/// zero if nothing keeps them.
+fn renew_pins(broker: &Broker, rules: &RetentionRules) -> Result<LogOffset, ReadError> {
+    let store = &broker.log.store;
+    let (Some(archive), Some(local)) = (&broker.log.archive, rules.local_reserved) else { return Ok(LogOffset::ZERO) };
+    let usage = store.disk_usage()?;
+    let mut end = LogOffset(archive.removable_until().0 / store.segment_bytes() * store.segment_bytes());
+    if !rules.needs_room(usage) {
+        let age = UnixMillis(0).plus(local.min(rules.reserved));
+        end = end.min(store.closed_until(UnixMillis(broker.clock.now().0.saturating_sub(age.0)))?);
+    }
+    if end <= store.min_local() || !broker.replication.leads() {
+        return Ok(LogOffset::ZERO);
+    }
+    let spare = usage.free_bytes().saturating_sub(rules.min_free_bytes).saturating_sub(rules.segment_bytes);
+    let room = spare.max(rules.segment_bytes / RESERVE_FRACTION);
+    let mut pins = pins::find(broker)?;
+    pins.retain(|pin| pin.at < end);
+    // Without replicas, each round would append the same records.
+    if pins.is_empty() || !commit_log(store) {
+        return Ok(LogOffset::ZERO);
+    }
+    for pin in pins {
+        if let Err(error) = pins::renew(broker, pin, end, room) {
+            warn!(%error, "records could not be appended again, so an archived file stays: {}", pin.kind.reason());
+        }
+    }
+    Ok(end)
+}
+
+/// Returns true once all records so far are durable and committed.
+fn commit_log(store: &Store) -> bool {
+    let end = store.end();
+    store.flush().is_ok() && store.wait_for_high_watermark(end, COMMIT_TIMEOUT).is_ok()
+}
+
+/// Says why the oldest file is still on the disk of a broker with a tier. `None`: it is the only one.
+pub(crate) fn oldest_file_reason(broker: &Broker) -> Result<Option<&'static str>, ReadError> {
+    let (Some(archive), Some(segment)) = (&broker.log.archive, broker.log.store.oldest_segment()?) else {
+        return Ok(None);
+    };
+    if segment.end > archive.removable_until() {
+        return Ok(Some("it is not archived yet"));
+    }
+    let pin = pins::find(broker)?.into_iter().find(|pin| pin.at < segment.end);
+    Ok(Some(pin.map_or("it waits for tieredStoreLocalReservedTime", |pin| pin.kind.reason())))
+}
+
+fn read_input(broker: &Broker, pins: &[LogPin], is_manual: bool) -> Result<RetentionInput, ReadError> {
     let now = broker.clock.now();
     let usage = broker.log.store.disk_usage()?;
-    let needed_from = needed_from(broker)?;
-    let waiting_from = match broker.transactions.first_waiting_copy() {
-        Some(copy) => first_at(&broker.log.store, topic::CHECK_MAX_TIME, QueueId(0), copy)?,
-        None => None,
+    let first = |yields: bool| {
+        pins.iter().find(|pin| pin.kind.yields_to_force() == yields).map_or(LogOffset(u64::MAX), |pin| pin.at)
     };
-    let uncopied_from = broker.replication.role.uncopied_from();
-    let waiting_from = waiting_from.into_iter().chain(uncopied_from).min().unwrap_or(LogOffset(u64::MAX));
+    let needed_from = first(false);
+    let waiting_from = first(true);
     let archived_until = broker.log.archive.as_ref().map_or(LogOffset::ZERO, Archive::removable_until);
     let hour = local_hour(now);
     Ok(RetentionInput { now, wall: now, hour, usage, is_manual, needed_from, waiting_from, archived_until })
@@ -271,54 +319,6 @@ fn log_lost_transactions(coordinator: &Coordinator, end: LogOffset) -> Result<()
         );
     }
     Ok(())
-}
-
-fn needed_from(broker: &Broker) -> Result<LogOffset, ReadError> {
-    broker.transactions.catch_up()?;
-    let half = broker.transactions.first_pending().map(|half| (topic::HALF, QueueId(0), half));
-    let delayed = broker.delivery.delivered.waiting(&broker.settings.config.delay_levels);
-    let delayed = delayed.into_iter().map(|(queue, offset)| (topic::SCHEDULE, queue, offset));
-    let pops = topic::revive_topic(&broker.settings.config.cluster_name);
-    let done = broker.metadata.offsets.queue_offsets(topic::REVIVE_GROUP, &pops);
-    let queues = (0..).take_while(|queue| broker.delivery.pops.is_revive_queue(*queue)).map(QueueId);
-    let popped = queues.map(|queue| (&*pops, queue, done.get(&queue).map_or(QueueOffset::ZERO, |done| done.plus(1))));
-    let timed = match broker.delivery.timers() {
-        Ok(timers) => timers.needed_from(&broker.log.store)?,
-        Err(_) => broker.delivery.first_suspended_timer(),
-    };
-    let tables = broker.replication.role.replica().map(|replica| replica.needed_from(&broker.log.store));
-    let popped: Vec<_> = popped.collect();
-    let in_flight = popped_from(broker, &popped)?;
-    let mut first = timed.into_iter().chain(tables).chain(in_flight).min().unwrap_or(LogOffset(u64::MAX));
-    for (topic, queue, offset) in half.into_iter().chain(delayed).chain(popped) {
-        first = first.min(first_at(&broker.log.store, topic, queue, offset)?.unwrap_or(first));
-    }
-    Ok(first)
-}
-
-/// Returns where the first popped message lies that may have to be delivered again. Pops of messages that had long
-/// expired do not count, or a consumer that stays behind would keep the log forever. `open` has the first unfinished
-/// record of each revive queue.
-fn popped_from(broker: &Broker, open: &[(&str, QueueId, QueueOffset)]) -> Result<Option<LogOffset>, ReadError> {
-    let Some(oldest) = broker.log.store.oldest_segment()? else { return Ok(None) };
-    let expires_at = oldest.closed_at.plus(broker.settings.live().file_reserved_time);
-    if broker.replication.leads() {
-        return broker.delivery.pops.needed_from(expires_at.plus(MAX_RENEWAL), &broker.metadata.offsets);
-    }
-    let due_at = local_retention(&broker.settings.config).map(|local| oldest.closed_at.plus(local));
-    let expires_at = due_at.map_or(expires_at, |due_at| due_at.min(expires_at));
-    if expires_at > broker.clock.now() {
-        return Ok(None);
-    }
-    // A slave does not know which messages are in flight. It keeps the file for any pop that began before it was due.
-    for (topic, queue, offset) in open {
-        let record =
-            first_at(&broker.log.store, topic, *queue, *offset)?.and_then(|at| broker.log.store.read(at).ok()?);
-        if record.is_some_and(|record| record.store_timestamp < expires_at) {
-            return Ok(Some(oldest.base));
-        }
-    }
-    Ok(None)
 }
 
 /// Appends the parked half messages of a file again, so that it can be deleted. Returns true if there were any.

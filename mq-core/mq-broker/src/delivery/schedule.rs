@@ -3,7 +3,7 @@
 //!
 //! Runs on its own thread, because due messages may have to be read from disk. `schedule_progress` keeps the offsets
 //! across crashes. A waiting message keeps its log file and all later ones. So the messages of long levels are passed
-//! on to the timers, which roll them before their file expires.
+//! on to the timers, which roll them before their file expires. So are the messages of archived files that are due.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -172,6 +172,7 @@ impl DelayScheduler {
     /// Delivers one batch. Returns how long the next message still waits, if the batch ends because it is not due.
     fn deliver_batch(&mut self, level: u32, queue_id: QueueId) -> Result<Option<Duration>, DelayDeliveryError> {
         let is_long = self.has_timers && self.levels.delay(level) > MAX_LEVEL_DELAY;
+        let move_below = *self.delivered.move_below.lock();
         let mut groups: Vec<[Message; 1]> = Vec::new();
         let mut next = self.progress.offset(level);
         let mut bytes = 0;
@@ -182,14 +183,15 @@ impl DelayScheduler {
             };
             let due = UnixMillis(entry.tags_code);
             let wait = self.wait_of(level, next, due);
-            if !wait.is_zero() && !is_long {
+            let moves = is_long || self.has_timers && entry.log_offset < move_below && !wait.is_zero();
+            if !wait.is_zero() && !moves {
                 break Some(wait);
             }
             if let Some(scheduled) = scheduled_at(&self.store, entry.log_offset)? {
                 let since = scheduled.store_timestamp;
                 let copy = match real_message(scheduled) {
-                    Some(real) if is_long && real.properties.len() + TIMER_PROPERTIES_BYTES <= MAX_PROPERTIES_BYTES => {
-                        let due = due.min(self.clock.now().plus(self.levels.delay(level)));
+                    Some(real) if moves && real.properties.len() + TIMER_PROPERTIES_BYTES <= MAX_PROPERTIES_BYTES => {
+                        let due = due.min(self.clock.now().plus(wait.min(self.levels.delay(level))));
                         Some(self.placement.delayed(for_timers(real, since), due))
                     }
                     Some(_) if !wait.is_zero() => break Some(wait),

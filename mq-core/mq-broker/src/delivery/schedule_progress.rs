@@ -51,11 +51,15 @@ impl DelayProgress {
 
 /// The progress, as other threads read it.
 #[derive(Debug, Default)]
-pub(crate) struct SharedDelayProgress(Mutex<BTreeMap<u32, QueueOffset>>);
+pub(crate) struct SharedDelayProgress {
+    offsets: Mutex<BTreeMap<u32, QueueOffset>>,
+    /// Retention wants to remove the files below this, so their messages go on waiting as timers.
+    pub(crate) move_below: Mutex<LogOffset>,
+}
 
 impl SharedDelayProgress {
     pub(crate) fn publish(&self, progress: &DelayProgress) {
-        let mut published = self.0.lock();
+        let mut published = self.offsets.lock();
         if *published != progress.offsets {
             published.clone_from(&progress.offsets);
         }
@@ -63,7 +67,7 @@ impl SharedDelayProgress {
 
     /// Returns the first undelivered message of each level.
     pub(crate) fn waiting(&self, levels: &DelayLevels) -> Vec<(QueueId, QueueOffset)> {
-        let published = self.0.lock();
+        let published = self.offsets.lock();
         let first = |(level, queue)| (queue, published.get(&level).copied().unwrap_or(QueueOffset::ZERO));
         levels.queues().map(first).collect()
     }

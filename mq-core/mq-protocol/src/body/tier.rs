@@ -20,6 +20,8 @@ pub struct TierStatus {
     pub start: LogOffset,
     /// The start of the oldest segment on the broker's disk.
     pub local_start: LogOffset,
+    /// Why that segment is still there. `None`: it is the only one.
+    pub kept_because: Option<String>,
     pub parts_end: LogOffset,
     /// The end of parts and tails. A restore gets this far.
     pub uploaded_end: LogOffset,

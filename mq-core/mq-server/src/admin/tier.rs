@@ -70,7 +70,7 @@ pub(crate) async fn tier(command: &TierCommand) -> Result<()> {
     table.outcome()
 }
 
-const STATUS_COLUMNS: [&str; 17] = [
+const STATUS_COLUMNS: [&str; 18] = [
     "broker",
     "address",
     "state",
@@ -87,6 +87,7 @@ const STATUS_COLUMNS: [&str; 17] = [
     "encrypted",
     "gets",
     "downloaded bytes",
+    "kept because",
     "error",
 ];
 
@@ -98,8 +99,9 @@ async fn status(admin: &Admin, wanted: Option<&str>) -> Result<OutputTable> {
     let mut table = OutputTable::new(&STATUS_COLUMNS)
         .times(&["oldest"])
         .optional(&["start", "local start", "uploaded end"])
-        .json_only(&["bucket", "encrypted", "gets", "downloaded bytes", "error"]);
+        .json_only(&["bucket", "encrypted", "gets", "downloaded bytes", "kept because", "error"]);
     let mut buckets = Vec::new();
+    let mut kept = Vec::new();
     let mut failures = Vec::new();
     for (address, name) in nodes {
         let mut row: Vec<Value> = vec![name.as_str().into(), address.as_str().into()];
@@ -109,6 +111,9 @@ async fn status(admin: &Admin, wanted: Option<&str>) -> Result<OutputTable> {
                 if status.enabled {
                     let encryption = if status.is_encrypted { "encrypted" } else { "not encrypted" };
                     buckets.push(format!("{name}: {}, {encryption}", status.bucket));
+                }
+                if let Some(reason) = &status.kept_because {
+                    kept.push(format!("{name} at {address} keeps its oldest file: {reason}"));
                 }
                 status.error
             }
@@ -123,7 +128,7 @@ async fn status(admin: &Admin, wanted: Option<&str>) -> Result<OutputTable> {
         table.row(row);
     }
     buckets.dedup();
-    Ok(table.remark(buckets.join("\n")).failures(failures))
+    Ok(table.remark([buckets, kept].concat().join("\n")).failures(failures))
 }
 
 /// Returns the cells from the state on, without the error. A broker without a tier has only the state.
@@ -150,6 +155,7 @@ fn status_cells(status: &TierStatus) -> Vec<Value> {
         status.is_encrypted.into(),
         status.gets.into(),
         status.downloaded_bytes.into(),
+        status.kept_because.clone().into(),
     ]
 }
 

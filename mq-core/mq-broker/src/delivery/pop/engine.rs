@@ -12,6 +12,7 @@ use bytestring::ByteString;
 use mq_protocol::body::{PopAckRecord, PopCheckpointRecord};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_store::CLOCK_TOLERANCE;
+use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_INVISIBLE, MAX_RENEWAL};
 
@@ -32,13 +33,15 @@ pub(crate) struct PopCheckpointId {
 }
 
 /// The position of a record in the revive topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct RevivePosition {
     pub(crate) queue_id: QueueId,
     pub(crate) offset: QueueOffset,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct PopCheckpoint {
     /// The first record that a start must read to know this checkpoint: its own, or that of the checkpoint from which
     /// its message was taken.
@@ -53,6 +56,19 @@ struct PopCheckpoint {
     first_popped_at: UnixMillis,
     by_consumer: bool,
     is_suspended: bool,
+}
+
+/// The state of a checkpoint after the records below `read_until`. It replaces them, so that their files can be removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PopSnapshot {
+    topic: String,
+    group: String,
+    queue_id: QueueId,
+    start: QueueOffset,
+    pop_time: UnixMillis,
+    state: PopCheckpoint,
+    pub(super) read_until: RevivePosition,
 }
 
 /// Messages that were not acknowledged in time.
@@ -114,22 +130,72 @@ impl PopEngine {
             self.forget_if_unused(&id.group_queue);
             return;
         }
-        *self.group_queues.entry(id.group_queue.clone()).or_default() += open.len();
-        *self.groups.entry(id.group_queue.group.clone()).or_default() += open.len();
-        self.messages += open.len();
-        *self.needed.entry(needs).or_default() += 1;
         // Another broker may have allowed longer times.
         let invisible = Duration::from_millis(u64::try_from(record.invisible_time).unwrap_or(0)).min(MAX_INVISIBLE);
         let due = record.pop_time.plus(invisible);
         let due = not_before.map_or(due, |not_before| due.max(not_before));
-        self.due.insert((due, id.clone()));
-        self.latest_pop = self.latest_pop.max(popped_at);
         let by_consumer = record.from.is_some();
         let is_suspended = record.is_suspended;
-        self.checkpoints.insert(
+        self.insert(
             id,
             PopCheckpoint { needs, open, due: Some(due), popped_at, first_popped_at, by_consumer, is_suspended },
         );
+    }
+
+    fn insert(&mut self, id: PopCheckpointId, checkpoint: PopCheckpoint) {
+        *self.group_queues.entry(id.group_queue.clone()).or_default() += checkpoint.open.len();
+        *self.groups.entry(id.group_queue.group.clone()).or_default() += checkpoint.open.len();
+        self.messages += checkpoint.open.len();
+        *self.needed.entry(checkpoint.needs).or_default() += 1;
+        self.due.extend(checkpoint.due.map(|due| (due, id.clone())));
+        self.latest_pop = self.latest_pop.max(checkpoint.popped_at);
+        self.checkpoints.insert(id, checkpoint);
+    }
+
+    fn release(&mut self, record: RevivePosition) {
+        let count = self.needed.get_mut(&record).expect("counted when it was opened");
+        *count -= 1;
+        if *count == 0 {
+            self.needed.remove(&record);
+        }
+    }
+
+    /// Returns the snapshots of the checkpoints that need a record below `end` in the revive queue of `read_until`.
+    pub(crate) fn snapshots(&self, end: QueueOffset, read_until: RevivePosition) -> Vec<PopSnapshot> {
+        let is_old = |needs: RevivePosition| needs.queue_id == read_until.queue_id && needs.offset < end;
+        let old = self.checkpoints.iter().filter(|(_, checkpoint)| is_old(checkpoint.needs));
+        old.map(|(id, checkpoint)| PopSnapshot {
+            topic: id.group_queue.topic.to_string(),
+            group: id.group_queue.group.to_string(),
+            queue_id: id.group_queue.queue_id,
+            start: id.start,
+            pop_time: id.pop_time,
+            // A revival that has begun may never be recorded.
+            state: PopCheckpoint { due: checkpoint.due.or(Some(checkpoint.popped_at)), ..checkpoint.clone() },
+            read_until,
+        })
+        .collect()
+    }
+
+    /// Applies a snapshot for a reader that has begun its revive queue at `first_read`. Returns true if the checkpoint
+    /// is new to it. Then it has to apply the acknowledgements and changes from `read_until` on again.
+    pub(crate) fn apply_snapshot(&mut self, snapshot: &PopSnapshot, first_read: QueueOffset) -> bool {
+        let needs = snapshot.read_until;
+        let group_queue = self.intern(&snapshot.topic, &snapshot.group, snapshot.queue_id);
+        let id = PopCheckpointId { group_queue, start: snapshot.start, pop_time: snapshot.pop_time };
+        if let Some(known) = self.checkpoints.get_mut(&id) {
+            let former = known.needs;
+            known.needs = former.max(needs);
+            *self.needed.entry(known.needs).or_default() += 1;
+            self.release(former);
+            return false;
+        }
+        // A reader that began earlier has seen the checkpoint end. One begins later only after that end or a newer snapshot.
+        let is_new = snapshot.state.needs.offset < first_read && first_read <= needs.offset;
+        if is_new {
+            self.insert(id, PopCheckpoint { needs, ..snapshot.state.clone() });
+        }
+        is_new
     }
 
     /// Lets the time of pops that lie in the future begin now. They come from a clock that was ahead.
@@ -297,11 +363,7 @@ impl PopEngine {
         checkpoint.open.remove(index);
         if checkpoint.open.is_empty() {
             let checkpoint = self.checkpoints.remove(id).expect("found above");
-            let count = self.needed.get_mut(&checkpoint.needs).expect("counted when it was opened");
-            *count -= 1;
-            if *count == 0 {
-                self.needed.remove(&checkpoint.needs);
-            }
+            self.release(checkpoint.needs);
             if let Some(due) = checkpoint.due {
                 self.due.remove(&(due, id.clone()));
             }

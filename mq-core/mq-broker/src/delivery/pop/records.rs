@@ -14,9 +14,12 @@ use mq_protocol::properties::{Properties, name};
 use mq_protocol::record::{Message, StoredMessage};
 use serde::Serialize;
 
+use super::engine::PopSnapshot;
+
 const CHECKPOINT: &str = "ck";
 const ACK: &str = "ack";
 const BATCH_ACK: &str = "bAck";
+const SNAPSHOT: &str = "ckSnapshot";
 /// Apache's timer delivers a checkpoint a second before its acknowledgements, and each within a second.
 const APACHE_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -25,6 +28,7 @@ const APACHE_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) enum ReviveRecord {
     Checkpoint(PopCheckpointRecord),
     Ack(PopAckRecord),
+    Snapshot(PopSnapshot),
 }
 
 impl ReviveRecord {
@@ -33,6 +37,7 @@ impl ReviveRecord {
         Ok(match message.property(name::TAGS) {
             Some(CHECKPOINT) => Some(Self::Checkpoint(body::from_json("checkpoint", &message.body)?)),
             Some(ACK | BATCH_ACK) => Some(Self::Ack(body::from_json("acknowledgement", &message.body)?)),
+            Some(SNAPSHOT) => Some(Self::Snapshot(body::from_json("snapshot", &message.body)?)),
             _ => None,
         })
     }
@@ -67,6 +72,10 @@ impl ReviveRecordWriter {
         let key = format!("{topic}@{queue_id}@{ack_offset}@{consumer_group}@{pop_time}@{broker}@{ACK}");
         let tag = if record.ack_offsets.is_empty() { ACK } else { BATCH_ACK };
         self.message(record, tag, key, revive_queue, now)
+    }
+
+    pub(crate) fn snapshot(&self, snapshot: &PopSnapshot, now: UnixMillis) -> Message {
+        self.message(snapshot, SNAPSHOT, format!("{now}@{SNAPSHOT}"), snapshot.read_until.queue_id, now)
     }
 
     fn message(

@@ -1,7 +1,7 @@
 //! Reads the revive topic into the engine, moves the groups' offsets with it, and notes how far it has read.
 
 use mq_protocol::body::PopCheckpointRecord;
-use mq_protocol::ids::{QueueId, QueueOffset};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::record::{self, StoredMessage};
 use mq_protocol::topic;
 use mq_store::{PullLimits, ReadError};
@@ -10,6 +10,7 @@ use tracing::{error, warn};
 use super::engine::{GroupQueue, PopEngine, RevivePosition};
 use super::records::{ReviveRecord, apache_ack_deadline};
 use super::{PopState, ReviveRound};
+use crate::error::BrokerError;
 use crate::tables::offsets::OffsetTable;
 
 /// Checkback's own group of the revive topic. It stores how far the engine had read when the offsets were saved.
@@ -18,6 +19,8 @@ const TAIL_GROUP: &str = "CID_RMQ_SYS_REVIVE_TAIL";
 /// Limits of one read from a revive queue.
 const READ_LIMITS: PullLimits = PullLimits { messages: 512, bytes: 1 << 20 };
 const SINGLE_RECORD_LIMITS: PullLimits = PullLimits { messages: 1, ..READ_LIMITS };
+/// Limit of one append, because sends wait for it.
+const MAX_BATCH_SNAPSHOTS: usize = 128;
 
 /// The engine, and how far it has read each revive queue.
 pub(super) struct JournaledPopEngine {
@@ -25,7 +28,19 @@ pub(super) struct JournaledPopEngine {
     pub(super) next: Vec<QueueOffset>,
     /// The records that the saved offsets include.
     known_to_offsets: Vec<QueueOffset>,
+    replays: Vec<SnapshotReplay>,
     pub(super) round: Option<ReviveRound>,
+}
+
+/// Consumers go on while a snapshot is written. So a reader that learns a checkpoint from its snapshot reads the last
+/// records of that revive queue twice.
+#[derive(Clone, Default)]
+struct SnapshotReplay {
+    first_read: Option<QueueOffset>,
+    /// Where the next replay begins, if one is due.
+    from: Option<QueueOffset>,
+    /// The records below this were applied before.
+    until: QueueOffset,
 }
 
 impl JournaledPopEngine {
@@ -39,6 +54,7 @@ impl JournaledPopEngine {
             next: queues()
                 .map(|queue| saved(topic::REVIVE_GROUP, queue).map_or(QueueOffset::ZERO, |done| done.plus(1)))
                 .collect(),
+            replays: vec![SnapshotReplay::default(); revive_queues as usize],
             round: None,
             known_to_offsets: queues().map(|queue| saved(TAIL_GROUP, queue).unwrap_or_default()).collect(),
         }
@@ -78,7 +94,10 @@ impl PopState {
                 }
                 journal.next[index] = pulled.next;
                 if pulled.next == from {
-                    break;
+                    let replay = &mut journal.replays[index];
+                    let Some(again) = replay.from.take() else { break };
+                    replay.until = from;
+                    journal.next[index] = again;
                 }
             }
         }
@@ -92,7 +111,24 @@ impl PopState {
         at: RevivePosition,
         offsets: &OffsetTable,
     ) {
+        let replay = &mut journal.replays[at.queue_id.0 as usize];
+        let first_read = *replay.first_read.get_or_insert(at.offset);
+        let is_replayed = at.offset < replay.until;
         match ReviveRecord::read(&stored.message) {
+            Ok(Some(ReviveRecord::Ack(record))) if is_replayed => journal.engine.ack(&record),
+            Ok(Some(ReviveRecord::Checkpoint(record))) if is_replayed && record.from.is_some() => {
+                journal.engine.checkpoint(&record, at, None);
+            }
+            // It only moves the checkpoints that the replay has opened.
+            Ok(Some(ReviveRecord::Snapshot(snapshot))) if is_replayed => {
+                journal.engine.apply_snapshot(&snapshot, QueueOffset::ZERO);
+            }
+            _ if is_replayed => {}
+            Ok(Some(ReviveRecord::Snapshot(snapshot))) => {
+                if journal.engine.apply_snapshot(&snapshot, first_read) {
+                    replay.from = replay.from.into_iter().chain([snapshot.read_until.offset]).min();
+                }
+            }
             Ok(Some(ReviveRecord::Checkpoint(record))) => {
                 self.counters.read(&record.topic, &record.consumer_group, at.queue_id, false);
                 let not_before = apache_ack_deadline(stored, self.started_at);
@@ -110,6 +146,24 @@ impl PopState {
             Ok(None) => {}
             Err(error) => warn!(%error, queue = %at.queue_id, offset = %at.offset, "a record of a pop is skipped"),
         }
+    }
+
+    /// Appends a snapshot of each open checkpoint that needs a record below `end` of the log.
+    pub(crate) fn renew(&self, end: LogOffset, offsets: &OffsetTable, now: UnixMillis) -> Result<(), BrokerError> {
+        self.catch_up(offsets)?;
+        for queue_id in (0..self.revive_queues).map(QueueId) {
+            let min = self.store.queue_bounds(&self.writer.topic, queue_id).min;
+            let old = self.store.count_below(&self.writer.topic, queue_id, min, end).map_err(ReadError::from)?;
+            let journal = self.journal.lock();
+            let read_until = RevivePosition { queue_id, offset: journal.next[queue_id.0 as usize] };
+            let snapshots = journal.engine.snapshots(min.plus(old), read_until);
+            drop(journal);
+            for batch in snapshots.chunks(MAX_BATCH_SNAPSHOTS) {
+                let groups: Vec<_> = batch.iter().map(|snapshot| [self.writer.snapshot(snapshot, now)]).collect();
+                self.store.append_deliveries(&groups, || Some(LogOffset::ZERO))?;
+            }
+        }
+        Ok(())
     }
 
     /// Moves the group's offset past the messages of this pop.

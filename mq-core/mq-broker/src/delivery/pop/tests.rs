@@ -245,3 +245,27 @@ fn damaged_record_is_corrected_or_skipped_after_a_restart() {
         assert_eq!(disk.group().pops.in_flight(&group_queue()), in_flight, "{bytes} wrong bytes");
     }
 }
+
+#[test]
+fn start_from_a_snapshot_applies_the_changes_that_the_snapshot_has_missed() {
+    let disk = TestDisk::new();
+    let group = disk.group();
+    group.pop(0, 2);
+    disk.flush();
+    let end = disk.store.end();
+    // This change precedes the first snapshot in the log, and is not visible when that is made.
+    assert!(group.change(0, NOW.plus(Duration::from_secs(30))));
+    for _ in 0..2 {
+        group.pops.renew(end, &group.offsets, NOW).expect("written");
+        disk.flush();
+    }
+    group.pops.note_progress(&group.offsets);
+    let done = group.offsets.get(topic::REVIVE_GROUP, group.pops.revive_topic(), QueueId(0));
+    assert_eq!(done, Some(QueueOffset::ZERO), "the record of the pop is no longer needed");
+    group.pops.reload(&group.offsets);
+    group.read();
+    assert_eq!(group.pops.in_flight(&group_queue()), 2);
+    let expired = group.pops.expired(&ManualClock::at(NOW.plus(Duration::from_secs(60))), 100, &group.offsets);
+    let open: Vec<_> = expired.unwrap().unwrap().into_iter().flat_map(|expired| expired.open).collect();
+    assert_eq!(open, [QueueOffset(1)]);
+}

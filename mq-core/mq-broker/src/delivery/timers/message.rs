@@ -14,6 +14,7 @@ use super::copies::MessageFingerprint;
 
 pub(crate) const QUEUE: QueueId = QueueId(0);
 const RECALL_TAG: &str = "_RECALL_TAG_";
+const ROLL_TAG: &str = "_ROLL_TAG_";
 /// More than all properties that rolls add to a message.
 pub(super) const ROLL_PROPERTIES_BYTES: usize = 256;
 
@@ -54,6 +55,30 @@ pub(crate) fn recall(
     properties.set(name::PRODUCER_GROUP, group.unwrap_or_default().to_owned());
     let body = Bytes::from_static(b"0");
     waiting(Message { topic: handle.topic.clone(), properties: properties.encode(), body, ..template }, slot, window)
+}
+
+/// Makes the record at which every node empties the slots from `from` on, and the master rolls their messages. `template`
+/// is any waiting message.
+pub(super) fn roll_marker(from: UnixMillis, template: Message) -> Message {
+    let mut properties = Properties::default();
+    properties.set(name::TAGS, ROLL_TAG);
+    properties.set(name::TIMER_OUT_MS, from.0.to_string());
+    let body = Bytes::from_static(b"0");
+    Message {
+        sys_flag: 0,
+        prepared_transaction_offset: LogOffset::ZERO,
+        properties: properties.encode(),
+        body,
+        ..template
+    }
+}
+
+/// Returns the first slot of a [`roll_marker`]. A client cannot forge one, because its messages have a real topic.
+pub(super) fn rolls_from(message: &Message) -> Option<UnixMillis> {
+    if message.property(name::TAGS) != Some(ROLL_TAG) || message.property(name::REAL_TOPIC).is_some() {
+        return None;
+    }
+    message.property(name::TIMER_OUT_MS)?.parse().ok().map(UnixMillis)
 }
 
 /// The data that the driver needs from a record of the timer topic.

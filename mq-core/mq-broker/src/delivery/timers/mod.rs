@@ -62,6 +62,8 @@ pub(crate) struct SharedTimerIndex {
     window: RollWindow,
     /// Where the deliveries begin that the saved checkpoint does not count. It changes under the lock of `index`.
     uncounted_from: AtomicU64,
+    /// See [`Self::request_roll`]. Zero: there is no request.
+    roll_below: AtomicU64,
 }
 
 /// Settings that may change while the broker runs.
@@ -107,6 +109,7 @@ impl SharedTimerIndex {
             congestion,
             window,
             uncounted_from: progress.log_offset.filter(|_| progress.fired == 0).unwrap_or_default().0.into(),
+            roll_below: AtomicU64::new(0),
         };
         Ok((Arc::new(shared), progress, start))
     }
@@ -115,6 +118,11 @@ impl SharedTimerIndex {
     pub(crate) fn apply_settings(&self, settings: LiveTimerSettings) {
         self.window.set(settings.window);
         self.congestion.set_limit(settings.congestion);
+    }
+
+    /// Lets the driver's next turn roll all messages, if one still lies below `end`.
+    pub(crate) fn request_roll(&self, end: LogOffset) {
+        self.roll_below.store(end.0, Relaxed);
     }
 
     /// Returns the saved checkpoint, and the log offset at or after which all deliveries lie that it does not count.

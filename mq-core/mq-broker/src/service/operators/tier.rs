@@ -5,6 +5,7 @@ use std::time::Duration;
 use mq_protocol::body::TierStatus;
 use tokio::time::timeout;
 
+use crate::background::retention;
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 use crate::service::completion::ready;
@@ -16,7 +17,13 @@ const FORK_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Service {
     pub fn tier_status(&self, from: &Connection) -> PendingResult<'_, TierStatus> {
-        self.run_blocking(from, Operation::DescribeBroker, |broker| ready(broker.tier_status()))
+        self.run_blocking(from, Operation::DescribeBroker, |broker| {
+            let kept_because = match retention::oldest_file_reason(broker) {
+                Ok(reason) => reason.map(str::to_owned),
+                Err(error) => Some(error.to_string()),
+            };
+            ready(TierStatus { kept_because, ..broker.tier_status() })
+        })
     }
 
     /// Begins a new history of the archive at the last part that equals this log. Returns the status afterwards.

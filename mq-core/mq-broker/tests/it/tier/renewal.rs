@@ -15,7 +15,7 @@ use super::{TierEnv, fill_files};
 use crate::group::call_ok;
 use crate::harness::{PullBuilder, SendBuilder, TestBroker, end_at, pulled};
 use crate::pop::{member, pop, popped, waiting};
-use crate::retention::HOUR;
+use crate::retention::{HOUR, clean};
 
 /// Removes the local files twice, so that a copy is copied again. Then it kills the broker and starts it.
 async fn remove_files_and_restart(tier: &TierEnv, broker: TestBroker) -> TestBroker {
@@ -115,4 +115,18 @@ async fn status_names_what_keeps_the_oldest_file() {
         matching(String::from_utf8_lossy(&status.body).into_owned(), |status| status.contains("timers"))
     })
     .await;
+}
+
+#[tokio::test]
+async fn half_messages_that_fill_their_files_are_not_appended_again() {
+    let tier = TierEnv::new();
+    let broker = tier.start().await;
+    let mut client = broker.connect().await;
+    for key in 0..24 {
+        client.send(SendBuilder::to("T").half(&key.to_string()).body(vec![7; 8 << 10])).await;
+    }
+    tier.env.clock.advance(Duration::from_secs(10));
+    tier.wait_uploaded(&mut client).await;
+    assert_eq!(clean(&mut client).await, 0);
+    assert_eq!(client.max_offset(topic::HALF, 0).await, 24);
 }

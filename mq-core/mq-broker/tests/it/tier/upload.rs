@@ -69,7 +69,7 @@ async fn archived_file_stays_for_the_local_retention() {
 }
 
 #[tokio::test]
-async fn archived_file_stays_until_its_half_message_is_decided() {
+async fn archived_file_stays_while_the_sender_of_a_half_message_has_time() {
     let tier = TierEnv::new();
     let broker = tier.start().await;
     let mut client = broker.connect().await;

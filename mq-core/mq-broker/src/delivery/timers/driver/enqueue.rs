@@ -39,6 +39,8 @@ enum TimerEnqueueDecision {
     Roll(StoredMessage),
     /// The clock was set back, and the slots from this one on have to be emptied first.
     Evict(UnixMillis),
+    /// It is the marker at which the slots from this one on are rolled.
+    RollFrom(UnixMillis),
     Skip,
     /// The wheel does not cover its slot yet.
     Blocked,
@@ -76,6 +78,17 @@ impl TimerDriver {
                     at = self.progress.queue_offset.max(bounds.min);
                     continue;
                 }
+                TimerEnqueueDecision::RollFrom(slot) => {
+                    self.link(&mut links)?;
+                    self.count_up_to(at);
+                    self.evict_from(slot)?;
+                    latest_link = UnixMillis(0);
+                    if self.progress.queue_offset < at {
+                        // The wheel was damaged, so linking begins again.
+                        at = bounds.min;
+                        continue;
+                    }
+                }
                 TimerEnqueueDecision::Late(stored) => {
                     self.link(&mut links)?;
                     self.deliver_late(&stored)?;
@@ -108,6 +121,10 @@ impl TimerDriver {
         latest_link: UnixMillis,
     ) -> Result<TimerEnqueueDecision, TimerDriverError> {
         let Some(stored) = scheduled_at(&self.store, log_offset)? else { return Ok(TimerEnqueueDecision::Skip) };
+        if let Some(slot) = message::rolls_from(&stored.message) {
+            let is_firing = self.progress.fired > 0 && self.progress.read_time >= slot;
+            return Ok(if is_firing { TimerEnqueueDecision::Blocked } else { TimerEnqueueDecision::RollFrom(slot) });
+        }
         let Some(timer) = message::timer_properties(&stored.message) else {
             error!(at = %log_offset, "a timer message without its time or real topic is dropped");
             return Ok(TimerEnqueueDecision::Skip);

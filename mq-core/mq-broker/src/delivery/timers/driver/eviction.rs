@@ -1,7 +1,12 @@
 //! Makes room in the wheel after the clock was set back by more than the wheel spans. Messages that were linked by the
 //! wrong clock are rolled, and then linked by the right one.
+//!
+//! It also rolls all messages when retention wants to remove their files. A marker in the timer topic begins that. So a
+//! slave empties the same slots, and a start finishes an interrupted roll.
 
-use mq_protocol::ids::UnixMillis;
+use std::sync::atomic::Ordering::Relaxed;
+
+use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::record::StoredMessage;
 use mq_protocol::topic;
 use mq_store::timer::{TimerEntry, TimerError};
@@ -19,6 +24,28 @@ impl TimerDriver {
         let is_needed = index.latest() >= horizon && self.master.is_none() && self.progress.fired == 0;
         drop(index);
         if is_needed { self.evict_from(horizon) } else { Ok(()) }
+    }
+
+    /// Appends a marker if a roll was requested and is still needed. Returns true if it has.
+    pub(super) fn begin_requested_roll(&mut self) -> Result<bool, TimerDriverError> {
+        let end = LogOffset(self.timers.roll_below.swap(0, Relaxed));
+        if end == LogOffset::ZERO {
+            return Ok(false);
+        }
+        let index = self.timers.index.lock();
+        let Some(oldest) = index.oldest()?.filter(|oldest| *oldest < end) else { return Ok(false) };
+        // No slot from here on has fired, and none fires before the marker is linked.
+        let from = UnixMillis(self.progress.read_time.0 + index.precision_ms());
+        // The present slot may have the oldest message. It fires in a moment, and retention asks again.
+        let mut is_oldest_due = false;
+        index.walk(self.progress.read_time, |entry| is_oldest_due |= entry.log_offset == oldest)?;
+        drop(index);
+        if is_oldest_due {
+            return Ok(false);
+        }
+        let Some(template) = scheduled_at(&self.store, oldest)? else { return Ok(false) };
+        self.append(vec![[message::roll_marker(from, template.message)]])?;
+        Ok(true)
     }
 
     /// Empties all slots at and after `horizon`.
@@ -64,7 +91,12 @@ impl TimerDriver {
     fn evict_entry(&mut self, entry: &TimerEntry) -> Result<(), TimerDriverError> {
         let stored = scheduled_at(&self.store, entry.log_offset)?.filter(|stored| stored.message.topic == topic::TIMER);
         let Some(stored) = stored else { return Ok(()) };
-        self.roll(&stored)?;
+        let times = TimerCopyTimestamps { linked_at: None, now: self.clock.now() };
+        let was_delivered = !self.copies.is_empty()
+            && message::delivered(&stored.message, times).is_some_and(|copy| self.copies.take(&copy, false));
+        if !was_delivered {
+            self.roll(&stored)?;
+        }
         if let Some(timer) = message::timer_properties(&stored.message) {
             self.timers.counts.lock().fired(&timer.real_topic, -weight(entry), self.clock.now());
         }

@@ -228,6 +228,9 @@ impl TimerDriver {
                 Some((slot, due)) if due <= now || finishes(slot) => self.fire(slot)?,
                 next => {
                     let moved = self.pass_empty_slots(now);
+                    if !blocked && self.begin_requested_roll()? {
+                        continue;
+                    }
                     if !(blocked && moved) {
                         *self.timers.progress.lock() = self.progress;
                         if !blocked {

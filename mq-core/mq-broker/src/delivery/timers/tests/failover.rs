@@ -112,3 +112,40 @@ fn failover_keeps_a_timer_that_the_master_linked_after_its_roll_slot() {
     run_for(&mut fixture, 60);
     assert_eq!(fixture.bodies(), ["far"]);
 }
+
+#[test]
+fn requested_roll_delivers_each_timer_once_wherever_its_master_fails() {
+    // The first turn appends the marker, the second the copies, and the third links them.
+    for turns in 1..=3 {
+        for (saves, fails_over) in [(false, false), (false, true), (true, false), (true, true)] {
+            let (backend, clock, config) = memory();
+            let mut fixture = TimerFixture::open(backend.clone(), &clock, config.path()).unwrap();
+            for (text, seconds) in [("early", 1), ("a", 10), ("recalled", 10), ("b", 10), ("far", 50)] {
+                fixture.send(text, seconds).unwrap();
+            }
+            fixture.recall("recalled", START.plus(Duration::from_secs(10))).unwrap();
+            fixture.turn().unwrap();
+            fixture.save().unwrap();
+            clock.advance(Duration::from_secs(3));
+            let end = fixture.store.end();
+            fixture.timers.request_roll(end);
+            for _ in 0..turns {
+                fixture.turn().unwrap();
+            }
+            if saves {
+                fixture.save().unwrap();
+            }
+            let mut fixture = if fails_over {
+                promote_new_slave(fixture, config.path())
+            } else {
+                drop(fixture);
+                TimerFixture::open(backend, &clock, config.path()).unwrap()
+            };
+            fixture.turn_until_idle().unwrap();
+            let case = format!("{turns} turns, saves: {saves}, fails over: {fails_over}");
+            assert!(fixture.timers.needed_from(&fixture.store).unwrap() >= Some(end), "{case}");
+            run_for(&mut fixture, 60);
+            assert_eq!(fixture.bodies(), ["early", "a", "b", "far"], "{case}");
+        }
+    }
+}
