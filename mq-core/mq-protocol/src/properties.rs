@@ -6,6 +6,9 @@ const NAME_END: char = '\u{1}';
 const VALUE_END: char = '\u{2}';
 /// The record stores the length of the property text as a signed 16-bit number.
 pub const MAX_PROPERTIES_BYTES: usize = i16::MAX as usize;
+/// `TRANSACTION_CHECK_TIMES` of an open half message that was stored again to free its file. Its checks are counted
+/// elsewhere. A resumed half message has 0, and one that Apache's broker has renewed has more.
+pub const MOVED_HALF_CHECK_TIMES: &str = "-1";
 
 /// Names with a meaning to brokers and clients.
 pub mod name {

@@ -1,5 +1,5 @@
-//! Stores open half messages and parked copies again before their log file is deleted, so that they wait without keeping
-//! the log.
+//! Stores open half messages and parked copies again before their log file is deleted, so that they wait without
+//! keeping the log.
 //!
 //! A new parked copy names the old one in PREPARED_TX_OFFSET, like everything that is made from a copy. So the old one
 //! counts as used, also after a start and on a slave.
@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use mq_protocol::ids::LogOffset;
-use mq_protocol::properties::name;
+use mq_protocol::properties::{MAX_PROPERTIES_BYTES, MOVED_HALF_CHECK_TIMES, name};
 use mq_protocol::record::{Message, StoredMessage};
 
 use crate::coordinator::Coordinator;
@@ -94,13 +94,16 @@ impl Coordinator {
     }
 }
 
-/// Returns a half message of this `age` as its sender would send it now.
+/// Returns the new record of a half message of this `age`. It has the rest of the immunity.
 fn renewed(half: &Message, age: Duration) -> Message {
     let mut properties = half.parsed_properties();
-    properties.remove(name::TRANSACTION_CHECK_TIMES);
     let immunity = read_properties(half).immunity;
     if !immunity.is_zero() {
         properties.set(name::CHECK_IMMUNITY_SECONDS, immunity.as_secs().saturating_sub(age.as_secs()).to_string());
+    }
+    properties.set(name::TRANSACTION_CHECK_TIMES, MOVED_HALF_CHECK_TIMES);
+    if properties.encode().len() > MAX_PROPERTIES_BYTES {
+        properties.remove(name::TRANSACTION_CHECK_TIMES);
     }
     Message { prepared_transaction_offset: LogOffset::ZERO, properties: properties.encode(), ..half.clone() }
 }

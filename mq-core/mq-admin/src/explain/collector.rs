@@ -11,7 +11,7 @@ use mq_protocol::body::{
 use mq_protocol::codes::response;
 use mq_protocol::header::QueryConsumeQueue;
 use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
-use mq_protocol::properties::name;
+use mq_protocol::properties::{MOVED_HALF_CHECK_TIMES, name};
 use mq_protocol::topic;
 
 use super::facts::{
@@ -275,6 +275,8 @@ impl<'a> FactCollector<'a> {
                     named.is_none_or(|named| half_messages.iter().any(|half| half.queue_offset.0 == named));
                 *copy.message_id == *id && copy.fingerprint() == fingerprint && is_of_these
             };
+            let is_moved =
+                |half: &&ReceivedMessage| half.property(name::TRANSACTION_CHECK_TIMES) == Some(MOVED_HALF_CHECK_TIMES);
             let copies: Vec<&ReceivedMessage> = parked.iter().filter(is_it).collect();
             let (shown, archived) = match copies.last().copied() {
                 _ if !self.is_archived(last) => (self.shown(first, last).await?, None),
@@ -289,6 +291,7 @@ impl<'a> FactCollector<'a> {
                 half: first.queue_offset.0,
                 stored_at: first.store_timestamp,
                 resent: half_messages[1..].iter().map(time_and_offset).collect(),
+                moved: half_messages.iter().filter(is_moved).map(|half| half.queue_offset.0).collect(),
                 parked: copies.into_iter().map(time_and_offset).collect(),
                 shown,
                 archived,

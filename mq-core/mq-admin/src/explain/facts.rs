@@ -54,6 +54,8 @@ pub(super) struct TransactionFacts {
     pub(super) stored_at: UnixMillis,
     /// Further half messages of the transaction: its client sent it again, or an operator resumed it. Oldest first.
     pub(super) resent: Vec<(UnixMillis, u64)>,
+    /// Those of them that the broker has stored to free a file.
+    pub(super) moved: Vec<u64>,
     /// When it was parked, and its offset in the topic of parked half messages. Oldest first.
     pub(super) parked: Vec<(UnixMillis, u64)>,
     /// The broker's report on the last half. `None`: it does not support the request.
@@ -66,7 +68,7 @@ pub(super) struct TransactionFacts {
     pub(super) producers: usize,
 }
 
-/// The outcome of an archived half message. A half message leaves the disk only after it has one, and a parked copy only
+/// The outcome of an archived half message. The last one leaves the disk only after it has one, and a parked copy only
 /// after an operator has ended it. So the presence of its message decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ArchivedOutcome {

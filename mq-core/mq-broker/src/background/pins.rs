@@ -135,8 +135,8 @@ fn popped_from(broker: &Broker, open: &[QueueTail<'_>]) -> Result<Option<LogOffs
     Ok(None)
 }
 
-/// Appends the records of a pin below `end` again, or asks their thread to, unless they are too many. `room` is how many
-/// bytes the disk can take.
+/// Appends the records of a pin below `end` again, or asks their thread to, unless they are too many. `room` is how
+/// many bytes the disk can take.
 pub(super) fn renew(broker: &Broker, pin: LogPin, end: LogOffset, room: u64) -> Result<(), Box<dyn std::error::Error>> {
     let store = &broker.log.store;
     let delivery = &broker.delivery;

@@ -160,7 +160,7 @@ impl Log {
         })
     }
 
-    /// Returns when the record at `at` was stored, for display. An archived one gets the time of the first local record.
+    /// Returns when the record at `at` was stored, for display. An archived one gets the first local time.
     pub(crate) fn known_time_at(&self, at: LogOffset) -> Option<UnixMillis> {
         Some(self.store.read(at.max(self.store.min_local())).ok()??.store_timestamp)
     }

@@ -79,6 +79,7 @@ impl ExplanationBuilder<'_> {
         self.by_client(history.iter().find(|event| event.what == TxnEvent::SENT).and_then(client));
         for (at, number) in &half.resent {
             let why = match half.parked.iter().rev().find(|(parked_at, _)| parked_at <= at) {
+                _ if half.moved.contains(number) => "the broker moved it out of an archived file".to_owned(),
                 Some((_, copy)) => format!("an operator resumed p{copy}"),
                 None => "its client sent it once more".to_owned(),
             };

@@ -58,7 +58,7 @@ struct PopCheckpoint {
     is_suspended: bool,
 }
 
-/// The state of a checkpoint after the records below `read_until`. It replaces them, so that their files can be removed.
+/// The state of a checkpoint after the records below `read_until`. It replaces them, which frees their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PopSnapshot {
@@ -190,7 +190,8 @@ impl PopEngine {
             self.release(former);
             return false;
         }
-        // A reader that began earlier has seen the checkpoint end. One begins later only after that end or a newer snapshot.
+        // A reader that began earlier has seen the checkpoint end. A reader begins later only after that end or a
+        // newer snapshot.
         let is_new = snapshot.state.needs.offset < first_read && first_read <= needs.offset;
         if is_new {
             self.insert(id, PopCheckpoint { needs, ..snapshot.state.clone() });

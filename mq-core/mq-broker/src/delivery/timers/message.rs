@@ -57,8 +57,8 @@ pub(crate) fn recall(
     waiting(Message { topic: handle.topic.clone(), properties: properties.encode(), body, ..template }, slot, window)
 }
 
-/// Makes the record at which every node empties the slots from `from` on, and the master rolls their messages. `template`
-/// is any waiting message.
+/// Makes the record at which every node empties the slots from `from` on, and the master rolls their messages.
+/// `template` is any waiting message.
 pub(super) fn roll_marker(from: UnixMillis, template: Message) -> Message {
     let mut properties = Properties::default();
     properties.set(name::TAGS, ROLL_TAG);

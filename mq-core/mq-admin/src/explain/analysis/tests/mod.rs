@@ -37,6 +37,7 @@ fn consumed_transaction() -> MessageKeyFacts {
         half: 7,
         stored_at: UnixMillis(10_000),
         resent: Vec::new(),
+        moved: Vec::new(),
         parked: Vec::new(),
         shown: Some(TxnDetails { half: status, members: vec![7], history: vec![check] }),
         archived: None,
