@@ -49,18 +49,14 @@ impl Service {
                 if settings.is_wildcard && !request.names.is_empty() {
                     return Err(BrokerError::wildcard_subscription(&request.group));
                 }
-                let queues = config.read_queue_nums.max(config.write_queue_nums);
-                let archived = match request.change {
-                    LiteSubscriptionChange::Add(Some(LiteStart::Time(time))) => {
-                        broker.log.first_archived_since(&request.topic, queues, time)
+                let change = match request.change {
+                    LiteSubscriptionChange::Add(Some(start)) => {
+                        resolve_start(broker, &config, start).map(Some).map(LiteSubscriptionChange::Add)
                     }
-                    _ => LogRead::Local(None),
+                    change => LogRead::Local(change),
                 };
-                after_read(broker, archived, move |broker, archived| {
-                    let mut request = request;
-                    if let Some(at) = archived {
-                        request.change = LiteSubscriptionChange::Add(Some(LiteStart::Position(at)));
-                    }
+                after_read(broker, change, move |broker, change| {
+                    let request = LiteSubscriptionRequest { change, ..request };
                     let parent = match request.change {
                         LiteSubscriptionChange::Add(Some(_)) => caught_up(broker, &config)?,
                         _ => broker.delivery.lite.get_or_create(&request.topic),
@@ -86,6 +82,16 @@ pub(super) fn binding(
 pub(super) fn parent_config(broker: &Broker, topic: &str) -> Result<Arc<TopicConfig>, BrokerError> {
     let config = broker.metadata.topic(topic)?;
     if lite::is_parent(&config) { Ok(config) } else { Err(BrokerError::not_a_parent(topic)) }
+}
+
+/// Replaces a time in the archive by its place in the log, because the index searches only the times of local messages.
+pub(super) fn resolve_start(broker: &Broker, config: &TopicConfig, start: LiteStart) -> LogRead<LiteStart> {
+    let LiteStart::Time(time) = start else { return LogRead::Local(start) };
+    let queues = config.read_queue_nums.max(config.write_queue_nums);
+    broker
+        .log
+        .first_archived_since(&config.topic_name, queues, time)
+        .map(move |at| at.map_or(start, LiteStart::Position))
 }
 
 /// Returns a parent whose index has all visible messages.

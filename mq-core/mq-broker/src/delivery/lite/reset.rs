@@ -8,20 +8,26 @@ use super::position::start_position;
 use super::{LiteContext, LiteName, LiteStart};
 use crate::error::BrokerError;
 
+impl LiteStart {
+    /// Reads the timestamp of a reset. A time below 0 is the end.
+    pub(crate) fn of_reset(time: UnixMillis) -> Self {
+        match time.0 {
+            ..0 => Self::Tail(0),
+            0 => Self::Offset(0),
+            _ => Self::Time(time),
+        }
+    }
+}
+
 impl LiteParent {
-    /// Returns the positions after a reset, in the lite topics that count for the group's lag. A time below 0 is the end.
+    /// Returns the positions after a reset, in the lite topics that count for the group's lag.
     pub(crate) fn reset_positions(
         &self,
         context: LiteContext<'_>,
         group: &str,
         is_wildcard: bool,
-        time: UnixMillis,
+        start: LiteStart,
     ) -> Result<Vec<(LiteName, LogOffset)>, BrokerError> {
-        let start = match time.0 {
-            ..0 => LiteStart::Tail(0),
-            0 => LiteStart::Offset(0),
-            _ => LiteStart::Time(time),
-        };
         let mut positions = Vec::new();
         for progress in self.all_progress(context, group, is_wildcard)? {
             let position = start_position(context, &self.index.lock(), &progress.name, start)?;

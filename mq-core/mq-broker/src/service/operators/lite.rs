@@ -10,13 +10,13 @@ use mq_protocol::body::{
 use mq_protocol::header::{GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo};
 use mq_protocol::lite::{self, LiteGroupSettings};
 
-use crate::broker::{Broker, Target};
-use crate::delivery::lite::{LiteName, LiteProgress};
+use crate::broker::{Broker, LogRead, Target};
+use crate::delivery::lite::{LiteName, LiteProgress, LiteStart};
 use crate::error::BrokerError;
 use crate::limits::MAX_LITE_TOPICS;
 use crate::peers::connection::Connection;
-use crate::service::completion::ready;
-use crate::service::lite::{binding, caught_up, parent_config};
+use crate::service::completion::{after_read, ready};
+use crate::service::lite::{binding, caught_up, parent_config, resolve_start};
 use crate::service::{Operation, PendingResult, Service};
 
 /// Limit of the lite topics in one list of a response, as in Apache's broker.
@@ -93,17 +93,29 @@ impl Service {
     /// Returns a group's progress in one lite topic, or the lite topics in which it lags most.
     pub fn lite_group_info(&self, from: &Connection, header: GetLiteGroupInfo) -> PendingResult<'_, LiteGroupInfo> {
         let caller = from.clone();
-        self.begin(from, Operation::DescribeGroup, [Target::Group(&header.group)])
-            .run_blocking(move |broker| ready(group_info(broker, &caller, &header)?))
+        self.begin(from, Operation::DescribeGroup, [Target::Group(&header.group)]).run_blocking(move |broker| {
+            let group = &*header.group;
+            let settings = LiteGroupSettings::from_group(&*broker.metadata.group(group)?);
+            let settings = settings.ok_or_else(|| BrokerError::not_a_lite_group(group, "TOPIC"))?;
+            // Whoever may change a group can bind it to any topic, and the response names that topic's lite topics.
+            broker.authorize(&caller, Operation::DescribeTopic.requirement(), [Target::Topic(&settings.parent)])?;
+            let config = parent_config(broker, &settings.parent)?;
+            let reset = match header.reset_to {
+                Some(time) => resolve_start(broker, &config, LiteStart::of_reset(time)).map(Some),
+                None => LogRead::Local(None),
+            };
+            after_read(broker, reset, move |broker, reset| ready(group_info(broker, &header, settings, reset)?))
+        })
     }
 }
 
-fn group_info(broker: &Broker, from: &Connection, header: &GetLiteGroupInfo) -> Result<LiteGroupInfo, BrokerError> {
+fn group_info(
+    broker: &Broker,
+    header: &GetLiteGroupInfo,
+    settings: LiteGroupSettings,
+    reset: Option<LiteStart>,
+) -> Result<LiteGroupInfo, BrokerError> {
     let group = &*header.group;
-    let settings = LiteGroupSettings::from_group(&*broker.metadata.group(group)?);
-    let settings = settings.ok_or_else(|| BrokerError::not_a_lite_group(group, "TOPIC"))?;
-    // Whoever may change a group can bind it to any topic, and the response names that topic's lite topics.
-    broker.authorize(from, Operation::DescribeTopic.requirement(), [Target::Topic(&settings.parent)])?;
     let parent = caught_up(broker, &*parent_config(broker, &settings.parent)?)?;
     let context = broker.lite_context(&settings.parent);
     let name = header.lite_topic.as_deref().filter(|name| !name.is_empty());
@@ -119,8 +131,8 @@ fn group_info(broker: &Broker, from: &Connection, header: &GetLiteGroupInfo) -> 
     let lag_timestamp_top_k = lags(&rows);
     rows.sort_by_key(|row| Reverse(row.lag()));
     let mut consumed_after_reset = None;
-    if let Some(time) = header.reset_to {
-        let positions = parent.reset_positions(context, group, settings.is_wildcard, time)?;
+    if let Some(start) = reset {
+        let positions = parent.reset_positions(context, group, settings.is_wildcard, start)?;
         let offsets = positions.iter().map(|(name, at)| parent.offset_at(context, name, *at));
         consumed_after_reset = Some(offsets.sum::<Result<u64, _>>()?);
     }

@@ -18,12 +18,13 @@ use mq_store::BoundaryType;
 
 use crate::broker::{Broker, Log, LogRead, Target};
 use crate::config::BrokerConfig;
+use crate::delivery::lite::LiteStart;
 use crate::error::BrokerError;
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::clients::{Clients, ConsumerGroup};
 use crate::peers::connection::Connection;
 use crate::service::completion::{after_read, ready};
-use crate::service::lite::{binding, caught_up};
+use crate::service::lite::{binding, caught_up, resolve_start};
 use crate::service::{CompletionResult, Operation, PendingResult, Service};
 use crate::tables::audit::AuditEntry;
 use crate::tables::offsets::OffsetTable;
@@ -49,7 +50,10 @@ impl Service {
                     broker.metadata.group(&header.group)?;
                 }
                 if broker.lite_binding(&header.group, &header.topic).is_some() {
-                    return finish(broker, &by, &header, &reset_lite_topics(broker, &header)?);
+                    let start = resolve_start(broker, &topic, LiteStart::of_reset(header.timestamp));
+                    return after_read(broker, start, move |broker, start| {
+                        finish(broker, &by, &header, &reset_lite_topics(broker, &header, start)?)
+                    });
                 }
                 let read = targets(&broker.log, &header, &topic)?;
                 let asks_stuck = stuck.asks_stuck == Some(true);
@@ -121,8 +125,12 @@ fn skip_pop_retries(broker: &Broker, group: &str, topic: &str) -> Result<(), Bro
 }
 
 /// Moves a lite group. Returns the sum of its new offsets as that of queue 0, as its progress shows it.
-fn reset_lite_topics(broker: &Broker, header: &ResetOffset) -> Result<ResetOffsetsByQueue, BrokerError> {
-    let ResetOffset { group, topic, timestamp, .. } = header;
+fn reset_lite_topics(
+    broker: &Broker,
+    header: &ResetOffset,
+    start: LiteStart,
+) -> Result<ResetOffsetsByQueue, BrokerError> {
+    let ResetOffset { group, topic, .. } = header;
     if single_queue(header).is_some() {
         return Err(BrokerError::lite_queue_reset(group, topic));
     }
@@ -130,7 +138,7 @@ fn reset_lite_topics(broker: &Broker, header: &ResetOffset) -> Result<ResetOffse
     let parent = caught_up(broker, &config)?;
     let context = broker.lite_context(topic);
     let mut consumed = 0;
-    for (name, position) in parent.reset_positions(context, group, settings.is_wildcard, *timestamp)? {
+    for (name, position) in parent.reset_positions(context, group, settings.is_wildcard, start)? {
         parent.seek(context, group, &name, position)?;
         consumed += parent.offset_at(context, &name, position)?;
     }

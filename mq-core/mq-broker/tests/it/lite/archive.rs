@@ -1,10 +1,14 @@
 //! Tests of lite topics whose messages only the archive has.
 
 use mq_broker::LiteStart;
+use mq_protocol::body::LiteGroupInfo;
+use mq_protocol::codes::request;
+use mq_protocol::header::{GetLiteGroupInfo, ResetOffset};
 use mq_store::Clock;
+use mq_store::backend::CrashBackend;
 
 use super::*;
-use crate::tier::TierEnv;
+use crate::tier::{SMALL_DISK, TierEnv};
 
 #[tokio::test]
 async fn archived_lite_messages_come_in_order_before_local_ones() {
@@ -40,5 +44,46 @@ async fn subscription_begins_at_the_time_of_an_archived_message() {
     client.send("a2 a3").await;
     tier.remove_local_files(&mut broker.connect().await).await;
     client.subscribe(LiteSubscriptionChange::Add(Some(start)), &["a"]).await.unwrap();
+    assert_eq!(bodies(&client.wait().await), ["a2", "a3"]);
+}
+
+#[tokio::test]
+async fn lite_message_does_not_fill_a_small_disk() {
+    let disk = CrashBackend::new();
+    let tier = TierEnv::on(&disk);
+    let broker = tier.start_with(SMALL_DISK).await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    client.send("a1").await;
+    tier.send_more_than_fits(&disk, &mut broker.connect().await).await;
+    client.subscribe(ADD, &["a"]).await.unwrap();
+    assert_eq!(bodies(&client.wait().await), ["a1"]);
+}
+
+#[tokio::test]
+async fn reset_goes_to_the_time_of_an_archived_message_as_its_dry_run_says() {
+    let tier = TierEnv::new();
+    let broker = tier.start().await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    client.send("a1").await;
+    tier.env.clock.advance(Duration::from_secs(1));
+    let timestamp = tier.env.clock.now();
+    client.send("a2 a3").await;
+    client.subscribe(ADD, &["a"]).await.unwrap();
+    assert_eq!(client.consume().await.len(), 3);
+    let mut tool = broker.connect().await;
+    tier.remove_local_files(&mut tool).await;
+
+    let dry_run = GetLiteGroupInfo { group: GROUP.into(), lite_topic: None, top_k: None, reset_to: Some(timestamp) };
+    let info: LiteGroupInfo = read(&mut tool, Command::request_with(request::GET_LITE_GROUP_INFO, &dry_run)).await;
+    assert_eq!(info.consumed_after_reset, Some(1));
+    let reset = ResetOffset {
+        topic: PARENT.into(),
+        group: GROUP.into(),
+        timestamp,
+        is_force: Some(true),
+        queue_id: None,
+        offset: None,
+    };
+    call_ok(&mut tool, Command::request_with(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
     assert_eq!(bodies(&client.wait().await), ["a2", "a3"]);
 }

@@ -12,10 +12,11 @@ use std::time::Duration;
 use mq_broker::tier::testing::FaultyStore;
 use mq_broker::{BrokerConfig, TierConfig};
 use mq_protocol::body::{TierStatus, from_json};
-use mq_protocol::codes::request;
+use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_store::ManualClock;
-use mq_test_support::{eventually, matching};
+use mq_store::backend::{Backend, CrashBackend};
+use mq_test_support::{equal, eventually, matching};
 
 use crate::group::{call_ok, distinct_bodies};
 use crate::harness::{BrokerEnv, Client, SendBuilder, TestBroker};
@@ -26,6 +27,10 @@ pub(crate) const SMALL_FILES: &str = "mappedFileSizeCommitLog=65536\ntieredStore
     tieredStoreGroupCommitTimeout=10\ntieredStoreLocalReservedTime=0\ncleanResourceInterval=86400000\n";
 /// `tieredStoreGroupCommitTimeout` of [`SMALL_FILES`].
 pub(crate) const TAIL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// With these, only a lack of room removes a file.
+pub(crate) const SMALL_DISK: &str = "tieredStoreLocalReservedTime=600\ncleanResourceInterval=10\nminFreeDiskBytes=262144\n\
+    messageIndexEnable=false\nmappedFileSizeConsumeQueue=4000\nmappedFileSizeTimerLog=65536\n";
 
 /// Makes `bucket` the archive of a broker.
 pub(crate) fn use_bucket(config: &mut BrokerConfig, bucket: &Arc<FaultyStore>) {
@@ -42,6 +47,23 @@ pub(crate) struct TierEnv {
 impl TierEnv {
     pub(crate) fn new() -> Self {
         Self { env: BrokerEnv::new(), bucket: FaultyStore::new() }
+    }
+
+    pub(crate) fn on(disk: &CrashBackend) -> Self {
+        Self { env: BrokerEnv::on(Arc::new(disk.clone())), bucket: FaultyStore::new() }
+    }
+
+    /// Leaves the disk 1.5 MiB, and sends twice as much. A send is repeated while it is ahead of the upload.
+    pub(crate) async fn send_more_than_fits(&self, disk: &CrashBackend, client: &mut Client) {
+        disk.set_capacity(disk.usage().unwrap().used_bytes + (1536 << 10));
+        let send = SendBuilder::to("Fill").body(vec![7; 8 << 10]).command();
+        for _ in 0..384 {
+            eventually("the send is accepted", async || {
+                self.env.clock.advance(TAIL_INTERVAL);
+                equal(client.call(send.clone()).await.code, response::SUCCESS)
+            })
+            .await;
+        }
     }
 
     pub(crate) async fn start(&self) -> TestBroker {

@@ -9,9 +9,10 @@ use mq_protocol::header::CheckTransactionState;
 use mq_protocol::ids::QueueId;
 use mq_protocol::sys_flag::TRANSACTION_COMMIT;
 use mq_protocol::topic;
+use mq_store::backend::CrashBackend;
 use mq_test_support::{eventually, matching};
 
-use super::{TierEnv, fill_files};
+use super::{SMALL_DISK, TierEnv, fill_files};
 use crate::group::call_ok;
 use crate::harness::{PullBuilder, SendBuilder, TestBroker, end_at, pulled};
 use crate::pop::{member, pop, popped, waiting};
@@ -44,6 +45,25 @@ async fn delayed_message_is_delivered_once_after_its_file_is_removed() {
         eventually("both are delivered", async || client.max_offset("T", 0).await >= 2).await;
         assert_eq!(pulled(&client.call(PullBuilder::new("T", 0, 0).command()).await).4, ["first", "last"], "{name}");
     }
+}
+
+#[tokio::test]
+async fn timer_does_not_fill_a_small_disk() {
+    let disk = CrashBackend::new();
+    let tier = TierEnv::on(&disk);
+    let broker = tier.start_with(SMALL_DISK).await;
+    broker.connect().await.send(SendBuilder::to("T").property("TIMER_DELAY_SEC", "86400")).await;
+    // The stop writes the wheel's files before the disk gets its size.
+    eventually("the timer is linked", async || {
+        broker.broker.pending_timers().unwrap().values().any(|count| *count > 0)
+    })
+    .await;
+    broker.stop().await.unwrap();
+    let broker = tier.start_with(SMALL_DISK).await;
+    tier.send_more_than_fits(&disk, &mut broker.connect().await).await;
+    tier.env.clock.advance(25 * HOUR);
+    let mut client = broker.connect().await;
+    eventually("the timer is delivered", async || client.max_offset("T", 0).await == 1).await;
 }
 
 #[tokio::test]
