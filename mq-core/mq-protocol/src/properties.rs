@@ -6,9 +6,6 @@ const NAME_END: char = '\u{1}';
 const VALUE_END: char = '\u{2}';
 /// The record stores the length of the property text as a signed 16-bit number.
 pub const MAX_PROPERTIES_BYTES: usize = i16::MAX as usize;
-/// `TRANSACTION_CHECK_TIMES` of an open half message that was stored again to free its file. Its checks are counted
-/// elsewhere. A resumed half message has 0, and one that Apache's broker has renewed has more.
-pub const MOVED_HALF_CHECK_TIMES: &str = "-1";
 
 /// Names with a meaning to brokers and clients.
 pub mod name {
@@ -94,6 +91,9 @@ pub mod name {
     pub const PARKED_HALF: &str = "CHECKBACK_HALF";
     /// On a parked copy: the sender of the half message, and its checks and responses.
     pub const PARKED_HISTORY: &str = "CHECKBACK_TOLD";
+    /// On an open half message that was stored again to free its file: the store time and the log offset of its first
+    /// record, and the log offset of its previous one.
+    pub const MOVED_FROM: &str = "CHECKBACK_MOVED_FROM";
     /// On an OP record without a message before it: `committed` or `parked`, the outcome that its half messages share
     /// with a copy.
     pub const OUTCOME: &str = "CHECKBACK_OUTCOME";

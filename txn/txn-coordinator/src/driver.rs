@@ -188,6 +188,7 @@ impl CoordinatorState {
         if self.engine.outcome(offset).is_none() {
             self.mark_read(offset);
         }
+        self.unsaved_state.moved.note(record);
         match half::read_half(record) {
             Ok(half) => {
                 self.apply(now, StateMachineInput::Stored(half));
@@ -270,6 +271,7 @@ impl CoordinatorState {
         let covered =
             CheckpointOffsets { log, half, last_half_at, op, finished: self.finished, first, copies: LogOffset::ZERO };
         self.quarantine.forget_below(first);
+        self.unsaved_state.moved.forget_below(first);
         self.engine.verdicts_mut().forget_below(first);
         (covered, self.engine.verdicts_mut().take_changed())
     }

@@ -13,6 +13,7 @@ use mq_protocol::{ByteString, sys_flag, topic};
 use smallvec::SmallVec;
 
 use crate::engine::HalfMetadata;
+use crate::moved_half::first_stored_at;
 use crate::txn_properties::{TxnProperties, read_properties};
 use crate::types::{HalfOffset, MessagePartNumber, TransactionKey, TxnErrorKind};
 
@@ -107,6 +108,7 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
             | name::REAL_TOPIC
             | name::REAL_QUEUE_ID
             | name::FOLLOWERS
+            | name::MOVED_FROM
             | name::PARKED_HALF
             | name::PARKED_REASON
             | name::PARKED_HISTORY => continue,
@@ -172,7 +174,7 @@ pub(crate) fn read_half(stored: &StoredMessage) -> Result<HalfMetadata, InvalidH
         log_offset: stored.log_offset,
         transaction: transaction_in(message).expect("its names are there"),
         part: txn.part(),
-        stored_at: stored.store_timestamp,
+        stored_at: first_stored_at(stored),
         immunity: txn.immunity,
         check_max: txn.check_max(),
         checks: checks.unwrap_or(0),
@@ -211,6 +213,7 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
             // These control one transaction. Frameworks copy the properties of a consumed message to the next one.
             name::SHARED_ID | name::PART | name::ORDER_KEY | name::MAX_CHECKS | name::SDK_DATABASE => {}
             name::DELAY_FROM_COMMIT_MS => delay_ms = delay_ms.or(value.parse().ok()),
+            name::MOVED_FROM => {}
             name::CHECKER_GROUP => is_for_checker = true,
             name::TRANSACTION_PREPARED | name::SDK_TRANSACTION => {
                 let start = text.len();
@@ -257,6 +260,7 @@ pub fn followers(record: &StoredMessage) -> usize {
 /// Returns the half message's properties with a count of checks, unless they are too long for it.
 fn with_check_count(half: &StoredMessage, checks: u32) -> ByteString {
     let mut properties = half.message.parsed_properties();
+    properties.remove(name::MOVED_FROM);
     properties.set(name::TRANSACTION_CHECK_TIMES, checks.to_string());
     let text = properties.encode();
     if text.len() > MAX_PROPERTIES_BYTES { half.message.properties.clone() } else { text }
@@ -282,7 +286,7 @@ pub(crate) fn check_request(half: &StoredMessage, attempt: u32, broker_name: &By
     };
     let mut body = Vec::with_capacity(message.record_bytes());
     message.encode(&mut body).ok()?;
-    record::stamp(&mut body, half.queue_offset, half.log_offset, half.store_timestamp);
+    record::stamp(&mut body, half.queue_offset, half.log_offset, first_stored_at(half));
     let header = CheckTransactionState {
         topic: Some(ByteString::from_static(topic::HALF)),
         tran_state_table_offset: half.queue_offset,

@@ -13,6 +13,7 @@ mod follower;
 mod half;
 mod history;
 mod loader;
+mod moved_half;
 mod op;
 mod operator;
 mod outcomes;

@@ -12,6 +12,7 @@ use crate::end::{EndError, EndRequest, EndResponse};
 use crate::engine::{ParkedCopyState, PendingTransaction, StateMachineInput};
 use crate::half::{self, QUEUE};
 use crate::history::{HistoryEntry, HistoryEventActor, HistoryEventKind};
+use crate::moved_half::first_stored_at;
 use crate::parked_copy::{client_in, half_in, history_in};
 use crate::quarantine::QuarantinedHalf;
 use crate::recovery::{copy_at, half_at};
@@ -374,7 +375,7 @@ fn summary(record: &StoredMessage, client: Option<String>) -> HalfSummary {
         topic: text(message, name::REAL_TOPIC),
         queue_id: queue.unwrap_or(QueueId(0)),
         keys: text(message, name::KEYS),
-        stored_at: record.store_timestamp,
+        stored_at: first_stored_at(record),
         born_at: message.born_timestamp,
         client,
         born_host: message.born_host.to_string(),

@@ -116,7 +116,7 @@ pub(crate) fn resumed(parked: &StoredMessage) -> Result<(Message, HalfTransactio
     let fields = txn.fields(transaction_in(message).expect("checked above"));
     let mut properties = message.parsed_properties();
     properties.set(name::TRANSACTION_CHECK_TIMES, "0");
-    for name in [name::PARKED_HALF, name::PARKED_REASON, name::PARKED_HISTORY] {
+    for name in [name::PARKED_HALF, name::PARKED_REASON, name::PARKED_HISTORY, name::MOVED_FROM] {
         properties.remove(name);
     }
     let properties = properties.encode();

@@ -7,18 +7,15 @@
 //! A new half message joins its transaction like one that was sent twice. An OP record then ends the old one as parked,
 //! which decides nothing. If a crash tears that record off, both stay open, and a commit publishes one of them.
 
-use std::time::Duration;
-
 use mq_protocol::ids::LogOffset;
-use mq_protocol::properties::{MAX_PROPERTIES_BYTES, MOVED_HALF_CHECK_TIMES, name};
 use mq_protocol::record::{Message, StoredMessage};
 
 use crate::coordinator::Coordinator;
 use crate::engine::{CheckCount, StateMachineInput};
+use crate::moved_half::{first_stored_at, moved};
 use crate::op::{op_record, set_outcome};
 use crate::parked_actions::ParkedActionError;
 use crate::recovery::{copy_at, half_at};
-use crate::txn_properties::read_properties;
 use crate::types::{HalfOffset, Outcome, ParkedCopyOutcome};
 
 impl Coordinator {
@@ -43,14 +40,14 @@ impl Coordinator {
         let Some((open, count)) = state.engine.pending_of(first).zip(state.engine.count(first)) else {
             return Ok(None);
         };
-        let is_due = old[0].log_offset < end && now.since(old[0].store_timestamp) >= state.engine.rules().timeout;
+        let is_due = old[0].log_offset < end && now.since(first_stored_at(&old[0])) >= state.engine.rules().timeout;
         if !is_due || state.loading.is_some() || open.decided.is_some() || open.half_messages != members {
             return Ok(None);
         }
         let mut op = op_record(&members, now, self.0.options.store_host);
         set_outcome(&mut op, Outcome::Parked);
-        let copies = old.iter().map(|half| renewed(&half.message, now.since(half.store_timestamp)));
-        let groups: Vec<[Message; 1]> = copies.chain([op]).map(|message| [message]).collect();
+        let Some(copies) = old.iter().map(moved).collect::<Option<Vec<_>>>() else { return Ok(None) };
+        let groups: Vec<[Message; 1]> = copies.into_iter().chain([op]).map(|message| [message]).collect();
         let appended = store.append_deliveries(&groups, || Some(old[0].log_offset))?;
         let (op, copies) = appended.split_last().expect("the OP record is there");
         for ([message], copy) in groups.into_iter().zip(copies) {
@@ -64,9 +61,7 @@ impl Coordinator {
         state.ops.record(op.records[0].1, &members);
         state.written_to = op.end;
         state.apply(now, StateMachineInput::Closed(members, Outcome::Parked));
-        // The response to the last check would name the old offset, so that check is repeated.
-        let checks = count.checks.saturating_sub(u16::from(open.checks >= open.check_max));
-        let counted = (HalfOffset::from(copies[0].records[0].1), CheckCount { checks, ..count });
+        let counted = (HalfOffset::from(copies[0].records[0].1), count);
         state.apply(now, StateMachineInput::Counted(counted.0, counted.1));
         drop(state);
         self.0.save_counts(&[counted]);
@@ -92,18 +87,4 @@ impl Coordinator {
         }
         Ok(renewed)
     }
-}
-
-/// Returns the new record of a half message of this `age`. It has the rest of the immunity.
-fn renewed(half: &Message, age: Duration) -> Message {
-    let mut properties = half.parsed_properties();
-    let immunity = read_properties(half).immunity;
-    if !immunity.is_zero() {
-        properties.set(name::CHECK_IMMUNITY_SECONDS, immunity.as_secs().saturating_sub(age.as_secs()).to_string());
-    }
-    properties.set(name::TRANSACTION_CHECK_TIMES, MOVED_HALF_CHECK_TIMES);
-    if properties.encode().len() > MAX_PROPERTIES_BYTES {
-        properties.remove(name::TRANSACTION_CHECK_TIMES);
-    }
-    Message { prepared_transaction_offset: LogOffset::ZERO, properties: properties.encode(), ..half.clone() }
 }

@@ -15,6 +15,7 @@ use mq_store::{QueueBounds, ReadError, Store};
 
 use crate::engine::{StateMachineInput, TransactionStateMachine};
 use crate::half::{QUEUE, is_resumed, read_half, transaction_in};
+use crate::moved_half::MovedHalfTable;
 use crate::op::{ended_by, outcome_in};
 use crate::parked_copy::half_in;
 use crate::progress::RetainedOpOffsets;
@@ -38,6 +39,7 @@ pub(crate) struct UncheckpointedReplayState {
     unnamed: HashMap<TransactionKey, LogOffset>,
     /// The places of real messages and parked copies whose OP record is missing.
     without_op: HashMap<HalfOffset, LogOffset>,
+    pub(crate) moved: MovedHalfTable,
 }
 
 impl UncheckpointedReplayState {
@@ -186,6 +188,7 @@ impl LogReplayTargets<'_> {
     }
 
     pub(crate) fn track_half(&mut self, record: &StoredMessage, now: UnixMillis) -> bool {
+        self.unsaved_state.moved.note(record);
         match read_half(record) {
             Ok(half) => self.apply(StateMachineInput::Stored(half), now),
             Err(reason) => {

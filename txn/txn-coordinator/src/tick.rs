@@ -13,6 +13,7 @@ use crate::driver::{CoordinatorInner, CoordinatorState, is_below_high_watermark}
 use crate::engine::{CheckSettingsAndLimits, StateMachineAction, StateMachineInput};
 use crate::half;
 use crate::history::{HistoryEntry, HistoryEventActor, HistoryEventKind};
+use crate::moved_half::first_stored_at;
 use crate::parked_copy::parked_copy;
 use crate::plan::{self, AppendPlan, TransactionMessages, TransactionTopics};
 use crate::recovery::{half_at, log_offset_of};
@@ -243,6 +244,6 @@ fn attempts_per_save(rules: &CheckSettingsAndLimits) -> u32 {
 }
 
 fn sent(half: &StoredMessage, client: &ClientId) -> HistoryEntry {
-    let (at, half) = (half.store_timestamp, half.queue_offset.into());
+    let (at, half) = (first_stored_at(half), half.queue_offset.into());
     HistoryEntry { at, half, by: client.to_string(), what: TxnEvent::SENT.to_owned() }
 }

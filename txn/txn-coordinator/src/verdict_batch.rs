@@ -7,14 +7,16 @@ use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_store::{AppendError, ReadError};
+use parking_lot::MutexGuard;
 
 use crate::driver::{CoordinatorInner, CoordinatorState, is_below_high_watermark};
 use crate::end::{EndError, EndRequest, EndResponse, TopicCheck, VerdictEffect};
 use crate::engine::{EndInput, StateMachineAction, StateMachineInput};
 use crate::half::{self, RealMessage};
 use crate::history::{HistoryEventActor, HistoryEventKind};
+use crate::moved_half::first_stored_at;
 use crate::plan::{self, AppendPlan, TransactionMessages, TransactionTopics};
-use crate::recovery::{half_at, log_offset_of};
+use crate::recovery::log_offset_of;
 use crate::types::{HalfOffset, Outcome, Verdict, VerdictRejection};
 
 /// The decision about one verdict.
@@ -50,7 +52,20 @@ impl CoordinatorInner {
         if let Err(error) = state.ensure_leader() {
             return requests.iter().map(|_| Err(error.into())).collect();
         }
-        for (index, (request, found)) in requests.iter().zip(found).enumerate() {
+        let may_have_moved = |request: &EndRequest| {
+            request.log_offset < self.store.min_local() || state.engine.outcome(request.half) == Some(Outcome::Parked)
+        };
+        if state.loading.is_some() && requests.iter().any(may_have_moved) {
+            // The start may not have read the new record yet.
+            MutexGuard::unlocked(&mut state, || while matches!(self.load_batch(), Ok(true)) {});
+        }
+        for (index, (mut request, mut found)) in requests.iter().zip(found).enumerate() {
+            let redirected = state.unsaved_state.moved.redirect(request);
+            if let Some(redirected) = &redirected {
+                request = redirected;
+                let record = state.unsaved_state.moved.read(&self.store, request.half);
+                found = record.map(|record| record.ok_or(VerdictRejection::NoSuchHalf));
+            }
             // Every half message for a checker is checked. Their verdicts would push all others out of the history.
             let has_history = if state.engine.is_for_checker(request.half) {
                 state.history.has_events(request.half)
@@ -87,13 +102,15 @@ impl CoordinatorInner {
     }
 
     pub(crate) fn restart_checks(&self, request: &EndRequest, check: Option<TopicCheck<'_>>) {
+        let redirected = self.state.lock().unsaved_state.moved.redirect(request);
+        let request = redirected.as_ref().unwrap_or(request);
         let Ok(Ok(half)) = self.find(request) else { return };
         let now = self.clock.now();
         let mut state = self.state.lock();
         if request.verify(&half.message).is_ok() && self.check_topics(&state, &half, check).is_ok() {
             state.apply(
                 now,
-                StateMachineInput::StoreUnavailable { half: request.half, age: now.since(half.store_timestamp) },
+                StateMachineInput::StoreUnavailable { half: request.half, age: now.since(first_stored_at(&half)) },
             );
         }
     }
@@ -114,7 +131,7 @@ impl CoordinatorInner {
         let own = HalfOffset::from(named.queue_offset);
         let members = state.engine.half_messages_with(own);
         for other in members.iter().filter(|member| **member != own) {
-            half_at(&self.store, *other)?.as_ref().map_or(Ok(()), check_half)?;
+            state.unsaved_state.moved.read(&self.store, *other)?.as_ref().map_or(Ok(()), check_half)?;
         }
         Ok(())
     }
@@ -162,7 +179,7 @@ impl CoordinatorInner {
                 let named = found.as_ref().expect("a missing half message is rejected");
                 let part = state.engine.part_of(request.half);
                 let copies = copies.iter().map(|half| (*half, state.engine.part_of(*half) == part));
-                let (messages, topics) = self.real_messages(copies, request.half, named, now)?;
+                let (messages, topics) = self.real_messages(state, copies, request.half, named, now)?;
                 EndTransactionAction::Append(AppendPlan { messages, ends, outcome: Outcome::Committed, topics })
             }
             Some(other) => unreachable!("a verdict leads to no {other:?}"),
@@ -173,6 +190,7 @@ impl CoordinatorInner {
     /// it, because it is the same message.
     fn real_messages(
         &self,
+        state: &CoordinatorState,
         copies: impl ExactSizeIterator<Item = (HalfOffset, bool)>,
         named: HalfOffset,
         record: &StoredMessage,
@@ -182,7 +200,8 @@ impl CoordinatorInner {
         let count = copies.len();
         for (half, is_same) in copies {
             let followers = count - messages.len() - 1;
-            let other = if half == named { None } else { half_at(&self.store, half).transpose() };
+            let other =
+                if half == named { None } else { state.unsaved_state.moved.read(&self.store, half).transpose() };
             let copy = match &other {
                 Some(Ok(other)) => other,
                 Some(Err(error)) if !is_same => return Err(error.clone().into()),

@@ -11,7 +11,7 @@ use mq_protocol::body::{
 use mq_protocol::codes::response;
 use mq_protocol::header::QueryConsumeQueue;
 use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
-use mq_protocol::properties::{MOVED_HALF_CHECK_TIMES, name};
+use mq_protocol::properties::name;
 use mq_protocol::topic;
 
 use super::facts::{
@@ -275,8 +275,7 @@ impl<'a> FactCollector<'a> {
                     named.is_none_or(|named| half_messages.iter().any(|half| half.queue_offset.0 == named));
                 *copy.message_id == *id && copy.fingerprint() == fingerprint && is_of_these
             };
-            let is_moved =
-                |half: &&ReceivedMessage| half.property(name::TRANSACTION_CHECK_TIMES) == Some(MOVED_HALF_CHECK_TIMES);
+            let is_moved = |half: &&ReceivedMessage| half.property(name::MOVED_FROM).is_some();
             let copies: Vec<&ReceivedMessage> = parked.iter().filter(is_it).collect();
             let (shown, archived) = match copies.last().copied() {
                 _ if !self.is_archived(last) => (self.shown(first, last).await?, None),
@@ -318,7 +317,9 @@ impl<'a> FactCollector<'a> {
         for half in half_messages {
             let state = self.shown_half(&half).await?.map(|shown| shown.half.state);
             // Only brokers write a count of checks, when they renew or resume a half.
-            let continues = state == previous || half.property(name::TRANSACTION_CHECK_TIMES).is_some();
+            let continues = state == previous
+                || half.property(name::TRANSACTION_CHECK_TIMES).is_some()
+                || half.property(name::MOVED_FROM).is_some();
             previous = state;
             match attempts.last_mut().filter(|_| continues) {
                 Some(attempt) => attempt.push(half),

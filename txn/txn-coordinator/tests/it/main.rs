@@ -4,6 +4,7 @@
 mod follower;
 mod harness;
 mod message_sets;
+mod moves;
 mod operators;
 mod parked_actions;
 mod restarts;

@@ -16,7 +16,7 @@ use mq_test_support::eventually;
 use super::cluster::ShardUnderTest;
 use super::model::QueueName;
 use super::plan::{LEVELS, MessageKind, QueueSelector, Verdict};
-use crate::group::call_with_retry;
+use crate::group::{call_ok, call_with_retry};
 use crate::harness::SendBuilder;
 
 pub(super) const PRODUCERS: &str = "producers";
@@ -167,17 +167,9 @@ impl ShardUnderTest {
 
     /// Ends an open transaction. `checked` has the offsets that a checkback has named.
     async fn end_transaction(&mut self, position: usize, checked: Option<(QueueOffset, LogOffset)>) {
-        let UnendedTransaction { body, id, half, .. } = &self.producer.open[position];
-        let verdict = self.producer.verdicts[body];
-        let ended =
-            call_with_retry(&mut self.client, end(id, checked.unwrap_or(*half), verdict, checked.is_some())).await;
-        let remark = ended.remark.unwrap_or_default();
-        if self.model.has_tier && (remark.contains("parked") || remark.contains("no half message")) {
-            // The half message was stored again. It stays open here, so the broker has to check it.
-            return;
-        }
-        assert_eq!(ended.code, response::SUCCESS, "{remark}");
-        let UnendedTransaction { body, to, must_publish, .. } = self.producer.open.remove(position);
+        let UnendedTransaction { body, id, to, half, must_publish, .. } = self.producer.open.remove(position);
+        let verdict = self.producer.verdicts[&body];
+        call_ok(&mut self.client, end(&id, checked.unwrap_or(half), verdict, checked.is_some())).await;
         if verdict == Verdict::Commit {
             self.model.expect(to, &body, None, must_publish);
         }

@@ -14,7 +14,7 @@ use mq_test_support::{eventually, matching};
 
 use super::{SMALL_DISK, TierEnv, fill_files};
 use crate::group::call_ok;
-use crate::harness::{PullBuilder, SendBuilder, TestBroker, end_at, pulled};
+use crate::harness::{PullBuilder, SendBuilder, TestBroker, end, end_at, pulled};
 use crate::pop::{member, pop, popped, waiting};
 use crate::retention::{HOUR, clean};
 
@@ -80,6 +80,17 @@ async fn open_half_message_is_checked_after_its_file_is_removed() {
     call_ok(&mut client, commit).await;
     assert_eq!(client.max_offset("T", 0).await, 1);
     assert_eq!(client.max_offset(topic::CHECK_MAX_TIME, 0).await, 0);
+}
+
+#[tokio::test]
+async fn sender_commits_its_half_message_after_its_file_is_removed() {
+    let tier = TierEnv::new();
+    let broker = tier.start().await;
+    let half = broker.connect().await.send(SendBuilder::to("T").half("key")).await;
+    let broker = remove_files_and_restart(&tier, broker).await;
+    let mut client = broker.connect().await;
+    call_ok(&mut client, end(&half, "producers", TRANSACTION_COMMIT)).await;
+    assert_eq!(client.max_offset("T", 0).await, 1);
 }
 
 #[tokio::test]

@@ -1,0 +1,96 @@
+//! An open half message that was stored again. Its record names its earlier places, so that a verdict for one of those
+//! finds it on every node and after a start. A log offset names one half message, even if a sender reuses its id.
+
+use std::collections::HashMap;
+
+use mq_protocol::ids::{LogOffset, UnixMillis};
+use mq_protocol::properties::{MAX_PROPERTIES_BYTES, name};
+use mq_protocol::record::{Message, StoredMessage};
+use mq_protocol::topic;
+use mq_store::{ReadError, Store};
+
+use crate::end::EndRequest;
+use crate::recovery::half_at;
+use crate::types::HalfOffset;
+
+struct HalfOrigin {
+    stored_at: UnixMillis,
+    /// The place that its sender knows.
+    first: LogOffset,
+    /// The place that a check in flight names.
+    previous: LogOffset,
+}
+
+fn origin(half: &StoredMessage) -> Option<HalfOrigin> {
+    if half.message.topic != topic::HALF {
+        return None;
+    }
+    let mut fields = half.message.property(name::MOVED_FROM)?.split(' ');
+    let stored_at = UnixMillis(fields.next()?.parse().ok()?);
+    let first = LogOffset(fields.next()?.parse().ok()?);
+    let previous = LogOffset(fields.next()?.parse().ok()?);
+    Some(HalfOrigin { stored_at, first, previous })
+}
+
+/// Returns when a half message was stored first. Its age counts from then.
+pub(crate) fn first_stored_at(half: &StoredMessage) -> UnixMillis {
+    origin(half).map_or(half.store_timestamp, |origin| origin.stored_at)
+}
+
+/// Returns the new record of a half message. `None`: its properties have no room for its origin.
+pub(crate) fn moved(half: &StoredMessage) -> Option<Message> {
+    let first = origin(half).map_or(half.log_offset, |origin| origin.first);
+    let mut properties = half.message.parsed_properties();
+    // With a count it would pass for a resumed half message, or for one of Apache's renewals.
+    properties.remove(name::TRANSACTION_CHECK_TIMES);
+    properties.set(name::MOVED_FROM, format!("{} {} {}", first_stored_at(half).0, first.0, half.log_offset.0));
+    let message = Message {
+        prepared_transaction_offset: LogOffset::ZERO,
+        properties: properties.encode(),
+        ..half.message.clone()
+    };
+    (message.properties.len() <= MAX_PROPERTIES_BYTES).then_some(message)
+}
+
+/// The moved half messages that are on the disk.
+#[derive(Default)]
+pub(crate) struct MovedHalfTable {
+    by_earlier_place: HashMap<LogOffset, HalfOffset>,
+    places: HashMap<HalfOffset, LogOffset>,
+}
+
+impl MovedHalfTable {
+    /// Notes a record of the half topic. A start reads them in any order.
+    pub(crate) fn note(&mut self, record: &StoredMessage) {
+        let Some(origin) = origin(record) else { return };
+        let half = HalfOffset::from(record.queue_offset);
+        self.places.insert(half, record.log_offset);
+        for earlier in [origin.first, origin.previous].into_iter().filter(|earlier| *earlier < record.log_offset) {
+            let newest = self.by_earlier_place.entry(earlier).or_insert(half);
+            *newest = half.max(*newest);
+        }
+    }
+
+    /// Returns the verdict for the present place of its half message. `None`: that has not moved.
+    pub(crate) fn redirect(&self, request: &EndRequest) -> Option<EndRequest> {
+        let mut half = self.by_earlier_place.get(&request.log_offset)?;
+        while let Some(later) = self.by_earlier_place.get(&self.places[half]) {
+            half = later;
+        }
+        Some(EndRequest { half: *half, log_offset: self.places[half], ..request.clone() })
+    }
+
+    /// Reads a half message. It finds a moved one before that is committed: a verdict follows it in the log, and without
+    /// both the earlier record is open.
+    pub(crate) fn read(&self, store: &Store, half: HalfOffset) -> Result<Option<StoredMessage>, ReadError> {
+        match self.places.get(&half) {
+            Some(at) if *at >= store.visible() => store.scan_written(*at, |_| true).next().transpose(),
+            _ => half_at(store, half),
+        }
+    }
+
+    pub(crate) fn forget_below(&mut self, first: HalfOffset) {
+        self.by_earlier_place.retain(|_, half| *half >= first);
+        self.places.retain(|half, _| *half >= first);
+    }
+}
