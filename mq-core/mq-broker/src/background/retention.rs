@@ -255,9 +255,9 @@ fn renew_pins(broker: &Broker, rules: &RetentionRules) -> Result<LogOffset, Read
     let (Some(archive), Some(local)) = (&broker.log.archive, rules.local_reserved) else { return Ok(LogOffset::ZERO) };
     let usage = store.disk_usage()?;
     let mut end = LogOffset(archive.removable_until().0 / store.segment_bytes() * store.segment_bytes());
-    if !rules.needs_room(usage) {
-        let age = UnixMillis(0).plus(local.min(rules.reserved));
-        end = end.min(store.closed_until(UnixMillis(broker.clock.now().0.saturating_sub(age.0)))?);
+    let is_replica_full = broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full());
+    if !rules.needs_room(usage) && !is_replica_full {
+        end = end.min(store.closed_until(broker.clock.now().minus(local.min(rules.reserved)))?);
     }
     if end <= store.min_local() || !broker.replication.leads() {
         return Ok(LogOffset::ZERO);

@@ -201,6 +201,12 @@ impl Member {
         })
     }
 
+    /// Returns true if a replica of the group has reported a full disk.
+    #[must_use]
+    pub fn is_any_full(&self) -> bool {
+        !self.own.lock().full.is_empty()
+    }
+
     /// Returns why the replica neither leads nor follows.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
