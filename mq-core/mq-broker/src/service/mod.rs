@@ -19,6 +19,7 @@ mod offsets;
 mod operation;
 mod operators;
 mod pop;
+mod pop_fetch;
 mod pop_scan;
 mod pull;
 mod pull_rules;

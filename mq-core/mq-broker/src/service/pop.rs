@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout};
 
 use super::completion::{after_read, ready};
 use super::hold::HeldPollReceiver;
-use super::pop_scan::{self, FetchedQueue, PopReadTier, QueueFetch};
+use super::pop_fetch::{FetchedQueue, QueueFetch, next_fetch};
+use super::pop_scan::{self, PopReadTier};
 use super::pull_rules::check_filter_enabled;
 use super::read_rules::{check_filter_size, check_restrictions};
 use super::{Completion, CompletionResult, Operation, PendingResult, PopResult, PopStatus, Service};
@@ -306,7 +307,7 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
         return without_messages(&*broker.clock, &poll, PopStatus::Rejected(error));
     }
     if poll.request.pop.is_some()
-        && let Some(fetch) = pop_scan::next_fetch(broker, &poll.request)
+        && let Some(fetch) = next_fetch(broker, &poll.request)
     {
         return Ok(fetch_and_take(broker, from, poll, fetch));
     }

@@ -13,8 +13,10 @@ use mq_protocol::record::{self, QUEUE_OFFSET_AT, StoredMessage};
 use mq_store::{Clock, PullFilter, PullLimits, PullStatus, PulledRecords, ReadError};
 use parking_lot::MutexGuard;
 
+use super::pop_fetch::{FetchedQueue, QueueFetch};
+use super::pull_rules::lower;
 use super::read_rules::{self, first_local_offset, is_cold, is_far_behind, record_filter, touch, transfer_limits};
-use crate::broker::{ArchiveRead, Broker, FetchedRecords, Log, LogRead, MetadataTables};
+use crate::broker::{Broker, FetchedRecords, Log, LogRead, MetadataTables};
 use crate::delivery::pop::{DeliveryCounts, GroupQueue, PopState};
 use crate::error::BrokerError;
 use crate::limits::MAX_POP_BYTES;
@@ -69,82 +71,6 @@ impl PopResult {
             messages: 0,
         }
     }
-}
-
-/// Archived records of one queue. A pop fetches them before it takes the queue's lock.
-pub(super) struct FetchedQueue {
-    group_queue: GroupQueue,
-    records: FetchedRecords,
-}
-
-impl FetchedQueue {
-    fn records_of(&self, group_queue: &GroupQueue) -> Option<&FetchedRecords> {
-        (self.group_queue == *group_queue).then_some(&self.records)
-    }
-}
-
-/// What a pop needs from the archive before it can read a queue.
-pub(super) struct QueueFetch {
-    pub(super) read: ArchiveRead<FetchedQueue>,
-    /// True if the fetch also sets the start of a group that has no offset yet.
-    sets_start: bool,
-}
-
-impl QueueFetch {
-    fn at(log: &Log, group_queue: &GroupQueue, from: QueueOffset) -> Self {
-        let fetch = log.fetch(&group_queue.topic, group_queue.queue_id, from);
-        let group_queue = group_queue.clone();
-        let read = Box::pin(async move { fetch.await.map(|records| FetchedQueue { group_queue, records }) });
-        Self { read, sets_start: false }
-    }
-
-    /// Fetches `other` if this fetch fails.
-    fn or(self, other: Self) -> Self {
-        let Self { read: first, sets_start } = self;
-        let second = other.read;
-        let read: ArchiveRead<FetchedQueue> = Box::pin(async move {
-            match first.await {
-                Ok(fetched) => Ok(fetched),
-                Err(error) => second.await.map_err(|_| error),
-            }
-        });
-        Self { read, sets_start }
-    }
-
-    fn at_start(broker: &Arc<Broker>, group_queue: &GroupQueue, start: ArchiveRead<QueueOffset>) -> Self {
-        let broker = Arc::downgrade(broker);
-        let group_queue = group_queue.clone();
-        let begin = move |start: QueueOffset| {
-            let broker = broker.upgrade().ok_or_else(BrokerError::store_closed)?;
-            let GroupQueue { topic, group, queue_id } = &group_queue;
-            let from = read_rules::begin(&broker.metadata.offsets, group, topic, *queue_id, start)?;
-            Ok::<_, BrokerError>(Self::at(&broker.log, &group_queue, from).read)
-        };
-        let read: ArchiveRead<FetchedQueue> = Box::pin(async move {
-            let fetch = start.await.and_then(begin)?;
-            fetch.await
-        });
-        Self { read, sets_start: true }
-    }
-}
-
-/// Returns the fetch for one of the pop's queues whose next message is archived. Without it, a topic whose other queues
-/// always have local messages would never get to that queue.
-pub(super) fn next_fetch(broker: &Broker, request: &PopRequest) -> Option<QueueFetch> {
-    let Broker { log, metadata, delivery, clock, .. } = broker;
-    log.archive.as_ref()?;
-    let queues = group_queues(metadata, &delivery.pops, request, false);
-    let mut archived = queues.iter().filter_map(|(_, group_queue)| {
-        let position = open_position(&metadata.offsets, &delivery.pops, &**clock, request, group_queue)??;
-        log.is_archived(&group_queue.topic, group_queue.queue_id, position).then_some((group_queue, position))
-    });
-    let fetch = |(group_queue, position): (&GroupQueue, QueueOffset)| QueueFetch::at(log, group_queue, position);
-    let first = fetch(archived.next()?);
-    // Priorities and retries have a fixed order, so a damaged object would stop all queues after its own.
-    Some(match fastrand::choice(archived.collect::<Vec<_>>()) {
-        Some(other) => first.or(fetch(other)),
-        None => first,
-    })
 }
 
 /// Takes messages up to the limit in the options. An orderly pop reads only its topic. Any other also reads the retry
@@ -267,7 +193,7 @@ pub(super) fn peek(
 
 /// Returns the queues of a pop in the order in which it reads them. It begins at a random queue. In a topic with
 /// priorities it begins at the last queue, which has the highest priority, and retries always come last.
-fn group_queues(
+pub(super) fn group_queues(
     metadata: &MetadataTables,
     pops: &PopState,
     request: &PopRequest,
@@ -319,7 +245,7 @@ fn has_priorities(config: &TopicConfig) -> bool {
 
 /// Returns where a pop would read a queue. `None`: the queue is blocked now. The inner `None`: the group has no offset
 /// in it.
-fn open_position(
+pub(super) fn open_position(
     offsets: &OffsetTable,
     pops: &PopState,
     clock: &dyn Clock,
@@ -442,11 +368,9 @@ impl QueueScan<'_> {
     fn pull(&self, from: QueueOffset, popped: &PopResult) -> Result<Option<PulledRecords>, BrokerError> {
         let GroupQueue { topic, queue_id, .. } = self.group_queue;
         let allowed = transfer_limits(&self.broker.settings, &self.broker.log, topic, *queue_id, from)?;
-        let limits = PullLimits {
-            messages: allowed.messages.min(self.options.max_messages - popped.messages),
-            bytes: allowed.bytes.min(MAX_POP_BYTES - popped.bytes),
-        };
-        self.pull_up_to(limits, from)
+        let room =
+            PullLimits { messages: self.options.max_messages - popped.messages, bytes: MAX_POP_BYTES - popped.bytes };
+        self.pull_up_to(lower(allowed, room), from)
     }
 
     fn pull_up_to(&self, limits: PullLimits, from: QueueOffset) -> Result<Option<PulledRecords>, BrokerError> {

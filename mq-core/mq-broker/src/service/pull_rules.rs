@@ -241,7 +241,7 @@ fn with_filter<T>(log: &Log, read: &QueueReadRequest, pull: impl FnOnce(PullFilt
     pull(PullFilter { entry: &accepts, record })
 }
 
-fn lower(one: PullLimits, other: PullLimits) -> PullLimits {
+pub(super) fn lower(one: PullLimits, other: PullLimits) -> PullLimits {
     PullLimits { messages: one.messages.min(other.messages), bytes: one.bytes.min(other.bytes) }
 }
 
