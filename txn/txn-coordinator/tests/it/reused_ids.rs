@@ -22,9 +22,16 @@ fn send(harness: &Harness<MemoryBackend>, message: Message) -> HalfPosition {
     position
 }
 
-/// Returns one of four messages. `b`, `t` and `p` differ from `a` in body, topic or a user property.
+/// Returns a message. `b`, `t` and `p` differ from `a` in body, topic or a user property. `m` has a marker, `r` is its
+/// retry under a tracing agent, and `n` has another marker, like the copy from a second relay of an outbox.
 fn message(harness: &Harness<MemoryBackend>, name: &str) -> Message {
+    let marked = |marker, span| {
+        harness.message(ID, &[("CHECKBACK_TX_ID", marker), ("CHECKBACK_DATABASE", "d"), ("x-acme-span", span)])
+    };
     match name {
+        "m" => marked("1", "1"),
+        "r" => marked("1", "2"),
+        "n" => marked("2", "1"),
         "a" => harness.message(ID, &[]),
         "b" => Message { body: "other".into(), ..harness.message(ID, &[]) },
         "t" => Message { topic: "OTHER".into(), ..harness.message(ID, &[]) },
@@ -42,7 +49,7 @@ fn published(harness: &Harness<MemoryBackend>, half_messages: &[HalfPosition]) -
 
 /// A script sends messages, commits (`+`) and rolls back (`-`) half messages by number. The outcome of each half
 /// message is `c` for committed, `r` for rolled back, or `o` for open.
-const CASES: [(&str, &[usize], &str); 13] = [
+const CASES: [(&str, &[usize], &str); 16] = [
     ("a -0 a +1", &[1], "rc"),
     ("a +0 a +1", &[0, 1], "cc"),
     ("a +0 a -1", &[0], "cr"),
@@ -56,6 +63,9 @@ const CASES: [(&str, &[usize], &str); 13] = [
     ("a b -0 +1", &[1], "rc"),
     ("a b t p +3 +2 +1 +0", &[3, 2, 1, 0], "cccc"),
     ("a b t p +0", &[0], "cooo"),
+    ("m r +1 +0", &[1], "cc"),
+    ("m n +1 -0", &[1], "rc"),
+    ("m n +0", &[0], "co"),
 ];
 
 /// Runs a script, and calls `between` after each step.
