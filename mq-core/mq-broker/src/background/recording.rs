@@ -33,6 +33,7 @@ async fn record(broker: &Arc<Broker>, with_progress: bool) {
         if with_progress {
             shared.record_progress();
         }
+        shared.adopt_retention_of_slaves();
         shared.record_changes()
     });
     match recording.await {

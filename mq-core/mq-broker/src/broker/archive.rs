@@ -23,7 +23,10 @@ pub(super) fn open_archive(
     clock: &Arc<dyn Clock>,
 ) -> Result<Option<Archive>, StartError> {
     let config = &settings.config;
-    settings.check_bucket_is_named()?;
+    // A replica with DISABLE starts, because it may yet learn that its group has turned the tier off.
+    if !config.tier.is_disabled {
+        settings.check_tier_is_on()?;
+    }
     let may_have_users = !users.is_empty()
         || config.security_settings.initial_user.is_some()
         || config.security.authentication != AuthenticationMode::Disabled;
@@ -45,21 +48,27 @@ pub(super) fn open_archive(
 }
 
 impl Settings {
-    /// Fails if the master has an archive, and this node has neither named a bucket nor turned the tier off.
-    pub(super) fn check_bucket_is_named(&self) -> Result<(), ConfigError> {
+    /// Fails if the master has an archive, and this node would lead without it against the operator's will.
+    pub(super) fn check_tier_is_on(&self) -> Result<(), ConfigError> {
         let tier = &self.config.tier;
-        if !tier.is_enabled() && !tier.is_disabled && self.inherited().history.is_some() {
+        if tier.is_enabled() || self.inherited().history.is_none() {
+            return Ok(());
+        }
+        if self.replicated().get("tieredStorageLevel").is_some_and(|level| level.eq_ignore_ascii_case("DISABLE")) {
+            return Ok(());
+        }
+        if !tier.is_disabled {
             return Err(ConfigError::ArchiveWithoutTier);
         }
-        Ok(())
+        // Outside a group, an operator chooses the master.
+        if self.config.replication.in_group { Err(ConfigError::TierDisabledOnReplica) } else { Ok(()) }
     }
 }
 
 impl Broker {
     /// Returns true if this node's settings do not lead to the archive of its master.
     pub(crate) fn lacks_archive(&self) -> bool {
-        self.settings.check_bucket_is_named().is_err()
-            || self.log.archive.as_ref().is_some_and(Archive::is_wrong_bucket)
+        self.settings.check_tier_is_on().is_err() || self.log.archive.as_ref().is_some_and(Archive::is_wrong_bucket)
     }
 
     /// Returns what this broker knows about its archive. It sends no request.
@@ -69,7 +78,7 @@ impl Broker {
         let local = TierStatus {
             local_start: store.min_local(),
             committed_end: store.high_watermark(),
-            error: self.settings.check_bucket_is_named().err().map(|error| error.to_string()),
+            error: self.settings.check_tier_is_on().err().map(|error| error.to_string()),
             ..TierStatus::default()
         };
         let Some(archive) = &self.log.archive else { return local };

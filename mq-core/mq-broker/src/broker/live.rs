@@ -67,7 +67,7 @@ impl Settings {
     }
 
     /// Returns the settings that tools have changed and that slaves copy.
-    fn replicated(&self) -> BTreeMap<String, String> {
+    pub(super) fn replicated(&self) -> BTreeMap<String, String> {
         self.replicated.lock().clone()
     }
 
@@ -103,7 +103,7 @@ fn effective_settings(own: &LiveConfig, inherited: &InheritedSettings) -> LiveCo
     if live != InheritedSettings::default().apply_to(own) {
         warn!(
             ?inherited,
-            "a master has kept messages for longer than this broker's settings say, so its retention applies; only \
+            "another node keeps messages for longer than this broker's settings say, so its retention applies; only \
              `mq admin broker set` shortens it"
         );
     }
@@ -173,6 +173,27 @@ impl Broker {
         Ok(planned.remark)
     }
 
+    /// Raises the retention of a group's master to the longest of its slaves, unless a tool has set it. It may wait for
+    /// the disk.
+    pub(crate) fn adopt_retention_of_slaves(&self) {
+        let Some(leader) = self.replication.role.replica().and_then(|replica| replica.leader.get()) else { return };
+        let reported = leader.slave_settings();
+        let raise = |inherited: &mut InheritedSettings| {
+            for (key, value) in reported.iter().filter_map(|setting| setting.split_once('=')) {
+                if !self.settings.replicated.lock().contains_key(key) {
+                    inherited.raise(key, value, &self.settings.live());
+                }
+            }
+        };
+        let mut raised = self.settings.inherited();
+        raise(&mut raised);
+        if raised != self.settings.inherited()
+            && let Err(error) = self.update_settings("", &[], raise)
+        {
+            warn!(%error, "the longer retention of a slave does not apply yet; this will be retried");
+        }
+    }
+
     /// Returns what slaves copy.
     pub(crate) fn shared_settings(&self) -> SharedSettings {
         let archive = self.log.archive.as_ref();
@@ -194,7 +215,16 @@ impl Broker {
         let restored = self.settings.config.configured_values(|key| own.contains_key(key) && !master.contains_key(key));
         let removed: Vec<String> = restored.keys().cloned().collect();
         master.extend(restored);
-        self.update_settings(&java_properties::print(master), &removed, |own| *own = inherited).map(drop)
+        self.update_settings(&java_properties::print(master), &removed, |own| *own = inherited)?;
+        let inherited = self.settings.inherited();
+        if self.replication.role.slave().is_some()
+            && inherited.history.is_some()
+            && self.log.archive.is_some()
+            && inherited.expires_archive_before(&self.settings.live())
+        {
+            warn!("the master deletes archived messages sooner than this slave's settings say; raise its retention");
+        }
+        Ok(())
     }
 
     /// Returns the settings of the start.

@@ -48,6 +48,25 @@ impl InheritedSettings {
         Self { history, ..self }
     }
 
+    pub(super) fn expires_archive_before(&self, live: &LiveConfig) -> bool {
+        self.archive_retention_seconds < live.archive_retention().as_secs()
+    }
+
+    /// Takes a slave's value of a setting if that keeps messages for longer than `live` does.
+    pub(super) fn raise(&mut self, key: &str, value: &str, live: &LiveConfig) {
+        let seconds = value.parse::<u32>().map_or(0, |hours| u64::from(hours) * 3600);
+        match key {
+            "fileReservedTime" if seconds > live.file_reserved_time.as_secs() => {
+                self.file_retention_seconds = self.file_retention_seconds.max(seconds);
+            }
+            "tieredStoreFileReservedTime" if seconds > live.archive_retention().as_secs() => {
+                self.archive_retention_seconds = self.archive_retention_seconds.max(seconds);
+            }
+            "tieredStoreDeleteFileEnable" if value == "false" => self.keeps_expired_objects = true,
+            _ => {}
+        }
+    }
+
     /// Drops the inherited value of a setting, because an operator has chosen another.
     pub(super) fn remove(&mut self, key: &str) {
         match key {

@@ -99,7 +99,8 @@ impl Broker {
     pub(crate) fn take_over(&self, replica: &GroupReplicaState) -> Result<(), StandbyError> {
         self.catch_up(replica, replica.replay.lock())?;
         // The election may have come before this replica learnt of the archive.
-        self.settings.check_bucket_is_named()?;
+        self.settings.check_tier_is_on()?;
+        self.adopt_retention_of_slaves();
         *replica.replay.lock() = ControlRecordReplayer::default();
         replica.member.mark_bootstrapped().map_err(TableError::from)?;
         self.delivery.pops.reload(&self.metadata.offsets);

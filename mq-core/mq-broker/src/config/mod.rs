@@ -226,6 +226,11 @@ pub enum ConfigError {
          on without the archived messages"
     )]
     ArchiveWithoutTier,
+    #[error(
+        "the group has an archive, so this replica cannot lead with tieredStorageLevel=DISABLE: restart it without \
+         that setting, or turn the tier off for the group with `mq admin broker set tieredStorageLevel=DISABLE`"
+    )]
+    TierDisabledOnReplica,
 }
 
 /// An ignored setting.

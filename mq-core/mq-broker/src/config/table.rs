@@ -506,10 +506,12 @@ const TIER: &[Setting] = &[
     )
     .shared(Archive)
     .help("The broker archives its log in this directory instead of a bucket. Naming it turns the tier on."),
-    setting("tieredStorageLevel", "NOT_IN_DISK", Never, &ConfigField(|c| &mut c.tier.is_disabled, TIER_LEVEL)).help(
-        "`DISABLE` turns the tier off, also for a store that has an archive. Consumers then skip the messages \
+    setting("tieredStorageLevel", "NOT_IN_DISK", NextStart, &ConfigField(|c| &mut c.tier.is_disabled, TIER_LEVEL))
+        .shared(Replicated)
+        .help(
+            "`DISABLE` turns the tier off, also for a store that has an archive. Consumers then skip the messages \
          that only the archive has.",
-    ),
+        ),
     setting(
         "tieredStoreEncryptionKeyFile",
         "",

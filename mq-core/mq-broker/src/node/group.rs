@@ -45,16 +45,20 @@ pub(super) fn member(config: &BrokerConfig, backend: Arc<dyn Backend>) -> Result
     let identity = directory::identity(&*backend, config)?;
     directory::make_log_private(config);
     let host = advertised_host(config);
-    let mut identical = config.values();
+    let mut values = config.values();
     // The member adds the length that the files of its store really have.
-    identical.retain(|key, _| scope_of(key) == SettingScope::Identical && *key != "mappedFileSizeCommitLog");
+    values.remove("mappedFileSizeCommitLog");
+    let with_scope = |scope: SettingScope| -> Vec<String> {
+        values.iter().filter(|(key, _)| scope_of(key) == scope).map(|(key, value)| format!("{key}={value}")).collect()
+    };
     let options = MemberOptions {
         cluster: config.cluster_name.clone(),
         addresses: ReplicaAddresses { clients: host.with_port(config.listen_port), slaves: address_for_slaves(config) },
         // A replica that is bound to one IP, or has a host name, was given that address on purpose.
         has_dynamic_address: config.bind_address.is_unspecified() && matches!(host, Host::Ip(_)),
         name_servers: config.name_servers.clone(),
-        shared_settings: identical.iter().map(|(key, value)| format!("{key}={value}")).collect(),
+        shared_settings: with_scope(SettingScope::Identical),
+        reported_settings: with_scope(SettingScope::Retention),
         max_lag: config.replication.max_lag,
         connector: config.security.connector(),
         port: replication_port(config),

@@ -112,7 +112,8 @@ impl Follower {
             epochs: self.member.epochs(),
             min: self.store.min_local(),
             end: self.store.end(),
-            settings: super::settings(&self.member, &self.store),
+            settings: [super::settings(&self.member, &self.store), self.member.options.reported_settings.clone()]
+                .concat(),
         };
         let mut changed = Box::pin(stop.run_until_cancelled(async move {
             let role = Role::Follow { epoch, master };

@@ -37,6 +37,9 @@ pub enum StepDownReason {
     Transfer(ReplicaId),
 }
 
+/// Limit of the slaves whose settings a master remembers. A replaced disk gets a higher id.
+const MAX_REPORTING_SLAVES: usize = 16;
+
 pub struct Leader {
     pub(super) member: Arc<Member>,
     pub(super) store: Store,
@@ -51,6 +54,7 @@ pub struct Leader {
     ticks: AtomicU64,
     /// A copy of [`SyncStateTracker::has_min`], because each send asks for it.
     has_min: AtomicBool,
+    slave_settings: Mutex<BTreeMap<ReplicaId, Vec<String>>>,
 }
 
 impl Leader {
@@ -90,12 +94,27 @@ impl Leader {
             confirmed: watch::Sender::default(),
             command_due: Notify::new(),
             ticks: AtomicU64::new(0),
+            slave_settings: Mutex::default(),
             member,
             store,
             epoch,
             wakeup,
             durable,
         })))
+    }
+
+    pub(super) fn note_slave_settings(&self, id: ReplicaId, settings: Vec<String>) {
+        let mut all = self.slave_settings.lock();
+        all.insert(id, settings);
+        if all.len() > MAX_REPORTING_SLAVES {
+            all.pop_first();
+        }
+    }
+
+    /// Returns the settings that slaves have reported in this epoch, as `key=value`.
+    #[must_use]
+    pub fn slave_settings(&self) -> Vec<String> {
+        self.slave_settings.lock().values().flatten().cloned().collect()
     }
 
     /// Serves slaves and commits, until it is dropped.

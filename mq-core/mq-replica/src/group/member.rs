@@ -32,6 +32,8 @@ pub struct MemberOptions {
     pub name_servers: Vec<String>,
     /// The settings that all replicas of the group have to share, as `key=value`.
     pub shared_settings: Vec<String>,
+    /// Further settings, which may differ. A slave reports them to its master.
+    pub reported_settings: Vec<String>,
     /// A slave leaves the in-sync set once an acknowledgement has been outstanding for this long.
     pub max_lag: Duration,
     /// Opens the connections to name servers and to other replicas.

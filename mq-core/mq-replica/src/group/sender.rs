@@ -52,6 +52,7 @@ pub(super) async fn serve(leader: Arc<Leader>, mut socket: Stream, peer: SocketA
         HandshakeResponse::Rejected(reason) => return warn!(slave = %handshake.id, "a slave is rejected: {reason}"),
     };
     info!(slave = %handshake.id, %from, "a slave is connected");
+    leader.note_slave_settings(handshake.id, handshake.settings);
     let link = leader.decide(|set| set.connected(handshake.id, handshake.incarnation));
     let sent = AtomicU64::new(from.0);
     let (input, output) = socket.split();

@@ -7,13 +7,19 @@ use crate::harness::SendBuilder;
 use crate::settings::{update, value_of};
 use crate::tier::{SMALL_FILES, archive_all, assert_archive_keeps_90_days, status};
 
-/// Starts a group with a tier, in which only machines 0 and 1 have these settings.
+const DISABLE: &str = "tieredStorageLevel=DISABLE";
+
 async fn start_with_two(settings: &str) -> Group {
+    start_with(&[0, 1], settings).await
+}
+
+/// Starts a group with a tier, in which only some machines have these settings. Machine 0 is the first master.
+async fn start_with(machines: &[usize], settings: &str) -> Group {
     let bucket = FaultyStore::new();
     let common = format!("{SMALL_FILES}serverChannelMaxIdleTimeSeconds=0");
     let mut group = Group::prepare_with_heartbeat_timeout(1, Duration::from_secs(3600), &common).await;
     (0..3).for_each(|machine| group.use_bucket(machine, &bucket));
-    (0..2).for_each(|machine| group.configure(machine, settings));
+    machines.iter().for_each(|machine| group.configure(*machine, settings));
     group.bootstrap().await;
     group
 }
@@ -65,7 +71,9 @@ async fn longer_retention_of_a_restarted_replica_holds_once_it_has_led() {
 
 #[tokio::test]
 async fn empty_replica_without_the_archive_is_not_elected() {
-    for (bucket, problem) in [(None, "no bucket is named"), (Some(FaultyStore::new()), "is missing")] {
+    for (bucket, settings, problem) in
+        [(None, "", "no bucket is named"), (Some(FaultyStore::new()), "", "is missing"), (None, DISABLE, "cannot lead")]
+    {
         let mut group = start_with_two("").await;
         let master = group.in_sync(3).await;
         let [replaced, intact] = others(master);
@@ -74,6 +82,7 @@ async fn empty_replica_without_the_archive_is_not_elected() {
         archive_all(&mut client, &group.clock).await;
         group.kill(replaced).await;
         group.wipe(replaced);
+        group.configure(replaced, settings);
         match &bucket {
             Some(bucket) => group.use_bucket(replaced, bucket),
             None => group.machines[replaced].config.tier.object_store = None,
@@ -91,4 +100,30 @@ async fn empty_replica_without_the_archive_is_not_elected() {
         assert_eq!(group.master_where(|_| true).await, intact);
         assert_eq!(distinct_bodies(&mut group.connect(intact).await, "T").await, ["archived"]);
     }
+}
+
+#[tokio::test]
+async fn archive_keeps_the_retention_of_the_slaves_when_the_first_master_has_the_default() {
+    let group = start_with(&[1, 2], "tieredStoreFileReservedTime=2160").await;
+    let mut client = connect_to_new_master(&group, 0).await;
+    eventually("the master has their retention", async || {
+        value_of(&mut client, "tieredStoreFileReservedTime").await == "2160"
+    })
+    .await;
+    assert_archive_keeps_90_days(&mut client, &group.clock).await;
+}
+
+#[tokio::test]
+async fn replica_leads_without_the_archive_once_a_tool_has_turned_the_tier_off() {
+    let mut group = start_with_two("").await;
+    let mut tool = connect_to_new_master(&group, 0).await;
+    archive_all(&mut tool, &group.clock).await;
+    call_ok(&mut tool, update(DISABLE)).await;
+    let mut slave = group.connect(2).await;
+    eventually("the slave has the change", async || value_of(&mut slave, "tieredStorageLevel").await == "DISABLE")
+        .await;
+    group.kill(2).await;
+    group.power_on(2);
+    let now = status(&mut connect_to_new_master(&group, 2).await).await;
+    assert_eq!((now.enabled, now.error), (false, None));
 }
