@@ -86,7 +86,7 @@ pub(crate) struct UserRights {
 
 impl UserRights {
     fn is_allowed_by(&self, table: &UserTable, resource: Resource<'_>, actions: &[Action]) -> bool {
-        table.get(&self.name).is_some_and(|user| user.authorize(self.address, resource, actions).is_allowed())
+        table.get(&self.name).is_some_and(|user| user.allows_any(self.address, resource, actions))
     }
 
     fn allows(&self, resource: Resource<'_>, actions: &[Action]) -> bool {

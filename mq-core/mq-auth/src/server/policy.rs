@@ -62,9 +62,9 @@ impl PolicyEntry {
         }
     }
 
-    fn matches(&self, address: IpAddr, resource: Resource<'_>, action: Action) -> bool {
+    fn matches(&self, address: IpAddr, resource: Resource<'_>, actions: &[Action]) -> bool {
         self.resource.matches(resource)
-            && (self.actions.contains(&action) || self.actions.contains(&Action::All))
+            && actions.iter().any(|action| self.actions.contains(action) || self.actions.contains(&Action::All))
             && (self.source_ips.is_empty() || self.source_ips.iter().any(|range| range.0.contains(&address)))
     }
 }
@@ -114,25 +114,10 @@ pub enum Decision<'a> {
 }
 
 impl<'a> Decision<'a> {
-    /// Decides each action by itself. Returns the first decision that allows one, or else the first entry that denies one.
-    pub(super) fn of(entries: &'a [PolicyEntry], address: IpAddr, resource: Resource<'_>, actions: &[Action]) -> Self {
-        let mut denial = Self::NoEntry;
-        for action in actions {
-            let decision = Self::of_action(entries, address, resource, *action);
-            if decision.is_allowed() {
-                return decision;
-            }
-            if denial == Self::NoEntry {
-                denial = decision;
-            }
-        }
-        denial
-    }
-
     /// Finds the deciding entry: Custom before Default, then the most specific resource, then Deny before Allow.
-    fn of_action(entries: &'a [PolicyEntry], address: IpAddr, resource: Resource<'_>, action: Action) -> Self {
+    pub(super) fn of(entries: &'a [PolicyEntry], address: IpAddr, resource: Resource<'_>, actions: &[Action]) -> Self {
         let address = address.to_canonical();
-        let matching = entries.iter().filter(|entry| entry.matches(address, resource, action));
+        let matching = entries.iter().filter(|entry| entry.matches(address, resource, actions));
         let deciding = matching.max_by_key(|entry| {
             (entry.policy_type == PolicyType::Custom, entry.resource.specificity(), entry.decision == Effect::Deny)
         });

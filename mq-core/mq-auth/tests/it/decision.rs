@@ -30,16 +30,6 @@ fn entries_match_by_resource_action_and_address() {
     }
 }
 
-#[test]
-fn denied_action_does_not_deny_the_others_of_a_list() {
-    for (denied, expected) in [("Pub", true), ("Sub", true), ("Get", true), ("Pub,Sub", false), ("All", false)] {
-        let denial = format!("Custom Deny {denied} Topic:orders");
-        let entries = ["Custom Allow Pub,Sub Topic:*", denial.as_str()];
-        let route = [Action::Pub, Action::Sub, Action::Get];
-        assert_eq!(is_allowed(&entries, "10.0.0.1", "orders", &route), expected, "{denied}");
-    }
-}
-
 /// The model lists the patterns that match the topic `abc`, in the order in which they decide.
 #[test]
 fn decision_agrees_with_a_naive_model() {
@@ -48,28 +38,24 @@ fn decision_agrees_with_a_naive_model() {
     for seed in 0..500 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut entries = Vec::new();
-        let mut of_sub = None;
-        let mut of_get = None;
+        let mut expected = None;
         for policy_type in ["Custom", "Default"] {
             for resource in matching.iter().chain(&others) {
                 if random.bool() {
                     continue;
                 }
                 let decision = ["Allow", "Deny"][random.usize(..2)];
-                let actions = ["All", "Pub,Get", "Sub", "Pub"][random.usize(..4)];
+                let (actions, has_action) = [("All", true), ("Pub,Get", true), ("Pub", false)][random.usize(..3)];
                 let (range, has_address) = [("", true), (" 10.0.0.0/8", true), (" 10.0.0.2", false)][random.usize(..3)];
                 entries.push(format!("{policy_type} {decision} {actions} {resource}{range}"));
-                for (action, expected) in [("Sub", &mut of_sub), ("Get", &mut of_get)] {
-                    let has_action = actions == "All" || actions.contains(action);
-                    if has_action && has_address && matching.contains(resource) {
-                        *expected = Option::or(*expected, Some(decision));
-                    }
+                if has_action && has_address && matching.contains(resource) {
+                    expected = expected.or(Some(decision));
                 }
             }
         }
         random.shuffle(&mut entries);
         let entries: Vec<&str> = entries.iter().map(String::as_str).collect();
         let allowed = is_allowed(&entries, "10.0.0.1", "abc", &[Action::Sub, Action::Get]);
-        assert_eq!(allowed, [of_sub, of_get].contains(&Some("Allow")), "seed {seed}: {entries:#?}");
+        assert_eq!(allowed, expected == Some("Allow"), "seed {seed}: {entries:#?}");
     }
 }

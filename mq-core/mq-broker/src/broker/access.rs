@@ -18,7 +18,8 @@ use super::{Broker, MetadataTables};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 
-/// What a caller needs. One action of a list suffices. Nodes meet every requirement.
+/// What a caller needs. One action of a list suffices, unless a more specific entry denies another.
+/// Nodes meet every requirement.
 ///
 /// If a request names a topic or group besides the required one, it needs the same actions on that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub enum Requirement {
     Topic(&'static [Action]),
     Group(&'static [Action]),
     GroupAndTopic(&'static [Action]),
+    /// A read of routes, names or offsets of the topics and groups that it names. Each action is decided by itself.
+    Metadata(&'static [Action]),
     Cluster(&'static [Action]),
     /// A Super user, also in permissive mode.
     SuperUser,
@@ -116,6 +119,7 @@ impl Requirement {
             Self::Topic(_) => matches!(target, Target::Topic(_) | Target::GroupAndTopic(..) | Target::Record { .. }),
             Self::Group(_) => matches!(target, Target::Group(_) | Target::GroupAndTopic(..)),
             Self::GroupAndTopic(_) => matches!(target, Target::GroupAndTopic(..) | Target::Record { group: Some(_) }),
+            Self::Metadata(_) => matches!(target, Target::Topic(_) | Target::Group(_) | Target::GroupAndTopic(..)),
             _ => matches!(target, Target::Cluster),
         }
     }
@@ -216,7 +220,10 @@ impl Broker {
                 let is_allowed = user.authorize(from.peer().ip(), cluster, actions).is_allowed();
                 if is_allowed { Ok(()) } else { Err(Denial::Cluster(actions[0])) }
             }
-            Requirement::Topic(actions) | Requirement::Group(actions) | Requirement::GroupAndTopic(actions) => {
+            Requirement::Topic(actions)
+            | Requirement::Group(actions)
+            | Requirement::GroupAndTopic(actions)
+            | Requirement::Metadata(actions) => {
                 for target in targets {
                     if !requirement.fits(target) {
                         return Err(Denial::WrongTarget);
@@ -253,7 +260,10 @@ fn check_resource<'t>(
     let is_retry_topic = is_group && !matches!(requirement, Requirement::Group(_));
     let for_resource = |action: &Action| if is_retry_topic && *action == Action::Pub { Action::Sub } else { *action };
     let actions: SmallVec<[Action; 4]> = actions.iter().map(for_resource).collect();
-    let is_allowed = user.authorize(from.peer().ip(), resource, &actions).is_allowed();
+    let is_allowed = match requirement {
+        Requirement::Metadata(_) => user.allows_any(from.peer().ip(), resource, &actions),
+        _ => user.authorize(from.peer().ip(), resource, &actions).is_allowed(),
+    };
     if is_allowed { Ok(()) } else { Err(Denial::Resource(resource, actions[0])) }
 }
 

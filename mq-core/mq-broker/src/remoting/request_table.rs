@@ -64,7 +64,7 @@ fn find(code: i32) -> Option<RequestTableRow> {
         GET_MAX_OFFSET => single(MaxOffset, queries::max_offset),
         GET_MIN_OFFSET => single(MinOffset, queries::min_offset),
         GET_EARLIEST_MSG_STORETIME => single(EarliestStoreTime, queries::earliest_store_time),
-        SEARCH_OFFSET_BY_TIMESTAMP => single(FindMessages, queries::offset_by_time),
+        SEARCH_OFFSET_BY_TIMESTAMP => single(OffsetByTime, queries::offset_by_time),
         QUERY_MESSAGE => single(FindMessages, queries::by_key),
         VIEW_MESSAGE_BY_ID => single(FindMessages, queries::by_position),
         UPDATE_AND_CREATE_TOPIC => single(PutTopics, admin::put_topic),

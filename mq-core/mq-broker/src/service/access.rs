@@ -281,8 +281,8 @@ pub(super) fn list_filter<'b>(broker: &'b Broker, from: &'b Connection) -> impl 
     let sees_all = broker.allows(from, Operation::DescribeCluster.requirement(), Target::Cluster);
     move |entry| {
         let requirement = match entry {
-            Target::Topic(_) => Requirement::Topic(&[Get, List, Pub, Sub]),
-            _ => Requirement::Group(&[Get, List, Sub]),
+            Target::Topic(_) => Requirement::Metadata(&[Get, List, Pub, Sub]),
+            _ => Requirement::Metadata(&[Get, List, Sub]),
         };
         sees_all || broker.allows(from, requirement, entry)
     }

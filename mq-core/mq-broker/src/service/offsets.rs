@@ -43,8 +43,11 @@ impl Service {
         header: UpdateConsumerOffset,
         mode: OffsetCommitAckMode,
     ) -> PendingResult<'_, ()> {
-        self.begin(from, Operation::CommitOffset, [Target::GroupAndTopic(&header.consumer_group, &header.topic)])
-            .run(|broker| commit(broker, from, header, mode))
+        let target = Target::GroupAndTopic(&header.consumer_group, &header.topic);
+        // A pull commits offsets too, so a Deny of Update does not concern a consumer.
+        let is_consumer = self.broker.allows(from, Operation::Pull.requirement(), target);
+        let operation = if is_consumer { Operation::Pull } else { Operation::CommitOffset };
+        self.begin(from, operation, [target]).run(|broker| commit(broker, from, header, mode))
     }
 
     /// Leaves out the entries of lite topics if the table's JSON would exceed `max_bytes`, so that a slave still gets

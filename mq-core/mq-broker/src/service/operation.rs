@@ -76,7 +76,7 @@ operations! {
     QueryAssignment:          GroupAndTopic[Sub],        Any,           Leadership, true,      true;
 
     // Only Pub and Sub create a missing topic.
-    QueryRoute:               Topic[Pub|Sub|Get],        Any,           None,       true,      true;
+    QueryRoute:               Metadata[Pub|Sub|Get],     Any,           None,       true,      true;
     // Any user may join or leave a producer group. Joining as its dedicated checker needs Pub on the group.
     Heartbeat:                Group[Sub],                Any,           None,       true,      true;
     Unregister:               Group[Sub],                Any,           None,       false,     true;
@@ -85,13 +85,14 @@ operations! {
     LockQueues:               Group[Sub],                Master,        Both,       true,      true;
     UnlockQueues:             Group[Sub],                Any,           None,       false,     true;
     CheckFilter:              Authenticated,             Any,           None,       false,     true;
-    FetchOffset:              GroupAndTopic[Sub|Get],    Any,           Leadership, true,      true;
+    FetchOffset:              Metadata[Sub|Get],         Any,           Leadership, true,      true;
     // A commit that lowers the offset adds the barrier of tables itself.
     CommitOffset:             GroupAndTopic[Sub|Update], Any,           None,       false,     true;
 
-    MaxOffset:                Topic[Sub|Get],            Any,           Leadership, true,      true;
-    MinOffset:                Topic[Sub|Get],            Any,           None,       true,      true;
-    EarliestStoreTime:        Topic[Sub|Get],            Any,           None,       false,     true;
+    MaxOffset:                Metadata[Sub|Get],         Any,           Leadership, true,      true;
+    MinOffset:                Metadata[Sub|Get],         Any,           None,       true,      true;
+    EarliestStoreTime:        Metadata[Sub|Get],         Any,           None,       false,     true;
+    OffsetByTime:             Metadata[Sub|Get],         Any,           Leadership, false,     true;
     FindMessages:             Topic[Sub|Get],            Any,           Leadership, false,     true;
 
     // A slave's next copy of its master's tables would undo these. A topic that does not exist yet needs Create.

@@ -35,7 +35,7 @@ impl Service {
     }
 
     pub fn offset_by_time(&self, from: &Connection, header: SearchOffset) -> PendingResult<'_, QueueOffset> {
-        self.begin(from, Operation::FindMessages, [Target::Topic(&header.topic)]).run_blocking(move |broker| {
+        self.begin(from, Operation::OffsetByTime, [Target::Topic(&header.topic)]).run_blocking(move |broker| {
             let upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("upper"));
             let boundary = if upper { BoundaryType::Upper } else { BoundaryType::Lower };
             when_read(broker.log.offset_by_time(&header.topic, header.queue_id, header.timestamp, boundary)?)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mq_auth::Action::{Get, Pub, Sub, Update};
+use mq_auth::Action::{All, Get, Pub, Sub, Update};
 use mq_auth::{AuthenticationMode, Credentials, MAX_FAILURES_PER_CONNECTION, UserType};
 use mq_broker::{Verdict, VerdictRequest, edit_user_table};
 use mq_net::AUTHENTICATION_TIMEOUT;
@@ -27,7 +27,9 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use crate::checkers::half_for_checker;
-use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, START, SendBuilder, TestBroker, end};
+use crate::harness::{
+    BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, START, SendBuilder, TestBroker, commit_offset, end, query_offset,
+};
 use crate::pop;
 use crate::retries::back;
 use crate::topics_and_groups::{create, delete};
@@ -638,5 +640,42 @@ async fn search_among_waiting_messages_needs_get_on_their_own_topic() {
         let topics: Vec<_> = found.iter().map(|stored| stored.message.property(name::REAL_TOPIC)).collect();
         assert_eq!(topics, [Some("alice-orders")], "{topic}");
         assert!(alice.denied(search).await.contains("Get Topic:alice-orders"), "{topic}");
+    }
+}
+
+#[tokio::test]
+async fn denied_action_stops_only_the_requests_that_it_protects() {
+    let env = BrokerEnv::new();
+    edit_user_table(env.directory.path(), |users| {
+        users.add_user("wide", PASSWORD, UserType::Normal)?;
+        users.allow("wide", "*", &[All])
+    })
+    .unwrap();
+    let (broker, ..) = start_enforcing(&env).await;
+    let mut admin = UserClient::connect(&broker, "admin").await;
+    let mut user = UserClient::connect(&broker, "wide").await;
+    let at = log_offset(&admin.send(SendBuilder::to("T")).await);
+    admin.call_ok(heartbeat("a", "g")).await;
+    let put_group = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(r#"{"groupName":"g"}"#);
+    let queue = [("topic", "T"), ("queueId", "0"), ("timestamp", "0")];
+    let requests = [
+        (create("T", 4, 6, ""), "Create Update"),
+        (put_group, "Create Update"),
+        (view(at), "Sub Get"),
+        (pull("g", "T", 0).command(), "Sub"),
+        (commit_offset("g", "T", 0, 0), "Sub"),
+        (query_offset("g", "T", 0, None), ""),
+        (command(request::GET_MAX_OFFSET, &queue), ""),
+        (command(request::SEARCH_OFFSET_BY_TIMESTAMP, &queue), ""),
+    ];
+    for action in ["Pub", "Sub", "Get", "Create", "Update"] {
+        let entries =
+            ["Topic:T", "Group:g"].map(|name| json!({"resource": name, "actions": [action], "decision": "Deny"}));
+        let acl = json!({"policies": [{"entries": entries}]}).to_string();
+        admin.call_ok(command(request::AUTH_UPDATE_ACL, &[("subject", "User:wide")]).with_body(acl)).await;
+        for (request, denied_by) in &requests {
+            let expected = if denied_by.contains(action) { NO_PERMISSION } else { SUCCESS };
+            assert_eq!(user.call(request.clone()).await.code, expected, "request {}, Deny {action}", request.code);
+        }
     }
 }

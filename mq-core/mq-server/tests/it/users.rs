@@ -205,3 +205,18 @@ fn apply_does_nothing_when_the_file_is_invalid() {
         assert!(error.contains(expected) && !operator.path("store").exists(), "{error}");
     }
 }
+
+#[test]
+fn user_who_is_denied_pub_on_a_topic_still_reads_it() {
+    let operator = Operator::new();
+    operator.add_admin();
+    fs::write(operator.path("secret"), operator.succeed("user add shop --store @store")).unwrap();
+    operator.succeed("acl allow shop Pub,Sub Topic:* Group:* --store @store");
+    operator.succeed("acl deny shop Pub Topic:orders --store @store");
+    let mq = operator.up("");
+    let names = mq.address("name server");
+    operator.eventually_succeed(&format!("admin topic create orders -n {names}"));
+    operator.succeed(&format!("admin message send orders hello -n {names}"));
+    let read = format!("admin message read orders -n {names} --access-key shop --secret-key-file @secret");
+    assert!(operator.succeed(&read).contains("hello"));
+}
