@@ -102,10 +102,19 @@ impl Service {
     /// Moves a message to the dead letters of its group. It does nothing if the message is no longer in flight, so a
     /// repeated request makes no second copy.
     pub async fn dead_letter(&self, from: &Connection, receipt: &PopReceipt) -> Result<(), BrokerError> {
-        let caller = from.clone();
+        self.move_to_dead_letters(from, Some(from.clone()), receipt).await
+    }
+
+    /// The copy counts against the quota of `payer`. A move that the broker decides on has none.
+    pub(super) async fn move_to_dead_letters(
+        &self,
+        from: &Connection,
+        payer: Option<Connection>,
+        receipt: &PopReceipt,
+    ) -> Result<(), BrokerError> {
         let moved = receipt.clone();
         self.begin(from, Operation::SendBack, [receipt.target()])
-            .run_blocking(move |broker| store_dead_letter(broker, caller, moved))
+            .run_blocking(move |broker| store_dead_letter(broker, payer, moved))
             .await?;
         if receipt.handle.revive_qid != ORDERLY {
             return Ok(());
@@ -132,7 +141,7 @@ pub(super) fn millis(duration: Duration) -> i64 {
 }
 
 /// Appends the copy of a message, and with it the acknowledgement unless its pop is orderly.
-fn store_dead_letter(broker: &Arc<Broker>, from: Connection, receipt: PopReceipt) -> CompletionResult<()> {
+fn store_dead_letter(broker: &Arc<Broker>, payer: Option<Connection>, receipt: PopReceipt) -> CompletionResult<()> {
     if let Some(lite) = LiteReceipt::new(broker, &receipt)? {
         if !lite.is_in_flight() {
             return ready(());
@@ -140,7 +149,7 @@ fn store_dead_letter(broker: &Arc<Broker>, from: Connection, receipt: PopReceipt
         let read = broker.log.message_at(lite.id.log_offset)?;
         let receipt = receipt.clone();
         return after_read(broker, read, move |broker, stored| {
-            append_dead_letter(broker, &from, &receipt, stored, None)
+            append_dead_letter(broker, payer.as_ref(), &receipt, stored, None)
         });
     }
     let VerifiedReceipt { stored_topic, offset, .. } = VerifiedReceipt::new(broker, &receipt)?;
@@ -155,13 +164,13 @@ fn store_dead_letter(broker: &Arc<Broker>, from: Connection, receipt: PopReceipt
             return ready(());
         }
         let ack = if handle.revive_qid == ORDERLY { None } else { ack_message(broker, &target, handle)? };
-        append_dead_letter(broker, &from, &receipt, stored, ack)
+        append_dead_letter(broker, payer.as_ref(), &receipt, stored, ack)
     })
 }
 
 fn append_dead_letter(
     broker: &Broker,
-    from: &Connection,
+    payer: Option<&Connection>,
     receipt: &PopReceipt,
     stored: Option<StoredMessage>,
     ack: Option<Message>,
@@ -173,7 +182,9 @@ fn append_dead_letter(
     if *receipt.topic != *topic::dead_letter_topic(group)
         && let Some(stored) = stored
     {
-        charge_send(broker, from, 1, stored.message.body.len())?;
+        if let Some(payer) = payer {
+            charge_send(broker, payer, 1, stored.message.body.len())?;
+        }
         let dead_letters = broker.metadata.topics.dead_letter(group, broker.clock.now())?;
         records.push(dead_letter_copy(broker.log.store_host, stored, &dead_letters.topic_name, handle.pop_time, group));
     }

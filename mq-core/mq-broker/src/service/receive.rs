@@ -99,7 +99,7 @@ impl Service {
             });
         let mut batch = pending.await?;
         while let Some(at) = batch.messages.iter().position(|message| message.failed_attempts > batch.max_retries) {
-            match self.dead_letter(from, &batch.messages[at].receipt).await {
+            match self.move_to_dead_letters(from, None, &batch.messages[at].receipt).await {
                 // A message whose handle has expired meanwhile comes again.
                 Err(error) if error.kind() != ErrorKind::MessageNotFound => return Err(error),
                 _ => drop(batch.messages.remove(at)),

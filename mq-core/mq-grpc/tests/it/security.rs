@@ -350,3 +350,28 @@ async fn plain_text_from_another_machine_is_told_to_use_tls() {
     let status = plain.heartbeat(v2::HeartbeatRequest::default()).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (tonic::Code::PermissionDenied, TLS_REQUIRED));
 }
+
+#[tokio::test]
+async fn receive_moves_exhausted_messages_whatever_the_quota() {
+    let certificate = Certificate::new();
+    let (cluster, _) = certificate.start_broker(&users()).await;
+    let quotas = Quotas { bytes_per_second: Some(1), ..Quotas::default() };
+    let change = UserChange { username: "packer".into(), quotas, ..UserChange::default() };
+    cluster.admin().users_at(&cluster.address).change_user(&change).await.all().unwrap();
+    let channel = certificate.channel(&cluster.address).await;
+    let mut packer = cluster
+        .set_up_consumer(|group| {
+            group.retry_max_times = 0;
+            group.consume_message_orderly = true;
+        })
+        .await;
+    packer.client = client(&channel, "packer", "c");
+    packer.request.batch_size = 1;
+    for id in ["A", "B", "C"] {
+        let large = v2::Message { body: "x".repeat(1000).into(), ..message(TOPIC, id, |_| {}) };
+        send_one(&mut client(&channel, "shop", "shop"), large).await;
+        let received = packer.receive().await.remove(0);
+        assert_eq!(received.system.message_id, id);
+        packer.fail(&received).await;
+    }
+}
