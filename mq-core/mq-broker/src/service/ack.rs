@@ -133,6 +133,7 @@ pub(super) fn ack_message(
 fn admit_ack(broker: &Broker, ack: &PopAckRecord, revive_queue: QueueId) -> Result<Record, BrokerError> {
     let pops = &broker.delivery.pops;
     if let Err(error) = broker.log.store.check_reserve(AppendPriority::Delivery, 0) {
+        // Otherwise a message would stay in flight for its repeated acknowledgements until the next revival round.
         pops.catch_up(&broker.metadata.offsets)?;
         if !pops.ends_delivery(ack) {
             return Err(error.into());

@@ -20,7 +20,7 @@ use super::lite::LiteReceipt;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Target};
 use crate::delivery::pop::dead_letter_copy;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 
 /// Names one delivery of a message to a group.
@@ -64,8 +64,14 @@ impl Service {
                     return lite.ack();
                 }
                 let verified = VerifiedReceipt::new(broker, receipt)?;
-                let record = ack_message(broker, &verified.target(), &receipt.handle);
-                records.extend(record.map_err(BrokerError::invalid_receipt)?);
+                match ack_message(broker, &verified.target(), &receipt.handle) {
+                    Ok(record) => records.extend(record),
+                    // Clients retry after these errors, but not after an invalid handle.
+                    Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Internal) => {
+                        return Err(error);
+                    }
+                    Err(error) => return Err(BrokerError::invalid_receipt(error)),
+                }
                 Ok(())
             };
             let results: Vec<_> = receipts.iter().map(acknowledge).collect();
