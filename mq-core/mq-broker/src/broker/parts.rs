@@ -57,19 +57,23 @@ impl MetadataTables {
     }
 
     /// Returns true if `name` is, or may be, a retry topic of another group than `group`. `%RETRY%a_b_c` fits the group
-    /// `a_b_c`, the pops of `a_b` from topic `c`, and those of `a` from `b_c`. Only groups and topics that exist count.
+    /// `a_b_c`, the pops of `a_b` from topic `c`, and those of `a` from `b_c`. A deleted group counts while it has
+    /// offsets. A group's own `%RETRY%group` is also another's only if that one has read it.
     pub(crate) fn is_retry_topic_of_other_group(&self, name: &str, group: &str) -> bool {
         let Some(rest) = name.strip_prefix(topic::RETRY_PREFIX) else { return false };
         if let Some((owner, _)) = rest.split_once('+') {
             return owner != group;
         }
-        let is_other = |owner: &str| owner != group && self.groups.get(owner).is_some();
+        let is_other = |owner: &str| {
+            owner != group && (self.groups.get(owner).is_some() || !self.offsets.topics_of(owner).is_empty())
+        };
+        let may_pop = |owner: &str, popped: &str| {
+            self.offsets.get(owner, name, QueueId(0)).is_some() || (rest != group && self.topics.get(popped).is_some())
+        };
         // A longer name is not validated yet, and would cost a lookup for each of its characters.
         name.len() > topic::MAX_RETRY_TOPIC_BYTES
             || is_other(rest)
-            || rest
-                .match_indices('_')
-                .any(|(at, _)| is_other(&rest[..at]) && self.topics.get(&rest[at + 1..]).is_some())
+            || rest.match_indices('_').any(|(at, _)| is_other(&rest[..at]) && may_pop(&rest[..at], &rest[at + 1..]))
     }
 
     /// `None`: the group does not exist, or does not consume lite topics.

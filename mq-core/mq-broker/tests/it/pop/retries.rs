@@ -1,8 +1,10 @@
 //! Tests of messages that fail: retry topics, a group's retry policy, dead letters.
 
+use mq_protocol::header::DeleteSubscriptionGroup;
 use mq_test_support::{equal, eventually};
 
 use super::*;
+use crate::harness::commit_offset;
 
 #[tokio::test]
 async fn a_message_that_fails_as_often_as_its_group_allows_becomes_a_dead_letter() {
@@ -176,4 +178,20 @@ async fn retry_is_settled_by_a_client_that_does_not_know_the_newer_retry_topic()
     let change = ChangeInvisibleTime { topic: "T".into(), ..retries[1].change(INVISIBLE).header().unwrap() };
     call_ok(&mut client, Command::request_with(request::CHANGE_MESSAGE_INVISIBLETIME, &change)).await;
     eventually("one is in flight", async || equal(broker.broker.pop_in_flight("%RETRY%g+T", "g", QueueId(0)), 1)).await;
+}
+
+#[tokio::test]
+async fn retries_of_a_deleted_group_reach_no_other_group() {
+    for clean_offset in [Some(true), Some(false)] {
+        let env = BrokerEnv::new();
+        let broker = env.start().await;
+        let mut client = member(&broker).await;
+        set_group(&mut client, SubscriptionGroupConfig { group_name: "g_T".into(), ..group() }).await;
+        send(&mut client, &["own"]).await;
+        call_ok(&mut client, commit_offset("g_T", "T", 0, 1)).await;
+        client.send(SendBuilder::to("%RETRY%g_T").body("foreign")).await;
+        let delete = DeleteSubscriptionGroup { group_name: "g_T".into(), clean_offset };
+        call_ok(&mut client, Command::request_with(request::DELETE_SUBSCRIPTIONGROUP, &delete)).await;
+        assert_eq!(bodies(&popped(&mut client, &pop("g", "T")).await), ["own"], "{clean_offset:?}");
+    }
 }
