@@ -41,8 +41,8 @@ pub(crate) struct Leases(Mutex<LeaseTable>);
 #[derive(Default)]
 struct LeaseTable {
     by_message: HashMap<LeaseKey, Lease>,
-    /// No lease is due for renewal before this time.
-    next_renewal: Option<UnixMillis>,
+    /// No lease is due for renewal or confirmation before this time.
+    next_due: Option<UnixMillis>,
     is_released: bool,
 }
 
@@ -56,7 +56,7 @@ impl LeaseKey {
     }
 }
 
-struct Lease {
+pub(crate) struct Lease {
     /// The pop time in the client's handle, which no renewal changes.
     received_at: UnixMillis,
     /// The invisible time of the receive, and of each renewal.
@@ -113,7 +113,7 @@ impl Leases {
                 attempt_id: attempt_id.cloned(),
                 arrival: arrival.clone(),
             };
-            table.next_renewal = table.next_renewal.into_iter().chain([lease.renews_at()]).min();
+            table.next_due = table.next_due.into_iter().chain([lease.due_at()]).min();
             table.by_message.insert(LeaseKey::new(receipt), lease);
         }
         Ok(())
@@ -146,11 +146,22 @@ impl Leases {
     }
 
     /// Ends the lease of a message that the client settles. Returns the receipt that counts now, which differs from the
-    /// client's if the lease was renewed.
-    pub(crate) fn settle(&self, receipt: PopReceipt) -> PopReceipt {
+    /// client's if the lease was renewed. The lease moves to `ended`, for [`Leases::restore`].
+    pub(crate) fn settle(&self, receipt: PopReceipt, ended: &mut Vec<Lease>) -> PopReceipt {
         let Some(lease) = self.remove(&receipt) else { return receipt };
         *lease.arrival.lock() = Arrival::Confirmed;
-        lease.receipt
+        let current = lease.receipt.clone();
+        ended.push(lease);
+        current
+    }
+
+    /// Takes back the leases of a call that the client will repeat.
+    pub(crate) fn restore(&self, ended: Vec<Lease>) {
+        let mut table = self.0.lock();
+        for lease in ended {
+            table.next_due = table.next_due.into_iter().chain([lease.due_at()]).min();
+            table.by_message.entry(LeaseKey::new(&lease.receipt)).or_insert(lease);
+        }
     }
 
     /// Ends the lease of a message that the client does not get. Returns the receipt that counts now.
@@ -169,12 +180,12 @@ impl Leases {
     pub(crate) fn renew(&self, service: &Service, from: &Connection) {
         let now = service.now();
         let mut table = self.0.lock();
-        if table.next_renewal.is_none_or(|next| next > now) {
+        if table.next_due.is_none_or(|next| next > now) {
             return;
         }
-        table.by_message.retain(|_, lease| lease.renews_at() > now || lease.renew(service, from, now));
+        table.by_message.retain(|_, lease| lease.due_at() > now || lease.renew(service, from, now));
         table.by_message.shrink_to_fit();
-        table.next_renewal = table.by_message.values().map(Lease::renews_at).min();
+        table.next_due = table.by_message.values().map(Lease::due_at).min();
     }
 
     /// Returns all messages to their group. That counts as an attempt only if the client has vanished, because one of
@@ -200,6 +211,14 @@ impl Lease {
         self.receipt.handle.revive_qid == ORDERLY
     }
 
+    /// Returns when the lease has to be renewed, or its presumed arrival to be confirmed.
+    fn due_at(&self) -> UnixMillis {
+        if matches!(*self.arrival.lock(), Arrival::Presumed(_)) {
+            return self.renews_at().min(self.received_at.plus(PROOF_OF_DELIVERY));
+        }
+        self.renews_at()
+    }
+
     fn renews_at(&self) -> UnixMillis {
         let ends_in = self.receipt.handle.expires_at().since(self.received_at);
         self.received_at.plus(ends_in.saturating_sub(RENEWAL_MARGIN))
@@ -210,6 +229,9 @@ impl Lease {
         let limit = if self.is_orderly() { MAX_ORDERLY_HOLD } else { MAX_HOLD };
         let held_for = now.since(self.received_at);
         let has_arrived = self.arrival.lock().check(held_for);
+        if now < self.renews_at() {
+            return true;
+        }
         if held_for >= limit || (!has_arrived && held_for + self.term > self.max_hold_in_doubt) {
             // The lease runs out. Until then the client's first handle still names it.
             return now < self.receipt.handle.expires_at();

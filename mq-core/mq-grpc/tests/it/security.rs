@@ -256,20 +256,25 @@ async fn dead_letter_beyond_the_quota_stays_in_flight() {
     };
     set_quota(1).await;
     let channel = certificate.channel(&cluster.address).await;
-    let mut packer = cluster.set_up_consumer(|_| {}).await;
+    let mut packer = cluster.set_up_consumer(|_| {}).await.with_leases();
     packer.client = client(&channel, "packer", "c");
     let mut handles = Vec::new();
-    for id in ["A", "B"] {
+    for id in ["A", "B", "C"] {
         let large = v2::Message { body: "x".repeat(1000).into(), ..message(TOPIC, id, |_| {}) };
         send_one(&mut client(&channel, "shop", "shop"), large).await;
         handles.push(packer.receive().await.remove(0).handle);
     }
     assert_eq!(packer.forward(&handles[0]).await, Code::Ok);
     assert_eq!(packer.forward(&handles[1]).await, Code::TooManyRequests);
+    assert_eq!(packer.forward(&handles[2]).await, Code::TooManyRequests);
     set_quota(0).await;
     assert_eq!(packer.forward(&handles[1]).await, Code::Ok);
     let dead_letters = format!("%DLQ%{GROUP}");
     eventually("it is a dead letter", async || visible(&cluster, &dead_letters, "B").await.len() == 1).await;
+    // C still has its lease, so it returns when its client stops.
+    packer.client.notify_client_termination(v2::NotifyClientTerminationRequest::default()).await.unwrap();
+    packer.client = client(&channel, "packer", "other");
+    assert_eq!(packer.receive().await[0].system.message_id, "C");
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use mq_grpc_api::v2::{self, ClientType, Code};
 use mq_test_support::{equal, eventually};
 
 use crate::consumer::{Consumer, GROUP, HOUR, TOPIC, summary};
-use crate::fixture::{Cluster, START, Telemetry, code, consumer_settings};
+use crate::fixture::{Cluster, START, Telemetry, code, consumer_settings, resource};
 
 const INVALID: Code = Code::InvalidReceiptHandle;
 
@@ -257,6 +257,36 @@ async fn lease_of_a_discarded_response_is_not_renewed() {
         })
     });
     futures_util::future::join_all(checks).await;
+}
+
+#[tokio::test]
+async fn lease_is_renewed_when_a_telemetry_stream_ends_minutes_after_its_receive() {
+    let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
+    // The renewals of this consumer show when the session's leases were checked.
+    let mut witness = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_leases();
+    let created = cluster.create_group("slow", |group| {
+        group.consume_timeout_minute = 3;
+        group.consume_message_orderly = true;
+    });
+    created.await;
+    let mut slow = cluster.consumer("c", "slow", TOPIC).await.with_leases();
+    let mut stream = Some(start_as(&mut slow, v2::Language::Java).await);
+    cluster.produce(&["a", "b"]).await;
+    let held = witness.receive().await;
+    assert_eq!(witness.ack(&held[1].handle).await, Code::Ok);
+    slow.receive().await;
+    slow.request.attempt_id = Some("second".into());
+    for seconds in [40, 80, 120, 160, 200] {
+        clock.advance(Duration::from_secs(40));
+        let renewed_until = Some(START.0 + (seconds + 60) * 1000);
+        eventually("the renewal", async || equal(cluster.first_message_state().await.until, renewed_until)).await;
+        let client_type = ClientType::PushConsumer.into();
+        slow.client.heartbeat(v2::HeartbeatRequest { group: resource(GROUP), client_type }).await.unwrap();
+        slow.assert_nothing_to_receive().await;
+        if seconds == 120 {
+            stream.take().unwrap().close().await;
+        }
+    }
 }
 
 #[tokio::test]
