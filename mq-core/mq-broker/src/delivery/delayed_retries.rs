@@ -2,6 +2,7 @@
 //! have arrived since the last one. So sends and deliveries do no work for it, and a start has nothing to recover.
 
 use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
 
 use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::properties::name;
@@ -12,11 +13,21 @@ use tracing::debug;
 
 /// Limit of the retries that are known of one level, at 8 bytes each. Later ones count once earlier ones are delivered.
 const MAX_RETRIES: usize = 1 << 20;
-/// Limit of the messages of one level that a count reads, because a tool waits for it. The next count goes on.
+/// Limit of the messages of one level that a refresh reads, because a tool waits for it. The next one goes on.
 const MAX_READS: u64 = 16 << 10;
+/// A list of groups counts once for each. So a refresh is followed by a pause of this many times its own duration, in
+/// which counts only look up. A short refresh leaves no figure stale.
+const PAUSE_FACTOR: u32 = 10;
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(crate) struct DelayedRetries(Mutex<HashMap<QueueId, LevelRetries>>);
+pub(crate) struct DelayedRetries(Mutex<RetryIndex>);
+
+#[derive(Default)]
+struct RetryIndex {
+    levels: HashMap<QueueId, LevelRetries>,
+    paused_until: Option<Instant>,
+}
 
 /// The retries between the offsets `first` and `next` of a level's queue.
 #[derive(Default)]
@@ -30,17 +41,30 @@ struct LevelRetries {
 impl DelayedRetries {
     /// `waiting` has the first undelivered message of each level. It may wait for the disk.
     pub(crate) fn count(&self, store: &Store, waiting: &[(QueueId, QueueOffset)], retry_topic: &str) -> u64 {
-        let mut levels = self.0.lock();
-        let mut count = 0;
+        let mut index = self.0.lock();
+        let start = Instant::now();
+        if index.paused_until.is_none_or(|until| until <= start) {
+            index.refresh(store, waiting);
+            index.paused_until = Some(Instant::now() + MAX_PAUSE.min(start.elapsed() * PAUSE_FACTOR));
+        }
+        index
+            .levels
+            .values()
+            .filter_map(|level| level.by_topic.get(retry_topic))
+            .map(|offsets| offsets.len() as u64)
+            .sum()
+    }
+}
+
+impl RetryIndex {
+    fn refresh(&mut self, store: &Store, waiting: &[(QueueId, QueueOffset)]) {
         for &(queue, first) in waiting {
-            let level = levels.entry(queue).or_default();
+            let level = self.levels.entry(queue).or_default();
             level.forget_below(first.max(store.queue_bounds(topic::SCHEDULE, queue).min));
             if let Err(error) = level.read_arrivals(store, queue) {
                 debug!(%error, "the newest retries of a delay level are not counted yet");
             }
-            count += level.by_topic.get(retry_topic).map_or(0, VecDeque::len);
         }
-        count as u64
     }
 }
 
