@@ -122,8 +122,16 @@ impl Broker {
         Ok(())
     }
 
-    /// Ends a group's pops of a topic, so that their messages neither come again nor block a queue.
+    /// Ends a group's pops of a topic when one of the two is deleted, so that they neither come again nor block a queue.
     pub(crate) fn discard_pops(&self, group: &str, topic: &str) -> Result<(), BrokerError> {
+        for queue_id in self.read_queues(topic) {
+            self.delivery.pops.orders().forget(&GroupQueue { topic: topic.into(), group: group.into(), queue_id });
+        }
+        self.discard_unordered_pops(group, topic)
+    }
+
+    /// Acknowledges a group's unordered pops of a topic. An orderly pop blocks its queue until the group is moved.
+    pub(crate) fn discard_unordered_pops(&self, group: &str, topic: &str) -> Result<(), BrokerError> {
         self.delivery.pops.catch_up(&self.metadata.offsets)?;
         for queue_id in self.read_queues(topic) {
             let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };

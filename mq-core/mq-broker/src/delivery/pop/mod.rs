@@ -155,9 +155,8 @@ impl PopState {
         offsets.reset(&group_queue.group, &group_queue.topic, group_queue.queue_id, to);
     }
 
-    /// Acknowledges all messages in flight of a queue, for an operator. It waits for the disk.
+    /// Acknowledges all unordered pops of a queue, for an operator. It waits for the disk.
     pub(crate) fn discard(&self, group_queue: &GroupQueue, now: UnixMillis) -> Result<(), AppendError> {
-        self.orders.lock().forget(group_queue);
         let acks = self.journal.lock().engine.missing_acks(group_queue);
         if acks.is_empty() {
             return Ok(());

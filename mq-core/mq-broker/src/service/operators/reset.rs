@@ -114,9 +114,9 @@ fn finish(
 
 /// Drops the part of a pop group's backlog that lies before its offsets.
 fn skip_pop_retries(broker: &Broker, group: &str, topic: &str) -> Result<(), BrokerError> {
-    broker.discard_pops(group, topic)?;
+    broker.discard_unordered_pops(group, topic)?;
     for retries in broker.pop_retry_topics(group, topic) {
-        broker.discard_pops(group, &retries)?;
+        broker.discard_unordered_pops(group, &retries)?;
         let ends =
             broker.read_queues(&retries).map(|queue| (queue, broker.log.store.queue_bounds(&retries, queue).max));
         broker.redirect(group, &retries, &ends.collect())?;
