@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::topic;
 use mq_store::BoundaryType;
 use tokio::time::sleep;
@@ -15,7 +15,7 @@ use tracing::warn;
 use super::unread;
 use crate::broker::retention_state::warning_period;
 use crate::broker::topic_expiry::{ArchivedStoreTimes, TopicExpiry};
-use crate::broker::{Broker, Log};
+use crate::broker::{Broker, Log, LogRead};
 use crate::error::BrokerError;
 
 /// A round reads from every queue that has old messages, so it runs once in so many rounds of the files' retention.
@@ -74,11 +74,18 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
         for (index, (name, _)) in topics.iter().enumerate() {
             // The archive knows coarser times than the store, and must not bring messages back. A changed retention may.
             let kept = former.get(name).filter(|former| former.retention == retention);
-            let expiry = TopicExpiry {
+            let mut expiry = TopicExpiry {
                 retention,
                 expired: highest(expired.get(index), kept.map(|kept| &kept.expired)),
                 expiring: highest(expiring.get(index), kept.map(|kept| &kept.expiring)),
+                lite_expiring: kept.map_or(LogOffset::ZERO, |kept| kept.lite_expiring),
             };
+            if broker.log.archive.is_some() && broker.delivery.lite.get(name).is_some() {
+                match log_end_below(broker, name.clone(), expiry.expiring.clone()).await {
+                    Ok(end) => expiry.lite_expiring = expiry.lite_expiring.max(end),
+                    Err(error) => outcome = Err(error),
+                }
+            }
             if expiry.expired.iter().chain(&expiry.expiring).any(|offset| *offset > QueueOffset::ZERO) {
                 table.insert(name.clone(), expiry);
             }
@@ -94,6 +101,24 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
         blocking(broker, publish).await?;
     }
     outcome
+}
+
+/// Returns a place in the log right after the last of a topic's messages that lie below these offsets of its queues.
+async fn log_end_below(broker: &Arc<Broker>, topic: String, ends: Vec<QueueOffset>) -> Result<LogOffset, BrokerError> {
+    let mut log_end = LogOffset::ZERO;
+    for (queue, end) in (0..).map(QueueId).zip(ends) {
+        if end <= broker.log.known_bounds(&topic, queue).min {
+            continue;
+        }
+        let topic = topic.clone();
+        let read = move |broker: &Broker| broker.log.message_in_queue(&topic, queue, QueueOffset(end.0 - 1));
+        let last = match blocking(broker, read).await?? {
+            LogRead::Local(last) => last,
+            LogRead::Archived(read) => read.await?,
+        };
+        log_end = last.map_or(log_end, |last| log_end.max(last.log_offset.plus(1)));
+    }
+    Ok(log_end)
 }
 
 /// System topics have no retention of their own. Without a tier, neither has a topic without `reserve.time`.

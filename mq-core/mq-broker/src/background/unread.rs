@@ -92,21 +92,28 @@ pub(crate) fn expiring_in_group(
             log.topic_expiry.load().get(topic).map_or(0, |expiry| expiry.expiring(queue).0.saturating_sub(from.0));
         Ok(log.store.count_below(topic, queue, from, end)?.max(by_topic))
     })?;
-    unread.extend(lite_in_group(broker, group, end));
+    if let Some(settings) = broker.metadata.lite_group(group) {
+        let end = log.topic_expiry.load().get(&settings.parent).map_or(end, |expiry| expiry.lite_expiring.max(end));
+        unread.extend(lite_in_group(broker, group, end));
+    }
     Ok(unread)
 }
 
-/// Returns a lite group's unread messages that expire with the files below `end`.
+/// Returns a lite group's unread messages below `end`.
 fn lite_in_group(broker: &Broker, group: &str, end: LogOffset) -> Option<UnreadMessageCount> {
-    if broker.replication.is_slave() || broker.log.archive.is_some() || end <= broker.log.store.min_local() {
+    if broker.replication.is_slave() {
         return None;
     }
     let (topic, count) = broker.lite_unread_below(group, end)?;
     (count > 0).then(|| UnreadMessageCount { group: group.to_owned(), topic, count })
 }
 
-/// Like [`lite_in_group`], for all groups. Call it before the files are removed, because the index then forgets them.
+/// Returns the unread lite messages that are lost with the files below `end`. Call it before the files are removed,
+/// because the index then forgets them.
 pub(super) fn lite_below(broker: &Broker, end: LogOffset) -> Vec<UnreadMessageCount> {
+    if broker.log.archive.is_some() {
+        return Vec::new();
+    }
     broker.metadata.groups.names().iter().filter_map(|group| lite_in_group(broker, group, end)).collect()
 }
 

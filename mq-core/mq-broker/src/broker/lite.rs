@@ -37,15 +37,19 @@ impl Broker {
         Some((settings.parent, backlog))
     }
 
-    /// Like [`Self::lite_backlog`], but counts only the unconsumed local messages that lie below `end`.
+    /// Like [`Self::lite_backlog`], but counts only the unconsumed messages that lie below `end`.
     pub(crate) fn lite_unread_below(&self, group: &str, end: LogOffset) -> Option<(String, u64)> {
         let settings = self.metadata.lite_group(group)?;
         let parent = self.delivery.lite.get(&settings.parent)?;
         let context = self.lite_context(&settings.parent);
+        // The index may not know yet that a file is gone.
+        let start = if self.log.archive.is_some() { LogOffset::ZERO } else { self.log.store.min_local() };
+        if end <= start {
+            return None;
+        }
         let mut count = 0;
         for progress in parent.all_progress(context, group, settings.is_wildcard).ok()? {
-            // The index may not know yet that a file is gone.
-            let first = parent.offset_at(context, &progress.name, self.log.store.min_local()).ok()?;
+            let first = parent.offset_at(context, &progress.name, start).ok()?;
             count += parent.offset_at(context, &progress.name, end).ok()?.saturating_sub(progress.consumed.max(first));
         }
         Some((settings.parent, count))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 
 /// One topic's expiry. The lists are indexed by queue.
 #[derive(Debug, PartialEq, Eq)]
@@ -16,6 +16,8 @@ pub(crate) struct TopicExpiry {
     pub(crate) expired: Vec<QueueOffset>,
     /// Messages below these offsets expire soon.
     pub(crate) expiring: Vec<QueueOffset>,
+    /// The messages of its lite topics below this place in the log expire soon.
+    pub(crate) lite_expiring: LogOffset,
 }
 
 impl TopicExpiry {

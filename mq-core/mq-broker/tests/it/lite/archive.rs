@@ -8,6 +8,7 @@ use mq_store::Clock;
 use mq_store::backend::CrashBackend;
 
 use super::*;
+use crate::retention::{HOUR, metric};
 use crate::tier::{SMALL_DISK, TierEnv};
 
 #[tokio::test]
@@ -86,4 +87,18 @@ async fn reset_goes_to_the_time_of_an_archived_message_as_its_dry_run_says() {
     };
     call_ok(&mut tool, Command::request_with(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
     assert_eq!(bodies(&client.wait().await), ["a2", "a3"]);
+}
+
+#[tokio::test]
+async fn unread_archived_lite_messages_count_as_expiring() {
+    let tier = TierEnv::new();
+    let broker = tier.start_with("tieredStoreFileReservedTime=100\ncleanResourceInterval=10\n").await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    client.subscribe(ADD, &["a"]).await.unwrap();
+    for (words, hours) in [("a1 b1 a2", 70), ("a3", 10)] {
+        client.send(words).await;
+        tier.remove_local_files(&mut broker.connect().await).await;
+        tier.env.clock.advance(HOUR * hours);
+    }
+    eventually("two messages expire soon", async || metric(&broker, "checkback_expiring_messages") == 2).await;
 }
