@@ -7,7 +7,7 @@
 //! A new half message joins its transaction like one that was sent twice. An OP record then ends the old one as parked,
 //! which decides nothing. If a crash tears that record off, both stay open, and a commit publishes one of them.
 
-use mq_protocol::ids::LogOffset;
+use mq_protocol::ids::{LogOffset, QueueOffset};
 use mq_protocol::record::{Message, StoredMessage};
 
 use crate::coordinator::Coordinator;
@@ -19,6 +19,12 @@ use crate::recovery::{copy_at, half_at};
 use crate::types::{HalfOffset, Outcome, ParkedCopyOutcome};
 
 impl Coordinator {
+    /// Counts the open half messages below this offset of their queue.
+    #[must_use]
+    pub fn pending_below(&self, end: QueueOffset) -> usize {
+        self.0.state.lock().engine.pending_below(end.into())
+    }
+
     /// Appends the half messages of the oldest open transaction again, if it begins below `end` of the log and its
     /// sender's verdict is overdue. Returns its new offset with its count of checks. The log has to be committed before
     /// the old records are deleted.

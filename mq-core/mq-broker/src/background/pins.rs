@@ -14,6 +14,10 @@ use crate::limits::MAX_RENEWAL;
 const MIN_FREED_PER_COPIED_BYTE: u64 = 4;
 /// The size of waiting records is estimated from so many of each queue.
 const SIZE_SAMPLES: u64 = 64;
+/// About how much larger than its original a copy is.
+const COPY_OVERHEAD_BYTES: u64 = 256;
+
+type RenewalError = Box<dyn std::error::Error>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PinKind {
@@ -91,7 +95,6 @@ fn queues_of(broker: &Broker, kind: PinKind) -> Vec<QueueTail<'_>> {
     let only =
         |topic: &'static str, from: Option<QueueOffset>| Vec::from_iter(from.map(|from| (topic, QueueId(0), from)));
     match kind {
-        PinKind::Timers => only(topic::TIMER, Some(QueueOffset::ZERO)),
         PinKind::OpenHalves => only(topic::HALF, broker.transactions.first_pending()),
         PinKind::ParkedHalves => only(topic::CHECK_MAX_TIME, broker.transactions.first_waiting_copy()),
         PinKind::DelayLevels => {
@@ -104,7 +107,9 @@ fn queues_of(broker: &Broker, kind: PinKind) -> Vec<QueueTail<'_>> {
             let queues = (0..).take_while(|queue| broker.delivery.pops.is_revive_queue(*queue)).map(QueueId);
             queues.map(|queue| (pops, queue, done.get(&queue).map_or(QueueOffset::ZERO, |done| done.plus(1)))).collect()
         }
-        PinKind::SuspendedTimers | PinKind::PoppedMessages | PinKind::Snapshot | PinKind::Slave => Vec::new(),
+        PinKind::Timers | PinKind::SuspendedTimers | PinKind::PoppedMessages | PinKind::Snapshot | PinKind::Slave => {
+            Vec::new()
+        }
     }
 }
 
@@ -135,28 +140,73 @@ fn popped_from(broker: &Broker, open: &[QueueTail<'_>]) -> Result<Option<LogOffs
     Ok(None)
 }
 
-/// Appends the records of a pin below `end` again, or asks their thread to, unless they are too many. `room` is how
-/// many bytes the disk can take.
-pub(super) fn renew(broker: &Broker, pin: LogPin, end: LogOffset, room: u64) -> Result<(), Box<dyn std::error::Error>> {
+/// Appends the records below `end` again, or asks their threads to. If they are too many, it tries those of the oldest
+/// pinned file. `room` is how many bytes the disk can take.
+pub(super) fn renew(broker: &Broker, pins: &[LogPin], end: LogOffset, room: u64) -> Result<(), RenewalError> {
     let store = &broker.log.store;
-    let delivery = &broker.delivery;
-    let queues = queues_of(broker, pin.kind);
-    let records: u64 = match pin.kind {
-        PinKind::Timers => broker.pending_timers()?.values().sum(),
-        PinKind::DelayLevels => queues
-            .iter()
-            .map(|(topic, queue, from)| store.count_below(topic, *queue, *from, end))
-            .sum::<Result<u64, _>>()?,
-        PinKind::OpenHalves => broker.transactions.stats().pending_half_messages as u64,
-        PinKind::ParkedHalves => broker.transactions.stats().waiting_copies as u64,
-        PinKind::PopCheckpoints => delivery.pops.in_flight_in_total() as u64,
-        PinKind::SuspendedTimers | PinKind::PoppedMessages | PinKind::Snapshot | PinKind::Slave => return Ok(()),
-    };
-    let freed = (end.0 - pin.at.0).next_multiple_of(store.segment_bytes());
-    if records.saturating_mul(mean_record_bytes(store, &queues)?) > room.min(freed / MIN_FREED_PER_COPIED_BYTE) {
+    let Some(start) = pins.first().map(|pin| file_of(store, pin.at)) else { return Ok(()) };
+    // No file behind a pin that stays can be removed.
+    let end =
+        pins.iter().filter(|pin| !can_move(broker, pin.kind)).map(|pin| file_of(store, pin.at)).fold(end, Ord::min);
+    if end <= start {
         return Ok(());
     }
-    match pin.kind {
+    for mut end in [end, start.plus(store.segment_bytes())] {
+        let limit = room.min((end.0 - start.0) / MIN_FREED_PER_COPIED_BYTE);
+        let mut bytes = 0;
+        for pin in pins.iter().filter(|pin| pin.at < end) {
+            bytes += bytes_below(broker, pin.kind, end, limit)?;
+        }
+        if bytes <= limit {
+            for pin in pins {
+                if pin.at < end {
+                    end = move_below(broker, pin.kind, end)?;
+                }
+            }
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn file_of(store: &Store, at: LogOffset) -> LogOffset {
+    LogOffset(at.0 - at.0 % store.segment_bytes())
+}
+
+fn can_move(broker: &Broker, kind: PinKind) -> bool {
+    match kind {
+        PinKind::Timers | PinKind::OpenHalves | PinKind::ParkedHalves | PinKind::PopCheckpoints => true,
+        PinKind::DelayLevels => broker.delivery.timers().is_ok(),
+        PinKind::SuspendedTimers | PinKind::PoppedMessages | PinKind::Snapshot | PinKind::Slave => false,
+    }
+}
+
+/// Returns about how many bytes [`move_below`] would append. It may stop counting above `limit`.
+fn bytes_below(broker: &Broker, kind: PinKind, end: LogOffset, limit: u64) -> Result<u64, RenewalError> {
+    if kind == PinKind::Timers {
+        return Ok(broker.delivery.timers()?.roll_bytes(end, limit)?);
+    }
+    let store = &broker.log.store;
+    let queues = queues_of(broker, kind);
+    let mut records = 0;
+    for &(topic, queue, from) in &queues {
+        let from = from.max(store.queue_bounds(topic, queue).min);
+        let stored = store.count_below(topic, queue, from, end)?;
+        records += match kind {
+            PinKind::OpenHalves => broker.transactions.pending_below(from.plus(stored)) as u64,
+            PinKind::ParkedHalves => stored.min(broker.transactions.stats().waiting_copies as u64),
+            PinKind::PopCheckpoints => broker.delivery.pops.checkpoints_below(queue, from.plus(stored)) as u64,
+            _ => stored,
+        };
+    }
+    Ok(records * (mean_record_bytes(store, &queues)? + COPY_OVERHEAD_BYTES))
+}
+
+/// Returns the end of the files that this frees.
+fn move_below(broker: &Broker, kind: PinKind, end: LogOffset) -> Result<LogOffset, RenewalError> {
+    let store = &broker.log.store;
+    let delivery = &broker.delivery;
+    match kind {
         PinKind::Timers => {
             delivery.timers()?.request_roll(end);
             broker.leader_state.notifiers.timers.notify();
@@ -169,12 +219,17 @@ pub(super) fn renew(broker: &Broker, pin: LogPin, end: LogOffset, room: u64) -> 
             while let Some(count) = broker.transactions.renew_oldest_open(end)? {
                 broker.replication.record_checks(&[count]);
             }
+            if let Some(left) = broker.transactions.first_pending()
+                && let Some(at) = first_at(store, topic::HALF, QueueId(0), left)?
+            {
+                return Ok(end.min(file_of(store, at)));
+            }
         }
         PinKind::ParkedHalves => _ = broker.transactions.renew_parked(end)?,
         PinKind::PopCheckpoints => delivery.pops.renew(end, &broker.metadata.offsets, broker.clock.now())?,
         PinKind::SuspendedTimers | PinKind::PoppedMessages | PinKind::Snapshot | PinKind::Slave => {}
     }
-    Ok(())
+    Ok(end)
 }
 
 fn mean_record_bytes(store: &Store, queues: &[QueueTail<'_>]) -> Result<u64, ReadError> {

@@ -164,7 +164,7 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     // can continue without it.
     rules.forcibly &= broker.replication.role.replica().is_none_or(|replica| replica.member.is_needed());
     let trusted_now = state.trusted_now(&*broker.clock, rules.reserved);
-    state.renewed_below = state.renewed_below.max(renew_pins(broker, &rules)?);
+    renew_pins(broker, &rules)?;
     let mut removed = 0;
     let mut overdue_end = None;
     let mut blocked_because = None;
@@ -213,8 +213,8 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
                 blocked_because = Some(NOT_ARCHIVED);
                 break Ok(());
             }
-            // Until the new records are committed, a crash or a failover needs the old ones.
-            RetentionDecision::Archived if segment.base < state.renewed_below && !commit_log(&broker.log.store) => {
+            // Until the copies of its records are committed, a crash or a failover needs the file.
+            RetentionDecision::Archived if broker.replication.leads() && !commit_log(&broker.log.store) => {
                 break Ok(());
             }
             RetentionDecision::Archived => {
@@ -248,11 +248,10 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     Ok(LogCleanupResult { files: removed, blocked_because })
 }
 
-/// Lets a master append the records again that keep archived files which are due. Returns the end of those files, or
-/// zero if nothing keeps them.
-fn renew_pins(broker: &Broker, rules: &RetentionRules) -> Result<LogOffset, ReadError> {
+/// Lets a master append the records again that keep archived files which are due.
+fn renew_pins(broker: &Broker, rules: &RetentionRules) -> Result<(), ReadError> {
     let store = &broker.log.store;
-    let (Some(archive), Some(local)) = (&broker.log.archive, rules.local_reserved) else { return Ok(LogOffset::ZERO) };
+    let (Some(archive), Some(local)) = (&broker.log.archive, rules.local_reserved) else { return Ok(()) };
     let usage = store.disk_usage()?;
     let mut end = LogOffset(archive.removable_until().0 / store.segment_bytes() * store.segment_bytes());
     let is_replica_full = broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full());
@@ -260,22 +259,20 @@ fn renew_pins(broker: &Broker, rules: &RetentionRules) -> Result<LogOffset, Read
         end = end.min(store.closed_until(broker.clock.now().minus(local.min(rules.reserved)))?);
     }
     if end <= store.min_local() || !broker.replication.leads() {
-        return Ok(LogOffset::ZERO);
+        return Ok(());
     }
     let spare = usage.free_bytes().saturating_sub(rules.min_free_bytes).saturating_sub(rules.segment_bytes);
     let room = spare.max(rules.segment_bytes / RESERVE_FRACTION);
     let mut pins = pins::find(broker)?;
     pins.retain(|pin| pin.at < end);
     // Without replicas, each round would append the same records.
-    if pins.is_empty() || !commit_log(store) {
-        return Ok(LogOffset::ZERO);
+    if !pins.is_empty()
+        && commit_log(store)
+        && let Err(error) = pins::renew(broker, &pins, end, room)
+    {
+        warn!(%error, "records that wait could not be appended again, so an archived file stays");
     }
-    for pin in pins {
-        if let Err(error) = pins::renew(broker, pin, end, room) {
-            warn!(%error, "records could not be appended again, so an archived file stays: {}", pin.kind.reason());
-        }
-    }
-    Ok(end)
+    Ok(())
 }
 
 /// Returns true once all records so far are durable and committed.

@@ -53,6 +53,9 @@ pub(crate) struct DelayScheduler {
     placement: Arc<dyn DelayedDeliveryPolicy>,
     levels: DelayLevels,
     has_timers: bool,
+    timer_precision: Duration,
+    /// The due time of each level's last message that became a timer.
+    last_moved: HashMap<u32, UnixMillis>,
     deadlines: HashMap<u32, DelayDeadlineQueue>,
     progress: DelayProgress,
     file: DelayProgressFile,
@@ -72,6 +75,8 @@ impl DelayScheduler {
             placement,
             levels: config.delay_levels.clone(),
             has_timers: config.timer_wheel,
+            timer_precision: config.timer_precision,
+            last_moved: HashMap::new(),
             deadlines: HashMap::new(),
             progress: DelayProgress::default(),
             file: DelayProgressFile::in_directory(&config.config_directory()),
@@ -183,7 +188,11 @@ impl DelayScheduler {
             };
             let due = UnixMillis(entry.tags_code);
             let wait = self.wait_of(level, next, due);
-            let moves = is_long || self.has_timers && entry.log_offset < move_below && !wait.is_zero();
+            // A timer comes up to a slot late. Messages that could overtake it become timers too, until the level
+            // has a pause.
+            let follows_timer =
+                self.last_moved.get(&level).is_some_and(|last| due <= last.plus(2 * self.timer_precision));
+            let moves = is_long || follows_timer || self.has_timers && entry.log_offset < move_below && !wait.is_zero();
             if !wait.is_zero() && !moves {
                 break Some(wait);
             }
@@ -191,6 +200,7 @@ impl DelayScheduler {
                 let since = scheduled.store_timestamp;
                 let copy = match real_message(scheduled) {
                     Some(real) if moves && real.properties.len() + TIMER_PROPERTIES_BYTES <= MAX_PROPERTIES_BYTES => {
+                        self.last_moved.insert(level, due);
                         let due = due.min(self.clock.now().plus(wait.min(self.levels.delay(level))));
                         Some(self.placement.delayed(for_timers(real, since), due))
                     }

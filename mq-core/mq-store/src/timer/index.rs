@@ -12,6 +12,7 @@ use super::{TimerError, TimerSlotChain};
 use crate::backend::Backend;
 use crate::error::DiskError;
 use crate::file_lengths;
+use crate::queue::partition_point;
 
 /// A save is due when this many changed slots are in memory.
 const MAX_DIRTY_SLOTS: usize = 64 * 1024;
@@ -150,6 +151,19 @@ impl TimerIndex {
         let mut first: Option<u64> = None;
         self.wheel.for_each(|slot| first = Some(first.map_or(slot.first, |first| first.min(slot.first))))?;
         first.map(|at| Ok(self.log.read(at, &mut TimerLogReadBuffer::default())?.entry.log_offset)).transpose()
+    }
+
+    /// The slots that have a message below `end` of the commit log, in the order of their first messages.
+    pub fn slots_below(&self, end: LogOffset) -> Result<Vec<UnixMillis>, TimerError> {
+        let mut all = Vec::new();
+        self.wheel.for_each(|slot| all.push((slot.first, slot.time)))?;
+        all.sort_unstable();
+        let is_below = |index: u64| {
+            let first = self.log.read(all[index as usize].0, &mut TimerLogReadBuffer::default())?;
+            Ok::<_, TimerError>(first.entry.log_offset < end)
+        };
+        let count = partition_point(0, all.len() as u64, is_below)?;
+        Ok(all[..count as usize].iter().map(|(_, slot)| *slot).collect())
     }
 
     /// Too many changed slots are in memory to wait for the next regular save.

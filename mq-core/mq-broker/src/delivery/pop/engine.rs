@@ -160,6 +160,12 @@ impl PopEngine {
         }
     }
 
+    /// Counts the checkpoints that need a record below `end` in its revive queue.
+    pub(crate) fn checkpoints_below(&self, end: RevivePosition) -> usize {
+        let start = RevivePosition { offset: QueueOffset::ZERO, ..end };
+        self.needed.range(start..end).map(|(_, count)| count).sum()
+    }
+
     /// Returns the snapshots of the checkpoints that need a record below `end` in the revive queue of `read_until`.
     pub(crate) fn snapshots(&self, end: QueueOffset, read_until: RevivePosition) -> Vec<PopSnapshot> {
         let is_old = |needs: RevivePosition| needs.queue_id == read_until.queue_id && needs.offset < end;

@@ -148,6 +148,11 @@ impl PopState {
         }
     }
 
+    /// Counts the checkpoints that need a record below this offset of a revive queue.
+    pub(crate) fn checkpoints_below(&self, queue_id: QueueId, offset: QueueOffset) -> usize {
+        self.journal.lock().engine.checkpoints_below(RevivePosition { queue_id, offset })
+    }
+
     /// Appends a snapshot of each open checkpoint that needs a record below `end` of the log.
     pub(crate) fn renew(&self, end: LogOffset, offsets: &OffsetTable, now: UnixMillis) -> Result<(), BrokerError> {
         self.catch_up(offsets)?;

@@ -57,13 +57,12 @@ pub(crate) fn recall(
     waiting(Message { topic: handle.topic.clone(), properties: properties.encode(), body, ..template }, slot, window)
 }
 
-/// Makes the record at which every node empties the slots from `from` on, and the master rolls their messages.
-/// `template` is any waiting message.
-pub(super) fn roll_marker(from: UnixMillis, template: Message) -> Message {
+/// Makes the record at which every node empties these slots, and the master rolls their messages. It lists them, because
+/// a node without the oldest files could not derive them. `template` is any waiting message.
+pub(super) fn roll_marker(slots: &[UnixMillis], template: Message) -> Message {
     let mut properties = Properties::default();
     properties.set(name::TAGS, ROLL_TAG);
-    properties.set(name::TIMER_OUT_MS, from.0.to_string());
-    let body = Bytes::from_static(b"0");
+    let body: Bytes = slots.iter().flat_map(|slot| slot.0.to_be_bytes()).collect();
     Message {
         sys_flag: 0,
         prepared_transaction_offset: LogOffset::ZERO,
@@ -73,12 +72,12 @@ pub(super) fn roll_marker(from: UnixMillis, template: Message) -> Message {
     }
 }
 
-/// Returns the first slot of a [`roll_marker`]. A client cannot forge one, because its messages have a real topic.
-pub(super) fn rolls_from(message: &Message) -> Option<UnixMillis> {
+/// Returns the slots of a [`roll_marker`]. A client cannot forge one, because its messages have a real topic.
+pub(super) fn slots_to_roll(message: &Message) -> Option<Vec<UnixMillis>> {
     if message.property(name::TAGS) != Some(ROLL_TAG) || message.property(name::REAL_TOPIC).is_some() {
         return None;
     }
-    message.property(name::TIMER_OUT_MS)?.parse().ok().map(UnixMillis)
+    Some(message.body.as_chunks::<8>().0.iter().map(|slot| UnixMillis(i64::from_be_bytes(*slot))).collect())
 }
 
 /// The data that the driver needs from a record of the timer topic.

@@ -120,7 +120,22 @@ impl SharedTimerIndex {
         self.congestion.set_limit(settings.congestion);
     }
 
-    /// Lets the driver's next turn roll all messages, if one still lies below `end`.
+    /// Returns how many bytes [`Self::request_roll`] would append at most. It stops counting above `limit`.
+    pub(crate) fn roll_bytes(&self, end: LogOffset, limit: u64) -> Result<u64, TimerError> {
+        let slots = self.index.lock().slots_below(end)?;
+        let mut bytes = 0;
+        for slot in slots {
+            self.index
+                .lock()
+                .walk(slot, |entry| bytes += u64::from(entry.size) + message::ROLL_PROPERTIES_BYTES as u64)?;
+            if bytes > limit {
+                break;
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Lets the driver's next turn roll the slots that have a message below `end`.
     pub(crate) fn request_roll(&self, end: LogOffset) {
         self.roll_below.store(end.0, Relaxed);
     }

@@ -161,3 +161,46 @@ async fn half_messages_that_fill_their_files_are_not_appended_again() {
     assert_eq!(clean(&mut client).await, 0);
     assert_eq!(client.max_offset(topic::HALF, 0).await, 24);
 }
+
+#[tokio::test]
+async fn message_of_a_level_follows_its_predecessor_to_the_timers() {
+    let tier = TierEnv::new();
+    let broker = tier.start().await;
+    let mut client = broker.connect().await;
+    client.send(SendBuilder::to("T").property("DELAY", "4").body("first")).await;
+    fill_files(&mut client, 3).await;
+    eventually("a file is removed", async || clean(&mut client).await > 0).await;
+    client.send(SendBuilder::to("T").property("DELAY", "4").body("second")).await;
+    eventually("both are timers", async || client.max_offset(topic::TIMER, 0).await == 2).await;
+    tier.env.clock.advance(Duration::from_secs(31));
+    eventually("both are delivered", async || client.max_offset("T", 0).await == 2).await;
+    assert_eq!(pulled(&client.call(PullBuilder::new("T", 0, 0).command()).await).4, ["first", "second"]);
+}
+
+#[tokio::test]
+async fn oldest_file_is_removed_although_later_timers_are_too_many_to_move() {
+    let tier = TierEnv::new();
+    let broker = tier.start().await;
+    let mut client = broker.connect().await;
+    client.send(SendBuilder::to("T").property("TIMER_DELAY_SEC", "600")).await;
+    fill_files(&mut client, 1).await;
+    for _ in 0..24 {
+        client.send(SendBuilder::to("T").property("TIMER_DELAY_SEC", "900").body(vec![7; 8 << 10])).await;
+    }
+    tier.wait_uploaded(&mut client).await;
+    eventually("a file is removed", async || clean(&mut client).await > 0).await;
+}
+
+#[tokio::test]
+async fn nothing_moves_behind_a_record_that_stays() {
+    let tier = TierEnv::new();
+    let broker = tier.start_with("timerWheelEnable=false").await;
+    let mut client = broker.connect().await;
+    client.send(SendBuilder::to("T").property("DELAY", "18")).await;
+    client.send(SendBuilder::to("T").half("key")).await;
+    fill_files(&mut client, 3).await;
+    tier.env.clock.advance(Duration::from_secs(10));
+    tier.wait_uploaded(&mut client).await;
+    assert_eq!(clean(&mut client).await, 0);
+    assert_eq!(client.max_offset(topic::HALF, 0).await, 1);
+}

@@ -39,8 +39,8 @@ enum TimerEnqueueDecision {
     Roll(StoredMessage),
     /// The clock was set back, and the slots from this one on have to be emptied first.
     Evict(UnixMillis),
-    /// It is the marker at which the slots from this one on are rolled.
-    RollFrom(UnixMillis),
+    /// It is the marker at which these slots are rolled.
+    RollSlots(Vec<UnixMillis>),
     Skip,
     /// The wheel does not cover its slot yet.
     Blocked,
@@ -78,10 +78,10 @@ impl TimerDriver {
                     at = self.progress.queue_offset.max(bounds.min);
                     continue;
                 }
-                TimerEnqueueDecision::RollFrom(slot) => {
+                TimerEnqueueDecision::RollSlots(slots) => {
                     self.link(&mut links)?;
                     self.count_up_to(at);
-                    self.evict_from(slot)?;
+                    self.evict_marked(&slots)?;
                     latest_link = UnixMillis(0);
                     if self.progress.queue_offset < at {
                         // The wheel was damaged, so linking begins again.
@@ -121,9 +121,9 @@ impl TimerDriver {
         latest_link: UnixMillis,
     ) -> Result<TimerEnqueueDecision, TimerDriverError> {
         let Some(stored) = scheduled_at(&self.store, log_offset)? else { return Ok(TimerEnqueueDecision::Skip) };
-        if let Some(slot) = message::rolls_from(&stored.message) {
-            let is_firing = self.progress.fired > 0 && self.progress.read_time >= slot;
-            return Ok(if is_firing { TimerEnqueueDecision::Blocked } else { TimerEnqueueDecision::RollFrom(slot) });
+        if let Some(slots) = message::slots_to_roll(&stored.message) {
+            let is_firing = self.progress.fired > 0 && slots.contains(&self.progress.read_time);
+            return Ok(if is_firing { TimerEnqueueDecision::Blocked } else { TimerEnqueueDecision::RollSlots(slots) });
         }
         let Some(timer) = message::timer_properties(&stored.message) else {
             error!(at = %log_offset, "a timer message without its time or real topic is dropped");

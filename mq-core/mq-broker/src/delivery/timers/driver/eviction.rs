@@ -1,7 +1,7 @@
 //! Makes room in the wheel after the clock was set back by more than the wheel spans. Messages that were linked by the
 //! wrong clock are rolled, and then linked by the right one.
 //!
-//! It also rolls all messages when retention wants to remove their files. A marker in the timer topic begins that. So a
+//! It also rolls whole slots when retention wants to remove their files. A marker in the timer topic begins that. So a
 //! slave empties the same slots, and a start finishes an interrupted roll.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +14,9 @@ use mq_store::timer::{TimerEntry, TimerError};
 use super::{TimerDriver, TimerDriverError, weight};
 use crate::delivery::scheduled_messages::scheduled_at;
 use crate::delivery::timers::message::{self, TimerCopyTimestamps};
+
+/// Limit of the slots in one marker, which has to fit into any file of the log.
+const MAX_MARKER_SLOTS: usize = 1024;
 
 impl TimerDriver {
     /// Empties the slots that the wheel does not reach from now, because their messages would keep the log until then.
@@ -33,19 +36,32 @@ impl TimerDriver {
             return Ok(false);
         }
         let index = self.timers.index.lock();
-        let Some(oldest) = index.oldest()?.filter(|oldest| *oldest < end) else { return Ok(false) };
-        // No slot from here on has fired, and none fires before the marker is linked.
-        let from = UnixMillis(self.progress.read_time.0 + index.precision_ms());
-        // The present slot may have the oldest message. It fires in a moment, and retention asks again.
-        let mut is_oldest_due = false;
-        index.walk(self.progress.read_time, |entry| is_oldest_due |= entry.log_offset == oldest)?;
+        let Some(oldest) = index.oldest()? else { return Ok(false) };
+        let mut slots = index.slots_below(end)?;
         drop(index);
-        if is_oldest_due {
-            return Ok(false);
-        }
+        // The present slot fires in a moment. None of the others fires before its marker is linked.
+        slots.retain(|slot| *slot > self.progress.read_time);
         let Some(template) = scheduled_at(&self.store, oldest)? else { return Ok(false) };
-        self.append(vec![[message::roll_marker(from, template.message)]])?;
-        Ok(true)
+        let markers =
+            slots.chunks(MAX_MARKER_SLOTS).map(|slots| [message::roll_marker(slots, template.message.clone())]);
+        self.append(markers.collect())?;
+        Ok(!slots.is_empty())
+    }
+
+    /// Empties the slots of a marker.
+    pub(super) fn evict_marked(&mut self, slots: &[UnixMillis]) -> Result<(), TimerDriverError> {
+        self.is_rolling = true;
+        let evicted = slots.iter().try_for_each(|slot| -> Result<(), TimerDriverError> {
+            // The place of a slot that this node lacks may belong to another time.
+            let chain = self.timers.index.lock().walk(*slot, |_| ())?;
+            if chain.is_some() { self.evict(*slot) } else { Ok(()) }
+        });
+        match evicted {
+            Err(TimerDriverError::Index(TimerError::Damaged { path, at })) => self.rebuild_wheel(&path, at)?,
+            evicted => evicted?,
+        }
+        self.is_rolling = false;
+        Ok(())
     }
 
     /// Empties all slots at and after `horizon`.

@@ -71,6 +71,8 @@ pub(crate) struct TimerDriver {
     set_back_from: UnixMillis,
     /// The slot whose eviction has failed, and how many of its entries are done.
     evicting: Option<(UnixMillis, u64)>,
+    /// True while the log has copies for a marker that the progress does not count.
+    is_rolling: bool,
     /// On a slave: how far its master has linked and delivered.
     master: Option<TimerCheckpoint>,
     /// The limit with which full slots were reported last.
@@ -119,6 +121,7 @@ impl TimerDriver {
             copies: DeliveredTimerFingerprints::default(),
             set_back_from: UnixMillis(0),
             evicting: None,
+            is_rolling: false,
             linked,
             master: None,
             counted_until: LogOffset::ZERO,
@@ -183,7 +186,7 @@ impl TimerDriver {
 
     /// Returns true while the log has deliveries that the read time does not count. The mark must not pass them.
     fn keeps_mark(&self) -> bool {
-        !self.copies.is_empty() || self.progress.read_time < self.set_back_from
+        self.is_rolling || !self.copies.is_empty() || self.progress.read_time < self.set_back_from
     }
 
     /// Lowers the read time. The slots from there on may have been fired anywhere in the log.

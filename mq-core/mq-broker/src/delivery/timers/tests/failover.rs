@@ -149,3 +149,46 @@ fn requested_roll_delivers_each_timer_once_wherever_its_master_fails() {
         }
     }
 }
+
+#[test]
+fn roll_that_fails_halfway_doubles_no_timer() {
+    for fails_over in [false, true] {
+        let (backend, clock, config) = memory();
+        let mut fixture = TimerFixture::open(backend.clone(), &clock, config.path()).unwrap();
+        for key in ["a", "b", "c", "d"] {
+            let large = Message { body: vec![b'x'; 9000].into(), ..plain(key) };
+            fixture.put(message::waiting(large, START.plus(Duration::from_secs(10)), &fixture.timers.window)).unwrap();
+        }
+        fixture.store.set_replicas_full(true);
+        fixture.timers.request_roll(fixture.store.end());
+        fixture.turn_until_idle().expect_err("the file has room for two copies");
+        fixture.store.flush().unwrap();
+        fixture.save().unwrap();
+        fixture.store.set_replicas_full(false);
+        let mut fixture = if fails_over {
+            promote_new_slave(fixture, config.path())
+        } else {
+            drop(fixture);
+            TimerFixture::open(backend, &clock, config.path()).unwrap()
+        };
+        run_for(&mut fixture, 20);
+        assert_eq!(fixture.delivered().len(), 4, "fails over: {fails_over}");
+    }
+}
+
+#[test]
+fn roll_appends_only_old_slots_within_its_estimate() {
+    let (backend, clock, config) = memory();
+    let mut fixture = TimerFixture::open(backend, &clock, config.path()).unwrap();
+    fixture.send("recalled", 10).unwrap();
+    let end = fixture.store.end();
+    fixture.recall("recalled", START.plus(Duration::from_secs(10))).unwrap();
+    fixture.send("new", 11).unwrap();
+    fixture.turn().unwrap();
+    let estimate = fixture.timers.roll_bytes(end, u64::MAX).unwrap();
+    let before = fixture.store.end();
+    fixture.timers.request_roll(end);
+    fixture.turn_until_idle().unwrap();
+    assert_eq!(fixture.store.scan(before).count(), 3, "the marker, the timer and its recall");
+    assert!(fixture.store.end() <= before.plus(estimate));
+}
