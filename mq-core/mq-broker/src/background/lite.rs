@@ -47,7 +47,7 @@ async fn keep_fetching(broker: &Broker) {
 async fn fetch_missing(broker: &Broker, topic: &str, parent: &LiteParent) -> Result<(), BrokerError> {
     let missing = parent.missing.lock().clone();
     for (queue, from) in missing {
-        let fetched = broker.log.fetch(topic, queue, from).await?;
+        let fetched = broker.log.fetch_past_damage(topic, queue, from).await?;
         let run = ArchivedRun::new(queue, from..fetched.end(), &fetched.messages());
         parent.fetched.lock().push(run);
     }

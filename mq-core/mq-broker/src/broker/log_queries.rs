@@ -14,7 +14,7 @@ use mq_store::{
     BoundaryType, KeyQueryResult, PullFilter, PullLimits, PulledRecords, QueryKeyKind, QueueBounds, ReadError,
     TimeWindow,
 };
-use mq_tier::Archive;
+use mq_tier::{Archive, TierError};
 
 use super::Log;
 use super::log_read::{ArchiveRead, FetchedRecords, LogRead, offset_too_small};
@@ -105,6 +105,41 @@ impl Log {
             };
             Ok::<_, BrokerError>(FetchedRecords { from, local_min, records })
         })
+    }
+
+    /// Like [`Log::fetch`], but continues behind a missing or damaged object.
+    pub(crate) async fn fetch_past_damage(
+        &self,
+        topic: &str,
+        queue: QueueId,
+        from: QueueOffset,
+    ) -> Result<FetchedRecords, BrokerError> {
+        let local_min = self.store.queue_bounds(topic, queue).min;
+        let Some(archive) = self.archive_of(topic) else { return self.fetch(topic, queue, from).await };
+        // The steps double until a read succeeds. Then a binary search finds the first readable offset.
+        let mut unknown = from.0..local_min.0.max(from.0 + 1);
+        let mut records = Vec::new();
+        let mut damage = None;
+        while !unknown.is_empty() {
+            let probe = (2 * unknown.start - from.0).min(unknown.start.midpoint(unknown.end));
+            match Box::pin(archive.read_queue(topic, queue, QueueOffset(probe))).await {
+                Ok(read) => {
+                    records = read;
+                    unknown.end = probe;
+                }
+                Err(error @ (TierError::Missing { .. } | TierError::Damaged { .. })) => {
+                    // An archive that cannot be listed fails every read with its error.
+                    archive.queue_bounds(topic, queue)?;
+                    damage = Some(error);
+                    unknown.start = probe + 1;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if let Some(error) = damage {
+            tracing::error!(topic, %queue, %from, to = unknown.end, %error, "archived messages are skipped");
+        }
+        Ok(FetchedRecords { from, local_min, records })
     }
 
     /// Returns the message around `time`, within the bounds of its queue.

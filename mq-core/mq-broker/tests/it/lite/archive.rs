@@ -1,6 +1,8 @@
 //! Tests of lite topics whose messages only the archive has.
 
+use futures_util::TryStreamExt;
 use mq_broker::LiteStart;
+use mq_broker::tier::object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use mq_protocol::body::LiteGroupInfo;
 use mq_protocol::codes::request;
 use mq_protocol::header::{GetLiteGroupInfo, ResetOffset};
@@ -101,4 +103,28 @@ async fn unread_archived_lite_messages_count_as_expiring() {
         tier.env.clock.advance(HOUR * hours);
     }
     eventually("two messages expire soon", async || metric(&broker, "checkback_expiring_messages") == 2).await;
+}
+
+#[tokio::test]
+async fn start_skips_only_the_lite_messages_of_a_missing_object() {
+    let tier = TierEnv::new();
+    let broker = tier.start().await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    let mut places = Vec::new();
+    for words in ["a1", "a2", "a3"] {
+        let start = broker.broker.tier_status().committed_end.0;
+        client.send(words).await;
+        places.push(start..broker.broker.tier_status().committed_end.0);
+        tier.remove_local_files(&mut broker.connect().await).await;
+    }
+    let objects: Vec<ObjectMeta> = tier.bucket.objects().list(None).try_collect().await.unwrap();
+    for key in objects.into_iter().map(|object| object.location).filter(|key| key.as_ref().contains("/log/")) {
+        let bounds: Vec<u64> = key.filename().unwrap().split('-').take(2).map(|bound| bound.parse().unwrap()).collect();
+        if bounds[0] < places[1].end && places[1].start < bounds[1] {
+            tier.bucket.objects().delete(&key).await.unwrap();
+        }
+    }
+    let (_broker, client) = restart(broker, client, tier.start()).await;
+    client.subscribe(ADD, &["a"]).await.unwrap();
+    assert_eq!(bodies(&client.wait().await), ["a1", "a3"]);
 }
