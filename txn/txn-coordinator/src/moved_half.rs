@@ -37,9 +37,14 @@ pub(crate) fn first_stored_at(half: &StoredMessage) -> UnixMillis {
     origin(half).map_or(half.store_timestamp, |origin| origin.stored_at)
 }
 
+/// Returns where a half message was stored first. All its records have that in common.
+pub(crate) fn first_place(half: &StoredMessage) -> LogOffset {
+    origin(half).map_or(half.log_offset, |origin| origin.first)
+}
+
 /// Returns the new record of a half message. `None`: its properties have no room for its origin.
 pub(crate) fn moved(half: &StoredMessage) -> Option<Message> {
-    let first = origin(half).map_or(half.log_offset, |origin| origin.first);
+    let first = first_place(half);
     let mut properties = half.message.parsed_properties();
     // With a count it would pass for a resumed half message, or for one of Apache's renewals.
     properties.remove(name::TRANSACTION_CHECK_TIMES);

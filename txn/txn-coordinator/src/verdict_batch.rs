@@ -14,7 +14,7 @@ use crate::end::{EndError, EndRequest, EndResponse, TopicCheck, VerdictEffect};
 use crate::engine::{EndInput, StateMachineAction, StateMachineInput};
 use crate::half::{self, RealMessage};
 use crate::history::{HistoryEventActor, HistoryEventKind};
-use crate::moved_half::first_stored_at;
+use crate::moved_half::{first_place, first_stored_at};
 use crate::plan::{self, AppendPlan, TransactionMessages, TransactionTopics};
 use crate::recovery::log_offset_of;
 use crate::types::{HalfOffset, Outcome, Verdict, VerdictRejection};
@@ -165,8 +165,17 @@ impl CoordinatorInner {
                 effect: VerdictEffect::Repeated(outcome),
             }),
             Some(StateMachineAction::Reject(rejection)) => return Err(rejection.into()),
-            Some(StateMachineAction::Rollback { ends }) => {
+            Some(StateMachineAction::Rollback { mut ends }) => {
                 let half = found.as_ref().expect("a missing half message is rejected");
+                // A move that lost its OP record has left two open records of this half message.
+                for other in state.engine.half_messages_with(request.half) {
+                    if !ends.contains(&other)
+                        && let Ok(Some(record)) = state.unsaved_state.moved.read(&self.store, other)
+                        && first_place(&record) == first_place(half)
+                    {
+                        ends.push(other);
+                    }
+                }
                 let topics = half.message.property(name::REAL_TOPIC).map(ByteString::from).into_iter().collect();
                 EndTransactionAction::Append(AppendPlan {
                     messages: TransactionMessages::new(),

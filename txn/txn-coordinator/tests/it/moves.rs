@@ -60,3 +60,17 @@ fn moved_half_message_keeps_its_age() {
     broker.store.flush().unwrap();
     assert_eq!(broker.coordinator.show(half).unwrap().unwrap().half.summary.stored_at, stored_at);
 }
+
+#[test]
+fn rollback_ends_both_records_of_a_torn_move() {
+    let mut broker = TestBroker::new(MemoryBackend::default(), TestBroker::options());
+    let sent = broker.half("a");
+    let mut copy = broker.store.read(sent.log).unwrap().unwrap().message;
+    let mut properties = copy.parsed_properties();
+    properties.set(name::MOVED_FROM, format!("{0} {1} {1}", broker.clock.now().0, sent.log.0));
+    copy.properties = properties.encode();
+    broker.append_raw(copy);
+    broker.restart_on(broker.backend.clone());
+    broker.end(sent, "a", Verdict::Rollback).unwrap();
+    assert_eq!(broker.outcomes(), [Some(Outcome::RolledBack); 2]);
+}
