@@ -198,14 +198,32 @@ async fn published<'h>(admin: &Admin, halves: &'h [UnmarkedHalf]) -> Result<Vec<
         let selector = TxnSelector { half: Some(offset.0), ..TxnSelector::default() };
         let details = admin.transaction(master, &selector).await;
         let details = details.with_context(|| format!("{} does not show the half message {offset}", master.name))?;
-        let Some(details) = details else {
-            bail!("{} has deleted the half message {offset} during the comparison: run it again", master.name);
+        let is_published = match details.map(|details| details.half.state) {
+            // The broker knows no outcome of an archived half message, and shows a moved one as parked.
+            None | Some(TxnState::Parked) => Box::pin(has_message(admin, master, *offset, &marker.topic)).await?,
+            Some(state) => matches!(state, TxnState::Committed),
         };
-        if matches!(details.half.state, TxnState::Committed) {
+        if is_published {
             published.insert(marker.id, marker);
         }
     }
     Ok(published.into_values().collect())
+}
+
+/// Returns true if the message of a half message is in its topic, or waits for its delay.
+async fn has_message(admin: &Admin, master: &Master, offset: QueueOffset, real_topic: &str) -> Result<bool> {
+    let queue = MessageQueue { topic: topic::HALF.to_owned(), broker_name: master.name.clone(), queue_id: 0 };
+    let Some(half) = admin.message_in(&queue, offset).await? else {
+        bail!("{} has deleted the half message {offset} during the comparison: run it again", master.name);
+    };
+    for topic in [real_topic, topic::TIMER] {
+        let found = admin.messages_by_key(topic, &half.message_id, true).await?;
+        if found.iter().any(|message| message.queue.broker_name == master.name && message.log_offset > half.log_offset)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn print_rows(difference: &str, markers: &[&CommittedMarker]) -> Result<()> {
