@@ -217,10 +217,13 @@ async fn has_message(admin: &Admin, master: &Master, offset: QueueOffset, real_t
         bail!("{} has deleted the half message {offset} during the comparison: run it again", master.name);
     };
     for topic in [real_topic, topic::TIMER] {
-        let found = admin.messages_by_key(topic, &half.message_id, true).await?;
-        if found.iter().any(|message| message.queue.broker_name == master.name && message.log_offset > half.log_offset)
-        {
-            return Ok(true);
+        for message in admin.messages_by_key(topic, &half.message_id, true).await? {
+            // The copies of an outbox row share their id, and differ in their markers.
+            let is_other_copy = message.property(property::SDK_OUTBOX_TRANSACTION).is_some()
+                && message.property(property::SDK_TRANSACTION) != half.property(property::SDK_TRANSACTION);
+            if message.queue.broker_name == master.name && message.log_offset > half.log_offset && !is_other_copy {
+                return Ok(true);
+            }
         }
     }
     Ok(false)

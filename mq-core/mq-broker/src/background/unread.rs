@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::pop::normal_topic;
 use mq_protocol::topic;
 use mq_store::DiskError;

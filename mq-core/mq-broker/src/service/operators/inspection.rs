@@ -5,7 +5,7 @@ use mq_protocol::body::{
     TopicList,
 };
 use mq_protocol::header::{QueryConsumeQueue, QuerySubscription};
-use mq_protocol::ids::{QueueOffset, UnixMillis};
+use mq_protocol::ids::QueueOffset;
 use mq_store::{Clock, Store};
 
 use crate::broker::Target;
