@@ -61,11 +61,13 @@ impl Service {
 
     /// Takes the client out of a producer group, a consumer group, or both.
     pub fn unregister(&self, from: &Connection, header: &UnregisterClient) -> PendingResult<'_, ()> {
-        self.begin(from, Operation::Unregister, header.consumer_group.as_deref().map(Target::Group)).run(|broker| {
+        // A C++ producer sends an empty consumer group.
+        let consumer_group = header.consumer_group.as_ref().filter(|group| !group.is_empty());
+        self.begin(from, Operation::Unregister, consumer_group.map(|group| Target::Group(group))).run(|broker| {
             if let Some(group) = &header.producer_group {
                 broker.peers.clients.unregister_producer(group, from.id());
             }
-            if let Some(group) = &header.consumer_group {
+            if let Some(group) = consumer_group {
                 // Unlock first, so that the notified members find the queues free.
                 broker.leader_state.queue_locks.leave(group, &header.client_id);
                 if broker.peers.clients.unregister_consumer(group, from.id()) {

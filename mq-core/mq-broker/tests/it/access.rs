@@ -679,3 +679,10 @@ async fn denied_action_stops_only_the_requests_that_it_protects() {
         }
     }
 }
+
+#[tokio::test]
+async fn producer_unregisters_with_an_empty_consumer_group() {
+    let (_broker, mut alice, _) = start_enforcing(&BrokerEnv::new()).await;
+    let fields = [("clientID", "a"), ("producerGroup", "producers"), ("consumerGroup", "")];
+    alice.call_ok(command(request::UNREGISTER_CLIENT, &fields)).await;
+}
