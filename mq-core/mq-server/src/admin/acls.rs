@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
-use mq_auth::{Effect, PolicyType, import_plain_acl};
+use mq_auth::{Effect, PolicyType, Resource, import_plain_acl};
+use mq_client::ClientError;
 use mq_protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserDetails};
+use mq_protocol::codes::response;
 use mq_protocol::header::ExplainAccess;
 
 use super::OutputTable;
@@ -23,9 +25,9 @@ pub(crate) struct AclCommand {
 
 #[derive(Debug, Subcommand)]
 enum AclSubcommand {
-    /// Allows actions on resources. It replaces the user's earlier entry for each resource.
+    /// Allows actions on resources. To extend the user's entry for a resource, name its present actions too.
     Allow(EntryArguments),
-    /// Denies actions on resources that a wider entry allows. It replaces the user's earlier entry for each resource.
+    /// Denies actions on resources that a wider entry allows. To replace an entry, name its present actions too.
     Deny(EntryArguments),
     /// Removes a user's entry for a resource, or its whole access list.
     Remove {
@@ -112,10 +114,47 @@ async fn put(target: &UserTarget, arguments: &EntryArguments, effect: Effect) ->
         policy_type: Some(policy_type(*default).to_owned()),
         entries: resources.iter().map(entry).collect(),
     };
+    check_replacements(target, user, policy_type(*default), &policy.entries).await?;
     let acl = AclInfo { subject: format!("User:{user}"), policies: vec![policy] };
     target
         .edit(&UserEdit::PutAcl(acl), &format!("{user} has the entry {effect} {actions} for {}", resources.join(" ")))
         .await
+}
+
+/// A user has one entry for each resource. Fails if a new entry would drop a Deny, an action or the addresses of an old one.
+async fn check_replacements(
+    target: &UserTarget,
+    user: &str,
+    policy_type: &str,
+    wanted: &[PolicyEntryInfo],
+) -> Result<()> {
+    let copies = match target.users(Some(user)).await {
+        Ok(copies) => copies,
+        Err(error) => match error.downcast_ref::<ClientError>() {
+            // Apache's broker does not have this request.
+            Some(ClientError::Call(call)) if call.code() == Some(response::REQUEST_CODE_NOT_SUPPORTED) => return Ok(()),
+            _ => return Err(error),
+        },
+    };
+    for new in wanted {
+        let resource =
+            Resource::parse(&new.resource).map_or_else(|_| new.resource.trim().to_owned(), |it| it.to_string());
+        let names = |action: &str| new.actions.iter().any(|named| named.eq_ignore_ascii_case(action));
+        let present = copies.iter().flat_map(|(_, copy)| entries(copy));
+        for (_, old) in present.filter(|(policy, old)| *policy == policy_type && old.resource == resource) {
+            let keeps_actions = names("All") || old.actions.iter().all(|action| names(action));
+            let keeps_denial = old.decision == new.decision || new.decision == Effect::Deny.as_str();
+            ensure!(
+                keeps_actions && keeps_denial && old.source_ips == new.source_ips,
+                "nothing was done: this would replace the entry {} {} of {user} for {resource}. To extend it, repeat its \
+                 decision, actions and addresses (`mq acl list {user}`). To drop it, use `mq acl remove`. An Allow \
+                 beside a Deny needs a wider resource, such as a prefix with *",
+                old.decision,
+                old.actions.join(",")
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn remove(target: &UserTarget, user: &str, resource: Option<&str>, policy_type: &'static str) -> Result<()> {

@@ -220,3 +220,25 @@ fn user_who_is_denied_pub_on_a_topic_still_reads_it() {
     let read = format!("admin message read orders -n {names} --access-key shop --secret-key-file @secret");
     assert!(operator.succeed(&read).contains("hello"));
 }
+
+#[test]
+fn new_entry_drops_nothing_of_the_old_one() {
+    let operator = Operator::new();
+    operator.succeed("user add shop --store @store");
+    for (number, (old, new, is_accepted)) in [
+        ("deny shop Pub", "allow shop Get", false),
+        ("deny shop Pub", "allow shop All", false),
+        ("deny shop Pub", "deny shop Sub", false),
+        ("allow shop Pub,Sub", "allow shop Get", false),
+        ("allow --source-ip 10.0.0.1 shop Pub", "allow shop Pub", false),
+        ("allow shop Pub,Sub", "allow shop pub,sub,get", true),
+        ("allow shop Pub,Sub", "deny shop All", true),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        operator.succeed(&format!("acl {old} Topic:t{number} --store @store"));
+        let (success, _, error) = operator.run(&format!("acl {new} topic:t{number} --store @store"));
+        assert_eq!((success, error.contains("would replace")), (is_accepted, !is_accepted), "{old}, {new}: {error}");
+    }
+}
