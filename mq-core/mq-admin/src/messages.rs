@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use mq_client::{CallError, ClientError, ReceivedMessage, TraceRecord};
+use mq_client::{CallError, ClientError, ReceivedMessage, RouteError, TraceRecord};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::QueryMessage;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::message_id;
+use mq_protocol::topic::is_retry;
 
 use crate::{Admin, Master};
 
@@ -81,7 +82,16 @@ impl Admin {
         let mut found = Vec::new();
         for master in self.masters().await? {
             header.begin_timestamp = start.on(&master.name);
-            found.extend(self.query(&master, &header).await?);
+            match self.query(&master, &header).await {
+                // Tools try each name of a group's retry topic, and `%RETRY%G_T` needs a right on the group `G_T`.
+                Err(error) if error.is_denied() && is_retry(topic) => {
+                    let route = Box::pin(self.route(topic)).await;
+                    if !matches!(route, Err(ClientError::Route(RouteError::NoTopic { .. }))) {
+                        return Err(error);
+                    }
+                }
+                messages => found.extend(messages?),
+            }
         }
         found.sort_by_key(|message| (message.store_timestamp, message.log_offset));
         Ok(found)

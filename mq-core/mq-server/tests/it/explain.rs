@@ -353,3 +353,24 @@ fn reader_of_topics_and_groups_gets_the_explanation_of_a_super_user() {
         });
     });
 }
+
+#[test]
+fn explanation_needs_no_right_on_a_retry_topic_that_does_not_exist() {
+    let operator = Operator::new();
+    operator.add_admin();
+    std::fs::write(operator.path("secret"), operator.succeed("user add support --store @store")).unwrap();
+    operator.succeed("acl allow support Get Topic:orders Group:g Topic:%DLQ%g --store @store");
+    let mq = operator.up("");
+    let names = mq.address("name server");
+    for line in [
+        "topic create orders",
+        "group create g",
+        "message send orders hello --key order-7",
+        "offset reset g orders --to start --apply",
+    ] {
+        operator.eventually_succeed(&format!("admin {line} -n {names}"));
+    }
+    let explain = format!("explain order-7 -n {names} --access-key support --secret-key-file @secret --output json");
+    let explanation: Value = serde_json::from_str(&operator.eventually_succeed(&explain)).unwrap();
+    assert_eq!(explanation["missing"][0]["remedy"]["group"], "g", "{explanation}");
+}
