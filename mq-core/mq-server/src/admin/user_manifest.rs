@@ -62,8 +62,12 @@ pub(super) async fn apply(target: &UserTarget, file: &Path, keep: Duration) -> R
     for user in &wanted {
         let copies: Vec<&UserDetails> =
             existing.iter().map(|(_, copy)| copy).filter(|copy| copy.username == user.username).collect();
-        for edit in edits(user, &copies) {
-            target.edit(&edit, &format!("user {} is changed", user.username)).await?;
+        let edits = edits(user, &copies);
+        for edit in &edits {
+            target.apply(edit).await?;
+        }
+        if !edits.is_empty() {
+            note(format_args!("user {} is changed", user.username));
         }
     }
     // Brokers do not reveal secrets, so each one is set. That comes last, because one of them may sign these requests.

@@ -149,6 +149,13 @@ impl UserTargetOptions {
 impl UserTarget {
     /// Applies a change, and reports it as `done`.
     pub(super) async fn edit(&self, edit: &UserEdit, done: &str) -> Result<()> {
+        let brokers = self.apply(edit).await?;
+        self.report(done, &brokers);
+        Ok(())
+    }
+
+    /// Applies a change without a report, and returns where it did.
+    pub(super) async fn apply(&self, edit: &UserEdit) -> Result<Vec<(String, ())>> {
         let brokers = match &self.backend {
             UserBackend::File(store) => {
                 if !matches!(edit, UserEdit::Create(_)) {
@@ -163,8 +170,7 @@ impl UserTarget {
             }
             UserBackend::Brokers { users, .. } => responses(edit.send(users).await)?,
         };
-        self.report(done, &brokers);
-        Ok(())
+        Ok(brokers)
     }
 
     /// Returns what each broker name has added and skipped.
@@ -173,7 +179,9 @@ impl UserTarget {
             UserBackend::File(store) => in_store(store, edit_user_table(store, |own| own.import(table))?),
             UserBackend::Brokers { users, .. } => responses(users.import_users(&table.to_json()).await)?,
         };
-        self.report("the users are imported", &brokers);
+        if brokers.iter().any(|(_, users)| !users.added.is_empty()) {
+            self.report("the users are imported", &brokers);
+        }
         Ok(brokers)
     }
 

@@ -128,7 +128,7 @@ async fn a_batch_acknowledges_messages_of_several_queues() {
     let again = popped(&mut client, &waiting(pop("g", "T"))).await;
     assert_eq!(again.iter().map(|popped| popped.message.queue_offset).collect::<Vec<_>>(), [QueueOffset(0)]);
     assert_eq!(bodies(&again), ["m0"]);
-    let retried = BatchAcks { acks: vec![BatchAck { retry: "1".into(), ..acks_of(&again[0]) }], ..batch };
+    let retried = BatchAcks { acks: vec![acks_of(&again[0])], ..batch };
     call_ok(&mut client, Command::request(request::BATCH_ACK_MESSAGE).with_body(body::to_json(&retried))).await;
     env.clock.advance(INVISIBLE);
     assert!(popped(&mut client, &PopMessage { poll_time: 500, ..pop("g", "T") }).await.is_empty());

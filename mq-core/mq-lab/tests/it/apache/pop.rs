@@ -56,7 +56,7 @@ fn pop(broker: SocketAddr) -> Vec<PoppedMessage> {
         let stated = message.message.property("POP_CK").map(|handle| handle.parse::<ReceiptHandle>().unwrap());
         let handle = stated.unwrap_or_else(|| {
             let of_queue = |mark| shares.iter().find(|share| share.mark == mark);
-            let share = of_queue(PopTopicKind::Normal).or(of_queue(PopTopicKind::RetryV1)).unwrap();
+            let share = of_queue(PopTopicKind::Normal).or(shares.first()).unwrap();
             ReceiptHandle {
                 start_offset: share.start_offset,
                 pop_time,
