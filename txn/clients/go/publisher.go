@@ -152,12 +152,15 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 	}
 	// The marker comes first, so that the checker's tombstone waits for this transaction.
 	inserted, err := tx.Exec(ctx, p.statements.insertMarker, id[:], p.group, message.Topic, createdMs, keys, databaseID)
+	if isMissingTable(err) {
+		return fmt.Errorf("%w (%w)", ErrOtherDatabase, err)
+	}
 	if err != nil {
 		return fmt.Errorf("insert the marker: %w", err)
 	}
 	if inserted != 1 {
 		actual, err := p.readDatabaseID(ctx, tx)
-		if err != nil {
+		if err != nil && !errors.Is(err, ErrNoChecker) {
 			return err
 		}
 		if !bytes.Equal(actual, databaseID) {

@@ -13,6 +13,7 @@ from ._connection import Connection, current_transaction
 from ._errors import SendError, SetupError
 
 _MAX_MARKER_KEY_BYTES = 255
+_OTHER_DATABASE = "this publisher has published in another database: give each database its own Publisher and group"
 _RESERVED_PREFIX = "CHECKBACK_"
 
 
@@ -77,11 +78,16 @@ class Publisher:
             "created_ms": now_ms,
             "keys": " ".join(sorted(message.keys)).encode()[:_MAX_MARKER_KEY_BYTES],
         }
-        if not transaction.insert(insert_marker, marker):
-            if self._read_database_id(transaction) != database_id:
-                raise SetupError(
-                    "this publisher has published in another database: give each database its own Publisher and group"
-                )
+        try:
+            is_inserted = transaction.insert(insert_marker, marker)
+        except Exception as error:
+            if _sql.is_missing_table(error):
+                raise SetupError(_OTHER_DATABASE) from error
+            raise
+        if not is_inserted:
+            actual_id = transaction.select(_sql.SELECT_DATABASE_ID, {"group": self._group.encode()})
+            if actual_id is None or bytes(actual_id) != database_id:
+                raise SetupError(_OTHER_DATABASE)
             raise SetupError("the database is not durable: set fsync = on")
         message.add_property("CHECKBACK_TX_ID", str(transaction_id))
         message.add_property("CHECKBACK_DATABASE", database_id.hex())

@@ -35,6 +35,8 @@ public class Checkback implements InitializingBean, DisposableBean {
     private static final String DATABASE_ID = "CHECKBACK_DATABASE";
     private static final String CHECKER_GROUP = "CHECKBACK_CHECKER_GROUP";
     private static final Set<String> RESERVED = Set.of(TRANSACTION_ID, DATABASE_ID, CHECKER_GROUP);
+    private static final String OTHER_DATABASE =
+            "this bean has published in another database: give each database its own Checkback bean and group";
     private static final String SELECT_REGISTRATION =
             "SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = ?";
 
@@ -145,10 +147,17 @@ public class Checkback implements InitializingBean, DisposableBean {
         }
         var cutKeys = Arrays.copyOf(keys, Math.min(keys.length, MAX_MARKER_KEY_BYTES));
         var insert = database.dialect().insertMarker;
-        if (jdbc.update(insert, id.bytes(), group, topic, id.unixMillis(), cutKeys, databaseId.get()) == 0) {
-            if (!Arrays.equals(registeredDatabaseId(), databaseId.get())) {
-                throw new CheckbackException("this bean has published in another database:"
-                        + " give each database its own Checkback bean and group");
+        int inserted;
+        try {
+            inserted = jdbc.update(insert, id.bytes(), group, topic, id.unixMillis(), cutKeys, databaseId.get());
+        } catch (BadSqlGrammarException cause) {
+            var state = cause.getSQLException().getSQLState();
+            boolean isMissingTable = "42P01".equals(state) || "42S02".equals(state);
+            throw isMissingTable ? new CheckbackException(OTHER_DATABASE, cause) : cause;
+        }
+        if (inserted == 0) {
+            if (selectRegistration().stream().noneMatch(actual -> Arrays.equals(actual, databaseId.get()))) {
+                throw new CheckbackException(OTHER_DATABASE);
             }
             throw new CheckbackException("the database is not durable: set fsync = on");
         }
@@ -158,7 +167,7 @@ public class Checkback implements InitializingBean, DisposableBean {
         var fix = ": start `txn-checker --group " + group + "` on this database";
         List<byte[]> ids;
         try {
-            ids = database.jdbc().query(SELECT_REGISTRATION, (row, index) -> row.getBytes(1), group.getBytes(UTF_8));
+            ids = selectRegistration();
         } catch (BadSqlGrammarException cause) {
             throw new CheckbackException("Checkback's tables are missing or not readable" + fix, cause);
         }
@@ -166,6 +175,10 @@ public class Checkback implements InitializingBean, DisposableBean {
             throw new CheckbackException("no checker has registered the group " + group + fix);
         }
         return ids.get(0);
+    }
+
+    private List<byte[]> selectRegistration() {
+        return database.jdbc().query(SELECT_REGISTRATION, (row, index) -> row.getBytes(1), group.getBytes(UTF_8));
     }
 
     private void sendHalf(TransactionId id, Message message) throws Exception {
