@@ -46,6 +46,7 @@ public class Driver {
         producer.setNamesrvAddr(properties.nameServer());
         // The first send also loads classes, and tests share the machine.
         producer.setSendMsgTimeout(10_000);
+        producer.setMqClientApiTimeout(10_000);
         return new Checkback(properties.group(), transactions, producer, json);
     }
 
