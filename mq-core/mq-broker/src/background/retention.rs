@@ -201,7 +201,10 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
             }
             RetentionDecision::Needed => {
                 let reason = pins.first().expect("a needed file has a pin").kind.reason();
-                if state.kept_file.replace(segment.base) != Some(segment.base) {
+                // An archived file often stays for a round while its records move.
+                let has_room = input.usage.has_room(rules.segment_bytes, rules.min_free_bytes);
+                let is_overdue = until.plus(rules.reserved) <= now || !has_room;
+                if is_overdue && state.kept_file.replace(segment.base) != Some(segment.base) {
                     warn!(file = %segment.base, "expired segment was not deleted: {reason}");
                 }
                 overdue_end = Some(segment.end);

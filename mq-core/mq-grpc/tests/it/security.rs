@@ -248,7 +248,7 @@ async fn only_a_node_may_name_another_address() {
 #[tokio::test]
 async fn dead_letter_beyond_the_quota_stays_in_flight() {
     let certificate = Certificate::new();
-    let (cluster, _) = certificate.start_broker(&users()).await;
+    let (cluster, clock) = certificate.start_broker(&users()).await;
     let set_quota = async |bytes: u64| {
         let quotas = Quotas { bytes_per_second: Some(bytes), ..Quotas::default() };
         let change = UserChange { username: "packer".into(), quotas, ..UserChange::default() };
@@ -271,7 +271,8 @@ async fn dead_letter_beyond_the_quota_stays_in_flight() {
     assert_eq!(packer.forward(&handles[1]).await, Code::Ok);
     let dead_letters = format!("%DLQ%{GROUP}");
     eventually("it is a dead letter", async || visible(&cluster, &dead_letters, "B").await.len() == 1).await;
-    // C still has its lease, so it returns when its client stops.
+    // C still has its lease, so it returns when its client stops. No message returns in the millisecond of its pop.
+    clock.advance(Duration::from_secs(1));
     packer.client.notify_client_termination(v2::NotifyClientTerminationRequest::default()).await.unwrap();
     packer.client = client(&channel, "packer", "other");
     assert_eq!(packer.receive().await[0].system.message_id, "C");

@@ -15,7 +15,7 @@ use mq_test_support::{eventually, matching};
 use super::{SMALL_DISK, TierEnv, fill_files};
 use crate::group::call_ok;
 use crate::harness::{PullBuilder, SendBuilder, TestBroker, end, end_at, pulled};
-use crate::pop::{member, pop, popped, waiting};
+use crate::pop::{member, pop, popped};
 use crate::retention::{HOUR, clean};
 
 /// Removes the local files twice, so that a copy is copied again. Then it kills the broker and starts it.
@@ -130,7 +130,13 @@ async fn popped_message_stays_in_flight_after_its_file_is_removed() {
     assert_eq!(broker.broker.pop_in_flight("T", "g", QueueId(0)), 2);
     call_ok(&mut broker.connect().await, held[0].ack()).await;
     tier.env.clock.advance(HOUR);
-    let again = popped(&mut broker.connect().await, &waiting(pop("g", "T"))).await;
+    let mut client = broker.connect().await;
+    // A revival that waits for the archive is postponed by the broker's clock.
+    let again = eventually("the message comes again", async || {
+        tier.env.clock.advance(Duration::from_millis(100));
+        matching(popped(&mut client, &pop("g", "T")).await, |again| !again.is_empty())
+    })
+    .await;
     assert_eq!(again.iter().map(|message| message.body()).collect::<Vec<_>>(), ["abandoned"]);
 }
 
