@@ -347,7 +347,14 @@ impl StoreCore {
                 if !should_delete()? {
                     return Ok(());
                 }
-                let cleared = self.queues.for_topic(topic).iter().try_for_each(|queue| self.queues.clear(queue));
+                // The checkpoint must not pass the dropped entries before their fillers are durable. A failed sync loses the
+                // fillers for good, and the next start has to fill that hole from the log.
+                let mut checkpoint_state = self.checkpoint_state.lock();
+                let cleared = self.queues.for_topic(topic).iter().try_for_each(|queue| {
+                    self.queues.clear(queue)?;
+                    queue.sync().inspect_err(|_| checkpoint_state.queues_suspect = true)
+                });
+                drop(checkpoint_state);
                 // A queue that could not be cleared still needs its invisible messages, or its offsets would have a gap.
                 let mut waiting = self.appender.pending.lock();
                 waiting.retain(|pending| pending.queue.topic != topic || pending.offset >= pending.queue.bounds().1);

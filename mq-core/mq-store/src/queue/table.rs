@@ -222,10 +222,11 @@ impl QueueTable {
         Ok(())
     }
 
+    /// See [`ConsumeQueue::clear`].
     pub(crate) fn clear(&self, queue: &ConsumeQueue) -> Result<(), DiskError> {
         let dropped = queue.clear()?;
         self.waiting_entries.fetch_sub(dropped, Ordering::Relaxed);
-        queue.sync()
+        Ok(())
     }
 
     /// Removes the entries of all records from `settled` on, which may not have been synced.

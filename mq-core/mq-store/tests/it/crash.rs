@@ -232,6 +232,14 @@ fn failed_deletion_of_a_topic_with_uncommitted_messages_leaves_no_gap_in_its_que
     fail_each_operation(&[Commit, append("before"), DeleteTopic("T"), append("after"), Flush, CommitAll]);
 }
 
+#[test]
+fn failed_sync_of_a_deletion_leaves_no_hole_below_the_checkpoint() {
+    use StoreCall::{Append, DeleteTopic, Flush, Settle};
+    let append = |count: usize| Append(vec![vec![message("T", 0, "body"); count]]);
+    // The entry of the second message is only in memory when its topic is deleted.
+    fail_each_operation(&[append(1), Settle, append(1), Flush, DeleteTopic("T"), append(7), Settle]);
+}
+
 fn fail_each_operation(calls: &[StoreCall]) {
     let image = |backend: &CrashBackend, mode, operation| backend.crash(mode, operation);
     for kind in [io::ErrorKind::Other, io::ErrorKind::StorageFull] {
