@@ -21,6 +21,10 @@ class ControlProducer extends StoppingProducer {
             throws MQClientException, RemotingException, MQBrokerException, InterruptedException {
         // With this property the broker would ask the checker at once, and the correct verdict could arrive first.
         var group = message.getProperties().remove("CHECKBACK_CHECKER_GROUP");
+        if (message.getKeys().endsWith("lost-response")) {
+            // A checker that watches this transaction could also see its commit before the wrong verdict arrives.
+            message.getProperties().put("CHECK_IMMUNITY_TIME_IN_SECONDS", "3600");
+        }
         var half = super.send(message);
         TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
