@@ -4,7 +4,7 @@
 # One would expect the consumer to keep the message, as it does after a timeout. But it does not read the response's code, and commits
 # the offset behind the message. Here the broker rejects the request because it is read-only, as it is while an operator drains it.
 #
-# Expected, for one message whose handler asks for a retry:
+# Seen on 2026-12-29, for one message whose handler asks for a retry:
 #   writable: deliveries 1, stored retries 1, committed offset 1
 #   read-only: deliveries 1, stored retries 0, committed offset 1
 set -euo pipefail
