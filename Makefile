@@ -8,7 +8,7 @@ MAKEFLAGS += --no-print-directory
 # Extra arguments of a target, e.g. make replay ARGS=--json.
 ARGS ?=
 
-clients := mq-core/mq-lab/clients
+clients := mq-core/testing/mq-lab/clients
 java_jars := target/java-clients/java-clients.jar target/java-clients-4/java-clients.jar
 mqadmin_jar := target/mqadmin/mqadmin.jar
 bench_txn_jar := target/bench-txn/bench-txn.jar
@@ -21,9 +21,9 @@ client_programs := $(java_jars) $(mqadmin_jar) $(go_program) $(spring_jar) $(cpp
 grpc_java_jar := target/grpc-java/grpc-java.jar
 grpc_programs := $(grpc_java_jar) target/grpc-java-oldest/grpc-java.jar target/grpc-spring/grpc-spring.jar \
 	target/grpc-go/scenarios target/grpc-python/installed target/grpc-node/installed target/grpc-rust/debug/scenarios
-apache := mq-core/mq-lab/clients/apache
+apache := mq-core/testing/mq-lab/clients/apache
 shop_web := seckill-demo/web
-console_web := mq-core/mq-console/web
+console_web := mq-core/client/mq-console/web
 
 # Installs the programs that are missing, or names them.
 require := .ci/require
@@ -293,7 +293,7 @@ page_sources = $(wildcard $(addprefix $(1)/,*.html package.json vite*.ts)) $(she
 $(shop_web)/built/pages/index.html: $(call page_sources,$(shop_web))
 $(console_web)/built/pages/index.html: $(call page_sources,$(console_web))
 
-%/built/pages/index.html: node_modules/.package-lock.json $(call page_sources,mq-core/web-ui)
+%/built/pages/index.html: node_modules/.package-lock.json $(call page_sources,mq-core/common/web-ui)
 	cd $* && npm run --silent build
 
 .PHONY: test-pages
@@ -495,7 +495,7 @@ target/seaweedfs/installed-$(seaweedfs_version):
 
 .PHONY: spellings
 spellings: apache ## Regenerates the tables of mq-protocol's tests: how Apache parses unusual spellings of each field
-	java -cp 'target/apache/lib/*' $(clients)/spellings/Spellings.java mq-core/mq-protocol/tests/spellings
+	java -cp 'target/apache/lib/*' $(clients)/spellings/Spellings.java mq-core/common/mq-protocol/tests/spellings
 
 .PHONY: rust
 rust:

@@ -1,5 +1,5 @@
 import { defineConfig } from "vite";
-import { BUILD } from "../../mq-core/web-ui/vite.ts";
+import { BUILD } from "../../mq-core/common/web-ui/vite.ts";
 
 export default defineConfig({
   build: BUILD,

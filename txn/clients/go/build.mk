@@ -1,7 +1,7 @@
 # Builds the Go module's example and its driver for the crash table, and runs the module's own tests. It needs Go 1.24.
 
 go_library := txn/clients/go
-go_driver := mq-core/mq-lab/clients/contract/go
+go_driver := mq-core/testing/mq-lab/clients/contract/go
 go_library_sources := $(shell find $(go_library) -name '*.go' -o -name 'go.*')
 
 target/contract-go/driver: $(go_library_sources) $(wildcard $(go_driver)/*)

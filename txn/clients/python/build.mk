@@ -1,7 +1,7 @@
 # Builds the Python driver and example of the SQL contract, and tests the package. All output goes below target.
 
 python_library := txn/clients/python
-python_driver := mq-core/mq-lab/clients/contract/python
+python_driver := mq-core/testing/mq-lab/clients/contract/python
 python_output := target/contract-python
 # The official client writes its log below HOME.
 python_environment := HOME="$(abspath $(python_output))" PYTHONPATH="$(abspath $(python_library)/src)" \

@@ -1,9 +1,9 @@
 # Builds and tests the Spring Boot starter, its example, and its driver for the crash table.
 
 spring_starter := txn/clients/spring
-spring_driver := mq-core/mq-lab/clients/contract/spring
+spring_driver := mq-core/testing/mq-lab/clients/contract/spring
 # The lock is the one that all Maven builds take, because they share the local repository.
-spring_maven := flock mq-core/mq-lab/clients/java mvn --quiet --batch-mode
+spring_maven := flock mq-core/testing/mq-lab/clients/java mvn --quiet --batch-mode
 
 target/contract-spring/built: $(shell find $(spring_starter) $(spring_driver) -type f -not -name '*.md')
 	@$(require) javac mvn

@@ -1,5 +1,5 @@
 //! A service in Java, Go or Python as a child process: a driver, which runs the cases that the test names, or an example.
-//! The drivers are in `mq-core/mq-lab/clients/contract`.
+//! The drivers are in `mq-core/testing/mq-lab/clients/contract`.
 
 use std::fs::File;
 use std::io::Write;

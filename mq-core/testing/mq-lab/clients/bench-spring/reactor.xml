@@ -1,0 +1,14 @@
+<?xml version="1.0" encoding="UTF-8"?>
+<!-- Builds the service with the starter of this checkout, and installs neither. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>checkback</groupId>
+  <artifactId>bench-spring-reactor</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+
+  <modules>
+    <module>../../../../../txn/clients/spring</module>
+    <module>pom.xml</module>
+  </modules>
+</project>

@@ -1,0 +1,109 @@
+//! Mutation tests of replica groups. Each mutant has to fail the test that it names. The mutants are built into
+//! a copy of the sources, and `PROOF_MUTANT` switches one on.
+
+mod broker;
+mod rules;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use mq_testkit::mutation::{self, MUTANT_VARIABLE, SourceEdit};
+use mq_testkit::process::workspace;
+
+struct Mutant {
+    name: &'static str,
+    edits: &'static [SourceEdit],
+    /// The test that has to fail.
+    test: &'static str,
+    /// A part of that test's message, so that a failure for another reason does not count.
+    message: &'static str,
+}
+
+/// The tests of one crate, and the mutants that they have to catch.
+struct MutantSuite {
+    manifest: &'static str,
+    /// The copy builds the crate's tests under this name, so that it does not build those of all other crates.
+    name: &'static str,
+    mutants: &'static [Mutant],
+}
+
+const SUITES: [MutantSuite; 2] = [rules::SUITE, broker::SUITE];
+/// The crates whose sources have mutants.
+const MUTATED_CRATES: [&str; 3] = [
+    "mq-core/server/mq-controller/src/lib.rs",
+    "mq-core/server/mq-replica/src/lib.rs",
+    "mq-core/server/mq-broker/src/lib.rs",
+];
+
+fn mutants() -> impl Iterator<Item = &'static Mutant> {
+    SUITES.iter().flat_map(|suite| suite.mutants)
+}
+
+fn mutated_files() -> Vec<(&'static str, String)> {
+    let mut files = mutation::mutated_files(
+        mutants().flat_map(|mutant| mutant.edits.iter().map(|edit| (mutant.name, edit))),
+        &MUTATED_CRATES,
+    );
+    for MutantSuite { manifest, name, .. } in SUITES {
+        let text = fs::read_to_string(workspace().join(manifest)).unwrap();
+        files.push((manifest, format!("{text}\n[[test]]\nname = \"{name}\"\npath = \"tests/it/main.rs\"\n")));
+    }
+    files
+}
+
+#[test]
+fn every_mutant_applies_to_the_sources_and_is_documented() {
+    drop(mutated_files());
+    let page = fs::read_to_string(workspace().join("docs/design/proof.md")).unwrap();
+    for Mutant { name, test, .. } in mutants() {
+        let (_, test) = test.rsplit_once("::").unwrap();
+        let is_row =
+            |line: &str| line.starts_with(&format!("| `{name}` | ")) && line.ends_with(&format!(" `{test}` |"));
+        assert!(page.lines().any(is_row), "docs/design/proof.md does not say that {name} is caught by {test}");
+    }
+}
+
+mod proof {
+    use super::*;
+
+    /// Runs one test with a mutant, and returns what it has printed. The empty name is no mutant.
+    fn run(program: &Path, test: &str, mutant: &str) -> String {
+        let variables = [(MUTANT_VARIABLE, mutant), ("MODEL_SEEDS", "0..20000")];
+        let output = Command::new(program).args(["--exact", test]).envs(variables).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    #[test]
+    #[ignore = "`make test-mutants`: it compiles a copy of the sources"]
+    fn every_mutant_fails_its_test() {
+        let mut table = Vec::new();
+        let mut wrong = Vec::new();
+        let targets = SUITES.map(|suite| ["--test", suite.name]);
+        // The model plays 20,000 seeds for each mutant. At level 1 it would use the unoptimised generics of other
+        // crates.
+        let command = ["test", "--no-run", "--config", "profile.dev.package.mq-replica.opt-level=2"];
+        let programs = mutation::build_all("proof-group", mutated_files(), &command, targets);
+        for (suite, program) in SUITES.iter().zip(programs) {
+            for test in suite.mutants.iter().map(|mutant| mutant.test).collect::<BTreeSet<_>>() {
+                let printed = run(&program, test, "");
+                assert!(printed.contains("ok. 1 passed"), "{test} does not pass without a mutant:\n{printed}");
+            }
+            for mutant in suite.mutants {
+                let printed = run(&program, mutant.test, mutant.name);
+                match printed
+                    .lines()
+                    .find(|line| line.contains(mutant.message))
+                    .filter(|_| printed.contains("; 1 failed"))
+                {
+                    Some(message) => table.push(format!("{:<23} {message:.130}", mutant.name)),
+                    None => wrong.push(format!("{} is not caught:\n{printed}", mutant.name)),
+                }
+            }
+        }
+        let total = format!("{} of {} mutants of replica groups caught", table.len(), mutants().count());
+        println!("{}\n{total}", table.join("\n"));
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    }
+}

@@ -1,0 +1,146 @@
+//! The dashboard and the alerts of `docker/monitoring`, with a real Prometheus that scrapes a real replica group.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::net::TcpStream;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use mq_lab::group::{GroupNodeId, GroupOptions, ReplicaGroup, SMALL_FILES};
+use mq_test_support::{eventually_blocking, matching, workspace};
+use mq_testkit::child::LoggedChild;
+use mq_testkit::process::{START_TIMEOUT, free_ports, mq_binary};
+use serde_json::{Value, json};
+
+const ALERTS: &str = include_str!("../../../../../docker/monitoring/alerts.yaml");
+const ALERT_TESTS: &str = include_str!("../../../../../docker/monitoring/alerts_test.yaml");
+const DASHBOARD: &str = include_str!("../../../../../docker/monitoring/dashboard.json");
+const GUIDE: &str = include_str!("../../../../../docs/how-to/monitoring.md");
+
+/// Includes pending alerts. The disk of the machine that runs the test may really be full or slow.
+const ACTIVE_ALERTS: &str = r#"ALERTS{alertname!~"CheckbackDisk.*"}"#;
+
+/// Returns stdout.
+fn run(program: impl AsRef<OsStr>, arguments: &[&str]) -> Result<Vec<u8>> {
+    let output = Command::new(program).args(arguments).output()?;
+    ensure!(output.status.success(), "{arguments:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(output.stdout)
+}
+
+struct Prometheus {
+    url: String,
+    _child: LoggedChild,
+}
+
+impl Prometheus {
+    fn scraping(group: &ReplicaGroup) -> Result<Self> {
+        let [port] = free_ports()?;
+        let address = format!("127.0.0.1:{port}");
+        let targets = group.nodes().into_iter().map(|node| group.metrics_address(node)).collect::<Result<Vec<_>>>()?;
+        let config = json!({
+            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+            "rule_files": [workspace().join("docker/monitoring/alerts.yaml")],
+            "scrape_configs": [{"job_name": "mq", "static_configs": [{"targets": targets}]}],
+        });
+        let directory = group.directory.path();
+        std::fs::write(directory.join("prometheus.yml"), config.to_string())?;
+        let mut command = Command::new("prometheus");
+        command.current_dir(directory).args(["--config.file=prometheus.yml", "--storage.tsdb.path=prometheus"]);
+        command.arg(format!("--web.listen-address={address}"));
+        let mut child = LoggedChild::new("prometheus", directory.join("prometheus.log"));
+        child.start(&mut command, START_TIMEOUT, |_| Ok(TcpStream::connect(&address).is_ok()))?;
+        Ok(Self { url: format!("http://{address}"), _child: child })
+    }
+
+    /// Waits until the series that the query returns are as expected.
+    fn wait_for(&self, query: &str, is_expected: impl Fn(&[Value]) -> bool) {
+        eventually_blocking(query, || -> Result<Vec<Value>, String> {
+            let output = run("promtool", &["query", "instant", "--format=json", &self.url, query]);
+            let output = output.map_err(|error| error.to_string())?;
+            let series: Vec<Value> = serde_json::from_slice(&output).map_err(|error| error.to_string())?;
+            matching(series, |series| is_expected(series))
+        });
+    }
+
+    fn wait_for_data(&self, query: &str) {
+        self.wait_for(query, |series| !series.is_empty());
+    }
+}
+
+/// Returns the queries of all panels, with the variables replaced as Grafana does.
+fn panel_queries() -> Vec<String> {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap().iter().filter(|panel| panel["type"] != "row");
+    let queries = panels.flat_map(|panel| panel["targets"].as_array().unwrap()).map(|target| &target["expr"]);
+    let expand =
+        |query: &str| query.replace("$__rate_interval", "1m").replace("$cluster", ".*").replace("$broker", ".*");
+    queries.map(|query| expand(query.as_str().unwrap())).collect()
+}
+
+fn metrics_in_alerts() -> BTreeSet<&'static str> {
+    let words = ALERTS.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
+    words.filter(|word| word.starts_with("checkback_") || word.starts_with("rocketmq_")).collect()
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn send_half_without_checker(name_server: &str) -> Result<()> {
+    use mq_client::{Message, Producer, property};
+
+    let half = Message::new("orders", "paid")
+        .property(property::TRANSACTION_PREPARED, "true")
+        .property(property::PRODUCER_GROUP, "unchecked")
+        .property(property::CHECKER_GROUP, "unchecked")
+        .property(property::SDK_TRANSACTION, "01940000-0000-7000-8000-000000000000")
+        .property(property::SDK_DATABASE, "0".repeat(32));
+    let producer = Producer::builder(name_server).build().await?;
+    producer.send(half).await?;
+    producer.close().await;
+    Ok(())
+}
+
+#[test]
+fn every_alert_has_a_test_and_a_section_in_the_guide() {
+    let names: Vec<&str> = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    assert!(!names.is_empty());
+    for name in names {
+        assert!(ALERT_TESTS.contains(&format!("- name: {name} fires\n")), "{name} has no test");
+        assert!(GUIDE.contains(&format!("\n### {name}\n")), "{name} has no section in the guide");
+    }
+}
+
+#[test]
+#[ignore = "needs Prometheus: make test-monitoring"]
+fn prometheus_has_data_for_every_panel_and_alerts_only_after_a_fault() -> Result<()> {
+    let bucket = tempfile::tempdir()?;
+    let configuration = format!(
+        "{SMALL_FILES}metricsExporterType=PROM\nmetricsPromExporterPort=0\ntieredStoreFilePath={}\n",
+        bucket.path().display()
+    );
+    let options = GroupOptions { configuration: &configuration, topics: &["orders"], ..GroupOptions::default() };
+    let mut group = ReplicaGroup::start(tempfile::tempdir()?, &options)?;
+    let name_server = group.address(GroupNodeId::NameServer(0)).to_string();
+    for scenario in ["txn --count 20 --connections 1 --in-flight 1 --rollback 0.2", "pop"] {
+        let line = format!("bench {scenario} --namesrv {name_server} --topic orders");
+        let arguments: Vec<&str> = line.split(' ').collect();
+        group.retry("the load runs", || run(mq_binary()?, &arguments))?;
+    }
+
+    let prometheus = Prometheus::scraping(&group)?;
+    prometheus.wait_for_data("sum(checkback_ready) == 6");
+    prometheus.wait_for_data(r#"count(checkback_in_sync_replicas{broker_role="master"}) == 1"#);
+    panel_queries().iter().for_each(|query| prometheus.wait_for_data(query));
+    // The rules have been evaluated several times on the samples of all servers by now.
+    prometheus.wait_for_data("count(count_over_time(checkback_ready[1m]) >= 5) == 6");
+    prometheus.wait_for(ACTIVE_ALERTS, <[Value]>::is_empty);
+
+    // One metric has a series only while a group lacks its checker.
+    group.retry("a half message is stored", || send_half_without_checker(&name_server))?;
+    prometheus.wait_for_data(r#"ALERTS{alertname="CheckbackNoChecker"}"#);
+    metrics_in_alerts().into_iter().for_each(|name| prometheus.wait_for_data(name));
+
+    let slave = (group.in_sync()? + 1) % 3;
+    group.kill(GroupNodeId::Replica(slave))?;
+    prometheus.wait_for_data(r#"ALERTS{alertname="CheckbackServerDown"}"#);
+    prometheus.wait_for_data(r#"ALERTS{alertname="CheckbackReplicaOutOfSync"}"#);
+    Ok(())
+}

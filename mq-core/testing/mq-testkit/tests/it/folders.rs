@@ -1,0 +1,154 @@
+//! Checks the folders of `mq-broker` against the drawing in docs/ARCHITECTURE.md: a path in its code must not lead to a
+//! higher folder, and only `remoting/` may know the frames of clients.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const PAGE: &str = include_str!("../../../../../docs/ARCHITECTURE.md");
+const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/mq-broker/src");
+
+/// The files below `remoting/` that call name servers or other brokers, which they do in frames.
+const CALLERS: [&str; 4] =
+    ["background/expansion.rs", "background/follower/", "background/registration.rs", "peers/routes.rs"];
+
+/// The folders and files in the drawing, from top to bottom.
+fn drawn() -> Vec<&'static str> {
+    let (_, drawing) = PAGE.split_once("## Inside `mq-broker`\n\n```\n").expect("the page draws the folders");
+    let lines = drawing.lines().take_while(|line| *line != "```");
+    let name = |line: &'static str| line.split(['/', '.']).next().expect("a split has a first part");
+    lines.map(name).collect()
+}
+
+/// Every path in the code of `file` that leads to a higher folder, with its line. Names in `lib.rs` are for other
+/// crates, and a group behind `crate::` hides its folders, so both count as higher.
+fn upward_paths(folders: &[&str], file: &str, text: &str) -> Vec<String> {
+    let depth = |folder: &str| folders.iter().position(|known| *known == folder);
+    let modules: Vec<&str> = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+    let own = depth(modules[0]).expect("every folder is drawn");
+    let leads_up = |path: &str| {
+        let steps: Vec<&str> = path.split("::").collect();
+        let supers = steps.iter().take_while(|step| **step == "super").count();
+        match steps[..] {
+            ["crate", folder, ..] => depth(folder).is_none_or(|folder| folder < own),
+            // The path leaves the file's own folder.
+            _ if supers >= modules.len() => steps.get(supers).and_then(|name| depth(name)).is_some_and(|to| to < own),
+            _ => false,
+        }
+    };
+    let is_path_character = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == ':';
+    let mut found = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        let code = line.split("//").next().unwrap_or_default();
+        let paths = code.split(|letter| !is_path_character(letter)).filter(|path| leads_up(path));
+        found.extend(paths.map(|path| format!("{file}:{number}: {path}")));
+    }
+    found
+}
+
+/// Every line of `file` whose code names the type `word`, or a path through the module `word`.
+fn uses(word: &str, file: &str, text: &str) -> Vec<String> {
+    let is_path_character = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == ':';
+    let names = |path: &str| {
+        let steps: Vec<&str> = path.split("::").collect();
+        // A variable may have the name of a module.
+        steps.contains(&word) && (steps.len() > 1 || word.starts_with(char::is_uppercase))
+    };
+    let is_found =
+        |line: &str| line.split("//").next().unwrap_or_default().split(|letter| !is_path_character(letter)).any(names);
+    (1..)
+        .zip(text.lines())
+        .filter(|(_, line)| is_found(line))
+        .map(|(number, _)| format!("{file}:{number}: {word}"))
+        .collect()
+}
+
+/// The files of the broker below `src/`, each with its text.
+fn sources() -> Vec<(String, String)> {
+    let source = |path: PathBuf| {
+        (path.strip_prefix(SOURCE).unwrap().to_str().unwrap().to_owned(), fs::read_to_string(&path).unwrap())
+    };
+    files(Path::new(SOURCE)).into_iter().map(source).collect()
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn every_folder_of_the_broker_is_drawn() {
+    let entries = fs::read_dir(SOURCE).unwrap().map(|entry| entry.unwrap().path());
+    let mut found: Vec<String> = entries.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
+    found.retain(|name| name != "lib");
+    found.sort();
+    let mut drawn = drawn();
+    drawn.sort_unstable();
+    assert_eq!(found, drawn, "a new folder needs a line in the drawing of docs/ARCHITECTURE.md");
+}
+
+#[test]
+fn broker_folders_import_only_lower_folders() {
+    let folders = drawn();
+    let mut wrong = Vec::new();
+    for (file, text) in sources().iter().filter(|(file, _)| file != "lib.rs") {
+        wrong.extend(upward_paths(&folders, file, text));
+    }
+    wrong.sort();
+    assert!(wrong.is_empty(), "paths that lead up in the drawing of docs/ARCHITECTURE.md: {wrong:#?}");
+}
+
+#[test]
+fn a_path_that_leads_up_is_found_by_file_and_line() {
+    let folders = ["wire", "broker", "peers", "tables", "stats"];
+    let text = "\
+use super::journal::Journal;
+use crate::stats::Stats;
+use crate::broker::Broker; // crate::wire
+use crate::Connection;
+use crate::{peers, stats};
+pub(crate) fn f(of: &super::super::peers::Of) -> crate::tables::Of {
+    super::super::stats::of();
+    super::wire()
+}
+";
+    assert_eq!(
+        upward_paths(&folders, "tables/offsets.rs", text),
+        [
+            "tables/offsets.rs:3: crate::broker::Broker",
+            "tables/offsets.rs:4: crate::Connection",
+            "tables/offsets.rs:5: crate::",
+            "tables/offsets.rs:6: super::super::peers::Of",
+        ]
+    );
+    assert_eq!(upward_paths(&folders, "tables/mod.rs", "super::peers::of()"), ["tables/mod.rs:1: super::peers::of"]);
+}
+
+#[test]
+fn only_remoting_knows_frames_and_response_codes() {
+    let mut wrong = Vec::new();
+    for (file, text) in sources() {
+        if !file.starts_with("remoting/") && !CALLERS.iter().any(|caller| file.starts_with(caller)) {
+            wrong.extend(["Command", "response", "codes"].into_iter().flat_map(|word| uses(word, &file, &text)));
+        }
+    }
+    assert!(wrong.is_empty(), "the service and the folders below it take and return typed values: {wrong:#?}");
+}
+
+#[test]
+fn handlers_reach_the_broker_only_through_the_service() {
+    let handlers: Vec<_> = sources().into_iter().filter(|(file, _)| file.starts_with("remoting/handlers/")).collect();
+    assert!(!handlers.is_empty());
+    let wrong: Vec<_> = handlers.iter().flat_map(|(file, text)| uses("Broker", file, text)).collect();
+    assert!(wrong.is_empty(), "a rule of a request belongs into service/: {wrong:#?}");
+}
+
+#[test]
+fn a_frame_or_a_response_code_is_found_by_file_and_line() {
+    let text = "\
+use mq_protocol::command::{Command, Language};
+let response = GroupCommand::new(); // Command, response::SUCCESS
+fn f(response: Response) -> i32 { response::SUCCESS }
+";
+    assert_eq!(uses("Command", "a.rs", text), ["a.rs:1: Command"]);
+    assert_eq!(uses("response", "a.rs", text), ["a.rs:3: response"]);
+}

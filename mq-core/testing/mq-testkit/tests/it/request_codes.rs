@@ -1,0 +1,130 @@
+//! Checks `docs/reference/protocol.md`, which lists how the broker and the name server treat every request code.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_test_support::BlockingFrameClient;
+use mq_testkit::cluster::{Cluster, ClusterOptions};
+use tokio_util::sync::CancellationToken;
+
+const PAGE: &str = include_str!("../../../../../docs/reference/protocol.md");
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How a server treats a code.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum CodeSupport {
+    Handled,
+    /// Handled by a name server with a controller, and unknown to one without.
+    Controller,
+    /// Always rejected, with this response code.
+    Rejected(i32),
+}
+
+impl CodeSupport {
+    fn parse(cell: &str) -> Option<Self> {
+        match cell.split_once(' ') {
+            None if cell == "handled" => Some(Self::Handled),
+            None if cell == "controller" => Some(Self::Controller),
+            Some(("rejected", code)) => code.parse().ok().map(Self::Rejected),
+            _ => None,
+        }
+    }
+
+    /// Sends an empty request. A server that handles the code rejects the request as malformed.
+    fn probe(server: SocketAddr, code: i32) -> Result<i32> {
+        let mut peer = BlockingFrameClient::connect(server)?;
+        let response = peer.call(Command::request(code), RESPONSE_TIMEOUT);
+        Ok(response.with_context(|| format!("{server} did not respond to an empty request {code}"))?.code)
+    }
+
+    fn matches(self, response_code: i32) -> bool {
+        match self {
+            Self::Handled => response_code != response::REQUEST_CODE_NOT_SUPPORTED,
+            Self::Controller => response_code == response::REQUEST_CODE_NOT_SUPPORTED,
+            Self::Rejected(code) => response_code == code,
+        }
+    }
+
+    fn with_controller(self) -> Self {
+        if self == Self::Controller { Self::Handled } else { self }
+    }
+}
+
+/// A row of the page: `| code | name | broker | name server | remark |`.
+struct RequestCodeRow {
+    name: String,
+    broker: CodeSupport,
+    name_server: CodeSupport,
+}
+
+fn rows() -> Result<BTreeMap<i32, RequestCodeRow>> {
+    let mut rows = BTreeMap::new();
+    for line in PAGE.lines() {
+        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+        let [_, code, name, broker, name_server, _, _] = cells[..] else { continue };
+        let Ok(code) = code.parse::<i32>() else { continue };
+        let support = |cell| {
+            CodeSupport::parse(cell).with_context(|| format!("docs/reference/protocol.md, code {code}: {cell:?}"))
+        };
+        let row = RequestCodeRow { name: name.into(), broker: support(broker)?, name_server: support(name_server)? };
+        ensure!(rows.insert(code, row).is_none(), "docs/reference/protocol.md has code {code} twice");
+    }
+    Ok(rows)
+}
+
+#[test]
+fn the_page_of_request_codes_names_every_code() -> Result<()> {
+    let rows = rows()?;
+    let named: BTreeMap<i32, &str> = rows.iter().map(|(code, row)| (*code, row.name.as_str())).collect();
+    assert_eq!(named, request::ALL.iter().copied().collect());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_request_code_is_served_as_the_page_says() -> Result<()> {
+    let cluster = Cluster::start(ClusterOptions::default()).await?;
+    let broker = cluster.broker;
+    let name_server = cluster.name_server;
+    let directory = tempfile::tempdir()?;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let controller = listener.local_addr()?;
+    let config = ControllerConfig {
+        directory: directory.path().into(),
+        address: controller.to_string(),
+        ..ControllerConfig::default()
+    };
+    let server = NameServer::new(NamesrvConfig { controller: Some(config), ..NamesrvConfig::default() })?;
+    tokio::spawn(server.run(listener, CancellationToken::new()));
+    let (requests, wrong) = tokio::task::spawn_blocking(move || -> Result<_> {
+        let mut requests = 0;
+        let mut wrong = String::new();
+        for (code, row) in rows()? {
+            for (server, address, support) in [
+                ("broker", broker, row.broker),
+                ("name server", name_server, row.name_server),
+                ("controller", controller, row.name_server.with_controller()),
+            ] {
+                let response_code = CodeSupport::probe(address, code)?;
+                requests += 1;
+                if !support.matches(response_code) {
+                    writeln!(
+                        wrong,
+                        "{code} {}: the {server} responded with {response_code}, not {support:?}",
+                        row.name
+                    )?;
+                }
+            }
+        }
+        Ok((requests, wrong))
+    })
+    .await??;
+    assert!(wrong.is_empty(), "docs/reference/protocol.md is wrong:\n{wrong}");
+    println!("request codes: {} of {requests} responses match docs/reference/protocol.md", requests);
+    cluster.stop().await
+}
