@@ -30,7 +30,7 @@ fn main() -> ExitCode {
 async fn run() -> anyhow::Result<()> {
     let cli: Cli = process::parse_arguments();
     process::start(&cli.log);
-    let _guard = mq_panic::exit_on_panic();
+    let _guard = mq_process::exit_on_panic();
     let shutdown = process::shutdown_on_signals()?;
     let stopping = shutdown.clone();
     let result = match cli.command {

@@ -21,7 +21,7 @@ async fn run() -> anyhow::Result<ExitCode> {
     let cli: Cli = process::parse_arguments();
     process::start(&cli.log);
     // The other commands unwind, so that they remove their temporary files and servers.
-    let _guard = matches!(cli.command, Command::Up(_) | Command::Simulator(_)).then(mq_panic::exit_on_panic);
+    let _guard = matches!(cli.command, Command::Up(_) | Command::Simulator(_)).then(mq_process::exit_on_panic);
     let shutdown = process::shutdown_on_signals()?;
     match cli.command {
         Command::Solve => solve()?,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-pub use mq_log::LogOptions;
+pub use mq_process::log::LogOptions;
 use tokio_util::sync::CancellationToken;
 
 use crate::database;
@@ -28,7 +28,7 @@ pub fn parse_arguments<T: Parser>() -> T {
         if error.kind() == ErrorKind::ValueValidation {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
         }
-        mq_log::exit_with_usage(&error)
+        mq_process::log::exit_with_usage(&error)
     })
 }
 
@@ -38,7 +38,7 @@ fn hide_env_values(command: clap::Command) -> clap::Command {
 
 /// Prints the error that ends a program, and returns the exit status.
 pub fn fail(error: &anyhow::Error) -> ExitCode {
-    mq_log::print_error(&format!("{error:#}"));
+    mq_process::log::print_error(&format!("{error:#}"));
     ExitCode::FAILURE
 }
 

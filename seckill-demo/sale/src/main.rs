@@ -22,7 +22,7 @@ async fn main() -> ExitCode {
 async fn run() -> anyhow::Result<ExitCode> {
     let cli: Cli = process::parse_arguments();
     process::start(&cli.log);
-    let _guard = mq_panic::exit_on_panic();
+    let _guard = mq_process::exit_on_panic();
     let shutdown = process::shutdown_on_signals()?;
     match cli.command {
         Command::Serve(args) => Box::pin(serve(args, shutdown)).await?,

@@ -62,7 +62,7 @@ impl<T: Clone + Send + Sync + 'static> BackgroundJob<T> {
             return Err(JobRunningError);
         }
         let job = self.clone();
-        let working = mq_panic::catch_async(work);
+        let working = mq_process::catch_async(work);
         let ending = async move { job.end(working.await.unwrap_or_else(|panic| Err(panic.into()))) };
         tokio::spawn(stop.run_until_cancelled_owned(ending));
         Ok(self.status())

@@ -43,7 +43,7 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
     };
     let console = if args.check { None } else { Some(stack.add_console().await?) };
     for moved in &stack.ports.moved {
-        mq_log::print_banner(moved);
+        mq_process::log::print_banner(moved);
     }
     let result = match console {
         Some(console) => wait(&mut stack, console, &shutdown).await,
@@ -67,7 +67,7 @@ async fn wait(stack: &mut ShopProcessStack, console: SocketAddr, shutdown: &Canc
     catalogue::plan_sales(&stack.at).await?;
     let site = Box::pin(DemoSite::new(stack, console)).await?;
     tokio::spawn(site.serve(Listener::bind(stack.at.site).await?, shutdown.clone()));
-    mq_log::print_banner(&format!("\nThe shop is open: http://{}\nCtrl-C stops everything.", stack.at.proxy));
+    mq_process::log::print_banner(&format!("\nThe shop is open: http://{}\nCtrl-C stops everything.", stack.at.proxy));
     stack.run_until(shutdown).await?;
     Ok(true)
 }

@@ -71,7 +71,7 @@ impl ProcessSpec {
         let mut command = child_command("setpriv");
         command.args(["--pdeathsig", "TERM"]).args(self.is_unprivileged.then(drop_privileges).into_iter().flatten());
         command.arg("--").arg(&self.path).args(&self.args);
-        command.envs(mq_log::child_environment());
+        command.envs(mq_process::log::child_environment());
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let Self { name, ignored_phrases, .. } = *self;
@@ -129,7 +129,7 @@ impl LogSink {
         use std::io::Write;
         // An unwritable log line is no reason to stop the stack.
         let _ = match self {
-            Self::Terminal if mq_log::is_json() => return mq_log::forward(name, line),
+            Self::Terminal if mq_process::log::is_json() => return mq_process::log::forward(name, line),
             Self::Terminal => writeln!(std::io::stderr(), "{name:>12} | {line}"),
             Self::File(path) => std::fs::OpenOptions::new()
                 .create(true)

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Parser, Subcommand};
-use mq_log::LogOptions;
 use mq_net::{Listener, Probe, SignalPolicy};
+use mq_process::log::LogOptions;
 use prometheus::Registry;
 use sqlx::pool::PoolOptions;
 use sqlx::{ConnectOptions, Connection, MySql, Pool, Postgres, Sqlite};
@@ -71,12 +71,12 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::try_parse().unwrap_or_else(|error| mq_log::exit_with_usage(&error));
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| mq_process::log::exit_with_usage(&error));
     arguments.log.init();
     match run(arguments) {
         Ok(status) => status,
         Err(error) => {
-            mq_log::print_error(&format!("{error:#}"));
+            mq_process::log::print_error(&format!("{error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
 // On one thread, all verdicts of a query are encoded before the connection's writer runs, so they share one write.
 #[tokio::main(flavor = "current_thread")]
 async fn run(mut arguments: Arguments) -> Result<ExitCode> {
-    let _guard = mq_panic::exit_on_panic();
+    let _guard = mq_process::exit_on_panic();
     match arguments.command.take() {
         Some(Command::Compare(arguments)) => match engine(&arguments.database)? {
             Engine::Postgres => Box::pin(compare::run(pool::<Postgres>(&arguments.database)?, &arguments)).await,
@@ -149,7 +149,7 @@ async fn serve<D: Database>(database: D, options: CheckerOptions, listen: Option
         let listener = Listener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
         tracing::info!(address = %listener.local_addr()?, "serving probes and metrics");
         let server = http::serve::<D>(listener, slot.clone(), registry.clone(), shutdown.clone());
-        tokio::spawn(mq_panic::essential("the HTTP server", server));
+        tokio::spawn(mq_process::essential("the HTTP server", server));
     }
     let starting = Box::pin(TxnChecker::start(database, options));
     let Some(started) = shutdown.run_until_cancelled(starting).await else { return Ok(()) };

@@ -51,7 +51,7 @@ pub fn arm() {
 #[cfg(feature = "failpoints")]
 pub fn reach(point: &'static str) {
     let visit = || fail::fail_point!(point, |_| abort(point));
-    if mq_panic::catch(visit).is_err() {
+    if mq_process::catch(visit).is_err() {
         abort(point);
     }
 }
@@ -105,7 +105,7 @@ pub(crate) fn reach_soon(point: &'static str) {
             abort(point)
         })))
     };
-    if mq_panic::catch(visit).is_err() {
+    if mq_process::catch(visit).is_err() {
         abort(point);
     }
 }

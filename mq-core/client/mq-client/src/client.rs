@@ -210,15 +210,15 @@ impl Client {
         });
         let heartbeat_interval = inner.options.heartbeat_interval;
         let route_interval = inner.options.route_interval;
-        tokio::spawn(mq_panic::essential(
+        tokio::spawn(mq_process::essential(
             "the heartbeat task",
             run_heartbeats(Arc::downgrade(&inner), inner.closed.clone(), heartbeat_interval),
         ));
-        tokio::spawn(mq_panic::essential(
+        tokio::spawn(mq_process::essential(
             "the route refresh task",
             run_route_refresh(Arc::downgrade(&inner), inner.closed.clone(), route_interval),
         ));
-        tokio::spawn(mq_panic::essential("the failover task", failover::MasterWatcher::new(&inner).run()));
+        tokio::spawn(mq_process::essential("the failover task", failover::MasterWatcher::new(&inner).run()));
         Ok(Self(inner))
     }
 

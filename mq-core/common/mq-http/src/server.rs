@@ -96,7 +96,7 @@ impl HttpServer {
         let stop = shutdown.clone();
         let serve = move |stream, peer| {
             let connection =
-                mq_panic::catch_async(server.clone().serve_connection(stream, peer, routes(), stop.clone()));
+                mq_process::catch_async(server.clone().serve_connection(stream, peer, routes(), stop.clone()));
             async move { _ = connection.await }
         };
         tokio::select! {

@@ -1,5 +1,15 @@
 //! Behaviour of the Java library that the protocol depends on.
 
+use base64::alphabet;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
+/// `java.util.Base64` writes padding. It reads text with or without it, and ignores the spare bits of the last digit.
+const BASE64_RULES: GeneralPurposeConfig = GeneralPurposeConfig::new()
+    .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+    .with_decode_allow_trailing_bits(true);
+pub(crate) const BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, BASE64_RULES);
+pub(crate) const BASE64_URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, BASE64_RULES);
+
 /// `String.hashCode`: `s[0]*31^(n-1) + …` over UTF-16 code units, wrapping.
 #[must_use]
 pub fn string_hash(text: &str) -> i32 {

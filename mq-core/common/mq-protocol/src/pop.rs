@@ -3,9 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use base64::Engine;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use crate::java::BASE64;
 use crate::topic::RETRY_PREFIX;
 
 /// The revive queue for ordered pops. Nothing revives their messages, because the whole queue waits for them.
@@ -220,37 +222,16 @@ impl FromIterator<u64> for BitSet {
     }
 }
 
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
 impl Serialize for BitSet {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut text = String::new();
-        for three in self.0.chunks(3) {
-            let word = three.iter().fold(0u32, |word, byte| word << 8 | u32::from(*byte)) << (8 * (3 - three.len()));
-            for digit in 0..4 {
-                let index = (word >> (18 - 6 * digit) & 63) as usize;
-                text.push(if digit <= three.len() { char::from(BASE64[index]) } else { '=' });
-            }
-        }
-        serializer.serialize_str(&text)
+        serializer.serialize_str(&BASE64.encode(&self.0))
     }
 }
 
 impl<'de> Deserialize<'de> for BitSet {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        let digits = text.trim_end_matches('=').bytes().map(|byte| BASE64.iter().position(|digit| *digit == byte));
-        let digits: Option<Vec<usize>> = digits.collect();
-        // A single digit at the end holds less than a byte, so the text was truncated.
-        let digits = digits.filter(|digits| digits.len() % 4 != 1);
-        let digits = digits.ok_or_else(|| serde::de::Error::custom("a bit set is not in base64"))?;
-        let mut bytes = Vec::new();
-        for four in digits.chunks(4) {
-            let word = four.iter().fold(0u32, |word, digit| word << 6 | *digit as u32) << (6 * (4 - four.len()));
-            let whole = [(word >> 16) as u8, (word >> 8) as u8, word as u8];
-            bytes.extend_from_slice(&whole[..four.len() * 6 / 8]);
-        }
-        Ok(Self(bytes))
+        BASE64.decode(text.as_bytes()).map(Self).map_err(|_| serde::de::Error::custom("a bit set is not in base64"))
     }
 }
 

@@ -196,7 +196,7 @@ async fn serve_connection(
     id: ConnectionId,
     shutdown: CancellationToken,
 ) {
-    let end = mq_panic::catch_async(connection::serve(stream, peer, id, &state, &shutdown)).await;
+    let end = mq_process::catch_async(connection::serve(stream, peer, id, &state, &shutdown)).await;
     if let Some(controller) = &state.controller {
         controller.connection_closed(mq_controller::ConnectionId(id.0));
     }

@@ -7,8 +7,8 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::aot::Shell;
 use mq_broker::Host;
-use mq_log::LogOptions;
 use mq_namesrv::ControllerConfig;
+use mq_process::log::LogOptions;
 
 use crate::admin::{AclCommand, AdminOptions, ExplainOptions, TierCommand, UserCommand};
 use crate::bench::BenchOptions;

@@ -15,13 +15,13 @@ static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// Makes stdout follow `--log-format`. Only servers call it, because the stdout of other commands is their result.
 pub(crate) fn use_log_format() {
-    IS_JSON.store(mq_log::is_json(), Ordering::Relaxed);
+    IS_JSON.store(mq_process::log::is_json(), Ordering::Relaxed);
 }
 
 /// Prints a line on stdout. A closed stdout does not stop the program.
 pub(crate) fn print_line(line: impl std::fmt::Display) {
     if IS_JSON.load(Ordering::Relaxed) {
-        return mq_log::print_banner(&line.to_string());
+        return mq_process::log::print_banner(&line.to_string());
     }
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}");

@@ -62,7 +62,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
 fn block_on<T>(part: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")?;
-    let _guard = mq_panic::exit_on_panic();
+    let _guard = mq_process::exit_on_panic();
     runtime.block_on(part)
 }
 

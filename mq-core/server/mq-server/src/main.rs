@@ -17,12 +17,12 @@ fn main() -> ExitCode {
     // If this fails, the broker's limit of connections follows the lower one.
     let _ = rlimit::increase_nofile_limit(MAX_DESCRIPTORS);
     mq_store::arm_failpoints();
-    let arguments = Arguments::from_process().unwrap_or_else(|error| mq_log::exit_with_usage(&error));
+    let arguments = Arguments::from_process().unwrap_or_else(|error| mq_process::log::exit_with_usage(&error));
     arguments.init_log();
     match mq_server::run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            mq_log::print_error(&mq_server::format_error(&error));
+            mq_process::log::print_error(&mq_server::format_error(&error));
             ExitCode::FAILURE
         }
     }

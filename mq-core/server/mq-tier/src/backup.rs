@@ -16,7 +16,6 @@ use crate::history::first_overlap;
 use crate::remote::bucket::Bucket;
 use crate::remote::cache::CachedBucket;
 use crate::remote::catalog::Catalog;
-use crate::remote::joined;
 use crate::write::pin::Pin;
 
 /// How many objects are downloaded and decoded at once.
@@ -236,9 +235,9 @@ impl Backup {
             let task = tokio::spawn(async move {
                 let object = source?;
                 let within = |at: LogOffset| (at.0 - object.log.start.0) as usize;
-                Ok(bucket.log_of(object).await?.slice(within(range.start)..within(range.end)))
+                Ok::<_, TierError>(bucket.log_of(object).await?.slice(within(range.start)..within(range.end)))
             });
-            task.map(|log| (extent, joined(log).flatten()))
+            mq_process::join(task).map(|log| (extent, log))
         };
         self.extents(range).map(fetch).buffered(CONCURRENT_OBJECTS).boxed()
     }

@@ -248,7 +248,7 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
             tracing::warn!(topic = %name.0, message_id = %name.1, "the message is handled again at an operator's request");
         }
         let processing = self.process(message).instrument(span.clone());
-        let result = mq_panic::catch_async(processing).await.unwrap_or(Err(DeliveryError::Panic));
+        let result = mq_process::catch_async(processing).await.unwrap_or(Err(DeliveryError::Panic));
         match result {
             Ok(None) => {
                 self.counters.inbox_handled.add_one();

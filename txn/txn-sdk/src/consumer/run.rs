@@ -49,7 +49,7 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
         self.prepare().await?;
         let stopped = CancellationToken::new();
         let _stop = stopped.clone().drop_guard();
-        tokio::spawn(mq_panic::essential(
+        tokio::spawn(mq_process::essential(
             "the inbox cleanup task",
             self.inbox.cleaner(&self.group)?.run_until(stopped),
         ));

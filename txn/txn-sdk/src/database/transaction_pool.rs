@@ -119,7 +119,7 @@ impl<D: Database> TransactionPool<D> {
         let mut idle_connections = self.0.idle_connections.lock();
         idle_connections.idle.push((idle, Instant::now()));
         if !std::mem::replace(&mut idle_connections.is_sweeping, true) {
-            tokio::spawn(mq_panic::essential("the idle connection task", sweep(Arc::downgrade(&self.0))));
+            tokio::spawn(mq_process::essential("the idle connection task", sweep(Arc::downgrade(&self.0))));
         }
     }
 }

@@ -61,11 +61,11 @@ pub(super) fn start<D: Database>(
     transaction_pool: TransactionPool<D>,
 ) -> TopicSenders {
     let (settled, rows) = unbounded_channel();
-    tokio::spawn(mq_panic::essential("the outbox update task", change_rows(rows, transaction_pool)));
+    tokio::spawn(mq_process::essential("the outbox update task", change_rows(rows, transaction_pool)));
     let (senders, publishers) = publishers(topics);
     for mut publisher in publishers {
         let settled = settled.clone();
-        tokio::spawn(mq_panic::essential("an outbox publisher", async move {
+        tokio::spawn(mq_process::essential("an outbox publisher", async move {
             let mut next = Instant::now();
             while publisher.wait_until(next).await {
                 next = Instant::now() + MIN_REQUEST_INTERVAL;

@@ -246,15 +246,15 @@ impl<D: Database> TxnProducerBuilder<D> {
         }
         let checker = MarkerStore::open(self.source.clone(), &self.group, self.options).await?;
         let shared = self.connect(&checker, Some(checker.database_id())).await?;
-        tokio::spawn(mq_panic::essential(
+        tokio::spawn(mq_process::essential(
             "the marker cleanup task",
             checker.cleaner().run_until(shared.stopped.clone()),
         ));
         let watcher = MarkerWatcher::new(shared.watched.clone(), &checker)?;
-        tokio::spawn(mq_panic::essential("the marker watcher", watcher.run_until(shared.stopped.clone())));
+        tokio::spawn(mq_process::essential("the marker watcher", watcher.run_until(shared.stopped.clone())));
         if let Some(outbox) = &shared.outbox {
             outbox.start(shared.topics.iter().cloned(), checker.transaction_pool());
-            tokio::spawn(mq_panic::essential(
+            tokio::spawn(mq_process::essential(
                 "the outbox relay",
                 relay(&checker, &shared)?.run_until(shared.stopped.clone()),
             ));

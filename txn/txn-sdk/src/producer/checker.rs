@@ -111,7 +111,7 @@ impl<D: Database> TxnChecker<D> {
         let inbox = Inbox::new(database);
         for group in &options.consumer_groups {
             let cleanup = inbox.cleaner(group)?.run_until(checker.stopped.clone());
-            tokio::spawn(mq_panic::essential("the inbox cleanup task", cleanup));
+            tokio::spawn(mq_process::essential("the inbox cleanup task", cleanup));
         }
         if let Some(markers) = markers {
             Box::pin(checker.register(markers, options)).await?;
@@ -119,7 +119,7 @@ impl<D: Database> TxnChecker<D> {
         let probe = DatabaseProbe { pool, group: checker.group.clone(), last_error: checker.database_error.clone() };
         Box::pin(probe.update()).await;
         let stopped = checker.stopped.clone();
-        tokio::spawn(mq_panic::essential("the database probe", async move {
+        tokio::spawn(mq_process::essential("the database probe", async move {
             stopped.run_until_cancelled(Box::pin(probe.run())).await;
         }));
         Ok(checker)
@@ -138,15 +138,18 @@ impl<D: Database> TxnChecker<D> {
         });
         let fences = markers.with_options(|options| options.lock_timeout = FENCE_LOCK_TIMEOUT);
         let watching = MarkerWatcher::new(responder.watched.clone(), &fences)?.run_until(self.stopped.clone());
-        self.tasks.spawn(mq_panic::essential("the marker watcher", async move {
+        self.tasks.spawn(mq_process::essential("the marker watcher", async move {
             Box::pin(watching).await;
             // This ends the queue, and with it the task that sends late verdicts.
             drop(late_verdicts);
         }));
-        tokio::spawn(mq_panic::essential("the marker cleanup task", markers.cleaner().run_until(self.stopped.clone())));
+        tokio::spawn(mq_process::essential(
+            "the marker cleanup task",
+            markers.cleaner().run_until(self.stopped.clone()),
+        ));
         let producer = connect_when_permitted(&responder, &options).await?;
         let sending = send_late_verdicts(producer.clone(), responder.counters.clone(), queue);
-        self.tasks.spawn(mq_panic::essential("the task for late verdicts", sending));
+        self.tasks.spawn(mq_process::essential("the task for late verdicts", sending));
         tracing::info!(group = markers.group(), database = %responder.database_name, "the checker responds to checkbacks");
         self.group = Some((producer, responder));
         Ok(())

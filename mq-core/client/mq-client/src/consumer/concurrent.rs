@@ -28,7 +28,7 @@ impl PushConsumerInner {
                     permit = self.permits.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
                 };
                 let delivery = self.clone().consume(assigned.clone(), batch, permit);
-                self.tasks.spawn(mq_panic::essential("a delivery task", delivery));
+                self.tasks.spawn(mq_process::essential("a delivery task", delivery));
             }
         }
     }

@@ -56,7 +56,7 @@ impl BoxedHandler {
     }
 
     pub(super) async fn handle(&self, batch: Vec<ReceivedMessage>) -> ConsumeAction {
-        mq_panic::catch_async((self.0)(batch)).await.unwrap_or_else(|_| {
+        mq_process::catch_async((self.0)(batch)).await.unwrap_or_else(|_| {
             tracing::error!("a message handler panicked; its messages will be delivered again");
             ConsumeAction::RetryLater
         })

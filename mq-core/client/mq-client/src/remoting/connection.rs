@@ -139,8 +139,8 @@ impl Connection {
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             closed: CancellationToken::new(),
         }));
-        tokio::spawn(mq_panic::essential("a connection's writer", write_loop(connection.clone(), stream.writer)));
-        tokio::spawn(mq_panic::essential(
+        tokio::spawn(mq_process::essential("a connection's writer", write_loop(connection.clone(), stream.writer)));
+        tokio::spawn(mq_process::essential(
             "a connection's reader",
             read_loop(connection.clone(), stream.reader, inbound),
         ));

@@ -53,7 +53,7 @@ impl Tracer {
     pub(crate) fn start(client: Client, topic: ByteString, group: &str) -> Self {
         let producer = Producer::unregistered(client, format!("_INNER_TRACE_PRODUCER-{group}").into());
         let (sender, items) = mpsc::channel(MAX_QUEUED_RECORDS);
-        tokio::spawn(mq_panic::essential("the trace task", run(producer, topic, items)));
+        tokio::spawn(mq_process::essential("the trace task", run(producer, topic, items)));
         Self(sender)
     }
 

@@ -150,14 +150,8 @@ async fn copy_from(broker: &Arc<Broker>, master: &str, scope: &MetadataCopyScope
         modes: fetch(&mut client, request::GET_ALL_MESSAGE_REQUEST_MODE).await?,
         offsets: fetch(&mut client, request::GET_ALL_CONSUMER_OFFSET).await?,
     };
-    let shared = broker.clone();
     let scope = scope.clone();
-    let applied = broker
-        .replication
-        .role_tasks
-        .spawn_blocking(move || apply(&shared.log, &shared.metadata, &*shared.clock, &scope, tables))
-        .await;
-    applied.unwrap_or_else(|panic| Err(table_error(panic)))
+    broker.run_blocking(move |broker| apply(&broker.log, &broker.metadata, &*broker.clock, &scope, tables)).await
 }
 
 fn table_error(error: impl std::fmt::Display) -> MetadataCopyError {

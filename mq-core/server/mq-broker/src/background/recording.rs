@@ -28,17 +28,14 @@ pub(crate) async fn finish(broker: &Arc<Broker>) {
 }
 
 async fn record(broker: &Arc<Broker>, with_progress: bool) {
-    let shared = broker.clone();
-    let recording = broker.replication.role_tasks.spawn_blocking(move || {
+    let recording = broker.run_blocking(move |broker| {
         if with_progress {
-            shared.record_progress();
+            broker.record_progress();
         }
-        shared.adopt_retention_of_slaves();
-        shared.record_changes()
+        broker.adopt_retention_of_slaves();
+        broker.record_changes()
     });
-    match recording.await {
-        Ok(Ok(_)) => {}
-        Ok(Err(error)) => debug!(%error, "the master's changes are not recorded yet"),
-        Err(error) => assert!(error.is_cancelled(), "recording does not panic"),
+    if let Err(error) = recording.await {
+        debug!(%error, "the master's changes are not recorded yet");
     }
 }

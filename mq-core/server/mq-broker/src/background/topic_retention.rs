@@ -47,21 +47,11 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     stop.run_until_cancelled(rounds).await;
 }
 
-/// Runs work that may wait for the disk. The store stays open for it, also if the round is cancelled.
-async fn blocking<T: Send + 'static>(
-    broker: &Arc<Broker>,
-    work: impl FnOnce(&Broker) -> T + Send + 'static,
-) -> Result<T, BrokerError> {
-    let shared = broker.clone();
-    let running = broker.replication.role_tasks.spawn_blocking(move || work(&shared));
-    running.await.map_err(|_| BrokerError::internal())
-}
-
 async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), BrokerError> {
     let former = broker.log.topic_expiry.load_full();
     let mut table = HashMap::new();
     let mut outcome = Ok(());
-    for (retention, topics) in blocking(broker, topics_by_retention).await? {
+    for (retention, topics) in broker.run_blocking(topics_by_retention).await {
         let now = broker.log.retention_clock.now(&*broker.clock, broker.settings.live().file_reserved_time);
         let mut found = [Vec::new(), Vec::new()];
         for (ends, age) in found.iter_mut().zip([retention, retention - warning_period(retention)]) {
@@ -98,7 +88,7 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
             }
             broker.log.topic_expiry.store(Arc::new(table));
         };
-        blocking(broker, publish).await?;
+        broker.run_blocking(publish).await;
     }
     outcome
 }
@@ -112,7 +102,7 @@ async fn log_end_below(broker: &Arc<Broker>, topic: String, ends: Vec<QueueOffse
         }
         let topic = topic.clone();
         let read = move |broker: &Broker| broker.log.message_in_queue(&topic, queue, QueueOffset(end.0 - 1));
-        let last = match blocking(broker, read).await?? {
+        let last = match broker.run_blocking(read).await? {
             LogRead::Local(last) => last,
             LogRead::Archived(read) => read.await?,
         };
@@ -144,7 +134,7 @@ async fn ends_before(
     time: UnixMillis,
 ) -> Result<Vec<Vec<QueueOffset>>, BrokerError> {
     let shared = topics.clone();
-    if let Some(ends) = blocking(broker, move |broker| local_ends_before(&broker.log, &shared, time)).await? {
+    if let Some(ends) = broker.run_blocking(move |broker| local_ends_before(&broker.log, &shared, time)).await {
         return Ok(ends);
     }
     let Some(archive) = &broker.log.archive else { return Ok(Vec::new()) };
@@ -185,7 +175,7 @@ async fn update_archived_times(broker: &Arc<Broker>) -> Result<(), BrokerError> 
     let mut times = ArchivedStoreTimes::new();
     let mut fetches = 0;
     let mut outcome = Ok(());
-    for (key, offset) in blocking(broker, archived_positions).await? {
+    for (key, offset) in broker.run_blocking(archived_positions).await {
         let mut time =
             times.get(&key).into_iter().chain(former.get(&key)).find_map(|known| known.get(&offset).copied());
         if time.is_none() && fetches < MAX_FETCHED_TIMES && outcome.is_ok() {

@@ -305,6 +305,15 @@ impl Broker {
         }
     }
 
+    /// Runs work that may wait for the disk. The store stays open until it has ended, also if the caller is cancelled.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let broker = self.clone();
+        mq_process::join(self.replication.role_tasks.spawn_blocking(move || work(&broker))).await
+    }
+
     /// Saves the consumer offsets, together with the progress of pops.
     pub(crate) fn save_offsets(&self) -> Result<(), ConfigSaveError> {
         let now = self.clock.now();

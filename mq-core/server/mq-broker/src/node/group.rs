@@ -152,13 +152,13 @@ impl Node {
     async fn open_as_slave(&self, member: &Arc<Member>) -> Result<Arc<Broker>, Box<StartError>> {
         let mut config = self.handle.config().clone();
         let (member, backend, clock) = (member.clone(), self.backend.clone(), self.clock.clone());
-        let opening = spawn_blocking(move || -> Result<Arc<Broker>, Box<StartError>> {
+        let opening = mq_process::run_blocking(move || -> Result<Arc<Broker>, Box<StartError>> {
             let listen_port = config.listen_port;
             // A tool may have changed settings since the start.
             config.apply_changed().map_err(|error| StartError::Directory(error.to_string()))?;
             Ok(Broker::open(Some(member), backend, BrokerConfig { listen_port, ..config }, clock)?)
         });
-        opening.await.expect("opening does not panic")
+        opening.await
     }
 
     /// Runs a broker until it is closed. If it has led, its registration at the name servers is returned and still
@@ -253,7 +253,8 @@ async fn follow(
 /// way, so that a master does not hand over to a replica with the same trouble.
 async fn watch_disk(broker: &Arc<Broker>) -> Infallible {
     loop {
-        let probe = run_blocking(broker, |broker, replica| {
+        let probe = broker.run_blocking(|broker| {
+            let replica = broker.replication.as_replica();
             let saved = replica.committed.try_write(broker.log.store.high_watermark());
             if let (Err(error), false) = (&saved, replica.member.is_full()) {
                 warn!(%error, "the disk rejects writes, so this replica leads only if no other one can");
@@ -277,7 +278,7 @@ async fn apply_records(broker: &Arc<Broker>) -> RoleTaskFailure {
     loop {
         let visible = broker.log.store.visible();
         if applied != Some(visible) {
-            match run_blocking(broker, Broker::replay_committed).await {
+            match broker.run_blocking(|broker| broker.replay_committed(broker.replication.as_replica())).await {
                 Ok(()) => applied = Some(visible),
                 Err(error) if error.is_fatal() => return RunError::Following(error.to_string()).into(),
                 Err(error) => {
@@ -291,14 +292,4 @@ async fn apply_records(broker: &Arc<Broker>) -> RoleTaskFailure {
         }
         sleep(TICK_INTERVAL).await;
     }
-}
-
-/// Runs work that may wait for the disk. The store stays open until it has ended.
-pub(super) async fn run_blocking<R: Send + 'static>(
-    broker: &Arc<Broker>,
-    work: impl FnOnce(&Broker, &GroupReplicaState) -> R + Send + 'static,
-) -> R {
-    let shared = broker.clone();
-    let working = move || work(&shared, shared.replication.as_replica());
-    broker.replication.role_tasks.spawn_blocking(working).await.expect("the work of a role does not panic")
 }

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::group::{TICK_INTERVAL, run_blocking};
+use super::group::TICK_INTERVAL;
 use super::interruption::{LogDamage, RoleTaskFailure};
 use super::tasks::TaskGroup;
 use super::{Node, wait_committed};
@@ -55,11 +55,12 @@ impl Node {
         slaves: &Listener,
         shutdown: &CancellationToken,
     ) -> Result<(), RoleTaskFailure> {
-        let protecting = run_blocking(broker, Broker::protect_copied_log);
+        let protecting = broker.run_blocking(|broker| broker.protect_copied_log(broker.replication.as_replica()));
         let protected = self.resign_after(&replica.member, TAKEOVER_TIMEOUT_LAGS, protecting).await;
         protected.map_err(|error| takeover_failure(&error))?;
         let member = replica.member.clone();
-        let opening = run_blocking(broker, move |broker, replica| {
+        let opening = broker.run_blocking(move |broker| {
+            let replica = broker.replication.as_replica();
             Leader::open(member, broker.log.store.clone(), epoch, || broker.record_epoch_start(replica, epoch))
         });
         let leader = match self.resign_after(&replica.member, OPEN_TIMEOUT_LAGS, opening).await {
@@ -93,8 +94,9 @@ impl Node {
                 return Ok(());
             }
         }
-        let taking_over = self.resign_after(member, TAKEOVER_TIMEOUT_LAGS, run_blocking(broker, Broker::take_over));
-        taking_over.await.map_err(|error| takeover_failure(&error))?;
+        let taking_over = broker.run_blocking(|broker| broker.take_over(broker.replication.as_replica()));
+        let taken_over = self.resign_after(member, TAKEOVER_TIMEOUT_LAGS, taking_over).await;
+        taken_over.map_err(|error| takeover_failure(&error))?;
         let tasks = TaskGroup::leader(broker);
         self.handle.issue_permits(CancellationToken::new());
         info!(epoch = %leader.epoch(), "this replica is the master");

@@ -111,7 +111,7 @@ impl Node {
     /// Serves clients until `shutdown`, and then stops in order. Dropping the future ends the node without saving
     /// anything.
     ///
-    /// After an error the process should end with an error status. It should also call [`mq_panic::exit_on_panic`],
+    /// After an error the process should end with an error status. It should also call [`mq_process::exit_on_panic`],
     /// because nothing restarts a background task.
     pub async fn run(self, listeners: Listeners, shutdown: CancellationToken) -> Result<(), RunError> {
         match self.handle.member() {

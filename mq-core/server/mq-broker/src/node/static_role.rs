@@ -111,11 +111,7 @@ async fn take_role(broker: &Arc<Broker>) -> Result<TaskGroup, RunError> {
             "the master waits until minInSyncReplicas have all of its log"
         );
         wait_committed(&broker.log).await;
-        let reading = broker
-            .replication
-            .role_tasks
-            .spawn_blocking(move || shared.read_rest_of_log().map(|()| shared.start_recording()));
-        reading.await.expect("reading the log does not panic")?;
+        broker.run_blocking(|broker| broker.read_rest_of_log().map(|()| broker.start_recording())).await?;
         broker.replication.set_leading();
     }
     Ok(TaskGroup::leader(broker))

@@ -66,7 +66,7 @@ impl ClientRouter {
             AcceptLoop { name: "broker", max_connections: max_connections(), overflow: ConnectionLimitPolicy::Close };
         let serve = |stream, peer| {
             // A panic closes only this connection.
-            let session = mq_panic::catch_async(self.clone().serve(stream, peer, http2.clone(), stop.clone()));
+            let session = mq_process::catch_async(self.clone().serve(stream, peer, http2.clone(), stop.clone()));
             async move { _ = session.await }
         };
         accept.run(listeners, stop.cancelled(), serve).await;

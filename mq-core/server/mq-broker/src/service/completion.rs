@@ -179,7 +179,7 @@ impl Service {
             let outcome = if is_late || broker.log.store.is_closed() {
                 Err(BrokerError::store_closed())
             } else {
-                mq_panic::catch(job).unwrap_or_else(|_| Err(BrokerError::internal()))
+                mq_process::catch(job).unwrap_or_else(|_| Err(BrokerError::internal()))
             };
             broker.metrics.instruments.blocking_requests.fetch_sub(1, Ordering::Relaxed);
             drop(keeps_store_open);
@@ -189,6 +189,6 @@ impl Service {
 
     /// Runs a task so that its panic fails only its request.
     pub(crate) async fn guard_task<T: Send + 'static>(task: AsyncTask<T>) -> CompletionResult<T> {
-        mq_panic::catch_async(task).await.unwrap_or_else(|_| Err(BrokerError::internal()))
+        mq_process::catch_async(task).await.unwrap_or_else(|_| Err(BrokerError::internal()))
     }
 }

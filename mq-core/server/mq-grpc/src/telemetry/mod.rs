@@ -43,7 +43,7 @@ pub(crate) fn open(
     let (outgoing, mut commands) = mpsc::channel(1);
     let stream =
         TelemetryStream { caller, signature, is_verified: false, incoming, outgoing, announced: None, applied: None };
-    tokio::spawn(mq_panic::catch_async(stream.run(server)));
+    tokio::spawn(mq_process::catch_async(stream.run(server)));
     stream::poll_fn(move |context| commands.poll_recv(context)).map(|item: Item| *item).boxed()
 }
 

@@ -226,7 +226,7 @@ impl Service<Request<Incoming>> for ConnectionService {
             None => (self.transport.responder)(request, self.peer.clone()),
         };
         Box::pin(async move {
-            let response = mq_panic::catch_async(response).await.unwrap_or_else(|_| {
+            let response = mq_process::catch_async(response).await.unwrap_or_else(|_| {
                 Status::internal("the broker failed to handle this call, see its log; other calls are not affected")
                     .into_http()
             });
@@ -266,7 +266,7 @@ where
     F::Output: Send + 'static,
 {
     fn execute(&self, call: F) {
-        tokio::spawn(mq_panic::catch_async(call));
+        tokio::spawn(mq_process::catch_async(call));
     }
 }
 

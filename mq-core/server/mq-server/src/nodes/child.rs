@@ -63,7 +63,7 @@ impl ChildServerSpec {
         command.arg("--end-with-parent").args(&self.arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let name = self.name.clone();
-        Process::spawn(&self.name, &mut command, STOP_TIMEOUT, move |line| mq_log::forward(&name, line))
+        Process::spawn(&self.name, &mut command, STOP_TIMEOUT, move |line| mq_process::log::forward(&name, line))
     }
 }
 
@@ -74,7 +74,7 @@ pub(super) fn own_program() -> std::io::Result<std::process::Command> {
     for name in environment::variables().into_keys() {
         command.env_remove(name);
     }
-    command.envs(mq_log::child_environment());
+    command.envs(mq_process::log::child_environment());
     Ok(command)
 }
 

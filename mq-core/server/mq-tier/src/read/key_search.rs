@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use mq_process::run_blocking;
 use mq_protocol::ids::LogOffset;
 use mq_protocol::properties::{self, name};
 use mq_store::{QueryKeyKind, TimeWindow, has_entry};
@@ -13,7 +14,6 @@ use crate::format::key_index::{self, CandidateBlocks, KeyHash};
 use crate::format::names::LogObject;
 use crate::format::records::Records;
 use crate::options::ArchivedRecord;
-use crate::remote::blocking;
 use crate::remote::key_files::KeyIndexFiles;
 
 /// How many parts are looked up with one call to the blocking pool.
@@ -105,7 +105,7 @@ impl ArchiveView {
         let cache = &self.catalog.cache;
         let local = files.clone();
         let look_up = move || parts.into_iter().map(|part| (part, local.lookup(part.log, hash))).collect::<Vec<_>>();
-        let cached = blocking(look_up).await?;
+        let cached = run_blocking(look_up).await;
         let absent = cached.iter().filter(|(_, candidates)| candidates.is_none()).count();
         fetched.indexes += absent;
         if absent > 0 && (fetched.indexes > MAX_FETCHED_INDEXES || fetched.bytes > MAX_FETCHED_BYTES) {
@@ -119,8 +119,8 @@ impl ArchiveView {
             let bytes = index.len() as u64;
             let files = files.clone();
             let found =
-                blocking(move || key_index::lookup_in(hash, &index).inspect(|_| files.insert(part.log, &index)));
-            let candidates = found.await?.map_err(|error| cache.bucket.undecodable(&part.key(), error))?;
+                run_blocking(move || key_index::lookup_in(hash, &index).inspect(|_| files.insert(part.log, &index)));
+            let candidates = found.await.map_err(|error| cache.bucket.undecodable(&part.key(), error))?;
             Ok::<_, TierError>((part, candidates, bytes))
         };
         let all: Vec<_> = stream::iter(cached).map(complete).buffered(CONCURRENT_FETCHES).boxed().try_collect().await?;

@@ -1,9 +1,9 @@
 //! Lists and fetches each kind of object, without a cache.
 
 use bytes::Bytes;
+use mq_process::run_blocking;
 use mq_protocol::ids::LogOffset;
 
-use super::blocking;
 use super::bucket::Bucket;
 use crate::error::TierError;
 use crate::format::codec::{DecodeError, TRUNCATED};
@@ -113,7 +113,7 @@ impl Bucket {
     ) -> Result<T, TierError> {
         let keys = self.keys().clone();
         let open = move || decode(SectionDecoder::new(&keys, part.key()).open(section.at, &sealed, max_bytes)?);
-        let opened = if max_bytes <= MAX_INLINE_BYTES { open() } else { blocking(open).await? };
+        let opened = if max_bytes <= MAX_INLINE_BYTES { open() } else { run_blocking(open).await };
         opened.map_err(|error| self.undecodable(&part.key(), error))
     }
 
@@ -129,6 +129,6 @@ impl Bucket {
             ObjectKind::Part => part::decode(&object, &bytes, &keys),
             ObjectKind::Tail => tail::decode(&object, &bytes, &keys),
         };
-        blocking(decode).await?.map(Bytes::from).map_err(|error| self.undecodable(&key, error))
+        run_blocking(decode).await.map(Bytes::from).map_err(|error| self.undecodable(&key, error))
     }
 }

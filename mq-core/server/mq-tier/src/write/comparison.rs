@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use foldhash::HashSet;
+use mq_process::run_blocking;
 use mq_protocol::ids::LogOffset;
 
 use super::ArchiveContext;
 use crate::error::TierError;
 use crate::format::names::{LogDigest, LogObject, ObjectKind, folder_of};
 use crate::history::{Manifest, first_overlap};
-use crate::remote::blocking;
 
 /// One comparison verifies this many parts, with this much log. The next step continues.
 const MAX_VERIFIED_PARTS: usize = 64;
@@ -41,7 +41,7 @@ impl VerifiedObjects {
         if !self.equal.contains(&log) && log.end <= context.segment_end(log.start) {
             let store = context.store.clone();
             let sum = move || store.verified_log_bytes(log.range()).map(|bytes| crc32fast::hash(&bytes));
-            if blocking(sum).await?.map_err(TierError::local)? == log.crc {
+            if run_blocking(sum).await.map_err(TierError::local)? == log.crc {
                 self.equal.insert(log);
             }
         }

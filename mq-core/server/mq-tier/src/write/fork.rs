@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use mq_process::run_blocking;
 use mq_protocol::ids::LogOffset;
 
 use super::Writer;
@@ -15,7 +16,6 @@ use crate::format::names::{HistoryId, MAX_OBJECT_LOG_BYTES};
 use crate::format::seal::random;
 use crate::history::{Manifest, Span};
 use crate::options::ArchiveRole;
-use crate::remote::blocking;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ForkReason {
@@ -102,7 +102,7 @@ impl Writer {
             return Ok(u64::from_be_bytes(random()));
         }
         let store = self.context.store.clone();
-        let record = blocking(move || store.durable_record(start)).await?.map_err(TierError::local)?;
+        let record = run_blocking(move || store.durable_record(start)).await.map_err(TierError::local)?;
         let seed =
             [&record.unwrap_or_default()[..], &limits.bytes.to_be_bytes(), &limits.span_ms.to_be_bytes()].concat();
         Ok(twox_hash::XxHash3_64::oneshot(&seed))
@@ -128,7 +128,7 @@ impl Writer {
             context.bucket().put_manifest(&draft.cursor.manifest).await?;
         }
         if newest == draft.supersedes || newest == Some(id) {
-            blocking(move || context.pin.set(id)).await??;
+            run_blocking(move || context.pin.set(id)).await?;
             tracing::info!(history = %id, "the tier has begun a history");
         }
         self.draft = None;

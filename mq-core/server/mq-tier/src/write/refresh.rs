@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use mq_process::run_blocking;
 use mq_protocol::ids::LogOffset;
 use tokio::time::Instant;
 
@@ -14,7 +15,6 @@ use crate::format::names::{HistoryId, LogObject};
 use crate::history::tails_end;
 use crate::options::ArchiveRole;
 use crate::read::{ArchiveView, OpenPart};
-use crate::remote::blocking;
 use crate::remote::catalog::Catalog;
 use crate::remote::objects::ListedHistory;
 
@@ -122,7 +122,7 @@ impl Writer {
                     .is_some_and(|end| is_proven && comparison.last_equal.is_some_and(|equal| equal.log.start > end));
                 if !is_pinned || is_continued {
                     let context = context.clone();
-                    blocking(move || context.pin.set(history.id)).await??;
+                    run_blocking(move || context.pin.set(history.id)).await?;
                     tracing::info!(history = %history.id, "the tier follows this history");
                 }
                 let is_restored = restored_end.is_some() && !is_continued;
@@ -231,7 +231,7 @@ impl Writer {
         if self.state.view.as_ref().map_or(LogOffset::ZERO, |old| old.catalog.expired) < survey.expired {
             let files = context.key_files.clone();
             let expired = survey.expired;
-            blocking(move || files.remove_below(expired)).await?;
+            run_blocking(move || files.remove_below(expired)).await;
         }
         // The segment of the last object stays, so that a new replica has bytes to compare.
         let kept = comparison.last_equal.filter(|_| is_current).map_or(LogOffset::ZERO, |last| last.log.start);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mq_process::run_blocking;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 
 use super::ArchiveContext;
@@ -15,7 +16,6 @@ use crate::format::records::{check_for_upload, not_a_record};
 use crate::format::{part, tail};
 use crate::history::Manifest;
 use crate::read::OpenPart;
-use crate::remote::blocking;
 
 /// How far behind a part's nominal size its end is looked for at first.
 const FIRST_SLACK_BYTES: u64 = 64 << 10;
@@ -57,7 +57,9 @@ impl UploadCursor {
     ) -> Result<Option<LogObject>, TierError> {
         let cursor = self.clone();
         let shared = context.clone();
-        let Some(encoded) = blocking(move || cursor.encode_next(&shared, allows_tail)).await?? else { return Ok(None) };
+        let Some(encoded) = run_blocking(move || cursor.encode_next(&shared, allows_tail)).await? else {
+            return Ok(None);
+        };
         let EncodedObject { object, chunks, directory } = encoded;
         context.bucket().put(&object.key(), chunks).await?;
         if let Some(directory) = directory {

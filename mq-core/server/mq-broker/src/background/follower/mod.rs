@@ -82,7 +82,7 @@ pub(crate) async fn run(broker: &Arc<Broker>, slave: &ReplicationSlave) -> Follo
             _ => {}
         }
         // Once is not enough: a copy of the topics may still be on its way to the disk, and would undo it.
-        run_blocking(broker, |broker| tables::complete_topics(&broker.log.store, &broker.metadata, &*broker.clock))
+        change_tables(broker, |broker| tables::complete_topics(&broker.log.store, &broker.metadata, &*broker.clock))
             .await;
         if slave.note_problem(error.to_string()) {
             warn!("the slave is not connected to its master, and keeps trying: {error}");
@@ -103,8 +103,10 @@ async fn follow(
     let mut master = match addresses.connect().await {
         Ok(master) => master,
         Err(unreachable) => {
-            run_blocking(broker, |broker| tables::complete_topics(&broker.log.store, &broker.metadata, &*broker.clock))
-                .await;
+            change_tables(broker, |broker| {
+                tables::complete_topics(&broker.log.store, &broker.metadata, &*broker.clock)
+            })
+            .await;
             Box::pin(copy_only_log(slave, &addresses, unreachable)).await?
         }
     };
@@ -202,10 +204,8 @@ fn unless_rejected<T>(copied: Result<T, FollowError>) -> Result<Option<T>, Follo
 type TableError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Changes tables on a thread that may wait for the disk.
-async fn run_blocking(broker: &Arc<Broker>, change: impl FnOnce(&Broker) -> Result<(), TableError> + Send + 'static) {
-    let changed = broker.clone();
-    let changing = broker.replication.role_tasks.spawn_blocking(move || change(&changed));
-    if let Err(error) = changing.await.unwrap_or_else(|error| Err(error.into())) {
+async fn change_tables(broker: &Arc<Broker>, change: impl FnOnce(&Broker) -> Result<(), TableError> + Send + 'static) {
+    if let Err(error) = broker.run_blocking(change).await {
         warn!(%error, "the slave's tables are behind those of its master");
     }
 }

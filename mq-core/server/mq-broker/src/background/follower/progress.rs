@@ -18,7 +18,7 @@ use tracing::warn;
 use txn_coordinator::Coordinator;
 
 use super::master::MasterClient;
-use super::{FollowError, TableError, run_blocking, unless_rejected};
+use super::{FollowError, TableError, change_tables, unless_rejected};
 use crate::broker::{Broker, LeaderState};
 use crate::tables::offsets::{OffsetTable, StoredOffsets, parse_lite_key};
 
@@ -66,7 +66,7 @@ impl SlaveProgressSync {
         if let Some(progress) = self.waiting.take_if(|progress| progress.end <= broker.log.store.visible()) {
             let former = self.former_offsets.clone();
             self.former_offsets = progress.offsets.as_ref().unwrap_or(&former).clone();
-            run_blocking(broker, move |broker| {
+            change_tables(broker, move |broker| {
                 progress.apply(&broker.metadata.offsets, &broker.transactions, &broker.leader_state, &former)
             })
             .await;

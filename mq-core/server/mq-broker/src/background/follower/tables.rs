@@ -9,7 +9,7 @@ use mq_protocol::{body, topic};
 use mq_store::{Clock, Store};
 
 use super::master::MasterClient;
-use super::{FollowError, TableError, run_blocking, unless_rejected};
+use super::{FollowError, TableError, change_tables, unless_rejected};
 use crate::broker::{Broker, MetadataTables, REPLICATED_FIELD, SharedSettings};
 use crate::tables::topics::TopicTable;
 
@@ -19,7 +19,7 @@ pub(super) async fn copy_topics(broker: &Arc<Broker>, master: &mut MasterClient)
     // purpose.
     let master_end = unless_rejected(master.log().await)?.map_or(end, |log| log.end);
     let topics = master.table(request::GET_ALL_TOPIC_CONFIG).await?;
-    run_blocking(broker, move |broker| {
+    change_tables(broker, move |broker| {
         for topic in broker.metadata.topics.copy(topics, broker.clock.now())? {
             broker.metadata.offsets.forget_topic(&topic);
             broker.metrics.stats.forget_topic(&topic);
@@ -39,14 +39,14 @@ pub(super) async fn copy_settings(broker: &Arc<Broker>, master: &mut MasterClien
             // Apache's master has no such field.
             None => SharedSettings::default(),
         };
-        run_blocking(broker, move |broker| Ok(broker.copy_settings(settings)?)).await;
+        change_tables(broker, move |broker| Ok(broker.copy_settings(settings)?)).await;
     }
     Ok(())
 }
 
 pub(super) async fn copy_groups(broker: &Arc<Broker>, master: &mut MasterClient) -> Result<(), FollowError> {
     let groups = master.table(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG).await?;
-    run_blocking(broker, move |broker| {
+    change_tables(broker, move |broker| {
         // If the master has kept the offsets of a deleted group, they are copied again.
         broker
             .metadata
@@ -58,7 +58,7 @@ pub(super) async fn copy_groups(broker: &Arc<Broker>, master: &mut MasterClient)
     })
     .await;
     let modes = master.table(request::GET_ALL_MESSAGE_REQUEST_MODE).await?;
-    run_blocking(broker, |broker| Ok(broker.metadata.request_modes.copy(modes)?)).await;
+    change_tables(broker, |broker| Ok(broker.metadata.request_modes.copy(modes)?)).await;
     Ok(())
 }
 

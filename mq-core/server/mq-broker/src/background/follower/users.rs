@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::addresses::MasterAddressCandidates;
 use super::master::MasterClient;
-use super::{FollowError, run_blocking};
+use super::{FollowError, change_tables};
 use crate::broker::Broker;
 
 /// The state of the copies over one connection.
@@ -37,7 +37,8 @@ impl SlaveUserSync {
         match master.call(Command::request_with(request::GET_USER_TABLE, &known)).await {
             Ok(response) if response.body.is_empty() => {}
             Ok(Command { body, .. }) => {
-                run_blocking(broker, move |broker| Ok(broker.metadata.users.copy(UserTable::from_json(&body)?)?)).await;
+                change_tables(broker, move |broker| Ok(broker.metadata.users.copy(UserTable::from_json(&body)?)?))
+                    .await;
             }
             Err(FollowError::Call { error: RpcError::Rejected { code, remark }, .. }) => {
                 self.is_unsupported = code == response::REQUEST_CODE_NOT_SUPPORTED;

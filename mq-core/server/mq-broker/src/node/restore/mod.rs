@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use futures_util::TryStreamExt;
 use jiff::Timestamp;
+use mq_process::run_blocking;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::record_view::RecordView;
 use mq_protocol::topic;
@@ -101,10 +102,6 @@ pub async fn restore_on(
     let history = backup.history().to_owned();
     run_blocking(move || directory.finish(&backup, end)).await?;
     Ok(RestoreReport { history, start, end, last_store_time, warnings })
-}
-
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    spawn_blocking(work).await.expect("a restore does not panic")
 }
 
 struct RestorePlan {

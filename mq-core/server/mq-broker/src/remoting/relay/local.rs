@@ -50,7 +50,7 @@ pub(super) async fn respond(
 }
 
 async fn run(service: &Service, from: &Connection, request: &Command) -> ResponseResult {
-    let reply = mq_panic::catch(|| start(service, from, request)).unwrap_or_else(|_| Err(BrokerError::internal()));
+    let reply = mq_process::catch(|| start(service, from, request)).unwrap_or_else(|_| Err(BrokerError::internal()));
     service.complete(reply).await
 }
 

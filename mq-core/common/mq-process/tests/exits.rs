@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::process::Command;
 use std::task::{Context, Waker};
 
-use mq_panic::{EXIT_STATUS, catch, catch_async, essential, exit_on_panic};
+use mq_process::{EXIT_STATUS, catch, catch_async, essential, exit_on_panic};
 
 const CASE: &str = "PANIC_CASE";
 

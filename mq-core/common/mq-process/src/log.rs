@@ -43,7 +43,7 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// Sends this process's log to stderr. Call it once, and before [`mq_panic::exit_on_panic`].
+    /// Sends this process's log to stderr. Call it once, and before [`crate::exit_on_panic`].
     pub fn init(&self) {
         self.init_with_default(Level::INFO);
     }
@@ -65,7 +65,7 @@ impl LogOptions {
             LogFormat::Json => {
                 lines.json().flatten_event(true).with_span_list(false).finish().with(levels).init();
                 std::panic::set_hook(Box::new(print_panic));
-                mq_panic::set_error_printer(print_error);
+                crate::panic::ERROR_PRINTER.get_or_init(|| print_error);
             }
         }
     }

@@ -18,7 +18,8 @@ use std::task::Poll;
 /// The exit status after a panic. Rust uses the same one for a panic of the main thread.
 pub const EXIT_STATUS: i32 = 101;
 
-static ERROR_PRINTER: OnceLock<fn(&str)> = OnceLock::new();
+/// Writes the last line of a process that a panic ends, if the log has a format of its own.
+pub(crate) static ERROR_PRINTER: OnceLock<fn(&str)> = OnceLock::new();
 
 thread_local! {
     /// True while this thread runs inside [`catch`].
@@ -85,11 +86,6 @@ pub fn catch_async<F: Future>(work: F) -> impl Future<Output = Result<F::Output,
         Ok(polled) => polled.map(Ok),
         Err(error) => Poll::Ready(Err(error)),
     })
-}
-
-/// Makes `print` write the last line of a process that a panic ends. Only the first call has an effect.
-pub fn set_error_printer(print: fn(&str)) {
-    ERROR_PRINTER.get_or_init(|| print);
 }
 
 fn exit(name: &str) -> ! {
