@@ -81,7 +81,7 @@
 //! PostgreSQL (`postgres`), through a pool of sqlx 0.9, or with the feature `sea-orm` through sea-orm 2. The SDK opens
 //! connections of its own with the options of yours (as many as your pool, three for checks, two to watch the markers of
 //! your own transactions, and two for the replication status), and rejects a database whose commits would not survive a
-//! power cut. `docs/how-to/sdk.md` has recipes, and what the SDK needs from each database.
+//! power cut. `docs/how-to/rust/` has recipes, and `docs/reference/guarantees.md` has the limits.
 //!
 //! On SQLite a transaction holds the one write lock from its begin to its commit: keep it short.
 

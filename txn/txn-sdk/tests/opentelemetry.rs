@@ -1,4 +1,4 @@
-//! The feature `opentelemetry`, and its recipe in docs/how-to/sdk.md. This is a program of its own, because it sets the
+//! The feature `opentelemetry`, and its recipe in docs/how-to/rust/monitor.md. This is a program of its own, because it sets the
 //! global subscriber, and because only `make test-lints` compiles OpenTelemetry.
 
 use std::sync::Arc;

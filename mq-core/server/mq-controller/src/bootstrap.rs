@@ -25,8 +25,8 @@ enum StoreState {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BootstrapError {
     #[error(
-        "a running replica has data, so the controller has lost or deleted this group; to keep the data, see \"Lost \
-         disks\" in docs/how-to/operations.md, or else start every replica with an empty directory"
+        "a running replica has data, so the controller has lost or deleted this group; to keep the data, see \
+         docs/how-to/cluster/lost-disks.md, or else start every replica with an empty directory"
     )]
     HasData,
     #[error("a replica is still opening its store; try again")]

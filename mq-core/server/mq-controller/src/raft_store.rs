@@ -184,7 +184,7 @@ fn parse(bytes: &[u8]) -> io::Result<RaftStoreContents> {
     let wrong = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     let damaged = |error: serde_json::Error| {
         wrong(format!(
-            "the file is damaged ({error}); see \"A name server has lost its disk\" in docs/how-to/operations.md"
+            "the file is damaged ({error}); see \"A name server has lost its disk\" in docs/how-to/cluster/lost-disks.md"
         ))
     };
     let FormatField { format } = serde_json::from_slice(bytes).map_err(damaged)?;

@@ -237,7 +237,10 @@ fn the_guide_and_the_readmes_show_code_that_runs_here() {
         "examples/axum_sqlx.rs",
     ];
     let running = programs.map(|path| lines(&read(&format!("txn/txn-sdk/{path}"))));
-    let pages = ["docs/how-to/sdk.md", "README.md", "README.zh-CN.md"].map(read).concat();
+    let mut pages = ["docs/how-to/migrations.md", "README.md", "README.zh-CN.md"].map(read).concat();
+    for guide in std::fs::read_dir(workspace().join("docs/how-to/rust")).unwrap() {
+        pages.push_str(&std::fs::read_to_string(guide.unwrap().path()).unwrap());
+    }
     let shown: Vec<&str> = pages.split("```rust\n").skip(1).filter_map(|text| text.split("```").next()).collect();
     assert!(shown.len() > 12, "{} pieces", shown.len());
     for piece in shown {

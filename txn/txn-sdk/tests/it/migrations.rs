@@ -153,7 +153,7 @@ async fn the_error_names_the_file_to_apply<D: TestDatabase>(engine: DatabaseEngi
     }
 }
 
-/// docs/how-to/sdk.md shows the line that migrates.
+/// docs/how-to/migrations.md shows the line that migrates.
 #[tokio::test]
 async fn a_migration_in_rust_creates_the_tables() -> anyhow::Result<()> {
     let shop = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;

@@ -1,5 +1,5 @@
 //! A consumer that handles the messages of a key in the order of their commits, and what its failures do. The recipe in
-//! docs/how-to/sdk.md shows pieces of this file.
+//! docs/how-to/rust/order.md shows pieces of this file.
 
 use anyhow::{Result, ensure};
 use mq_admin::{Admin, GroupConsumers, InboxRepeatOutcome};

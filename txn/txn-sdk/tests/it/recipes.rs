@@ -1,4 +1,4 @@
-//! The recipes of docs/how-to/sdk.md. The page shows pieces of this file, and a test in `examples.rs` compares them.
+//! The recipes of docs/how-to/rust/. The pages show pieces of this file, and a test in `examples.rs` compares them.
 
 use std::time::Duration;
 

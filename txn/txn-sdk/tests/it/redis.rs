@@ -1,5 +1,5 @@
 //! A reservation in Redis as the truth about a transaction: reserve and check are one script each, as
-//! docs/how-to/sdk.md shows them, on a real redis-server.
+//! docs/how-to/rust/redis.md shows them, on a real redis-server.
 
 use std::time::Duration;
 
@@ -101,8 +101,8 @@ async fn a_reservation_and_its_checkback_never_both_win() {
 
 #[test]
 fn the_page_shows_these_scripts() {
-    let page = std::fs::read_to_string(workspace().join("docs/how-to/sdk.md")).unwrap();
+    let page = std::fs::read_to_string(workspace().join("docs/how-to/rust/redis.md")).unwrap();
     for script in [RESERVE, CHECK] {
-        assert!(page.contains(script.trim()), "docs/how-to/sdk.md has no longer:\n{script}");
+        assert!(page.contains(script.trim()), "docs/how-to/rust/redis.md has no longer:\n{script}");
     }
 }

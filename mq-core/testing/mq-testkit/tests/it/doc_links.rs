@@ -78,6 +78,17 @@ fn every_link_in_a_page_resolves() {
 }
 
 #[test]
+fn table_of_contents_lists_every_page() {
+    let docs = workspace().join("docs");
+    let summary = docs.join("SUMMARY.md");
+    let text = fs::read_to_string(&summary).unwrap();
+    let listed: Vec<_> = local_links(&text).into_iter().map(|link| docs.join(link)).collect();
+    let mut missing = markdown_pages();
+    missing.retain(|page| page.starts_with(&docs) && *page != summary && !listed.contains(page));
+    assert!(missing.is_empty(), "docs/SUMMARY.md lacks {missing:#?}");
+}
+
+#[test]
 fn every_page_that_a_file_names_exists() {
     let mut checked = 0;
     let mut missing = Vec::new();

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -22,20 +22,10 @@ enum CodeSupport {
     Handled,
     /// Handled by a name server with a controller, and unknown to one without.
     Controller,
-    /// Always rejected, with this response code.
-    Rejected(i32),
+    Unsupported,
 }
 
 impl CodeSupport {
-    fn parse(cell: &str) -> Option<Self> {
-        match cell.split_once(' ') {
-            None if cell == "handled" => Some(Self::Handled),
-            None if cell == "controller" => Some(Self::Controller),
-            Some(("rejected", code)) => code.parse().ok().map(Self::Rejected),
-            _ => None,
-        }
-    }
-
     /// Sends an empty request. A server that handles the code rejects the request as malformed.
     fn probe(server: SocketAddr, code: i32) -> Result<i32> {
         let mut peer = BlockingFrameClient::connect(server)?;
@@ -46,8 +36,7 @@ impl CodeSupport {
     fn matches(self, response_code: i32) -> bool {
         match self {
             Self::Handled => response_code != response::REQUEST_CODE_NOT_SUPPORTED,
-            Self::Controller => response_code == response::REQUEST_CODE_NOT_SUPPORTED,
-            Self::Rejected(code) => response_code == code,
+            Self::Controller | Self::Unsupported => response_code == response::REQUEST_CODE_NOT_SUPPORTED,
         }
     }
 
@@ -56,7 +45,7 @@ impl CodeSupport {
     }
 }
 
-/// A row of the page: `| code | name | broker | name server | remark |`.
+/// A row of the page: `| code | name | served by | remark |`.
 struct RequestCodeRow {
     name: String,
     broker: CodeSupport,
@@ -67,12 +56,16 @@ fn rows() -> Result<BTreeMap<i32, RequestCodeRow>> {
     let mut rows = BTreeMap::new();
     for line in PAGE.lines() {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let [_, code, name, broker, name_server, _, _] = cells[..] else { continue };
+        let [_, code, name, served_by, _, _] = cells[..] else { continue };
         let Ok(code) = code.parse::<i32>() else { continue };
-        let support = |cell| {
-            CodeSupport::parse(cell).with_context(|| format!("docs/reference/protocol.md, code {code}: {cell:?}"))
+        let (broker, name_server) = match served_by {
+            "broker" => (CodeSupport::Handled, CodeSupport::Unsupported),
+            "name server" => (CodeSupport::Unsupported, CodeSupport::Handled),
+            "controller" => (CodeSupport::Unsupported, CodeSupport::Controller),
+            "none" => (CodeSupport::Unsupported, CodeSupport::Unsupported),
+            _ => bail!("docs/reference/protocol.md, code {code}: unknown server {served_by:?}"),
         };
-        let row = RequestCodeRow { name: name.into(), broker: support(broker)?, name_server: support(name_server)? };
+        let row = RequestCodeRow { name: name.into(), broker, name_server };
         ensure!(rows.insert(code, row).is_none(), "docs/reference/protocol.md has code {code} twice");
     }
     Ok(rows)

@@ -107,7 +107,7 @@ fn clients_lose_nothing_when_master_is_killed() {
     println!("{text}{}", assert_one_outcome_each(&group, &transactions));
 }
 
-/// Follows the steps of docs/how-to/operations.md. The former master relays until the Java client has refreshed its
+/// Follows the steps of docs/how-to/cluster/restart.md. The former master relays until the Java client has refreshed its
 /// routes, but for 35 s at most. Java's default of 30 s leaves a crowded machine too little of that, so only the full
 /// proof uses it. The timeouts are long for the same reason.
 #[test]

@@ -1,4 +1,4 @@
-//! Runs the code blocks of "Start a group" in `docs/how-to/operations.md`, on three hosts in network namespaces. Only the
+//! Runs the code blocks of "Start a group" in `docs/how-to/cluster/replica-group.md`, on three hosts in network namespaces. Only the
 //! addresses and the directories differ from the page.
 
 use std::fs;
@@ -16,14 +16,14 @@ use mq_testkit::child::LoggedChild;
 use mq_testkit::process::{START_TIMEOUT, is_ready_in, mq_binary};
 use tempfile::TempDir;
 
-pub(crate) const PAGE: &str = include_str!("../../../../../../docs/how-to/operations.md");
+pub(crate) const PAGE: &str = include_str!("../../../../../../docs/how-to/cluster/replica-group.md");
 pub(crate) const MACHINES: usize = 3;
 /// The operator and the client run on the router, in this directory.
 pub(crate) const OPERATOR: usize = MACHINES;
 
 /// Returns the section's code blocks without their fences.
 fn code_blocks() -> Vec<&'static str> {
-    let section = PAGE.split("\n### ").find(|section| section.starts_with("Start a group\n")).unwrap();
+    let section = PAGE.split("\n## ").find(|section| section.starts_with("Start a group\n")).unwrap();
     section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Both brokers are killed, and our slave is started as the master, as `docs/how-to/operations.md` describes.
+//! Both brokers are killed, and our slave is started as the master, as `docs/how-to/cluster/promote.md` describes.
 
 use std::future::ready;
 use std::sync::Arc;
