@@ -95,6 +95,16 @@ $(own_deny)/bin/cargo-deny: | rust
 audit: rust $(deny_program) ## Checks the Rust dependencies for advisories, licences and sources, by deny.toml
 	$(deny_program) --locked check $(ARGS) advisories licenses sources
 
+mdbook_version := 0.5.2
+own_mdbook := target/mdbook-$(mdbook_version)
+
+$(own_mdbook)/bin/mdbook:
+	$(call install_tool,$(own_mdbook),$(mdbook_version))
+
+.PHONY: docs
+docs: node $(own_mdbook)/bin/mdbook ## The documentation as a searchable site: target/docs/index.html
+	$(own_mdbook)/bin/mdbook build docs
+
 server_programs := ip nsenter redis-server nginx initdb mariadb-install-db my_print_defaults
 # The tests of the pages run the commands that these show, lock a database, and read Chinese.
 browser_programs := chromium curl sqlite3 chinese-font
