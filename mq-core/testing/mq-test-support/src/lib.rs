@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_types, reason = "the blocking client has no runtime, so it cannot use mq-net")]
 
 mod blocking_client;
+mod case_table;
 mod client;
 mod golden;
 mod pages;
@@ -14,6 +15,7 @@ mod server_thread;
 mod wait;
 
 pub use blocking_client::BlockingFrameClient;
+pub use case_table::{Case, assert_cases};
 pub use client::FrameClient;
 pub use golden::{assert_golden_json, assert_golden_text};
 pub use pages::{markdown_pages, workspace, workspace_files};

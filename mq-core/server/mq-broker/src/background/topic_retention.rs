@@ -62,14 +62,7 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
         }
         let [expired, expiring] = found;
         for (index, (name, _)) in topics.iter().enumerate() {
-            // The archive knows coarser times than the store, and must not bring messages back. A changed retention may.
-            let kept = former.get(name).filter(|former| former.retention == retention);
-            let mut expiry = TopicExpiry {
-                retention,
-                expired: highest(expired.get(index), kept.map(|kept| &kept.expired)),
-                expiring: highest(expiring.get(index), kept.map(|kept| &kept.expiring)),
-                lite_expiring: kept.map_or(LogOffset::ZERO, |kept| kept.lite_expiring),
-            };
+            let mut expiry = next_expiry(former.get(name), retention, expired.get(index), expiring.get(index));
             if broker.log.archive.is_some() && broker.delivery.lite.get(name).is_some() {
                 match log_end_below(broker, name.clone(), expiry.expiring.clone()).await {
                     Ok(end) => expiry.lite_expiring = expiry.lite_expiring.max(end),
@@ -162,6 +155,23 @@ fn for_each_queue(topics: &[(String, u32)], offset: impl Fn(&str, QueueId) -> Qu
     topics.iter().map(|(topic, queues)| (0..*queues).map(|queue| offset(topic, QueueId(queue))).collect()).collect()
 }
 
+/// Returns a topic's expiry after a round has found these offsets. `None`: the round has failed to read them.
+fn next_expiry(
+    former: Option<&TopicExpiry>,
+    retention: Duration,
+    expired: Option<&Vec<QueueOffset>>,
+    expiring: Option<&Vec<QueueOffset>>,
+) -> TopicExpiry {
+    // The archive knows coarser times than the store, and must not bring messages back. A changed retention may.
+    let kept = former.filter(|former| former.retention == retention);
+    TopicExpiry {
+        retention,
+        expired: highest(expired, kept.map(|kept| &kept.expired)),
+        expiring: highest(expiring, kept.map(|kept| &kept.expiring)),
+        lite_expiring: kept.map_or(LogOffset::ZERO, |kept| kept.lite_expiring),
+    }
+}
+
 /// Returns the higher offset of each queue.
 fn highest(one: Option<&Vec<QueueOffset>>, other: Option<&Vec<QueueOffset>>) -> Vec<QueueOffset> {
     let lists = || one.into_iter().chain(other);
@@ -207,4 +217,21 @@ fn archived_positions(broker: &Broker) -> Vec<((String, QueueId), QueueOffset)> 
     }
     fastrand::shuffle(&mut positions);
     positions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_offsets_fall_only_when_the_retention_changes() {
+        let former = next_expiry(None, Duration::from_secs(1), Some(&vec![QueueOffset(5); 2]), None);
+        for (seconds, found, expected) in
+            [(1, Some([4, 6]), [5, 6]), (1, None, [5, 5]), (2, Some([4, 6]), [4, 6]), (2, None, [0, 0])]
+        {
+            let found = found.map(|offsets| offsets.map(QueueOffset).to_vec());
+            let next = next_expiry(Some(&former), Duration::from_secs(seconds), found.as_ref(), None);
+            assert_eq!([0, 1].map(|queue| next.expired(QueueId(queue)).0), expected, "{seconds} s, {found:?}");
+        }
+    }
 }
