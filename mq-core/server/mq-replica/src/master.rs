@@ -108,7 +108,8 @@ impl ReplicationMaster {
         let mut in_sync = self.in_sync.lock();
         let before = in_sync.committed();
         update(&mut in_sync);
-        in_sync.decide(self.store.durable(), self.clock.uptime());
+        let durable = self.store.durable();
+        in_sync.decide(durable, self.clock.uptime());
         let replicas = in_sync.replicas();
         match self.replicas.swap(replicas, Ordering::Relaxed) {
             former if former > replicas => {
@@ -119,8 +120,11 @@ impl ReplicationMaster {
         }
         // This comes first, because the responses that the commit releases depend on it.
         self.fully_copied.store(in_sync.fully_copied().0, Ordering::Release);
-        if self.rules.waits && in_sync.committed() > before {
-            self.store.set_committed(in_sync.committed());
+        let committed = in_sync.committed();
+        if self.rules.waits && committed != before {
+            assert!((before..=durable).contains(&committed), "the mark {committed} lies within {before}..={durable}");
+            assert!(replicas >= self.rules.min_replicas, "a commit needs minInSyncReplicas, and has {replicas}");
+            self.store.set_committed(committed);
         }
     }
 

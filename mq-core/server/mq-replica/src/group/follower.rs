@@ -170,6 +170,7 @@ impl Follower {
     async fn adopt(&self, cut: LogOffset, epochs: EpochHistory) -> Result<(), ReplicationConnectionError> {
         let (member, store) = (self.member.clone(), self.store.clone());
         let adopting = spawn_blocking(move || {
+            assert!(store.is_follower(), "only a slave cuts its log or takes another replica's epochs");
             let (cut, end) = (cut.max(store.min_local()), store.end());
             if cut < end {
                 // A mark above the cut would show the bytes that come instead.
@@ -182,6 +183,7 @@ impl Follower {
                 }
                 warn!(from = %cut, to = %end, "the end of the log is cut: no master has committed it");
             }
+            assert!(store.end() <= cut, "the log ends at or before {cut} when it takes the master's epochs");
             Ok(member.identity.change(|identity| (identity.epochs, identity.bootstrap) = (epochs, false))?)
         });
         adopting.await.map_err(io::Error::other)?
@@ -223,6 +225,7 @@ impl Follower {
             }
             if assembler.store_if_due(&input).await? && head.committed.min(self.store.end()) > committed {
                 committed = head.committed.min(self.store.end());
+                assert!(self.store.is_follower(), "only a slave takes another replica's committed mark");
                 self.store.set_committed(committed);
             }
         }

@@ -74,6 +74,8 @@ impl Leader {
         // After a crash, the log must not end before its last epoch begins.
         store.flush().map_err(io::Error::other)?;
         let opened = EpochStart { epoch, start: store.end(), nonce: random_u64() };
+        assert!(store.is_follower(), "a master saves its epoch before it appends");
+        assert!(opened.start <= store.durable(), "an epoch begins within the durable log: {opened:?}");
         member.identity.change(|identity| identity.epochs.open(opened))?;
         member.set_problem(None);
         let (durable, wakeup) = (durable::watch(&store), watch::Sender::new(()));
@@ -213,10 +215,14 @@ impl Leader {
         let mut set = self.set.lock();
         let before = set.committed();
         let result = update(&mut set);
-        set.decide(MasterLogOffsets { durable: self.store.durable(), end: self.store.end() }, self.now());
+        let durable = self.store.durable();
+        set.decide(MasterLogOffsets { durable, end: self.store.end() }, self.now());
         self.has_min.store(set.has_min(), Ordering::Relaxed);
-        if set.committed() > before {
-            self.store.set_committed(set.committed());
+        let committed = set.committed();
+        if committed != before {
+            assert!((before..=durable).contains(&committed), "the mark {committed} lies within {before}..={durable}");
+            assert!(set.has_min(), "a commit needs the minimum of replicas in the in-sync set");
+            self.store.set_committed(committed);
         }
         let confirmed = set.confirmed_round();
         self.confirmed.send_if_modified(|known| {
