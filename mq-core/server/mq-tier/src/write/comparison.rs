@@ -193,12 +193,4 @@ impl Comparison {
         self.chain.truncate(self.verified);
         Ok(())
     }
-
-    /// Returns true if the history's own objects show that it is this log's.
-    pub(super) fn is_proven(&self, survey: &Survey) -> bool {
-        let own = survey.manifest.own;
-        let has_no_own_log = survey.end().0 <= own.start && (survey.floor..=survey.committed).contains(&own.start);
-        let has_equal = self.last_equal.is_some_and(|equal| equal.history == own.history);
-        self.conflict.is_none() && (has_equal || has_no_own_log)
-    }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, UnixMillis};
 
+use super::decision::{has_expired, is_abandoned};
 use super::{ArchiveContext, Writer};
 use crate::error::TierError;
 use crate::format::names::{HistoryId, LogObject, folder_of};
@@ -15,7 +16,7 @@ const MAX_PLANNED_PARTS: usize = 1024;
 
 type Retention<'r> = &'r (dyn Fn(&str) -> Duration + Sync);
 
-/// Returns the end of the oldest parts that are over, or the marker if an earlier expiry has not deleted everything.
+/// Returns the end of the oldest expired parts, or the marker if an earlier expiry has not deleted everything.
 pub(crate) async fn plan_expiry(
     context: &ArchiveContext,
     view: &ArchiveView,
@@ -26,11 +27,11 @@ pub(crate) async fn plan_expiry(
     let min_local = context.store.min_local();
     let mut end = catalog.expired;
     for _ in 0..MAX_PLANNED_PARTS {
-        let part = catalog.part_from(end, min_local).await?;
-        let Some(part) = part.filter(|part| part.log.end <= min_local) else { break };
+        let Some(part) = catalog.part_from(end, min_local).await? else { break };
         let follows_missing = catalog.missing(end..part.log.start).is_some();
         let kept_for = longest_retention(view, part, follows_missing, retention).await?;
-        if now.since(newest_time(view, part, now).await?) < kept_for {
+        let age = now.since(newest_time(view, part, now).await?);
+        if !has_expired(&part, age, kept_for, min_local) {
             break;
         }
         end = part.log.end;
@@ -76,20 +77,30 @@ async fn longest_retention(
     Ok(topics.into_iter().map(retention).max().unwrap_or_default())
 }
 
-/// Returns the keys of expired parts in the first folder that has some.
-async fn expired_parts(view: &ArchiveView) -> Result<Vec<String>, TierError> {
+/// Returns the expired parts in the first folder that has some.
+async fn expired_parts(view: &ArchiveView) -> Result<Vec<LogObject>, TierError> {
     let bucket = &view.catalog.cache.bucket;
     for span in view.catalog.manifest.spans_in(LogOffset::ZERO..view.catalog.expired) {
         let folders = folder_of(span.start)..=folder_of(span.end);
         for folder in bucket.folders(span.history).await?.into_iter().filter(|folder| folders.contains(folder)) {
-            let parts = bucket.parts(span.history, folder).await?;
-            let keys: Vec<String> = parts.iter().filter(|part| span.contains(part)).map(LogObject::key).collect();
-            if !keys.is_empty() {
-                return Ok(keys);
+            let mut parts = bucket.parts(span.history, folder).await?;
+            parts.retain(|part| span.contains(part));
+            if !parts.is_empty() {
+                return Ok(parts);
             }
         }
     }
     Ok(Vec::new())
+}
+
+/// Every deletion of a part passes through here.
+async fn delete_parts(view: &ArchiveView, parts: &[LogObject]) -> Result<(), TierError> {
+    let catalog = &view.catalog;
+    for part in parts {
+        let is_in_history = catalog.manifest.spans().any(|span| span.contains(part));
+        assert!(!is_in_history || part.log.end <= catalog.expired, "a part stays until a marker covers it: {part:?}");
+    }
+    catalog.cache.bucket.delete(parts.iter().map(LogObject::key).collect()).await
 }
 
 impl Writer {
@@ -98,7 +109,12 @@ impl Writer {
         let bucket = context.bucket();
         let mut view = self.writable_view().await?.ok_or_else(|| bucket.not_ready())?;
         let id = view.catalog.manifest.id();
-        if let Some(last) = view.catalog.part_before(end.min(context.store.min_local())).await? {
+        let min_local = context.store.min_local();
+        if let Some(last) = view.catalog.part_before(end.min(min_local)).await? {
+            assert!(
+                last.log.end <= end && last.log.end <= min_local,
+                "a young or local part does not expire: {last:?}"
+            );
             self.mark_stale();
             bucket.put_marker(id, last.log.end).await?;
             self.refresh(ArchiveRole::Leader, false).await?;
@@ -106,12 +122,12 @@ impl Writer {
         }
         let mut deleted = Vec::new();
         // A listing that still shows the deleted parts must not make this loop endless.
-        while let keys = expired_parts(&view).await?
-            && !keys.is_empty()
-            && keys != deleted
+        while let parts = expired_parts(&view).await?
+            && !parts.is_empty()
+            && parts != deleted
         {
-            bucket.delete(keys.clone()).await?;
-            deleted = keys;
+            delete_parts(&view, &parts).await?;
+            deleted = parts;
         }
         let older = bucket.markers(id).await?.into_iter().filter(|marker| *marker < view.catalog.expired);
         bucket.delete(older.map(|marker| id.marker(marker)).collect()).await?;
@@ -135,12 +151,13 @@ impl Writer {
         let older = bucket.histories().await?.into_iter().filter(|history| history.id < current);
         bucket.delete(older.map(|history| history.id.manifest()).collect()).await?;
         let mut histories = bucket.directories("", HistoryId::parse).await?;
-        histories.retain(|id| *id != current && id.generation <= current.generation);
+        histories.retain(|id| is_abandoned(*id, current));
         for id in histories {
+            assert_ne!(id, current, "the current history keeps its tails and markers");
             for folder in bucket.folders(id).await? {
                 let mut parts = bucket.parts(id, folder).await?;
                 parts.retain(|part| !manifest.spans().any(|span| span.contains(part)));
-                bucket.delete(parts.iter().map(LogObject::key).collect()).await?;
+                delete_parts(&view, &parts).await?;
             }
             bucket.delete(bucket.tails(id).await?.iter().map(LogObject::key).collect()).await?;
             bucket.delete(bucket.markers(id).await?.into_iter().map(|end| id.marker(end)).collect()).await?;

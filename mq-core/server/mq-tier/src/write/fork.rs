@@ -17,7 +17,7 @@ use crate::format::seal::random;
 use crate::history::{Manifest, Span};
 use crate::options::ArchiveRole;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ForkReason {
     /// The bucket is empty, or the log has lost bytes that were not archived.
     Automatic,
@@ -125,7 +125,9 @@ impl Writer {
         let id = draft.cursor.manifest.id();
         let newest = context.bucket().histories().await?.last().map(|history| history.id);
         if newest == draft.supersedes {
-            context.bucket().put_manifest(&draft.cursor.manifest).await?;
+            let manifest = &draft.cursor.manifest;
+            assert!(manifest.is_valid(id), "readers accept a new manifest: {manifest:?}");
+            context.bucket().put_manifest(manifest).await?;
         }
         if newest == draft.supersedes || newest == Some(id) {
             run_blocking(move || context.pin.set(id)).await?;

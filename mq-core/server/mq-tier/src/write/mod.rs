@@ -1,9 +1,11 @@
-//! Keeps the bucket equal to the log. [`Writer`] has the state, and one call at a time changes it.
+//! Keeps the bucket equal to the log. [`Writer`] has the state, and one call at a time changes it. The rules
+//! are in `decision.rs`, and the other files gather its inputs and carry out its results.
 //!
 //! Every step may be cancelled at an `await`. It marks the listing as stale before it changes the bucket, and changes
 //! its own state only after the bucket has responded.
 
 mod comparison;
+mod decision;
 mod expiry;
 mod fork;
 pub(crate) mod pin;
@@ -15,8 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use comparison::VerifiedObjects;
+use decision::{Step, next_step};
 pub(crate) use expiry::plan_expiry;
-use fork::{Draft, ForkReason};
+use fork::Draft;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::record_view::RecordView;
 use mq_store::{Clock, Store};
@@ -156,40 +159,35 @@ impl Writer {
         }
         let has_upload = role == ArchiveRole::Leader && self.due_upload(flush_to).is_some();
         let unlisted_uploads = std::mem::take(&mut self.unlisted_uploads);
-        let is_listed = !(has_upload && unlisted_uploads > 0) && (has_upload || self.is_listing_due(role));
+        let is_listed = if has_upload { unlisted_uploads == 0 } else { self.is_listing_due(role) };
         if is_listed || self.has_changed(role) {
             self.refresh(role, false).await?;
         }
-        if role == ArchiveRole::Leader
-            && !self.state.has_unverified
-            && let Some(reason) = self.automatic_fork()
-        {
-            return self.begin_draft(reason).await.map(|()| true);
+        let log = self.context.store.min_local()..self.context.store.high_watermark();
+        match next_step(&self.state, role, self.context.pin.get(), log)? {
+            Step::Wait => Ok(false),
+            Step::Verify => Ok(true),
+            Step::Fork(reason) => self.begin_draft(reason).await.map(|()| true),
+            Step::Upload => {
+                let allowance = if is_listed { UPLOADS_PER_LISTING } else { unlisted_uploads };
+                let has_uploaded = self.upload(flush_to, allowance).await?;
+                let has_more_tails = self.delete_covered_tails().await?;
+                Ok(has_uploaded || has_more_tails || self.state.has_unverified)
+            }
         }
-        if let Some(conflict) = &self.state.conflict {
-            return if self.state.has_unverified { Ok(true) } else { Err(conflict.clone()) };
-        }
-        if role == ArchiveRole::Follower {
-            return self.state.damage.clone().map_or(Ok(self.state.has_unverified), Err);
-        }
-        let has_uploaded =
-            self.upload(flush_to, if is_listed { UPLOADS_PER_LISTING } else { unlisted_uploads }).await?;
-        let has_deleted = self.delete_covered_tails().await?;
-        Ok(has_uploaded || has_deleted || self.state.has_unverified)
     }
 
     /// Uploads everything that is committed now.
     pub(crate) async fn flush(&mut self) -> Result<(), TierError> {
         let committed = self.context.store.high_watermark();
         self.mark_stale();
-        let is_done = |writer: &Self| {
-            let is_uploaded = writer.state.cursor.as_ref().is_some_and(|cursor| cursor.uploaded_end >= committed);
-            is_uploaded && writer.draft.is_none() && writer.unlisted_uploads == 0
-        };
-        let mut was_done = false;
-        // The step after the last upload lists it, so that readers know it. Later appends do not prolong the flush.
-        while self.step(ArchiveRole::Leader, committed).await? && !was_done {
-            was_done = is_done(self);
+        while self.step(ArchiveRole::Leader, committed).await? {
+            let is_uploaded = self.state.cursor.as_ref().is_some_and(|cursor| cursor.uploaded_end >= committed);
+            if is_uploaded && self.draft.is_none() && self.unlisted_uploads == 0 {
+                // One more step lists the last upload, so that readers know it. Later appends do not prolong the flush.
+                self.step(ArchiveRole::Leader, committed).await?;
+                break;
+            }
         }
         if self.state.cursor.is_some() || committed <= self.context.store.min_local() {
             Ok(())
@@ -212,20 +210,6 @@ impl Writer {
         context.is_stale.load(Ordering::Relaxed)
             || age >= context.options.tail_interval
             || is_undecided && last.committed != context.store.high_watermark()
-    }
-
-    fn automatic_fork(&self) -> Option<ForkReason> {
-        let store = &self.context.store;
-        if self.state.conflict.is_some() {
-            return None;
-        }
-        if self.context.pin.get().is_some_and(|pin| pin.restored_end.is_some()) {
-            return Some(ForkReason::Requested);
-        }
-        let has_gap = self.state.cursor.as_ref().is_some_and(|cursor| cursor.parts_end < store.min_local());
-        let is_first = self.state.newest.is_none();
-        let has_log = store.high_watermark() > store.min_local();
-        (has_log && (is_first || has_gap)).then_some(ForkReason::Automatic)
     }
 
     fn due_upload(&mut self, flush_to: LogOffset) -> Option<DueUpload> {
@@ -258,7 +242,9 @@ impl Writer {
     }
 
     async fn delete_covered_tails(&mut self) -> Result<bool, TierError> {
+        let parts_end = self.state.cursor.as_ref().map_or(LogOffset::ZERO, |cursor| cursor.parts_end);
         let tails = &mut self.state.covered_tails;
+        assert!(tails.iter().all(|tail| tail.log.end <= parts_end), "a tail stays until parts cover it: {parts_end}");
         let count = tails.len().min(TAILS_PER_STEP);
         self.context.bucket().delete(tails[..count].iter().map(|tail| tail.key()).collect()).await?;
         tails.drain(..count);

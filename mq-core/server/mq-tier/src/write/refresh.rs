@@ -1,4 +1,4 @@
-//! Lists the bucket, decides which history this node follows, and tells the readers.
+//! Lists the bucket, finds the history that this node follows, and tells the readers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,6 +8,7 @@ use mq_protocol::ids::LogOffset;
 use tokio::time::Instant;
 
 use super::comparison::{Comparison, Survey, conflict};
+use super::decision::{Access, HistoryAction, HistorySearch, redundant_copies};
 use super::upload::UploadCursor;
 use super::{ListingContext, Writer};
 use crate::error::TierError;
@@ -25,7 +26,7 @@ const MAX_CANDIDATES: usize = 8;
 #[derive(Default)]
 pub(super) struct BucketState {
     pub(super) newest: Option<HistoryId>,
-    /// The history that has this log, as far as it does.
+    /// The history that matches a prefix of the local log.
     pub(super) view: Option<Arc<ArchiveView>>,
     /// How far that history has any log.
     pub(super) bucket_end: LogOffset,
@@ -37,15 +38,6 @@ pub(super) struct BucketState {
     pub(super) has_unverified: bool,
     pub(super) conflict: Option<TierError>,
     pub(super) damage: Option<TierError>,
-}
-
-#[derive(Default)]
-struct Choice {
-    history: Option<(Survey, Comparison)>,
-    conflict: Option<TierError>,
-    /// The history is pinned, and no newer one is in doubt.
-    is_current: bool,
-    is_wrong_bucket: bool,
 }
 
 impl Writer {
@@ -65,7 +57,17 @@ impl Writer {
         // It is read first, because its manifest may be newer than the listing otherwise.
         let expected = context.progress.lock().expected;
         let histories = context.bucket().histories().await?;
-        let Choice { history, conflict, is_current, is_wrong_bucket } = self.choose(&histories, expected, role).await?;
+        let mut search = HistorySearch { role, pin: context.pin.get(), expected, access: Access::Writable };
+        let history = self.choose(&mut search, &histories).await?;
+        let is_writable = search.access == Access::Writable;
+        let is_wrong_bucket = search.pin.is_none() && matches!(search.access, Access::Missing(_));
+        let of_manifest = |id: HistoryId, reason: &str| Some(conflict(&context, &id.manifest(), reason));
+        let conflict = match search.access {
+            Access::Writable | Access::ReadOnly => None,
+            Access::Conflict(error) => Some(error),
+            Access::Unrelated(id) => of_manifest(id, "is a history that has nothing in common with the log"),
+            Access::Missing(id) => of_manifest(id, "is the history of this log, but is missing"),
+        };
         let is_empty = histories.is_empty() && conflict.is_none();
         let is_known = is_empty || history.is_some();
         context.progress.lock().is_empty = is_empty;
@@ -79,7 +81,7 @@ impl Writer {
             let view = self.view_of(&survey, &comparison, skips_damage).await;
             // Local segments are the only copy of what follows a damaged newest part.
             let view = view.inspect_err(|_| context.progress.lock().removable_until = LogOffset::ZERO)?;
-            self.follow(&mut state, Arc::new(view), &survey, comparison, is_current).await?;
+            self.follow(&mut state, Arc::new(view), &survey, comparison, is_writable).await?;
         }
         if is_known {
             context.progress.lock().listed_min_local = listing.min_local;
@@ -95,62 +97,29 @@ impl Writer {
     /// Finds the newest history that has this log, and pins it.
     async fn choose(
         &mut self,
+        search: &mut HistorySearch,
         histories: &[ListedHistory],
-        expected: Option<HistoryId>,
-        role: ArchiveRole,
-    ) -> Result<Choice, TierError> {
-        let context = self.context.clone();
-        let pin = context.pin.get();
-        let pinned = pin.map(|pin| pin.history);
+    ) -> Result<Option<(Survey, Comparison)>, TierError> {
+        let pinned = search.pin.map(|pin| pin.history);
         let newer = histories.iter().rev().take(MAX_CANDIDATES).filter(|history| Some(history.id) > pinned);
         let candidates: Vec<_> = newer.chain(histories.iter().find(|it| Some(it.id) == pinned)).copied().collect();
-        let mut choice = Choice::default();
-        let mut is_newest = true;
+        let mut fallback = None;
         for history in candidates {
-            let (survey, comparison) = self.compare(history, role).await?;
-            let is_pinned = Some(history.id) == pinned;
-            // A follower, or a leader whose log is not committed yet, may still find an equal object.
-            let is_final = role == ArchiveRole::Leader && survey.end().0 <= survey.committed;
-            // The former master may have uploaded only log that is older than this node's files.
-            let is_inherited = is_final && Some(history.id) == expected && comparison.conflict.is_none();
-            let is_proven = is_inherited || comparison.is_proven(&survey);
-            choice.conflict = choice.conflict.or_else(|| comparison.conflict.clone());
-            if is_pinned || is_proven {
-                let restored_end = pin.filter(|_| is_pinned).and_then(|pin| pin.restored_end);
-                // A restored slave may copy a master that continues the history. Then no fork will come.
-                let is_continued = restored_end
-                    .is_some_and(|end| is_proven && comparison.last_equal.is_some_and(|equal| equal.log.start > end));
-                if !is_pinned || is_continued {
-                    let context = context.clone();
-                    run_blocking(move || context.pin.set(history.id)).await?;
+            let (survey, comparison) = self.compare(history, search.role).await?;
+            match search.on_compared(&survey, &comparison) {
+                HistoryAction::Skip => {}
+                HistoryAction::KeepAsFallback => fallback = fallback.or(Some((survey, comparison))),
+                HistoryAction::Follow => return Ok(Some((survey, comparison))),
+                HistoryAction::PinAndFollow => {
+                    let context = self.context.clone();
+                    blocking(move || context.pin.set(history.id)).await??;
                     tracing::info!(history = %history.id, "the tier follows this history");
+                    return Ok(Some((survey, comparison)));
                 }
-                let is_restored = restored_end.is_some() && !is_continued;
-                let conflict = choice.conflict.filter(|_| !is_restored);
-                let is_current = is_newest && !is_restored && conflict.is_none();
-                return Ok(Choice {
-                    history: Some((survey, comparison)),
-                    conflict,
-                    is_current,
-                    is_wrong_bucket: false,
-                });
             }
-            if is_final {
-                let reason = "is a history that has nothing in common with the log";
-                choice.conflict.get_or_insert_with(|| conflict(&context, &history.id.manifest(), reason));
-            }
-            if pinned.is_none() && choice.history.is_none() && comparison.last_equal.is_some() {
-                choice.history = Some((survey, comparison));
-            }
-            is_newest = false;
         }
-        let unlisted = expected.filter(|expected| histories.iter().all(|history| history.id != *expected));
-        choice.is_wrong_bucket = pinned.is_none() && unlisted.is_some();
-        if let Some(missing) = pinned.or(unlisted) {
-            choice.conflict =
-                Some(conflict(&context, &missing.manifest(), "is the history of this log, but is missing"));
-        }
-        Ok(choice)
+        search.on_exhausted(histories.iter().map(|history| history.id));
+        Ok(fallback)
     }
 
     async fn compare(&mut self, history: ListedHistory, role: ArchiveRole) -> Result<(Survey, Comparison), TierError> {
@@ -211,32 +180,37 @@ impl Writer {
         view: Arc<ArchiveView>,
         survey: &Survey,
         comparison: Comparison,
-        is_current: bool,
+        is_writable: bool,
     ) -> Result<(), TierError> {
         let context = &self.context;
         let parts_end = survey.manifest.skip_gap(view.catalog.end());
         let uploaded_end = if comparison.conflict.is_none() { tails_end(parts_end, &survey.tails) } else { parts_end };
-        let verified = &comparison.chain[..comparison.verified];
-        let verified_end = verified.last().map_or(view.catalog.listed_end, |last| last.log.end);
+        let (removable_until, covered_tails) = if is_writable {
+            redundant_copies(survey, &comparison, view.catalog.listed_end..view.catalog.end())
+        } else {
+            (LogOffset::ZERO, Vec::new())
+        };
+        assert!(
+            removable_until <= parts_end.min(survey.committed),
+            "a segment stays until parts cover it: {parts_end}"
+        );
         state.bucket_end = survey.end().0;
         state.listed_parts_end = survey.parts.last().map_or(parts_end, |last| last.log.end);
         state.has_unverified = comparison.has_unverified;
         state.damage = comparison.damage;
-        if is_current && state.bucket_end <= survey.committed {
+        if is_writable && state.bucket_end <= survey.committed {
             let previous = view.newest.clone();
             let manifest = survey.manifest.clone();
             state.cursor = Some(UploadCursor { manifest, expired: survey.expired, parts_end, uploaded_end, previous });
-            state.covered_tails = survey.tails.iter().filter(|tail| tail.log.end <= verified_end).copied().collect();
+            state.covered_tails = covered_tails;
         }
         if self.state.view.as_ref().map_or(LogOffset::ZERO, |old| old.catalog.expired) < survey.expired {
             let files = context.key_files.clone();
             let expired = survey.expired;
             run_blocking(move || files.remove_below(expired)).await;
         }
-        // The segment of the last object stays, so that a new replica has bytes to compare.
-        let kept = comparison.last_equal.filter(|_| is_current).map_or(LogOffset::ZERO, |last| last.log.start);
         let mut progress = context.progress.lock();
-        progress.removable_until = survey.manifest.skip_gap(verified_end).min(kept);
+        progress.removable_until = removable_until;
         progress.uploaded_end = uploaded_end;
         progress.view = Some(view.clone());
         state.view = Some(view);

@@ -57,10 +57,10 @@ impl UploadCursor {
     ) -> Result<Option<LogObject>, TierError> {
         let cursor = self.clone();
         let shared = context.clone();
-        let Some(encoded) = run_blocking(move || cursor.encode_next(&shared, allows_tail)).await? else {
-            return Ok(None);
-        };
-        let EncodedObject { object, chunks, directory } = encoded;
+        let committed = context.store.high_watermark();
+        let encoded = blocking(move || cursor.encode_next(&shared, committed, allows_tail)).await??;
+        let Some(EncodedObject { object, chunks, directory }) = encoded else { return Ok(None) };
+        assert!(object.log.end <= committed, "only the committed log below {committed} is uploaded: {object:?}");
         context.bucket().put(&object.key(), chunks).await?;
         if let Some(directory) = directory {
             self.parts_end = self.manifest.skip_gap(object.log.end);
@@ -70,9 +70,13 @@ impl UploadCursor {
         Ok(Some(object))
     }
 
-    fn encode_next(&self, context: &ArchiveContext, allows_tail: bool) -> Result<Option<EncodedObject>, TierError> {
+    fn encode_next(
+        &self,
+        context: &ArchiveContext,
+        committed: LogOffset,
+        allows_tail: bool,
+    ) -> Result<Option<EncodedObject>, TierError> {
         let keys = context.bucket().keys();
-        let committed = context.store.high_watermark();
         if let Some(log) = self.next_part(context, committed)? {
             let object = self.name(context, ObjectKind::Part, self.parts_end, &log)?;
             let previous = self.previous.as_ref().map(|previous| &*previous.directory);

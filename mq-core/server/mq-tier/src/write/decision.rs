@@ -1,0 +1,168 @@
+//! Decides which history a node follows, what it does next, and what it may delete. Pure: the tables in `decision/`
+//! list its cases.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use mq_protocol::ids::LogOffset;
+
+use super::comparison::{Comparison, Survey};
+use super::fork::ForkReason;
+use super::pin::Pin;
+use super::refresh::BucketState;
+use crate::error::TierError;
+use crate::format::names::{HistoryId, LogObject};
+use crate::options::ArchiveRole;
+
+/// What a node may do with the history that it finds. Only `Writable` lets it upload or delete anything.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Writable,
+    /// A newer history may still turn out to be this log's, or a restored log waits for its fork.
+    ReadOnly,
+    /// An object contradicts the log.
+    Conflict(TierError),
+    /// This newer history has nothing in common with the log.
+    Unrelated(HistoryId),
+    /// The bucket lacks this history, which the node or its master has followed.
+    Missing(HistoryId),
+}
+
+#[derive(Debug)]
+pub(super) enum HistoryAction {
+    Skip,
+    /// Read from this history if the search finds none to follow.
+    KeepAsFallback,
+    Follow,
+    PinAndFollow,
+}
+
+/// The search for this log's history, from the newest one back to the pinned one. It begins with [`Access::Writable`].
+pub(super) struct HistorySearch {
+    pub(super) role: ArchiveRole,
+    pub(super) pin: Option<Pin>,
+    /// The history that a master of this log has followed.
+    pub(super) expected: Option<HistoryId>,
+    pub(super) access: Access,
+}
+
+impl HistorySearch {
+    pub(super) fn on_compared(&mut self, survey: &Survey, comparison: &Comparison) -> HistoryAction {
+        let own = survey.manifest.own;
+        let (end, _) = survey.end();
+        // A follower, or a leader whose log is not committed yet, may still find an equal object.
+        let is_final = self.role == ArchiveRole::Leader && end <= survey.committed;
+        // The former master may have uploaded only log that is older than this node's files.
+        let is_inherited = is_final && self.expected == Some(own.history);
+        let has_equal = comparison.last_equal.is_some_and(|equal| equal.history == own.history);
+        let has_no_own_log = end <= own.start && (survey.floor..=survey.committed).contains(&own.start);
+        let is_proven = comparison.conflict.is_none() && (is_inherited || has_equal || has_no_own_log);
+        if let Some(conflict) = &comparison.conflict {
+            self.restrict(Access::Conflict(conflict.clone()));
+        }
+        if let Some(pin) = self.pin.filter(|pin| pin.history == own.history) {
+            let Some(restored_end) = pin.restored_end else { return HistoryAction::Follow };
+            // A restored slave may copy a master that continues the history. Then no fork will come.
+            if is_proven && comparison.last_equal.is_some_and(|equal| equal.log.start > restored_end) {
+                return HistoryAction::PinAndFollow;
+            }
+            // The fork of a restored log resolves any conflict.
+            self.access = Access::ReadOnly;
+            return HistoryAction::Follow;
+        }
+        if is_proven {
+            return HistoryAction::PinAndFollow;
+        }
+        self.restrict(if is_final { Access::Unrelated(own.history) } else { Access::ReadOnly });
+        if self.pin.is_none() && comparison.last_equal.is_some() {
+            HistoryAction::KeepAsFallback
+        } else {
+            HistoryAction::Skip
+        }
+    }
+
+    /// Ends a search that has found no history to follow among the `listed` ones.
+    pub(super) fn on_exhausted(&mut self, mut listed: impl Iterator<Item = HistoryId>) {
+        let unlisted = self.expected.filter(|expected| listed.all(|id| id != *expected));
+        if let Some(missing) = self.pin.map(|pin| pin.history).or(unlisted) {
+            self.access = Access::Missing(missing);
+        }
+    }
+
+    /// The first conflict stays, so that the operator sees the one of the newest history.
+    fn restrict(&mut self, access: Access) {
+        if matches!(self.access, Access::Writable | Access::ReadOnly) {
+            self.access = access;
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum Step {
+    Wait,
+    /// List again at once, to verify more parts.
+    Verify,
+    Fork(ForkReason),
+    /// Upload what is due, and delete covered tails.
+    Upload,
+}
+
+/// `log` is the committed local log. Fails with the conflict or the damage that this node cannot resolve.
+pub(super) fn next_step(
+    state: &BucketState,
+    role: ArchiveRole,
+    pin: Option<Pin>,
+    log: Range<LogOffset>,
+) -> Result<Step, TierError> {
+    if let Some(conflict) = &state.conflict {
+        return if state.has_unverified { Ok(Step::Verify) } else { Err(conflict.clone()) };
+    }
+    if role == ArchiveRole::Follower {
+        if let Some(damage) = &state.damage {
+            return Err(damage.clone());
+        }
+        return Ok(if state.has_unverified { Step::Verify } else { Step::Wait });
+    }
+    // A fork inherits only verified parts.
+    if state.has_unverified {
+        return Ok(Step::Upload);
+    }
+    if pin.is_some_and(|pin| pin.restored_end.is_some()) {
+        return Ok(Step::Fork(ForkReason::Requested));
+    }
+    let has_gap = state.cursor.as_ref().is_some_and(|cursor| cursor.parts_end < log.start);
+    if !log.is_empty() && (state.newest.is_none() || has_gap) {
+        return Ok(Step::Fork(ForkReason::Automatic));
+    }
+    Ok(Step::Upload)
+}
+
+/// Returns what the verified parts of a writable history replace: the local log below an offset, and these tails.
+/// `recent` is the range of the surveyed parts that readers get. It ends before a part that was found damaged.
+pub(super) fn redundant_copies(
+    survey: &Survey,
+    comparison: &Comparison,
+    recent: Range<LogOffset>,
+) -> (LogOffset, Vec<LogObject>) {
+    assert_eq!(comparison.conflict, None, "nothing is deleted during a conflict");
+    let verified = &comparison.chain[..comparison.verified];
+    assert_eq!(survey.manifest.chain_length(survey.floor, verified), verified.len(), "verified parts have no hole");
+    let verified_end = verified.last().map_or(recent.start, |last| last.log.end).min(recent.end);
+    // The segment of the last object stays, so that a new replica has bytes to compare.
+    let kept_from = comparison.last_equal.map_or(LogOffset::ZERO, |last| last.log.start);
+    let covered_tails = survey.tails.iter().filter(|tail| tail.log.end <= verified_end).copied().collect();
+    (survey.manifest.skip_gap(verified_end).min(kept_from), covered_tails)
+}
+
+/// `retention` is the longest one of the part's topics. A part whose log is still local does not expire.
+pub(super) fn has_expired(part: &LogObject, age: Duration, retention: Duration, min_local: LogOffset) -> bool {
+    age >= retention && part.log.end <= min_local
+}
+
+/// A history of a later generation is not abandoned: it may be a fork whose manifest is still to come.
+pub(super) fn is_abandoned(history: HistoryId, current: HistoryId) -> bool {
+    history != current && history.generation <= current.generation
+}
+
+#[cfg(test)]
+mod tests;
