@@ -271,25 +271,16 @@ impl Coordinator {
         self.0.end(requests, &HistoryEventActor::Broker, None)
     }
 
-    /// Decides verdicts that came from `peer`, which the history of the transactions names. A verdict only counts if
-    /// the topics of all its messages pass `check`.
+    /// Decides verdicts that came from `peer`. The history of the transactions names `client`, or else `peer`. A
+    /// verdict only counts if the topics of all its messages pass `check`.
     pub fn end_by(
         &self,
         peer: SocketAddr,
+        client: Option<ClientId>,
         requests: &[EndRequest],
         check: Option<TopicCheck<'_>>,
     ) -> Vec<Result<EndResponse, EndError>> {
-        self.0.end(requests, &HistoryEventActor::Peer(peer), check)
-    }
-
-    /// Decides a verdict of a client that the history of the transaction names by its id.
-    pub fn end_by_client(
-        &self,
-        client: ClientId,
-        request: &EndRequest,
-        check: Option<TopicCheck<'_>>,
-    ) -> Result<EndResponse, EndError> {
-        self.0.end(std::slice::from_ref(request), &HistoryEventActor::Client(client), check).remove(0)
+        self.0.end(requests, &client.map_or(HistoryEventActor::Peer(peer), HistoryEventActor::Client), check)
     }
 
     /// Does what is due at `now`: appends what is to be parked or closed, and returns the checks to send. A

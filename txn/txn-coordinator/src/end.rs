@@ -3,7 +3,6 @@
 use std::fmt;
 
 use mq_protocol::ByteString;
-use mq_protocol::header::EndTransaction;
 use mq_protocol::ids::LogOffset;
 use mq_protocol::properties::{self, name};
 use mq_protocol::record::Message;
@@ -28,18 +27,6 @@ pub struct EndRequest {
 pub type TopicCheck<'c> = &'c dyn Fn(&str) -> Result<(), String>;
 
 impl EndRequest {
-    pub fn from_header(header: &EndTransaction) -> Result<Self, EndError> {
-        let bits = header.commit_or_rollback;
-        Ok(Self {
-            half: header.tran_state_table_offset.into(),
-            log_offset: header.commit_log_offset,
-            producer_group: header.producer_group.clone(),
-            topic: None,
-            transaction_id: header.transaction_id.clone().filter(|id| !id.is_empty()),
-            verdict: Verdict::from_wire(bits).ok_or(EndError::NoVerdict(bits))?,
-        })
-    }
-
     /// Checks that the half message on disk is the one that the request names.
     pub(crate) fn verify(&self, half: &Message) -> Result<(), VerdictRejection> {
         let (mut group, mut topic, mut id) = (None, None, None);

@@ -55,7 +55,8 @@ fn history_lists_checks_and_verdicts_with_their_clients() {
     harness.advance(6);
     assert_eq!(harness.tick().len(), 1);
     harness.coordinator.check_results([(half.half, CheckSendResult::Delivered, Some("c1 (10.1.1.1:999)".into()))]);
-    let send_verdict = |verdict| harness.coordinator.end_by(peer, &[end_request(half, "a", verdict)], None).remove(0);
+    let send_verdict =
+        |verdict| harness.coordinator.end_by(peer, None, &[end_request(half, "a", verdict)], None).remove(0);
     send_verdict(Verdict::Unknown).unwrap();
     harness.advance(30);
     assert_eq!(harness.tick().len(), 1);

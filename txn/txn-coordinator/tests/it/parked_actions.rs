@@ -87,7 +87,11 @@ fn parked_copy_keeps_reason_and_history_after_a_restart() {
             let result = if is_a { CheckSendResult::Delivered } else { CheckSendResult::NoProducer };
             harness.coordinator.check_results([(check.half, result, is_a.then(|| "c|1".into()))]);
             if is_a {
-                harness.coordinator.end_by(peer, &[end_request(half, "a", Verdict::Unknown)], None).remove(0).unwrap();
+                harness
+                    .coordinator
+                    .end_by(peer, None, &[end_request(half, "a", Verdict::Unknown)], None)
+                    .remove(0)
+                    .unwrap();
             }
         }
         harness.advance(30);

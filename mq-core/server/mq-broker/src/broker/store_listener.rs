@@ -87,5 +87,7 @@ impl StoreListener for StoreEventSink {
     fn failed(&self, error: &PoisonedError) {
         error!(%error, "the broker stops");
         self.failed.set(error.clone());
+        // Requests that wait for the log watch only this channel.
+        self.high_watermark.send_modify(|_| ());
     }
 }

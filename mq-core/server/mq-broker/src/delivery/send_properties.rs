@@ -4,7 +4,7 @@
 
 use mq_protocol::ByteString;
 use mq_protocol::ids::UnixMillis;
-use mq_protocol::properties::{self, name};
+use mq_protocol::properties::{self, name, push};
 
 use crate::delivery::timers::DeliveryTime;
 
@@ -39,6 +39,10 @@ pub(crate) struct ParsedSendProperties<'t> {
     pub(crate) has_order_key: bool,
     /// The client that waits for a reply to this message (`REPLY_TO_CLIENT`). The reply names it, too.
     pub(crate) requester: Option<&'t str>,
+    /// The topic from which a retried message or a dead letter came.
+    pub(crate) retry_topic: Option<&'t str>,
+    /// True if a consumer has popped it before (`1ST_POP_TIME`).
+    pub(crate) was_popped: bool,
     /// `WAIT=false`: the response does not wait for the disk.
     pub(crate) no_wait: bool,
     /// True if the text can be stored as it came, with only the broker's additions.
@@ -65,6 +69,8 @@ impl<'t> ParsedSendProperties<'t> {
                 name::ORDER_KEY => options.order_key = Some(value),
                 name::DELAY_FROM_COMMIT_MS => options.delay_from_commit = Some(value),
                 name::REPLY_TO_CLIENT => options.requester = Some(value),
+                name::RETRY_TOPIC => options.retry_topic = options.retry_topic.or(Some(value)),
+                name::FIRST_POP_TIME => options.was_popped = true,
                 name::WAIT => options.no_wait = value.eq_ignore_ascii_case("false"),
                 key => {
                     if let Some(time) = DeliveryTime::from_property(key, value) {
@@ -172,13 +178,6 @@ fn is_dropped(key: &str, changes: MessagePropertyEdits<'_>) -> bool {
         name::PRIORITY => changes.drop_priority,
         key => key.starts_with(TRANSIENT_PREFIX) || (changes.drop_timers && TIMERS.contains(&key)),
     }
-}
-
-fn push(text: &mut String, name: &str, value: &str) {
-    text.push_str(name);
-    text.push('\u{1}');
-    text.push_str(value);
-    text.push('\u{2}');
 }
 
 #[cfg(test)]

@@ -39,6 +39,8 @@ pub enum ErrorKind {
     NotFound,
     TopicNotFound,
     GroupNotFound,
+    /// No half message matches a verdict.
+    TransactionNotFound,
     SubscriptionNotFound,
     FilterNotFound,
     /// A receipt handle names no message that is in flight.
@@ -253,11 +255,14 @@ impl BrokerError {
         let message = format!(
             "the index has no half message of topic[{topic}] with the id {key}; use the transaction id of the receipt"
         );
-        Self::new(ErrorKind::NotFound, message)
+        Self::new(ErrorKind::TransactionNotFound, message)
     }
 
     pub(crate) fn no_such_half(reason: impl std::fmt::Display) -> Self {
-        Self::new(ErrorKind::NotFound, format!("{reason}; use the topic and the transaction id of the receipt"))
+        Self::new(
+            ErrorKind::TransactionNotFound,
+            format!("{reason}; use the topic and the transaction id of the receipt"),
+        )
     }
 
     pub(crate) fn not_indexed() -> Self {

@@ -30,7 +30,7 @@ pub(crate) type ResponseResult = Result<Response, BrokerError>;
 /// Clients try another broker after code 14, and take codes 10 and 12 for a stored message.
 pub(super) fn response_code(kind: ErrorKind) -> i32 {
     match kind {
-        ErrorKind::Internal => response::SYSTEM_ERROR,
+        ErrorKind::Internal | ErrorKind::TransactionNotFound => response::SYSTEM_ERROR,
         ErrorKind::Busy | ErrorKind::QuotaExceeded => response::SYSTEM_BUSY,
         ErrorKind::Unsupported => response::REQUEST_CODE_NOT_SUPPORTED,
         ErrorKind::SyncTimeout => response::FLUSH_DISK_TIMEOUT,

@@ -13,7 +13,7 @@ use mq_protocol::record::Message as Record;
 use mq_protocol::topic::{check_group, is_retry};
 use mq_store::AppendPriority;
 
-use super::append::{AtomicMessageBatch, PreparedAppend, append_one};
+use super::append::{AtomicMessageBatch, PreparedAppend};
 use super::completion::ready;
 use super::pop::admit_invisible_time;
 use super::{AppendBatch, Completion, CompletionResult, Operation, PendingResult, Service};
@@ -77,8 +77,10 @@ pub(super) fn append_acks<T: Send + 'static>(
     value: T,
 ) -> CompletionResult<T> {
     let Some(records) = prepare(records) else { return ready(value) };
-    let stored = append_one(broker, from.sender(), records, |_| ())?;
-    Ok(Completion::after_commit(stored.waits_until, value))
+    let mut batch = AppendBatch::with_capacity(1);
+    batch.push((), records);
+    let (_, waits_until) = batch.append_one(broker, from.sender())?;
+    Ok(Completion::after_commit(waits_until, value))
 }
 
 fn records(broker: &Broker, request: &AckRequest) -> Result<Vec<Record>, BrokerError> {

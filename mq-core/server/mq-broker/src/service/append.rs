@@ -1,21 +1,25 @@
-//! Appends the sends and acknowledgements of one read together, with one lock. Each gets its own result.
+//! The write path of clients' requests. It applies the write permission, the user's quota and the disk reserve.
+//!
+//! The sends and acknowledgements of one read are appended together, with one lock. Each gets its own result.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use mq_protocol::ByteString;
-use mq_protocol::header::SendMessageResponse;
-use mq_protocol::ids::{LogOffset, QueueId};
-use mq_protocol::message_id::offset_id;
+use mq_protocol::body::{TopicConfig, perm};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::record::Message;
 use mq_store::{AppendPriority, AppendedRecordOffsets};
+use smallvec::SmallVec;
 use txn_coordinator::{ClientId, Coordinator, HalfTransactionFields, StoredHalf};
 
 use super::Service;
-use crate::broker::{Broker, Log, REGION, TRACE_ON};
+use super::access::charge_send;
+use crate::broker::{Broker, Log};
 use crate::error::BrokerError;
 use crate::limits::MAX_REUSED_CAPACITY;
 use crate::peers::clients::Clients;
-use crate::peers::connection::RequestSender;
+use crate::peers::connection::{Connection, RequestSender};
 
 /// The kind of a send, which decides how long its response waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,47 +51,34 @@ impl AsRef<[Message]> for AtomicMessageBatch {
 
 /// A request that passed every rule, ready to be appended.
 pub(crate) struct PreparedAppend {
-    messages: AtomicMessageBatch,
-    kind: SendWaitKind,
-    /// False for the broker's own records, which may use the reserve of a full disk.
-    is_send: bool,
-    /// The queue that the client chose or that was picked. A half or delayed message is stored elsewhere.
-    queue_id: QueueId,
-    unique_key: Option<ByteString>,
-    /// Identifies the message for a recall before it is due.
-    pub(crate) recall_handle: Option<ByteString>,
+    pub(super) messages: AtomicMessageBatch,
+    pub(super) kind: SendWaitKind,
+    /// The size of a send's body. `None`: these are the broker's own records, which count against no quota and may use
+    /// the reserve of a full disk.
+    pub(super) sent_bytes: Option<usize>,
+    pub(super) queue_id: QueueId,
+    pub(super) unique_key: Option<ByteString>,
+    pub(super) recall_handle: Option<ByteString>,
     /// True if the send created its topic. Then its receipt waits for the route to the topic.
-    pub(crate) to_new_topic: bool,
-    /// The client that waits for a reply to the message.
-    pub(crate) requester: Option<ByteString>,
+    pub(super) to_new_topic: bool,
 }
 
 impl PreparedAppend {
-    pub(crate) fn new(
-        messages: AtomicMessageBatch,
-        kind: SendWaitKind,
-        queue_id: QueueId,
-        unique_key: Option<ByteString>,
-    ) -> Self {
+    /// Prepares the broker's own records of a client's request.
+    pub(crate) fn records(records: AtomicMessageBatch) -> Self {
         Self {
-            messages,
-            kind,
-            is_send: true,
-            queue_id,
-            unique_key,
+            messages: records,
+            kind: SendWaitKind::Plain { wait: true },
+            sent_bytes: None,
+            queue_id: QueueId(0),
+            unique_key: None,
             recall_handle: None,
             to_new_topic: false,
-            requester: None,
         }
     }
 
-    /// Prepares the broker's own records of a client's request.
-    pub(crate) fn records(records: AtomicMessageBatch) -> Self {
-        Self { is_send: false, ..Self::new(records, SendWaitKind::Plain { wait: true }, QueueId(0), None) }
-    }
-
-    pub(crate) fn message_count(&self) -> usize {
-        self.messages.as_ref().len()
+    fn is_send(&self) -> bool {
+        self.sent_bytes.is_some()
     }
 
     pub(crate) fn is_half(&self) -> bool {
@@ -119,7 +110,7 @@ impl<R> AsRef<[Message]> for AppendBatchEntry<R> {
 }
 
 pub(crate) struct AppendResult<'a> {
-    pub(crate) outcome: Result<AppendReceipt<'a>, &'a BrokerError>,
+    pub(crate) outcome: Result<SendReceipt, &'a BrokerError>,
     /// The response may be sent once the log is committed up to here.
     pub(crate) waits_until: Option<LogOffset>,
     /// The half message for the coordinator, once the log is committed up to `waits_until`.
@@ -127,19 +118,27 @@ pub(crate) struct AppendResult<'a> {
     pub(crate) to_new_topic: bool,
 }
 
-/// The receipt of stored messages. Its fields are only made when they are read.
-pub(crate) struct AppendReceipt<'a> {
-    queue_id: QueueId,
-    unique_key: Option<ByteString>,
-    recall_handle: Option<ByteString>,
-    store_host: SocketAddr,
-    appended: &'a AppendedRecordOffsets,
+/// Where a message or a batch is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SendReceipt {
+    /// The queue in which consumers find it. A half or delayed message waits in another one.
+    pub queue_id: QueueId,
+    /// The client's `UNIQ_KEY`, or the one that the broker has made. Only a batch may have none.
+    pub unique_key: Option<ByteString>,
+    /// Identifies a message with a delivery time for [`Service::recall`].
+    pub recall_handle: Option<ByteString>,
+    pub(crate) store_host: SocketAddr,
+    /// The position of each message. There is at least one.
+    pub(crate) records: SmallVec<[(LogOffset, QueueOffset); 2]>,
 }
 
-/// The [`AppendResult`] of a request that was appended alone.
-pub(super) struct SingleAppendResult<T> {
-    pub(super) value: T,
-    pub(super) waits_until: Option<LogOffset>,
+impl SendReceipt {
+    /// Returns the offsets of the first message, in the queue that stores it and in the log.
+    #[must_use]
+    pub fn position(&self) -> (QueueOffset, LogOffset) {
+        let (log_offset, queue_offset) = self.records[0];
+        (queue_offset, log_offset)
+    }
 }
 
 impl Service {
@@ -154,22 +153,36 @@ impl Service {
     }
 }
 
-/// Appends one request that is no half message. `read` takes from its receipt what the caller needs.
-pub(super) fn append_one<T>(
+/// Returns the topic for a client's write. It fails if the broker or the topic is read-only, and a read-only broker
+/// creates no topic.
+pub(super) fn writable_topic(
     broker: &Broker,
-    from: RequestSender,
-    prepared: PreparedAppend,
-    read: impl Fn(AppendReceipt<'_>) -> T,
-) -> Result<SingleAppendResult<T>, BrokerError> {
-    let mut batch = AppendBatch::default();
-    batch.push((), prepared);
-    let mut stored = None;
-    batch.append(broker, from, |(), result| {
-        let AppendResult { outcome, waits_until, .. } = result;
-        let value = outcome.map(&read).map_err(BrokerError::clone);
-        stored = Some(value.map(|value| SingleAppendResult { value, waits_until }));
-    });
-    stored.expect("every request of a batch gets its result")
+    find_or_create: impl FnOnce() -> Result<Arc<TopicConfig>, BrokerError>,
+) -> Result<Arc<TopicConfig>, BrokerError> {
+    if !perm::writable(broker.settings.live().permission) {
+        return Err(BrokerError::broker_not_writable());
+    }
+    let topic = find_or_create()?;
+    if !perm::writable(topic.perm) {
+        return Err(BrokerError::not_writable(&topic.topic_name));
+    }
+    Ok(topic)
+}
+
+/// Appends the records that retry, move or recall an accepted message, and returns their end. They count as one message
+/// of `bytes` against the quota of `payer`. They may use more of the reserve than a send, and still more if they
+/// release the record at `releases` for an overdue deletion.
+pub(super) fn append_delivery(
+    broker: &Broker,
+    payer: Option<&Connection>,
+    bytes: usize,
+    records: &[Message],
+    releases: Option<LogOffset>,
+) -> Result<LogOffset, BrokerError> {
+    if let Some(payer) = payer {
+        charge_send(broker, payer, 1, bytes)?;
+    }
+    Ok(broker.log.store.append_deliveries(&[records], || releases)?[0].end)
 }
 
 impl<R> Default for AppendBatch<R> {
@@ -179,8 +192,50 @@ impl<R> Default for AppendBatch<R> {
 }
 
 impl<R> AppendBatch<R> {
+    pub(super) fn with_capacity(requests: usize) -> Self {
+        Self { entries: Vec::with_capacity(requests) }
+    }
+
+    /// Adds the broker's own records.
     pub(super) fn push(&mut self, request: R, prepared: PreparedAppend) {
+        debug_assert!(!prepared.is_send(), "a send counts against a quota");
         self.entries.push(AppendBatchEntry { request, prepared });
+    }
+
+    /// Adds sends and counts them against the quota of `from`. After an error, none of them is added or counted.
+    pub(super) fn push_sends(
+        &mut self,
+        broker: &Broker,
+        from: &Connection,
+        request: R,
+        sends: impl IntoIterator<Item = Result<PreparedAppend, BrokerError>>,
+    ) -> Result<(), BrokerError>
+    where
+        R: Copy,
+    {
+        let before = self.entries.len();
+        let mut messages = 0;
+        let mut bytes = 0;
+        for prepared in sends {
+            let prepared = prepared.inspect_err(|_| self.entries.truncate(before))?;
+            messages += prepared.messages.as_ref().len();
+            bytes += prepared.sent_bytes.unwrap_or(0);
+            self.entries.push(AppendBatchEntry { request, prepared });
+        }
+        charge_send(broker, from, messages, bytes).inspect_err(|_| self.entries.truncate(before))
+    }
+
+    /// Appends the only request, which is no half message. Also returns the offset that its response waits for.
+    pub(super) fn append_one(
+        mut self,
+        broker: &Broker,
+        from: RequestSender,
+    ) -> Result<(SendReceipt, Option<LogOffset>), BrokerError> {
+        let mut stored = None;
+        self.append(broker, from, |_, AppendResult { outcome, waits_until, .. }| {
+            stored = Some(outcome.map(|receipt| (receipt, waits_until)).map_err(BrokerError::clone));
+        });
+        stored.expect("every request of a batch gets its result")
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -198,7 +253,7 @@ impl<R> AppendBatch<R> {
                     // A sync covers whole appends, so waiting for the last group takes no longer, and the responses go
                     // out together.
                     let end = appended.last().expect("a group each").end;
-                    for (AppendBatchEntry { request, prepared }, appended) in self.entries.drain(..).zip(&appended) {
+                    for (AppendBatchEntry { request, prepared }, appended) in self.entries.drain(..).zip(appended) {
                         each(request, prepared.into_result(log, &broker.peers.clients, from, appended, end));
                     }
                 }
@@ -220,13 +275,13 @@ impl<R> AppendBatch<R> {
 
     /// Rejects the sends if they would use the reserve of a full disk.
     fn admit_sends(&mut self, log: &Log, mut each: impl FnMut(R, AppendResult<'_>)) {
-        let sends = self.entries.iter().filter(|entry| entry.prepared.is_send);
+        let sends = self.entries.iter().filter(|entry| entry.prepared.is_send());
         let bytes: usize = sends.flat_map(|entry| entry.prepared.messages.as_ref()).map(Message::record_bytes).sum();
         if bytes > 0
             && let Err(error) = log.store.check_reserve(AppendPriority::Send, bytes)
         {
             let rejection = log.send_rejection(error);
-            for entry in self.entries.extract_if(.., |entry| entry.prepared.is_send) {
+            for entry in self.entries.extract_if(.., |entry| entry.prepared.is_send()) {
                 each(entry.request, AppendResult::rejected(&rejection));
             }
         }
@@ -234,15 +289,14 @@ impl<R> AppendBatch<R> {
 
     /// Rejects half messages beyond the limit of pending ones. Takes one lock for all of them.
     fn admit_half_messages(&mut self, coordinator: &Coordinator, mut each: impl FnMut(R, AppendResult<'_>)) {
-        let entries = self.entries.iter().enumerate();
-        let half_messages = entries.filter_map(|(index, entry)| Some((index, entry.prepared.half()?)));
-        let (indexes, half_messages): (Vec<_>, Vec<_>) = half_messages.unzip();
-        if half_messages.is_empty() {
+        if !self.entries.iter().any(|entry| entry.prepared.is_half()) {
             return;
         }
-        let admitted = coordinator.admit(half_messages);
-        for (index, admitted) in indexes.into_iter().zip(admitted).rev() {
-            if let Err(error) = admitted {
+        let mut admitted = coordinator.admit(self.entries.iter().filter_map(|entry| entry.prepared.half()));
+        for index in (0..self.entries.len()).rev() {
+            if self.entries[index].prepared.is_half()
+                && let Some(Err(error)) = admitted.pop()
+            {
                 each(self.entries.remove(index).request, AppendResult::rejected(&error.into()));
             }
         }
@@ -250,27 +304,27 @@ impl<R> AppendBatch<R> {
 }
 
 impl PreparedAppend {
-    fn into_result<'a>(
+    fn into_result(
         self,
         log: &Log,
         clients: &Clients,
         from: RequestSender,
-        appended: &'a AppendedRecordOffsets,
+        appended: AppendedRecordOffsets,
         end: LogOffset,
-    ) -> AppendResult<'a> {
+    ) -> AppendResult<'static> {
         let (waits, half) = match self.kind {
             SendWaitKind::Plain { wait } => (wait && log.durability.responses_wait, None),
             SendWaitKind::Half { group, half } => {
                 let client = clients.producer_id(&group, from.connection).map(ClientId::from);
-                (true, Some(StoredHalf::new(half, appended, client)))
+                (true, Some(StoredHalf::new(half, &appended, client)))
             }
         };
-        let receipt = AppendReceipt {
+        let receipt = SendReceipt {
             queue_id: self.queue_id,
             unique_key: self.unique_key,
             recall_handle: self.recall_handle,
             store_host: log.store_host,
-            appended,
+            records: appended.records,
         };
         AppendResult { outcome: Ok(receipt), waits_until: waits.then_some(end), half, to_new_topic: self.to_new_topic }
     }
@@ -279,28 +333,5 @@ impl PreparedAppend {
 impl<'a> AppendResult<'a> {
     fn rejected(rejection: &'a BrokerError) -> Self {
         Self { outcome: Err(rejection), waits_until: None, half: None, to_new_topic: false }
-    }
-}
-
-impl AppendReceipt<'_> {
-    pub(crate) fn fields(self) -> SendMessageResponse {
-        let mut ids = self.appended.records.iter().map(|(at, _)| offset_id(self.store_host, *at));
-        let mut msg_id = ids.next().unwrap_or_default();
-        msg_id.reserve_exact(ids.len() * (msg_id.len() + 1));
-        for id in ids {
-            msg_id.push(',');
-            msg_id.push_str(&id);
-        }
-        let (_, queue_offset) = self.appended.records[0];
-        SendMessageResponse {
-            msg_id: msg_id.into(),
-            queue_id: self.queue_id,
-            queue_offset,
-            transaction_id: self.unique_key,
-            batch_uniq_id: None,
-            recall_handle: self.recall_handle,
-            region: Some(ByteString::from_static(REGION)),
-            trace_on: Some(TRACE_ON),
-        }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use mq_protocol::ids::LogOffset;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 use txn_coordinator::StoredHalf;
 
 use super::Service;
@@ -163,24 +163,27 @@ impl CommitWaitQueue<()> {
         queue
     }
 
-    /// Waits for the only request of the queue.
+    /// Waits for the requests of the queue, which all belong to one append.
     pub(super) async fn wait(mut self) -> CommitResult {
-        let failed = self.broker.log.durability.failed.clone();
-        let mut ended = None;
-        loop {
-            self.release(|(), _, result| ended = Some(result));
-            if let Some(result) = ended {
-                return result;
+        let mut ended = Ok(ReplicationOutcome::Complete);
+        while !self.is_empty() {
+            self.release(|(), _, result| ended = result);
+            if self.is_empty() {
+                break;
             }
-            let deadline = self.deadline();
-            tokio::select! {
-                () = self.changed() => {}
-                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
-                    self.expire(|(), _, result| ended = Some(result));
+            if self.broker.log.durability.failed.get().is_some() {
+                return Err(BrokerError::store_failed());
+            }
+            match self.deadline() {
+                None => self.changed().await,
+                Some(deadline) => {
+                    if timeout_at(deadline, self.changed()).await.is_err() {
+                        self.expire(|(), _, result| ended = result);
+                    }
                 }
-                () = failed.occurred() => return Err(BrokerError::store_failed()),
             }
         }
+        ended
     }
 }
 
@@ -213,33 +216,6 @@ pub(super) fn longest_awaited_send(broker: &Broker, from: &Connection, now: Inst
         sends.pop_front();
     }
     sends.front().map_or(Duration::ZERO, |&(_, since)| waited(since))
-}
-
-/// The half message of an awaited send. If this is dropped, the coordinator gets it once it is committed.
-pub(super) struct UntrackedHalfMessage {
-    broker: Arc<Broker>,
-    at: LogOffset,
-    half: Option<StoredHalf>,
-}
-
-impl UntrackedHalfMessage {
-    pub(super) fn new(broker: &Arc<Broker>, at: LogOffset, half: StoredHalf) -> Self {
-        Self { broker: broker.clone(), at, half: Some(half) }
-    }
-
-    /// Passes the half message to the coordinator now. The log has to be committed up to its end.
-    pub(super) fn track(mut self) {
-        let half_messages = self.half.take().into_iter().collect();
-        self.broker.leader_state.track_half_messages(&self.broker.transactions, half_messages);
-    }
-}
-
-impl Drop for UntrackedHalfMessage {
-    fn drop(&mut self) {
-        if let Some(half) = self.half.take() {
-            track_later(&self.broker, vec![(self.at, half)]);
-        }
-    }
 }
 
 /// Half messages need checks even if their producer gets no receipt.

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use mq_protocol::ids::LogOffset;
 
 use super::Service;
-use super::commit::{CommitWaitQueue, ReplicationOutcome};
+use super::commit::CommitWaitQueue;
 use crate::broker::{Broker, Log, LogRead};
 use crate::error::BrokerError;
 
@@ -139,21 +139,13 @@ impl<'s, T: Send + 'static> IntoFuture for PendingResult<'s, T> {
 
 impl Service {
     /// Runs the remaining steps of an operation.
-    pub(crate) async fn complete<T: Send + 'static>(&self, outcome: CompletionResult<T>) -> Result<T, BrokerError> {
-        self.complete_with_replication(outcome).await.map(|(value, _)| value)
-    }
-
-    /// Like [`Service::complete`], and also returns whether the operation's records have enough copies.
-    pub(super) async fn complete_with_replication<T: Send + 'static>(
-        &self,
-        mut outcome: CompletionResult<T>,
-    ) -> Result<(T, ReplicationOutcome), BrokerError> {
+    pub(crate) async fn complete<T: Send + 'static>(&self, mut outcome: CompletionResult<T>) -> Result<T, BrokerError> {
         loop {
             outcome = match outcome? {
-                Completion::Ready(value) => return Ok((value, ReplicationOutcome::Complete)),
+                Completion::Ready(value) => return Ok(value),
                 Completion::AfterCommit { at, result } => {
-                    let replication = CommitWaitQueue::for_one(self, at).wait().await?;
-                    return Ok((result?, replication));
+                    CommitWaitQueue::for_one(self, at).wait().await?;
+                    return result;
                 }
                 Completion::Blocking(job) => {
                     let running = tokio::task::spawn_blocking(self.guard_job(job));

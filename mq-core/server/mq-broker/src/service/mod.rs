@@ -7,7 +7,6 @@ mod access;
 mod ack;
 mod append;
 mod assignment;
-mod awaited_send;
 mod barrier;
 mod commit;
 mod completion;
@@ -33,6 +32,7 @@ mod resend;
 mod routes;
 mod send;
 mod send_back;
+mod send_rules;
 mod transaction;
 
 use std::net::SocketAddr;
@@ -41,8 +41,8 @@ use std::sync::Arc;
 use mq_auth::Principal;
 
 pub(crate) use self::ack::AckRequest;
+pub use self::append::SendReceipt;
 pub(crate) use self::append::{AppendBatch, AppendResult};
-pub use self::awaited_send::SendReceipt;
 pub(crate) use self::commit::{CommitResult, CommitWaitQueue, ReplicationOutcome};
 pub use self::completion::PendingResult;
 pub(crate) use self::completion::{AsyncTask, BlockingJob, Completion, CompletionResult};
@@ -55,11 +55,13 @@ pub use self::operators::{BrokerSettingsSnapshot, ManualLogCleanupReport, TableP
 pub use self::pop_scan::{PopResult, PopStatus};
 pub use self::pull::{PullOutcome, PullResult};
 pub use self::read_rules::check_filter_size;
+pub use self::recall::RecallRequest;
 pub use self::receipts::{PopReceipt, VisibilityChange};
 pub use self::receive::{ReceiveRequest, ReceivedBatch, ReceivedMessage};
 pub use self::routes::{MasterQueues, Route};
+pub use self::send::{SendProperties, SendRequest};
+pub(crate) use self::transaction::VerdictBatch;
 pub use self::transaction::VerdictRequest;
-pub(crate) use self::transaction::{EndTransactionRequest, VerdictBatch};
 use crate::broker::{Broker, Target};
 use crate::peers::connection::{ClientProtocol, Connection, ConnectionId};
 

@@ -3,51 +3,55 @@
 use std::net::SocketAddr;
 
 use mq_protocol::ByteString;
-use mq_protocol::header::{RecallMessage, RecallMessageResponse};
 use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::properties::Properties;
 use mq_protocol::recall::RecallHandle;
 use mq_protocol::record::Message;
 
-use super::access::charge_send;
+use super::append::append_delivery;
 use super::{Completion, Operation, PendingResult, Service};
-use crate::broker::{Broker, REGION, Target};
+use crate::broker::{Broker, Target};
 use crate::delivery::timers::{self, DeliveryTime};
 use crate::error::BrokerError;
 use crate::peers::connection::Connection;
 
+/// Names a delayed message that its producer takes back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecallRequest {
+    pub producer_group: Option<ByteString>,
+    pub topic: ByteString,
+    /// The handle of the message's receipt.
+    pub recall_handle: ByteString,
+}
+
 impl Service {
-    /// Recalls a delayed message before it is due.
-    pub fn recall(&self, from: &Connection, header: RecallMessage) -> PendingResult<'_, RecallMessageResponse> {
+    /// Recalls a delayed message before it is due, and returns its unique key. It also works if the broker or the topic
+    /// is read-only, because no other broker can stop the delivery.
+    pub fn recall(&self, from: &Connection, request: RecallRequest) -> PendingResult<'_, ByteString> {
         let caller = from.clone();
-        self.begin(from, Operation::Recall, [Target::Topic(&header.topic)]).run_blocking(move |broker| {
-            let (handle, message) = prepare(broker, &header, caller.peer())?;
+        self.begin(from, Operation::Recall, [Target::Topic(&request.topic)]).run_blocking(move |broker| {
+            let (handle, message) = prepare(broker, &request, caller.peer())?;
             // A recall has its content in its properties.
-            charge_send(broker, &caller, 1, message.properties.len())?;
-            let appended = broker.log.store.append_deliveries(&[[message]], || None)?;
-            let region = Some(ByteString::from_static(REGION));
-            Ok(Completion::appended(
-                &broker.log,
-                appended[0].end,
-                RecallMessageResponse { msg_id: handle.unique_key, region },
-            ))
+            let bytes = message.properties.len();
+            let end = append_delivery(broker, Some(&caller), bytes, &[message], None)?;
+            Ok(Completion::appended(&broker.log, end, handle.unique_key))
         })
     }
 }
 
-fn prepare(broker: &Broker, header: &RecallMessage, peer: SocketAddr) -> Result<(RecallHandle, Message), BrokerError> {
+fn prepare(broker: &Broker, request: &RecallRequest, peer: SocketAddr) -> Result<(RecallHandle, Message), BrokerError> {
     if !broker.settings.config.recall {
         return Err(BrokerError::recall_forbidden());
     }
-    broker.metadata.topic(&header.topic)?;
-    let handle = RecallHandle::decode(&header.recall_handle)?;
+    broker.metadata.topic(&request.topic)?;
+    let handle = RecallHandle::decode(&request.recall_handle)?;
     // Both become properties. A separator in them would add a `REAL_TOPIC` before the authorized one.
     if Properties::has_separator(&handle.unique_key)
-        || header.producer_group.as_deref().is_some_and(Properties::has_separator)
+        || request.producer_group.as_deref().is_some_and(Properties::has_separator)
     {
         return Err(BrokerError::not_recallable("its key or producer group has a character that separates properties"));
     }
-    if handle.topic != header.topic {
+    if handle.topic != request.topic {
         return Err(BrokerError::not_recallable(format!("the handle is of topic[{}]", handle.topic)));
     }
     if handle.broker_name != broker.settings.config.broker_name.as_str() {
@@ -74,6 +78,6 @@ fn prepare(broker: &Broker, header: &RecallMessage, peer: SocketAddr) -> Result<
         body: bytes::Bytes::new(),
     };
     let message =
-        timers::recall(&handle, header.producer_group.as_deref(), slot, template, &broker.delivery.timer_state.window);
+        timers::recall(&handle, request.producer_group.as_deref(), slot, template, &broker.delivery.timer_state.window);
     Ok((handle, message))
 }

@@ -7,21 +7,16 @@
 use std::sync::Arc;
 
 use mq_protocol::body::TopicConfig;
-use mq_protocol::header::SendMessage;
-use mq_protocol::ids::UnixMillis;
 use mq_protocol::lite::LiteGroupSettings;
-use mq_protocol::properties::{self, name};
 
-use crate::broker::MetadataTables;
-use crate::config::BrokerConfig;
+use super::SendRequest;
+use crate::broker::Broker;
 use crate::error::BrokerError;
 
 /// Returns true if a send to a retry topic is an operator's copy of a dead letter. A consumer's own retry has a count of
 /// attempts or a limit of retries.
-pub(super) fn is_resent_dead_letter(header: &SendMessage) -> bool {
-    let has_topic =
-        header.properties.as_deref().is_some_and(|sent| properties::find(sent, name::RETRY_TOPIC).is_some());
-    has_topic && header.reconsume_times.unwrap_or(0) == 0 && header.max_reconsume_times.is_none()
+pub(super) fn is_resent_dead_letter(send: &SendRequest<'_>) -> bool {
+    send.properties.options.retry_topic.is_some() && send.reconsume_times == 0 && send.max_reconsume_times.is_none()
 }
 
 /// A dead letter of a group that pops.
@@ -34,20 +29,18 @@ pub(super) struct PoppedDeadLetter<'h> {
 impl<'h> PoppedDeadLetter<'h> {
     /// Returns `None` for any other send to the group's retry topic. A consumer's own retry differs in its count of
     /// attempts.
-    pub(super) fn from_send(group: &'h str, header: &'h SendMessage) -> Option<Self> {
-        let sent = header.properties.as_deref().filter(|_| header.reconsume_times.unwrap_or(0) == 0)?;
-        properties::find(sent, name::FIRST_POP_TIME)?;
-        Some(Self { group, topic: properties::find(sent, name::RETRY_TOPIC)? })
+    pub(super) fn from_send(group: &'h str, send: &SendRequest<'h>) -> Option<Self> {
+        let options = &send.properties.options;
+        if send.reconsume_times != 0 || !options.was_popped {
+            return None;
+        }
+        Some(Self { group, topic: options.retry_topic? })
     }
 
     /// Returns the topic in which the group finds the message, and creates it if necessary.
-    pub(super) fn retry_topic(
-        &self,
-        config: &BrokerConfig,
-        metadata: &MetadataTables,
-        now: UnixMillis,
-    ) -> Result<Arc<TopicConfig>, BrokerError> {
+    pub(super) fn retry_topic(&self, broker: &Broker) -> Result<Arc<TopicConfig>, BrokerError> {
         let Self { group, topic } = *self;
+        let metadata = &broker.metadata;
         metadata.topic(topic)?;
         let settings = metadata.group(group)?;
         if settings.consume_message_orderly || LiteGroupSettings::from_group(&settings).is_some() {
@@ -56,6 +49,7 @@ impl<'h> PoppedDeadLetter<'h> {
                  topic[{topic}], or consume the group's dead letters"
             )));
         }
-        Ok(metadata.topics.pop_retry(config.pop.retry_topic_kind().topic(topic, group), now)?)
+        let name = broker.settings.config.pop.retry_topic_kind().topic(topic, group);
+        Ok(metadata.topics.pop_retry(name, broker.clock.now())?)
     }
 }

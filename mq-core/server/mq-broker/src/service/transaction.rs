@@ -1,49 +1,45 @@
-//! Ends transactions: producers' verdicts on their half messages, all of one read together.
-
-use std::sync::Arc;
+//! Ends transactions for every protocol: admits producers' verdicts, and decides those of one read together.
 
 use mq_protocol::ByteString;
-use mq_protocol::header::EndTransaction;
 use mq_protocol::ids::{LogOffset, QueueOffset};
+use smallvec::SmallVec;
 use txn_coordinator::{ClientId, EndError, EndRequest, EndResponse, TopicCheck, Verdict, VerdictRejection};
 
 use super::read_rules::is_far_behind;
-use super::{Completion, CompletionResult, Operation, PendingResult, Service};
+use super::{Completion, CompletionResult, Operation, Service};
 use crate::broker::{Broker, Log, Target};
 use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_REUSED_CAPACITY;
 use crate::peers::connection::Connection;
 
-/// A verdict of a client that names its half message in full. A half message that differs in any part is not ended.
+/// A producer's verdict. A half message that differs in any part that the request names is not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerdictRequest {
-    /// Names the client in the history of the transaction.
-    pub client_id: ClientId,
+    /// Names the connection's client in the history of the transaction. `None`: its address does.
+    pub client_id: Option<ClientId>,
     pub producer_group: ByteString,
-    pub topic: ByteString,
-    pub unique_key: ByteString,
-    /// The offsets of the half message in the half queue and in the log. `None`: the newest one with this key is meant.
+    pub topic: Option<ByteString>,
+    pub unique_key: Option<ByteString>,
+    /// The offsets of the half message in the half queue and in the log. `None`: the newest one with this topic and
+    /// key is meant.
     pub position: Option<(QueueOffset, LogOffset)>,
     pub verdict: Verdict,
-}
-
-/// A verdict of a remoting client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EndTransactionRequest {
-    pub(crate) header: EndTransaction,
-    /// True if the producer has no verdict because its database is down. The count of checks then begins again.
-    pub(crate) is_store_unavailable: bool,
+    /// True if it responds to a check, so that the connection has room for another one.
+    pub is_check_response: bool,
+    /// True if the verdict is unknown because the producer's database is down. The count of checks then begins again.
+    pub is_store_unavailable: bool,
 }
 
 /// The verdicts of one read, in their order. `R` is what the caller needs to respond to one of them.
 pub(crate) struct VerdictBatch<R> {
-    verdicts: Vec<EndRequest>,
+    client_id: Option<ClientId>,
+    verdicts: SmallVec<[EndRequest; 1]>,
     requests: Vec<R>,
 }
 
 impl<R> Default for VerdictBatch<R> {
     fn default() -> Self {
-        Self { verdicts: Vec::new(), requests: Vec::new() }
+        Self { client_id: None, verdicts: SmallVec::new(), requests: Vec::new() }
     }
 }
 
@@ -53,45 +49,66 @@ impl<R> VerdictBatch<R> {
     }
 }
 
-/// Where a verdict is decided.
-enum VerdictExecutionMode<V> {
-    Inline(V),
-    /// Its half message may have to be read from the disk.
-    Blocking(Completion<()>),
-}
-
 impl Service {
-    /// Commits or rolls back a transaction. The first verdict wins: the same one succeeds again, and the contrary one
-    /// fails. Every verdict counts as the response to a check, because some clients do not say which ones are.
-    pub fn end_transaction(&self, from: &Connection, request: VerdictRequest) -> PendingResult<'_, ()> {
-        self.begin(from, Operation::EndTransaction, [Target::Topic(&request.topic)]).run(|broker| {
-            from.on_check_response();
-            let half_at = request.position.map(|(_, log_offset)| log_offset);
-            match dispatch(broker, from, request, half_at, end_one) {
-                VerdictExecutionMode::Inline(request) => end_one(broker, from, request),
-                VerdictExecutionMode::Blocking(completion) => Ok(completion),
-            }
-        })
+    /// Commits or rolls back a transaction, as a batch of one verdict. The first verdict wins, and succeeds again if
+    /// it is repeated.
+    ///
+    /// # Errors
+    /// `TransactionNotFound` if no half message matches, and `FailedPrecondition` after the contrary verdict. After
+    /// `InDoubt` the verdict may still take effect.
+    pub fn end_transaction<'s>(
+        &'s self,
+        from: &Connection,
+        verdict: VerdictRequest,
+    ) -> impl Future<Output = Result<(), BrokerError>> + Send + use<'s> {
+        let mut batch = VerdictBatch::default();
+        let mut outcome = self.add_verdict(from, verdict, &mut batch, ()).transpose();
+        if !batch.is_empty() {
+            self.end_transactions(from, &mut batch, |(), ended| outcome = Some(ended));
+        }
+        self.complete(outcome.expect("every verdict of a batch gets its result"))
     }
 
-    /// Admits a verdict and adds it to a batch for [`Service::end_transactions`]. Returns its completion if it is
-    /// decided apart.
+    /// Admits a verdict and adds it to a batch for [`Service::end_transactions`]. If it may have to wait for the disk,
+    /// it is decided on the blocking pool instead, and its completion is returned.
     pub(crate) fn add_verdict<R>(
         &self,
         from: &Connection,
-        verdict: &EndTransactionRequest,
+        mut verdict: VerdictRequest,
         batch: &mut VerdictBatch<R>,
         request: R,
     ) -> Result<Option<Completion<()>>, BrokerError> {
-        self.admit(from, Operation::EndTransaction, [Target::Record { group: None }])?;
-        Ok(match accept(&self.broker, from, verdict)? {
-            VerdictExecutionMode::Inline(verdict) => {
-                batch.verdicts.push(verdict);
-                batch.requests.push(request);
-                None
+        let broker = &self.broker;
+        let target = verdict.topic.as_deref().map_or(Target::Record { group: None }, Target::Topic);
+        self.admit(from, Operation::EndTransaction, [target])?;
+        if verdict.is_check_response {
+            from.on_check_response();
+        }
+        mq_store::failpoint("end-parsed");
+        let client_id = verdict.client_id.take();
+        let in_outage = verdict.verdict == Verdict::Unknown && verdict.is_store_unavailable;
+        if let Some((_, at)) = verdict.position
+            && !in_outage
+            && !is_far_behind(&broker.log, at)
+            && broker.log.store.is_record_verified(at)
+        {
+            batch.client_id = client_id;
+            batch.verdicts.push(locate(broker, verdict)?);
+            batch.requests.push(request);
+            return Ok(None);
+        }
+        let from = from.clone();
+        Ok(Some(Completion::blocking(broker, move |broker| {
+            let end = locate(broker, verdict)?;
+            let ended = decide(broker, &from, client_id, std::slice::from_ref(&end)).remove(0);
+            // This comes second, because a checker's "unknown" counts as a check.
+            if in_outage {
+                with_topic_check(broker, &from, |check| broker.transactions.restart_checks(&end, check));
             }
-            VerdictExecutionMode::Blocking(completion) => Some(completion),
-        })
+            let outcome = outcome(&broker.log, ended);
+            broker.log.request_flush();
+            outcome
+        })))
     }
 
     /// Decides all verdicts of a batch with one lock and one append, and empties it.
@@ -101,9 +118,7 @@ impl Service {
         batch: &mut VerdictBatch<R>,
         mut each: impl FnMut(R, CompletionResult<()>),
     ) {
-        let broker = &self.broker;
-        let ended =
-            with_topic_check(broker, from, |check| broker.transactions.end_by(from.peer(), &batch.verdicts, check));
+        let ended = decide(&self.broker, from, batch.client_id.take(), &batch.verdicts);
         for (request, ended) in batch.requests.drain(..).zip(ended) {
             each(request, outcome(&self.broker.log, ended));
         }
@@ -114,27 +129,28 @@ impl Service {
     }
 }
 
-fn accept(
-    broker: &Arc<Broker>,
+/// Returns the verdict with the position of its half message. It reads the index if the request has none.
+fn locate(broker: &Broker, request: VerdictRequest) -> Result<EndRequest, BrokerError> {
+    let VerdictRequest { producer_group, topic, unique_key, position, verdict, .. } = request;
+    let (half, log_offset) = match position {
+        Some((half, log_offset)) => (half.into(), log_offset),
+        None => {
+            let topic = topic.as_deref().unwrap_or_default();
+            let key = unique_key.as_deref().unwrap_or_default();
+            let found = broker.transactions.locate(&producer_group, topic, key)?;
+            found.ok_or_else(|| BrokerError::no_half_with_key(topic, key))?
+        }
+    };
+    Ok(EndRequest { half, log_offset, producer_group, topic, transaction_id: unique_key, verdict })
+}
+
+fn decide(
+    broker: &Broker,
     from: &Connection,
-    request: &EndTransactionRequest,
-) -> Result<VerdictExecutionMode<EndRequest>, BrokerError> {
-    if request.header.from_transaction_check == Some(true) {
-        from.on_check_response();
-    }
-    let end = EndRequest::from_header(&request.header)?;
-    let in_outage = end.verdict == Verdict::Unknown && request.is_store_unavailable;
-    let half_at = (!in_outage).then_some(end.log_offset);
-    Ok(dispatch(broker, from, end, half_at, move |broker, from, end| {
-        with_topic_check(broker, from, |check| {
-            let ended = broker.transactions.end_by(from.peer(), std::slice::from_ref(&end), check).remove(0);
-            // This comes second, because a checker's "unknown" counts as a check.
-            if in_outage {
-                broker.transactions.restart_checks(&end, check);
-            }
-            outcome(&broker.log, ended)
-        })
-    }))
+    client_id: Option<ClientId>,
+    verdicts: &[EndRequest],
+) -> Vec<Result<EndResponse, EndError>> {
+    with_topic_check(broker, from, |check| broker.transactions.end_by(from.peer(), client_id, verdicts, check))
 }
 
 /// Gives `end` the check that the caller may publish to a topic. The coordinator applies it to the real topics of a
@@ -148,50 +164,6 @@ fn with_topic_check<T>(broker: &Broker, from: &Connection, end: impl FnOnce(Opti
     end((!broker.is_open_to(from, requirement)).then_some(check))
 }
 
-/// Returns the verdict to the caller if its half message can be read without waiting for the disk. Otherwise `decide`
-/// gets it on the blocking pool. `half_at` is `None` for a verdict that needs the disk in any case.
-fn dispatch<V: Send + 'static>(
-    broker: &Arc<Broker>,
-    from: &Connection,
-    verdict: V,
-    half_at: Option<LogOffset>,
-    decide: impl FnOnce(&Broker, &Connection, V) -> CompletionResult<()> + Send + 'static,
-) -> VerdictExecutionMode<V> {
-    mq_store::failpoint("end-parsed");
-    if half_at.is_some_and(|at| !is_far_behind(&broker.log, at) && broker.log.store.is_record_verified(at)) {
-        return VerdictExecutionMode::Inline(verdict);
-    }
-    let from = from.clone();
-    VerdictExecutionMode::Blocking(Completion::blocking(broker, move |broker| {
-        let outcome = decide(broker, &from, verdict);
-        broker.log.request_flush();
-        outcome
-    }))
-}
-
-fn end_one(broker: &Broker, from: &Connection, request: VerdictRequest) -> CompletionResult<()> {
-    let coordinator = &broker.transactions;
-    let VerdictRequest { client_id, producer_group, topic, unique_key, position, verdict } = request;
-    let (half, log_offset) = match position {
-        Some((half, log_offset)) => (half.into(), log_offset),
-        None => coordinator
-            .locate(&producer_group, &topic, &unique_key)?
-            .ok_or_else(|| BrokerError::no_half_with_key(&topic, &unique_key))?,
-    };
-    let transaction_id = Some(unique_key);
-    let end = EndRequest { half, log_offset, producer_group, topic: Some(topic), transaction_id, verdict };
-    match with_topic_check(broker, from, |check| coordinator.end_by_client(client_id, &end, check)) {
-        Err(EndError::Rejected(
-            mismatch @ (VerdictRejection::NoSuchHalf
-            | VerdictRejection::WrongLogOffset
-            | VerdictRejection::WrongGroup
-            | VerdictRejection::WrongTopic
-            | VerdictRejection::WrongTransaction),
-        )) => Err(BrokerError::no_such_half(mismatch)),
-        ended => outcome(&broker.log, ended),
-    }
-}
-
 /// A result waits until the verdict that it names is durable: the one just given, the same one given before, or the
 /// contrary one that causes an error.
 ///
@@ -203,6 +175,13 @@ fn outcome(log: &Log, ended: Result<EndResponse, EndError>) -> CompletionResult<
         Err(error @ EndError::Rejected(VerdictRejection::Contrary(_))) => {
             Ok(Completion::AfterCommit { at: log.store.end(), result: Err(error.into()) })
         }
+        Err(EndError::Rejected(
+            mismatch @ (VerdictRejection::NoSuchHalf
+            | VerdictRejection::WrongLogOffset
+            | VerdictRejection::WrongGroup
+            | VerdictRejection::WrongTopic
+            | VerdictRejection::WrongTransaction),
+        )) => Err(BrokerError::no_such_half(mismatch)),
         Err(EndError::Denied(reason)) => Err(BrokerError::new(ErrorKind::PermissionDenied, reason)),
         Err(error) => Err(error.into()),
     }

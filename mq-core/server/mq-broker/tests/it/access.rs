@@ -499,12 +499,14 @@ async fn copied_key_in_another_topic_does_not_hide_a_half_message() {
     let service = broker.node.acquire().await.service();
     let from = service.connect(broker.address);
     let verdict = VerdictRequest {
-        client_id: "a".into(),
+        client_id: None,
         producer_group: "producers".into(),
-        topic: "alice-orders".into(),
-        unique_key: "key".into(),
+        topic: Some("alice-orders".into()),
+        unique_key: Some("key".into()),
         position: None,
         verdict: Verdict::Commit,
+        is_check_response: false,
+        is_store_unavailable: false,
     };
     eventually("the index has the key", async || service.end_transaction(&from, verdict.clone()).await.is_ok()).await;
 }

@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mq_broker::{Broker, BrokerConfig, Listeners, Node, NodeHandle, NodeOptions, RunError};
+use mq_broker::{
+    Broker, BrokerConfig, BrokerError, Connection, Listeners, Node, NodeHandle, NodeOptions, RunError, SendProperties,
+    SendReceipt, SendRequest, Service,
+};
 use mq_protocol::ByteString;
 use mq_protocol::body::{self, ConsumerData, HeartbeatData, ProducerData, Subscription};
 use mq_protocol::codes::{request, response};
@@ -255,6 +258,22 @@ impl SendBuilder {
     pub(crate) fn half(self, key: &str) -> Self {
         let group = self.header.producer_group.clone();
         self.property("TRAN_MSG", "true").property("PGROUP", group).property("UNIQ_KEY", key.to_owned())
+    }
+
+    /// Sends the message without a socket. It is appended before this returns.
+    pub(crate) fn call<'s>(
+        &self,
+        service: &'s Service,
+        from: &Connection,
+    ) -> impl Future<Output = Result<SendReceipt, BrokerError>> + use<'s> {
+        let SendMessage { producer_group, topic, queue_id, .. } = &self.header;
+        let properties = self.properties.encode();
+        let send = SendRequest {
+            queue_id: u32::try_from(*queue_id).ok().map(QueueId),
+            ..SendRequest::new(producer_group, topic, SendProperties::parse(&properties), &self.body)
+        };
+        let receipts = service.send(from, &[send]);
+        async move { Ok(receipts.await?.remove(0)) }
     }
 
     pub(crate) fn command(self) -> Command {

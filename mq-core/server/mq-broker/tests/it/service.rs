@@ -3,14 +3,17 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use mq_broker::{
     BrokerError, BrokerToClientRequest, Connection, ErrorKind, HeartbeatRequest, NodeHandle, PopStatus, PullOutcome,
-    ReceiveRequest, ReceivedMessage, Service, ServicePermit, Verdict, VerdictRequest,
+    ReceiveRequest, ReceivedMessage, SendProperties, SendReceipt, SendRequest, Service, ServicePermit, Verdict,
+    VerdictRequest,
 };
-use mq_protocol::body::{HeartbeatData, PoppedMessageQuery, ProducerData, SubscriptionGroupConfig};
+use mq_protocol::ByteString;
+use mq_protocol::body::{HeartbeatData, PoppedMessageQuery, ProducerData, SubscriptionGroupConfig, TopicConfig, perm};
 use mq_protocol::command::Language;
-use mq_protocol::header::{PollingInfo, PopMessage, SendMessage, SendMessageResponse};
-use mq_protocol::message_id::parse_offset_id;
+use mq_protocol::header::{PollingInfo, PopMessage};
+use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK};
 use mq_test_support::{equal, eventually};
 
@@ -60,21 +63,21 @@ impl ServiceClient {
     }
 
     /// Sends a half message whose body and key are `name`.
-    pub(crate) async fn send_half(&self, name: &'static str) -> Result<SendMessageResponse, BrokerError> {
-        let SendBuilder { header, properties, body, .. } = SendBuilder::to(TOPIC).body(name).half(name);
-        let header = SendMessage { properties: Some(properties.encode()), ..header };
-        Ok(admitted(async || self.service.send(&self.connection, &header, &body).await).await?.fields)
+    pub(crate) async fn send_half(&self, name: &'static str) -> Result<SendReceipt, BrokerError> {
+        let send = SendBuilder::to(TOPIC).body(name).half(name);
+        admitted(async || send.call(&self.service, &self.connection).await).await
     }
 
-    pub(crate) async fn end(&self, half: &SendMessageResponse, verdict: i32) -> Result<(), BrokerError> {
-        let (_, log_offset) = parse_offset_id(&half.msg_id).unwrap();
+    pub(crate) async fn end(&self, half: &SendReceipt, verdict: i32) -> Result<(), BrokerError> {
         let request = VerdictRequest {
-            client_id: "p".into(),
+            client_id: Some("p".into()),
             producer_group: "producers".into(),
-            topic: TOPIC.into(),
-            unique_key: half.transaction_id.clone().unwrap(),
-            position: Some((half.queue_offset, log_offset)),
+            topic: Some(TOPIC.into()),
+            unique_key: half.unique_key.clone(),
+            position: Some(half.position()),
             verdict: Verdict::from_wire(verdict).unwrap(),
+            is_check_response: false,
+            is_store_unavailable: false,
         };
         self.service.end_transaction(&self.connection, request).await
     }
@@ -159,7 +162,7 @@ async fn producer_gets_a_typed_check_when_it_gives_no_verdict() {
     env.clock.advance(Duration::from_secs(61));
     let pushes = caller.connection.next_pushes().await.unwrap();
     let BrokerToClientRequest::CheckTransaction(check) = &pushes[0].request else { panic!("no check: {pushes:?}") };
-    assert_eq!(check.header.tran_state_table_offset, half.queue_offset);
+    assert_eq!((check.header.tran_state_table_offset, check.header.commit_log_offset), half.position());
     caller.service.disconnect(&caller.connection);
     assert!(caller.connection.next_pushes().await.is_none());
 }
@@ -218,9 +221,7 @@ async fn half_message_is_checked_when_its_producer_hangs_up_before_the_receipt()
     let broker = env.start().await;
     let caller = ServiceClient::connect(&broker.node).await;
     caller.join_producers().await;
-    let SendBuilder { header, properties, body, .. } = SendBuilder::to(TOPIC).body("paid").half("paid");
-    let header = SendMessage { properties: Some(properties.encode()), ..header };
-    drop(caller.service.send(&caller.connection, &header, &body));
+    drop(SendBuilder::to(TOPIC).body("paid").half("paid").call(&caller.service, &caller.connection));
     let pushes = eventually("the producer is checked", async || {
         env.clock.advance(Duration::from_secs(61));
         caller.join_producers().await;
@@ -228,4 +229,35 @@ async fn half_message_is_checked_when_its_producer_hangs_up_before_the_receipt()
     })
     .await;
     assert!(matches!(pushes[0].request, BrokerToClientRequest::CheckTransaction(_)), "{pushes:?}");
+}
+
+#[tokio::test]
+async fn no_send_of_a_call_is_stored_when_one_breaks_a_rule() {
+    let broker = BrokerEnv::new().start().await;
+    let ServiceClient { service, connection, .. } = &ServiceClient::connect(&broker.node).await;
+    let [group, topic, properties] = ["producers", TOPIC, ""].map(ByteString::from_static);
+    let body = Bytes::from_static(b"paid");
+    let to_queue = |queue| SendRequest {
+        queue_id: Some(QueueId(queue)),
+        ..SendRequest::new(&group, &topic, SendProperties::parse(&properties), &body)
+    };
+    service.send(connection, &[to_queue(0), to_queue(99)]).await.unwrap_err();
+    let receipts = service.send(connection, &[to_queue(0), to_queue(0)]).await.unwrap();
+    let offsets: Vec<_> = receipts.iter().map(|receipt| receipt.position().0).collect();
+    assert_eq!(offsets, [QueueOffset(0), QueueOffset(1)]);
+}
+
+#[tokio::test]
+async fn resent_dead_letter_needs_a_writable_retry_topic_of_pops() {
+    let broker = BrokerEnv::new().start().await;
+    let caller = ServiceClient::connect(&broker.node).await;
+    let ServiceClient { service, connection, .. } = &caller;
+    caller.create_group().await;
+    SendBuilder::to(TOPIC).call(service, connection).await.unwrap();
+    let resend = SendBuilder::to("%RETRY%consumers").property("RETRY_TOPIC", TOPIC).property("1ST_POP_TIME", "1");
+    for (permission, expected) in [(perm::READ_WRITE, None), (perm::READ, Some(ErrorKind::PermissionDenied))] {
+        let retries = TopicConfig::new("%RETRY%consumers_orders", 1, permission);
+        service.put_topics(connection, vec![retries]).await.unwrap();
+        assert_eq!(resend.call(service, connection).await.err().map(|error| error.kind()), expected);
+    }
 }

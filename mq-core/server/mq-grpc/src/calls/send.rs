@@ -7,11 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mq_broker::limits::MAX_BATCH_MESSAGES;
-use mq_broker::{ErrorKind, SendReceipt};
+use mq_broker::{ErrorKind, RecallRequest, SendReceipt};
 use mq_grpc_api::v2::{self, Code, MessageType};
+use mq_protocol::ByteString;
 use mq_protocol::body::TopicConfig;
-use mq_protocol::header::RecallMessage;
-use mq_protocol::message_id::parse_offset_id;
 
 use crate::call::Call;
 use crate::message::incoming::{Destination, IncomingMessage};
@@ -36,17 +35,16 @@ pub(crate) async fn send_message(
     if messages.iter().any(|message| message.message_type == MessageType::Transaction && !message.is_for_checker) {
         call.join_as_checker(&topic.topic_name).await?;
     }
-    let stored = service.send_all(call.connection(), messages.iter().map(IncomingMessage::as_send));
+    let stored = {
+        let topic = ByteString::from(topic.topic_name.as_str());
+        let sends: Vec<_> = messages.iter().map(|message| message.to_send(&topic)).collect();
+        service.send(call.connection(), &sends)
+    };
     // The limits of open requests do not count inflated bodies, so these are freed before the wait for the log.
     for message in &mut messages {
         message.body = Bytes::new();
     }
     let receipts = stored.await?;
-    if receipts.iter().any(|receipt| receipt.is_under_replicated) {
-        let message = "the message is stored, but on fewer replicas than inSyncReplicas requires; a message that is \
-                       sent again may arrive twice";
-        return Err(Rejection::new(Code::SlavePersistenceTimeout, message));
-    }
     let entries = messages.into_iter().zip(receipts).map(|(message, receipt)| result_entry(message, receipt)).collect();
     Ok(v2::SendMessageResponse { status: Some(ok_status()), entries })
 }
@@ -58,14 +56,13 @@ pub(crate) async fn recall_message(
     let name = topic_name(request.topic.as_ref())?;
     let topic = call.service().topic_for_producer(call.connection(), name)?;
     check_accepted(&topic, MessageType::Delay)?;
-    let header = RecallMessage {
+    let recall = RecallRequest {
         producer_group: Some(name.into()),
         topic: name.into(),
         recall_handle: request.recall_handle.into(),
-        bname: None,
     };
-    let recalled = call.service().recall(call.connection(), header).await?;
-    Ok(v2::RecallMessageResponse { status: Some(ok_status()), message_id: recalled.msg_id.to_string() })
+    let unique_key = call.service().recall(call.connection(), recall).await?;
+    Ok(v2::RecallMessageResponse { status: Some(ok_status()), message_id: unique_key.to_string() })
 }
 
 /// Returns the topic that all messages of a call must have.
@@ -92,16 +89,15 @@ async fn find_or_create_topic(call: &Call, name: &str) -> Result<Arc<TopicConfig
     }
 }
 
-fn result_entry(message: IncomingMessage, SendReceipt { fields, .. }: SendReceipt) -> v2::SendResultEntry {
-    let transaction_id = (message.message_type == MessageType::Transaction).then(|| {
-        let position = parse_offset_id(&fields.msg_id).map(|(_, log_offset)| (fields.queue_offset, log_offset));
-        TransactionId { message_id: &message.id, position }.to_string()
-    });
+fn result_entry(message: IncomingMessage, receipt: SendReceipt) -> v2::SendResultEntry {
+    let position @ (queue_offset, _) = receipt.position();
+    let id = TransactionId { message_id: &message.id, position: Some(position) };
+    let transaction_id = if message.message_type == MessageType::Transaction { id.to_string() } else { String::new() };
     v2::SendResultEntry {
         status: Some(ok_status()),
         message_id: message.id,
-        transaction_id: transaction_id.unwrap_or_default(),
-        offset: fields.queue_offset.0.cast_signed(),
-        recall_handle: fields.recall_handle.as_deref().unwrap_or_default().to_owned(),
+        transaction_id,
+        offset: queue_offset.0.cast_signed(),
+        recall_handle: receipt.recall_handle.as_deref().unwrap_or_default().to_owned(),
     }
 }

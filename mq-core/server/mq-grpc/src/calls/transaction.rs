@@ -2,7 +2,7 @@
 //!
 //! The service layer decides about verdicts and chooses whom to ask.
 
-use mq_broker::{CheckRequest, ErrorKind, Verdict, VerdictRequest};
+use mq_broker::{CheckRequest, Verdict, VerdictRequest};
 use mq_grpc_api::v2::{self, Code, TransactionResolution};
 use mq_protocol::ByteString;
 use mq_protocol::record::StoredMessage;
@@ -25,21 +25,21 @@ pub(crate) async fn end_transaction(
     })?;
     let topic = ByteString::from(name);
     let verdict = VerdictRequest {
-        client_id: call.session.client_id().into(),
+        client_id: Some(call.session.client_id().into()),
         producer_group: topic.clone(),
-        topic,
-        unique_key: id.message_id.into(),
+        topic: Some(topic),
         position: id.position,
         verdict: match request.resolution() {
             TransactionResolution::Commit => Verdict::Commit,
             TransactionResolution::Rollback => Verdict::Rollback,
             TransactionResolution::Unspecified => Verdict::Unknown,
         },
+        unique_key: Some(request.message_id.into()),
+        // Some clients do not say which verdicts respond to a check.
+        is_check_response: true,
+        is_store_unavailable: false,
     };
-    call.service().end_transaction(call.connection(), verdict).await.map_err(|error| match error.kind() {
-        ErrorKind::NotFound => Rejection::new(Code::InvalidTransactionId, error.message()),
-        _ => error.into(),
-    })?;
+    call.service().end_transaction(call.connection(), verdict).await?;
     // A client that has started after the send shows by its response that it has a checker. The verdict stands even if
     // the client cannot join.
     let _ = call.join_as_checker(name).await;

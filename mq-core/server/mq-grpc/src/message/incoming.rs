@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use mq_broker::{SendProperties, SendRequest};
 use mq_grpc_api::time::{from_proto_duration, to_unix_millis};
 use mq_grpc_api::v2::{self, Code, Encoding, MessageType};
 use mq_protocol::ByteString;
 use mq_protocol::body::TopicConfig;
 use mq_protocol::compression::{InflateError, inflate_gzip_or_zlib};
-use mq_protocol::header::SendMessage;
-use mq_protocol::ids::UnixMillis;
+use mq_protocol::ids::{QueueId, UnixMillis};
 use mq_protocol::properties::{self, name};
 
 use super::message_type::check_accepted;
@@ -30,13 +30,19 @@ pub(crate) struct IncomingMessage {
     pub(crate) message_type: MessageType,
     /// True for a half message whose sender gives no verdict.
     pub(crate) is_for_checker: bool,
-    pub(crate) header: SendMessage,
+    queue_id: QueueId,
+    born_timestamp: UnixMillis,
+    properties: ByteString,
     pub(crate) body: Bytes,
 }
 
 impl IncomingMessage {
-    pub(crate) fn as_send(&self) -> (&SendMessage, &Bytes) {
-        (&self.header, &self.body)
+    pub(crate) fn to_send<'a>(&'a self, topic: &'a ByteString) -> SendRequest<'a> {
+        SendRequest {
+            queue_id: Some(self.queue_id),
+            born_timestamp: self.born_timestamp,
+            ..SendRequest::new(topic, topic, SendProperties::parse(&self.properties), &self.body)
+        }
     }
 }
 
@@ -52,21 +58,23 @@ pub(crate) struct Destination<'t> {
 impl Destination<'_> {
     /// Fails at the first message that breaks a rule.
     pub(crate) fn convert(&self, messages: Vec<v2::Message>) -> Result<Vec<IncomingMessage>, Rejection> {
-        let topic = ByteString::from(self.topic.topic_name.as_str());
         let mut converted = Vec::with_capacity(messages.len());
         let mut inflated_bytes = 0;
         for message in messages {
             let valid = validate(&message, self.max_body_bytes)?;
             check_accepted(self.topic, valid.message_type)?;
-            let header = self.header(&topic, &valid);
-            let message_type = valid.message_type;
-            let is_for_checker = valid.checker_group.is_some();
-            let body = match valid.system.body_encoding() {
-                Encoding::Gzip => self.inflate(&message.body, &mut inflated_bytes)?,
-                Encoding::Identity | Encoding::Unspecified => message.body,
-            };
-            let id = message.system_properties.map(|system| system.message_id).unwrap_or_default();
-            converted.push(IncomingMessage { id, message_type, is_for_checker, header, body });
+            converted.push(IncomingMessage {
+                message_type: valid.message_type,
+                is_for_checker: valid.checker_group.is_some(),
+                queue_id: QueueId(queue_of(&valid, self.topic).unwrap_or(self.default_queue)),
+                born_timestamp: valid.system.born_timestamp.map_or(self.now, |born| UnixMillis(to_unix_millis(born))),
+                properties: encode_properties(&self.topic.topic_name, &valid).into(),
+                body: match valid.system.body_encoding() {
+                    Encoding::Gzip => self.inflate(&message.body, &mut inflated_bytes)?,
+                    Encoding::Identity | Encoding::Unspecified => message.body,
+                },
+                id: message.system_properties.map(|system| system.message_id).unwrap_or_default(),
+            });
         }
         Ok(converted)
     }
@@ -84,15 +92,6 @@ impl Destination<'_> {
             return Err(Rejection::new(Code::PayloadTooLarge, message));
         }
         Ok(body)
-    }
-
-    fn header(&self, topic: &ByteString, message: &ValidMessage<'_>) -> SendMessage {
-        SendMessage {
-            queue_id: queue_of(message, self.topic).unwrap_or(self.default_queue).cast_signed(),
-            born_timestamp: message.system.born_timestamp.map_or(self.now, |born| UnixMillis(to_unix_millis(born))),
-            properties: Some(encode_properties(topic, message).into()),
-            ..SendMessage::new(topic.clone(), topic.clone())
-        }
     }
 }
 
@@ -188,9 +187,9 @@ mod tests {
             (half, "TRAN_MSG=true;PGROUP=T;CHECK_IMMUNITY_TIME_IN_SECONDS=2;", DEFAULT_QUEUE),
         ];
         for (change, expected, queue) in cases {
-            let SendMessage { properties, queue_id, .. } = convert(vec![message(change)]).unwrap().remove(0).header;
-            let readable = properties.unwrap().replace('\u{1}', "=").replace('\u{2}', ";");
-            assert_eq!((readable, queue_id), (format!("UNIQ_KEY=ID;{expected}"), queue.cast_signed()));
+            let IncomingMessage { properties, queue_id, .. } = convert(vec![message(change)]).unwrap().remove(0);
+            let readable = properties.replace('\u{1}', "=").replace('\u{2}', ";");
+            assert_eq!((readable, queue_id), (format!("UNIQ_KEY=ID;{expected}"), QueueId(queue)));
         }
     }
 

@@ -14,7 +14,7 @@ use super::{InFlightRequest, RequestStage, Session, SessionEndReason};
 use crate::error::{BrokerError, ErrorKind};
 use crate::remoting::client::detached;
 use crate::remoting::handlers::consume;
-use crate::remoting::handlers::produce::{self, AppendResponse};
+use crate::remoting::handlers::produce::{self, AppendResponse, send_response};
 use crate::remoting::metrics::RpcMetricKey;
 use crate::remoting::pushes;
 use crate::remoting::reply::{HandlerResult, RequestHead, Response, ResponseResult, empty, response_code};
@@ -120,7 +120,8 @@ impl Session<'_> {
         let (code, mut response) = match outcome {
             Ok(receipt) => {
                 let is_send = request_table::operation(head.code) == Some(Operation::Send);
-                let response = || AppendResponse { head: head.success(), receipt: is_send.then(|| receipt.fields()) };
+                let response =
+                    || AppendResponse { head: head.success(), receipt: is_send.then(|| send_response(receipt)) };
                 (response::SUCCESS, (!head.oneway).then(response))
             }
             Err(error) => {

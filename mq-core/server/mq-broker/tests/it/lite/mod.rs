@@ -13,7 +13,6 @@ use mq_broker::{
 };
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig, from_json, perm};
 use mq_protocol::command::Command;
-use mq_protocol::header::SendMessage;
 use mq_protocol::properties::name;
 use mq_test_support::{TIMEOUT, eventually};
 use serde::de::DeserializeOwned;
@@ -59,10 +58,9 @@ impl LiteClient {
     }
 
     async fn try_send(&self, lite_topic: &str, body: &str, queue_id: i32) -> Result<(), BrokerError> {
-        let send = SendBuilder::to(PARENT).body(body.to_owned()).property(name::LITE_TOPIC, lite_topic.to_owned());
-        let header = SendMessage { properties: Some(send.properties.encode()), queue_id, ..send.header };
-        let body = send.body;
-        admitted(async || self.service.send(&self.connection, &header, &body).await).await.map(drop)
+        let mut send = SendBuilder::to(PARENT).body(body.to_owned()).property(name::LITE_TOPIC, lite_topic.to_owned());
+        send.header.queue_id = queue_id;
+        admitted(async || send.call(&self.service, &self.connection).await).await.map(drop)
     }
 
     /// Sends each word to the lite topic that its first letter names, and to another queue than the word before.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mq_protocol::codes::response::{FLUSH_SLAVE_TIMEOUT, PULL_NOT_FOUND, SERVICE_NOT_AVAILABLE, SUCCESS};
-use mq_protocol::header::{SendMessage, SendMessageResponse};
+use mq_protocol::header::SendMessageResponse;
 use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK};
 use mq_test_support::{equal, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -282,23 +282,17 @@ async fn the_time_that_a_pop_was_held_does_not_count_as_a_wait_for_slaves() {
 }
 
 #[tokio::test]
-async fn awaited_reply_reports_that_it_has_too_few_copies() {
-    for (wanted, is_under_replicated) in [(1, false), (2, true)] {
+async fn reply_reports_that_it_has_too_few_copies() {
+    for (wanted, code) in [(1, SUCCESS), (2, FLUSH_SLAVE_TIMEOUT)] {
         let master = master(&BrokerEnv::new(), &format!("{SYNC}inSyncReplicas={wanted}")).await;
         let mut requester = master.connect().await;
         requester.heartbeat("asker@1", &["askers"], &[]).await;
-        let permit = master.node.acquire().await;
-        let service = permit.service();
-        let responder = service.connect(([192, 0, 2, 1], 4711).into());
-        let SendBuilder { header, properties, body, .. } =
-            SendBuilder::to("DefaultCluster_REPLY_TOPIC").property("REPLY_TO_CLIENT", "asker@1");
-        let header = SendMessage { properties: Some(properties.encode()), ..header };
-        let receiving = async {
-            let pushed = requester.request(request::PUSH_REPLY_MESSAGE_TO_CLIENT).await;
-            requester.respond(pushed.response(SUCCESS)).await;
-        };
-        let (receipt, ()) = tokio::join!(service.reply(&responder, header, body).into_future(), receiving);
-        assert_eq!(receipt.unwrap().is_under_replicated, is_under_replicated, "inSyncReplicas={wanted}");
+        let mut responder = master.connect().await;
+        let reply = SendBuilder::to("DefaultCluster_REPLY_TOPIC").property("REPLY_TO_CLIENT", "asker@1").command();
+        let reply = responder.post(Command { code: request::SEND_REPLY_MESSAGE_V2, ..reply }).await;
+        let pushed = requester.request(request::PUSH_REPLY_MESSAGE_TO_CLIENT).await;
+        requester.respond(pushed.response(SUCCESS)).await;
+        assert_eq!(responder.response(reply).await.code, code, "inSyncReplicas={wanted}");
     }
 }
 
