@@ -112,7 +112,7 @@ impl Writer {
                 HistoryAction::Follow => return Ok(Some((survey, comparison))),
                 HistoryAction::PinAndFollow => {
                     let context = self.context.clone();
-                    blocking(move || context.pin.set(history.id)).await??;
+                    run_blocking(move || context.pin.set(history.id)).await?;
                     tracing::info!(history = %history.id, "the tier follows this history");
                     return Ok(Some((survey, comparison)));
                 }

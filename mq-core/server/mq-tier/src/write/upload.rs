@@ -58,7 +58,7 @@ impl UploadCursor {
         let cursor = self.clone();
         let shared = context.clone();
         let committed = context.store.high_watermark();
-        let encoded = blocking(move || cursor.encode_next(&shared, committed, allows_tail)).await??;
+        let encoded = run_blocking(move || cursor.encode_next(&shared, committed, allows_tail)).await?;
         let Some(EncodedObject { object, chunks, directory }) = encoded else { return Ok(None) };
         assert!(object.log.end <= committed, "only the committed log below {committed} is uploaded: {object:?}");
         context.bucket().put(&object.key(), chunks).await?;
