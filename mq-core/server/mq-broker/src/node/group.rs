@@ -156,6 +156,8 @@ impl Node {
             let listen_port = config.listen_port;
             // A tool may have changed settings since the start.
             config.apply_changed().map_err(|error| StartError::Directory(error.to_string()))?;
+            // The node stays in its group until its process ends. Otherwise the store would show its uncommitted log.
+            config.replication.in_group = true;
             Ok(Broker::open(Some(member), backend, BrokerConfig { listen_port, ..config }, clock)?)
         });
         opening.await

@@ -313,3 +313,14 @@ async fn partitioned_master_keeps_its_role_without_claiming_to_lead_or_holding_c
     assert_eq!(group.status(old).map(|status| status.role), Some(ReplicaRole::Master));
     eventually("the new master claims to lead", async || claims_to_lead(successor().await).await).await;
 }
+
+#[tokio::test]
+async fn former_master_stays_a_replica_when_a_tool_has_turned_controller_mode_off() {
+    let group = Group::start("").await;
+    let old = group.in_sync(3).await;
+    let mut client = group.connect(old).await;
+    call_ok(&mut client, Command::request(request::UPDATE_BROKER_CONFIG).with_body("enableControllerMode=false")).await;
+    group.transfer(others(old)[0]).await;
+    call_ok(&mut client, SendBuilder::to("T").command()).await;
+    group.assert_equal_logs().await;
+}
