@@ -228,11 +228,8 @@ fn check_half(broker: &Broker, options: &ParsedSendProperties<'_>) -> Result<(),
         ));
     }
     if let Some(delay_ms) = options.delay_from_commit {
-        broker.delivery.timer_rules(&broker.settings).slot(
-            DeliveryTime::InMillis(delay_ms),
-            false,
-            broker.clock.now(),
-        )?;
+        let rules = broker.delivery.timer_rules(&broker.settings);
+        rules.slot(DeliveryTime::InMillis(delay_ms), false, broker.clock.now())?;
     }
     Ok(())
 }

@@ -249,7 +249,8 @@ async fn no_send_of_a_call_is_stored_when_one_breaks_a_rule() {
 
 #[tokio::test]
 async fn resent_dead_letter_needs_a_writable_retry_topic_of_pops() {
-    let broker = BrokerEnv::new().start().await;
+    let broker =
+        BrokerEnv::new().start_with(|config| assert_eq!(config.apply("enableRetryTopicV2=false").unwrap(), [])).await;
     let caller = ServiceClient::connect(&broker.node).await;
     let ServiceClient { service, connection, .. } = &caller;
     caller.create_group().await;

@@ -212,7 +212,8 @@ impl Call {
         let was_known = self.session.membership().add_topic(topic).map(|known| std::mem::replace(known, true));
         match was_known {
             Some(true) => Ok(()),
-            Some(false) => self.renew_membership(None).await,
+            // The box keeps this rare step out of the future of every send and verdict.
+            Some(false) => Box::pin(self.renew_membership(None)).await,
             None => {
                 let limit = topic::MAX_GROUP_BYTES;
                 let message = format!(
