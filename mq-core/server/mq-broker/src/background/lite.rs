@@ -12,15 +12,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::broker::Broker;
-use crate::delivery::lite::{ArchivedRun, LiteParent};
-use crate::error::BrokerError;
 use crate::tables::topics::TopicTableVersion;
 
 /// A message whose invisible time has ended is delivered again at most this much later.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// A cleanup reads the whole table of offsets.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause after an error of the disk or the bucket.
+/// Pause after a failed read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 type Step = fn(&Broker) -> Result<(), ReadError>;
@@ -29,29 +27,19 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     tokio::join!(keep_indexed(broker.clone(), &stop), stop.run_until_cancelled(keep_fetching(&broker)));
 }
 
-/// Fetches the archived messages that indexes wait for. An error of one parent does not stop the others.
+/// Completes the pending reads that indexes wait for. An error of one parent does not stop the others.
 async fn keep_fetching(broker: &Broker) {
     let parents = &broker.delivery.lite;
     loop {
         parents.unfetched.notified().await;
-        for (topic, parent) in parents.all() {
-            if let Err(error) = fetch_missing(broker, &topic, &parent).await {
-                warn!(topic, %error, "archived messages of lite topics cannot be indexed; retrying");
+        for (topic, _) in parents.all() {
+            if let Err(error) = broker.log.fill_scan_buffer(&topic).await {
+                warn!(topic, %error, "old messages of lite topics cannot be indexed; retrying");
                 sleep(RETRY_INTERVAL).await;
             }
         }
         parents.unindexed.notify_one();
     }
-}
-
-async fn fetch_missing(broker: &Broker, topic: &str, parent: &LiteParent) -> Result<(), BrokerError> {
-    let missing = parent.missing.lock().clone();
-    for (queue, from) in missing {
-        let fetched = broker.log.fetch_past_damage(topic, queue, from).await?;
-        let run = ArchivedRun::new(queue, from..fetched.end(), &fetched.messages());
-        parent.fetched.lock().push(run);
-    }
-    Ok(())
 }
 
 async fn keep_indexed(broker: Arc<Broker>, stop: &CancellationToken) {
@@ -97,10 +85,11 @@ fn index(broker: &Broker) -> Result<(), ReadError> {
     for (topic, parent) in parents.all() {
         let Some(config) = broker.metadata.topics.get(&topic).filter(|config| lite::is_parent(config)) else {
             parents.remove(&topic);
+            broker.log.scan_buffers.remove(&topic);
             continue;
         };
         match broker.advance_lite_index(&parent, &config) {
-            Ok(_) if !parent.missing.lock().is_empty() => parents.unfetched.notify_one(),
+            Ok(_) if broker.log.scan_buffers.is_pending(&topic) => parents.unfetched.notify_one(),
             Ok(true) => {}
             Ok(false) => parents.unindexed.notify_one(),
             Err(error) => result = Err(error),

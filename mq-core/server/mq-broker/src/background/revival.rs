@@ -5,19 +5,17 @@
 //! message. The new copy and the record that closes the old one are appended as one group. So a crash leaves both or
 //! neither, or at worst delivers the message twice.
 
-use std::collections::HashMap;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mq_protocol::body::{PopAckRecord, RetryPolicy, SubscriptionGroupConfig};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::pop::{PopTopicKind, normal_topic};
 use mq_protocol::record::{Message, StoredMessage};
 use mq_store::{AppendError, ReadError};
-use tokio::sync::oneshot::{self, error::TryRecvError};
-use tracing::{error, warn};
+use tracing::warn;
 
-use crate::broker::{Broker, Log, LogRead};
+use crate::broker::{Broker, PoppedMessageReads};
 use crate::delivery::pop::{ExpiredPopCheckpoint, PopCheckpointId, dead_letter_copy, retry_copy};
 use crate::error::BrokerError;
 use crate::notifier::Notifier;
@@ -32,10 +30,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits of one round in messages, and of one append in bytes. A single message may exceed them.
 const MAX_ROUND_MESSAGES: usize = 128;
 const MAX_APPEND_BYTES: usize = 4 << 20;
-/// Limit of the messages that are being read from the archive or wait for their round.
-const MAX_ARCHIVE_READS: usize = 64;
-/// A finished read is dropped after this time, because its message may have been acknowledged meanwhile.
-const ARCHIVE_READ_LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 enum ReviveError {
@@ -46,7 +40,7 @@ enum ReviveError {
     #[error(transparent)]
     Topic(#[from] TopicError),
     #[error(transparent)]
-    Archive(#[from] BrokerError),
+    Broker(#[from] BrokerError),
 }
 
 pub(crate) fn run(broker: &Broker, notifier: &Notifier) {
@@ -238,63 +232,6 @@ impl ReviveBatch<'_> {
         for (id, _) in checkpoints.iter().zip(copies).filter(|(_, copies)| *copies > 0) {
             self.broker.delivery.pops.count_revived(&id.group_queue);
         }
-    }
-}
-
-type ArchiveReadResult = Result<Option<StoredMessage>, BrokerError>;
-
-/// Reads popped messages. Archived ones are read by tasks, so that the bucket never delays the revival of others.
-#[derive(Default)]
-struct PoppedMessageReads(HashMap<(PopCheckpointId, QueueOffset), (Instant, oneshot::Receiver<ArchiveReadResult>)>);
-
-impl PoppedMessageReads {
-    /// Reads a message, or begins to. If it is lost for good, logs that and returns `None`.
-    fn poll(
-        &mut self,
-        log: &Log,
-        id: &PopCheckpointId,
-        offset: QueueOffset,
-    ) -> Result<Poll<Option<StoredMessage>>, ReviveError> {
-        let group_queue = &id.group_queue;
-        let key = (id.clone(), offset);
-        let found = if let Some((since, mut result)) = self.0.remove(&key) {
-            match result.try_recv() {
-                Ok(found) => found?,
-                Err(TryRecvError::Closed) => return Err(BrokerError::internal().into()),
-                Err(TryRecvError::Empty) => {
-                    self.0.insert(key, (since, result));
-                    return Ok(Poll::Pending);
-                }
-            }
-        } else {
-            match log.message_in_queue(&group_queue.topic, group_queue.queue_id, offset) {
-                Ok(LogRead::Local(found)) => found,
-                Ok(LogRead::Archived(read)) => {
-                    if self.0.len() < MAX_ARCHIVE_READS {
-                        let (sender, result) = oneshot::channel();
-                        tokio::spawn(async move { drop(sender.send(read.await)) });
-                        self.0.insert(key, (Instant::now(), result));
-                    }
-                    return Ok(Poll::Pending);
-                }
-                Err(error) if error.damaged_at().is_some() => {
-                    error!(%error, "a popped message is damaged and dropped");
-                    return Ok(Poll::Ready(None));
-                }
-                Err(error) => return Err(error.into()),
-            }
-        };
-        if found.is_none() {
-            warn!(
-                topic = %group_queue.topic, group = %group_queue.group, queue = %group_queue.queue_id, %offset,
-                "an unacknowledged message is no longer in the log and is not delivered again"
-            );
-        }
-        Ok(Poll::Ready(found))
-    }
-
-    fn drop_unclaimed(&mut self) {
-        self.0.retain(|_, (since, result)| result.is_empty() || since.elapsed() < ARCHIVE_READ_LIFETIME);
     }
 }
 

@@ -15,7 +15,7 @@ use tracing::warn;
 use super::unread;
 use crate::broker::retention_state::warning_period;
 use crate::broker::topic_expiry::{ArchivedStoreTimes, TopicExpiry};
-use crate::broker::{Broker, Log, LogRead};
+use crate::broker::{Broker, Log};
 use crate::error::BrokerError;
 
 /// A round reads from every queue that has old messages, so it runs once in so many rounds of the files' retention.
@@ -95,10 +95,7 @@ async fn log_end_below(broker: &Arc<Broker>, topic: String, ends: Vec<QueueOffse
         }
         let topic = topic.clone();
         let read = move |broker: &Broker| broker.log.message_in_queue(&topic, queue, QueueOffset(end.0 - 1));
-        let last = match broker.run_blocking(read).await? {
-            LogRead::Local(last) => last,
-            LogRead::Archived(read) => read.await?,
-        };
+        let last = broker.run_blocking(read).await?.wait().await?;
         log_end = last.map_or(log_end, |last| log_end.max(last.log_offset.plus(1)));
     }
     Ok(log_end)

@@ -71,6 +71,11 @@ impl Broker {
         self.settings.check_tier_is_on().is_err() || self.log.archive.as_ref().is_some_and(Archive::is_wrong_bucket)
     }
 
+    /// Returns the longest retention that a topic may ask for. `None`: the archive keeps messages for any time.
+    pub(crate) fn max_reserve_time(&self) -> Option<Duration> {
+        self.log.archive.is_none().then(|| self.settings.live().file_reserved_time)
+    }
+
     /// Returns what this broker knows about its archive. It sends no request.
     #[must_use]
     pub fn tier_status(&self) -> TierStatus {

@@ -8,7 +8,6 @@ use mq_protocol::pop::ReceiptHandleError;
 use mq_protocol::recall::RecallHandleError;
 use mq_protocol::topic::TopicOrGroupNameError;
 use mq_store::{AppendError, DiskError, ReadError};
-use mq_tier::TierError;
 use txn_coordinator::{EndError, HalfError, OperatorError, ParkedActionError, TxnErrorKind};
 
 use super::config_update::ConfigUpdateError;
@@ -140,13 +139,6 @@ impl From<AppendError> for BrokerError {
 impl From<ReadError> for BrokerError {
     fn from(error: ReadError) -> Self {
         Self::new(ErrorKind::Internal, error.to_string())
-    }
-}
-
-/// Every client repeats a read after this error, and keeps its offset.
-impl From<TierError> for BrokerError {
-    fn from(error: TierError) -> Self {
-        Self::new(ErrorKind::Unavailable, error.to_string())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Gives the parents of lite topics what they need of the broker's other parts.
 
 use mq_protocol::body::TopicConfig;
-use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
+use mq_protocol::ids::LogOffset;
 use mq_protocol::lite::LiteGroupSettings;
 use mq_store::ReadError;
 
@@ -20,12 +20,8 @@ impl Broker {
         let retention = self.settings.live().file_reserved_time;
         // The margin lets a slave whose clock is a little behind decide as its master does.
         let latest_trusted = || self.log.retention_clock.now(&*self.clock, retention).plus(MAX_DRIFT);
-        // Until the archive is listed, it may have any message.
-        let start = |queue: QueueId| {
-            self.log.queue_bounds(&config.topic_name, queue).map_or(QueueOffset::ZERO, |bounds| bounds.min)
-        };
-        let tier_start = self.log.archive.is_some().then_some(start);
-        parent.advance(self.lite_context(&config.topic_name), config, tier_start, latest_trusted)
+        let queues = self.log.parent_queues(&config.topic_name);
+        parent.advance(self.lite_context(&config.topic_name), config, queues, latest_trusted)
     }
 
     /// Returns the parent of a lite group and its backlog there. It visits each of the group's lite topics, and may
@@ -43,7 +39,7 @@ impl Broker {
         let parent = self.delivery.lite.get(&settings.parent)?;
         let context = self.lite_context(&settings.parent);
         // The index may not know yet that a file is gone.
-        let start = if self.log.archive.is_some() { LogOffset::ZERO } else { self.log.store.min_local() };
+        let start = self.log.min_readable();
         if end <= start {
             return None;
         }

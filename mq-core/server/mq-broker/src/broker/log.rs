@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::archive_files::ArchiveFiles;
+use super::reader::ScanBuffers;
 use super::retention_state::{RetentionState, SharedRetentionClock};
 use super::topic_expiry::{ArchivedStoreTimes, TopicExpiryTable};
 use crate::config::FlushDiskType;
@@ -34,6 +35,7 @@ pub(crate) struct Log {
     pub(crate) deletions: Arc<TopicDeletionTracker>,
     pub(crate) topic_expiry: TopicExpiryTable,
     pub(crate) archived_times: ArcSwap<ArchivedStoreTimes>,
+    pub(crate) scan_buffers: ScanBuffers,
 }
 
 pub(crate) struct DurabilityState {

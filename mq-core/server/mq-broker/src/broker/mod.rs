@@ -11,9 +11,8 @@ mod leader_state;
 mod lite;
 mod live;
 mod log;
-mod log_queries;
-mod log_read;
 mod parts;
+mod reader;
 mod readiness;
 pub(crate) mod replica;
 pub(crate) mod retention_state;
@@ -74,8 +73,8 @@ pub(crate) use leader_state::LeaderState;
 pub(crate) use live::Settings;
 use log::DurabilityState;
 pub(crate) use log::Log;
-pub(crate) use log_read::{ArchiveRead, FetchedRecords, LogRead};
 pub(crate) use parts::{MetadataTables, Metrics, PeerRegistries, PopAndDelayState};
+pub(crate) use reader::{LiteMessageReader, LogRead, PoppedMessageReads, QueueRead, QueueReader, StoreOrder};
 use retention_state::RetentionState;
 pub(crate) use role::ReplicationState;
 use role::RoleState;
@@ -237,6 +236,7 @@ impl Broker {
                 deletions,
                 topic_expiry: Arc::default(),
                 archived_times: Default::default(),
+                scan_buffers: Default::default(),
             },
             replication: ReplicationState::new(role, leads, recorder, &config),
             metadata: MetadataTables {

@@ -266,11 +266,10 @@ pub(super) fn read_before_authorization<T: Send + 'static>(
         if let Some(suppressed) = THROTTLE.count() {
             warn!(%error, suppressed, "a client's read has failed");
         }
-        BrokerError::new(error.kind(), "the disk or the archive cannot be read; the broker's log has the reason")
+        BrokerError::new(error.kind(), "stored messages cannot be read; the broker's log has the reason")
     };
     match read {
-        Ok(LogRead::Archived(read)) => Ok(LogRead::archived(async move { read.await.map_err(redact) })),
-        Ok(local) => Ok(local),
+        Ok(read) => Ok(read.map_err(redact)),
         Err(error) => Err(redact(error.into())),
     }
 }

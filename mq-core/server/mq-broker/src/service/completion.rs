@@ -23,7 +23,7 @@ pub(crate) enum Completion<T> {
     },
     /// Work that may wait for the disk. It has to run on the blocking pool.
     Blocking(BlockingJob<T>),
-    /// Work that waits for a client, another server or the archive.
+    /// Work that waits for a client, another server or a pending read.
     Async(AsyncTask<T>),
     /// A long poll is held, and comes back as an event of its connection.
     Held,
@@ -45,7 +45,7 @@ pub(super) fn after_read<V: Send + 'static, T: Send + 'static>(
 ) -> CompletionResult<T> {
     match read {
         LogRead::Local(value) => next(broker, value),
-        LogRead::Archived(read) => {
+        LogRead::Pending(read) => {
             let broker = broker.clone();
             Ok(Completion::from_future(async move {
                 let value = read.await?;
@@ -59,7 +59,7 @@ pub(super) fn after_read<V: Send + 'static, T: Send + 'static>(
 pub(super) fn when_read<T: Send + 'static>(read: LogRead<T>) -> CompletionResult<T> {
     match read {
         LogRead::Local(value) => ready(value),
-        LogRead::Archived(read) => Ok(Completion::from_future(async move { ready(read.await?) })),
+        LogRead::Pending(read) => Ok(Completion::from_future(async move { ready(read.await?) })),
     }
 }
 

@@ -2,17 +2,16 @@
 //!
 //! Subscriptions and pops run on the blocking pool, because the index and the messages may be on disk only.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::body::TopicConfig;
-use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::lite::{self, LiteGroupSettings};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, ReceiptHandle};
 use mq_protocol::record::StoredMessage;
 use tokio::time::{Instant, timeout_at};
-use tracing::{debug, error, warn};
+use tracing::{debug, warn};
 
 use super::completion::{after_read, ready};
 use super::pop::admit_invisible_time;
@@ -21,9 +20,9 @@ use super::receipts::{check_handle, millis};
 use super::{
     Completion, CompletionResult, Operation, PendingResult, PopReceipt, ReceivedMessage, Service, VisibilityChange,
 };
-use crate::broker::{Broker, LogRead, Target};
+use crate::broker::{Broker, LiteMessageReader, LogRead, Target};
 use crate::delivery::lite::{
-    InFlightMessage, LiteDeliveryId, LiteName, LiteParent, LitePopRequest, LiteStart, LiteSubscriptionChange,
+    InFlightMessage, LiteDeliveryId, LiteName, LiteParent, LitePopRequest, LiteSubscriptionChange,
     LiteSubscriptionRequest, TakenMessages,
 };
 use crate::error::BrokerError;
@@ -51,7 +50,7 @@ impl Service {
                 }
                 let change = match request.change {
                     LiteSubscriptionChange::Add(Some(start)) => {
-                        resolve_start(broker, &config, start).map(Some).map(LiteSubscriptionChange::Add)
+                        broker.log.resolve_lite_start(&config, start).map(Some).map(LiteSubscriptionChange::Add)
                     }
                     change => LogRead::Local(change),
                 };
@@ -82,16 +81,6 @@ pub(super) fn binding(
 pub(super) fn parent_config(broker: &Broker, topic: &str) -> Result<Arc<TopicConfig>, BrokerError> {
     let config = broker.metadata.topic(topic)?;
     if lite::is_parent(&config) { Ok(config) } else { Err(BrokerError::not_a_parent(topic)) }
-}
-
-/// Replaces a time in the archive by its place in the log, because the index searches only the times of local messages.
-pub(super) fn resolve_start(broker: &Broker, config: &TopicConfig, start: LiteStart) -> LogRead<LiteStart> {
-    let LiteStart::Time(time) = start else { return LogRead::Local(start) };
-    let queues = config.read_queue_nums.max(config.write_queue_nums);
-    broker
-        .log
-        .first_archived_since(&config.topic_name, queues, time)
-        .map(move |at| at.map_or(start, LiteStart::Position))
 }
 
 /// Returns a parent whose index has all visible messages.
@@ -136,8 +125,9 @@ fn pop(
         debug!(%error, "the pop goes on with the messages that are indexed");
     }
     let TakenMessages { messages, offered } = parent.take(context, &from, settings, &request);
-    after_read(broker, fetch_archived(broker, &messages), move |broker, archived| {
-        let messages = read(broker, &parent, &request, messages, archived);
+    let reader = LiteMessageReader::open(&broker.log, messages.iter().map(|(_, message)| message.id.log_offset));
+    after_read(broker, reader, move |broker, reader| {
+        let messages = read(broker, &parent, &request, messages, reader);
         if !messages.is_empty() || Instant::now() >= until {
             return ready(messages);
         }
@@ -152,49 +142,14 @@ fn pop(
     })
 }
 
-/// Archived messages by their places. `None`: the message has expired, or lies in a gap of the archive.
-type ArchivedMessages = HashMap<LogOffset, Option<StoredMessage>>;
-
-/// Fetches those of the taken messages that are not local, until the response is full or a request fails.
-fn fetch_archived(broker: &Broker, taken: &[(LiteName, InFlightMessage)]) -> LogRead<ArchivedMessages> {
-    let mut reads = Vec::new();
-    for (_, message) in taken {
-        let at = message.id.log_offset;
-        if at < broker.log.store.min_local()
-            && let Ok(LogRead::Archived(read)) = broker.log.message_at(at)
-        {
-            reads.push((at, read));
-        }
-    }
-    if reads.is_empty() {
-        return LogRead::Local(ArchivedMessages::new());
-    }
-    LogRead::archived(async move {
-        let mut archived = ArchivedMessages::new();
-        let mut bytes = 0;
-        for (at, read) in reads {
-            let Ok(stored) = read.await.inspect_err(|error| warn!(%at, %error, "a lite message cannot be fetched"))
-            else {
-                break;
-            };
-            bytes += stored.as_ref().map_or(0, |stored| stored.size as usize);
-            archived.insert(at, stored);
-            if bytes >= MAX_POP_BYTES {
-                break;
-            }
-        }
-        Ok(archived)
-    })
-}
-
 /// Reads the messages that a pop has taken, without the parent's lock. Gives back those that do not fit into the
-/// response, or that would overtake an unreadable one. A damaged message is skipped.
+/// response, or that would overtake an unreadable one. A lost message is skipped.
 fn read(
     broker: &Broker,
     parent: &LiteParent,
     request: &LitePopRequest,
     taken: Vec<(LiteName, InFlightMessage)>,
-    mut archived: ArchivedMessages,
+    mut reader: LiteMessageReader,
 ) -> Vec<ReceivedMessage> {
     let mut messages = Vec::new();
     let mut bytes = 0;
@@ -204,33 +159,26 @@ fn read(
             parent.change(&request.group, &name, message.id, UnixMillis(0), true);
             continue;
         }
-        let fetched = archived.remove(&message.id.log_offset);
-        let is_archived = fetched.is_some();
-        match fetched.map_or_else(|| broker.log.store.read(message.id.log_offset), Ok) {
-            Ok(None) if is_archived => {
-                warn!(lite_topic = &*name, group = %request.group, "a message that the archive lacks is skipped");
-                let _ = parent.ack(broker.lite_context(&request.topic), &request.group, &name, message.id);
-            }
+        match reader.read(&broker.log, message.id.log_offset) {
             Ok(Some(stored)) => {
                 bytes += stored.size as usize;
                 messages.push(received(broker, request, &name, message, stored));
             }
-            Err(error) if error.damaged_at().is_some() => {
-                error!(lite_topic = &*name, group = %request.group, %error, "a damaged message is skipped");
+            Ok(None) => {
+                warn!(lite_topic = &*name, group = %request.group, "a lost message is skipped");
                 // If this fails, the next delivery skips the message again.
                 let _ = parent.ack(broker.lite_context(&request.topic), &request.group, &name, message.id);
             }
             // If retention has removed it just now, the next step of the index ends the block.
-            missing => {
-                let error = missing.err().map(|error| error.to_string());
-                warn!(lite_topic = &*name, at = %message.id.log_offset, error = error.as_deref(), "a message cannot be read");
+            Err(error) => {
+                warn!(lite_topic = &*name, at = %message.id.log_offset, %error, "a message cannot be read");
                 parent.change(&request.group, &name, message.id, broker.clock.now().plus(UNREADABLE_DELAY), true);
                 unreadable = Some(name);
             }
         }
     }
-    let reader = broker.metrics.stats.reader(&request.group, &request.topic, &*broker.clock);
-    broker.metrics.stats.record_read(reader.as_deref(), messages.len(), bytes);
+    let meter = broker.metrics.stats.reader(&request.group, &request.topic, &*broker.clock);
+    broker.metrics.stats.record_read(meter.as_deref(), messages.len(), bytes);
     messages
 }
 

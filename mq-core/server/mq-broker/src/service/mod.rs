@@ -18,7 +18,6 @@ mod offsets;
 mod operation;
 mod operators;
 mod pop;
-mod pop_fetch;
 mod pop_scan;
 mod pull;
 mod pull_rules;

@@ -1,7 +1,6 @@
 //! Pops and the requests about them. A pop that finds nothing is held until a message arrives. `pop_scan.rs` reads the
 //! queues.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,16 +10,15 @@ use mq_protocol::header::{Notification, PeekMessage, PollingInfo, PopMessage};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::MAX_MESSAGES;
 use mq_store::Clock;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::completion::{after_read, ready};
 use super::hold::HeldPollReceiver;
-use super::pop_fetch::{FetchedQueue, QueueFetch, next_fetch};
 use super::pop_scan::{self, PopReadTier};
 use super::pull_rules::check_filter_enabled;
 use super::read_rules::{check_filter_size, check_restrictions};
 use super::{Completion, CompletionResult, Operation, PendingResult, PopResult, PopStatus, Service};
-use crate::broker::{Broker, LogRead, MetadataTables, PeerRegistries, ReplicationState, Settings, Target};
+use crate::broker::{Broker, LogRead, MetadataTables, PeerRegistries, QueueReader, ReplicationState, Settings, Target};
 use crate::delivery::pop::GroupQueue;
 use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_INVISIBLE;
@@ -33,8 +31,8 @@ use crate::peers::selector::MessageSelector;
 const MAX_LATENESS: Duration = Duration::from_millis(500);
 /// No request waits longer in an open connection. A longer delay means that the client's clock differs.
 const MAX_REQUEST_AGE: Duration = Duration::from_secs(60);
-/// How long a pop waits for the archive before it tries the queues that have local messages.
-const ARCHIVE_WAIT: Duration = Duration::from_millis(200);
+/// How long a pop waits for a pending read before it tries its other queues.
+const PENDING_READ_WAIT: Duration = Duration::from_millis(200);
 
 impl Service {
     /// Takes messages and hides them from the group for their invisible time. It waits for one if the header asks for
@@ -132,16 +130,14 @@ impl Service {
                 )?;
                 let request = base_request(&header.topic, &header.consumer_group, header.queue_id);
                 let messages = usize::try_from(header.max_msg_nums).unwrap_or(0).clamp(1, MAX_MESSAGES);
-                let peek = move |broker: &Broker, fetched: Option<&FetchedQueue>| {
-                    let Broker { log, metadata, delivery, clock, .. } = broker;
-                    pop_scan::peek(log, metadata, &delivery.pops, &**clock, &request, messages, fetched)
-                };
-                match peek(broker, None)? {
-                    (result, None) => ready(result),
-                    (_, Some(fetch)) => after_read(broker, LogRead::Archived(fetch.read), move |broker, fetched| {
-                        ready(peek(broker, Some(&fetched))?.0)
-                    }),
+                let mut reader = QueueReader::default();
+                let result = pop_scan::peek(broker, &request, messages, &mut reader)?;
+                if !reader.is_pending() {
+                    return ready(result);
                 }
+                after_read(broker, LogRead::pending(reader.wait()), move |broker, mut reader| {
+                    ready(pop_scan::peek(broker, &request, messages, &mut reader)?)
+                })
             },
         )
     }
@@ -306,10 +302,10 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
     ) {
         return without_messages(&*broker.clock, &poll, PopStatus::Rejected(error));
     }
-    if poll.request.pop.is_some()
-        && let Some(fetch) = next_fetch(broker, &poll.request)
-    {
-        return Ok(fetch_and_take(broker, from, poll, fetch));
+    // A pending read goes first, or a topic whose other queues always have messages would never get to its queue.
+    let reader = QueueReader::at_positions(&broker.log, || pop_scan::positions(broker, &poll.request));
+    if reader.is_pending() {
+        return Ok(take_later(broker, from, poll, reader));
     }
     // An error of the disk occurs again on the blocking pool, which can report it.
     if let Some(options) = &poll.request.pop
@@ -318,38 +314,25 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
     {
         let from = from.clone();
         return Ok(Completion::blocking(broker, move |broker| {
-            take_or_wait(broker, &from, poll, PopReadTier::Disk, None)
+            take_or_wait(broker, &from, poll, PopReadTier::Disk, reader)
         }));
     }
-    take_or_wait(broker, from, poll, PopReadTier::Memory, None)
+    take_or_wait(broker, from, poll, PopReadTier::Memory, reader)
 }
 
-/// Tries a pop with archived records of one queue. If the bucket is slow or fails, the other queues are still served.
-fn fetch_and_take(
-    broker: &Arc<Broker>,
-    from: &Connection,
-    poll: PendingPop,
-    fetch: QueueFetch,
-) -> Completion<PopResult> {
+/// Continues a pop whose read of one queue is pending. If that is slow or fails, the other queues are still served.
+fn take_later(broker: &Arc<Broker>, from: &Connection, poll: PendingPop, reader: QueueReader) -> Completion<PopResult> {
     let broker = broker.clone();
     let from = from.clone();
     Completion::from_future(async move {
-        // The task outlives a pop that does not wait for it, so that the next pop finds the records in the cache.
-        let mut task = tokio::spawn(fetch.read);
-        let in_time = timeout(ARCHIVE_WAIT, &mut task).await.ok();
+        let read = reader.wait_at_most(PENDING_READ_WAIT).await;
         Ok(Completion::blocking(&broker, move |broker| {
-            if !matches!(in_time, Some(Ok(Ok(_))))
-                && let ControlFlow::Break(outcome) = attempt(broker, &poll, PopReadTier::Disk, None)
+            if read.is_pending()
+                && let Some(outcome) = attempt(broker, &poll, PopReadTier::Disk, &mut QueueReader::default())
             {
                 return outcome;
             }
-            let read = match in_time {
-                Some(joined) => LogRead::Local(joined.map_err(|_| BrokerError::internal())??),
-                None => LogRead::archived(async move { task.await.map_err(|_| BrokerError::internal())? }),
-            };
-            after_read(broker, read, move |broker, fetched| {
-                take_or_wait(broker, &from, poll, PopReadTier::Disk, Some(&fetched))
-            })
+            after_read(broker, read, move |broker, reader| take_or_wait(broker, &from, poll, PopReadTier::Disk, reader))
         }))
     })
 }
@@ -359,17 +342,16 @@ fn take_or_wait(
     from: &Connection,
     mut poll: PendingPop,
     source: PopReadTier,
-    fetched: Option<&FetchedQueue>,
+    mut reader: QueueReader,
 ) -> CompletionResult<PopResult> {
     loop {
-        let lacking = match attempt(broker, &poll, source, fetched) {
-            ControlFlow::Break(outcome) => return outcome,
-            ControlFlow::Continue(lacking) => lacking,
-        };
+        if let Some(outcome) = attempt(broker, &poll, source, &mut reader) {
+            return outcome;
+        }
         let until = poll.until.filter(|until| *until > Instant::now());
-        // A pop that does not wait gets one fetch.
-        if let Some(fetch) = lacking.filter(|_| until.is_some() || fetched.is_none()) {
-            return Ok(fetch_and_take(broker, from, poll, fetch));
+        // A pop that does not wait for new messages still waits for one read.
+        if reader.is_pending() && (until.is_some() || !reader.has_waited()) {
+            return Ok(take_later(broker, from, poll, reader));
         }
         let Some(until) = until else {
             return without_messages(&*broker.clock, &poll, PopStatus::Empty);
@@ -392,30 +374,30 @@ fn take_or_wait(
     }
 }
 
-/// Tries a poll. It breaks with a result, or continues with what the poll lacks from the archive.
+/// Tries a poll. `None`: it has found no message.
 fn attempt(
     broker: &Arc<Broker>,
     poll: &PendingPop,
     source: PopReadTier,
-    fetched: Option<&FetchedQueue>,
-) -> ControlFlow<CompletionResult<PopResult>, Option<QueueFetch>> {
+    reader: &mut QueueReader,
+) -> Option<CompletionResult<PopResult>> {
     let Some(options) = &poll.request.pop else {
         if pop_scan::has_message(&broker.log, &broker.metadata, &broker.delivery.pops, &*broker.clock, &poll.request) {
-            return ControlFlow::Break(without_messages(&*broker.clock, poll, PopStatus::Found));
+            return Some(without_messages(&*broker.clock, poll, PopStatus::Found));
         }
-        return ControlFlow::Continue(None);
+        return None;
     };
     if let Some(limit) = broker.delivery.pops.reached_limit(&poll.request.group) {
-        return ControlFlow::Break(without_messages(&*broker.clock, poll, limit_reached(limit)));
+        return Some(without_messages(&*broker.clock, poll, limit_reached(limit)));
     }
-    match pop_scan::take(broker, &poll.request, options, source, fetched) {
-        Err(error) => ControlFlow::Break(Err(error)),
-        Ok((result, lacking)) if result.shares.is_empty() => ControlFlow::Continue(lacking),
-        Ok((result, _)) => {
+    match pop_scan::take(broker, &poll.request, options, source, reader) {
+        Err(error) => Some(Err(error)),
+        Ok(result) if result.shares.is_empty() => None,
+        Ok(result) => {
             if result.rest > 0 {
                 broker.peers.held.pops.wake(&poll.request.topic, &poll.request.group, poll.request.queue_id);
             }
-            ControlFlow::Break(Ok(Completion::appended(&broker.log, result.waits_for, result)))
+            Some(Ok(Completion::appended(&broker.log, result.waits_for, result)))
         }
     }
 }

@@ -1,7 +1,7 @@
 //! One pop: chooses the queues, reads their messages, and records what it took.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -10,13 +10,12 @@ use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, PoppedQueueOffsets, ReceiptHandle};
 use mq_protocol::properties::name;
 use mq_protocol::record::{self, QUEUE_OFFSET_AT, StoredMessage};
-use mq_store::{Clock, PullFilter, PullLimits, PullStatus, PulledRecords, ReadError};
+use mq_store::{Clock, PullLimits, PullStatus, PulledRecords, ReadError};
 use parking_lot::MutexGuard;
 
-use super::pop_fetch::{FetchedQueue, QueueFetch};
 use super::pull_rules::lower;
-use super::read_rules::{self, first_local_offset, is_cold, is_far_behind, record_filter, touch, transfer_limits};
-use crate::broker::{Broker, FetchedRecords, Log, LogRead, MetadataTables};
+use super::read_rules::{self, is_far_behind, transfer_limits};
+use crate::broker::{Broker, Log, LogRead, MetadataTables, QueueRead, QueueReader};
 use crate::delivery::pop::{DeliveryCounts, GroupQueue, PopState};
 use crate::error::BrokerError;
 use crate::limits::MAX_POP_BYTES;
@@ -74,43 +73,37 @@ impl PopResult {
 }
 
 /// Takes messages up to the limit in the options. An orderly pop reads only its topic. Any other also reads the retry
-/// topics: usually after the topic, sometimes before it, so that neither starves the other. A pop without messages also
-/// returns what it lacks from the archive.
+/// topics: usually after the topic, sometimes before it, so that neither starves the other.
 pub(super) fn take(
     broker: &Arc<Broker>,
     request: &PopRequest,
     options: &PopOptions,
     source: PopReadTier,
-    fetched: Option<&FetchedQueue>,
-) -> Result<(PopResult, Option<QueueFetch>), BrokerError> {
+    reader: &mut QueueReader,
+) -> Result<PopResult, BrokerError> {
     let revive_qid = if request.order { ORDERLY } else { broker.delivery.pops.pick_revive_queue().0 };
     let mut popped = PopResult { revive_qid, ..PopResult::new(request, PopStatus::Found, broker.clock.now()) };
     let retries_first = fastrand::u8(0..100) < broker.delivery.pops.config.retry_first_percent;
-    let mut lacking = None;
     let mut failure = None;
     for (mark, group_queue) in group_queues(&broker.metadata, &broker.delivery.pops, request, retries_first) {
-        let fetched = fetched.and_then(|fetched| fetched.records_of(&group_queue));
-        let scan = QueueScan { broker, request, options, source, mark, group_queue: &group_queue, fetched };
-        match scan.take(&mut popped) {
-            Ok(fetch) => lacking = lacking.or(fetch),
-            // One failing queue must not stop the others.
-            Err(rejection) => failure = failure.or(Some((group_queue, rejection))),
+        let scan = QueueScan { broker, request, options, source, mark, group_queue: &group_queue };
+        // One failing queue must not stop the others.
+        if let Err(rejection) = scan.take(reader, &mut popped) {
+            failure = failure.or(Some((group_queue, rejection)));
         }
     }
     if popped.messages == 0 {
         return match failure {
-            Some((_, rejection)) if lacking.is_none() || fetched.is_some() => Err(rejection),
-            _ => Ok((popped, lacking)),
+            Some((_, rejection)) if !reader.is_pending() || reader.has_waited() => Err(rejection),
+            _ => Ok(popped),
         };
     }
     if let Some((group_queue, rejection)) = failure {
         tracing::warn!(topic = %group_queue.topic, queue = %group_queue.queue_id, "not popped: {}", rejection.message);
     }
-    // `next_fetch` does not see a queue without an offset.
-    if let Some(fetch) = lacking.filter(|fetch| fetch.sets_start) {
-        tokio::spawn(fetch.read);
-    }
-    Ok((popped, None))
+    // The `positions` of the next pop would lack a queue without an offset.
+    reader.detach_seek();
+    Ok(popped)
 }
 
 /// Returns true if a pop might read messages that are on disk only.
@@ -151,17 +144,28 @@ pub(super) fn has_message(
     group_queues(metadata, pops, request, false).iter().any(|(_, group_queue)| waits(group_queue) == Some(true))
 }
 
-/// Returns the messages that the next pop would see, without taking them, and what it lacks from the archive.
+/// Returns where a pop would read those of its queues that are open and have an offset. A notification reads none.
+pub(super) fn positions(broker: &Broker, request: &PopRequest) -> Vec<(GroupQueue, QueueOffset)> {
+    if request.pop.is_none() {
+        return Vec::new();
+    }
+    let Broker { metadata, delivery, clock, .. } = broker;
+    let position = |(_, group_queue): (PopTopicKind, GroupQueue)| {
+        let from = open_position(&metadata.offsets, &delivery.pops, &**clock, request, &group_queue)??;
+        Some((group_queue, from))
+    };
+    group_queues(metadata, &delivery.pops, request, false).into_iter().filter_map(position).collect()
+}
+
+/// Returns the messages that the next pop would see, without taking them.
 pub(super) fn peek(
-    log: &Log,
-    metadata: &MetadataTables,
-    pops: &PopState,
-    clock: &dyn Clock,
+    broker: &Broker,
     request: &PopRequest,
     max_messages: usize,
-    fetched: Option<&FetchedQueue>,
-) -> Result<(PopResult, Option<QueueFetch>), BrokerError> {
-    let mut lacking = None;
+    reader: &mut QueueReader,
+) -> Result<PopResult, BrokerError> {
+    let Broker { log, metadata, delivery, clock, .. } = broker;
+    let pops = &delivery.pops;
     let mut slices = Vec::new();
     let mut bytes = 0;
     let mut messages = 0;
@@ -172,28 +176,21 @@ pub(super) fn peek(
         rest += bounds.max.0 - from.0;
         if messages < max_messages && bytes < MAX_POP_BYTES {
             let limits = PullLimits { messages: max_messages - messages, bytes: MAX_POP_BYTES - bytes };
-            let all = PullFilter { entry: &|_| true, record: None };
-            let local = log.pull_local(&group_queue.topic, group_queue.queue_id, from, limits, all)?;
-            let archived = || fetched?.records_of(&group_queue)?.pull(from, bounds, limits, all);
-            let Some(mut pulled) = local.or_else(archived) else {
-                lacking = lacking.or_else(|| Some(QueueFetch::at(log, &group_queue, from)));
-                continue;
-            };
-            if is_cold(log, &pulled) {
-                log.store.check(&mut pulled)?;
-            }
+            let read =
+                QueueRead { topic: &group_queue.topic, queue: group_queue.queue_id, from, limits, selector: None };
+            let Some(pulled) = reader.read(log, read)? else { continue };
             bytes += pulled.bytes;
             messages += pulled.messages;
             slices.extend(pulled.slices);
         }
     }
     let status = if slices.is_empty() { PopStatus::Empty } else { PopStatus::Found };
-    Ok((PopResult { slices, bytes, rest, ..PopResult::new(request, status, clock.now()) }, lacking))
+    Ok(PopResult { slices, bytes, rest, ..PopResult::new(request, status, clock.now()) })
 }
 
 /// Returns the queues of a pop in the order in which it reads them. It begins at a random queue. In a topic with
 /// priorities it begins at the last queue, which has the highest priority, and retries always come last.
-pub(super) fn group_queues(
+fn group_queues(
     metadata: &MetadataTables,
     pops: &PopState,
     request: &PopRequest,
@@ -245,7 +242,7 @@ fn has_priorities(config: &TopicConfig) -> bool {
 
 /// Returns where a pop would read a queue. `None`: the queue is blocked now. The inner `None`: the group has no offset
 /// in it.
-pub(super) fn open_position(
+fn open_position(
     offsets: &OffsetTable,
     pops: &PopState,
     clock: &dyn Clock,
@@ -281,7 +278,6 @@ struct QueueScan<'v> {
     source: PopReadTier,
     mark: PopTopicKind,
     group_queue: &'v GroupQueue,
-    fetched: Option<&'v FetchedRecords>,
 }
 
 impl QueueScan<'_> {
@@ -302,7 +298,7 @@ impl QueueScan<'_> {
                 .filter(|next| read_at != Some(*next));
             let Some(next) = next else { return lock };
             drop(lock);
-            if let Err(error) = self.pull(next, popped) {
+            if let Err(error) = self.pull(&mut QueueReader::default(), next, popped) {
                 tracing::debug!(%error, "read-ahead failed; the pop reads the messages again");
             }
             read_at = Some(next);
@@ -314,8 +310,7 @@ impl QueueScan<'_> {
         popped.messages < self.options.max_messages && popped.bytes < MAX_POP_BYTES
     }
 
-    /// Takes the queue's messages, or returns what it lacks from the archive.
-    fn take(&self, popped: &mut PopResult) -> Result<Option<QueueFetch>, BrokerError> {
+    fn take(&self, reader: &mut QueueReader, popped: &mut PopResult) -> Result<(), BrokerError> {
         let Self { broker, group_queue, .. } = *self;
         let _one_at_a_time = self.lock(popped);
         if let Some(to) =
@@ -331,89 +326,77 @@ impl QueueScan<'_> {
             self.request,
             group_queue,
         ) {
-            None => return Ok(None),
+            None => return Ok(()),
             Some(Some(known)) => known,
-            Some(None) => match self.init_offset()? {
-                LogRead::Local(start) => start,
-                LogRead::Archived(start) => return Ok(Some(QueueFetch::at_start(broker, group_queue, start))),
+            Some(None) => match self.init_offset(reader)? {
+                Some(start) => start,
+                None => return Ok(()),
             },
         };
         if !self.has_room(popped) {
             popped.rest += bounds.max.0.saturating_sub(from.0);
-            return Ok(None);
+            return Ok(());
         }
         let mut start = from;
-        let mut pulled = self.pull(start, popped)?;
+        let mut pulled = self.pull(reader, start, popped)?;
         if let Some(moved) = &pulled
             && matches!(moved.status, PullStatus::OffsetTooSmall | PullStatus::OffsetOverflowBadly)
         {
             start = moved.next;
             broker.delivery.pops.seek_locked(group_queue, start, &broker.metadata.offsets);
-            pulled = self.pull(start, popped)?;
+            pulled = self.pull(reader, start, popped)?;
         }
         let Some(pulled) = pulled else {
             popped.rest += bounds.max.0.saturating_sub(start.0);
-            return Ok(Some(QueueFetch::at(&broker.log, group_queue, start)));
+            return Ok(());
         };
         popped.rest += pulled.max.0.saturating_sub(pulled.next.0);
         if pulled.messages > 0 {
-            self.deliver(start, pulled, popped)?;
+            self.deliver(reader, start, pulled, popped)?;
         } else if pulled.next > start {
             broker.delivery.pops.skip_to(group_queue, pulled.next, &broker.metadata.offsets);
         }
-        Ok(None)
+        Ok(())
     }
 
-    /// `None`: the message at `from` is archived, and was not fetched.
-    fn pull(&self, from: QueueOffset, popped: &PopResult) -> Result<Option<PulledRecords>, BrokerError> {
+    /// `None`: the read is pending.
+    fn pull(
+        &self,
+        reader: &mut QueueReader,
+        from: QueueOffset,
+        popped: &PopResult,
+    ) -> Result<Option<PulledRecords>, BrokerError> {
         let GroupQueue { topic, queue_id, .. } = self.group_queue;
         let allowed = transfer_limits(&self.broker.settings, &self.broker.log, topic, *queue_id, from)?;
         let room =
             PullLimits { messages: self.options.max_messages - popped.messages, bytes: MAX_POP_BYTES - popped.bytes };
-        self.pull_up_to(lower(allowed, room), from)
+        self.pull_up_to(reader, lower(allowed, room), from)
     }
 
-    fn pull_up_to(&self, limits: PullLimits, from: QueueOffset) -> Result<Option<PulledRecords>, BrokerError> {
+    fn pull_up_to(
+        &self,
+        reader: &mut QueueReader,
+        limits: PullLimits,
+        from: QueueOffset,
+    ) -> Result<Option<PulledRecords>, BrokerError> {
         // Retried messages have matched the filter before, so it does not apply again.
-        let is_retry = self.mark != PopTopicKind::Normal;
-        let selector = &self.options.selector;
-        let accepts = |tags_code| is_retry || selector.may_match(tags_code);
-        let matches = |record: &[u8]| selector.matches(record);
-        let record = (!is_retry && selector.reads_records()).then(|| record_filter(&self.broker.log, &matches));
-        let wanted = PullFilter { entry: &accepts, record };
+        let selector = (self.mark == PopTopicKind::Normal).then_some(&*self.options.selector);
         let GroupQueue { topic, queue_id, .. } = self.group_queue;
-        let log = &self.broker.log;
-        let Some(mut pulled) = log.pull_local(topic, *queue_id, from, limits, wanted)? else {
-            let bounds = log.queue_bounds(topic, *queue_id)?;
-            return Ok(self.fetched.and_then(|fetched| fetched.pull(from, bounds, limits, wanted)));
-        };
-        if !is_cold(log, &pulled) {
-            return Ok(Some(pulled));
-        }
-        // Messages from the disk must match their checksums. Read them one by one, so that those before a damaged one
-        // are delivered.
-        match log.store.check(&mut pulled) {
-            Err(_) if pulled.messages > 1 => self.pull_up_to(PullLimits { messages: 1, ..limits }, from),
-            Err(error) => Err(error.into()),
-            Ok(()) => {
-                touch(&pulled.slices);
-                Ok(Some(pulled))
-            }
-        }
+        reader.read(&self.broker.log, QueueRead { topic, queue: *queue_id, from, limits, selector })
     }
 
-    /// Sets the group's start in this queue, unless that needs the archive. The first pop decides it permanently.
-    fn init_offset(&self) -> Result<LogRead<QueueOffset>, BrokerError> {
+    /// Sets the group's start in this queue. The first pop decides it permanently. `None`: its search is pending.
+    fn init_offset(&self, reader: &mut QueueReader) -> Result<Option<QueueOffset>, BrokerError> {
         let Self { broker, group_queue, .. } = *self;
         let GroupQueue { topic, group, queue_id } = group_queue;
         let log = &broker.log;
         if let Some(start) = broker.metadata.groups.start_of(group) {
-            return match read_rules::start_offset(log, start, topic, *queue_id)? {
-                LogRead::Local(offset) => {
-                    read_rules::begin(&broker.metadata.offsets, group, topic, *queue_id, offset).map(LogRead::Local)
-                }
-                archived => Ok(archived),
-            };
+            let search = read_rules::start_offset(log, start, topic, *queue_id)?;
+            if let LogRead::Local(offset) = search {
+                return read_rules::begin(&broker.metadata.offsets, group, topic, *queue_id, offset).map(Some);
+            }
+            reader.seek(log, topic, *queue_id, begin_later(Arc::downgrade(broker), group_queue.clone(), search));
+            return Ok(None);
         }
         let end = log.store.queue_bounds(topic, *queue_id).max;
         let in_memory = || {
@@ -425,14 +408,20 @@ impl QueueScan<'_> {
         let start = if !self.options.from_last || self.mark != PopTopicKind::Normal || in_memory()? {
             log.queue_bounds(topic, *queue_id)?.min
         } else {
-            QueueOffset(end.0.saturating_sub(1)).max(first_local_offset(log, topic, *queue_id))
+            QueueOffset(end.0.saturating_sub(1)).max(log.first_local_offset(topic, *queue_id))
         };
         broker.metadata.offsets.admit(group, topic, *queue_id)?;
         broker.metadata.offsets.commit(group, topic, *queue_id, start, end.max(start));
-        Ok(LogRead::Local(start))
+        Ok(Some(start))
     }
 
-    fn deliver(&self, start: QueueOffset, pulled: PulledRecords, popped: &mut PopResult) -> Result<(), BrokerError> {
+    fn deliver(
+        &self,
+        reader: &mut QueueReader,
+        start: QueueOffset,
+        pulled: PulledRecords,
+        popped: &mut PopResult,
+    ) -> Result<(), BrokerError> {
         let slices = match self.mark {
             PopTopicKind::Normal => Ok(pulled.slices.clone()),
             _ => pulled
@@ -443,9 +432,9 @@ impl QueueScan<'_> {
         };
         if slices.is_err() && pulled.messages > 1 {
             // Read one by one, so that messages before the damaged one are delivered.
-            let first = self.pull_up_to(PullLimits { messages: 1, bytes: MAX_POP_BYTES }, start)?;
+            let first = self.pull_up_to(reader, PullLimits { messages: 1, bytes: MAX_POP_BYTES }, start)?;
             return match first.filter(|first| first.messages == 1) {
-                Some(first) => self.deliver(start, first, popped),
+                Some(first) => self.deliver(reader, start, first, popped),
                 None => slices.map(drop),
             };
         }
@@ -459,8 +448,8 @@ impl QueueScan<'_> {
         let slices = slices?;
         popped.messages += pulled.messages;
         let Self { broker, group_queue, .. } = *self;
-        let reader = broker.metrics.stats.reader(&group_queue.group, &group_queue.topic, &*broker.clock);
-        broker.metrics.stats.record_read(reader.as_deref(), pulled.messages, pulled.bytes);
+        let meter = broker.metrics.stats.reader(&group_queue.group, &group_queue.topic, &*broker.clock);
+        broker.metrics.stats.record_read(meter.as_deref(), pulled.messages, pulled.bytes);
         popped.bytes += slices.iter().map(Bytes::len).sum::<usize>();
         popped.slices.extend(slices);
         let mark = self.mark;
@@ -539,6 +528,17 @@ impl QueueScan<'_> {
         }
         Ok(out.into())
     }
+}
+
+/// Sets a group's start in a queue once it is found. The search may outlive its pop, and must not keep the broker.
+async fn begin_later(
+    broker: Weak<Broker>,
+    group_queue: GroupQueue,
+    search: LogRead<QueueOffset>,
+) -> Result<QueueOffset, BrokerError> {
+    let start = search.wait().await?;
+    let broker = broker.upgrade().ok_or_else(BrokerError::store_closed)?;
+    read_rules::begin(&broker.metadata.offsets, &group_queue.group, &group_queue.topic, group_queue.queue_id, start)
 }
 
 /// Returns the queue offsets of consecutive records.

@@ -8,19 +8,16 @@ use mq_protocol::body::MASTER_ID;
 use mq_protocol::header::PullMessage;
 use mq_protocol::ids::QueueOffset;
 use mq_protocol::sys_flag::pull as flag;
-use mq_store::{PullStatus, PulledRecords, QueueBounds, ReadError};
+use mq_store::{PullStatus, PulledRecords, QueueBounds};
 use tokio::time::Instant;
-use tracing::error;
 
 use super::barrier::PreResponseCheck;
 use super::completion::ready;
 use super::hold::HeldPollReceiver;
-use super::pull_rules::{
-    OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read, read_fetched,
-};
-use super::read_rules::{check_restrictions, is_cold};
+use super::pull_rules::{OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read};
+use super::read_rules::check_restrictions;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
-use crate::broker::{Broker, Log, Target};
+use crate::broker::{Broker, Log, QueueReader, Target};
 use crate::error::BrokerError;
 use crate::peers::connection::{Connection, PollResumeTarget};
 use crate::peers::held_pulls::HeldPull;
@@ -140,25 +137,21 @@ fn start(
 }
 
 fn read_or_wait(broker: &Arc<Broker>, from: &Connection, pull: PendingPull) -> CompletionResult<PullResult> {
-    let Some(pulled) = read_local(broker, &pull)? else { return Ok(read_archived(broker, pull)) };
+    let mut reader = QueueReader::default();
+    let Some(pulled) = read(broker, &mut reader, &pull.read)? else { return Ok(read_later(broker, reader, pull)) };
     let may_wait = !pull.hold.is_zero() && is_at_end(pulled.status, pull.read.from);
     if may_wait { wait(broker, from, pull, pulled) } else { finish(broker, pull, pulled) }
 }
 
-fn read_local(broker: &Broker, pull: &PendingPull) -> Result<Option<PulledRecords>, BrokerError> {
-    read(&broker.settings, &broker.log, &pull.read).map_err(|error| unreadable(&pull.read, error))
-}
-
-/// Serves a pull from the archive. It is never held, because later messages exist.
-fn read_archived(broker: &Arc<Broker>, pull: PendingPull) -> Completion<PullResult> {
-    let fetch = broker.log.fetch(&pull.read.topic, pull.read.queue_id, pull.read.from);
+/// Continues a pull whose read is pending. It is never held, because later messages exist.
+fn read_later(broker: &Arc<Broker>, reader: QueueReader, pull: PendingPull) -> Completion<PullResult> {
     let broker = broker.clone();
     Completion::from_future(async move {
-        let fetched = fetch.await;
+        let reader = reader.wait().await;
         let select = move |broker: &Arc<Broker>| {
-            match fetched.and_then(|fetched| read_fetched(&broker.settings, &broker.log, &pull.read, &fetched)) {
+            match reader.and_then(|mut reader| read(broker, &mut reader, &pull.read)) {
                 Ok(Some(pulled)) => finish(broker, pull, pulled),
-                // A reader keeps its broker after an error, and the master may reach the bucket.
+                // A reader keeps its broker after an error, and the master may be able to read.
                 Err(error) if !(broker.replication.is_slave() && broker.replication.role.is_following()) => Err(error),
                 Ok(None) | Err(_) => {
                     let bounds = broker.log.known_bounds(&pull.read.topic, pull.read.queue_id);
@@ -196,7 +189,8 @@ fn wait(
             return Ok(poll_hold.into_completion(broker, from, resume, cancel));
         };
         pull = *held.pull;
-        let Some(again) = read_local(broker, &pull)? else { return Ok(read_archived(broker, pull)) };
+        let mut reader = QueueReader::default();
+        let Some(again) = read(broker, &mut reader, &pull.read)? else { return Ok(read_later(broker, reader, pull)) };
         pulled = again;
         if !keeps_waiting(&mut pull, &pulled) {
             return finish(broker, pull, pulled);
@@ -210,7 +204,8 @@ fn resume(broker: &Arc<Broker>, from: &Connection, mut pull: PendingPull) -> Com
     // The user may have lost its permission while the pull was held.
     broker.authorize(from, Operation::Pull.requirement(), [Target::GroupAndTopic(&group.group_name, topic)])?;
     check_restrictions(&broker.settings, &broker.metadata, &broker.peers.clients, &group.group_name, topic)?;
-    let Some(pulled) = read_local(broker, &pull)? else { return Ok(read_archived(broker, pull)) };
+    let mut reader = QueueReader::default();
+    let Some(pulled) = read(broker, &mut reader, &pull.read)? else { return Ok(read_later(broker, reader, pull)) };
     if keeps_waiting(&mut pull, &pulled) { wait(broker, from, pull, pulled) } else { finish(broker, pull, pulled) }
 }
 
@@ -225,13 +220,6 @@ fn keeps_waiting(pull: &mut PendingPull, pulled: &PulledRecords) -> bool {
     waits
 }
 
-fn unreadable(read: &QueueReadRequest, error: ReadError) -> BrokerError {
-    if error.is_damage() {
-        error!(topic = %read.topic, queue = read.queue_id.0, offset = read.from.0, %error, "a message is damaged");
-    }
-    error.into()
-}
-
 fn finish(broker: &Arc<Broker>, pull: PendingPull, pulled: PulledRecords) -> CompletionResult<PullResult> {
     if PullOutcome::new(pulled.status, pull.read.from) == PullOutcome::OffsetMoved {
         if broker.replication.is_slave() {
@@ -242,10 +230,9 @@ fn finish(broker: &Arc<Broker>, pull: PendingPull, pulled: PulledRecords) -> Com
             .apply(broker, ready(deliver(&broker.log, &broker.metrics.stats, &pull.read, pulled)));
     }
     // Messages that were read ahead, or recently for another reader, need no other thread.
-    if is_cold(&broker.log, &pulled) && !broker.log.store.is_cached(&pulled) {
+    if broker.log.is_cold(&pulled) && !broker.log.store.is_cached(&pulled) {
         return Ok(Completion::blocking(broker, move |broker| {
-            let pulled = load(&broker.settings, &broker.log, &pull.read, pulled)
-                .map_err(|error| unreadable(&pull.read, error))?;
+            let pulled = load(&broker.log, &pull.read, pulled)?;
             ready(deliver(&broker.log, &broker.metrics.stats, &pull.read, pulled))
         }));
     }

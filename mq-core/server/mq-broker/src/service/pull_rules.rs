@@ -8,11 +8,11 @@ use mq_protocol::body::{MASTER_ID, Subscription, SubscriptionGroupConfig};
 use mq_protocol::header::PullMessage;
 use mq_protocol::ids::QueueOffset;
 use mq_protocol::sys_flag::pull as flag;
-use mq_store::{PullFilter, PullLimits, PullStatus, PulledRecords, ReadError};
+use mq_store::{PullLimits, PullStatus, PulledRecords, ReadError};
 
-use super::read_rules::{check_filter_size, check_restrictions, is_far_behind, record_filter, touch, transfer_limits};
+use super::read_rules::{check_filter_size, check_restrictions, is_far_behind, transfer_limits};
 use crate::broker::role::RoleState;
-use crate::broker::{Broker, FetchedRecords, Log, PeerRegistries, Settings};
+use crate::broker::{Broker, Log, PeerRegistries, QueueRead, QueueReader, Settings};
 use crate::error::BrokerError;
 use crate::limits::{MAX_PULL_BYTES, MAX_PULL_MESSAGES};
 use crate::peers::pending_pull::QueueReadRequest;
@@ -209,59 +209,35 @@ pub(super) fn hold(settings: &Settings, role: &RoleState, header: &PullMessage) 
     requested.min(limit)
 }
 
-/// Reads from the store. `None`: the reader's next message is archived.
-pub(super) fn read(
-    settings: &Settings,
-    log: &Log,
-    read: &QueueReadRequest,
-) -> Result<Option<PulledRecords>, ReadError> {
-    read_up_to(settings, log, read, read.wanted)
-}
-
-/// Selects the reader's messages from archived records. `None`: they do not have its offset.
-pub(super) fn read_fetched(
-    settings: &Settings,
-    log: &Log,
-    read: &QueueReadRequest,
-    fetched: &FetchedRecords,
-) -> Result<Option<PulledRecords>, BrokerError> {
-    let bounds = log.queue_bounds(&read.topic, read.queue_id)?;
-    let limits = lower(settings.live().transfer_in_memory, read.wanted);
-    let pulled = with_filter(log, read, |filter| fetched.pull(read.from, bounds, limits, filter));
-    if let Some((reader, pulled)) = read.reader.as_ref().zip(pulled.as_ref()) {
-        reader.pulled(read.queue_id, pulled.next);
-    }
-    Ok(pulled)
-}
-
-fn with_filter<T>(log: &Log, read: &QueueReadRequest, pull: impl FnOnce(PullFilter<'_>) -> T) -> T {
-    let accepts = |tags_code| read.wants(tags_code);
-    let matches = |record: &[u8]| read.selector.matches(record);
-    let record = read.selector.reads_records().then(|| record_filter(log, &matches));
-    pull(PullFilter { entry: &accepts, record })
-}
-
 pub(super) fn lower(one: PullLimits, other: PullLimits) -> PullLimits {
     PullLimits { messages: one.messages.min(other.messages), bytes: one.bytes.min(other.bytes) }
 }
 
-fn read_up_to(
-    settings: &Settings,
-    log: &Log,
+fn queue_read(read: &QueueReadRequest, limits: PullLimits) -> QueueRead<'_> {
+    QueueRead { topic: &read.topic, queue: read.queue_id, from: read.from, limits, selector: Some(&*read.selector) }
+}
+
+/// Selects the messages of a pull. `None`: the read is pending.
+pub(super) fn read(
+    broker: &Broker,
+    reader: &mut QueueReader,
     read: &QueueReadRequest,
-    max: PullLimits,
-) -> Result<Option<PulledRecords>, ReadError> {
-    let limits = lower(transfer_limits(settings, log, &read.topic, read.queue_id, read.from)?, max);
-    let pulled = with_filter(log, read, |filter| log.pull_local(&read.topic, read.queue_id, read.from, limits, filter));
-    let Some(mut pulled) = pulled? else { return Ok(None) };
+) -> Result<Option<PulledRecords>, BrokerError> {
+    let Broker { settings, log, .. } = broker;
+    let limits = lower(transfer_limits(settings, log, &read.topic, read.queue_id, read.from)?, read.wanted);
+    let Some(mut pulled) = reader.select(log, queue_read(read, limits))? else { return Ok(None) };
     if read.from > pulled.max && read.from <= log.store.queue_end(&read.topic, read.queue_id) {
         // The reader comes from a slave, which shows messages a moment before its master does.
         (pulled.status, pulled.next) = (PullStatus::OffsetOverflowOne, read.from);
     }
-    if let Some(reader) = &read.reader {
-        reader.pulled(read.queue_id, pulled.next);
-    }
+    note_progress(read, &pulled);
     Ok(Some(pulled))
+}
+
+fn note_progress(read: &QueueReadRequest, pulled: &PulledRecords) {
+    if let Some(meter) = &read.reader {
+        meter.pulled(read.queue_id, pulled.next);
+    }
 }
 
 /// Returns true if the reader has seen all messages, so that it may wait for more.
@@ -274,24 +250,6 @@ pub(super) fn is_at_end(status: PullStatus, from: QueueOffset) -> bool {
 }
 
 /// Reads messages from the disk into memory. Returns none that do not match their checksums.
-pub(super) fn load(
-    settings: &Settings,
-    log: &Log,
-    wanted: &QueueReadRequest,
-    mut pulled: PulledRecords,
-) -> Result<PulledRecords, ReadError> {
-    loop {
-        match log.store.check(&mut pulled) {
-            Ok(()) => {
-                touch(&pulled.slices);
-                return Ok(pulled);
-            }
-            // Read one by one, so that messages before the damaged one are delivered.
-            Err(error) if pulled.messages > 1 => {
-                pulled =
-                    read_up_to(settings, log, wanted, PullLimits { messages: 1, ..wanted.wanted })?.ok_or(error)?;
-            }
-            Err(error) => return Err(error),
-        }
-    }
+pub(super) fn load(log: &Log, read: &QueueReadRequest, selected: PulledRecords) -> Result<PulledRecords, BrokerError> {
+    log.load(queue_read(read, read.wanted), selected).inspect(|pulled| note_progress(read, pulled))
 }

@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use mq_protocol::body::{MessageModel, SubscriptionGroupConfig, TopicConfig, perm};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
-use mq_store::{BoundaryType, PullLimits, PulledRecords, ReadError, RecordFilter};
+use mq_store::{BoundaryType, PullLimits, ReadError};
 
 use crate::broker::{Log, LogRead, MetadataTables, Settings};
 use crate::config::LiveConfig;
@@ -16,9 +15,6 @@ use crate::limits::MAX_EXPRESSION_BYTES;
 use crate::peers::clients::Clients;
 use crate::tables::groups::ConsumeStart;
 use crate::tables::offsets::OffsetTable;
-
-/// The smallest page size of the supported machines.
-const PAGE_BYTES: usize = 4096;
 
 /// The settings that [`check_restrictions`] has looked up. The caller decides whether a missing one is an error.
 pub(crate) struct GroupAndTopicConfigs {
@@ -107,28 +103,9 @@ pub(crate) fn young_queue_start(log: &Log, topic: &str, queue: QueueId) -> Resul
     Ok(is_young.then_some(start))
 }
 
-/// Returns the first offset that is neither archived nor expired.
-pub(crate) fn first_local_offset(log: &Log, topic: &str, queue: QueueId) -> QueueOffset {
-    log.store.queue_bounds(topic, queue).min.max(log.known_bounds(topic, queue).min)
-}
-
-/// Returns true if messages must be compared with their checksums before they are delivered.
-pub(crate) fn is_cold(log: &Log, pulled: &PulledRecords) -> bool {
-    pulled.starts.iter().any(|start| is_far_behind(log, *start)) || !log.store.is_verified(pulled)
-}
-
 /// Returns true if the data at this position may be on disk only.
 pub(crate) fn is_far_behind(log: &Log, at: LogOffset) -> bool {
-    at < cold_below(log)
-}
-
-fn cold_below(log: &Log) -> LogOffset {
-    LogOffset(log.store.end().0.saturating_sub(log.hot_bytes))
-}
-
-/// Makes a filter whose records are compared with their checksums by the rule of [`is_cold`].
-pub(crate) fn record_filter<'f>(log: &Log, matches: &'f dyn Fn(&[u8]) -> bool) -> RecordFilter<'f> {
-    RecordFilter { matches, cold_below: cold_below(log) }
+    at < log.cold_below()
 }
 
 /// Returns the limits of one response from this queue offset on. They depend on whether the messages come from the
@@ -146,10 +123,4 @@ pub(crate) fn transfer_limits(
     }
     let from_disk = log.store.log_offset(topic, queue, from)?.is_some_and(|at| is_far_behind(log, at));
     Ok(if from_disk { transfer_on_disk } else { transfer_in_memory })
-}
-
-/// Reads a byte of each page, for messages without a checksum.
-pub(crate) fn touch(slices: &[Bytes]) {
-    let pages = slices.iter().flat_map(|slice| slice.iter().step_by(PAGE_BYTES));
-    std::hint::black_box(pages.fold(0u8, |sum, byte| sum ^ byte));
 }

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use mq_protocol::codes::response;
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::header::PeekMessage;
 use mq_protocol::record::decode_all;
 use mq_store::Backend;
 use mq_test_support::{eventually, matching};
@@ -120,6 +122,26 @@ async fn damaged_popped_message_blocks_no_other_after_a_restart() {
     .await;
     found.sort_unstable();
     assert_eq!(found, ["last", "one-byte", "whole"]);
+}
+
+#[tokio::test]
+async fn peek_shows_the_first_message_when_a_later_one_is_damaged() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let mut client = member(&broker).await;
+    for message in ["whole", "between", "lost"] {
+        client.send(SendBuilder::to("T").body(long(message))).await;
+    }
+    fill(&mut client).await;
+    broker.stop().await.expect("a clean end");
+    damage(&*env.backend, "lostxx", 4);
+    let broker = env.start().await;
+    let mut client = broker.connect().await;
+    let peek = PeekMessage { consumer_group: "g".into(), topic: "T".into(), queue_id: 0, max_msg_nums: 3, bname: None };
+    let response = client.call(Command::request_with(request::PEEK_MESSAGE, &peek)).await;
+    assert_eq!(response.code, response::SUCCESS);
+    let seen: Vec<_> = decode_all(&response.body).unwrap().into_iter().map(|stored| stored.message.body).collect();
+    assert_eq!(seen, [long("whole")]);
 }
 
 /// The first pull ends in the middle of a checksum range, and nothing is checked yet where the second one begins.

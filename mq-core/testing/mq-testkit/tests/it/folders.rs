@@ -1,5 +1,5 @@
 //! Checks the folders of `mq-broker` against the drawing in docs/ARCHITECTURE.md: a path in its code must not lead to a
-//! higher folder, and only `remoting/` may know the frames of clients.
+//! higher folder, only `remoting/` may know the frames of clients, and the reader hides the archive.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,43 @@ const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/mq-broke
 /// The files below `remoting/` that call name servers or other brokers, which they do in frames.
 const CALLERS: [&str; 4] =
     ["background/expansion.rs", "background/follower/", "background/registration.rs", "peers/routes.rs"];
+
+/// The beginnings of the paths whose code may know the archive.
+const ARCHIVE_USERS: [&[&str]; 6] = [
+    &["broker/reader/"],
+    // Configuration, and the opening of the archive.
+    &[
+        "config/",
+        "lib.rs",
+        "broker/archive",
+        "broker/live.rs",
+        "broker/log.rs",
+        "broker/mod.rs",
+        "broker/shared_settings.rs",
+    ],
+    // Metrics.
+    &["background/metrics/", "service/operators/runtime.rs"],
+    // The uploader, and the control records that a restore needs.
+    &[
+        "background/archive.rs",
+        "background/mod.rs",
+        "broker/control_records.rs",
+        "control/archive_rules.rs",
+        "control/mod.rs",
+    ],
+    // Retention.
+    &[
+        "background/pins.rs",
+        "background/retention",
+        "background/topic_retention.rs",
+        "background/unread.rs",
+        "broker/retention_state.rs",
+        "broker/standby.rs",
+        "broker/topic_expiry.rs",
+    ],
+    // Administration: a restore, the start and the end of uploads, and `mq tier`.
+    &["node/", "service/operators/tier.rs"],
+];
 
 /// The folders and files in the drawing, from top to bottom.
 fn drawn() -> Vec<&'static str> {
@@ -140,6 +177,24 @@ fn handlers_reach_the_broker_only_through_the_service() {
     assert!(!handlers.is_empty());
     let wrong: Vec<_> = handlers.iter().flat_map(|(file, text)| uses("Broker", file, text)).collect();
     assert!(wrong.is_empty(), "a rule of a request belongs into service/: {wrong:#?}");
+}
+
+#[test]
+fn code_that_serves_messages_does_not_know_the_archive() {
+    let allowed = ARCHIVE_USERS.concat();
+    let mut wrong = Vec::new();
+    for (file, text) in sources() {
+        if allowed.iter().any(|user| file.starts_with(user)) {
+            continue;
+        }
+        for (number, line) in (1..).zip(text.lines()) {
+            let code = line.split("//").next().unwrap_or_default().to_lowercase();
+            if code.contains("archiv") || code.contains("mq_tier") {
+                wrong.push(format!("{file}:{number}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "read messages through broker/reader/, which hides the archive: {wrong:#?}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 pub(crate) use self::batch::{InFlightMessage, LiteDeliveryId};
 pub(crate) use self::parent::{LiteParent, TakenMessages};
 pub(crate) use self::report::{LiteBacklog, LiteProgress};
-pub(crate) use self::scan::ArchivedRun;
+pub(crate) use self::scan::{ParentQueues, QueueHead, ScannedMessage};
 use crate::error::BrokerError;
 use crate::limits::MAX_LITE_TOPICS;
 use crate::tables::offsets::LiteOffsets;
@@ -95,7 +95,7 @@ pub(crate) struct LiteParents {
     by_topic: RwLock<HashMap<String, Arc<LiteParent>>>,
     /// Notified when a parent has messages that are not indexed.
     pub(crate) unindexed: Notify,
-    /// Notified when the index of a parent waits for archived messages.
+    /// Notified when the index of a parent waits for a pending read.
     pub(crate) unfetched: Notify,
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::body::TopicConfig;
-use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::lite::{self, LiteGroupSettings};
 use mq_store::ReadError;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
@@ -20,7 +20,7 @@ use super::batch::{InFlightMessage, LiteDeliveryId};
 use super::group::LiteGroup;
 use super::index::LiteIndex;
 use super::position::{next_batch, start_position};
-use super::scan::{ArchivedRun, ParentQueues, ParentScan};
+use super::scan::{ParentQueues, ParentScan};
 use super::{LiteContext, LiteName, LitePopRequest, LiteSubscriptionChange, LiteSubscriptionRequest};
 use crate::error::BrokerError;
 use crate::limits::{MAX_LITE_SUBSCRIPTIONS, MAX_LITE_TOPICS};
@@ -41,10 +41,6 @@ pub(crate) struct LiteParent {
     /// The names in the index, for sends, which must not wait for its lock. It shares their text with the index, and
     /// changes only when a lite topic begins or ends. Never held during IO.
     names: RwLock<HashSet<LiteName>>,
-    /// The archived messages that the scan waits for. Never held during IO.
-    pub(crate) missing: Mutex<Vec<(QueueId, QueueOffset)>>,
-    /// What was fetched for the scan's next step. Never held during IO.
-    pub(crate) fetched: Mutex<Vec<ArchivedRun>>,
 }
 
 /// What a pop has taken.
@@ -58,15 +54,7 @@ impl LiteParent {
     pub(super) fn new(directory: PathBuf) -> Self {
         let scan = Mutex::new(ParentScan::new(0));
         let index = Mutex::new(LiteIndex::new(directory.clone()));
-        Self {
-            directory,
-            scan,
-            index,
-            groups: Mutex::default(),
-            names: RwLock::default(),
-            missing: Mutex::default(),
-            fetched: Mutex::default(),
-        }
+        Self { directory, scan, index, groups: Mutex::default(), names: RwLock::default() }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -79,13 +67,12 @@ impl LiteParent {
     }
 
     /// Indexes the next messages and offers them to the groups. Returns true if that has reached the end of the log.
-    /// Expiry goes by no time after `latest_trusted`, which is read after the messages. With the tier on,
-    /// `tier_start` returns the first offset of a queue.
+    /// Expiry goes by no time after `latest_trusted`, which is read after the messages.
     pub(crate) fn advance(
         &self,
         context: LiteContext<'_>,
         config: &TopicConfig,
-        tier_start: Option<impl Fn(QueueId) -> QueueOffset>,
+        mut reader: impl ParentQueues,
         latest_trusted: impl FnOnce() -> UnixMillis,
     ) -> Result<bool, ReadError> {
         let mut scan = self.scan.lock();
@@ -98,15 +85,7 @@ impl LiteParent {
         }
         // A slave's log may lack messages that keep a lite topic alive. So its time is that of its log.
         let now = if context.leads { context.now } else { context.store.visible_until() };
-        let starts: Option<Vec<QueueOffset>> =
-            tier_start.map(|start| (0..queues as u32).map(QueueId).map(start).collect());
-        scan.fetched.append(&mut self.fetched.lock());
-        let step = scan.step(ParentQueues {
-            store: context.store,
-            topic: &config.topic_name,
-            tier_starts: starts.as_deref(),
-        })?;
-        *self.missing.lock() = std::mem::take(&mut scan.missing);
+        let step = scan.step(&mut reader, context.store.visible())?;
         let latest_trusted = latest_trusted();
 
         let mut index = self.index.lock();

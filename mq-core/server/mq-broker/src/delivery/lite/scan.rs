@@ -1,17 +1,15 @@
 //! Reads the visible messages of a parent's queues, merged into log order. So a lite topic keeps its order whichever
-//! queues its producers choose. It never waits for the bucket: a step ends at an archived message that was not fetched,
-//! and names it.
+//! queues its producers choose. A step ends at a message whose read is pending.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::ops::Range;
+use std::task::Poll;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::lite;
 use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
-use mq_store::{ReadError, Store};
-use tracing::error;
+use mq_store::ReadError;
 
 use super::LiteName;
 
@@ -25,56 +23,38 @@ pub(super) struct ParentScan {
     starts: Option<(LogOffset, u64)>,
     /// All messages below this have been returned.
     end: LogOffset,
-    pub(super) fetched: Vec<ArchivedRun>,
-    /// The archived messages that the last step has lacked.
-    pub(super) missing: Vec<(QueueId, QueueOffset)>,
 }
 
-/// What the archive has in a range of a parent's queue, without the bodies.
-pub(crate) struct ArchivedRun {
-    queue: QueueId,
-    offsets: Range<QueueOffset>,
-    messages: Vec<(QueueHead, Option<ScannedMessage>)>,
-}
+/// The queues of a parent for one step. The broker's reader implements it. A later step repeats a pending read.
+pub(crate) trait ParentQueues {
+    /// Returns a place in the log below which no message can be read.
+    fn log_start(&self) -> LogOffset;
 
-impl ArchivedRun {
-    pub(crate) fn new(queue: QueueId, offsets: Range<QueueOffset>, records: &[StoredMessage]) -> Self {
-        let head = |stored: &StoredMessage| QueueHead { at: stored.log_offset, queue, offset: stored.queue_offset };
-        Self { queue, offsets, messages: records.iter().map(|stored| (head(stored), scanned(stored))).collect() }
-    }
+    fn start(&self, queue: QueueId) -> QueueOffset;
 
-    fn first_from(&self, from: QueueOffset) -> Option<&(QueueHead, Option<ScannedMessage>)> {
-        self.messages.get(self.messages.partition_point(|(head, _)| head.offset < from))
-    }
-}
+    /// Returns a queue's first message from an offset on.
+    fn head(&mut self, queue: QueueId, from: QueueOffset) -> Result<Poll<Option<QueueHead>>, ReadError>;
 
-/// The queues of a parent.
-#[derive(Clone, Copy)]
-pub(super) struct ParentQueues<'p> {
-    pub(super) store: &'p Store,
-    pub(super) topic: &'p str,
-    /// The first offset of each queue, local or archived. `None`: the tier is off.
-    pub(super) tier_starts: Option<&'p [QueueOffset]>,
-}
+    /// `None`: the message is lost, or belongs to no lite topic.
+    fn message(&mut self, head: QueueHead) -> Result<Poll<Option<ScannedMessage>>, ReadError>;
 
-impl ParentQueues<'_> {
-    fn start(self, queue: QueueId) -> QueueOffset {
-        match self.tier_starts {
-            Some(starts) => starts[queue.0 as usize],
-            None => self.store.queue_bounds(self.topic, queue).min,
-        }
-    }
-
-    fn is_archived(self, at: LogOffset) -> bool {
-        self.tier_starts.is_some() && at < self.store.min_local()
-    }
+    /// Takes the lowest offset of each queue that the next step reads.
+    fn end_step(&mut self, needed_from: &[QueueOffset]);
 }
 
 #[derive(Clone)]
-pub(super) struct ScannedMessage {
+pub(crate) struct ScannedMessage {
     pub(super) name: LiteName,
     pub(super) at: LogOffset,
     pub(super) stored: UnixMillis,
+}
+
+impl ScannedMessage {
+    /// `None`: the message belongs to no lite topic.
+    pub(crate) fn of(stored: &StoredMessage) -> Option<Self> {
+        let name = stored.message.property(name::LITE_TOPIC).filter(|name| lite::is_valid_name(name))?;
+        Some(Self { name: name.into(), at: stored.log_offset, stored: stored.store_timestamp })
+    }
 }
 
 pub(super) struct ScanStep {
@@ -89,139 +69,95 @@ pub(super) struct ScanStep {
 
 /// The next message of a queue. Heads are ordered by their place in the log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct QueueHead {
-    at: LogOffset,
-    queue: QueueId,
-    offset: QueueOffset,
+pub(crate) struct QueueHead {
+    pub(crate) at: LogOffset,
+    pub(crate) queue: QueueId,
+    pub(crate) offset: QueueOffset,
 }
 
 impl ParentScan {
     pub(super) fn new(queues: usize) -> Self {
-        Self {
-            next: vec![QueueOffset::ZERO; queues],
-            starts: None,
-            end: LogOffset::ZERO,
-            fetched: Vec::new(),
-            missing: Vec::new(),
-        }
+        Self { next: vec![QueueOffset::ZERO; queues], starts: None, end: LogOffset::ZERO }
     }
 
     pub(super) fn queues(&self) -> usize {
         self.next.len()
     }
 
-    /// Reads the next messages. After an error, the next step reads them again.
-    pub(super) fn step(&mut self, parent: ParentQueues<'_>) -> Result<ScanStep, ReadError> {
-        // A later message of one queue must not be returned before an earlier one of a queue that was read first.
-        let visible = parent.store.visible();
+    /// Reads the next messages that lie below `visible`. After an error, the next step reads them again.
+    pub(super) fn step(&mut self, parent: &mut impl ParentQueues, visible: LogOffset) -> Result<ScanStep, ReadError> {
         let queues = (0..self.next.len() as u32).map(QueueId);
-        self.missing.clear();
-
-        let log_start = if parent.tier_starts.is_some() { LogOffset::ZERO } else { parent.store.min_readable() };
-        let starts = (log_start, queues.clone().map(|queue| parent.start(queue).0).sum::<u64>());
+        let log_start = parent.log_start();
+        let firsts: Vec<QueueOffset> = queues.map(|queue| parent.start(queue)).collect();
+        let starts = (log_start, firsts.iter().map(|first| first.0).sum::<u64>());
+        // New messages do not wait for a floor that is pending.
         let mut floor = None;
         if self.starts != Some(starts) {
-            let mut first = visible;
-            for queue in queues.clone() {
-                first = self.head(parent, queue, QueueOffset::ZERO, visible)?.map_or(first, |head| head.at.min(first));
-            }
-            floor = self.missing.is_empty().then_some(first.max(log_start));
+            let oldest = QueueHeads::read(parent, &firsts, visible)?;
+            floor = oldest.first_place().map(|first| first.max(log_start));
         }
-        // New messages do not wait for the floor, so that they are delivered while the bucket is down.
-        let missing_for_floor = std::mem::take(&mut self.missing);
 
+        let unread = |next: &[QueueOffset]| -> Vec<QueueOffset> {
+            next.iter().zip(&firsts).map(|(next, first)| *next.max(first)).collect()
+        };
         let mut next = self.next.clone();
-        let mut heads = BinaryHeap::new();
-        for (queue, from) in queues.zip(&next) {
-            heads.extend(self.head(parent, queue, *from, visible)?.map(Reverse));
-        }
+        let mut heads = QueueHeads::read(parent, &unread(&next), visible)?;
         let mut messages = Vec::new();
         let mut end = self.end;
         for _ in 0..STEP_RECORDS {
-            if !self.missing.is_empty() {
+            let Some(head) = heads.pop() else { break };
+            let Poll::Ready(message) = parent.message(head)? else {
+                heads.is_pending = true;
                 break;
-            }
-            let Some(Reverse(QueueHead { at, queue, offset })) = heads.pop() else { break };
-            if let Some((_, message)) = self.run_with(queue, offset).and_then(|run| run.first_from(offset)) {
-                messages.extend(message.clone());
-            } else if let Some(message) = read(parent.store, at)? {
-                messages.push(message);
-            } else if parent.is_archived(at) {
-                self.missing.push((queue, offset));
-                break;
-            }
-            end = at.plus(1);
-            next[queue.0 as usize] = offset.plus(1);
-            heads.extend(self.head(parent, queue, offset.plus(1), visible)?.map(Reverse));
+            };
+            messages.extend(message);
+            end = head.at.plus(1);
+            next[head.queue.0 as usize] = head.offset.plus(1);
+            heads.push(parent.head(head.queue, head.offset.plus(1))?);
         }
-        if self.missing.is_empty() {
-            end = heads.peek().map_or(visible, |Reverse(head)| head.at);
-        }
-        let is_complete = heads.is_empty() && self.missing.is_empty();
-        if missing_for_floor.is_empty() {
+        if floor.is_some() {
             self.starts = Some(starts);
-            self.fetched.retain(|run| {
-                next.get(run.queue.0 as usize).is_some_and(|next| run.offsets.end > parent.start(run.queue).max(*next))
-            });
         }
-        self.missing.extend(missing_for_floor);
+        let needed_from = if self.starts == Some(starts) { unread(&next) } else { firsts };
+        parent.end_step(&needed_from);
         self.next = next;
-        self.end = end;
-        Ok(ScanStep { floor, messages, end, is_complete })
-    }
-
-    /// Returns a queue's first message from an offset on. If that has to be fetched, notes it and returns `None`.
-    fn head(
-        &mut self,
-        parent: ParentQueues<'_>,
-        queue: QueueId,
-        from: QueueOffset,
-        visible: LogOffset,
-    ) -> Result<Option<QueueHead>, ReadError> {
-        let mut from = from.max(parent.start(queue));
-        while let Some(run) = self.run_with(queue, from) {
-            match run.first_from(from) {
-                Some((head, _)) => return Ok(Some(*head)),
-                None => from = run.offsets.end,
-            }
-        }
-        let local = first_from(parent.store, parent.topic, queue, from)?;
-        if parent.tier_starts.is_some() && from < parent.store.queue_bounds(parent.topic, queue).min {
-            self.missing.push((queue, from));
-            return Ok(None);
-        }
-        Ok(local.filter(|head| head.at < visible))
-    }
-
-    fn run_with(&self, queue: QueueId, offset: QueueOffset) -> Option<&ArchivedRun> {
-        self.fetched.iter().find(|run| run.queue == queue && run.offsets.contains(&offset))
+        self.end = heads.first_place().unwrap_or(end);
+        Ok(ScanStep { floor, messages, end: self.end, is_complete: heads.first_place() == Some(visible) })
     }
 }
 
-fn first_from(store: &Store, topic: &str, queue: QueueId, from: QueueOffset) -> Result<Option<QueueHead>, ReadError> {
-    loop {
-        let offset = from.max(store.queue_bounds(topic, queue).min);
-        match store.entry(topic, queue, offset)? {
-            // Retention has removed the message just now.
-            None if store.queue_bounds(topic, queue).min > offset => {}
-            entry => return Ok(entry.map(|entry| QueueHead { at: entry.log_offset, queue, offset })),
+/// The next message of each queue.
+struct QueueHeads {
+    heap: BinaryHeap<Reverse<QueueHead>>,
+    /// A later message of one queue must not be returned before an earlier one of a queue that was read first.
+    visible: LogOffset,
+    /// True if a queue's next message is unknown, so that no other one may be returned.
+    is_pending: bool,
+}
+
+impl QueueHeads {
+    fn read(parent: &mut impl ParentQueues, from: &[QueueOffset], visible: LogOffset) -> Result<Self, ReadError> {
+        let mut heads = Self { heap: BinaryHeap::new(), visible, is_pending: false };
+        for (queue, from) in (0..).map(QueueId).zip(from) {
+            heads.push(parent.head(queue, *from)?);
+        }
+        Ok(heads)
+    }
+
+    fn push(&mut self, head: Poll<Option<QueueHead>>) {
+        match head {
+            Poll::Ready(Some(head)) if head.at < self.visible => self.heap.push(Reverse(head)),
+            Poll::Ready(_) => {}
+            Poll::Pending => self.is_pending = true,
         }
     }
-}
 
-/// Skips a record that is lost for good, because it must not stop all lite topics of its parent.
-fn read(store: &Store, at: LogOffset) -> Result<Option<ScannedMessage>, ReadError> {
-    let stored = match store.read(at) {
-        Err(error) if error.damaged_at().is_some() => {
-            error!(%error, "a message is damaged and is missing in its lite topic");
-            None
-        }
-        stored => stored?,
-    };
-    Ok(stored.as_ref().and_then(scanned))
-}
+    fn pop(&mut self) -> Option<QueueHead> {
+        if self.is_pending { None } else { self.heap.pop().map(|Reverse(head)| head) }
+    }
 
-fn scanned(stored: &StoredMessage) -> Option<ScannedMessage> {
-    let name = stored.message.property(name::LITE_TOPIC).filter(|name| lite::is_valid_name(name));
-    name.map(|name| ScannedMessage { name: name.into(), at: stored.log_offset, stored: stored.store_timestamp })
+    /// Returns where the next message lies, or else the end of the visible log. `None`: that is pending.
+    fn first_place(&self) -> Option<LogOffset> {
+        if self.is_pending { None } else { Some(self.heap.peek().map_or(self.visible, |Reverse(head)| head.at)) }
+    }
 }

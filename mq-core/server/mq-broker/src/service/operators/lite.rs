@@ -16,7 +16,7 @@ use crate::error::BrokerError;
 use crate::limits::MAX_LITE_TOPICS;
 use crate::peers::connection::Connection;
 use crate::service::completion::{after_read, ready};
-use crate::service::lite::{binding, caught_up, parent_config, resolve_start};
+use crate::service::lite::{binding, caught_up, parent_config};
 use crate::service::{Operation, PendingResult, Service};
 
 /// Limit of the lite topics in one list of a response, as in Apache's broker.
@@ -101,7 +101,7 @@ impl Service {
             broker.authorize(&caller, Operation::DescribeTopic.requirement(), [Target::Topic(&settings.parent)])?;
             let config = parent_config(broker, &settings.parent)?;
             let reset = match header.reset_to {
-                Some(time) => resolve_start(broker, &config, LiteStart::of_reset(time)).map(Some),
+                Some(time) => broker.log.resolve_lite_start(&config, LiteStart::of_reset(time)).map(Some),
                 None => LogRead::Local(None),
             };
             after_read(broker, reset, move |broker, reset| ready(group_info(broker, &header, settings, reset)?))

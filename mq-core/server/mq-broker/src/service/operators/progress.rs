@@ -1,6 +1,6 @@
 //! The progress of producers and consumers. It reads store times from the log, so it runs on the blocking pool.
 //!
-//! Tools poll the statistics of topics and groups, so these never wait for the bucket. They may estimate archived times.
+//! Tools poll the statistics of topics and groups, so these never wait for a pending read. They may estimate old times.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use mq_protocol::body::{
 };
 use mq_protocol::header;
 use mq_protocol::ids::{QueueId, QueueOffset};
-use mq_store::{ReadError, Store};
+use mq_store::ReadError;
 
 use crate::background::unread::still_subscribed;
 use crate::broker::{Broker, Log, LogRead, Target};
@@ -213,13 +213,5 @@ fn key(config: &BrokerConfig, topic: &str, queue: u32) -> QueueKey {
 }
 
 fn time_before(log: &Log, topic: &str, queue: QueueId, offset: QueueOffset) -> Result<Option<i64>, ReadError> {
-    let Some(before) = offset.0.checked_sub(1) else { return Ok(None) };
-    let local = time_of(&log.store, topic, queue, QueueOffset(before))?;
-    Ok(local.or_else(|| log.archived_time_before(topic, queue, offset).map(|time| time.0)))
-}
-
-/// Returns a message's store time. `None`: the store does not have the message.
-fn time_of(store: &Store, topic: &str, queue: QueueId, offset: QueueOffset) -> Result<Option<i64>, ReadError> {
-    let Some(entry) = store.entry(topic, queue, offset)? else { return Ok(None) };
-    Ok(store.read(entry.log_offset)?.map(|message| message.store_timestamp.0))
+    Ok(log.known_time_before(topic, queue, offset)?.map(|time| time.0))
 }

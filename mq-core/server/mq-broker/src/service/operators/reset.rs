@@ -24,7 +24,7 @@ use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::clients::{Clients, ConsumerGroup};
 use crate::peers::connection::Connection;
 use crate::service::completion::{after_read, ready};
-use crate::service::lite::{binding, caught_up, resolve_start};
+use crate::service::lite::{binding, caught_up};
 use crate::service::{CompletionResult, Operation, PendingResult, Service};
 use crate::tables::audit::AuditEntry;
 use crate::tables::offsets::OffsetTable;
@@ -50,7 +50,7 @@ impl Service {
                     broker.metadata.group(&header.group)?;
                 }
                 if broker.lite_binding(&header.group, &header.topic).is_some() {
-                    let start = resolve_start(broker, &topic, LiteStart::of_reset(header.timestamp));
+                    let start = broker.log.resolve_lite_start(&topic, LiteStart::of_reset(header.timestamp));
                     return after_read(broker, start, move |broker, start| {
                         finish(broker, &by, &header, &reset_lite_topics(broker, &header, start)?)
                     });

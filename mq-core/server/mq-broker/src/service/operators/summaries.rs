@@ -8,7 +8,7 @@ use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
 
 use crate::background::unread::{self, still_subscribed};
-use crate::broker::{Broker, Target};
+use crate::broker::{Broker, StoreOrder, Target};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 use crate::service::access::list_filter;
@@ -91,11 +91,10 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     let lite = broker.lite_backlog(name).map(|(_, backlog)| backlog).unwrap_or_default();
     summary.lag = lite.lag;
     summary.in_flight = lite.in_flight;
-    let oldest = topics.filter_map(|topic| add_topic(broker, &topic, &mut summary)).chain(lite.oldest).min();
+    let oldest =
+        topics.filter_map(|topic| add_topic(broker, &topic, &mut summary)).chain(lite.oldest.map(StoreOrder::At)).min();
     // A damaged record leaves its group without this value, and must not hide the other groups.
-    let oldest = oldest.and_then(|at| broker.log.known_time_at(at));
-    // A time that is set already is that of an archived message.
-    summary.waiting_since = summary.waiting_since.or(oldest.map(|time| time.0));
+    summary.waiting_since = oldest.and_then(|oldest| oldest.known_time(&broker.log)).map(|time| time.0);
     let dead_letters = unread::dead_letters(&broker.log, &broker.metadata, name);
     summary.dead_letters = dead_letters.stored;
     summary.open_dead_letters = dead_letters.open;
@@ -109,8 +108,8 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     summary
 }
 
-/// Adds the group's statistics in one topic. Returns where the oldest local message lies that it has not consumed.
-fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option<LogOffset> {
+/// Adds the group's statistics in one topic. Returns the oldest message that it has not consumed.
+fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option<StoreOrder> {
     let config = broker.metadata.topics.get(topic)?;
     summary.rate += broker.metrics.stats.group_get_tps(&summary.name, topic, broker.clock.now());
     let mut oldest = None;
@@ -127,12 +126,7 @@ fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option
         // Popped messages are taken to lie right before the offset.
         let next = QueueOffset(consumed.0.saturating_sub(popped)).max(bounds.min);
         if next < bounds.max {
-            if broker.log.is_archived(topic, queue, next) {
-                let stored = broker.log.known_store_time(topic, queue, next).map(|time| time.0);
-                summary.waiting_since = summary.waiting_since.into_iter().chain(stored).min();
-            } else {
-                oldest = oldest.into_iter().chain(broker.log.store.log_offset(topic, queue, next).ok().flatten()).min();
-            }
+            oldest = oldest.into_iter().chain(StoreOrder::of(&broker.log, topic, queue, next)).min();
         }
     }
     oldest

@@ -245,8 +245,8 @@ fn delete_topics(broker: &Broker, names: &[String]) -> Result<(), BrokerError> {
 fn put_topics(broker: &Arc<Broker>, from: &Connection, wanted: &[CreateTopicRequest<'_>]) -> CompletionResult<()> {
     let new = wanted.iter().filter(|topic| broker.metadata.topics.get(topic.topic).is_none());
     broker.authorize(from, Requirement::Topic(&[Action::Create]), new.map(|topic| Target::Topic(topic.topic)))?;
-    if broker.log.archive.is_none() {
-        wanted.iter().try_for_each(|topic| topic.check_reserve_time(broker.settings.live().file_reserved_time))?;
+    if let Some(limit) = broker.max_reserve_time() {
+        wanted.iter().try_for_each(|topic| topic.check_reserve_time(limit))?;
     }
     let before: Vec<_> = wanted.iter().filter_map(|topic| broker.metadata.topics.get(topic.topic)).collect();
     broker.metrics.instruments.topics_created.timed(|| broker.metadata.topics.put(wanted, broker.clock.now()))?;

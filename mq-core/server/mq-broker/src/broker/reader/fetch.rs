@@ -1,78 +1,88 @@
-//! The result of a client's read of the log, which may still have to come from the archive.
+//! Fetches consecutive records of a queue from the archive, and selects messages from them as the store would.
 
-use std::pin::Pin;
-
-use mq_protocol::ids::{QueueOffset, UnixMillis};
+use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::properties::{self, name};
 use mq_protocol::record::StoredMessage;
 use mq_protocol::{java, record};
 use mq_store::{PullFilter, PullLimits, PullStatus, PulledRecords, QueueBounds};
-use mq_tier::ArchivedRecord;
+use mq_tier::{ArchivedRecord, TierError};
 
+use super::log_read::ArchiveRead;
+use crate::broker::Log;
 use crate::error::BrokerError;
 
 /// Limit of the archived records that one pull examines, as for local ones.
 const MAX_SCANNED_RECORDS: usize = 800;
 
-/// A request to the archive. Nothing is sent before it is awaited.
-pub(crate) type ArchiveRead<T> = Pin<Box<dyn Future<Output = Result<T, BrokerError>> + Send>>;
-
-/// The local part of a read runs on the caller's thread. The rest is a future, so the bucket never holds a thread.
-#[must_use]
-pub(crate) enum LogRead<T> {
-    Local(T),
-    Archived(ArchiveRead<T>),
-}
-
-impl<T: Send + 'static> LogRead<T> {
-    pub(crate) fn archived(read: impl Future<Output = Result<T, BrokerError>> + Send + 'static) -> Self {
-        Self::Archived(Box::pin(read))
+impl Log {
+    /// Fetches archived records of a queue from `from` on.
+    pub(crate) fn fetch(&self, topic: &str, queue: QueueId, from: QueueOffset) -> ArchiveRead<FetchedRecords> {
+        self.seek_and_fetch(topic, queue, std::future::ready(Ok(from)))
     }
 
-    /// Combines reads in their order. The result is local if all of them are.
-    pub(crate) fn all(reads: Vec<Self>) -> LogRead<Vec<T>> {
-        if reads.iter().all(|read| matches!(read, Self::Local(_))) {
-            return LogRead::Local(reads.into_iter().filter_map(Self::local).collect());
-        }
-        LogRead::archived(async move {
-            let mut values = Vec::with_capacity(reads.len());
-            for read in reads {
-                values.push(read.wait().await?);
-            }
-            Ok(values)
+    /// Like [`Log::fetch`], from an offset that has to be searched first.
+    pub(super) fn seek_and_fetch(
+        &self,
+        topic: &str,
+        queue: QueueId,
+        from: impl Future<Output = Result<QueueOffset, BrokerError>> + Send + 'static,
+    ) -> ArchiveRead<FetchedRecords> {
+        let local_min = self.store.queue_bounds(topic, queue).min;
+        let archive = self.archive_of(topic).cloned();
+        let topic = topic.to_owned();
+        Box::pin(async move {
+            let from = from.await?;
+            let records = match archive {
+                Some(archive) => archive.read_queue(&topic, queue, from).await?,
+                None => Vec::new(),
+            };
+            Ok::<_, BrokerError>(FetchedRecords { from, local_min, records })
         })
     }
 
-    pub(crate) fn map<U: Send + 'static>(self, convert: impl FnOnce(T) -> U + Send + 'static) -> LogRead<U> {
-        match self {
-            Self::Local(value) => LogRead::Local(convert(value)),
-            Self::Archived(read) => LogRead::archived(async move { read.await.map(convert) }),
+    /// Like [`Log::fetch`], but continues behind a missing or damaged object.
+    pub(super) async fn fetch_past_damage(
+        &self,
+        topic: &str,
+        queue: QueueId,
+        from: QueueOffset,
+    ) -> Result<FetchedRecords, BrokerError> {
+        let local_min = self.store.queue_bounds(topic, queue).min;
+        let Some(archive) = self.archive_of(topic) else { return self.fetch(topic, queue, from).await };
+        // The steps double until a read succeeds. Then a binary search finds the first readable offset.
+        let mut unknown = from.0..local_min.0.max(from.0 + 1);
+        let mut records = Vec::new();
+        let mut damage = None;
+        while !unknown.is_empty() {
+            let probe = (2 * unknown.start - from.0).min(unknown.start.midpoint(unknown.end));
+            match Box::pin(archive.read_queue(topic, queue, QueueOffset(probe))).await {
+                Ok(read) => {
+                    records = read;
+                    unknown.end = probe;
+                }
+                Err(error @ (TierError::Missing { .. } | TierError::Damaged { .. })) => {
+                    // An archive that cannot be listed fails every read with its error.
+                    archive.queue_bounds(topic, queue)?;
+                    damage = Some(error);
+                    unknown.start = probe + 1;
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
-    }
-
-    /// Returns the value unless it needs the bucket.
-    pub(crate) fn local(self) -> Option<T> {
-        match self {
-            Self::Local(value) => Some(value),
-            Self::Archived(_) => None,
+        if let Some(error) = damage {
+            tracing::error!(topic, %queue, %from, to = unknown.end, %error, "archived messages are skipped");
         }
-    }
-
-    pub(crate) async fn wait(self) -> Result<T, BrokerError> {
-        match self {
-            Self::Local(value) => Ok(value),
-            Self::Archived(read) => read.await,
-        }
+        Ok(FetchedRecords { from, local_min, records })
     }
 }
 
 /// Consecutive records of a queue that were fetched from the archive.
 pub(crate) struct FetchedRecords {
     /// The offset that was asked for. Nothing is archived between it and the first record.
-    pub(super) from: QueueOffset,
+    from: QueueOffset,
     /// The queue's first local offset before the fetch. Readers continue there after a gap at the archive's end.
-    pub(super) local_min: QueueOffset,
-    pub(super) records: Vec<ArchivedRecord>,
+    local_min: QueueOffset,
+    records: Vec<ArchivedRecord>,
 }
 
 impl FetchedRecords {
@@ -81,17 +91,17 @@ impl FetchedRecords {
     }
 
     /// Returns the offset at which a reader continues after these records.
-    pub(crate) fn end(&self) -> QueueOffset {
+    pub(super) fn end(&self) -> QueueOffset {
         self.records.last().map_or(self.local_min, |last| last.queue_offset.plus(1))
     }
 
     /// Decodes the records, and leaves out damaged ones.
-    pub(crate) fn messages(&self) -> Vec<StoredMessage> {
+    pub(super) fn messages(&self) -> Vec<StoredMessage> {
         self.records.iter().filter_map(|record| StoredMessage::decode(&record.bytes).ok()).collect()
     }
 
     /// Selects messages as a pull of the store does. `None`: the records do not tell what lies at `from`.
-    pub(crate) fn pull(
+    pub(super) fn pull(
         &self,
         from: QueueOffset,
         bounds: QueueBounds,
