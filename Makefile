@@ -182,9 +182,11 @@ endef
 opentelemetry_test := $(with_faults) --features txn-sdk/opentelemetry --test opentelemetry
 
 .PHONY: test-lints
-test-lints: test-build ## Clippy on the programs as they ship and as the demo builds them; the SDK with each database alone, and with OpenTelemetry
+test-lints: test-build ## Clippy on the programs as they ship and as the demo builds them, and on mq-embedded alone; the SDK with each database alone, and with OpenTelemetry
 	cargo clippy --workspace --features $(all_databases) --lib --bins -- -D warnings
 	cargo clippy $(demo_targets) -- -D warnings
+	cargo clippy --package mq-embedded --all-targets -- -D warnings
+	$(call run_part,all(),,--package mq-embedded)
 	$(call run_part,$(call filterset,$(lints_tests)),PROOF_SHARE=all,$(with_faults))
 	cargo clippy $(opentelemetry_test) -- -D warnings
 	$(call run_part,all(),,$(opentelemetry_test))

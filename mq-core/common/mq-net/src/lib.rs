@@ -9,7 +9,7 @@
 //! connections that do not carry frames. A [`ProbeResponder`] gets those that begin like a `GET` of HTTP/1.
 //!
 //! A [`Stream`] is in plain text or uses TLS, and everything above it works with both. The feature `tls` has the client's
-//! side, and `tls-server` the server's.
+//! side, and `tls-server` the server's. A server that turns TLS on also needs `certificates`.
 
 #![allow(clippy::disallowed_types, reason = "this crate wraps the sockets for all others")]
 
@@ -58,10 +58,9 @@ pub use rpc::{RpcClient, RpcError};
 pub use signals::{SignalPolicy, shutdown_on_signals};
 pub use stream::{PeerIdentity, Stream, StreamCloser};
 #[cfg(feature = "tls-server")]
-pub use tls::{
-    AcceptOptions, AcceptedStream, CertificateAndKey, CertificateAuthority, CertificateInfo, NodeTls, TlsFiles,
-    reject_plain_remoting,
-};
+pub use tls::{AcceptOptions, AcceptedStream, NodeTls, TlsFiles, reject_plain_remoting};
+#[cfg(feature = "certificates")]
+pub use tls::{CertificateAndKey, CertificateAuthority, CertificateInfo};
 #[cfg(feature = "tls")]
 pub use tls::{DEFAULT_NODE_NAME, TlsConnector, TlsError, crypto_provider};
 pub use tls_mode::{ParseTlsModeError, TLS_REQUIRED, TlsMode};

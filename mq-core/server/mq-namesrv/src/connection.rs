@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::pin::pin;
 
 use bytes::BytesMut;
-use mq_controller::ReadyOrDeferredResponse;
 use mq_net::{
     AcceptOptions, AcceptedStream, FrameReader, FrameTimeouts, FramedStream, Protocol, ReadError, Stream,
     reject_plain_remoting,
@@ -19,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Caller;
+use crate::controller::ReadyOrDeferredResponse;
 use crate::requests::{self, ClientConnectionState};
 use crate::routes::ConnectionId;
 use crate::server::NamesrvState;

@@ -8,6 +8,8 @@ mod access;
 mod connection;
 mod eviction;
 mod kv;
+#[cfg(not(feature = "controller"))]
+mod no_controller;
 mod permission;
 mod registration;
 mod request_class;
@@ -18,6 +20,10 @@ mod settings;
 mod stats;
 mod users;
 
-pub use mq_controller::ControllerConfig;
+pub use controller::ControllerConfig;
+#[cfg(feature = "controller")]
+use mq_controller as controller;
+#[cfg(not(feature = "controller"))]
+use no_controller as controller;
 pub use server::{NameServer, NamesrvConfig, UptimeFn};
 pub use stats::{NameServerHandle, NameServerStats};

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 use mq_auth::{UserError, UserTable};
-use mq_controller::ReadyOrDeferredResponse;
 use mq_protocol::body::{self, BodyError, DataVersion, KvTable, MASTER_ID, TopicList, TopicRoute};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -18,6 +17,7 @@ use mq_protocol::topic::{self, TopicOrGroupNameError};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::access::{AccessError, Caller, Rights};
+use crate::controller::ReadyOrDeferredResponse;
 use crate::kv::KvError;
 use crate::permission;
 use crate::registration::{self, RegistrationDecodeError};
@@ -156,9 +156,9 @@ fn admit_and_serve(
     let rights =
         state.access.admit(&mut peer.caller, command)?.ok_or(NamesrvRequestError::Unsupported(command.code))?;
     match command.code {
-        code if mq_controller::is_for_controller(code) => {
+        code if crate::controller::is_for_controller(code) => {
             let controller = state.controller.as_ref().ok_or(NamesrvRequestError::NoController)?;
-            Ok(controller.handle(mq_controller::ConnectionId(peer.connection.0), command))
+            Ok(controller.handle(crate::controller::ConnectionId(peer.connection.0), command))
         }
         request::WIPE_WRITE_PERM_OF_BROKER | request::ADD_WRITE_PERM_OF_BROKER => set_writable(state, command),
         _ => dispatch(state, peer, &rights, command).map(ReadyOrDeferredResponse::Now),

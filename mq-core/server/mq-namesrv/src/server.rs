@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mq_auth::AuthenticationMode;
-use mq_controller::{Controller, ControllerConfig};
 use mq_net::{
     AcceptLoop, ConnectionLimitPolicy, Connector, Http2Handler, Listener, LogThrottle, NodeTls, ProbeResponder,
     Readiness, Stream, UnauthenticatedConnections, max_connections,
@@ -19,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::AccessControl;
 use crate::connection;
+use crate::controller::{Controller, ControllerConfig};
 use crate::eviction::ConnectionEvictor;
 use crate::kv::KvTable;
 use crate::routes::{ConnectionId, RouteTable};
@@ -198,7 +198,7 @@ async fn serve_connection(
 ) {
     let end = mq_process::catch_async(connection::serve(stream, peer, id, &state, &shutdown)).await;
     if let Some(controller) = &state.controller {
-        controller.connection_closed(mq_controller::ConnectionId(id.0));
+        controller.connection_closed(crate::controller::ConnectionId(id.0));
     }
     let gone = state.remove_brokers(|routes| routes.connection_closed(id));
     if let Ok(Err(error)) = end

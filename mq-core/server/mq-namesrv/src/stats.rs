@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use mq_controller::{Controller, ControllerStats};
-
+use crate::controller::{Controller, ControllerStats};
 use crate::server::NamesrvState;
 
 /// Has only counts, so that a reader learns no name or address.

@@ -32,7 +32,9 @@ pub use archive::Archive;
 pub use backup::{Backup, VerifyReport};
 pub use error::TierError;
 pub use format::seal::EncryptionKeys;
+#[cfg(feature = "testing")]
 pub use object_store;
 pub use options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, LogRules};
 pub use remote::bucket::{Bucket, BucketStats};
+pub use remote::client::{BucketClient, RequestError};
 pub use remote::location::BucketLocation;

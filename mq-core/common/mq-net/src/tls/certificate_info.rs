@@ -23,7 +23,7 @@ impl CertificateInfo {
         Self::of(&PemFile::read_certificates(path)?)
     }
 
-    pub(super) fn of(file: &PemFile) -> Result<Self, TlsError> {
+    fn of(file: &PemFile) -> Result<Self, TlsError> {
         let each: Option<Vec<Self>> = file.chain()?.iter().map(|der| Self::parse(der)).collect();
         let merge = |first: Self, next: Self| Self { expires_at: first.expires_at.min(next.expires_at), ..first };
         each.and_then(|each| each.into_iter().reduce(merge)).ok_or_else(|| file.invalid(CERTIFICATE))
@@ -36,6 +36,10 @@ impl CertificateInfo {
         let names = extension.iter().flat_map(|extension| &extension.value.general_names).filter_map(host_of).collect();
         Some(Self { names, expires_at: UNIX_EPOCH + Duration::from_secs(seconds) })
     }
+}
+
+pub(super) fn expires_at(file: &PemFile) -> Result<SystemTime, TlsError> {
+    Ok(CertificateInfo::of(file)?.expires_at)
 }
 
 fn host_of(name: &GeneralName<'_>) -> Option<String> {

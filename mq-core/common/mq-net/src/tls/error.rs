@@ -20,6 +20,8 @@ pub enum TlsError {
     NodeName(String),
     #[error("this system has no trusted root certificates; name a CA file")]
     NoSystemRoots,
+    #[error("TLS cannot be used: this server was built without the feature `certificates`")]
+    MissingFeature,
     #[error("cannot generate a certificate: {0}")]
     Generate(String),
     #[error("cannot write {}: {cause}", path.display())]

@@ -1,23 +1,25 @@
-//! TLS for both ends of a connection. The feature `tls` has the stream and the client, and `tls-server` adds the server
-//! and makes certificates.
+//! TLS for both ends of a connection. The feature `tls` has the stream and the client, `tls-server` adds the server,
+//! and `certificates` parses and makes certificates.
 //!
 //! No session is resumed. Connections live long, and so every one is verified against the current CA.
 
-#[cfg(feature = "tls-server")]
+#[cfg(feature = "certificates")]
 mod authority;
-#[cfg(feature = "tls-server")]
+#[cfg(feature = "certificates")]
 mod certificate_info;
 mod client;
 mod error;
 #[cfg(feature = "tls-server")]
 mod handshake_limit;
+#[cfg(all(feature = "tls-server", not(feature = "certificates")))]
+mod no_certificates;
 #[cfg(feature = "tls-server")]
 mod node;
 #[cfg(feature = "tls-server")]
 mod node_configs;
 mod pem;
 mod reader;
-#[cfg(feature = "tls-server")]
+#[cfg(feature = "certificates")]
 mod self_signed;
 mod session;
 
@@ -28,12 +30,14 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{Connection, NamedGroup};
 
-#[cfg(feature = "tls-server")]
+#[cfg(feature = "certificates")]
 pub use self::authority::{CertificateAndKey, CertificateAuthority};
-#[cfg(feature = "tls-server")]
+#[cfg(feature = "certificates")]
 pub use self::certificate_info::CertificateInfo;
 pub use self::client::TlsConnector;
 pub use self::error::TlsError;
+#[cfg(all(feature = "tls-server", not(feature = "certificates")))]
+use self::no_certificates::{expires_at, load_or_generate};
 #[cfg(feature = "tls-server")]
 pub use self::node::{AcceptOptions, AcceptedStream, NodeTls, reject_plain_remoting};
 #[cfg(feature = "tls-server")]
@@ -41,6 +45,8 @@ pub use self::node_configs::TlsFiles;
 pub(crate) use self::reader::TlsReader;
 use self::session::Session;
 pub(crate) use self::session::TlsWriter;
+#[cfg(feature = "certificates")]
+use self::{certificate_info::expires_at, self_signed::load_or_generate};
 use crate::stream::{PeerIdentity, ReadHalf, Stream, WriteHalf};
 
 /// The DNS name in the certificate of every node, unless a cluster sets another.

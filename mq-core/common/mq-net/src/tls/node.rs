@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use super::error::explain;
 use super::handshake_limit::HandshakeLimit;
 use super::node_configs::{FileContents, NodeConfigs, TlsFiles};
-use super::{ALPN_HTTP2, TlsConnector, TlsError, handshake, self_signed};
+use super::{ALPN_HTTP2, TlsConnector, TlsError, handshake, load_or_generate};
 use crate::{Connector, FrameTimeouts, FramedStream, Protocol, Stream, TLS_REQUIRED, TlsMode};
 
 /// A handshake takes two round trips at most. A peer that stalls in it must not keep its connection.
@@ -86,7 +86,7 @@ impl NodeTls {
     /// Uses the self-signed certificate in `directory`, which is its own CA. It generates one if there is none, or if that
     /// one is damaged, expires soon, or lacks a name. A host is an IP address or a DNS name; others are left out.
     pub fn self_signed(directory: &Path, hosts: &[String], mode: TlsMode, node_name: &str) -> Result<Self, TlsError> {
-        let configs = self_signed::load_or_generate(directory, hosts, node_name, UnixTime::now())?;
+        let configs = load_or_generate(directory, hosts, node_name, UnixTime::now())?;
         Ok(Self::new(configs, None, mode, node_name))
     }
 

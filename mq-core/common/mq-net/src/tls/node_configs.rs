@@ -4,17 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use ring::digest::{SHA256, digest};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use sha2::{Digest, Sha256};
 
 use super::client::client_config;
 use super::error::certificate_fault;
 use super::pem::PemFile;
-use super::{CertificateInfo, TlsError, crypto_provider, has_name, parse_node_name};
+use super::{TlsError, crypto_provider, expires_at, has_name, parse_node_name};
 
 /// The PEM files of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,8 +106,8 @@ impl NodeConfigs {
         };
         let (server_for_nodes, server) =
             (server_config(verifier), server_config(WebPkiClientVerifier::no_client_auth()));
-        let digest: Vec<_> = Sha256::digest(&chain[0]).iter().map(|byte| format!("{byte:02X}")).collect();
-        let expires_at = CertificateInfo::of(certificate)?.expires_at;
+        let digest: Vec<_> = digest(&SHA256, &chain[0]).as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
+        let expires_at = expires_at(certificate)?;
         Ok(Self {
             source,
             server_for_nodes,

@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_tier::object_store::ObjectStore;
-use mq_tier::{ArchiveOptions, Bucket, BucketLocation, EncryptionKeys, TierError};
+use mq_tier::{ArchiveOptions, Bucket, BucketClient, BucketLocation, EncryptionKeys, TierError};
 
 use super::kinds::{SettingCodec, SettingValueError};
 use super::{BrokerConfig, ConfigError};
@@ -41,7 +40,7 @@ impl TierConfig {
     }
 
     #[must_use]
-    pub fn with_object_store(self, store: Arc<dyn ObjectStore>) -> Self {
+    pub fn with_object_store(self, store: Arc<dyn BucketClient>) -> Self {
         Self { object_store: Some(SharedObjectStore(store)), ..self }
     }
 
@@ -87,7 +86,7 @@ impl BrokerConfig {
 
 /// An object store in a configuration. It equals only its own clones.
 #[derive(Clone, Debug)]
-pub struct SharedObjectStore(pub Arc<dyn ObjectStore>);
+pub struct SharedObjectStore(pub Arc<dyn BucketClient>);
 
 impl PartialEq for SharedObjectStore {
     fn eq(&self, other: &Self) -> bool {

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
 
+use super::client::{BucketClient, RequestError};
 use super::location::BucketLocation;
 use crate::error::TierError;
 use crate::format::codec::DecodeError;
@@ -40,7 +39,7 @@ pub struct BucketStats {
 pub struct Bucket(Arc<BucketInner>);
 
 struct BucketInner {
-    store: Arc<dyn ObjectStore>,
+    store: Arc<dyn BucketClient>,
     prefix: String,
     url: String,
     keys: EncryptionKeys,
@@ -54,11 +53,11 @@ impl Bucket {
     }
 
     #[must_use]
-    pub fn with_store(store: Arc<dyn ObjectStore>, prefix: &str, keys: EncryptionKeys) -> Self {
+    pub fn with_store(store: Arc<dyn BucketClient>, prefix: &str, keys: EncryptionKeys) -> Self {
         Self::new(store.clone(), &store, prefix, keys)
     }
 
-    fn new(store: Arc<dyn ObjectStore>, root: &dyn fmt::Display, prefix: &str, keys: EncryptionKeys) -> Self {
+    fn new(store: Arc<dyn BucketClient>, root: &dyn fmt::Display, prefix: &str, keys: EncryptionKeys) -> Self {
         let url = format!("{root}/{prefix}");
         Self(Arc::new(BucketInner { store, prefix: prefix.to_owned(), url, keys, stats: Mutex::default() }))
     }
@@ -93,24 +92,21 @@ impl Bucket {
         TierError::NotReady { bucket: self.to_string() }
     }
 
-    fn path(&self, key: &str) -> Path {
-        Path::from(format!("{}/{key}", self.0.prefix))
+    fn path(&self, key: &str) -> String {
+        format!("{}/{key}", self.0.prefix)
     }
 
     async fn request<T>(
         &self,
         key: &str,
         timeout: Duration,
-        request: impl Future<Output = object_store::Result<T>>,
+        request: impl Future<Output = Result<T, RequestError>>,
     ) -> Result<T, TierError> {
-        use object_store::Error;
         let error = match tokio::time::timeout(timeout, request).await {
             Ok(Ok(response)) => return Ok(response),
-            Ok(Err(Error::NotFound { .. })) => return Err(TierError::Missing { object: self.locate(key) }),
-            Ok(Err(error @ (Error::PermissionDenied { .. } | Error::Unauthenticated { .. }))) => {
-                TierError::Denied { object: self.locate(key), reason: failure_reason(&error) }
-            }
-            Ok(Err(error)) => TierError::Request { object: self.locate(key), reason: failure_reason(&error) },
+            Ok(Err(RequestError::NotFound)) => return Err(TierError::Missing { object: self.locate(key) }),
+            Ok(Err(RequestError::Denied(reason))) => TierError::Denied { object: self.locate(key), reason },
+            Ok(Err(RequestError::Other(reason))) => TierError::Request { object: self.locate(key), reason },
             Err(_) => TierError::Request { object: self.locate(key), reason: format!("no response in {timeout:?}") },
         };
         self.0.stats.lock().failures += 1;
@@ -128,7 +124,7 @@ impl Bucket {
         let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         self.0.stats.lock().puts += 1;
         let path = self.path(key);
-        let put = self.0.store.put(&path, chunks.into_iter().collect());
+        let put = self.0.store.put_object(&path, chunks);
         self.request(key, transfer_timeout(bytes), put).await.map_err(|error| self.without_missing(error))?;
         self.0.stats.lock().uploaded_bytes += bytes;
         Ok(())
@@ -143,19 +139,7 @@ impl Bucket {
         self.0.stats.lock().gets += 1;
         let path = self.path(key);
         let length = range.end - range.start;
-        let get = async {
-            let options = GetOptions { range: (length < size).then(|| range.into()), ..GetOptions::default() };
-            match self.0.store.get_opts(&path, options).await {
-                Ok(found) if found.meta.size == size => found.bytes().await.map(Some),
-                Ok(_) => Ok(None),
-                // A range behind the end of a truncated object has no error of its own.
-                Err(error @ object_store::Error::Generic { .. }) => match self.0.store.head(&path).await {
-                    Ok(meta) if meta.size != size => Ok(None),
-                    _ => Err(error),
-                },
-                Err(error) => Err(error),
-            }
-        };
+        let get = self.0.store.get_object(&path, size, range);
         let bytes = self.request(key, transfer_timeout(length), get).await?;
         let bytes = bytes.filter(|bytes| bytes.len() as u64 == length).ok_or_else(resized)?;
         self.0.stats.lock().downloaded_bytes += length;
@@ -170,10 +154,10 @@ impl Bucket {
     ) -> Result<Vec<T>, TierError> {
         self.0.stats.lock().lists += 1;
         let list = async {
-            let mut listing = self.0.store.list(Some(&self.path(directory)));
+            let mut listing = self.0.store.list_objects(&self.path(directory));
             let mut found = Vec::new();
-            while let Some(meta) = listing.try_next().await? {
-                found.extend(meta.location.filename().and_then(|name| parse(name, meta.size)));
+            while let Some((name, size)) = listing.try_next().await? {
+                found.extend(parse(&name, size));
             }
             Ok(found)
         };
@@ -191,9 +175,9 @@ impl Bucket {
     ) -> Result<Vec<T>, TierError> {
         self.0.stats.lock().lists += 1;
         let path = self.path(directory);
-        let listed = self.request(directory, LIST_TIMEOUT, self.0.store.list_with_delimiter(Some(&path))).await;
+        let listed = self.request(directory, LIST_TIMEOUT, self.0.store.list_directories(&path)).await;
         let listed = listed.map_err(|error| self.without_missing(error))?;
-        let mut found: Vec<T> = listed.common_prefixes.iter().filter_map(|path| parse(path.filename()?)).collect();
+        let mut found: Vec<T> = listed.iter().filter_map(|name| parse(name)).collect();
         found.sort_unstable();
         Ok(found)
     }
@@ -202,38 +186,13 @@ impl Bucket {
     pub(crate) async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
         let delete = |key: String| async move {
             self.0.stats.lock().deletes += 1;
-            match self.request(&key, REQUEST_TIMEOUT, self.0.store.delete(&self.path(&key))).await {
+            match self.request(&key, REQUEST_TIMEOUT, self.0.store.delete_object(&self.path(&key))).await {
                 Err(TierError::Missing { .. }) => Ok(()),
                 other => other,
             }
         };
         stream::iter(keys).map(delete).buffer_unordered(CONCURRENT_DELETES).try_collect().await
     }
-}
-
-/// Returns the code and the message of S3's response, or else the error with its causes.
-fn failure_reason(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    if let Some(code) = xml_element(&text, "Code") {
-        return xml_element(&text, "Message").map_or_else(|| code.to_owned(), |message| format!("{code}: {message}"));
-    }
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        source = cause.source();
-    }
-    if text.contains("peer certificate") {
-        text.push_str("; if a private CA has signed the endpoint's certificate, name the CA's file in SSL_CERT_FILE");
-    }
-    text
-}
-
-fn xml_element<'t>(text: &'t str, name: &str) -> Option<&'t str> {
-    let (_, rest) = text.split_once(format!("<{name}>").as_str())?;
-    rest.split_once('<').map(|(content, _)| content)
 }
 
 fn transfer_timeout(bytes: u64) -> Duration {
@@ -249,29 +208,5 @@ impl fmt::Display for Bucket {
 impl fmt::Debug for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io;
-
-    use super::failure_reason;
-
-    #[derive(Debug, thiserror::Error)]
-    #[error("error sending request")]
-    struct SendError(#[source] io::Error);
-
-    #[test]
-    fn response_of_s3_is_reduced_to_its_code_and_message() {
-        let response =
-            "403: <Error><Code>AccessDenied</Code><Message>Access Denied</Message><HostId>7</HostId></Error>";
-        assert_eq!(failure_reason(&io::Error::other(response)), "AccessDenied: Access Denied");
-    }
-
-    #[test]
-    fn untrusted_certificate_is_reported_with_its_remedy() {
-        let reason = failure_reason(&SendError(io::Error::other("invalid peer certificate: UnknownIssuer")));
-        assert!(reason.contains("UnknownIssuer") && reason.contains("SSL_CERT_FILE"), "{reason}");
     }
 }

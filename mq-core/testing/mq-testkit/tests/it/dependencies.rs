@@ -1,6 +1,7 @@
 //! Checks the dependencies in docs/ARCHITECTURE.md against `cargo metadata`. Fails if one points the other way.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
@@ -159,6 +160,9 @@ const FORBIDDEN_EDGES: &[(&str, &[&str])] = &[
     ("order-service", &["redis"]),
 ];
 
+/// A user's tests compile all of these packages.
+const MAX_EMBEDDED_PACKAGES: usize = 130;
+
 struct DependencyEdge {
     from: String,
     to: String,
@@ -302,4 +306,18 @@ fn published_crates_depend_only_on_published_versions() {
             );
         }
     }
+}
+
+#[test]
+fn embedded_broker_needs_few_packages() {
+    // `cargo metadata` would add the features that other crates of the workspace enable.
+    let arguments = ["tree", "--offline", "--package", EMBEDDED, "--edges", "normal,build", "--prefix", "none"];
+    let output = Command::new("cargo").args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let tree = String::from_utf8(output.stdout).unwrap();
+    let packages: BTreeSet<Vec<&str>> = tree.lines().map(|line| line.split(' ').take(2).collect()).collect();
+    for optional in ["clap", "object_store", "openraft", "rcgen", "x509-parser"] {
+        assert!(packages.iter().all(|package| package[0] != optional), "{EMBEDDED} needs {optional}");
+    }
+    assert!(packages.len() <= MAX_EMBEDDED_PACKAGES, "{EMBEDDED} needs {} packages", packages.len());
 }
