@@ -29,14 +29,23 @@ console_web := mq-core/client/mq-console/web
 require := .ci/require
 toolchain := cargo cc
 
+# These come first in `make help`, in this order.
+main_targets := demo replay mq build dist docs bench test lint clean
+
 .PHONY: help
-help: ## This list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help:
+	@awk -F ':.*## ' -v main='$(main_targets)' ' \
+		/^[a-z-]+:.*## / { names[++count] = $$1; lines[$$1] = sprintf("make %-17s %s\n", $$1, $$2) } \
+		END { \
+			for (i = 1; i <= split(main, first, " "); i++) { printf "%s", lines[first[i]]; delete lines[first[i]] } \
+			print "\nFor contributors:"; \
+			for (i = 1; i <= count; i++) printf "%s", lines[names[i]] \
+		}' $(MAKEFILE_LIST)
 
 all_databases := order-service/mysql,order-service/postgres
 # Always with the features of the whole workspace, so that no target compiles a dependency that another one has compiled.
 release := cargo build --release --workspace --features $(all_databases)
-dist := cargo build --profile dist --workspace --features $(all_databases)
+dist := cargo build --profile dist --workspace --features $(all_databases),mq-lab/bench
 programs := mq txn-checker order-service flash-sale seckill-demo
 
 .PHONY: mq
@@ -58,6 +67,8 @@ include docker/chart.mk
 # One set of features for all tests, so that nothing is compiled twice. Crash points do nothing until a test arms them. The tests
 # themselves build programs with the same set: mq-testkit/src/process.rs.
 with_faults := --workspace --features mq-testkit/faults
+with_benchmarks := $(with_faults) --features mq-lab/bench
+clippy := cargo clippy $(with_benchmarks) --all-targets -- -D warnings
 
 # Tests keep their stores and databases in memory, if there are 4 GiB of room. On a disk that compilers and image builders write to,
 # one sync can take longer than a client waits. A killed process keeps its page cache anyway, and power cuts are simulated.
@@ -112,13 +123,11 @@ gate_programs := $(toolchain) npm javac mvn $(server_programs) $(browser_program
 is_debian := $(shell grep -sx ID=debian /etc/os-release)
 
 # The first step that fails ends the run, so that the last lines of the output name the failure. Packages are installed while the
-# tests compile. Clippy and the tests do not run at the same time.
+# tests compile.
 .PHONY: test
-test: ## The gate that CI runs: format, lints, the fast tests with fixed seeds, and one short pass each of clients and pages
+test: ## The fast tests with fixed seeds, and one short pass each of clients and pages
 	@$(require) $(if $(is_debian),$(toolchain) npm,$(gate_programs) mysqld)
-	cargo fmt --all --check
-	@$(MAKE) --jobs 4 --output-sync=line gate-tools test-build api-docs page-lints
-	cargo clippy --quiet $(with_faults) --all-targets -- -D warnings
+	@$(MAKE) --jobs 4 --output-sync=line gate-tools test-build
 	@$(MAKE) check-patterns
 	@$(nextest) run $(with_faults) --filterset '$(gate_filter)' $(ARGS)
 	cargo test --quiet $(with_faults) --doc
@@ -135,14 +144,13 @@ gate-tools:
 test-build: rust node pages $(nextest_program)
 	cargo test --quiet $(with_faults) --no-run
 
-.PHONY: api-docs
-api-docs:
+.PHONY: lint
+lint: rust node pages ## Format, page lints, clippy and the API docs; CI runs this and `make test`
+	cargo fmt --all --check
+	npm run --silent lint
+	$(clippy)
 	RUSTDOCFLAGS='-D warnings' cargo doc --quiet --no-deps --package txn-sdk --package mq-client \
 		--features txn-sdk/mysql,txn-sdk/postgres,txn-sdk/prometheus,txn-sdk/sea-orm
-
-.PHONY: page-lints
-page-lints: pages
-	npm run --silent lint
 
 # A renamed test would otherwise move to another part unnoticed.
 .PHONY: check-patterns
@@ -156,10 +164,10 @@ check-patterns:
 .PHONY: check
 check: rust $(nextest_program) ## Format, clippy and the fast tests that need no other program; use it after each change
 	cargo fmt --all --check
-	cargo clippy $(with_faults) --all-targets -- -D warnings
+	$(clippy)
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := test $(addprefix test-,lints clients grpc-clients languages apache tier monitoring images packages pages console databases shop soaks proof mutants) \
+PARTS := lint test $(addprefix test-,lints clients grpc-clients languages apache tier monitoring images packages pages console databases shop soaks proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -249,7 +257,7 @@ test-mutants: servers test-build ## Builds copies of the sources with mutants, a
 
 .PHONY: test-rest
 test-rest: servers databases test-build ## Every test that no other part names, with a new seed
-	$(call run_part,$(rest_filter),,$(with_faults))
+	$(call run_part,$(rest_filter),,$(with_benchmarks))
 
 .PHONY: proof
 proof: test-proof test-mutants ## Both parts of the proof; notes date and commit in docs/design/proof.md

@@ -52,7 +52,7 @@ smoke_tests := \
 	mq-store/crash:: mq-store/damage:: mq-grpc/fuzz::
 
 # Tests that are too slow for `make test`, whatever the lists above say.
-slow_tests := mq-broker/group::faults:: mq-broker/long_life:: $(addprefix mq-lab/,bench:: group::state:: replay::) \
+slow_tests := mq-broker/group::faults:: mq-broker/long_life:: $(addprefix mq-lab/,group::state:: replay::) \
 	mq-store/crash::what_was_acknowledged mq-store/damage::after_a_clean_restart
 
 all_patterns := $(part_tests) $(cluster_tests) $(long_life_tests) $(smoke_tests) $(slow_tests)

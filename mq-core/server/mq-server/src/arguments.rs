@@ -192,6 +192,7 @@ pub(crate) struct InsecureFlag {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::sync::LazyLock;
 
     use super::*;
 
@@ -210,13 +211,17 @@ mod tests {
         getAcl listAcl";
 
     /// Finds the command that `line` names, and checks its flags. Arguments may be missing.
-    fn find_command(line: &str) -> Result<clap::Command, String> {
-        let mut command = Arguments::command();
-        command.build();
+    fn find_command(line: &str) -> Result<&'static clap::Command, String> {
+        static ROOT: LazyLock<clap::Command> = LazyLock::new(|| {
+            let mut command = Arguments::command();
+            command.build();
+            command
+        });
+        let mut command = &*ROOT;
         for word in line.split_whitespace().skip(1).take_while(|word| *word != "…") {
             let word = word.trim_matches(['[', ']']);
             if let Some(found) = command.find_subcommand(word) {
-                command = found.clone();
+                command = found;
             } else if let Some(flag) = word.strip_prefix("--") {
                 let mut known = command.get_arguments().filter_map(|argument| argument.get_long());
                 known.find(|known| *known == flag).ok_or_else(|| format!("{line}: no flag --{flag}"))?;

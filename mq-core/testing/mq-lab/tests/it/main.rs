@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_types, reason = "tests play peers on raw sockets")]
 
 mod apache;
+#[cfg(feature = "bench")]
 mod bench;
 mod clients;
 mod cluster;

@@ -8,3 +8,4 @@ mod doc_links;
 mod doc_programs;
 mod folders;
 mod request_codes;
+mod targets;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_types, reason = "measurements use raw sockets, and are not shipped")]
 
+#[cfg(feature = "bench")]
 mod bench;
 mod console_fixture;
 mod replay_apache;
@@ -13,6 +14,7 @@ use clap::Parser;
 #[derive(Parser)]
 enum Command {
     /// Runs a benchmark.
+    #[cfg(feature = "bench")]
     Bench(Box<bench::BenchOptions>),
     /// Plays rounds of random faults on a replica group of real processes. It needs root.
     SoakCluster(soak_cluster::SoakOptions),
@@ -25,6 +27,7 @@ enum Command {
 
 fn main() -> Result<()> {
     match Command::parse() {
+        #[cfg(feature = "bench")]
         Command::Bench(options) => bench::run(*options),
         Command::SoakCluster(options) => soak_cluster::run(&options),
         Command::ReplayApache(options) => replay_apache::run(&options),
