@@ -353,41 +353,23 @@ replay: ## "Paid but no red packet", replayed under kill -9: commit-then-send co
 	@$(demo_build)
 	@target/demo/seckill-demo replay paid-no-red-packet $(ARGS)
 
-# Scenarios that start their own servers; `make bench SCENARIO=help` lists them.
-SCENARIO ?= suite
 laboratory := $(dist) --bin mq --bin mq-lab && MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench
 
 .PHONY: bench
-bench: ## Throughput and latency of `mq up`; SCENARIO=help lists other measurements
-	@$(laboratory) $(SCENARIO) $(ARGS)
+bench: ## Throughput and latency of `mq up`
+	@$(laboratory) apache --ours-only --runs 1 --warmup 1 $(ARGS)
 
 .PHONY: bench-apache
 bench-apache: apache apache-proxy ## Throughput of Apache RocketMQ 5.5 and of this broker, measured in turn; ARGS="--only grpc" for gRPC alone
 	@$(laboratory) apache $(ARGS)
 
 .PHONY: bench-builds
-bench-builds: ## CPU of a send, a pull and a transaction, alternating with OTHER=/path/to/mq, a build with the same profile
+bench-builds: ## CPU of sends, reads and transactions on both protocols, alternating with OTHER=/path/to/mq, a build with the same profile
 	@$(laboratory) builds --dir target $(or $(OTHER),$(error OTHER must name the other build's mq)) $(ARGS)
 
 .PHONY: bench-cluster
-bench-cluster: apache target/java-clients/java-clients.jar $(grpc_java_jar) ## A master with its slave and a replica group, compared with their goals
+bench-cluster: apache target/java-clients/java-clients.jar ## Sends and failover of a replica group, beside Apache's
 	@$(laboratory) cluster --dir target $(ARGS)
-
-.PHONY: bench-topics
-bench-topics: apache ## 10,000 topics: creation, sends, start after kill -9 and failover, compared with their goals; ARGS="--only send"
-	@$(laboratory) topics --dir target $(ARGS)
-
-.PHONY: bench-tier
-bench-tier: seaweedfs ## The archive on a real S3 server: sends, reads, explain, restore and memory, compared with their goals; ARGS="--only read"
-	@$(laboratory) tier --dir target $(ARGS)
-
-.PHONY: bench-security
-bench-security: apache ## Sends with TLS and signatures beside Apache's, beside ours without, and with strangers
-	@$(laboratory) security --dir target $(ARGS)
-
-.PHONY: bench-console
-bench-console: pages $(mqadmin_jar) ## The console's lists compared with the calls of RocketMQ Dashboard, and its memory, with their goals
-	@$(laboratory) console --dir target $(ARGS)
 
 .PHONY: replay-apache
 replay-apache: apache target/java-clients/java-clients.jar ## Public bug reports about transactions, replayed against Apache RocketMQ 5.5 and ours side by side
@@ -395,21 +377,13 @@ replay-apache: apache target/java-clients/java-clients.jar ## Public bug reports
 	@MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab replay-apache $(ARGS)
 
 .PHONY: bench-txn
-bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, compared with their goals; ARGS="--only half-messages"
+bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, beside outbox tables and the Java client; ARGS="--only half-messages"
 	@$(laboratory) txn --dir target $(ARGS)
 
 .PHONY: bench-languages
 bench-languages: apache postgres $(bench_spring_jar) ## A Spring service with our starter and checker beside the official producer on Apache, with its goals
 	@$(dist) --bin mq --bin mq-lab --bin txn-checker
 	@MQ_BIN=$(CURDIR)/target/dist/mq TXN_CHECKER_BIN=$(CURDIR)/target/dist/txn-checker target/dist/mq-lab bench languages --dir target $(ARGS)
-
-.PHONY: bench-shop
-bench-shop: redis nginx postgres ## Payments, flash sale and outbox, compared with their goals; OTHER=/DIRECTORY compares the sale with another build's programs
-	$(dist) $(addprefix --bin ,$(programs) shop-lab)
-	@status=0; \
-	target/dist/shop-lab bench --dir target $(if $(OTHER),--other $(OTHER)) $(ARGS) || status=1; \
-	$(if $(findstring --only,$(ARGS)),,$(laboratory) txn --only outbox --dir target --runs 5 --seconds 2 --warmup 1 || status=1;) \
-	exit $$status
 
 .PHONY: clients
 clients: $(client_programs) ## The programs that run official clients and mqadmin against our broker
@@ -504,7 +478,7 @@ target/apache-proxy/fetched: $(apache)-proxy/pom.xml
 seaweedfs_version := 4.18
 
 .PHONY: seaweedfs
-seaweedfs: target/seaweedfs/installed-$(seaweedfs_version) ## SeaweedFS, the S3 server of tests and benchmarks; needs micromamba
+seaweedfs: target/seaweedfs/installed-$(seaweedfs_version) ## SeaweedFS, the S3 server of tests; needs micromamba
 	@$(require) curl
 
 target/seaweedfs/installed-$(seaweedfs_version):

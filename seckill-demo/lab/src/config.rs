@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use seckill_demo::load::MAX_ADDRESSES;
 use seckill_demo::stack::database::DatabaseKind;
 use seckill_demo::stack::programs::{ADMIN_TOKEN, SESSION_KEY};
@@ -10,7 +10,7 @@ use shop_platform::signature::Secret;
 
 use crate::soak;
 
-/// Load tests, benchmarks and the soak test of the reference shop.
+/// Load tests and the soak test of the reference shop.
 #[derive(Debug, Parser)]
 #[command(name = "shop-lab", version)]
 pub struct Cli {
@@ -26,8 +26,6 @@ pub enum Command {
     Soak(SoakArgs),
     /// Send buyers to a running flash sale at a fixed rate, and report its responses.
     Load(LoadArgs),
-    /// Measure payments and the flash sale, and their baselines, and check the results against their goals.
-    Bench(BenchArgs),
 }
 
 #[derive(Debug, Args)]
@@ -79,28 +77,4 @@ pub struct LoadArgs {
     /// Write the report to this file as a page with charts.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum BenchmarkKind {
-    Paying,
-    Sale,
-}
-
-#[derive(Debug, Args)]
-pub struct BenchArgs {
-    #[arg(long, default_value_t = 5)]
-    pub rounds: u32,
-    /// The seconds of each measurement in a round.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=60))]
-    pub seconds: u32,
-    /// Measure only this part.
-    #[arg(long)]
-    pub only: Option<BenchmarkKind>,
-    /// The directory with the programs of another build, which the flash sale is compared with.
-    #[arg(long, value_name = "DIR")]
-    pub other: Option<PathBuf>,
-    /// The directory for the databases and the broker's files. Its disk decides how long a payment takes.
-    #[arg(long, default_value = ".")]
-    pub dir: PathBuf,
 }

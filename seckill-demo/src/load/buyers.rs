@@ -50,7 +50,7 @@ impl PurchaseResponseKind {
 }
 
 /// Gets what the flash sale wants from a buyer before his purchase. Returns the URL to which he posts the purchase.
-pub async fn purchase_url(http: &Client, sale_url: &str, session: &str) -> Result<Url> {
+async fn purchase_url(http: &Client, sale_url: &str, session: &str) -> Result<Url> {
     let ticket = match buyer::Buyer::new(http, sale_url, session).ticket().await {
         Ok(ticket) => format!("/{}", ticket.ticket),
         // The sale without a queue has no tickets.

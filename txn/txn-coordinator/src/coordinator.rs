@@ -34,8 +34,7 @@ pub struct CoordinatorOptions {
     pub broker_name: ByteString,
     /// The address that OP records have as their origin.
     pub store_host: SocketAddr,
-    /// Limit of half messages without a verdict. More are rejected. `docs/reference/performance.md` says how much
-    /// memory a million of them take.
+    /// Limit of half messages without a verdict. More are rejected. Each takes about 160 bytes of memory.
     pub max_pending: usize,
     /// Limit of half messages of one transaction. A client sends its half message again only a few times. This also
     /// limits the size of an OP record.

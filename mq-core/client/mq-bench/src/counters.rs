@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use crate::histogram::LatencyHistogram;
 
-pub struct LoadCounters {
+pub(crate) struct LoadCounters {
     measuring: Cell<bool>,
     over: Cell<bool>,
     limit: u64,
@@ -40,12 +40,12 @@ impl LoadCounters {
     }
 
     /// The warm-up waits for the first response on this many connections.
-    pub fn expect_connections(&self, connections: usize) {
+    pub(crate) fn expect_connections(&self, connections: usize) {
         self.awaiting_response.set(connections);
     }
 
     /// A connection calls this once, at its first response.
-    pub fn on_first_response(&self) {
+    pub(crate) fn on_first_response(&self) {
         self.awaiting_response.set(self.awaiting_response.get().saturating_sub(1));
         if self.awaiting_response.get() == 0 {
             self.all_responded.notify_one();
@@ -72,7 +72,7 @@ impl LoadCounters {
     }
 
     /// Workers send no new requests then.
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.over.get()
     }
 
@@ -81,7 +81,7 @@ impl LoadCounters {
     }
 
     /// Counts an accepted request with its messages and body bytes.
-    pub fn succeeded(&self, began: Instant, messages: u64, bytes: u64) {
+    pub(crate) fn succeeded(&self, began: Instant, messages: u64, bytes: u64) {
         self.succeeded_in(began.elapsed(), messages, bytes);
     }
 
@@ -98,7 +98,7 @@ impl LoadCounters {
         }
     }
 
-    pub fn failed(&self, why: impl FnOnce() -> String) {
+    pub(crate) fn failed(&self, why: impl FnOnce() -> String) {
         self.failed.set(self.failed.get() + 1);
         self.first_error.borrow_mut().get_or_insert_with(why);
     }

@@ -13,14 +13,14 @@ use mq_protocol::frame::{Frame, HeaderFormat, MAX_FRAME_BYTES};
 /// The `opaque` of slot 0. All have ten digits, so that a patch never changes a frame's length.
 pub(crate) const FIRST_OPAQUE: i32 = 1_000_000_000;
 /// Placeholder of the born timestamp (ms) in a [`RequestTemplate`].
-pub const BORN: i64 = 1_000_000_000_000;
+pub(crate) const BORN: i64 = 1_000_000_000_000;
 /// Placeholder of the last 16 digits of a unique key in a [`RequestTemplate`].
-pub const KEY: &str = "KEYKEYKEYKEYKEY.";
+pub(crate) const KEY: &str = "KEYKEYKEYKEYKEY.";
 /// Placeholder of a signature. All signatures have this length.
 const SIGNATURE: &str = "SIGNATURESIGNATURESIGNATURE.";
 
 /// An encoded request whose opaque, born timestamp, key and signature are patched for each send.
-pub struct RequestTemplate {
+pub(crate) struct RequestTemplate {
     frame: PatchedBytes,
     opaque: usize,
     signer: Option<TemplateSigner>,
@@ -43,12 +43,8 @@ struct TemplateSigner {
 }
 
 impl RequestTemplate {
-    pub fn new(command: Command) -> Self {
-        Self::signed(command, None)
-    }
-
     /// With credentials, each request gets a signature of its own.
-    pub fn signed(mut command: Command, credentials: Option<&Credentials>) -> Self {
+    pub(crate) fn signed(mut command: Command, credentials: Option<&Credentials>) -> Self {
         command.opaque = FIRST_OPAQUE;
         if let Some(credentials) = credentials {
             command.ext.push(ACCESS_KEY_FIELD, credentials.access_key());
@@ -68,7 +64,7 @@ impl RequestTemplate {
     }
 
     /// Appends the request. Its `slot` identifies the response, and `number` makes its key unique.
-    pub fn put(&self, out: &mut Vec<u8>, slot: u32, born_ms: i64, number: u64) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>, slot: u32, born_ms: i64, number: u64) {
         self.put_with(out, slot, born_ms, number, |_| {});
     }
 
@@ -138,11 +134,11 @@ fn hexadecimal(digits: &mut [u8], mut number: u64) {
 }
 
 /// A response, or a request of the server such as a checkback.
-pub struct ResponseFrame<'f> {
-    pub code: i32,
+pub(crate) struct ResponseFrame<'f> {
+    pub(crate) code: i32,
     opaque: i32,
     header: FrameHeader<'f>,
-    pub body: &'f [u8],
+    pub(crate) body: &'f [u8],
 }
 
 enum FrameHeader<'f> {
@@ -180,7 +176,7 @@ impl<'f> ResponseFrame<'f> {
     }
 
     /// The slot of the request that this frame responds to. `None` if the server sent a request of its own.
-    pub fn slot(&self) -> Option<usize> {
+    pub(crate) fn slot(&self) -> Option<usize> {
         usize::try_from(self.opaque.checked_sub(FIRST_OPAQUE)?).ok()
     }
 
@@ -191,11 +187,11 @@ impl<'f> ResponseFrame<'f> {
         }
     }
 
-    pub fn number<N: std::str::FromStr>(&self, key: &str) -> Result<N> {
+    pub(crate) fn number<N: std::str::FromStr>(&self, key: &str) -> Result<N> {
         self.field(key).and_then(|text| text.parse().ok()).with_context(|| format!("the response has no {key}"))
     }
 
-    pub fn error_text(&self) -> String {
+    pub(crate) fn error_text(&self) -> String {
         let remark = match &self.header {
             FrameHeader::Json(header) => scan(header, "remark").unwrap_or_default(),
             FrameHeader::Binary(command) => command.remark.as_deref().unwrap_or_default(),
@@ -207,7 +203,7 @@ impl<'f> ResponseFrame<'f> {
 
 /// Finds the value of `"key":"…"` or `"key":7` in the text of a JSON header.
 #[must_use]
-pub fn scan<'h>(header: &'h [u8], key: &str) -> Option<&'h str> {
+pub(crate) fn scan<'h>(header: &'h [u8], key: &str) -> Option<&'h str> {
     let mut from = 0;
     loop {
         let at = from + memmem::find(&header[from..], key.as_bytes())?;
@@ -253,7 +249,7 @@ pub(crate) fn batch_body(count: u32, size: usize, properties: &str) -> Bytes {
     out.freeze()
 }
 
-pub const MAX_FRAME: usize = MAX_FRAME_BYTES;
+pub(crate) const MAX_FRAME: usize = MAX_FRAME_BYTES;
 
 #[cfg(test)]
 mod tests {
@@ -270,7 +266,7 @@ mod tests {
         let mut command = Command::request(310).with_body(&b"body"[..]);
         header.encode_v2(&mut command.ext);
         let mut out = Vec::new();
-        RequestTemplate::new(command).put(&mut out, 17, 1_795_257_704_597, 0xABC);
+        RequestTemplate::signed(command, None).put(&mut out, 17, 1_795_257_704_597, 0xABC);
         let mut bytes = BytesMut::from(&out[..]);
         let frame = frame::split(&mut bytes, 1 << 20).expect("valid").expect("whole");
         let command = Command::decode(frame).expect("readable");

@@ -5,9 +5,9 @@
 //!
 //! All benchmarks of the workspace measure and report with `statistics`, `histogram`, `usage`, `table` and `goals`.
 
-pub mod connection;
-pub mod counters;
-pub mod frames;
+mod connection;
+mod counters;
+mod frames;
 pub mod goals;
 mod grpc;
 pub mod histogram;
@@ -15,13 +15,13 @@ mod latency;
 pub mod options;
 mod pacer;
 mod pop;
-pub mod producer;
+mod producer;
 mod pull;
 pub mod report;
-pub mod run;
+mod run;
 pub mod statistics;
 pub mod table;
-pub mod target;
+mod target;
 pub mod usage;
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -32,7 +32,7 @@ use tokio::task::LocalSet;
 use options::Scenario;
 use report::BenchmarkReport;
 
-/// Runs a scenario, or whatever else opens connections of this crate, on the calling thread.
+/// Runs a scenario on the calling thread.
 pub fn block_on<T>(load: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;

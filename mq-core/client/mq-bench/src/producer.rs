@@ -26,15 +26,15 @@ use crate::unix_ms;
 const GROUP: &str = "mq-bench";
 
 #[derive(Clone, Copy, Debug)]
-pub struct ProducerWorkload {
-    pub size: usize,
-    pub batch: u32,
-    pub in_flight: u32,
+pub(crate) struct ProducerWorkload {
+    pub(crate) size: usize,
+    pub(crate) batch: u32,
+    pub(crate) in_flight: u32,
     /// Sends half messages and ends them; the number is the part that is rolled back.
-    pub transactions: Option<f64>,
+    pub(crate) transactions: Option<f64>,
     /// With more than one, each topic has one queue.
-    pub topics: u32,
-    pub random_bodies: bool,
+    pub(crate) topics: u32,
+    pub(crate) random_bodies: bool,
 }
 
 /// One of the requests that a connection has in flight.
@@ -226,7 +226,11 @@ impl Producer {
 }
 
 /// One template for each queue. Run and connection are part of the keys, so that no other connection sends the same ones.
-pub fn send_templates(destination: &TargetTopic, work: ProducerWorkload, connection: usize) -> Vec<RequestTemplate> {
+pub(crate) fn send_templates(
+    destination: &TargetTopic,
+    work: ProducerWorkload,
+    connection: usize,
+) -> Vec<RequestTemplate> {
     let run = (unix_ms() as u64) << 16 | connection as u64 & 0xFFFF;
     if work.topics == 1 {
         return (0..destination.queues)

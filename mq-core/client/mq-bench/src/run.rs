@@ -19,12 +19,12 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tasks that put load on the server, usually one for each connection.
-pub type WorkerSet = JoinSet<Result<()>>;
+pub(crate) type WorkerSet = JoinSet<Result<()>>;
 
-pub struct BenchmarkRun {
+pub(crate) struct BenchmarkRun {
     scenario: &'static str,
-    pub destination: TargetTopic,
-    pub counters: Rc<LoadCounters>,
+    pub(crate) destination: TargetTopic,
+    pub(crate) counters: Rc<LoadCounters>,
     pids: Vec<u32>,
     warmup: Duration,
     duration: Duration,
@@ -36,7 +36,7 @@ pub(crate) struct MeasuredInterval {
 }
 
 impl BenchmarkRun {
-    pub async fn new(scenario: &'static str, target: &TargetOptions, run_length: &RunLength) -> Result<Self> {
+    pub(crate) async fn new(scenario: &'static str, target: &TargetOptions, run_length: &RunLength) -> Result<Self> {
         Ok(Self {
             scenario,
             destination: target.resolve().await?,
@@ -48,7 +48,7 @@ impl BenchmarkRun {
     }
 
     /// Measures workers that stop by themselves once the run is finished.
-    pub async fn finish(
+    pub(crate) async fn finish(
         &self,
         mut workers: WorkerSet,
         load: String,

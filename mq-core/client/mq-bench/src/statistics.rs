@@ -77,10 +77,6 @@ impl SamplesByMetric {
     pub fn median(&self, name: &str) -> f64 {
         median(self.values(name).iter().copied())
     }
-
-    pub fn maximum(&self, name: &str) -> f64 {
-        maximum(self.values(name).iter().copied())
-    }
 }
 
 #[cfg(test)]

@@ -14,11 +14,11 @@ use crate::frames::{RequestTemplate, ResponseFrame};
 use crate::options::TargetOptions;
 
 #[derive(Clone, Debug)]
-pub struct TargetTopic {
-    pub address: String,
-    pub topic: String,
-    pub queues: u32,
-    pub security: SecurityOptions,
+pub(crate) struct TargetTopic {
+    pub(crate) address: String,
+    pub(crate) topic: String,
+    pub(crate) queues: u32,
+    pub(crate) security: SecurityOptions,
 }
 
 impl TargetOptions {
@@ -29,7 +29,7 @@ impl TargetOptions {
         let Some(name_server) = &self.namesrv else {
             return Ok(TargetTopic { address: self.addr.clone(), topic, queues: self.queues, security });
         };
-        let mut connection = Connection::open_with(name_server, &security).await?;
+        let mut connection = Connection::open(name_server, &security).await?;
         for candidate in [&*self.topic, AUTO_CREATE] {
             let Some(route) = route(&mut connection, candidate).await? else { continue };
             let writable = route.queue_datas.iter().find(|queue| perm::writable(queue.perm));
@@ -63,8 +63,8 @@ async fn route(connection: &mut Connection, topic: &str) -> Result<Option<TopicR
 
 impl TargetTopic {
     /// Opens a connection to the broker.
-    pub async fn connect(&self) -> Result<Connection> {
-        Connection::open_with(&self.address, &self.security).await
+    pub(crate) async fn connect(&self) -> Result<Connection> {
+        Connection::open(&self.address, &self.security).await
     }
 
     /// Makes a template that signs if there are credentials.

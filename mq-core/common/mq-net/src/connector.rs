@@ -2,10 +2,9 @@
 
 use std::fmt::Display;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::{TcpSocket, TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 
 use crate::framed::FramedStream;
@@ -24,7 +23,6 @@ impl<T: ToSocketAddrs + Display> ServerAddress for T {}
 #[derive(Clone, Debug, Default)]
 pub struct Connector {
     timeout: Option<Duration>,
-    source: Option<IpAddr>,
     #[cfg(feature = "tls")]
     tls: Option<TlsConnector>,
 }
@@ -50,19 +48,11 @@ impl Connector {
         self
     }
 
-    /// Connects from this address of the local machine. By default the operating system chooses one.
-    #[must_use]
-    pub fn source_address(mut self, source: IpAddr) -> Self {
-        self.source = Some(source);
-        self
-    }
-
     /// Offers HTTP/2 in the TLS handshake (ALPN), as gRPC needs. It changes nothing in plain text.
     #[must_use]
     pub fn http2(self) -> Self {
         Self {
             timeout: self.timeout,
-            source: self.source,
             #[cfg(feature = "tls")]
             tls: self.tls.map(TlsConnector::http2),
         }
@@ -85,19 +75,14 @@ impl Connector {
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
             // Boxed, so that the caller's future does not keep the memory of a handshake.
-            return Box::pin(tls.connect(address, self.source)).await;
+            return Box::pin(tls.connect(address)).await;
         }
-        connect_tcp(&address, self.source).await
+        connect_tcp(&address).await
     }
 }
 
-pub(crate) async fn connect_tcp(address: &str, source: Option<IpAddr>) -> io::Result<Stream> {
-    let Some(source) = source else { return TcpStream::connect(address).await.map(Stream::from) };
-    let server = lookup_host(address.to_owned()).await?.find(|server| server.is_ipv4() == source.is_ipv4());
-    let server = server.ok_or_else(|| io::Error::other(format!("{address} has no address that {source} can reach")))?;
-    let socket = if source.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.bind(SocketAddr::new(source, 0))?;
-    socket.connect(server).await.map(Stream::from)
+pub(crate) async fn connect_tcp(address: &str) -> io::Result<Stream> {
+    TcpStream::connect(address).await.map(Stream::from)
 }
 
 /// Rounds a timeout for an error message, because the time that is left of a deadline has nine digits. From one second on it

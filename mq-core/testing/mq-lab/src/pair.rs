@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use mq_protocol::body::{self, ReplicationStatus};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
@@ -30,8 +30,6 @@ pub struct PairOptions<'o> {
     pub configuration: &'o str,
     /// Topics of four queues each.
     pub topics: &'o [&'o str],
-    /// Gives JVMs a heap of 1 GiB and their optimising compiler.
-    pub is_measured: bool,
 }
 
 /// Its calls block the thread. Dropping it kills both brokers.
@@ -51,13 +49,7 @@ impl MasterSlavePair {
         let namesrv = runtime.block_on(TestNameServer::start())?;
         let start = |kind, folder, more| {
             let configuration = format!("brokerName=broker-a\n{}\n{more}", options.configuration);
-            ReplicaProcess::start(
-                kind,
-                &directory.path().join(folder),
-                configuration,
-                namesrv.address,
-                options.is_measured,
-            )
+            ReplicaProcess::start(kind, &directory.path().join(folder), configuration, namesrv.address)
         };
         let master = start(options.master, "master", "")?;
         runtime.block_on(create_topics(&namesrv.address.to_string(), options.topics, 4))?;
@@ -102,18 +94,16 @@ macro_rules! either {
 }
 
 impl ReplicaProcess {
-    fn start(
-        kind: BrokerKind,
-        directory: &Path,
-        configuration: String,
-        namesrv: SocketAddr,
-        is_measured: bool,
-    ) -> Result<Self> {
+    fn start(kind: BrokerKind, directory: &Path, configuration: String, namesrv: SocketAddr) -> Result<Self> {
         std::fs::create_dir(directory)?;
         if kind == BrokerKind::Apache {
-            let usual = ApacheOptions { name_server: Some(namesrv), configuration, ..ApacheOptions::new(directory) };
-            let heap = if is_measured { "1g" } else { usual.heap };
-            return ApacheBroker::start(ApacheOptions { heap, starts_fast: !is_measured, ..usual }).map(Self::Apache);
+            let options = ApacheOptions {
+                name_server: Some(namesrv),
+                configuration,
+                starts_fast: true,
+                ..ApacheOptions::new(directory)
+            };
+            return ApacheBroker::start(options).map(Self::Apache);
         }
         let mut mq = MqProcess::new(directory, &configuration)?.registered_at(namesrv);
         mq.start()?;
@@ -141,10 +131,6 @@ impl ReplicaProcess {
     #[must_use]
     pub fn store(&self) -> PathBuf {
         either!(self, process => process.store())
-    }
-
-    pub fn process_id(&self) -> Result<u32> {
-        either!(self, process => process.process_id()).context("the broker does not run")
     }
 
     fn log(&self) -> String {

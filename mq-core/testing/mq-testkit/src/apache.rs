@@ -42,8 +42,6 @@ pub struct ApacheOptions {
     pub name_server: Option<SocketAddr>,
     /// Additional lines of its broker.conf.
     pub configuration: String,
-    /// Java system properties, each as `name=value`. Apache reads its TLS settings from them.
-    pub system_properties: Vec<String>,
     pub heap: &'static str,
     /// The JVM leaves out its optimising compiler, which takes more time than it saves in a short test.
     pub starts_fast: bool,
@@ -56,7 +54,6 @@ impl ApacheOptions {
             directory: directory.into(),
             name_server: None,
             configuration: String::new(),
-            system_properties: Vec::new(),
             heap: "512m",
             starts_fast: false,
         }
@@ -210,7 +207,6 @@ fn server_jvm(options: &ApacheOptions, make_target: &str, main_class: &str) -> R
         .arg("-XX:MaxDirectMemorySize=1g")
         .args(options.starts_fast.then_some("-XX:TieredStopAtLevel=1"))
         .args(JVM_MODULE_FLAGS)
-        .args(options.system_properties.iter().map(|property| format!("-D{property}")))
         .arg(format!("-Drocketmq.home.dir={}", directory.display()))
         .arg("-cp")
         .arg(format!("{}/*", jars.display()))

@@ -209,7 +209,7 @@ impl PaymentProcessor {
 }
 
 /// The core of a payment: two updates, in the transaction that publishes ORDER_PAID.
-pub async fn mark_paid(tx: &DatabaseTransaction, charge: &ChargeReport, now_ms: i64) -> Result<bool, DbErr> {
+async fn mark_paid(tx: &DatabaseTransaction, charge: &ChargeReport, now_ms: i64) -> Result<bool, DbErr> {
     Ok(workflow::apply(tx, &charge.order_id, OrderTransition::Pay, now_ms).await?
         && rows::charged(tx, charge, PaymentState::Paid, now_ms).await?)
 }

@@ -1,6 +1,5 @@
 //! The client's side of TLS.
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -70,7 +69,7 @@ impl TlsConnector {
     }
 
     /// Connects to `address`, which is `host:port`.
-    pub(crate) async fn connect(&self, address: String, source: Option<IpAddr>) -> io::Result<Stream> {
+    pub(crate) async fn connect(&self, address: String) -> io::Result<Stream> {
         let node_name = self.node_name.as_deref();
         let name = node_name.unwrap_or_else(|| host_of(&address));
         let server_name = ServerName::try_from(name.to_owned()).map_err(|_| {
@@ -79,7 +78,7 @@ impl TlsConnector {
                 format!("TLS: {name:?} is neither a DNS name nor an IP address"),
             )
         })?;
-        let stream = connect_tcp(&address, source).await?;
+        let stream = connect_tcp(&address).await?;
         let alpn = if self.offers_http2 { vec![ALPN_HTTP2.to_vec()] } else { Vec::new() };
         let connection =
             ClientConnection::new_with_alpn((self.config)(), server_name, alpn).map_err(|error| explain(&error))?;

@@ -1,4 +1,4 @@
-//! What the tests and the benchmark of the archive share: a broker's tier status, the names of parts, and a proxy of the bucket.
+//! What the tests of the archive share: a broker's tier status, the names of parts, and a proxy of the bucket.
 
 mod proxy;
 
@@ -13,7 +13,7 @@ use mq_test_support::{BlockingFrameClient, try_eventually_blocking};
 use mq_testkit::S3Server;
 use mq_testkit::s3::S3Object;
 
-pub use self::proxy::{BucketProxy, ProxyTraffic};
+pub use self::proxy::BucketProxy;
 use crate::group::succeeded;
 
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! A proxy in front of an S3 server that delays and counts requests. It changes no byte, so signatures stay valid.
+//! A proxy in front of an S3 server that delays requests. It changes no byte, so signatures stay valid.
 //!
 //! It parses no HTTP. Clients do not pipeline, so a request begins with the first bytes of a connection and after each response.
 
@@ -14,17 +14,9 @@ use parking_lot::Mutex;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ProxyTraffic {
-    pub requests: u64,
-    /// The bytes of all responses, with their headers.
-    pub response_bytes: u64,
-}
-
 #[derive(Default)]
 struct ProxyState {
     delay: Duration,
-    traffic: ProxyTraffic,
     is_closed: bool,
 }
 
@@ -57,11 +49,6 @@ impl BucketProxy {
     pub fn set_delay(&self, delay: Duration) {
         self.state.lock().delay = delay;
     }
-
-    /// Returns the traffic since the last call.
-    pub fn take_traffic(&self) -> ProxyTraffic {
-        std::mem::take(&mut self.state.lock().traffic)
-    }
 }
 
 impl Drop for BucketProxy {
@@ -79,29 +66,27 @@ fn relay(client: TcpStream, server: SocketAddr, state: &Arc<Mutex<ProxyState>>) 
     let awaits_request = Arc::new(AtomicBool::new(true));
     let on_response = {
         let awaits_request = awaits_request.clone();
-        move |state: &mut ProxyState, bytes: usize| {
+        move |_: &ProxyState| {
             awaits_request.store(true, Ordering::SeqCst);
-            state.traffic.response_bytes += bytes as u64;
             Duration::ZERO
         }
     };
     spawn_copy(server.try_clone()?, client.try_clone()?, state.clone(), on_response);
-    spawn_copy(client, server, state.clone(), move |state, _| {
+    spawn_copy(client, server, state.clone(), move |state| {
         if !awaits_request.swap(false, Ordering::SeqCst) {
             return Duration::ZERO;
         }
-        state.traffic.requests += 1;
         state.delay
     });
     Ok(())
 }
 
-/// `on_read` gets the length of each read, and returns how long its bytes wait.
+/// `on_read` returns how long the bytes of a read wait.
 fn spawn_copy(
     mut from: TcpStream,
     mut to: TcpStream,
     state: Arc<Mutex<ProxyState>>,
-    on_read: impl Fn(&mut ProxyState, usize) -> Duration + Send + 'static,
+    on_read: impl Fn(&ProxyState) -> Duration + Send + 'static,
 ) {
     thread::spawn(move || {
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -109,7 +94,7 @@ fn spawn_copy(
             if state.lock().is_closed {
                 break;
             }
-            let delay = on_read(&mut state.lock(), bytes);
+            let delay = on_read(&state.lock());
             thread::sleep(delay);
             if to.write_all(&buffer[..bytes]).is_err() {
                 break;

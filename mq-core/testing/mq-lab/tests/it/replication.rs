@@ -87,7 +87,7 @@ fn play(pair: &mut MasterSlavePair, killed: KillVictim) -> (SendHistory, usize) 
 fn pairing(master: BrokerKind, slave: BrokerKind, role: &str) -> Vec<String> {
     let timeouts = if master == Apache { SHORT_SLAVE_TIMEOUT } else { LONG_SLAVE_TIMEOUT };
     let configuration = &format!("{CONFIGURATION}{timeouts}brokerRole={role}");
-    let options = PairOptions { master, slave, configuration, topics: &[TOPIC, promotion::TOPIC], is_measured: false };
+    let options = PairOptions { master, slave, configuration, topics: &[TOPIC, promotion::TOPIC] };
     // A new slave has to get all files, not only the last one.
     let fill = |master: &ReplicaProcess| {
         drop(SenderThread::start(master.address()).end_after(if role == SYNC { 1 } else { 2 * MESSAGES }))

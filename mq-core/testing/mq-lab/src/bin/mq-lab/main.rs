@@ -1,7 +1,5 @@
 //! The program `mq-lab`: benchmarks, soaks and fixtures that start their own servers. The Makefile's targets call it.
 
-#![allow(clippy::disallowed_types, reason = "measurements use raw sockets, and are not shipped")]
-
 #[cfg(feature = "bench")]
 mod bench;
 mod console_fixture;

@@ -1,21 +1,19 @@
-//! `builds`: the CPU time of this build of `mq` beside another one, for a send, a transaction and a pull. The two take turns, and
-//! each run starts a broker on fresh files.
+//! `builds`: the CPU time of this build of `mq` beside another one, for a send, a read and a transaction on each protocol.
+//! The two builds take turns, and each run starts a broker on fresh files.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use mq_bench::goals::{Goal, Measurement, print_and_check};
 use mq_bench::statistics::{SamplesByMetric, alternating_order, median_interval, ratios};
 
-use super::scenarios::{self, LOAD, timed};
+use super::scenarios::{Operation, Protocol, timed};
 use super::servers::{BenchmarkServer as _, CheckbackServer};
 
 const WARMUP_SECONDS: f64 = 0.5;
 /// A change may cost this much. A smaller difference is hard to tell from noise.
 const GOAL: Goal = Goal::RatioAtMost(1.05);
-/// The pulls read what the sends have written.
-const OPERATIONS: [&str; 3] = ["send", "pulled message", "transaction"];
 
 #[derive(Args)]
 pub(crate) struct CompareBuildsOptions {
@@ -31,6 +29,9 @@ pub(crate) struct CompareBuildsOptions {
     /// The flushDiskType of both brokers.
     #[arg(long, default_value = "SYNC_FLUSH", value_parser = ["SYNC_FLUSH", "ASYNC_FLUSH"])]
     flush: String,
+    /// Measures one protocol [default: both].
+    #[arg(long)]
+    only: Option<Protocol>,
     /// Where the brokers keep their files while they run.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
@@ -38,29 +39,46 @@ pub(crate) struct CompareBuildsOptions {
 
 pub(crate) fn compare(options: &CompareBuildsOptions) -> Result<()> {
     ensure!(options.other.is_file(), "{} is not a file", options.other.display());
+    let mut results = Vec::new();
+    for &protocol in Protocol::value_variants() {
+        if options.only.is_none_or(|only| only == protocol) {
+            results.extend(compare_protocol(options, protocol)?);
+        }
+    }
+    print_and_check(&results)
+}
+
+fn operations(protocol: Protocol) -> [Operation; 3] {
+    match protocol {
+        Protocol::Remoting => [Operation::Send, Operation::Pull, Operation::Transaction],
+        Protocol::Grpc => [Operation::Send, Operation::Pop, Operation::Transaction],
+    }
+}
+
+fn compare_protocol(options: &CompareBuildsOptions, protocol: Protocol) -> Result<Vec<Measurement>> {
     let builds = [("this build", None), ("the other build", Some(options.other.as_path()))];
     let mut samples = [SamplesByMetric::default(), SamplesByMetric::default()];
     for (turn, build) in alternating_order(options.runs.into(), builds.len()).enumerate() {
         let (name, program) = builds[build];
         eprintln!("{name}, run {} of {}", turn / builds.len() + 1, options.runs);
-        measure(options, program, &mut samples[build]).context(name)?;
+        measure(options, protocol, program, &mut samples[build]).context(name)?;
     }
     let [this, other] = &samples;
-    let results = OPERATIONS.iter().flat_map(|name| summarise(name, this.values(name), other.values(name)));
-    print_and_check(&results.collect::<Vec<_>>())
+    let names = operations(protocol).map(|operation| operation.label(protocol));
+    Ok(names.iter().flat_map(|name| summarise(name, this.values(name), other.values(name))).collect())
 }
 
-fn measure(options: &CompareBuildsOptions, program: Option<&Path>, samples: &mut SamplesByMetric) -> Result<()> {
+fn measure(
+    options: &CompareBuildsOptions,
+    protocol: Protocol,
+    program: Option<&Path>,
+    samples: &mut SamplesByMetric,
+) -> Result<()> {
     let mut broker = CheckbackServer::new(&options.dir, &options.flush)?.with_program(program);
     broker.start()?;
-    let run_length = timed(options.seconds, WARMUP_SECONDS);
-    let operations = [
-        scenarios::send(broker.target("bench-send")?, LOAD, 1, run_length.clone()),
-        scenarios::pull(broker.target("bench-send")?, &run_length),
-        scenarios::txn(broker.target("bench-txn")?, LOAD, run_length),
-    ];
-    for (name, scenario) in OPERATIONS.into_iter().zip(&operations) {
-        let report = scenarios::run(scenario)?;
+    for operation in operations(protocol) {
+        let name = operation.label(protocol);
+        let report = operation.run(&broker, protocol, timed(options.seconds, WARMUP_SECONDS))?;
         ensure!(report.messages > 0, "no {name} succeeded");
         samples.record(name, report.cpu_us_per_message());
     }

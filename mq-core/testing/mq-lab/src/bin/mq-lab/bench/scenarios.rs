@@ -3,15 +3,83 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
+use clap::ValueEnum;
 use mq_bench::options::{
-    BacklogOptions, LoadOptions, PopOptions, PullOptions, RunLength, Scenario, SendOptions, TargetOptions, TxnOptions,
+    BacklogOptions, LatencyOptions, LoadOptions, PopOptions, PullOptions, RunLength, Scenario, SendOptions,
+    TargetOptions, TxnOptions,
 };
 use mq_bench::report::BenchmarkReport;
 use mq_client::SecurityOptions;
 
+use super::servers::BenchmarkServer;
+
 pub(crate) const LOAD: LoadOptions = LoadOptions { connections: 4, in_flight: 64, size: 256 };
 /// The messages of one pull or pop.
 const READ_BATCH: i32 = 32;
+
+/// What the benchmarks compare between two brokers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Send,
+    BatchSend,
+    Transaction,
+    /// Reads what `Send` has written.
+    Pull,
+    /// Reads what `Send` has written, and acknowledges it.
+    Pop,
+    /// Sends 1,000 messages a second to a waiting consumer.
+    Latency,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Protocol {
+    Remoting,
+    Grpc,
+}
+
+impl Operation {
+    pub(crate) fn label(self, protocol: Protocol) -> String {
+        let operation = match self {
+            Self::Send => "send",
+            Self::BatchSend => "message in batches of 64",
+            Self::Transaction => "transaction",
+            Self::Pull => "pulled message",
+            Self::Pop => "received and acknowledged message",
+            Self::Latency => "send to receive at 1,000/s",
+        };
+        match protocol {
+            Protocol::Remoting => format!("remoting {operation}"),
+            Protocol::Grpc => format!("gRPC {operation}"),
+        }
+    }
+
+    /// Runs on this thread, and treats rejected requests as [`run`] does.
+    pub(crate) fn run(
+        self,
+        server: &impl BenchmarkServer,
+        protocol: Protocol,
+        run_length: RunLength,
+    ) -> Result<BenchmarkReport> {
+        let target = server.target(match self {
+            Self::Send | Self::Pull | Self::Pop => "bench-send",
+            Self::BatchSend => "bench-batch",
+            Self::Transaction => "bench-txn",
+            Self::Latency => "bench-latency",
+        })?;
+        let scenario = match self {
+            Self::Send => send(target, LOAD, 1, run_length),
+            Self::BatchSend => send(target, LOAD, 64, run_length),
+            Self::Transaction => Scenario::Txn(TxnOptions { target, load: LOAD, rollback: 0.0, run_length }),
+            Self::Pull => Scenario::Pull(PullOptions { backlog: backlog(target, &run_length), batch: READ_BATCH }),
+            Self::Pop => Scenario::Pop(PopOptions { backlog: backlog(target, &run_length), batch: READ_BATCH }),
+            Self::Latency => Scenario::Latency(LatencyOptions { target, rate: 1_000, size: LOAD.size, run_length }),
+        };
+        match protocol {
+            Protocol::Remoting => run(&scenario),
+            Protocol::Grpc => run_grpc(&scenario, server.grpc_address()?),
+        }
+    }
+}
 
 /// A report has the CPU time and the memory of `processes`.
 pub(crate) fn target(broker: SocketAddr, processes: &[u32], topic: &str) -> TargetOptions {
@@ -37,18 +105,6 @@ pub(crate) fn send(target: TargetOptions, load: LoadOptions, batch: u32, run_len
     Scenario::Send(SendOptions { target, load, batch, topics: 1, random_bodies: false, run_length })
 }
 
-pub(crate) fn txn(target: TargetOptions, load: LoadOptions, run_length: RunLength) -> Scenario {
-    Scenario::Txn(TxnOptions { target, load, rollback: 0.0, run_length })
-}
-
-pub(crate) fn pull(target: TargetOptions, run_length: &RunLength) -> Scenario {
-    Scenario::Pull(PullOptions { backlog: backlog(target, run_length), batch: READ_BATCH })
-}
-
-pub(crate) fn pop(target: TargetOptions, run_length: &RunLength) -> Scenario {
-    Scenario::Pop(PopOptions { backlog: backlog(target, run_length), batch: READ_BATCH })
-}
-
 fn backlog(target: TargetOptions, run_length: &RunLength) -> BacklogOptions {
     BacklogOptions { target, seconds: run_length.seconds, count: run_length.count }
 }
@@ -58,8 +114,7 @@ pub(crate) fn run(scenario: &Scenario) -> Result<BenchmarkReport> {
     mq_bench::block_on(scenario.run()).inspect(print_rejections)
 }
 
-/// Runs a scenario through gRPC, and treats rejected requests as [`run`] does.
-pub(crate) fn run_grpc(scenario: &Scenario, address: SocketAddr) -> Result<BenchmarkReport> {
+fn run_grpc(scenario: &Scenario, address: SocketAddr) -> Result<BenchmarkReport> {
     mq_bench::block_on(scenario.run_grpc(Some(&address.to_string()))).inspect(print_rejections)
 }
 

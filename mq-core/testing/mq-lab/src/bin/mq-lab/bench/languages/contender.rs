@@ -67,17 +67,11 @@ impl OrderTable {
     }
 }
 
-pub(super) struct KillOutcome {
-    pub(super) has_arrived_while_down: bool,
-    pub(super) delivery_ms: f64,
-}
-
 pub(super) struct Contender {
     service: SpringService,
-    service_arguments: Vec<String>,
     checker: Option<CheckerProcess>,
     broker: DeployedBroker,
-    directory: TempDir,
+    _directory: TempDir,
 }
 
 impl Contender {
@@ -108,7 +102,7 @@ impl Contender {
     ) -> Result<Self> {
         let profile = if checker.is_some() { "starter" } else { "check-table" };
         let address = orders.database.url.rsplit_once('@').context("the database's URL has no user")?.1;
-        let service_arguments = vec![
+        let service_arguments = [
             format!("--spring.profiles.active={profile}"),
             format!("--bench.database={address}"),
             format!("--bench.name-server={}", broker.name_servers),
@@ -116,7 +110,7 @@ impl Contender {
             format!("--bench.workers={}", options.workers),
         ];
         let service = SpringService::start(directory.path(), &service_arguments).await?;
-        Ok(Self { service, service_arguments, checker, broker, directory })
+        Ok(Self { service, checker, broker, _directory: directory })
     }
 
     pub(super) fn name(&self) -> &'static str {
@@ -143,27 +137,6 @@ impl Contender {
         table.check_messages(&arrivals).await?;
         let cpu = std::array::from_fn(|index| cpu_between(&before[index], &after[index]));
         Ok(ObservedRun { window: begin..end, orders, arrivals, cpu })
-    }
-
-    /// Kills the service after a commit. It starts again when the message has arrived, or after `down_time`.
-    pub(super) async fn kill_after_commit(
-        &mut self,
-        table: &mut OrderTable,
-        down_time: Duration,
-    ) -> Result<KillOutcome> {
-        let ids = [table.next_first_id()];
-        let order = self.service.kill_after_commit(ids[0]).await?;
-        let while_down = tokio::time::timeout(down_time, self.broker.reader.take_arrivals(&ids)).await;
-        let has_arrived_while_down = matches!(while_down, Ok(Ok(_)));
-        self.service = SpringService::start(self.directory.path(), &self.service_arguments).await?;
-        let arrivals = match while_down {
-            Ok(Ok(arrivals)) => arrivals,
-            _ => self.broker.reader.take_arrivals(&ids).await?,
-        };
-        table.check_messages(&arrivals).await?;
-        let delivery_ms = order.delivery_ms(arrivals[&ids[0]]);
-        eprintln!("{}: the message of a killed service took {delivery_ms:.2} ms", self.name());
-        Ok(KillOutcome { has_arrived_while_down, delivery_ms })
     }
 
     /// Returns the CPU time by process id, in the order of `PROCESSES`.

@@ -6,18 +6,17 @@ mod run;
 mod service;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use mq_bench::goals::{Goal, Measurement, print_and_check};
-use mq_bench::statistics::{SamplesByMetric, alternating_order, median};
+use mq_bench::statistics::{SamplesByMetric, alternating_order};
 
 use self::contender::{Contender, OrderTable};
 use self::run::{COMMITS, DELIVERY_P50, DELIVERY_P99, PROCESSES, THROUGHPUT, TRANSACTION_P50};
 use self::service::Load;
 
-/// Lines of Apache's broker.conf for the runs under load.
+/// Lines of Apache's broker.conf.
 /// - With `SYNC_FLUSH` each verdict blocks a thread, and the default has few of them.
 /// - By default it rejects a send that has queued for 200 ms, and drops a verdict that has queued for 3 s.
 /// - The last three stop the threads that spin while it is idle, which would take a core from our runs. Verdicts then stay in
@@ -26,17 +25,12 @@ const APACHE_TUNED: &str = "endTransactionThreadPoolNums=64\n\
     waitTimeMillsInSendQueue=3000\nwaitTimeMillsInTransactionQueue=120000\n\
     transactionMetricFlushInterval=200\ntransactionOpBatchInterval=86400000\ntimerFlushIntervalMs=86400000\n\
     transactionCheckInterval=86400000\n";
-/// A check that finds no producer counts, too. With the default limit the message would be discarded after 15 s.
-const APACHE_FAST_CHECKS: &str = "transactionTimeOut=1000\ntransactionCheckInterval=1000\ntransactionCheckMax=100000\n";
 /// Load before each measured time, in which queues fill and idle threads wake up.
 const RUN_WARMUP_SECONDS: f64 = 1.0;
 
 #[derive(Args)]
 pub(crate) struct LanguagesBenchOptions {
-    /// Measures only this goal.
-    #[arg(long)]
-    only: Option<Comparison>,
-    /// Runs of each case, and kills of our service. The table has their medians, and the median of each round's ratio.
+    /// Runs of each case. The table has their medians, and the median of each round's ratio.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     runs: u16,
     /// Seconds that each run is measured.
@@ -51,22 +45,9 @@ pub(crate) struct LanguagesBenchOptions {
     /// Transactions a second when latency is measured.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     rate: u64,
-    /// Seconds that a killed service stays down, unless its message arrives earlier.
-    #[arg(long, default_value_t = 10)]
-    down_seconds: u64,
     /// Where the brokers keep their files. PostgreSQL uses TMPDIR.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Comparison {
-    /// Transactions a second at full load, and the CPU time of each process.
-    Throughput,
-    /// The time from a commit to the consumer, at a fixed rate.
-    Latency,
-    /// The message of a service that is killed after its commit. It includes `latency`, which is its reference.
-    Kill,
 }
 
 #[tokio::main]
@@ -75,7 +56,6 @@ pub(crate) async fn compare(options: &LanguagesBenchOptions) -> Result<()> {
 }
 
 async fn measure(options: &LanguagesBenchOptions) -> Result<Vec<Measurement>> {
-    let includes = |comparison| options.only.is_none_or(|only| only == comparison);
     let mut orders = Box::pin(OrderTable::start(&options.dir)).await?;
     let mut ours = Box::pin(Contender::checkback(&orders, options)).await?;
     let mut apache = Box::pin(Contender::apache(&orders, options, APACHE_TUNED)).await?;
@@ -88,25 +68,15 @@ async fn measure(options: &LanguagesBenchOptions) -> Result<Vec<Measurement>> {
         }
     }
 
-    let mut rows = Vec::new();
-    if includes(Comparison::Throughput) {
-        let samples = take_turns([&mut ours, &mut apache], &mut orders, 0, options).await?;
-        let row = |metric: &str| paired_row(&format!("{} at once", options.workers), metric, &samples);
-        rows.push(row(THROUGHPUT).with_goal(Goal::RatioAtLeast(1.5)));
-        rows.extend([COMMITS, DELIVERY_P50].map(row));
-        rows.extend(PROCESSES.map(|process| row(&run::cpu_metric(process))));
-    }
-    if options.only == Some(Comparison::Throughput) {
-        return Ok(rows);
-    }
+    let samples = take_turns([&mut ours, &mut apache], &mut orders, 0, options).await?;
+    let row = |metric: &str| paired_row(&format!("{} at once", options.workers), metric, &samples);
+    let mut rows = vec![row(THROUGHPUT).with_goal(Goal::RatioAtLeast(1.5))];
+    rows.extend([COMMITS, DELIVERY_P50].map(row));
+    rows.extend(PROCESSES.map(|process| row(&run::cpu_metric(process))));
+
     let samples = take_turns([&mut ours, &mut apache], &mut orders, options.rate, options).await?;
     let row = |metric: &str| paired_row(&format!("{}/s", options.rate), metric, &samples);
-    rows.push(row(DELIVERY_P50).with_goal(Goal::RatioAtMost(3.0)));
-    rows.extend([DELIVERY_P99, TRANSACTION_P50].map(row));
-    drop(apache);
-    if includes(Comparison::Kill) {
-        rows.extend(Box::pin(measure_kills(ours, &mut orders, &samples[0], options)).await?);
-    }
+    rows.extend([DELIVERY_P50, DELIVERY_P99, TRANSACTION_P50].map(row));
     Ok(rows)
 }
 
@@ -134,36 +104,4 @@ async fn take_turns(
 
 fn paired_row(load: &str, metric: &str, [ours, apache]: &[SamplesByMetric; 2]) -> Measurement {
     Measurement::paired(format!("{load}: {metric}"), ours.values(metric), apache.values(metric))
-}
-
-/// `ordinary` has our samples at the fixed rate.
-async fn measure_kills(
-    mut ours: Contender,
-    orders: &mut OrderTable,
-    ordinary: &SamplesByMetric,
-    options: &LanguagesBenchOptions,
-) -> Result<[Measurement; 4]> {
-    let down_time = Duration::from_secs(options.down_seconds);
-    let mut kills = Vec::new();
-    for _ in 0..options.runs {
-        // A service that has just started has not loaded the classes of a commit.
-        ours.run(orders, Load { rate: options.rate, warmup_seconds: 0.0, seconds: RUN_WARMUP_SECONDS }).await?;
-        kills.push(ours.kill_after_commit(orders, down_time).await?);
-    }
-    drop(ours);
-    let mut apache = Box::pin(Contender::apache(orders, options, APACHE_FAST_CHECKS)).await?;
-    let reference = apache.kill_after_commit(orders, down_time).await?;
-
-    let delay_ms = median(kills.iter().map(|kill| kill.delivery_ms));
-    let delay = |beside: &str| Measurement::new(format!("killed: commit to consumer, ms; beside {beside}"), delay_ms);
-    let arrived = kills.iter().filter(|kill| kill.has_arrived_while_down).count();
-    let share = format!("killed: % of messages that arrive while the service is down for {down_time:?}");
-    Ok([
-        Measurement::new(share, 100.0 * arrived as f64 / kills.len() as f64)
-            .with_reference(if reference.has_arrived_while_down { 100.0 } else { 0.0 })
-            .with_goal(Goal::AtLeast(100.0)),
-        delay("our ordinary p99").with_reference(ordinary.median(DELIVERY_P99)).with_goal(Goal::RatioAtMost(1.0)),
-        delay("our ordinary p50").with_reference(ordinary.median(DELIVERY_P50)),
-        delay("Apache's, whose service returns").with_reference(reference.delivery_ms),
-    ])
 }

@@ -77,14 +77,6 @@ impl SpringService {
         }
     }
 
-    /// Lets it commit one order, and kills it with SIGKILL. Its thread does nothing between the commit and the kill.
-    pub(super) async fn kill_after_commit(&mut self, id: u64) -> Result<CommittedOrder> {
-        self.input.write_all(format!("stop-after-commit {id}\n").as_bytes()).await?;
-        let line = self.read_line().await?;
-        self.child.kill().await?;
-        CommittedOrder::parse(&line).with_context(|| format!("expected an order from the service, got `{line}`"))
-    }
-
     async fn read_line(&mut self) -> Result<String> {
         let timeout = self.line_timeout;
         let line = tokio::time::timeout(timeout, self.output.next_line()).await;

@@ -1,12 +1,7 @@
 //! What a run of `txn` varies: the database, the workload, and the way to publish.
 //! The benchmark and the measured service share these names.
 
-use std::time::Duration;
-
 use clap::ValueEnum;
-
-/// The broker is paused for more than twice the SDK's send timeout, which shows whether writers are delayed more than once.
-pub(super) const BROKER_PAUSE: Duration = Duration::from_secs(7);
 
 /// Cases run in the order of these fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,9 +26,6 @@ pub(super) enum Workload {
     SlowStatements,
     /// As many transactions as the workers get done.
     FullLoad,
-    /// A fixed rate of transactions that all update one row, while the broker is paused. The measured transactions are
-    /// those of other writers, which update that row and publish nothing. It runs last, because it leaves half messages.
-    PausedBroker,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]

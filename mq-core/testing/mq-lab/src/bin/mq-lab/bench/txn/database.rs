@@ -17,10 +17,7 @@ use txn_sdk::{Database, Message, TxnError, TxnProducer};
 pub(super) const RELAY_ROWS: usize = 500;
 
 const TABLES: &str = "CREATE TABLE IF NOT EXISTS orders (id BIGINT PRIMARY KEY, amount BIGINT NOT NULL);
-                      CREATE TABLE IF NOT EXISTS outbox (id BIGINT PRIMARY KEY, body TEXT NOT NULL);
-                      CREATE TABLE IF NOT EXISTS stock (id BIGINT PRIMARY KEY, sold BIGINT NOT NULL);
-                      DELETE FROM stock;
-                      INSERT INTO stock (id, sold) VALUES (1, 0)";
+                      CREATE TABLE IF NOT EXISTS outbox (id BIGINT PRIMARY KEY, body TEXT NOT NULL)";
 
 type SqlFuture<'c, T = ()> = BoxFuture<'c, sqlx::Result<T>>;
 

@@ -6,12 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, Producer, PushConsumer, ReceivedMessage};
 use mq_testkit::cluster::TestNameServer;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
 use sqlx::{Connection, MySqlConnection, PgConnection};
 
 use super::TOPIC;
@@ -86,21 +85,6 @@ impl DeployedBroker {
 
     pub(crate) fn process_id(&self) -> Result<u32> {
         self.server.process_id()
-    }
-
-    pub(super) fn pause(&self) -> Result<BrokerPauseGuard> {
-        let pid = Pid::from_raw(i32::try_from(self.process_id()?)?).context("the broker has no process id")?;
-        kill_process(pid, Signal::STOP)?;
-        Ok(BrokerPauseGuard(pid))
-    }
-}
-
-/// Lets the broker continue when it is dropped.
-pub(super) struct BrokerPauseGuard(Pid);
-
-impl Drop for BrokerPauseGuard {
-    fn drop(&mut self) {
-        let _ = kill_process(self.0, Signal::CONT);
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use mq_bench::statistics::{alternating_order, maximum, median, percentile};
+use mq_bench::statistics::{alternating_order, median, percentile};
 use mq_bench::usage;
 use mq_testkit::apache::jvm;
 use mq_testkit::process::workspace;
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::TxnBenchOptions;
-use super::case::{BROKER_PAUSE, DatabaseEngine, PublishMode, TxnCase, Workload};
+use super::case::{DatabaseEngine, PublishMode, TxnCase, Workload};
 use super::deployment::{DeployedBroker, DeployedDatabase};
 use super::pacer::CommittedOrder;
 use crate::bench::servers::directory;
@@ -32,7 +32,6 @@ const MIN_FULL_LOAD_WARMUP_SECONDS: f64 = 1.5;
 pub(super) struct TxnRunStats {
     pub(super) rate: f64,
     pub(super) transaction_p50_ms: f64,
-    pub(super) transaction_max_ms: f64,
     /// From the call of `commit` until the consumer has the message.
     pub(super) delivery_p50_ms: f64,
     pub(super) delivery_p99_ms: f64,
@@ -44,7 +43,7 @@ pub(super) struct TxnRunStats {
 impl fmt::Display for TxnRunStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.0}/s, ", self.rate)?;
-        write!(f, "transaction {:.2} ms (longest {:.1}), ", self.transaction_p50_ms, self.transaction_max_ms)?;
+        write!(f, "transaction {:.2} ms, ", self.transaction_p50_ms)?;
         write!(f, "delivery {:.2} ms (p99 {:.1}), ", self.delivery_p50_ms, self.delivery_p99_ms)?;
         write!(f, "service {:.0} µs, broker {:.0} µs", self.service_us, self.broker_us)
     }
@@ -61,9 +60,7 @@ pub(super) async fn measure_all(cases: &BTreeSet<TxnCase>, options: &TxnBenchOpt
         let deployment = Box::pin(TxnBenchDeployment::start(engine, needs_apache, &options.dir)).await;
         let mut deployment = deployment.with_context(|| format!("the servers for {engine:?} did not start"))?;
         for contenders in on_database.chunk_by(|a, b| a.workload == b.workload) {
-            // A pause takes long, and timeouts decide its figures, so one round is enough.
-            let rounds = if contenders[0].workload == Workload::PausedBroker { 1 } else { options.runs };
-            for turn in alternating_order(rounds, contenders.len()) {
+            for turn in alternating_order(options.runs, contenders.len()) {
                 let case = contenders[turn];
                 let run = deployment.measure(case, options).await.with_context(|| format!("{case:?}"))?;
                 eprintln!("{engine:?}, {:?}, {:?}: {run}", case.workload, case.mode);
@@ -94,22 +91,18 @@ impl TxnBenchDeployment {
     async fn measure(&mut self, case: TxnCase, options: &TxnBenchOptions) -> Result<TxnRunStats> {
         self.last_first_id += ORDERS_PER_RUN;
         let broker = self.apache.as_ref().filter(|_| case.mode == PublishMode::Java).unwrap_or(&self.checkback);
-        let is_paused = case.workload == Workload::PausedBroker;
         let command = self.service_command(case, broker, options)?;
-        let ServiceRun { begin, end, mut orders } = run_service(command, broker, is_paused).await?;
-        // The writers that waited longest commit after the pause.
-        let until = if is_paused { u64::MAX } else { end.unix_micros };
-        orders.retain(|order| (begin.unix_micros..until).contains(&order.commit_unix_micros));
+        let ServiceRun { begin, end, mut orders } = run_service(command, broker).await?;
+        orders.retain(|order| (begin.unix_micros..end.unix_micros).contains(&order.commit_unix_micros));
         ensure!(!orders.is_empty(), "nothing was committed");
-        let has_messages = !is_paused && case.mode != PublishMode::NoMessage;
+        let has_messages = case.mode != PublishMode::NoMessage;
         let deliveries_ms = if has_messages { broker.reader.latencies_ms(&orders).await? } else { Vec::new() };
         let transactions_ms: Vec<_> =
             orders.iter().filter_map(|order| order.transaction_micros).map(|micros| micros as f64 / 1000.0).collect();
         let count = orders.len() as f64;
         Ok(TxnRunStats {
             rate: count / ((end.unix_micros - begin.unix_micros) as f64 / 1e6),
-            transaction_p50_ms: median(transactions_ms.iter().copied()),
-            transaction_max_ms: maximum(transactions_ms),
+            transaction_p50_ms: median(transactions_ms),
             delivery_p50_ms: median(deliveries_ms.iter().copied()),
             delivery_p99_ms: percentile(deliveries_ms, 99.0),
             service_us: (end.service_cpu - begin.service_cpu).as_secs_f64() * 1e6 / count,
@@ -118,10 +111,9 @@ impl TxnBenchDeployment {
     }
 
     fn service_command(&self, case: TxnCase, broker: &DeployedBroker, options: &TxnBenchOptions) -> Result<Command> {
-        let (rate, warmup, seconds) = match case.workload {
-            Workload::FixedRate | Workload::SlowStatements => (options.rate, options.warmup, options.seconds),
-            Workload::FullLoad => (0, options.warmup.max(MIN_FULL_LOAD_WARMUP_SECONDS), options.seconds),
-            Workload::PausedBroker => (options.rate, options.warmup, BROKER_PAUSE.as_secs_f64()),
+        let (rate, warmup) = match case.workload {
+            Workload::FixedRate | Workload::SlowStatements => (options.rate, options.warmup),
+            Workload::FullLoad => (0, options.warmup.max(MIN_FULL_LOAD_WARMUP_SECONDS)),
         };
         let arguments = [
             ("mode", argument_value(&case.mode)),
@@ -132,7 +124,7 @@ impl TxnBenchDeployment {
             ("workers", options.workers.to_string()),
             ("rate", rate.to_string()),
             ("warmup", warmup.to_string()),
-            ("seconds", seconds.to_string()),
+            ("seconds", options.seconds.to_string()),
         ];
         let mut command = service_program(case.mode, self.directory.path())?;
         command.args(arguments.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]));
@@ -169,8 +161,8 @@ struct CpuSnapshot {
     broker_cpu: Duration,
 }
 
-/// Runs the service to its end. With `pauses_broker` the broker stands still for the measured time.
-async fn run_service(command: Command, broker: &DeployedBroker, pauses_broker: bool) -> Result<ServiceRun> {
+/// Runs the service to its end.
+async fn run_service(command: Command, broker: &DeployedBroker) -> Result<ServiceRun> {
     let mut child = tokio::process::Command::from(command).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let pid = child.id().context("the service has ended")?;
     let snapshot = |unix_micros| {
@@ -178,20 +170,15 @@ async fn run_service(command: Command, broker: &DeployedBroker, pauses_broker: b
         anyhow::Ok(CpuSnapshot { unix_micros, service_cpu, broker_cpu: usage::cpu(&[broker.process_id()?])? })
     };
     let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
-    let (mut begin, mut end, mut pause) = (None, None, None);
+    let mut begin = None;
+    let mut end = None;
     let mut orders = Vec::new();
     while let Some(line) = lines.next_line().await? {
         let mut words = line.split(' ');
         let (Some(word), Some(Ok(micros))) = (words.next(), words.next().map(str::parse::<u64>)) else { continue };
         match word {
-            "begin" => {
-                begin = Some(snapshot(micros)?);
-                pause = pauses_broker.then(|| broker.pause()).transpose()?;
-            }
-            "end" => {
-                end = Some(snapshot(micros)?);
-                drop(pause.take());
-            }
+            "begin" => begin = Some(snapshot(micros)?),
+            "end" => end = Some(snapshot(micros)?),
             _ => orders.extend(CommittedOrder::parse(&line)),
         }
     }

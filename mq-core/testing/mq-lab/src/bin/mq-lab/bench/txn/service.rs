@@ -21,12 +21,6 @@ use super::pacer::{CommittedOrder, OrderPacer, unix_micros};
 
 /// How often the relay polls.
 const RELAY_INTERVAL: Duration = Duration::from_millis(100);
-/// Transactions a second of the other writers.
-const OTHER_WRITER_RATE: u64 = 10;
-/// Each transaction of the other writers begins on time, even if all earlier ones wait through the broker's pause.
-const OTHER_WRITERS: u32 = 80;
-/// The ids of the other writers' orders begin this far after the first id.
-const OTHER_WRITER_ID_OFFSET: u64 = 1 << 31;
 
 #[derive(Args)]
 pub(crate) struct TxnServiceBenchOptions {
@@ -68,27 +62,18 @@ pub(crate) async fn run(options: &TxnServiceBenchOptions) -> Result<()> {
 
 /// Runs the workload, and returns the measured orders.
 async fn run_on<D: OrderDatabase>(options: &TxnServiceBenchOptions) -> Result<Vec<CommittedOrder>> {
-    let service = OrderService::<D>::start(options, options.mode, options.workers).await?;
-    let other_service = match options.workload {
-        Workload::PausedBroker => Some(OrderService::<D>::start(options, PublishMode::NoMessage, OTHER_WRITERS).await?),
-        _ => None,
-    };
+    let service = OrderService::<D>::start(options).await?;
     let began = Instant::now();
     let warm = began + Duration::from_secs_f64(options.warmup);
     let end = warm + Duration::from_secs_f64(options.seconds);
     let workers = service.spawn_workers(OrderPacer::new(options.first_id, options.rate, began, end));
-    let other_pacer = OrderPacer::new(options.first_id + OTHER_WRITER_ID_OFFSET, OTHER_WRITER_RATE, began, end);
-    let other_workers = other_service.map(|other| other.spawn_workers(other_pacer));
     for (word, at) in [("begin", warm), ("end", end)] {
         sleep_until(at).await;
         writeln!(std::io::stdout(), "{word} {}", unix_micros())?;
     }
     let orders = join_workers(workers).await?;
     service.shutdown().await?;
-    match other_workers {
-        Some(workers) => join_workers(workers).await,
-        None => Ok(orders),
-    }
+    Ok(orders)
 }
 
 type WorkerSet = JoinSet<Result<Vec<CommittedOrder>>>;
@@ -118,7 +103,8 @@ enum Publisher<D: OrderDatabase> {
 }
 
 impl<D: OrderDatabase> OrderService<D> {
-    async fn start(options: &TxnServiceBenchOptions, mode: PublishMode, workers: u32) -> Result<Arc<Self>> {
+    async fn start(options: &TxnServiceBenchOptions) -> Result<Arc<Self>> {
+        let TxnServiceBenchOptions { mode, workload, workers, .. } = *options;
         let database = D::open(&options.database, workers).await?;
         let sdk = TxnProducer::builder(&options.name_servers).group("bench-shop").topics([TOPIC]);
         let sdk = sdk.database(database.clone());
@@ -136,7 +122,7 @@ impl<D: OrderDatabase> OrderService<D> {
             }
             PublishMode::Java => bail!("the Java service is a program of its own"),
         };
-        Ok(Arc::new(Self { database, publisher, workload: options.workload, workers }))
+        Ok(Arc::new(Self { database, publisher, workload, workers }))
     }
 
     /// Each worker is a task, as the requests of a web service are.
@@ -146,18 +132,12 @@ impl<D: OrderDatabase> OrderService<D> {
     }
 
     async fn run_worker(self: Arc<Self>, pacer: Arc<OrderPacer>) -> Result<Vec<CommittedOrder>> {
-        let may_fail = self.workload == Workload::PausedBroker && !matches!(self.publisher, Publisher::NoMessage);
         let mut orders = Vec::new();
         while let Some(id) = pacer.next_order().await {
             let began = Instant::now();
-            match Box::pin(self.place(id)).await {
-                Ok(commit_unix_micros) => {
-                    let transaction_micros = Some(began.elapsed().as_micros() as u64);
-                    orders.push(CommittedOrder { id, commit_unix_micros, transaction_micros });
-                }
-                Err(_) if may_fail => {}
-                Err(error) => return Err(error.context(format!("order {id} failed"))),
-            }
+            let commit_unix_micros = Box::pin(self.place(id)).await.with_context(|| format!("order {id} failed"))?;
+            let transaction_micros = Some(began.elapsed().as_micros() as u64);
+            orders.push(CommittedOrder { id, commit_unix_micros, transaction_micros });
         }
         Ok(orders)
     }
@@ -206,7 +186,6 @@ impl<D: OrderDatabase> OrderService<D> {
         match self.workload {
             Workload::FixedRate | Workload::FullLoad => Ok(()),
             Workload::SlowStatements => D::run_statement(tx, "SELECT pg_sleep(0.005)").await,
-            Workload::PausedBroker => D::run_statement(tx, "UPDATE stock SET sold = sold + 1 WHERE id = 1").await,
         }
     }
 

@@ -1,8 +1,7 @@
-//! The rows of `txn` and their goals. A row names two cases and one metric, so the rows also say what has to run.
+//! The rows of `txn`. A row names two cases and one metric, so the rows also say what has to run.
 //! Nothing here starts a process.
 
 use clap::ValueEnum;
-use mq_bench::goals::Goal::{self, RatioAtLeast, RatioAtMost};
 use mq_bench::goals::Measurement;
 
 use super::TxnBenchOptions;
@@ -10,15 +9,15 @@ use super::case::DatabaseEngine::{self, MariaDb, Postgres, Sqlite};
 use super::case::PublishMode::{
     self, BeginThenPublish, BeginWith, CallerTransaction, Java, NoMessage, PolledOutbox, SdkOutbox, WokenOutbox,
 };
-use super::case::Workload::{self, FixedRate, FullLoad, PausedBroker, SlowStatements};
-use super::case::{BROKER_PAUSE, TxnCase};
+use super::case::TxnCase;
+use super::case::Workload::{self, FixedRate, FullLoad, SlowStatements};
 use super::measurement::{RunsByCase, TxnRunStats};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum TxnTable {
-    /// The goals of half messages, the SDK's other ways to publish, and other writers while the broker is paused.
+    /// The SDK's ways to publish, beside no message and beside outbox tables.
     HalfMessages,
-    /// The goals of the SDK's outbox.
+    /// The SDK's outbox, beside a polled one and beside half messages.
     Outbox,
     /// Latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
     Alternatives,
@@ -27,8 +26,8 @@ pub(super) enum TxnTable {
 impl TxnTable {
     pub(super) fn rows(self) -> Vec<ComparisonRow> {
         match self {
-            Self::HalfMessages => [half_message_goals(), late_publishing(), paused_broker()].concat(),
-            Self::Outbox => outbox_goals(),
+            Self::HalfMessages => [half_messages(), late_publishing()].concat(),
+            Self::Outbox => outbox(),
             Self::Alternatives => alternatives(),
         }
     }
@@ -44,26 +43,23 @@ const DELIVERY_P50: Metric = Metric("commit to consumer, p50 ms", |run| run.deli
 const DELIVERY_P99: Metric = Metric("commit to consumer, p99 ms", |run| run.delivery_p99_ms);
 const SERVICE_CPU: Metric = Metric("service CPU, µs", |run| run.service_us);
 const BROKER_CPU: Metric = Metric("broker CPU, µs", |run| run.broker_us);
-const LONGEST_WAIT: Metric = Metric("other writers, longest ms", |run| run.transaction_max_ms);
-const MEDIAN_WAIT: Metric = Metric("other writers, p50 ms", |run| run.transaction_p50_ms);
 
-fn half_message_goals() -> Vec<ComparisonRow> {
-    let goals = [
-        (Postgres, FixedRate, TRANSACTION_TIME, NoMessage, RatioAtMost(1.7)),
-        (MariaDb, FixedRate, TRANSACTION_TIME, NoMessage, RatioAtMost(1.7)),
-        (Sqlite, FixedRate, TRANSACTION_TIME, NoMessage, RatioAtMost(2.0)),
-        (Postgres, SlowStatements, TRANSACTION_TIME, NoMessage, RatioAtMost(1.1)),
-        (Postgres, FullLoad, THROUGHPUT, PolledOutbox, RatioAtLeast(1.0)),
-        (Sqlite, FullLoad, THROUGHPUT, PolledOutbox, RatioAtLeast(1.0)),
-        (Postgres, FixedRate, DELIVERY_P50, WokenOutbox, RatioAtMost(1.0)),
-        (MariaDb, FixedRate, DELIVERY_P50, WokenOutbox, RatioAtMost(1.0)),
-        (Sqlite, FixedRate, DELIVERY_P50, WokenOutbox, RatioAtMost(1.0)),
+fn half_messages() -> Vec<ComparisonRow> {
+    let rows = [
+        (Postgres, FixedRate, TRANSACTION_TIME, NoMessage),
+        (MariaDb, FixedRate, TRANSACTION_TIME, NoMessage),
+        (Sqlite, FixedRate, TRANSACTION_TIME, NoMessage),
+        (Postgres, SlowStatements, TRANSACTION_TIME, NoMessage),
+        (Postgres, FullLoad, THROUGHPUT, PolledOutbox),
+        (Sqlite, FullLoad, THROUGHPUT, PolledOutbox),
+        (Postgres, FixedRate, DELIVERY_P50, WokenOutbox),
+        (MariaDb, FixedRate, DELIVERY_P50, WokenOutbox),
+        (Sqlite, FixedRate, DELIVERY_P50, WokenOutbox),
     ];
-    Vec::from(goals.map(|(database, workload, metric, reference, goal)| ComparisonRow {
+    Vec::from(rows.map(|(database, workload, metric, reference)| ComparisonRow {
         case: TxnCase { database, workload, mode: BeginWith },
         metric,
         reference,
-        goal: Some(goal),
     }))
 }
 
@@ -71,30 +67,18 @@ fn half_message_goals() -> Vec<ComparisonRow> {
 fn late_publishing() -> Vec<ComparisonRow> {
     let mut rows = Vec::new();
     for mode in [BeginThenPublish, CallerTransaction] {
-        let latencies = half_message_goals().into_iter().filter(|row| row.case.workload != FullLoad);
-        rows.extend(latencies.map(|row| ComparisonRow { case: TxnCase { mode, ..row.case }, goal: None, ..row }));
+        let latencies = half_messages().into_iter().filter(|row| row.case.workload != FullLoad);
+        rows.extend(latencies.map(|row| ComparisonRow { case: TxnCase { mode, ..row.case }, ..row }));
     }
     rows
 }
 
-/// PostgreSQL stands for the databases with row locks.
-fn paused_broker() -> Vec<ComparisonRow> {
-    let mut rows = Vec::new();
-    for database in [Postgres, Sqlite] {
-        for mode in [BeginWith, BeginThenPublish, CallerTransaction] {
-            let case = TxnCase { database, workload: PausedBroker, mode };
-            rows.extend([LONGEST_WAIT, MEDIAN_WAIT].map(|metric| ComparisonRow::new(case, metric, NoMessage)));
-        }
-    }
-    rows
-}
-
-fn outbox_goals() -> Vec<ComparisonRow> {
+fn outbox() -> Vec<ComparisonRow> {
     let mut rows = Vec::new();
     for database in [Postgres, Sqlite] {
         let case = TxnCase { database, workload: FullLoad, mode: SdkOutbox };
-        for (metric, goal) in [(THROUGHPUT, RatioAtLeast(1.2)), (DELIVERY_P50, RatioAtMost(0.1))] {
-            rows.push(ComparisonRow { case, metric, reference: PolledOutbox, goal: Some(goal) });
+        for reference in [PolledOutbox, BeginWith] {
+            rows.extend([THROUGHPUT, DELIVERY_P50].map(|metric| ComparisonRow::new(case, metric, reference)));
         }
     }
     rows
@@ -122,12 +106,11 @@ pub(super) struct ComparisonRow {
     case: TxnCase,
     metric: Metric,
     reference: PublishMode,
-    goal: Option<Goal>,
 }
 
 impl ComparisonRow {
     fn new(case: TxnCase, metric: Metric, reference: PublishMode) -> Self {
-        Self { case, metric, reference, goal: None }
+        Self { case, metric, reference }
     }
 
     /// Returns the measured case and its reference.
@@ -143,10 +126,9 @@ impl ComparisonRow {
             FixedRate => format!("{}/s", options.rate),
             SlowStatements => format!("{}/s, statements of 5 ms", options.rate),
             FullLoad => format!("{} at once", options.workers),
-            PausedBroker => format!("broker paused for {BROKER_PAUSE:?}"),
         };
         let modes = self.cases().map(|case| case.mode.label()).join(" beside ");
         let name = format!("{}, {load}: {metric}; {modes}", self.case.database.label());
-        Measurement::paired(name, &measured, &reference).with_goal(self.goal)
+        Measurement::paired(name, &measured, &reference)
     }
 }

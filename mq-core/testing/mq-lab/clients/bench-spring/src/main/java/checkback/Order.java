@@ -3,7 +3,6 @@ package checkback;
 import java.nio.charset.StandardCharsets;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
-import java.util.function.Consumer;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -11,12 +10,10 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 /** One order: the statement that both services run for it, and the time of its commit. */
 final class Order implements TransactionSynchronization {
     final long id;
-    private final Consumer<Order> onCommit;
     private long commitUnixMicros;
 
-    Order(long id, Consumer<Order> onCommit) {
+    Order(long id) {
         this.id = id;
-        this.onCommit = onCommit;
     }
 
     void insert(JdbcTemplate jdbc) {
@@ -32,11 +29,6 @@ final class Order implements TransactionSynchronization {
     @Override
     public void beforeCompletion() {
         commitUnixMicros = unixMicros();
-    }
-
-    @Override
-    public void afterCommit() {
-        onCommit.accept(this);
     }
 
     long commitUnixMicros() {

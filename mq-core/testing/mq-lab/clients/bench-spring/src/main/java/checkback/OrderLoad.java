@@ -20,7 +20,6 @@ import org.springframework.boot.autoconfigure.SpringBootApplication;
  * <ul>
  *   <li>{@code load FIRST_ID RATE WARMUP_SECONDS SECONDS} prints {@code begin TIME} and {@code end TIME}, then {@code ID
  *       COMMIT_TIME TRANSACTION_MICROS} for each commit, and {@code done}. A rate of 0 is full load.
- *   <li>{@code stop-after-commit ID} prints {@code ID COMMIT_TIME} right after the commit, and waits to be killed.
  * </ul>
  */
 @SpringBootApplication(proxyBeanMethods = false)
@@ -54,7 +53,6 @@ public final class OrderLoad {
                     var schedule = new Schedule(id, Long.parseLong(words[2]), nanos(words[3]), nanos(words[4]));
                     load(service, threads, workers, schedule);
                 }
-                case "stop-after-commit" -> service.pay(new Order(id, OrderLoad::reportAndStop));
                 default -> throw new IllegalArgumentException("unknown command: " + line);
             }
         }
@@ -81,7 +79,7 @@ public final class OrderLoad {
     private static List<long[]> work(OrderService service, Schedule schedule) {
         List<long[]> commits = new ArrayList<>();
         for (long id = schedule.awaitOrder(); id >= 0; id = schedule.awaitOrder()) {
-            var order = new Order(id, committed -> {});
+            var order = new Order(id);
             long began = System.nanoTime();
             try {
                 service.pay(order);
@@ -92,14 +90,6 @@ public final class OrderLoad {
             }
         }
         return commits;
-    }
-
-    private static void reportAndStop(Order order) {
-        // String concatenation would first spend milliseconds on linking its call site.
-        OUT.println(new StringBuilder().append(order.id).append(' ').append(order.commitUnixMicros()));
-        // The limit ends a service whose benchmark has died.
-        sleepUntil(System.nanoTime() + nanos("60"));
-        Runtime.getRuntime().halt(1);
     }
 
     private static long nanos(String seconds) {
