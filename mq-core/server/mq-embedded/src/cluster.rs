@@ -1,23 +1,23 @@
 //! A name server and a broker as tasks of the caller's runtime, on free ports of loopback.
 //! The caller chooses their settings, store and clock, and may restart the broker.
 
-use std::cell::RefCell;
 use std::fs;
 use std::io::Write;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use mq_auth::UserTable;
-use mq_broker::{BrokerConfig, Node, NodeOptions, Security, SecuritySettings};
-use mq_namesrv::{NameServer, NamesrvConfig};
+use mq_broker::{BrokerConfig, Node, NodeHandle, NodeOptions, Security, SecuritySettings};
+use mq_namesrv::NamesrvConfig;
 use mq_net::{Listener, NodeTls};
 use mq_store::{Backend, Clock, SystemClock};
 use tempfile::{NamedTempFile, TempDir};
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+
+use crate::server::{FrontEndFactory, ServerTask, TestNameServer, listen, run_node, test_directory};
 
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Where the certificate is, below the cluster's temporary directory.
@@ -63,95 +63,80 @@ impl ClusterOptions {
     }
 }
 
-/// A name server in this process, on a free port. Dropping it ends it.
-pub struct TestNameServer {
-    /// The address at which it listens.
-    pub address: SocketAddr,
-    task: ServerTask,
-}
-
-impl TestNameServer {
-    /// Starts a name server that knows no broker yet.
-    pub async fn start() -> Result<Self> {
-        Self::start_with(&Security::default()).await
-    }
-
-    async fn start_with(security: &Security) -> Result<Self> {
-        let listener = listen(0).await?;
-        let address = listener.local_addr()?;
-        let Security { authentication, tls } = security.clone();
-        let server = NameServer::new(NamesrvConfig { authentication, tls, ..NamesrvConfig::default() })?;
-        let task = ServerTask::new(|shutdown| tokio::spawn(async { Ok(server.run(listener, shutdown).await?) }));
-        Ok(Self { address, task })
-    }
-}
-
-thread_local! {
-    /// The threads of a dropped broker save their tables while the test's runtime ends. So its directory has to stay
-    /// until then.
-    static DIRECTORIES: RefCell<Vec<Arc<TempDir>>> = const { RefCell::new(Vec::new()) };
-}
-
 /// A running name server and broker. Dropping the cluster ends both, and [`Cluster::stop`] ends them gracefully.
 pub struct Cluster {
     /// The address at which the name server listens.
     pub name_server: SocketAddr,
     /// The address at which the broker listens.
     pub broker: SocketAddr,
-    options: ClusterOptions,
-    security: Security,
+    config: Box<BrokerConfig>,
+    backend: Option<Arc<dyn Backend>>,
+    clock: Arc<dyn Clock>,
+    front_end: Option<FrontEndFactory>,
     directory: Arc<TempDir>,
-    namesrv: TestNameServer,
-    serving: Option<ServerTask>,
-}
-
-struct ServerTask {
-    shutdown: CancellationToken,
-    ended: JoinHandle<Result<()>>,
-}
-
-impl ServerTask {
-    fn new(run: impl FnOnce(CancellationToken) -> JoinHandle<Result<()>>) -> Self {
-        let shutdown = CancellationToken::new();
-        Self { ended: run(shutdown.clone()), shutdown }
-    }
-
-    async fn stop(mut self) -> Result<()> {
-        self.shutdown.cancel();
-        (&mut self.ended).await.context("it panicked")?
-    }
-}
-
-impl Drop for ServerTask {
-    fn drop(&mut self) {
-        self.shutdown.cancel();
-    }
+    namesrv: Option<TestNameServer>,
+    serving: Option<(NodeHandle, ServerTask)>,
 }
 
 impl Cluster {
     /// Starts the cluster and waits until the broker is registered at the name server.
     pub async fn start(options: ClusterOptions) -> Result<Self> {
-        let directory = Arc::new(TempDir::new()?);
-        DIRECTORIES.with_borrow_mut(|directories| directories.push(directory.clone()));
-        let mut security = Security::default();
-        if let Some(users) = &options.users {
-            write_users(options.store.as_deref().unwrap_or(directory.path()), users)?;
-            // The servers share a self-signed certificate, which makes them nodes to each other.
-            security = SecuritySettings::default().resolve(true, &directory.path().join(TLS_DIRECTORY), None)?;
-        }
-        let namesrv = TestNameServer::start_with(&security).await?;
-        let name_server = namesrv.address;
+        Self::start_with(options, None, |_| {}).await
+    }
+
+    /// Starts a cluster whose broker may have a front end. `adjust` makes the last changes to the broker's settings. The name
+    /// server gets the same security settings.
+    pub async fn start_with(
+        options: ClusterOptions,
+        front_end: Option<FrontEndFactory>,
+        adjust: impl FnOnce(&mut BrokerConfig),
+    ) -> Result<Self> {
+        let ClusterOptions { configuration, store, backend, clock, users } = options;
+        let directory = test_directory()?;
+        let namesrv_listener = listen(0).await?;
+        let name_server = namesrv_listener.local_addr()?;
         let listener = listen(0).await?;
         let broker = listener.local_addr()?;
-        let mut cluster = Self { name_server, broker, options, security, directory, namesrv, serving: None };
+
+        let mut config = Box::<BrokerConfig>::default();
+        config.apply(&format!("{SMALL_FILES}{configuration}"))?;
+        config.listen_port = broker.port();
+        config.name_servers = vec![name_server.to_string()];
+        // A test may ask for the route of a topic that it has created, also on a machine that stalls.
+        config.route_timeout = REGISTRATION_TIMEOUT;
+        config.store_root = store.unwrap_or_else(|| directory.path().into());
+        if let Some(users) = &users {
+            write_users(&config.store_root, users)?;
+            // The servers share a self-signed certificate, which makes them nodes to each other.
+            config.security = SecuritySettings::default().resolve(true, &directory.path().join(TLS_DIRECTORY), None)?;
+        }
+        adjust(&mut config);
+
+        let Security { authentication, tls } = config.security.clone();
+        let namesrv_config = NamesrvConfig { authentication, tls, ..NamesrvConfig::default() };
+        let namesrv = Some(TestNameServer::start_on(namesrv_listener, namesrv_config)?);
+        let mut cluster =
+            Self { name_server, broker, config, backend, clock, front_end, directory, namesrv, serving: None };
         cluster.serve(listener).await?;
         Ok(cluster)
+    }
+
+    /// Returns the settings with which the broker starts.
+    #[must_use]
+    pub fn config(&self) -> &BrokerConfig {
+        &self.config
+    }
+
+    /// Returns the broker's node, or `None` while the broker is stopped.
+    #[must_use]
+    pub fn node(&self) -> Option<NodeHandle> {
+        self.serving.as_ref().map(|(node, _)| node.clone())
     }
 
     /// Returns the directory of the broker's store.
     #[must_use]
     pub fn store(&self) -> &Path {
-        self.options.store.as_deref().unwrap_or(self.directory.path())
+        &self.config.store_root
     }
 
     /// Returns the PEM file that a client with TLS has to trust. It exists if the cluster has [users](ClusterOptions::users).
@@ -167,22 +152,17 @@ impl Cluster {
     }
 
     async fn serve(&mut self, listener: Listener) -> Result<()> {
-        let mut config = BrokerConfig::default();
-        config.apply(&format!("{SMALL_FILES}{}", self.options.configuration))?;
-        config.listen_port = self.broker.port();
-        config.name_servers = vec![self.name_servers()];
-        // A test may ask for the route of a topic that it has created, also on a machine that stalls.
-        config.route_timeout = REGISTRATION_TIMEOUT;
-        config.store_root = self.store().into();
+        let mut config = self.config().clone();
         config.apply_changed()?;
-        config.security = self.security.clone();
-        let options = NodeOptions { config, backend: self.options.backend.clone(), clock: self.options.clock.clone() };
+        let options = NodeOptions { config, backend: self.backend.clone(), clock: self.clock.clone() };
         let node =
             tokio::task::spawn_blocking(|| Node::open(options)).await.context("opening the broker panicked")??;
         let broker = node.handle().broker().context("this cluster has no controller for a replica")?;
-        self.serving = Some(ServerTask::new(|shutdown| {
-            tokio::spawn(async move { Ok(node.run(listener.into(), shutdown).await?) })
-        }));
+        let handle = node.handle();
+        let shutdown = CancellationToken::new();
+        let front_end = self.front_end.map(|make| make(node.handle(), shutdown.clone()));
+        let running = run_node(node, listener.into(), front_end, shutdown.clone());
+        self.serving = Some((handle, ServerTask::spawn(running, shutdown)));
         tokio::time::timeout(REGISTRATION_TIMEOUT, broker.registered())
             .await
             .context("the name server does not know it")
@@ -191,7 +171,15 @@ impl Cluster {
     /// Stops the broker gracefully. The name server continues. [`Cluster::restart`] starts the broker again.
     pub async fn stop_broker(&mut self) -> Result<()> {
         match self.serving.take() {
-            Some(serving) => serving.stop().await,
+            Some((_, task)) => task.stop().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Stops the name server gracefully. The broker continues.
+    pub async fn stop_name_server(&mut self) -> Result<()> {
+        match self.namesrv.take() {
+            Some(namesrv) => namesrv.stop().await,
             None => Ok(()),
         }
     }
@@ -206,7 +194,7 @@ impl Cluster {
     /// Stops both servers gracefully.
     pub async fn stop(mut self) -> Result<()> {
         self.stop_broker().await?;
-        self.namesrv.task.stop().await
+        self.stop_name_server().await
     }
 }
 
@@ -218,8 +206,4 @@ fn write_users(store: &Path, users: &UserTable) -> Result<()> {
     file.write_all(&users.to_json())?;
     file.persist(directory.join("users.json"))?;
     Ok(())
-}
-
-async fn listen(port: u16) -> Result<Listener> {
-    Listener::bind((Ipv4Addr::LOCALHOST, port)).await.with_context(|| format!("cannot listen on port {port}"))
 }

@@ -18,9 +18,10 @@
 #![deny(missing_docs)]
 
 mod cluster;
+pub mod server;
 mod test_broker;
 
-pub use cluster::{Cluster, ClusterOptions, FAST, TestNameServer};
+pub use cluster::{Cluster, ClusterOptions, FAST};
 pub use mq_auth::{Action, UserTable, UserType};
 pub use test_broker::TestBroker;
 

@@ -3,7 +3,8 @@
 use anyhow::Result;
 use mq_admin::{Admin, TopicSettings};
 use mq_client::ClientOptions;
-pub use mq_embedded::{Cluster, ClusterOptions, FAST, TestNameServer, UserTable};
+pub use mq_embedded::server::{FrontEnd, TestNameServer, test_directory};
+pub use mq_embedded::{Cluster, ClusterOptions, FAST, UserTable};
 use mq_test_support::try_eventually;
 
 /// Creates topics once the name server knows a broker.

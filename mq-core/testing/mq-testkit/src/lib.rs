@@ -15,6 +15,7 @@ pub mod mutation;
 pub mod pgbouncer;
 pub mod process;
 pub mod redis;
+pub mod replica;
 pub mod s3;
 pub mod security;
 

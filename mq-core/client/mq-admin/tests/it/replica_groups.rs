@@ -5,56 +5,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mq_admin::Admin;
-use mq_broker::{BrokerConfig, Listeners, Node, NodeOptions, bootstrap_group_on};
+use mq_broker::Security;
 use mq_client::ClientOptions;
-use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
+use mq_namesrv::ControllerConfig;
 use mq_net::{FrameTimeouts, FramedStream};
 use mq_protocol::codes::request;
 use mq_protocol::group::{self, GroupCommand, GroupState, ProposalResult};
-use mq_store::{MemoryBackend, SystemClock};
 use mq_test_support::{ServerThread, TIMEOUT, eventually};
-use tempfile::TempDir;
-use tokio::net::TcpListener;
+use mq_testkit::replica::{MemoryReplica, ReplicaOptions, start_controller};
 use tokio::task::LocalSet;
 
 const NAMES: [&str; 2] = ["broker-a", "broker-b"];
 
-async fn controller(directory: &TempDir) -> ServerThread {
-    let directory = directory.path().to_owned();
-    ServerThread::start(0, |listener, stop| async move {
-        let address = listener.local_addr().expect("bound").to_string();
-        let controller =
-            Some(ControllerConfig { directory, peers: vec![address.clone()], address, ..ControllerConfig::default() });
-        let server = NameServer::new(NamesrvConfig { controller, ..NamesrvConfig::default() }).expect("opens");
-        server.run(listener, stop).await.expect("serves");
-    })
-    .await
+async fn controller() -> ServerThread {
+    start_controller(ControllerConfig::DEFAULT_HEARTBEAT_TIMEOUT, Security::default()).await
 }
 
-/// Starts a replica. It ends without a hand-over when it is dropped.
-async fn replica(name: &str, bootstrap: bool, name_server: &str) -> (ServerThread, TempDir) {
-    let store = tempfile::tempdir().expect("a directory");
-    let mut config = BrokerConfig { store_root: store.path().into(), ..BrokerConfig::default() };
-    let settings = format!(
-        "brokerName={name}\nnamesrvAddr={name_server}\nenableControllerMode=true\nmappedFileSizeCommitLog=262144\n\
-         minFreeDiskBytes=0\nmappedFileSizeConsumeQueue=20000\nmappedFileSizeTimerLog=65536\nmessageIndexEnable=false\n"
-    );
-    assert_eq!(config.apply(&settings).expect("valid"), []);
-    let running = ServerThread::start(0, move |clients, killed| async move {
-        let slaves = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        config.listen_port = clients.local_addr().expect("bound").port();
-        config.replication.listen_port = Some(slaves.local_addr().expect("bound").port());
-        let disk = Arc::new(MemoryBackend::new());
-        if bootstrap {
-            bootstrap_group_on(disk.clone(), &config).expect("an empty directory");
-        }
-        let node = Node::open(NodeOptions { config, backend: Some(disk), clock: Arc::new(SystemClock) })
-            .expect("a replica's directory");
-        let listeners = Listeners { clients: vec![clients.into()], slaves: Some(slaves.into()), http2: None };
-        let ended = killed.run_until_cancelled(node.run(listeners, Default::default())).await;
-        assert!(ended.is_none(), "{ended:?}");
-    });
-    (running.await, store)
+fn replica(name: &str, bootstraps: bool, name_server: &str) -> MemoryReplica {
+    let configuration = format!("brokerName={name}\nnamesrvAddr={name_server}\n");
+    MemoryReplica::start(ReplicaOptions { configuration, bootstraps, ..ReplicaOptions::default() }).expect("starts")
 }
 
 /// Waits until the routes lead to the group's master and `wanted` holds.
@@ -78,19 +47,18 @@ fn addresses(state: &GroupState) -> Vec<String> {
 
 #[tokio::test]
 async fn commands_reach_the_named_group_and_the_other_group_keeps_its_replicas_and_its_min_through_a_failover() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let name_server = controller(&directory).await;
+    let name_server = controller().await;
     let mut replicas = Vec::new();
     for name in NAMES {
         for bootstrap in [true, false] {
-            replicas.push(replica(name, bootstrap, &name_server.address()).await);
+            replicas.push(replica(name, bootstrap, &name_server.address()));
         }
     }
     let admin = Admin::new(ClientOptions::new(name_server.address())).expect("valid");
     let is_complete = |state: &GroupState| state.in_sync.len() == 2;
     let [a, b] = NAMES;
     for (name, own) in NAMES.into_iter().zip(replicas.chunks(2)) {
-        let mut own: Vec<_> = own.iter().map(|(running, _)| running.address()).collect();
+        let mut own: Vec<_> = own.iter().map(MemoryReplica::address).collect();
         own.sort();
         assert_eq!(addresses(&served(&admin, name, is_complete).await), own);
     }
@@ -113,7 +81,7 @@ async fn commands_reach_the_named_group_and_the_other_group_keeps_its_replicas_a
     // Both groups have the ids 1 and 2, so the controller has to keep their heartbeats apart.
     let old = served(&admin, a, is_complete).await;
     let dead = old.master.expect("served");
-    replicas.retain(|(running, _)| running.address() != old.replicas[&dead].addresses.clients);
+    replicas.retain(|running| running.address() != old.replicas[&dead].addresses.clients);
     set_min(&admin, a, 1).await;
     served(&admin, a, |state| state.master != Some(dead)).await;
     eventually("the dead master of broker-a to be forgotten", async || {
@@ -130,17 +98,16 @@ async fn commands_reach_the_named_group_and_the_other_group_keeps_its_replicas_a
 
 #[tokio::test]
 async fn bootstrap_creates_a_group_once_that_needs_two_copies() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let name_server = controller(&directory).await;
+    let name_server = controller().await;
     let admin = Admin::new(ClientOptions::new(name_server.address())).expect("valid");
     let [name, _] = NAMES;
-    let _first = replica(name, false, &name_server.address()).await;
+    let _first = replica(name, false, &name_server.address());
     eventually("the controller to miss a replica", async || {
         let error = admin.bootstrap_group(name, 2, Duration::ZERO).await.expect_err("one replica runs");
         error.to_string().contains("1 of 2 empty replicas").then_some(())
     })
     .await;
-    let _second = replica(name, false, &name_server.address()).await;
+    let _second = replica(name, false, &name_server.address());
     assert!(admin.bootstrap_group(name, 2, TIMEOUT).await.expect("two replicas run"));
     assert_eq!(admin.wait_in_sync(name, 2, TIMEOUT).await.expect("both join").min, 2);
     assert!(!admin.bootstrap_group(name, 2, TIMEOUT).await.expect("the group exists"));
@@ -182,12 +149,11 @@ async fn lossy_proxy(name_server: String, loses: Arc<AtomicBool>) -> ServerThrea
 
 #[tokio::test]
 async fn a_command_that_has_taken_effect_succeeds_although_its_response_was_lost() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let name_server = controller(&directory).await;
+    let name_server = controller().await;
     let [name, _] = NAMES;
     let mut replicas = Vec::new();
     for bootstrap in [true, false] {
-        replicas.push(replica(name, bootstrap, &name_server.address()).await);
+        replicas.push(replica(name, bootstrap, &name_server.address()));
     }
     let loses = Arc::new(AtomicBool::new(false));
     let proxy = lossy_proxy(name_server.address(), loses.clone()).await;
@@ -210,7 +176,7 @@ async fn a_command_that_has_taken_effect_succeeds_although_its_response_was_lost
 
     let slave = state.replicas.iter().find(|(id, _)| state.master != Some(**id)).expect("a slave");
     served(&admin, name, |state| state.in_sync.len() == 2).await;
-    replicas.retain(|(running, _)| running.address() != slave.1.addresses.clients);
+    replicas.retain(|running| running.address() != slave.1.addresses.clients);
     eventually("the slave to be forgotten", async || {
         let (is_misreported, _) = change(GroupCommand::Forget { id: *slave.0 }).await;
         assert!(!is_misreported, "the replica is removed, and the client says that nothing has changed");

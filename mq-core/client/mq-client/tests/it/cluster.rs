@@ -1,59 +1,24 @@
 //! A name server and a broker on free ports, and small helpers for waiting and naming.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_admin::Admin;
-use mq_broker::{BrokerConfig, LiveConfig, Node, NodeOptions};
 use mq_client::{ClientOptions, ConsumeFrom, Message, Producer, ProducerBuilder, PullConsumer, ReceivedMessage};
-use mq_namesrv::{NameServer, NamesrvConfig};
-use mq_test_support::{ServerThread, eventually};
+use mq_embedded::ClusterOptions;
+use mq_test_support::eventually;
 use parking_lot::Mutex;
-use tempfile::TempDir;
 
 /// Only a bug needs this long. A busy machine that shares one core with ten others needs a fifth.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(crate) async fn name_server(port: u16) -> ServerThread {
-    let server = NameServer::new(NamesrvConfig::default()).expect("no files");
-    ServerThread::start(port, |listener, stop| async { server.run(listener, stop).await.expect("serves") }).await
-}
-
-pub(crate) async fn broker(port: u16, name_servers: &str, store: &Path) -> ServerThread {
-    let config = BrokerConfig {
-        broker_name: "broker-a".into(),
-        name_servers: name_servers.split(';').map(str::to_owned).collect(),
-        store_root: store.to_owned(),
-        commit_log_segment_bytes: 16 << 20,
-        delay_levels: ["1s"; 18].join(" ").parse().expect("times"),
-        timer_precision: Duration::from_millis(100),
-        recall: true,
-        live: LiveConfig {
-            transaction_timeout: Duration::from_millis(500),
-            transaction_check_interval: Duration::from_millis(500),
-            ..LiveConfig::default()
-        },
-        ..BrokerConfig::default()
-    };
-    ServerThread::start(port, move |listener, stop| async move {
-        let listen_port = listener.local_addr().expect("bound").port();
-        let node = Node::open(NodeOptions::new(BrokerConfig { listen_port, ..config })).expect("opens");
-        node.run(listener.into(), stop).await.expect("serves");
-    })
-    .await
-}
+const SETTINGS: &str = "messageDelayLevel=1s 1s 1s 1s 1s 1s 1s 1s 1s 1s 1s 1s 1s 1s 1s 1s 1s 1s\n\
+    timerPrecisionMs=100\nrecallMessageEnable=true\ntransactionTimeOut=500\ntransactionCheckInterval=500\n";
 
 /// One name server and one broker.
 pub(crate) struct Cluster {
     pub(crate) name_servers: String,
-    local: Option<LocalServers>,
-}
-
-struct LocalServers {
-    names: ServerThread,
-    broker: ServerThread,
-    store: TempDir,
+    local: Option<mq_embedded::Cluster>,
 }
 
 impl Cluster {
@@ -61,12 +26,9 @@ impl Cluster {
         if let Ok(name_servers) = std::env::var("MQ_TEST_NAMESRV") {
             return Self { name_servers, local: None };
         }
-        let store = tempfile::tempdir().expect("a directory");
-        let names = name_server(0).await;
-        let broker = broker(0, &names.address(), store.path()).await;
-        let probe = Producer::builder(names.address()).build().await.expect("valid");
-        eventually("the registration", async || probe.queues("TBW102").await).await;
-        Self { name_servers: names.address(), local: Some(LocalServers { names, broker, store }) }
+        let options = ClusterOptions { configuration: SETTINGS.into(), ..ClusterOptions::default() };
+        let local = mq_embedded::Cluster::start(options).await.expect("starts");
+        Self { name_servers: local.name_servers(), local: Some(local) }
     }
 
     /// Starts a cluster for tests that stop servers. `None`: `MQ_TEST_NAMESRV` names a cluster that they must not
@@ -76,12 +38,12 @@ impl Cluster {
         cluster.local.is_some().then_some(cluster)
     }
 
-    fn local(self) -> LocalServers {
-        self.local.expect("only of an own cluster")
+    fn local(&mut self) -> &mut mq_embedded::Cluster {
+        self.local.as_mut().expect("only of an own cluster")
     }
 
-    pub(crate) async fn restart_broker_without_offsets(self) -> Self {
-        let store = self.local.as_ref().expect("only of an own cluster").store.path().to_owned();
+    pub(crate) async fn restart_broker_without_offsets(mut self) -> Self {
+        let store = self.local().store().to_owned();
         let forget = async || {
             std::fs::remove_file(store.join("checkback/offset-journal")).expect("removed");
             for entry in std::fs::read_dir(store.join("config")).expect("the configuration") {
@@ -95,21 +57,17 @@ impl Cluster {
     }
 
     /// Stops the broker, runs `meanwhile`, and starts the broker again with the same port and store.
-    pub(crate) async fn restart_broker(self, meanwhile: impl AsyncFnOnce()) -> Self {
-        let name_servers = self.name_servers.clone();
-        let LocalServers { names, broker: running, store } = self.local();
-        let port = running.stop();
+    pub(crate) async fn restart_broker(mut self, meanwhile: impl AsyncFnOnce()) -> Self {
+        self.local().stop_broker().await.expect("stops");
         meanwhile().await;
-        let broker = broker(port, &name_servers, store.path()).await;
-        Self { name_servers, local: Some(LocalServers { names, broker, store }) }
+        self.local().restart().await.expect("starts");
+        self
     }
 
-    pub(crate) async fn without_name_server(self, test: impl AsyncFnOnce()) {
-        let LocalServers { names, broker, store } = self.local();
-        names.stop();
+    pub(crate) async fn without_name_server(mut self, test: impl AsyncFnOnce()) {
+        self.local().stop_name_server().await.expect("stops");
         test().await;
-        broker.stop();
-        drop(store);
+        self.local().stop_broker().await.expect("stops");
     }
 
     /// On a busy machine a broker may need more than the default of 3 s for its first message.

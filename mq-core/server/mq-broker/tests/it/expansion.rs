@@ -1,25 +1,20 @@
 //! Tests of queues and brokers that are added while groups consume.
 
-use mq_namesrv::{NameServer, NamesrvConfig};
 use mq_protocol::body::{self, RequestMode, RequestModeSetting, SubscriptionGroupConfig};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::GroupName;
 use mq_test_support::{equal, eventually};
-use tokio::net::TcpListener;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use mq_testkit::cluster::TestNameServer;
 
 use crate::harness::{BrokerEnv, Client, SendBuilder, TestBroker, commit_offset};
 use crate::pop::call_ok;
 use crate::topics_and_groups::{create, group};
 
-/// Starts a name server that runs until the guard is dropped. Returns its address.
-pub(crate) async fn name_server() -> (String, DropGuard) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let stop = CancellationToken::new();
-    tokio::spawn(NameServer::new(NamesrvConfig::default()).unwrap().run(listener, stop.clone()));
-    (address, stop.drop_guard())
+/// Starts a name server that runs until it is dropped. Returns its address.
+pub(crate) async fn name_server() -> (String, TestNameServer) {
+    let server = TestNameServer::start().await.unwrap();
+    (server.address.to_string(), server)
 }
 
 /// Starts a broker at which no message counts as young, so that a group without an offset would start at the end.

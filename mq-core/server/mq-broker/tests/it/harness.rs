@@ -1,6 +1,5 @@
 //! A broker on a free port, and a client that sends and reads frames.
 
-use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -25,6 +24,7 @@ use mq_protocol::record::{self, StoredMessage};
 use mq_protocol::sys_flag::pull;
 use mq_store::{Backend, Clock, ManualClock, MemoryBackend};
 use mq_test_support::{FrameClient, TIMEOUT, eventually};
+use mq_testkit::cluster::test_directory;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -33,12 +33,6 @@ pub(crate) const START: UnixMillis = UnixMillis(1_700_000_000_000);
 /// A hold that outlasts every test, so that no stall of the machine ends it. Test brokers allow it for pulls and
 /// pops. If nothing wakes the request, the client's timeout fails the test.
 pub(crate) const ENDLESS_HOLD: Duration = Duration::from_secs(3600);
-
-thread_local! {
-    /// The directories of brokers that were not stopped. Their threads still save tables while the test's runtime
-    /// ends.
-    static DIRECTORIES: RefCell<Vec<Arc<tempfile::TempDir>>> = const { RefCell::new(Vec::new()) };
-}
 
 /// What survives a broker's process: its disk and the clock.
 #[derive(Clone)]
@@ -54,8 +48,7 @@ impl BrokerEnv {
     }
 
     pub(crate) fn on(backend: Arc<dyn Backend>) -> Self {
-        let directory = Arc::new(tempfile::tempdir().unwrap());
-        DIRECTORIES.with_borrow_mut(|directories| directories.push(directory.clone()));
+        let directory = test_directory().unwrap();
         Self { backend, clock: Arc::new(ManualClock::at(START)), directory }
     }
 

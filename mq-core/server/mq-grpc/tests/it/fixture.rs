@@ -1,11 +1,10 @@
 //! A name server and a broker that serves gRPC, on free ports, and a client that makes raw calls.
 
-use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use mq_admin::{Admin, TopicSettings};
-use mq_broker::{BrokerConfig, Listeners, Node, NodeHandle, NodeOptions, Security};
+use mq_broker::{BrokerConfig, NodeHandle, Security};
 use mq_client::{ClientOptions, SecurityOptions};
 use mq_grpc::GrpcServer;
 use mq_grpc_api::Channel;
@@ -13,26 +12,18 @@ use mq_grpc_api::v2::messaging_service_client::MessagingServiceClient;
 use mq_grpc_api::v2::settings::PubSub;
 use mq_grpc_api::v2::telemetry_command::Command;
 use mq_grpc_api::v2::{self, ClientType, Code};
-use mq_namesrv::{NameServer, NamesrvConfig};
-use mq_net::Listener;
 use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::ids::UnixMillis;
-use mq_store::{Backend, Clock, ManualClock, MemoryBackend, SystemClock};
+use mq_store::{Clock, ManualClock, MemoryBackend, SystemClock};
 use mq_test_support::TIMEOUT;
-use tempfile::TempDir;
+use mq_testkit::cluster::{self, ClusterOptions, FrontEnd};
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 /// The time at which a manual clock starts.
 pub(crate) const START: UnixMillis = UnixMillis(1_700_000_000_000);
-
-thread_local! {
-    /// The threads of a dropped broker save their tables while the test's runtime ends, so its directory stays.
-    static DIRECTORIES: RefCell<Vec<TempDir>> = const { RefCell::new(Vec::new()) };
-}
 
 /// Dropping it ends both servers. The store is in memory, and survives [`Cluster::restart`].
 pub(crate) struct Cluster {
@@ -40,16 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) address: String,
     pub(crate) name_server: String,
     pub(crate) node: NodeHandle,
-    config: BrokerConfig,
-    backend: Arc<dyn Backend>,
-    clock: Arc<dyn Clock>,
-    running: Option<RunningNode>,
-    _name_server: DropGuard,
-}
-
-struct RunningNode {
-    shutdown: DropGuard,
-    ended: JoinHandle<()>,
+    servers: cluster::Cluster,
 }
 
 impl Cluster {
@@ -72,52 +54,26 @@ impl Cluster {
         security: Security,
         adjust: impl FnOnce(&mut BrokerConfig),
     ) -> Self {
-        let (name_server, name_server_guard) = start_name_server(security.clone()).await;
-        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let directory = TempDir::new().unwrap();
-        let mut config = BrokerConfig {
-            broker_name: "broker-a".into(),
-            store_root: directory.path().to_owned(),
-            listen_port: address.port(),
-            name_servers: vec![name_server],
-            commit_log_segment_bytes: 32 << 20,
-            // A test may use a topic that it has created, also on a machine that stalls.
-            route_timeout: TIMEOUT,
-            security,
-            ..BrokerConfig::default()
-        };
-        DIRECTORIES.with_borrow_mut(|directories| directories.push(directory));
-        adjust(&mut config);
-        let backend: Arc<dyn Backend> = Arc::new(MemoryBackend::default());
-        let (node, running) = run_node(config.clone(), backend.clone(), clock.clone(), listener).await;
+        let options =
+            ClusterOptions { backend: Some(Arc::new(MemoryBackend::default())), clock, ..ClusterOptions::default() };
+        let starting = cluster::Cluster::start_with(options, Some(grpc_front_end), |config| {
+            config.commit_log_segment_bytes = 32 << 20;
+            config.security = security;
+            adjust(config);
+        });
+        let servers = Box::pin(starting).await.unwrap();
         Self {
-            address: address.to_string(),
-            name_server: config.name_servers.join(";"),
-            node,
-            config,
-            backend,
-            clock,
-            running: Some(running),
-            _name_server: name_server_guard,
-        }
-    }
-
-    /// Stops the broker in order. The name server continues.
-    pub(crate) async fn stop(&mut self) {
-        if let Some(RunningNode { shutdown, ended }) = self.running.take() {
-            drop(shutdown);
-            timeout(TIMEOUT, ended).await.expect("the broker stops").unwrap();
+            address: servers.broker.to_string(),
+            name_server: servers.config().name_servers.join(";"),
+            node: servers.node().unwrap(),
+            servers,
         }
     }
 
     /// Restarts the broker on the same store and port. Clients have to connect again.
     pub(crate) async fn restart(&mut self) {
-        self.stop().await;
-        let listener = Listener::bind(self.address.as_str()).await.unwrap();
-        let (node, running) = run_node(self.config.clone(), self.backend.clone(), self.clock.clone(), listener).await;
-        self.node = node;
-        self.running = Some(running);
+        timeout(TIMEOUT, self.servers.restart()).await.expect("the broker restarts").unwrap();
+        self.node = self.servers.node().unwrap();
     }
 
     /// Opens a connection whose calls have no client id.
@@ -132,7 +88,7 @@ impl Cluster {
 
     /// Returns the options of a remoting client.
     pub(crate) fn client_options(&self) -> ClientOptions {
-        node_options(&self.name_server, &self.config.security)
+        node_options(&self.name_server, &self.servers.config().security)
     }
 
     pub(crate) fn admin(&self) -> Admin {
@@ -164,35 +120,9 @@ pub(crate) fn node_options(name_server: &str, security: &Security) -> ClientOpti
     ClientOptions::new(name_server).security(options)
 }
 
-async fn start_name_server(Security { authentication, tls }: Security) -> (String, DropGuard) {
-    let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let shutdown = CancellationToken::new();
-    let config = NamesrvConfig { authentication, tls, ..NamesrvConfig::default() };
-    tokio::spawn(NameServer::new(config).unwrap().run(listener, shutdown.clone()));
-    (address, shutdown.drop_guard())
-}
-
-/// Returns once the name server knows the broker.
-async fn run_node(
-    mut config: BrokerConfig,
-    backend: Arc<dyn Backend>,
-    clock: Arc<dyn Clock>,
-    listener: Listener,
-) -> (NodeHandle, RunningNode) {
-    config.apply_changed().unwrap();
-    let node = Node::open(NodeOptions { config, backend: Some(backend), clock }).unwrap();
-    let handle = node.handle();
-    let grpc = GrpcServer::new(node.handle());
-    let listeners = Listeners { http2: Some(grpc.handler()), ..Listeners::from(listener) };
-    let shutdown = CancellationToken::new();
-    let token = shutdown.clone();
-    let ended = tokio::spawn(async move {
-        let (result, ()) = tokio::join!(Box::pin(node.run(listeners, token.clone())), grpc.run(token));
-        result.expect("the broker stops in order");
-    });
-    timeout(TIMEOUT, handle.broker().unwrap().registered()).await.expect("the broker registers");
-    (handle, RunningNode { shutdown: shutdown.drop_guard(), ended })
+pub(crate) fn grpc_front_end(node: NodeHandle, shutdown: CancellationToken) -> FrontEnd {
+    let server = GrpcServer::new(node);
+    FrontEnd { handler: server.handler(), task: Box::pin(async move { server.run(shutdown).await }) }
 }
 
 /// The generated client. Clones share the connection and the client id.

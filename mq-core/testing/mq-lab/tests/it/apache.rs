@@ -15,7 +15,6 @@ use mq_admin::{Admin, TopicSettings};
 use mq_client::{
     ClientOptions, Message, Producer, PullConsumer, QueueOffset, ReceivedMessage, TransactionCheck, UnixMillis, Verdict,
 };
-use mq_namesrv::{NameServer, NamesrvConfig};
 use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -23,10 +22,9 @@ use mq_protocol::header::QueryMessage;
 use mq_protocol::record;
 use mq_test_support::{BlockingFrameClient, eventually, matching, try_eventually};
 use mq_testkit::apache::{ApacheBroker, ApacheOptions};
+use mq_testkit::cluster::TestNameServer;
 use mq_testkit::process::MqProcess;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// The delay of a timer message that the second broker has to deliver. On a slow machine the first one may deliver it.
@@ -66,7 +64,7 @@ enum BrokerProcess {
     /// Apache's broker with the name server that it needs.
     Apache {
         broker: ApacheBroker,
-        _namesrv: DropGuard,
+        _namesrv: TestNameServer,
     },
     Ours(MqProcess),
 }
@@ -116,12 +114,8 @@ impl TestBroker {
     }
 
     async fn apache(directory: &TempDir) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let namesrv = listener.local_addr().unwrap();
-        let shutdown = CancellationToken::new();
-        let server = NameServer::new(NamesrvConfig::default()).unwrap();
-        let until = shutdown.clone();
-        tokio::spawn(async move { server.run(listener, until).await });
+        let name_server = TestNameServer::start().await.unwrap();
+        let namesrv = name_server.address;
         let mut options = ApacheOptions::new(directory.path());
         options.name_server = Some(namesrv);
         options.configuration = CONFIGURATION.to_owned();
@@ -131,11 +125,7 @@ impl TestBroker {
         }
         let broker = tokio::task::spawn_blocking(|| ApacheBroker::start(options)).await.unwrap().unwrap();
         let address = broker.broker;
-        Self {
-            process: BrokerProcess::Apache { broker, _namesrv: shutdown.drop_guard() },
-            namesrv: namesrv.to_string(),
-            address,
-        }
+        Self { process: BrokerProcess::Apache { broker, _namesrv: name_server }, namesrv: namesrv.to_string(), address }
     }
 
     fn ours(directory: &TempDir) -> Self {

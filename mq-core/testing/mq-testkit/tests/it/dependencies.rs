@@ -84,17 +84,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "shop-lab",
-        &[
-            "mq-client",
-            "mq-admin",
-            "mq-bench",
-            "txn-sdk",
-            "shop-platform",
-            "shop-simulators",
-            "order-service",
-            "flash-sale",
-            "seckill-demo",
-        ],
+        &["mq-client", "mq-admin", "shop-platform", "shop-simulators", "order-service", "flash-sale", "seckill-demo"],
     ),
     (EMBEDDED, &["mq-auth", "mq-net", "mq-store", "mq-namesrv", "mq-broker"]),
     (SUPPORT, &["mq-protocol", "mq-net"]),
@@ -106,6 +96,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "mq-auth",
             "mq-net",
             "mq-store",
+            "mq-broker",
             "mq-namesrv",
             "mq-client",
             "mq-admin",
@@ -134,8 +125,8 @@ const LAB: &str = "mq-lab";
 /// The order service's tests run the simulated third parties.
 /// The flash sale's tests run the order service, and use the launcher's nginx and load generator.
 const TEST_EDGES: &[(&str, &[&str])] = &[
-    ("mq-client", &["mq-broker", "mq-namesrv", "mq-store", "mq-admin"]),
-    ("mq-admin", &["mq-broker", "mq-namesrv", "mq-net", "mq-store"]),
+    ("mq-client", &["mq-store", "mq-admin"]),
+    ("mq-admin", &["mq-broker", "mq-namesrv", "mq-net"]),
     ("txn-sdk", &["mq-net", "mq-admin"]),
     ("txn-checker", &[LAB, "shop-platform"]),
     ("mq-console", &["mq-store"]),
@@ -144,7 +135,7 @@ const TEST_EDGES: &[(&str, &[&str])] = &[
     ("order-service", &["shop-simulators"]),
     ("flash-sale", &["order-service", "seckill-demo"]),
     ("mq-broker", &["mq-namesrv"]),
-    ("mq-grpc", &["mq-namesrv", "mq-store", "mq-client", "mq-admin"]),
+    ("mq-grpc", &["mq-store", "mq-client", "mq-admin"]),
 ];
 
 /// Crates that a crate must not use: (crate, names).

@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
+use mq_broker::Security;
+use mq_namesrv::ControllerConfig;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_test_support::BlockingFrameClient;
 use mq_testkit::cluster::{Cluster, ClusterOptions};
-use tokio_util::sync::CancellationToken;
+use mq_testkit::replica::start_controller;
 
 const PAGE: &str = include_str!("../../../../../docs/reference/protocol.md");
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -84,16 +85,8 @@ async fn every_request_code_is_served_as_the_page_says() -> Result<()> {
     let cluster = Cluster::start(ClusterOptions::default()).await?;
     let broker = cluster.broker;
     let name_server = cluster.name_server;
-    let directory = tempfile::tempdir()?;
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-    let controller = listener.local_addr()?;
-    let config = ControllerConfig {
-        directory: directory.path().into(),
-        address: controller.to_string(),
-        ..ControllerConfig::default()
-    };
-    let server = NameServer::new(NamesrvConfig { controller: Some(config), ..NamesrvConfig::default() })?;
-    tokio::spawn(server.run(listener, CancellationToken::new()));
+    let with_controller = start_controller(ControllerConfig::DEFAULT_HEARTBEAT_TIMEOUT, Security::default()).await;
+    let controller = with_controller.address().parse()?;
     let (requests, wrong) = tokio::task::spawn_blocking(move || -> Result<_> {
         let mut requests = 0;
         let mut wrong = String::new();

@@ -8,8 +8,9 @@ use crate::topics_and_groups::{create, delete, read};
 async fn as_single_broker(group: &Group, machine: usize, body: &'static str) {
     let ReplicaMachine { disk, env, .. } = &group.machines[machine];
     let env = BrokerEnv { backend: Arc::new(disk.clone()), ..env.clone() };
-    let broker =
-        env.start_with(|config| _ = config.apply(&format!("{SETTINGS}enableControllerMode=false")).unwrap()).await;
+    let broker = env
+        .start_with(|config| _ = config.apply(&format!("{REPLICA_SETTINGS}enableControllerMode=false")).unwrap())
+        .await;
     let mut client = broker.connect().await;
     client.send(SendBuilder::to("T").body("deleted")).await;
     call_ok(&mut client, delete("T")).await;

@@ -25,7 +25,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_broker::{BrokerConfig, Listeners, Node, NodeHandle, NodeOptions, RunError, Security, bootstrap_group_on};
+use mq_broker::{BrokerConfig, Node, NodeOptions, RunError, Security, bootstrap_group_on};
 use mq_namesrv::ControllerConfig;
 use mq_protocol::body::to_json;
 use mq_protocol::codes::{request, response};
@@ -35,10 +35,8 @@ use mq_protocol::group::{
 };
 use mq_store::ManualClock;
 use mq_store::backend::{CrashBackend, CrashMode, InjectedFault};
-use mq_test_support::{TIMEOUT, eventually, matching};
-use tokio::sync::oneshot;
-use tokio::time::timeout;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use mq_test_support::{eventually, matching};
+use mq_testkit::replica::{REPLICA_SETTINGS, ReplicaThread};
 
 use self::name_servers::NameServers;
 use self::network::{CutDirection, Network, NetworkFault, ProxyLinkEndpoint};
@@ -46,8 +44,6 @@ use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, START, pulled
 use crate::stalled_disk::{StalledDisk, SyncGate};
 
 const NAME: &str = "broker-a";
-const SETTINGS: &str = "brokerName=broker-a\nenableControllerMode=true\nmappedFileSizeCommitLog=262144\nminFreeDiskBytes=0\n\
-    mappedFileSizeConsumeQueue=20000\nmappedFileSizeTimerLog=65536\nmessageIndexEnable=false\n";
 
 pub(crate) struct Group {
     pub(crate) machines: Vec<ReplicaMachine>,
@@ -64,16 +60,8 @@ pub(crate) struct ReplicaMachine {
     pub(crate) clock: Arc<ManualClock>,
     /// For clients and for slaves. They outlive a process, so that nobody else takes their ports.
     ports: [TcpListener; 2],
-    process: Option<ReplicaProcess>,
+    process: Option<ReplicaThread>,
     pub(crate) env: BrokerEnv,
-}
-
-/// A replica on a runtime of its own, which ends when this is dropped.
-struct ReplicaProcess {
-    node: NodeHandle,
-    shutdown: CancellationToken,
-    alive: DropGuard,
-    ended: oneshot::Receiver<Option<Result<(), RunError>>>,
 }
 
 impl Group {
@@ -120,7 +108,7 @@ impl Group {
                 max_hold: ENDLESS_HOLD,
                 ..Default::default()
             };
-            assert_eq!(config.apply(&format!("{SETTINGS}{settings}")).unwrap(), []);
+            assert_eq!(config.apply(&format!("{REPLICA_SETTINGS}{settings}")).unwrap(), []);
             let own = ProxyLinkEndpoint::Machine(machine);
             for name_server in name_servers.addresses() {
                 config
@@ -157,32 +145,7 @@ impl Group {
         let ReplicaMachine { config, disk, stall, clock, ports, process, .. } = &mut self.machines[machine];
         let disk = StalledDisk { files: disk.clone(), stall: stall.clone() };
         let options = NodeOptions { config: config.clone(), backend: Some(Arc::new(disk)), clock: clock.clone() };
-        let node = Node::open(options).unwrap();
-        let ports = ports.each_ref().map(|port| port.try_clone().unwrap());
-        let (shutdown, killed, (end, ended)) = (CancellationToken::new(), CancellationToken::new(), oneshot::channel());
-        *process = Some(ReplicaProcess {
-            node: node.handle(),
-            shutdown: shutdown.clone(),
-            alive: killed.clone().drop_guard(),
-            ended,
-        });
-        std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            let outcome = runtime.block_on(Box::pin(async {
-                let [clients, slaves] = ports.map(|port| {
-                    port.set_nonblocking(true).unwrap();
-                    tokio::net::TcpListener::from_std(port).unwrap()
-                });
-                killed
-                    .run_until_cancelled(node.run(
-                        Listeners { clients: vec![clients.into()], slaves: Some(slaves.into()), http2: None },
-                        shutdown,
-                    ))
-                    .await
-            }));
-            drop(runtime);
-            let _ = end.send(outcome);
-        });
+        *process = Some(ReplicaThread::start(options, ports, None).unwrap());
     }
 
     /// Ends these machines at the same moment. `mode` says what their disks keep of the bytes that were not synced.
@@ -194,9 +157,7 @@ impl Group {
         }
         for machine in machines {
             let ReplicaMachine { disk, process, .. } = &mut self.machines[*machine];
-            let ReplicaProcess { alive, ended, .. } = process.take().unwrap();
-            drop(alive);
-            timeout(TIMEOUT, ended).await.expect("the killed replica ends").unwrap();
+            process.take().unwrap().kill().await;
             *disk = disk.crash(mode, seed);
         }
     }
@@ -213,8 +174,7 @@ impl Group {
 
     /// Waits until a replica ends by itself.
     async fn ended(&mut self, machine: usize) -> Result<(), RunError> {
-        let ReplicaProcess { alive: _alive, ended, .. } = self.machines[machine].process.take().unwrap();
-        timeout(TIMEOUT, ended).await.expect("the replica ends").unwrap().unwrap()
+        self.machines[machine].process.take().unwrap().join().await
     }
 
     /// Gives a machine that is switched off an empty disk.
@@ -230,7 +190,7 @@ impl Group {
     }
 
     fn status(&self, machine: usize) -> Option<ReplicaStatus> {
-        self.machines[machine].process.as_ref()?.node.broker()?.replica_status()
+        self.machines[machine].process.as_ref()?.status()
     }
 
     pub(crate) fn name_server(&self) -> SocketAddr {

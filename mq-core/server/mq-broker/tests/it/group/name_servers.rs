@@ -4,15 +4,14 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use mq_broker::Security;
-use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
+use mq_namesrv::ControllerConfig;
 use mq_protocol::codes::response;
 use mq_protocol::command::Command;
 use mq_test_support::FrameClient;
-use tokio::task::JoinHandle;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use mq_testkit::cluster::{TestNameServer, test_directory};
+use mq_testkit::replica::{name_server_config, share_port};
 
 use super::network::{Network, ProxyLinkEndpoint};
-use crate::harness::BrokerEnv;
 
 /// Tests ask in loops, and each query makes a leader contact its peers. Without a pause they would get in the way of elections.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
@@ -24,7 +23,7 @@ struct RestartableNameServer {
     port: TcpListener,
     config: ControllerConfig,
     security: Security,
-    running: Option<(DropGuard, JoinHandle<std::io::Result<()>>)>,
+    running: Option<TestNameServer>,
 }
 
 impl NameServers {
@@ -40,8 +39,7 @@ impl NameServers {
             );
         }
         let server = |(port, address): (TcpListener, &String)| {
-            // The harness keeps the directory until the test's thread ends.
-            let directory = BrokerEnv::new().directory.path().into();
+            let directory = test_directory().unwrap().path().into();
             let config = ControllerConfig {
                 directory,
                 address: address.clone(),
@@ -73,23 +71,12 @@ impl NameServers {
 
     pub(super) fn power_on(&mut self, number: usize) {
         let RestartableNameServer { port, config, security, running } = &mut self.0[number];
-        let port = port.try_clone().unwrap();
-        port.set_nonblocking(true).unwrap();
-        let server = NameServer::new(NamesrvConfig {
-            controller: Some(config.clone()),
-            authentication: security.authentication,
-            tls: security.tls.clone(),
-            ..NamesrvConfig::default()
-        });
-        let stop = CancellationToken::new();
-        let task = tokio::spawn(server.unwrap().run(tokio::net::TcpListener::from_std(port).unwrap(), stop.clone()));
-        *running = Some((stop.drop_guard(), task));
+        let config = name_server_config(config.clone(), security.clone());
+        *running = Some(TestNameServer::start_on(share_port(port).unwrap(), config).unwrap());
     }
 
     pub(super) async fn stop(&mut self, number: usize) {
-        let (runs, task) = self.0[number].running.take().unwrap();
-        drop(runs);
-        task.await.unwrap().unwrap();
+        self.0[number].running.take().unwrap().stop().await.unwrap();
     }
 
     /// Asks the running name servers in turn. Returns the number of the leader and its response, if one leads now.

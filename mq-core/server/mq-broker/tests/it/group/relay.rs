@@ -1,11 +1,14 @@
 //! A client keeps its one address and its one connection, whoever leads.
 
+use mq_broker::Listeners;
 use mq_protocol::body::{self, ConsumerData, ConsumerIds, HeartbeatData, ProducerData};
 use mq_protocol::header::GetConsumerList;
 use mq_protocol::record;
 use mq_protocol::rejections::IN_DOUBT;
 use mq_protocol::sys_flag::TRANSACTION_COMMIT;
 use mq_test_support::eventually;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::harness::{SendBuilder, end};

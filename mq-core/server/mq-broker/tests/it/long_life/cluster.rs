@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use mq_broker::tier::testing::BucketFault;
-use mq_namesrv::{NameServer, NamesrvConfig};
 use mq_protocol::body::{
     self, ConsumeType, ConsumerData, HeartbeatData, ProducerData, Subscription, SubscriptionGroupConfig,
 };
@@ -16,8 +15,7 @@ use mq_protocol::ids::UnixMillis;
 use mq_protocol::message_id::parse_offset_id;
 use mq_store::Backend;
 use mq_test_support::{equal, eventually};
-use tokio::net::TcpListener;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use mq_testkit::cluster::TestNameServer;
 
 use super::bucket::SharedBucket;
 use super::consumers::{DEAD_LETTERS, POPPERS, PULLERS, RETRIES, read_queue};
@@ -171,21 +169,20 @@ pub(super) struct Cluster {
     /// The archive of the first shard. `None`: the tier is off.
     pub(super) bucket: Option<SharedBucket>,
     name_server: SocketAddr,
-    _name_server_runs: DropGuard,
+    /// `None`: the replica group has the name server.
+    _own_name_server: Option<TestNameServer>,
 }
 
 impl Cluster {
     pub(super) async fn start(topology: Topology, has_tier: bool) -> Self {
         let bucket = has_tier.then(SharedBucket::new);
-        let stop = CancellationToken::new();
+        let mut own_name_server = None;
         let (shard, name_server) = if topology == Topology::Group {
             let shard = Shard::start_group(bucket.as_ref()).await;
             let name_server = shard.group().name_server();
             (shard, name_server)
         } else {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let name_server = listener.local_addr().unwrap();
-            tokio::spawn(NameServer::new(NamesrvConfig::default()).unwrap().run(listener, stop.clone()));
+            let name_server = own_name_server.insert(TestNameServer::start().await.unwrap()).address;
             (Shard::start_standalone("broker-a", topology, name_server, START, bucket.as_ref()).await, name_server)
         };
         let mut first = ShardUnderTest::new(shard, Duration::ZERO, has_tier).await;
@@ -199,7 +196,7 @@ impl Cluster {
             call_ok(&mut first.client, request).await;
         }
         first.heartbeat().await;
-        Self { subjects: vec![first], bucket, name_server, _name_server_runs: stop.drop_guard() }
+        Self { subjects: vec![first], bucket, name_server, _own_name_server: own_name_server }
     }
 
     pub(super) fn now(&self) -> Duration {

@@ -1,7 +1,6 @@
 //! A slave copies from a master whose address for clients it cannot reach.
 
-use mq_namesrv::{NameServer, NamesrvConfig};
-use tokio_util::sync::CancellationToken;
+use mq_testkit::cluster::TestNameServer;
 
 use super::*;
 use crate::harness::SendBuilder;
@@ -9,11 +8,8 @@ use crate::harness::SendBuilder;
 #[tokio::test]
 async fn a_slave_copies_log_and_tables_through_broker_ip2_or_ha_master_address() {
     for has_ip2 in [true, false] {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let name_server = format!("namesrvAddr={}\n", listener.local_addr().unwrap());
-        let stop = CancellationToken::new();
-        let _stops_the_name_server = stop.clone().drop_guard();
-        tokio::spawn(NameServer::new(NamesrvConfig::default()).unwrap().run(listener, stop));
+        let server = TestNameServer::start().await.unwrap();
+        let name_server = format!("namesrvAddr={}\n", server.address);
         // The master listens on 127.0.0.1 only.
         let ip2 = if has_ip2 { "brokerIP2=127.0.0.1" } else { "" };
         let master = master(&BrokerEnv::new(), &format!("{SYNC}{name_server}brokerIP1=127.0.0.2\n{ip2}")).await;
