@@ -44,9 +44,9 @@ pub use peers::connection::{CheckScope, ClientProtocol, Connection, ConnectionId
 pub use remoting::{requirement_of_request, respond_while_opening};
 pub use service::{
     BrokerSettingsSnapshot, CallLabels, HeartbeatRequest, ManualLogCleanupReport, MasterQueues, OffsetCommitAckMode,
-    Operation, PendingResult, PopReceipt, PopResult, PopStatus, PullOutcome, PullResult, RecallRequest, ReceiveRequest,
-    ReceivedBatch, ReceivedMessage, Route, SendProperties, SendReceipt, SendRequest, Service, TablePage,
-    VerdictRequest, VisibilityChange, check_filter_size,
+    Operation, PendingResult, PopReceipt, RecallRequest, ReceiveRequest, ReceivedBatch, ReceivedMessage, Route,
+    SendProperties, SendReceipt, SendRequest, Service, SettleResult, Settlement, TablePage, VerdictRequest,
+    VisibilityChange, check_filter_size,
 };
 pub use tables::assignment::MessageRequestModeMap;
 pub use tables::config_file::ConfigSaveError;

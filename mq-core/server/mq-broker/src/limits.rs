@@ -64,6 +64,8 @@ pub const MAX_POLL: Duration = Duration::from_secs(60);
 /// The longest invisible time, as in Apache's proxy. The log keeps messages in flight, so that without this limit one
 /// pop could prevent all cleaning.
 pub const MAX_INVISIBLE: Duration = Duration::from_secs(12 * 3600);
+/// Limit of the receipts that one request settles. Each gets its own record in the revive topic.
+pub const MAX_RECEIPTS: usize = 1024;
 /// How long after its pop a consumer may still change a message's invisible time. Otherwise one consumer that renews
 /// forever would prevent all cleaning.
 pub const MAX_RENEWAL: Duration = Duration::from_secs(24 * 3600);

@@ -2,23 +2,28 @@
 //!
 //! A message is converted only when the stream asks for it. So flow control limits the memory of inflated bodies.
 
-use mq_broker::{ReceivedBatch, ReceivedMessage};
+use std::fmt::Write as _;
+
+use mq_broker::{ReceivedBatch, ReceivedMessage, Settlement};
 use mq_grpc_api::time::to_proto_duration;
 use mq_grpc_api::v2::{self, Language};
 use prost::Message as _;
 use tracing::warn;
 
 use crate::call::Call;
-use crate::message::outgoing::{inflated_body, to_message};
+use crate::message::outgoing::{BodyDigest, inflated_body, to_message};
 
 /// The official clients for Node and Rust fail on a response of 4 MiB. Its envelope takes five bytes.
 const SMALL_CLIENT_LIMIT: usize = (4 << 20) - 5;
+/// Room for an ordinary receipt handle, so that its text does not grow word by word.
+const HANDLE_BYTES: usize = 96;
 
 /// Yields the messages of a batch. Dropping it before its end returns all of them to their group, because a client
 /// discards a stream that breaks off.
 pub(crate) struct Delivery {
     call: Call,
     batch: ReceivedBatch,
+    digest: BodyDigest,
     /// How many messages of the batch have been converted.
     converted: usize,
     /// The first message is converted early, because the status says whether there is one.
@@ -28,7 +33,8 @@ pub(crate) struct Delivery {
 impl Delivery {
     /// Returns `None` if the batch has no message that can be delivered.
     pub(crate) fn new(call: Call, batch: ReceivedBatch) -> Option<Self> {
-        let mut delivery = Self { call, batch, converted: 0, first: None };
+        let digest = BodyDigest::for_client(call.session.membership().language());
+        let mut delivery = Self { call, batch, digest, converted: 0, first: None };
         delivery.first = Some(Box::new(delivery.next()?));
         Some(delivery)
     }
@@ -43,7 +49,7 @@ impl Iterator for Delivery {
         }
         while let Some(received) = self.batch.messages().get(self.converted) {
             self.converted += 1;
-            if let Some(message) = convert(&self.call, received) {
+            if let Some(message) = convert(&self.call, received, self.digest) {
                 return Some(message);
             }
         }
@@ -62,7 +68,7 @@ impl Drop for Delivery {
 }
 
 /// Returns `None` for a body that cannot be inflated. No attempt could succeed, so it becomes a dead letter at once.
-fn convert(call: &Call, received: &ReceivedMessage) -> Option<v2::Message> {
+fn convert(call: &Call, received: &ReceivedMessage, digest: BodyDigest) -> Option<v2::Message> {
     let ReceivedMessage { stored, receipt, failed_attempts } = received;
     let body = match inflated_body(&stored.message, call.service().config().max_message_bytes) {
         Ok(body) => body,
@@ -76,9 +82,10 @@ fn convert(call: &Call, received: &ReceivedMessage) -> Option<v2::Message> {
         }
     };
     let handle = &receipt.handle;
-    let mut message = to_message(stored, body);
+    let mut message = to_message(stored, body, digest);
     let system = message.system_properties.get_or_insert_default();
-    system.receipt_handle = Some(handle.to_string());
+    let text = system.receipt_handle.insert(String::with_capacity(HANDLE_BYTES));
+    write!(text, "{handle}").expect("a string takes any text");
     system.invisible_duration = Some(to_proto_duration(handle.expires_at().since(handle.pop_time)));
     system.delivery_attempt = Some(failed_attempts.saturating_add(1));
     warn_if_too_large(call, &message);
@@ -88,7 +95,8 @@ fn convert(call: &Call, received: &ReceivedMessage) -> Option<v2::Message> {
 fn move_to_dead_letters(call: Call, received: &ReceivedMessage) {
     let receipt = call.session.leases.take(received.receipt.clone());
     call.broker.tasks.clone().spawn(async move {
-        if let Err(error) = call.service().dead_letter(call.connection(), &receipt).await {
+        if let Err(error) = call.service().settle_one(call.connection(), receipt.clone(), Settlement::DeadLetter).await
+        {
             warn!(%error, topic = %receipt.topic, "an unreadable message is not moved yet, and comes again");
         }
     });

@@ -170,7 +170,12 @@ impl Leases {
     }
 
     fn remove(&self, receipt: &PopReceipt) -> Option<Lease> {
-        match self.0.lock().by_message.entry(LeaseKey::new(receipt)) {
+        let mut table = self.0.lock();
+        // A simple consumer has no leases, so its calls need no key.
+        if table.by_message.is_empty() {
+            return None;
+        }
+        match table.by_message.entry(LeaseKey::new(receipt)) {
             Entry::Occupied(lease) if lease.get().is_named_by(receipt) => Some(lease.remove()),
             _ => None,
         }

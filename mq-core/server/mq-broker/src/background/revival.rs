@@ -16,8 +16,8 @@ use mq_store::{AppendError, ReadError};
 use tracing::warn;
 
 use crate::broker::{Broker, PoppedMessageReads};
-use crate::delivery::pop::{ExpiredPopCheckpoint, PopCheckpointId, dead_letter_copy, retry_copy};
-use crate::error::BrokerError;
+use crate::delivery::pop::{ExpiredPopCheckpoint, PopCheckpointId, retry_copy};
+use crate::error::{BrokerError, ErrorKind};
 use crate::notifier::Notifier;
 use crate::tables::topics::TopicError;
 
@@ -174,28 +174,22 @@ impl ReviveBatch<'_> {
         let Self { broker, now, .. } = *self;
         let group_queue = &expired.id.group_queue;
         let pop_time = expired.id.pop_time;
-        let store_host = broker.log.store_host;
-        let topic = match action {
-            ReviveAction::Retry if PopTopicKind::from_topic(&group_queue.topic) != PopTopicKind::Normal => {
-                group_queue.topic.to_string()
-            }
-            ReviveAction::Retry => {
-                let mark = broker.delivery.pops.config.retry_topic_kind();
-                broker
-                    .metadata
-                    .topics
-                    .pop_retry(mark.topic(&group_queue.topic, &group_queue.group), now)?
-                    .topic_name
-                    .clone()
-            }
-            ReviveAction::DeadLetter => {
-                let dead_letters = broker.metadata.topics.dead_letter(&group_queue.group, now)?;
-                let topic = &dead_letters.topic_name;
-                return Ok(Some(dead_letter_copy(store_host, stored, topic, pop_time, &group_queue.group)));
-            }
+        match action {
+            ReviveAction::Retry => {}
+            ReviveAction::DeadLetter => match broker.popped_dead_letter(&group_queue.group, &stored, pop_time) {
+                // The dead letters are not writable, so the message gets another attempt.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+                dead_letter => return Ok(dead_letter?),
+            },
             ReviveAction::Discard | ReviveAction::Postpone(_) => return Ok(None),
+        }
+        let topic = if PopTopicKind::from_topic(&group_queue.topic) == PopTopicKind::Normal {
+            let name = broker.delivery.pops.config.retry_topic_kind().topic(&group_queue.topic, &group_queue.group);
+            broker.metadata.topics.pop_retry(name, now)?.topic_name.clone()
+        } else {
+            group_queue.topic.to_string()
         };
-        let copy = retry_copy(store_host, stored, &topic, pop_time);
+        let copy = retry_copy(broker.log.store_host, stored, &topic, pop_time);
         Ok(Some(Message { reconsume_times: copy.reconsume_times - i32::from(expired.is_suspended), ..copy }))
     }
 

@@ -5,6 +5,7 @@ mod archive;
 mod archive_files;
 mod config_update;
 mod control_records;
+mod dead_letter;
 mod errors;
 mod group_progress;
 mod leader_state;

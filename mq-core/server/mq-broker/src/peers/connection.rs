@@ -69,7 +69,7 @@ pub(crate) enum PollResumeTarget {
     Nobody,
     /// The connection's session gets a [`ReadyPoll`], and knows the request by this number.
     Session(u64),
-    /// The task that awaits the operation continues it.
+    /// The task that awaits a pop continues it. No task awaits a pull.
     Task,
 }
 

@@ -42,6 +42,11 @@ pub(crate) struct PopOptions {
 }
 
 impl PopRequest {
+    /// Makes a request that takes no messages and ignores their order.
+    pub(crate) fn new(group: &str, topic: &str, queue_id: Option<QueueId>) -> Self {
+        Self { topic: topic.into(), group: group.into(), queue_id, order: false, attempt_id: None, pop: None }
+    }
+
     fn wants(&self, tags_code: i64) -> bool {
         self.pop.as_ref().is_none_or(|options| options.selector.may_match(tags_code))
     }
@@ -218,14 +223,7 @@ mod tests {
     use super::*;
 
     fn hold(polls: &HeldPops, connection: &Connection, group: &str) -> Option<PollLimitError> {
-        let request = PopRequest {
-            topic: "T".into(),
-            group: group.into(),
-            queue_id: None,
-            order: false,
-            attempt_id: None,
-            pop: None,
-        };
+        let request = PopRequest::new(group, "T", None);
         let poll =
             Box::new(PendingPop { waiter: PollResumeTarget::Session(0), request, since: Instant::now(), until: None });
         let held = HeldPop { connection: connection.clone(), poll, task: None };

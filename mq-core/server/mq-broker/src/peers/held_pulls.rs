@@ -6,7 +6,6 @@
 use mq_protocol::ByteString;
 use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_store::MessageArrival;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::limits::{MAX_HELD_PER_CONNECTION, MAX_HELD_PULLS};
@@ -20,8 +19,6 @@ pub(crate) type QueueKey = (ByteString, QueueId);
 pub(crate) struct HeldPull {
     pub(crate) connection: Connection,
     pub(crate) pull: Box<PendingPull>,
-    /// The task that awaits the pull. `None`: the connection's session gets it back.
-    pub(crate) task: Option<oneshot::Sender<Box<PendingPull>>>,
 }
 
 impl HeldPull {
@@ -36,10 +33,7 @@ impl LongPoll for HeldPull {
     }
 
     fn wake(self) {
-        match self.task {
-            Some(task) => _ = task.send(self.pull),
-            None => self.connection.wake([ReadyPoll::Pull(self.pull)]),
-        }
+        self.connection.wake([ReadyPoll::Pull(self.pull)]);
     }
 }
 
@@ -115,10 +109,9 @@ fn take_where(
 }
 
 fn wake_all(mut woken: Vec<HeldPull>) {
-    woken.extract_if(.., |held| held.task.is_some()).for_each(LongPoll::wake);
     woken.sort_by_key(|held| held.connection.id());
     let mut woken = woken.into_iter().peekable();
-    while let Some(HeldPull { connection, pull, .. }) = woken.next() {
+    while let Some(HeldPull { connection, pull }) = woken.next() {
         let others = std::iter::from_fn(|| woken.next_if(|held| held.connection == connection));
         let pulls = std::iter::once(pull).chain(others.map(|held| held.pull));
         connection.wake(pulls.map(ReadyPoll::Pull));
@@ -155,7 +148,7 @@ mod tests {
             hold: Duration::from_secs(20),
             until: None,
         };
-        let held = HeldPull { connection: connection.clone(), pull: Box::new(pull), task: None };
+        let held = HeldPull { connection: connection.clone(), pull: Box::new(pull) };
         pulls.hold(held, Instant::now() + Duration::from_secs(20)).is_ok()
     }
 

@@ -7,7 +7,7 @@
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 
-use super::handlers::{admin, consume, describe, groups, lite, produce, queries, replica, users};
+use super::handlers::{admin, consume, describe, groups, lite, produce, queries, replica, settle, users};
 use super::reply::HandlerResult;
 use crate::broker::Requirement;
 use crate::error::{BrokerError, ErrorKind};
@@ -50,8 +50,8 @@ fn find(code: i32) -> Option<RequestTableRow> {
         PEEK_MESSAGE => single(Peek, consume::peek),
         POLLING_INFO => single(Peek, consume::polling_info),
         ACK_MESSAGE | BATCH_ACK_MESSAGE => RequestTableRow { operation: Ack, handler: RequestHandlerKind::Ack },
-        CHANGE_MESSAGE_INVISIBLETIME => single(ChangeInvisibleTime, consume::change_invisible_time),
-        CONSUMER_SEND_MSG_BACK => single(SendBack, consume::send_back),
+        CHANGE_MESSAGE_INVISIBLETIME => single(ChangeInvisibleTime, settle::change_invisible_time),
+        CONSUMER_SEND_MSG_BACK => single(SendBack, settle::send_back),
         QUERY_ASSIGNMENT => single(QueryAssignment, groups::assignment),
         HEART_BEAT => single(Heartbeat, groups::heartbeat),
         UNREGISTER_CLIENT => single(Unregister, groups::unregister),

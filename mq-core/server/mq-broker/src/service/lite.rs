@@ -14,8 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{debug, warn};
 
 use super::completion::{after_read, ready};
-use super::pop::admit_invisible_time;
-use super::read_rules::check_restrictions;
+use super::read_rules::admit_read;
 use super::receipts::{check_handle, millis};
 use super::{
     Completion, CompletionResult, Operation, PendingResult, PopReceipt, ReceivedMessage, Service, VisibilityChange,
@@ -117,7 +116,7 @@ fn pop(
     }
     broker.authorize(&from, Operation::Pop.requirement(), [Target::GroupAndTopic(&request.group, &request.topic)])?;
     let (settings, config) = binding(broker, &request.group, &request.topic)?;
-    check_restrictions(&broker.settings, &broker.metadata, &broker.peers.clients, &request.group, &request.topic)?;
+    admit_read(broker, &request.group, &request.topic)?;
     let parent = broker.delivery.lite.get_or_create(&request.topic);
     let context = broker.lite_context(&request.topic);
     // This step lets a pop see the messages whose producers had their receipts before it began.
@@ -205,7 +204,7 @@ fn received(
     };
     ReceivedMessage {
         stored: StoredMessage { queue_offset: offset, ..stored },
-        receipt: PopReceipt { group: request.group.clone(), topic: request.topic.clone(), handle },
+        receipt: PopReceipt::new(request.group.clone(), request.topic.clone(), handle),
         failed_attempts: message.attempts.saturating_sub(1).cast_signed(),
     }
 }
@@ -216,18 +215,20 @@ pub(super) struct LiteReceipt<'r> {
     receipt: &'r PopReceipt,
     parent: Arc<LiteParent>,
     name: LiteName,
-    pub(super) id: LiteDeliveryId,
+    id: LiteDeliveryId,
 }
 
 impl<'r> LiteReceipt<'r> {
-    /// `None`: the receipt is an ordinary one.
-    pub(super) fn new(broker: &'r Broker, receipt: &'r PopReceipt) -> Result<Option<Self>, BrokerError> {
-        let Some(name) = receipt.handle.lite_topic.as_deref() else { return Ok(None) };
+    pub(super) fn new(broker: &'r Broker, receipt: &'r PopReceipt, name: &str) -> Result<Self, BrokerError> {
         let (_, log_offset) = check_handle(broker, &receipt.handle)?;
         let parent = broker.delivery.lite.get(&receipt.topic).filter(|_| lite::is_valid_name(name));
         let parent = parent.ok_or_else(|| BrokerError::invalid_receipt(NOT_IN_FLIGHT))?;
         let id = LiteDeliveryId { log_offset, pop_time: receipt.handle.pop_time };
-        Ok(Some(Self { broker, receipt, parent, name: name.into(), id }))
+        Ok(Self { broker, receipt, parent, name: name.into(), id })
+    }
+
+    pub(super) fn read(&self) -> Result<LogRead<Option<StoredMessage>>, BrokerError> {
+        Ok(self.broker.log.message_at(self.id.log_offset)?)
     }
 
     pub(super) fn is_in_flight(&self) -> bool {
@@ -245,7 +246,6 @@ impl<'r> LiteReceipt<'r> {
 
     /// Returns the new handle, which keeps its pop time.
     pub(super) fn change(&self, change: VisibilityChange) -> Result<ReceiptHandle, BrokerError> {
-        admit_invisible_time(millis(change.invisible_time))?;
         let visible_at = self.broker.clock.now().plus(change.invisible_time);
         if !self.parent.change(&self.receipt.group, &self.name, self.id, visible_at, change.is_suspended) {
             return Err(BrokerError::invalid_receipt(NOT_IN_FLIGHT));

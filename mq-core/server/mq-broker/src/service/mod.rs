@@ -4,7 +4,6 @@
 //! Nothing here knows a frame, a request code or a status code. `operation.rs` has what each operation requires.
 
 mod access;
-mod ack;
 mod append;
 mod assignment;
 mod barrier;
@@ -32,6 +31,7 @@ mod routes;
 mod send;
 mod send_back;
 mod send_rules;
+mod settle;
 mod transaction;
 
 use std::net::SocketAddr;
@@ -39,7 +39,6 @@ use std::sync::Arc;
 
 use mq_auth::Principal;
 
-pub(crate) use self::ack::AckRequest;
 pub use self::append::SendReceipt;
 pub(crate) use self::append::{AppendBatch, AppendResult};
 pub(crate) use self::commit::{CommitResult, CommitWaitQueue, ReplicationOutcome};
@@ -51,14 +50,18 @@ pub use self::offsets::OffsetCommitAckMode;
 pub use self::operation::Operation;
 pub(crate) use self::operators::read_closed_log;
 pub use self::operators::{BrokerSettingsSnapshot, ManualLogCleanupReport, TablePage};
-pub use self::pop_scan::{PopResult, PopStatus};
-pub use self::pull::{PullOutcome, PullResult};
+pub(crate) use self::pop::PopMode;
+pub use self::pop::ReceiveRequest;
+pub(crate) use self::pop_scan::{PopResult, PopStatus};
+pub(crate) use self::pull::{PullFilterRequest, PullOutcome, PullRequest, PullResult};
 pub use self::read_rules::check_filter_size;
 pub use self::recall::RecallRequest;
-pub use self::receipts::{PopReceipt, VisibilityChange};
-pub use self::receive::{ReceiveRequest, ReceivedBatch, ReceivedMessage};
+pub use self::receipts::PopReceipt;
+pub use self::receive::{ReceivedBatch, ReceivedMessage};
 pub use self::routes::{MasterQueues, Route};
 pub use self::send::{SendProperties, SendRequest};
+pub(crate) use self::send_back::{NextAttempt, SendBackRequest};
+pub use self::settle::{SettleResult, Settlement, VisibilityChange};
 pub(crate) use self::transaction::VerdictBatch;
 pub use self::transaction::VerdictRequest;
 use crate::broker::{Broker, Target};

@@ -4,104 +4,89 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::ByteString;
-use mq_protocol::body::{PoppedMessageQuery, PoppedMessageState, Subscription};
-use mq_protocol::header::{Notification, PeekMessage, PollingInfo, PopMessage};
-use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
+use mq_protocol::body::{PoppedMessageQuery, PoppedMessageState, SubscriptionGroupConfig};
+use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::pop::MAX_MESSAGES;
+use mq_protocol::{ByteString, lite};
 use mq_store::Clock;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::completion::{after_read, ready};
-use super::hold::HeldPollReceiver;
+use super::hold::AwaitedPop;
+use super::lite::await_lite_pop;
 use super::pop_scan::{self, PopReadTier};
 use super::pull_rules::check_filter_enabled;
-use super::read_rules::{check_filter_size, check_restrictions};
+use super::read_rules::{admit_read, subscription};
+use super::receipts::millis;
 use super::{Completion, CompletionResult, Operation, PendingResult, PopResult, PopStatus, Service};
-use crate::broker::{Broker, LogRead, MetadataTables, PeerRegistries, QueueReader, ReplicationState, Settings, Target};
+use crate::broker::{Broker, LogRead, QueueReader, Target};
+use crate::delivery::lite::LitePopRequest;
 use crate::delivery::pop::GroupQueue;
 use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_INVISIBLE;
-use crate::peers::clients::Clients;
 use crate::peers::connection::{Connection, PollResumeTarget};
 use crate::peers::held_pops::{HeldPop, PendingPop, PopOptions, PopRequest};
 use crate::peers::selector::MessageSelector;
 
-/// A request that arrives this long after its client's wait has ended is rejected.
-const MAX_LATENESS: Duration = Duration::from_millis(500);
-/// No request waits longer in an open connection. A longer delay means that the client's clock differs.
-const MAX_REQUEST_AGE: Duration = Duration::from_secs(60);
 /// How long a pop waits for a pending read before it tries its other queues.
 const PENDING_READ_WAIT: Duration = Duration::from_millis(200);
+/// The unit of a group's `consumeTimeoutMinute`.
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A consumer's pop. A held pop keeps these texts, so they must not be slices of a receive buffer.
+#[derive(Clone, Debug)]
+pub struct ReceiveRequest {
+    pub group: ByteString,
+    pub topic: ByteString,
+    /// `TAG` or `SQL92`.
+    pub filter_type: ByteString,
+    pub filter: String,
+    /// A pop returns at most [`MAX_MESSAGES`], whatever this says.
+    pub max_messages: usize,
+    /// `None`: the group's `consumeTimeoutMinute` applies.
+    pub invisible_time: Option<Duration>,
+    /// How long to wait for a message.
+    pub wait: Duration,
+    /// In an orderly group, a request with the id of the last one gets its messages again.
+    pub attempt_id: Option<ByteString>,
+    /// A new group starts at the oldest message instead of the end, unless its `consume.from` decides that.
+    pub from_first: bool,
+}
+
+/// Who decides how a pop reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PopMode {
+    /// The client chooses the queue and the order, and compares the tags again, as remoting clients do.
+    Direct { queue_id: Option<QueueId>, is_orderly: bool, waiter: PollResumeTarget },
+    /// The group's settings say whether the pop is orderly or reads lite topics. A task awaits it.
+    Managed,
+}
 
 impl Service {
-    /// Takes messages and hides them from the group for their invisible time. It waits for one if the header asks for
-    /// that.
-    pub fn pop(&self, from: &Connection, header: &PopMessage) -> PendingResult<'_, PopResult> {
-        self.start_pop(from, header, PollResumeTarget::Task)
+    /// Takes messages and hides them from the group for their invisible time. It waits if there are none.
+    pub(crate) fn pop(
+        &self,
+        from: &Connection,
+        request: &ReceiveRequest,
+        mode: PopMode,
+    ) -> PendingResult<'_, PopResult> {
+        self.begin(from, Operation::Pop, [Target::GroupAndTopic(&request.group, &request.topic)])
+            .run(|broker| start(broker, from, request, mode))
     }
 
     /// Waits like a pop, and takes nothing. The status tells whether a pop would find a message.
-    pub fn notification(&self, from: &Connection, header: &Notification) -> PendingResult<'_, PopResult> {
-        self.start_notification(from, header, PollResumeTarget::Task)
-    }
-
-    pub(crate) fn start_pop(
+    pub(crate) fn notification(
         &self,
         from: &Connection,
-        header: &PopMessage,
+        request: PopRequest,
+        wait: Duration,
         waiter: PollResumeTarget,
     ) -> PendingResult<'_, PopResult> {
-        self.begin(from, Operation::Pop, [Target::GroupAndTopic(&header.consumer_group, &header.topic)]).run(|broker| {
-            let wait =
-                PopPollTiming::new(&*broker.clock, broker.settings.config.max_poll, header.born_time, header.poll_time);
-            if wait.is_too_late() {
-                return Err(BrokerError::poll_too_late());
-            }
-            resume(
-                broker,
-                from,
-                wait.poll(
-                    &broker.replication,
-                    accept(&broker.settings, &broker.metadata, &broker.peers, header)?,
-                    waiter,
-                ),
-            )
-        })
-    }
-
-    pub(crate) fn start_notification(
-        &self,
-        from: &Connection,
-        header: &Notification,
-        waiter: PollResumeTarget,
-    ) -> PendingResult<'_, PopResult> {
-        self.begin(from, Operation::Notification, [Target::GroupAndTopic(&header.consumer_group, &header.topic)]).run(
+        self.begin(from, Operation::Notification, [Target::GroupAndTopic(&request.group, &request.topic)]).run(
             |broker| {
-                check_queue(
-                    &broker.settings,
-                    &broker.metadata,
-                    &broker.peers.clients,
-                    &header.consumer_group,
-                    &header.topic,
-                    header.queue_id,
-                )?;
-                let request = PopRequest {
-                    order: header.order.unwrap_or(false),
-                    attempt_id: header.attempt_id.as_ref().map(detach),
-                    ..base_request(&header.topic, &header.consumer_group, header.queue_id)
-                };
-                resume(
-                    broker,
-                    from,
-                    PopPollTiming::new(
-                        &*broker.clock,
-                        broker.settings.config.max_poll,
-                        header.born_time,
-                        header.poll_time,
-                    )
-                    .poll(&broker.replication, request, waiter),
-                )
+                admit_queue(broker, &request.group, &request.topic, request.queue_id)?;
+                try_poll(broker, from, new_poll(broker, request, wait, waiter))
             },
         )
     }
@@ -117,19 +102,16 @@ impl Service {
     }
 
     /// Returns the messages that the next pop would see. It takes nothing and does not wait.
-    pub fn peek(&self, from: &Connection, header: PeekMessage) -> PendingResult<'_, PopResult> {
-        self.begin(from, Operation::Peek, [Target::GroupAndTopic(&header.consumer_group, &header.topic)]).run_blocking(
+    pub(crate) fn peek(
+        &self,
+        from: &Connection,
+        request: PopRequest,
+        max_messages: usize,
+    ) -> PendingResult<'_, PopResult> {
+        self.begin(from, Operation::Peek, [Target::GroupAndTopic(&request.group, &request.topic)]).run_blocking(
             move |broker| {
-                check_queue(
-                    &broker.settings,
-                    &broker.metadata,
-                    &broker.peers.clients,
-                    &header.consumer_group,
-                    &header.topic,
-                    header.queue_id,
-                )?;
-                let request = base_request(&header.topic, &header.consumer_group, header.queue_id);
-                let messages = usize::try_from(header.max_msg_nums).unwrap_or(0).clamp(1, MAX_MESSAGES);
+                admit_queue(broker, &request.group, &request.topic, request.queue_id)?;
+                let messages = max_messages.clamp(1, MAX_MESSAGES);
                 let mut reader = QueueReader::default();
                 let result = pop_scan::peek(broker, &request, messages, &mut reader)?;
                 if !reader.is_pending() {
@@ -142,25 +124,18 @@ impl Service {
         )
     }
 
-    /// Returns how many pops wait for a queue.
-    pub fn waiting_pops(&self, from: &Connection, header: &PollingInfo) -> PendingResult<'_, usize> {
-        self.begin(from, Operation::Peek, [Target::GroupAndTopic(&header.consumer_group, &header.topic)]).run(
-            |broker| {
-                check_queue(
-                    &broker.settings,
-                    &broker.metadata,
-                    &broker.peers.clients,
-                    &header.consumer_group,
-                    &header.topic,
-                    header.queue_id,
-                )?;
-                ready(broker.peers.held.pops.waiting(
-                    &header.topic,
-                    &header.consumer_group,
-                    PopMessage::queue(header.queue_id),
-                ))
-            },
-        )
+    /// Returns how many pops wait for a queue. `None` stands for the pops that read any queue.
+    pub fn waiting_pops(
+        &self,
+        from: &Connection,
+        group: &str,
+        topic: &str,
+        queue_id: Option<QueueId>,
+    ) -> PendingResult<'_, usize> {
+        self.begin(from, Operation::Peek, [Target::GroupAndTopic(group, topic)]).run(|broker| {
+            admit_queue(broker, group, topic, queue_id)?;
+            ready(broker.peers.held.pops.waiting(&topic.into(), &group.into(), queue_id))
+        })
     }
 
     /// Returns whether a group has a message in flight.
@@ -178,130 +153,101 @@ impl Service {
     }
 }
 
-fn accept(
-    settings: &Settings,
-    metadata: &MetadataTables,
-    peers: &PeerRegistries,
-    header: &PopMessage,
-) -> Result<PopRequest, BrokerError> {
-    if usize::try_from(header.max_msg_nums).is_ok_and(|messages| messages > MAX_MESSAGES) {
-        return Err(BrokerError::too_many_to_pop(header.max_msg_nums));
-    }
-    check_queue(settings, metadata, &peers.clients, &header.consumer_group, &header.topic, header.queue_id)?;
-    Ok(PopRequest {
-        order: header.order.unwrap_or(false),
-        attempt_id: header.attempt_id.as_ref().map(detach),
-        pop: Some(PopOptions {
-            max_messages: usize::try_from(header.max_msg_nums).unwrap_or(0).max(1),
-            invisible_time: admit_invisible_time(header.invisible_time)?,
-            from_last: header.init_mode != PopMessage::INIT_AT_FIRST,
-            selector: selector(settings, peers, header)?,
-        }),
-        ..base_request(&header.topic, &header.consumer_group, header.queue_id)
-    })
-}
-
-/// Makes a request that only checks whether a message is available, without ordering.
-pub(super) fn base_request(topic: &ByteString, group: &ByteString, queue_id: i32) -> PopRequest {
-    let topic = detach(topic);
-    let group = detach(group);
-    let queue_id = PopMessage::queue(queue_id);
-    PopRequest { topic, group, queue_id, order: false, attempt_id: None, pop: None }
-}
-
-/// Checks the rules that pops share with the requests about them.
-pub(super) fn check_queue(
-    settings: &Settings,
-    metadata: &MetadataTables,
-    clients: &Clients,
-    group: &str,
-    topic: &str,
-    queue_id: i32,
-) -> Result<(), BrokerError> {
-    let configs = check_restrictions(settings, metadata, clients, group, topic)?;
-    let config = configs.topic?;
-    if PopMessage::queue(queue_id).is_some_and(|QueueId(queue)| queue >= config.read_queue_nums) {
-        return Err(BrokerError::no_such_queue(topic, queue_id, config.read_queue_nums));
-    }
-    configs.group.map(drop)
-}
-
-pub(super) fn admit_invisible_time(millis: i64) -> Result<i64, BrokerError> {
-    let admitted = u64::try_from(millis).is_ok_and(|millis| Duration::from_millis(millis) <= MAX_INVISIBLE);
-    if admitted { Ok(millis) } else { Err(BrokerError::invisible_time(millis, MAX_INVISIBLE)) }
-}
-
-fn selector(
-    settings: &Settings,
-    peers: &PeerRegistries,
-    header: &PopMessage,
-) -> Result<Arc<MessageSelector>, BrokerError> {
-    let expression_type = header.exp_type.as_deref().unwrap_or(Subscription::TAG);
-    let subscription = subscription(&header.topic, expression_type, header.exp.as_deref().unwrap_or_default())?;
-    check_filter_enabled(settings, &subscription)?;
-    Ok(Arc::new(peers.filters.select(subscription)?))
-}
-
-pub(super) fn subscription(topic: &str, expression_type: &str, expression: &str) -> Result<Subscription, BrokerError> {
-    check_filter_size(expression)?;
-    Ok(Subscription { expression_type: expression_type.to_owned(), ..Subscription::tags(topic, expression, 0) })
-}
-
-/// Copies a text, because a held request must not keep its receive buffer.
-fn detach(text: &ByteString) -> ByteString {
-    ByteString::from(&**text)
-}
-
-/// Tries a pop for a task, which waits for a message for at most `wait`.
-pub(super) fn await_pop(
+fn start(
     broker: &Arc<Broker>,
     from: &Connection,
-    request: PopRequest,
-    wait: Duration,
+    request: &ReceiveRequest,
+    mode: PopMode,
 ) -> CompletionResult<PopResult> {
-    let timing = PopPollTiming { left: wait.min(broker.settings.config.max_poll), late: Duration::ZERO };
-    resume(broker, from, timing.poll(&broker.replication, request, PollResumeTarget::Task))
+    let (queue_id, is_orderly, waiter) = match mode {
+        PopMode::Direct { queue_id, is_orderly, waiter } => (queue_id, Some(is_orderly), waiter),
+        PopMode::Managed => (None, None, PollResumeTarget::Task),
+    };
+    let config = admit_queue(broker, &request.group, &request.topic, queue_id)?;
+    let consume_timeout = (MINUTE * config.consume_timeout_minute).clamp(MINUTE, MAX_INVISIBLE);
+    let invisible_time = request.invisible_time.unwrap_or(consume_timeout);
+    admit_invisible_time(invisible_time)?;
+    let max_messages = request.max_messages.clamp(1, MAX_MESSAGES);
+    let mut admitted = PopRequest {
+        topic: request.topic.clone(),
+        group: request.group.clone(),
+        queue_id,
+        order: is_orderly.unwrap_or(config.consume_message_orderly),
+        attempt_id: request.attempt_id.clone(),
+        pop: None,
+    };
+    // Lite topics are always orderly, and have no filter.
+    if mode == PopMode::Managed && config.attributes.contains_key(lite::BIND_TOPIC) {
+        let mut popped = PopResult::new(&admitted, PopStatus::Empty, broker.clock.now());
+        let PopRequest { group, topic, attempt_id, .. } = admitted;
+        let lite_pop = LitePopRequest { group, topic, max_messages, invisible_time, attempt_id };
+        return await_lite_pop(broker, from, lite_pop, request.wait).and_then(move |messages| {
+            if !messages.is_empty() {
+                popped.status = PopStatus::Found;
+                popped.lite_messages = messages;
+            }
+            Ok(popped)
+        });
+    }
+    admitted.pop = Some(PopOptions {
+        max_messages,
+        invisible_time: millis(invisible_time),
+        from_last: !request.from_first,
+        selector: Arc::new(selector(broker, request, mode)?),
+    });
+    try_poll(broker, from, new_poll(broker, admitted, request.wait, waiter))
 }
 
-/// How long a client waits.
-struct PopPollTiming {
-    left: Duration,
-    late: Duration,
+/// Admits a read whose group, topic and queue have to exist. Returns the group's settings.
+fn admit_queue(
+    broker: &Broker,
+    group: &str,
+    topic: &str,
+    queue_id: Option<QueueId>,
+) -> Result<Arc<SubscriptionGroupConfig>, BrokerError> {
+    let configs = admit_read(broker, group, topic)?;
+    let queues = configs.topic?.read_queue_nums;
+    if let Some(QueueId(queue)) = queue_id
+        && queue >= queues
+    {
+        return Err(BrokerError::no_such_queue(topic, queue.cast_signed(), queues));
+    }
+    configs.group
 }
 
-impl PopPollTiming {
-    fn new(clock: &dyn Clock, max_poll: Duration, born: Option<i64>, poll_millis: i64) -> Self {
-        let poll = Duration::from_millis(u64::try_from(poll_millis).unwrap_or(0));
-        let age = born.filter(|born| *born != 0).map_or(Duration::ZERO, |born| clock.now().since(UnixMillis(born)));
-        let waited = if age > poll.saturating_add(MAX_REQUEST_AGE) { Duration::ZERO } else { age };
-        Self { left: poll.saturating_sub(waited).min(max_poll), late: waited.saturating_sub(poll) }
-    }
-
-    fn is_too_late(&self) -> bool {
-        self.late > MAX_LATENESS
-    }
-
-    fn poll(&self, replication: &ReplicationState, request: PopRequest, waiter: PollResumeTarget) -> PendingPop {
-        let since = Instant::now();
-        let waits = !self.left.is_zero() && waiter != PollResumeTarget::Nobody;
-        PendingPop { waiter, request, since, until: waits.then(|| since + replication.limit_hold(self.left)) }
-    }
+pub(super) fn admit_invisible_time(time: Duration) -> Result<(), BrokerError> {
+    if time <= MAX_INVISIBLE { Ok(()) } else { Err(BrokerError::invisible_time(millis(time), MAX_INVISIBLE)) }
 }
 
-/// Tries a poll that is new, whose wait has ended, or for which a message may have arrived.
+fn selector(broker: &Broker, request: &ReceiveRequest, mode: PopMode) -> Result<MessageSelector, BrokerError> {
+    let subscription = subscription(&request.topic, &request.filter_type, &request.filter)?;
+    if mode == PopMode::Managed {
+        // An SQL filter works also with `enablePropertyFilter=false`, as it does at Apache's proxy.
+        return Ok(broker.peers.filters.select(subscription)?.with_exact_tags());
+    }
+    check_filter_enabled(&broker.settings, &subscription)?;
+    Ok(broker.peers.filters.select(subscription)?)
+}
+
+fn new_poll(broker: &Broker, request: PopRequest, wait: Duration, waiter: PollResumeTarget) -> PendingPop {
+    let since = Instant::now();
+    let wait = wait.min(broker.settings.config.max_poll);
+    let waits = !wait.is_zero() && waiter != PollResumeTarget::Nobody;
+    PendingPop { waiter, request, since, until: waits.then(|| since + broker.replication.limit_hold(wait)) }
+}
+
+/// Tries a poll whose wait has ended, or for which a message may have arrived.
 fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> CompletionResult<PopResult> {
+    let PopRequest { group, topic, .. } = &poll.request;
     // The user may have lost its permission while the poll was held.
-    let target = Target::GroupAndTopic(&poll.request.group, &poll.request.topic);
-    broker.authorize(from, Operation::Pop.requirement(), [target])?;
-    if let Err(error) = check_restrictions(
-        &broker.settings,
-        &broker.metadata,
-        &broker.peers.clients,
-        &poll.request.group,
-        &poll.request.topic,
-    ) {
+    broker.authorize(from, Operation::Pop.requirement(), [Target::GroupAndTopic(group, topic)])?;
+    if let Err(error) = admit_read(broker, group, topic) {
         return without_messages(&*broker.clock, &poll, PopStatus::Rejected(error));
     }
+    try_poll(broker, from, poll)
+}
+
+fn try_poll(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> CompletionResult<PopResult> {
     // A pending read goes first, or a topic whose other queues always have messages would never get to its queue.
     let reader = QueueReader::at_positions(&broker.log, || pop_scan::positions(broker, &poll.request));
     if reader.is_pending() {
@@ -357,7 +303,7 @@ fn take_or_wait(
             return without_messages(&*broker.clock, &poll, PopStatus::Empty);
         };
         let request = poll.request.clone();
-        let (hold, task) = HeldPollReceiver::<PendingPop>::new(poll.waiter);
+        let (task, receiver) = (poll.waiter == PollResumeTarget::Task).then(oneshot::channel).unzip();
         let held = HeldPop { connection: from.clone(), poll: Box::new(poll), task };
         let id = match broker.peers.held.pops.hold(held, until) {
             Ok(id) => id,
@@ -367,8 +313,13 @@ fn take_or_wait(
         let missed =
             pop_scan::has_message(&broker.log, &broker.metadata, &broker.delivery.pops, &*broker.clock, &request);
         let Some(held) = missed.then(|| broker.peers.held.pops.take(&request, id)).flatten() else {
-            let cancel = move |broker: &Broker| broker.peers.held.pops.cancel(&request, id);
-            return Ok(hold.into_completion(broker, from, resume, cancel));
+            let Some(receiver) = receiver else { return Ok(Completion::Held) };
+            let mut awaited = AwaitedPop { broker: broker.clone(), held: Some((request, id)), receiver };
+            let from = from.clone();
+            return Ok(Completion::from_future(async move {
+                let poll = awaited.woken().await?;
+                resume(&awaited.broker, &from, poll)
+            }));
         };
         poll = *held.poll;
     }

@@ -13,6 +13,7 @@ use mq_protocol::record::{self, QUEUE_OFFSET_AT, StoredMessage};
 use mq_store::{Clock, PullLimits, PullStatus, PulledRecords, ReadError};
 use parking_lot::MutexGuard;
 
+use super::ReceivedMessage;
 use super::pull_rules::lower;
 use super::read_rules::{self, is_far_behind, transfer_limits};
 use crate::broker::{Broker, Log, LogRead, MetadataTables, QueueRead, QueueReader};
@@ -24,28 +25,30 @@ use crate::tables::offsets::OffsetTable;
 
 /// The result of a pop. Clients read its fields also if it has no messages.
 #[derive(Clone, Debug)]
-pub struct PopResult {
-    pub status: PopStatus,
-    pub pop_time: UnixMillis,
-    pub invisible_time: i64,
-    pub revive_qid: u32,
+pub(crate) struct PopResult {
+    pub(crate) status: PopStatus,
+    pub(crate) pop_time: UnixMillis,
+    pub(crate) invisible_time: i64,
+    pub(crate) revive_qid: u32,
     /// The offsets of the messages in each queue, in the order of the records.
-    pub shares: Vec<PoppedQueueOffsets>,
+    pub(crate) shares: Vec<PoppedQueueOffsets>,
     /// The records.
-    pub slices: Vec<Bytes>,
+    pub(crate) slices: Vec<Bytes>,
     /// The length of all slices.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// The number of messages that remain in the queues that were read.
-    pub rest: u64,
+    pub(crate) rest: u64,
     /// How often the messages of each queue were delivered before. It is empty unless the pop is orderly.
     pub(crate) delivery_counts: BTreeMap<QueueId, DeliveryCounts>,
+    /// The messages of lite topics. They are decoded already, so they have no shares and slices.
+    pub(super) lite_messages: Vec<ReceivedMessage>,
     /// The log offset that must be durable before the client gets the messages.
     pub(super) waits_for: Option<LogOffset>,
     messages: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PopStatus {
+pub(crate) enum PopStatus {
     Found,
     /// No message has arrived in time.
     Empty,
@@ -66,6 +69,7 @@ impl PopResult {
             bytes: 0,
             rest: 0,
             delivery_counts: BTreeMap::new(),
+            lite_messages: Vec::new(),
             waits_for: None,
             messages: 0,
         }

@@ -5,17 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mq_protocol::body::MASTER_ID;
-use mq_protocol::header::PullMessage;
-use mq_protocol::ids::QueueOffset;
-use mq_protocol::sys_flag::pull as flag;
-use mq_store::{PullStatus, PulledRecords, QueueBounds};
+use mq_protocol::ids::{QueueId, QueueOffset};
+use mq_store::{PullLimits, PullStatus, PulledRecords, QueueBounds};
 use tokio::time::Instant;
 
 use super::barrier::PreResponseCheck;
 use super::completion::ready;
-use super::hold::HeldPollReceiver;
 use super::pull_rules::{OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read};
-use super::read_rules::check_restrictions;
+use super::read_rules::admit_read;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Log, QueueReader, Target};
 use crate::error::BrokerError;
@@ -24,25 +21,50 @@ use crate::peers::held_pulls::HeldPull;
 use crate::peers::pending_pull::{PendingPull, QueueReadRequest};
 use crate::stats::Stats;
 
+pub(crate) struct PullRequest<'r> {
+    pub(crate) group: &'r str,
+    pub(crate) topic: &'r str,
+    pub(crate) queue_id: QueueId,
+    /// `None`: the reader only learns the queue's first offset.
+    pub(crate) from: Option<QueueOffset>,
+    pub(crate) limits: PullLimits,
+    /// The group's offset, which the pull commits before it reads.
+    pub(crate) commit: Option<QueueOffset>,
+    /// How long to wait for a message.
+    pub(crate) wait: Duration,
+    pub(crate) filter: PullFilterRequest<'r>,
+}
+
+/// What a pull says about its filter. The heartbeats of its group may have brought one too.
+pub(crate) struct PullFilterRequest<'r> {
+    /// `TAG` or `SQL92`.
+    pub(crate) filter_type: &'r str,
+    /// `None`: only a heartbeat can bring the filter.
+    pub(crate) expression: Option<&'r str>,
+    pub(crate) version: i64,
+    /// True if the expression counts even if the group has a newer one.
+    pub(crate) overrides_group: bool,
+}
+
 #[derive(Clone, Debug)]
-pub struct PullResult {
-    pub outcome: PullOutcome,
+pub(crate) struct PullResult {
+    pub(crate) outcome: PullOutcome,
     /// What the store has found. `None`: an operator has moved the group, and the store was not read.
-    pub status: Option<PullStatus>,
+    pub(crate) status: Option<PullStatus>,
     /// Where the reader continues.
-    pub next: QueueOffset,
-    pub bounds: QueueBounds,
+    pub(crate) next: QueueOffset,
+    pub(crate) bounds: QueueBounds,
     /// The broker for the reader's next pull.
-    pub next_broker_id: u64,
+    pub(crate) next_broker_id: u64,
     /// The records as they are in the log. If the log is mapped, they are not copied.
-    pub slices: Vec<Bytes>,
+    pub(crate) slices: Vec<Bytes>,
     /// The length of all slices.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// What the reader does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PullOutcome {
+pub(crate) enum PullOutcome {
     Found,
     /// The reader has read all messages.
     NoNewMessage,
@@ -75,30 +97,15 @@ impl PullResult {
 }
 
 impl Service {
-    /// Reads messages from an offset on, and commits the offset that the header may carry. It waits for a message if
-    /// the header asks for that.
-    pub fn pull(&self, from: &Connection, header: &PullMessage) -> PendingResult<'_, PullResult> {
-        self.start_pull(from, header, PollResumeTarget::Task)
-    }
-
-    pub(crate) fn start_pull(
+    /// Reads messages from an offset on, and commits the offset that the request may carry. It waits if there are none.
+    pub(crate) fn pull(
         &self,
         from: &Connection,
-        header: &PullMessage,
+        request: &PullRequest<'_>,
         waiter: PollResumeTarget,
     ) -> PendingResult<'_, PullResult> {
-        self.begin(from, Operation::Pull, [Target::GroupAndTopic(&header.consumer_group, &header.topic)])
-            .run(|broker| start(broker, from, header, waiter))
-    }
-
-    /// Serves a pull at a replica that has no master. It is not held and commits no offset.
-    pub(crate) fn pull_without_master(
-        &self,
-        from: &Connection,
-        mut header: PullMessage,
-    ) -> PendingResult<'_, PullResult> {
-        header.sys_flag &= !flag::COMMIT_OFFSET;
-        self.start_pull(from, &header, PollResumeTarget::Nobody)
+        self.begin(from, Operation::Pull, [Target::GroupAndTopic(request.group, request.topic)])
+            .run(|broker| start(broker, from, request, waiter))
     }
 
     /// Continues a pull that has come back to its session.
@@ -111,14 +118,14 @@ impl Service {
 fn start(
     broker: &Arc<Broker>,
     from: &Connection,
-    header: &PullMessage,
+    request: &PullRequest<'_>,
     waiter: PollResumeTarget,
 ) -> CompletionResult<PullResult> {
-    let read = match accept(broker, from.id().into(), header)? {
+    let read = match accept(broker, from.id().into(), request)? {
         PullPlan::Read(read) => read,
         PullPlan::Moved { to, reason } => {
             let status = (reason == OffsetMovedReason::TooSmall).then_some(PullStatus::OffsetTooSmall);
-            let bounds = broker.log.known_bounds(&header.topic, header.queue_id);
+            let bounds = broker.log.known_bounds(request.topic, request.queue_id);
             return ready(PullResult::without_messages(PullOutcome::OffsetMoved, status, to, bounds));
         }
     };
@@ -126,7 +133,7 @@ fn start(
     let hold = if waiter == PollResumeTarget::Nobody {
         Duration::ZERO
     } else {
-        hold(&broker.settings, &broker.replication.role, header)
+        hold(&broker.settings, &broker.replication.role, request.wait)
     };
     let pull = PendingPull { waiter, read, hold, until: None };
     if may_read_disk {
@@ -175,8 +182,7 @@ fn wait(
         let key = pull.read.key();
         let offset = pull.read.from;
         let until = *pull.until.get_or_insert_with(|| Instant::now() + broker.replication.limit_hold(pull.hold));
-        let (poll_hold, task) = HeldPollReceiver::<PendingPull>::new(pull.waiter);
-        let held = HeldPull { connection: from.clone(), pull: Box::new(pull), task };
+        let held = HeldPull { connection: from.clone(), pull: Box::new(pull) };
         let id = match broker.peers.held.pulls.hold(held, until) {
             // The limit of held pulls is reached, so this one gets the result of a pull whose wait has ended.
             Err(rejected) => return finish(broker, *rejected.pull, pulled),
@@ -185,8 +191,7 @@ fn wait(
         // A message may have arrived after the store was read and before the pull was held.
         let missed = broker.log.store.queue_bounds(&key.0, key.1).max > offset;
         let Some(held) = missed.then(|| broker.peers.held.pulls.take(&key, id)).flatten() else {
-            let cancel = move |broker: &Broker| drop(broker.peers.held.pulls.take(&key, id));
-            return Ok(poll_hold.into_completion(broker, from, resume, cancel));
+            return Ok(Completion::Held);
         };
         pull = *held.pull;
         let mut reader = QueueReader::default();
@@ -200,10 +205,7 @@ fn wait(
 
 /// Gives a held pull what the store has now. If its filter reads records, it may continue to wait.
 fn resume(broker: &Arc<Broker>, from: &Connection, mut pull: PendingPull) -> CompletionResult<PullResult> {
-    let QueueReadRequest { group, topic, .. } = &pull.read;
-    // The user may have lost its permission while the pull was held.
-    broker.authorize(from, Operation::Pull.requirement(), [Target::GroupAndTopic(&group.group_name, topic)])?;
-    check_restrictions(&broker.settings, &broker.metadata, &broker.peers.clients, &group.group_name, topic)?;
+    admit_read(broker, &pull.read.group.group_name, &pull.read.topic)?;
     let mut reader = QueueReader::default();
     let Some(pulled) = read(broker, &mut reader, &pull.read)? else { return Ok(read_later(broker, reader, pull)) };
     if keeps_waiting(&mut pull, &pulled) { wait(broker, from, pull, pulled) } else { finish(broker, pull, pulled) }

@@ -1,18 +1,17 @@
-//! The rules of a pull, and its read: a typed header comes in, messages as they are in the log go out.
+//! The rules of a pull, and its read: a request comes in, messages as they are in the log go out.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ByteString;
 use mq_protocol::body::{MASTER_ID, Subscription, SubscriptionGroupConfig};
-use mq_protocol::header::PullMessage;
 use mq_protocol::ids::QueueOffset;
-use mq_protocol::sys_flag::pull as flag;
 use mq_store::{PullLimits, PullStatus, PulledRecords, ReadError};
 
-use super::read_rules::{check_filter_size, check_restrictions, is_far_behind, transfer_limits};
+use super::PullRequest;
+use super::read_rules::{admit_read, is_far_behind, subscription, transfer_limits};
 use crate::broker::role::RoleState;
-use crate::broker::{Broker, Log, PeerRegistries, QueueRead, QueueReader, Settings};
+use crate::broker::{Broker, Log, QueueRead, QueueReader, Settings};
 use crate::error::BrokerError;
 use crate::limits::{MAX_PULL_BYTES, MAX_PULL_MESSAGES};
 use crate::peers::pending_pull::QueueReadRequest;
@@ -36,7 +35,7 @@ pub(super) enum PullPlan {
 pub(super) enum OffsetMovedReason {
     /// An operator moved the group.
     Reset,
-    /// The offset is negative. Tools ask for offset -1. Like any offset below the first, it moves to the first.
+    /// The pull names no offset. Like one whose offset is below the first, it moves to the first.
     TooSmall,
 }
 
@@ -44,35 +43,31 @@ pub(super) enum OffsetMovedReason {
 pub(super) fn accept(
     broker: &Broker,
     consumer: ConsumerConnectionId,
-    header: &PullMessage,
+    request: &PullRequest<'_>,
 ) -> Result<PullPlan, BrokerError> {
-    let group_config = check(broker, header)?;
-    let selector = selector(&broker.settings, &broker.peers, header)?;
-    let PullMessage { consumer_group: group, topic, queue_id, .. } = header;
-    if let Some(to) = broker.metadata.offsets.note_pull(group, topic, *queue_id, consumer, header.queue_offset) {
+    let group_config = check(broker, request)?;
+    let selector = selector(broker, request)?;
+    let PullRequest { group, topic, queue_id, .. } = *request;
+    let asked = request.from.map_or(-1, |from| from.0.cast_signed());
+    if let Some(to) = broker.metadata.offsets.note_pull(group, topic, queue_id, consumer, asked) {
         return Ok(PullPlan::Moved { to, reason: OffsetMovedReason::Reset });
     }
-    if header.sys_flag & flag::COMMIT_OFFSET != 0
-        && let Ok(offset) = u64::try_from(header.commit_offset)
+    if let Some(offset) = request.commit
         // A group that nobody created must not add to the table of offsets and its file.
         && group_config.is_some()
     {
-        let end = broker.log.store.queue_bounds(&header.topic, header.queue_id).max;
-        let commit = OffsetCommit { consumer, offset: QueueOffset(offset), rewind: RewindPolicy::Never };
+        let end = broker.log.store.queue_bounds(topic, queue_id).max;
+        let commit = OffsetCommit { consumer, offset, rewind: RewindPolicy::Never };
         // The response to a pull has no field for the outcome of its commit.
-        let _ = broker.metadata.offsets.commit_for_consumer(group, topic, *queue_id, commit, end);
+        let _ = broker.metadata.offsets.commit_for_consumer(group, topic, queue_id, commit, end);
     }
-    let Ok(queue_offset) = u64::try_from(header.queue_offset) else {
-        let to = broker.log.queue_bounds(&header.topic, header.queue_id)?.min;
+    let Some(from) = request.from else {
+        let to = broker.log.queue_bounds(topic, queue_id)?.min;
         return Ok(PullPlan::Moved { to, reason: OffsetMovedReason::TooSmall });
     };
     let wanted = PullLimits {
-        messages: usize::try_from(header.max_msg_nums).unwrap_or(0).clamp(1, MAX_PULL_MESSAGES),
-        bytes: header
-            .max_msg_bytes
-            .and_then(|bytes| usize::try_from(bytes).ok())
-            .unwrap_or(MAX_PULL_BYTES)
-            .min(MAX_PULL_BYTES),
+        messages: request.limits.messages.clamp(1, MAX_PULL_MESSAGES),
+        bytes: request.limits.bytes.min(MAX_PULL_BYTES),
     };
     let broker_if_behind = broker_if_behind(&broker.settings, &broker.replication.role, group_config.as_deref());
     let default_group =
@@ -80,12 +75,12 @@ pub(super) fn accept(
     Ok(PullPlan::Read(QueueReadRequest {
         group: group_config.unwrap_or_else(default_group),
         // Copied, because a held pull must not keep its receive buffer.
-        topic: ByteString::from(&*header.topic),
-        queue_id: header.queue_id,
-        from: QueueOffset(queue_offset),
+        topic: ByteString::from(topic),
+        queue_id,
+        from,
         wanted,
         selector,
-        reader: broker.metrics.stats.reader(&header.consumer_group, &header.topic, &*broker.clock),
+        reader: broker.metrics.stats.reader(group, topic, &*broker.clock),
         broker_if_behind,
     }))
 }
@@ -108,74 +103,53 @@ pub(super) fn next_broker(log: &Log, read: &QueueReadRequest, pulled: &PulledRec
 }
 
 /// Checks the rules before the store is read. Returns the settings of the reader's group, if that exists.
-fn check(broker: &Broker, header: &PullMessage) -> Result<Option<Arc<SubscriptionGroupConfig>>, BrokerError> {
-    let Broker { settings, metadata, peers, .. } = broker;
-    let configs = check_restrictions(settings, metadata, &peers.clients, &header.consumer_group, &header.topic)?;
+fn check(broker: &Broker, request: &PullRequest<'_>) -> Result<Option<Arc<SubscriptionGroupConfig>>, BrokerError> {
+    let configs = admit_read(broker, request.group, request.topic)?;
     let group = match configs.group {
         // If groups are created automatically, a consumer may pull before its first heartbeat.
-        Err(_) if settings.live().auto_create_group && carried_expression(header).is_some() => None,
+        Err(_) if broker.settings.live().auto_create_group && request.filter.expression.is_some() => None,
         group => Some(group?),
     };
     let topic = configs.topic?;
-    if header.queue_id.0 >= topic.read_queue_nums {
-        return Err(BrokerError::no_such_queue(&header.topic, header.queue_id.0 as i32, topic.read_queue_nums));
+    if request.queue_id.0 >= topic.read_queue_nums {
+        return Err(BrokerError::no_such_queue(request.topic, request.queue_id.0 as i32, topic.read_queue_nums));
     }
     Ok(group)
 }
 
 /// Returns the consumer's filter: the newest one from its group's heartbeats and the request itself.
-fn selector(
-    settings: &Settings,
-    peers: &PeerRegistries,
-    header: &PullMessage,
-) -> Result<Arc<MessageSelector>, BrokerError> {
-    let carried = carried_expression(header);
-    if let Some(expression) = carried.filter(|_| header.sys_flag & flag::SUBSCRIPTION != 0) {
-        return inline_selector(settings, peers, header, expression);
+fn selector(broker: &Broker, request: &PullRequest<'_>) -> Result<Arc<MessageSelector>, BrokerError> {
+    let carried = request.filter.expression;
+    if request.filter.overrides_group
+        && let Some(expression) = carried
+    {
+        return inline_selector(broker, request, expression);
     }
-    let Some(known) = peers.clients.subscription(&header.consumer_group, &header.topic) else {
-        let expression = carried.ok_or_else(|| BrokerError::not_subscribed(&header.consumer_group, &header.topic))?;
-        return inline_selector(settings, peers, header, expression);
+    let Some(known) = broker.peers.clients.subscription(request.group, request.topic) else {
+        let expression = carried.ok_or_else(|| BrokerError::not_subscribed(request.group, request.topic))?;
+        return inline_selector(broker, request, expression);
     };
     // A heartbeat may omit the version, although pulls have it.
-    if known.sub_version != 0 && known.sub_version < header.sub_version {
-        let rejection = || BrokerError::subscription_not_latest(&header.consumer_group, &header.topic);
-        return inline_selector(settings, peers, header, carried.ok_or_else(rejection)?);
+    if known.sub_version != 0 && known.sub_version < request.filter.version {
+        let rejection = || BrokerError::subscription_not_latest(request.group, request.topic);
+        return inline_selector(broker, request, carried.ok_or_else(rejection)?);
     }
-    check_filter_enabled(settings, &known)?;
+    check_filter_enabled(&broker.settings, &known)?;
     if !known.is_usable() {
         let reason = selector::compile(&known).err().map(|error| error.to_string()).unwrap_or_default();
-        return Err(BrokerError::no_filter(&header.consumer_group, &header.topic, &reason));
+        return Err(BrokerError::no_filter(request.group, request.topic, &reason));
     }
     Ok(known)
 }
 
-/// Returns the filter of a pull whose subscription no heartbeat has brought.
-///
-/// Java's consumer skips a heartbeat while another one is in flight. The next one brings the subscription up to 30 s
-/// later. Its pulls have the subscription's type and version, but not the tags. They get every message, because clients
-/// filter by tags again. No client filters by SQL92 itself. Go's consumer writes version 0, and TAG whatever it
-/// subscribed with.
-fn carried_expression(header: &PullMessage) -> Option<&str> {
-    let expression = header.subscription.as_deref().unwrap_or_default();
-    if header.sys_flag & flag::SUBSCRIPTION != 0 || !expression.is_empty() {
-        return Some(expression);
-    }
-    let by_tags = header.expression_type.as_deref().is_none_or(|kind| kind.is_empty() || kind == Subscription::TAG);
-    (by_tags && header.sub_version > 0).then_some(Subscription::ALL)
-}
-
 fn inline_selector(
-    settings: &Settings,
-    peers: &PeerRegistries,
-    header: &PullMessage,
+    broker: &Broker,
+    request: &PullRequest<'_>,
     expression: &str,
 ) -> Result<Arc<MessageSelector>, BrokerError> {
-    check_filter_size(expression)?;
-    let mut inline = Subscription::tags(&header.topic, expression, header.sub_version);
-    inline.expression_type = header.expression_type.as_deref().unwrap_or(Subscription::TAG).to_owned();
-    check_filter_enabled(settings, &inline)?;
-    Ok(Arc::new(peers.filters.select(inline)?))
+    let inline = subscription(request.topic, request.filter.filter_type, expression)?;
+    check_filter_enabled(&broker.settings, &inline)?;
+    Ok(Arc::new(broker.peers.filters.select(inline)?))
 }
 
 pub(super) fn check_filter_enabled(settings: &Settings, subscription: &Subscription) -> Result<(), BrokerError> {
@@ -199,11 +173,7 @@ pub(super) fn may_read_disk(log: &Log, read: &QueueReadRequest) -> Result<bool, 
     Ok(first.is_some_and(|entry| is_far_behind(log, entry.log_offset)))
 }
 
-pub(super) fn hold(settings: &Settings, role: &RoleState, header: &PullMessage) -> Duration {
-    if header.sys_flag & flag::SUSPEND == 0 {
-        return Duration::ZERO;
-    }
-    let requested = Duration::from_millis(u64::try_from(header.suspend_timeout_millis).unwrap_or(0));
+pub(super) fn hold(settings: &Settings, role: &RoleState, requested: Duration) -> Duration {
     let limit =
         if settings.live().long_polling && role.slave().is_none() { settings.config.max_hold } else { SHORT_HOLD };
     requested.min(limit)

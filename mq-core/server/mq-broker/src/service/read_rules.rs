@@ -3,33 +3,28 @@
 
 use std::sync::Arc;
 
-use mq_protocol::body::{MessageModel, SubscriptionGroupConfig, TopicConfig, perm};
+use mq_protocol::body::{MessageModel, Subscription, SubscriptionGroupConfig, TopicConfig, perm};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
 use mq_store::{BoundaryType, PullLimits, ReadError};
 
-use crate::broker::{Log, LogRead, MetadataTables, Settings};
+use crate::broker::{Broker, Log, LogRead, Settings};
 use crate::config::LiveConfig;
 use crate::error::BrokerError;
 use crate::limits::MAX_EXPRESSION_BYTES;
-use crate::peers::clients::Clients;
 use crate::tables::groups::ConsumeStart;
 use crate::tables::offsets::OffsetTable;
 
-/// The settings that [`check_restrictions`] has looked up. The caller decides whether a missing one is an error.
+/// The settings that [`admit_read`] has looked up. The caller decides whether a missing one is an error.
 pub(crate) struct GroupAndTopicConfigs {
     pub(crate) group: Result<Arc<SubscriptionGroupConfig>, BrokerError>,
     pub(crate) topic: Result<Arc<TopicConfig>, BrokerError>,
 }
 
-/// Fails if an operator has forbidden the group to read the topic. A held request is checked again when it wakes.
-pub(crate) fn check_restrictions(
-    settings: &Settings,
-    metadata: &MetadataTables,
-    clients: &Clients,
-    group: &str,
-    topic: &str,
-) -> Result<GroupAndTopicConfigs, BrokerError> {
+/// Decides whether a group may read a topic now. Every pull and pop of either protocol, also of lite topics, passes
+/// here before it reads, and again whenever it wakes. A new rule of a read belongs here.
+pub(crate) fn admit_read(broker: &Broker, group: &str, topic: &str) -> Result<GroupAndTopicConfigs, BrokerError> {
+    let Broker { settings, metadata, peers, .. } = broker;
     if !perm::readable(settings.live().permission) {
         return Err(BrokerError::broker_not_readable());
     }
@@ -39,7 +34,7 @@ pub(crate) fn check_restrictions(
             return Err(BrokerError::group_may_not_consume(group));
         }
         if !config.consume_broadcast_enable
-            && clients.consumer(group, |members| members.model) == Some(MessageModel::Broadcasting)
+            && peers.clients.consumer(group, |members| members.model) == Some(MessageModel::Broadcasting)
         {
             return Err(BrokerError::group_may_not_broadcast(group));
         }
@@ -60,6 +55,12 @@ pub fn check_filter_size(expression: &str) -> Result<(), BrokerError> {
         return Err(BrokerError::expression_too_long(expression.len(), MAX_EXPRESSION_BYTES));
     }
     Ok(())
+}
+
+/// Returns the subscription of a request that carries its own filter.
+pub(super) fn subscription(topic: &str, filter_type: &str, expression: &str) -> Result<Subscription, BrokerError> {
+    check_filter_size(expression)?;
+    Ok(Subscription { expression_type: filter_type.to_owned(), ..Subscription::tags(topic, expression, 0) })
 }
 
 /// Returns where a group without an offset starts in this queue. Reads the log.

@@ -1,219 +1,60 @@
-//! Requests that name a received message by its receipt: acknowledge it, change its time, or make it a dead letter.
+//! The receipt of a popped message, and what settling it means in an ordinary queue.
 //!
-//! Unlike the requests in `ack.rs`, these verify the handle first. One that has expired, or does not belong to its
-//! record, is rejected with [`MessageNotFound`](crate::ErrorKind::MessageNotFound) and writes nothing.
+//! A handle with a log offset comes from the broker. It is rejected if it has expired, or does not belong to its record.
+//! Remoting clients put their handles together themselves, so these only have to name a message. If that is no longer in
+//! flight, the record is written and changes nothing.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::ids::{LogOffset, QueueOffset};
+use mq_protocol::ByteString;
+use mq_protocol::body::{PopAckRecord, PopCheckpointRecord, PreviousPopCheckpoint};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, ReceiptHandle};
 use mq_protocol::record::{Message, StoredMessage};
-use mq_protocol::{ByteString, topic};
-use mq_store::QueueBounds;
+use mq_protocol::topic::check_group;
+use mq_store::{AppendPriority, QueueBounds};
 
-use super::access::charge_send;
-use super::ack::{AckTarget, MAX_BATCH_ENTRIES, ack_message, append_acks, change_message};
-use super::completion::{after_read, ready};
-use super::lite::LiteReceipt;
-use super::{Completion, CompletionResult, Operation, PendingResult, Service};
-use crate::broker::{Broker, Target};
-use crate::delivery::pop::dead_letter_copy;
-use crate::error::{BrokerError, ErrorKind};
-use crate::peers::connection::Connection;
+use super::VisibilityChange;
+use crate::broker::{Broker, LogRead, Target};
+use crate::delivery::pop::{GroupQueue, OrderlyAckOutcome};
+use crate::error::BrokerError;
 
 /// Names one delivery of a message to a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PopReceipt {
     pub group: ByteString,
-    /// The topic that the group consumes, also if the message came from its retry topic.
+    /// The topic that is authorized. The handle's mark says whether the message lies in its retry topic instead.
     pub topic: ByteString,
     pub handle: ReceiptHandle,
+    /// The messages of a handle without an offset. One record acknowledges them all.
+    pub(crate) batch: Vec<QueueOffset>,
 }
 
 impl PopReceipt {
-    fn target(&self) -> Target<'_> {
+    #[must_use]
+    pub fn new(group: ByteString, topic: ByteString, handle: ReceiptHandle) -> Self {
+        Self { group, topic, handle, batch: Vec::new() }
+    }
+
+    pub(super) fn target(&self) -> Target<'_> {
         Target::GroupAndTopic(&self.group, &self.topic)
     }
 }
 
-/// When and how a received message is delivered again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VisibilityChange {
-    /// The time from now until the next delivery.
-    pub invisible_time: Duration,
-    /// True if the next delivery does not count as another attempt.
-    pub is_suspended: bool,
-}
-
-impl Service {
-    /// Acknowledges messages with one append. Each receipt has its own result, in the same order.
-    pub fn ack_receipts(
-        &self,
-        from: &Connection,
-        receipts: &[PopReceipt],
-    ) -> PendingResult<'_, Vec<Result<(), BrokerError>>> {
-        self.begin(from, Operation::Ack, receipts.iter().map(PopReceipt::target)).run(|broker| {
-            if receipts.len() > MAX_BATCH_ENTRIES {
-                return Err(BrokerError::too_many_acknowledgements(receipts.len(), MAX_BATCH_ENTRIES));
-            }
-            let mut records = Vec::with_capacity(receipts.len());
-            let acknowledge = |receipt: &PopReceipt| -> Result<(), BrokerError> {
-                if let Some(lite) = LiteReceipt::new(broker, receipt)? {
-                    return lite.ack();
-                }
-                let verified = VerifiedReceipt::new(broker, receipt)?;
-                match ack_message(broker, &verified.target(), &receipt.handle) {
-                    Ok(record) => records.extend(record),
-                    // Clients retry after these errors, but not after an invalid handle.
-                    Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Internal) => {
-                        return Err(error);
-                    }
-                    Err(error) => return Err(BrokerError::invalid_receipt(error)),
-                }
-                Ok(())
-            };
-            let results: Vec<_> = receipts.iter().map(acknowledge).collect();
-            append_acks(broker, from, records, results)
-        })
-    }
-
-    /// Changes when a message is delivered again, and returns its new handle.
-    pub fn change_visibility(
-        &self,
-        from: &Connection,
-        receipt: &PopReceipt,
-        change: VisibilityChange,
-    ) -> PendingResult<'_, ReceiptHandle> {
-        self.begin(from, Operation::ChangeInvisibleTime, [receipt.target()]).run(|broker| {
-            let (handle, end) = apply_change(broker, receipt, change)?;
-            Ok(Completion::appended(&broker.log, end, handle))
-        })
-    }
-
-    /// Like [`Service::change_visibility`], for a front end that renews or returns a message on its own. It does not
-    /// wait for the disk or the replicas. If a crash loses the change, the message comes again at its earlier time.
-    pub fn change_visibility_now(
-        &self,
-        from: &Connection,
-        receipt: &PopReceipt,
-        change: VisibilityChange,
-    ) -> Result<ReceiptHandle, BrokerError> {
-        // Like an acknowledgement, this ends what has begun, so it goes on without enough replicas.
-        self.admit(from, Operation::Ack, [receipt.target()])?;
-        apply_change(&self.broker, receipt, change).map(|(handle, _)| handle)
-    }
-
-    /// Moves a message to the dead letters of its group. It does nothing if the message is no longer in flight, so a
-    /// repeated request makes no second copy.
-    pub async fn dead_letter(&self, from: &Connection, receipt: &PopReceipt) -> Result<(), BrokerError> {
-        self.move_to_dead_letters(from, Some(from.clone()), receipt).await
-    }
-
-    /// The copy counts against the quota of `payer`. A move that the broker decides on has none.
-    pub(super) async fn move_to_dead_letters(
-        &self,
-        from: &Connection,
-        payer: Option<Connection>,
-        receipt: &PopReceipt,
-    ) -> Result<(), BrokerError> {
-        let moved = receipt.clone();
-        self.begin(from, Operation::SendBack, [receipt.target()])
-            .run_blocking(move |broker| store_dead_letter(broker, payer, moved))
-            .await?;
-        if receipt.handle.revive_qid != ORDERLY {
-            return Ok(());
-        }
-        // This acknowledgement is not in the log, so it must not come before the copy is durable.
-        self.ack_receipts(from, std::slice::from_ref(receipt)).await.map(drop)
-    }
-}
-
-fn apply_change(
-    broker: &Broker,
-    receipt: &PopReceipt,
-    change: VisibilityChange,
-) -> Result<(ReceiptHandle, Option<LogOffset>), BrokerError> {
-    if let Some(lite) = LiteReceipt::new(broker, receipt)? {
-        return Ok((lite.change(change)?, None));
-    }
-    let verified = VerifiedReceipt::new(broker, receipt)?;
-    change_message(broker, &verified.target(), &receipt.handle, millis(change.invisible_time), change.is_suspended)
-}
-
-pub(super) fn millis(duration: Duration) -> i64 {
-    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
-}
-
-/// Appends the copy of a message, and with it the acknowledgement unless its pop is orderly.
-fn store_dead_letter(broker: &Arc<Broker>, payer: Option<Connection>, receipt: PopReceipt) -> CompletionResult<()> {
-    if let Some(lite) = LiteReceipt::new(broker, &receipt)? {
-        if !lite.is_in_flight() {
-            return ready(());
-        }
-        let read = broker.log.message_at(lite.id.log_offset)?;
-        let receipt = receipt.clone();
-        return after_read(broker, read, move |broker, stored| {
-            append_dead_letter(broker, payer.as_ref(), &receipt, stored, None)
-        });
-    }
-    let VerifiedReceipt { stored_topic, offset, .. } = VerifiedReceipt::new(broker, &receipt)?;
-    let topic = stored_topic.into_owned();
-    let read = broker.log.message_in_queue(&topic, receipt.handle.queue_id, offset)?;
-    after_read(broker, read, move |broker, stored| {
-        let handle = &receipt.handle;
-        let target = AckTarget { group: &receipt.group, topic: &topic, queue_id: handle.queue_id, offset };
-        let pops = &broker.delivery.pops;
-        pops.catch_up(&broker.metadata.offsets)?;
-        if !pops.is_in_flight(target.group_queue(), handle, offset) {
-            return ready(());
-        }
-        let ack = if handle.revive_qid == ORDERLY { None } else { ack_message(broker, &target, handle)? };
-        append_dead_letter(broker, payer.as_ref(), &receipt, stored, ack)
-    })
-}
-
-fn append_dead_letter(
-    broker: &Broker,
-    payer: Option<&Connection>,
-    receipt: &PopReceipt,
-    stored: Option<StoredMessage>,
-    ack: Option<Message>,
-) -> CompletionResult<()> {
-    let at = stored.as_ref().map(|stored| stored.log_offset);
-    let PopReceipt { group, handle, .. } = receipt;
-    let mut records = Vec::new();
-    // A group that reads its own dead letters would get the copy again, without end.
-    if *receipt.topic != *topic::dead_letter_topic(group)
-        && let Some(stored) = stored
-    {
-        if let Some(payer) = payer {
-            charge_send(broker, payer, 1, stored.message.body.len())?;
-        }
-        let dead_letters = broker.metadata.topics.dead_letter(group, broker.clock.now())?;
-        records.push(dead_letter_copy(broker.log.store_host, stored, &dead_letters.topic_name, handle.pop_time, group));
-    }
-    records.extend(ack);
-    if records.is_empty() {
-        return ready(());
-    }
-    let appended = broker.log.store.append_deliveries(&[records], || at)?;
-    Ok(Completion::appended(&broker.log, appended[0].end, ()))
-}
-
-/// A receipt whose handle has not expired and belongs to the record that it names.
-struct VerifiedReceipt<'r> {
+/// The verified receipt of an ordinary queue's message.
+pub(super) struct QueueReceipt<'r> {
+    broker: &'r Broker,
     receipt: &'r PopReceipt,
     /// The topic that has the record, which may be a retry topic.
     stored_topic: Cow<'r, str>,
-    offset: QueueOffset,
 }
 
-impl<'r> VerifiedReceipt<'r> {
-    fn new(broker: &Broker, receipt: &'r PopReceipt) -> Result<Self, BrokerError> {
-        let PopReceipt { group, topic, handle } = receipt;
-        let (offset, log_offset) = check_handle(broker, handle)?;
+impl<'r> QueueReceipt<'r> {
+    pub(super) fn new(broker: &'r Broker, receipt: &'r PopReceipt) -> Result<Self, BrokerError> {
+        let PopReceipt { group, topic, handle, .. } = receipt;
+        // The name becomes part of a property of the revive record.
+        check_group(group)?;
         let stored_topic: Cow<'r, str> = match handle.mark {
             PopTopicKind::Normal => Cow::Borrowed(&**topic),
             mark => Cow::Owned(mark.topic(topic, group)),
@@ -225,25 +66,203 @@ impl<'r> VerifiedReceipt<'r> {
         {
             return Err(BrokerError::invalid_receipt("it names the retry topic of another group"));
         }
+        let verified = Self { broker, receipt, stored_topic };
+        if handle.log_offset.is_some() {
+            verified.check_record()?;
+        } else if let Some(offset) = handle.offset {
+            verified.check_position(offset)?;
+        }
+        Ok(verified)
+    }
+
+    fn check_record(&self) -> Result<(), BrokerError> {
+        let Self { broker, stored_topic, .. } = self;
+        let PopReceipt { group, topic, handle, .. } = self.receipt;
+        let (offset, log_offset) = check_handle(broker, handle)?;
         broker.metadata.group(group).map_err(BrokerError::invalid_receipt)?;
-        broker.metadata.topic(&stored_topic).map_err(BrokerError::invalid_receipt)?;
-        let bounds = || broker.log.store.queue_bounds(&stored_topic, handle.queue_id);
-        let QueueBounds { min, max } = bounds();
-        // A message that is archived, or whose file has expired since the pop, has no entry and is still in flight.
+        broker.metadata.topic(stored_topic).map_err(BrokerError::invalid_receipt)?;
+        let QueueBounds { min, max } = self.local_bounds();
+        // A message whose file was deleted since the pop has no entry and is still in flight.
         let belongs = ((min..max).contains(&offset)
-            && broker.log.store.log_offset(&stored_topic, handle.queue_id, offset)? == Some(log_offset))
-            || offset < bounds().min;
+            && broker.log.store.log_offset(stored_topic, handle.queue_id, offset)? == Some(log_offset))
+            || offset < self.local_bounds().min;
         if !belongs {
             let reason = format!("it names no message of topic[{topic}]; send it with the topic of its message");
             return Err(BrokerError::invalid_receipt(reason));
         }
-        Ok(Self { receipt, stored_topic, offset })
+        Ok(())
     }
 
-    fn target(&self) -> AckTarget<'_> {
-        let PopReceipt { group, handle, .. } = self.receipt;
-        AckTarget { group, topic: &self.stored_topic, queue_id: handle.queue_id, offset: self.offset }
+    fn check_position(&self, offset: QueueOffset) -> Result<(), BrokerError> {
+        let topic = &*self.stored_topic;
+        let queue_id = self.receipt.handle.queue_id;
+        let queues = self.broker.metadata.topic(topic)?.read_queue_nums;
+        if queue_id.0 >= queues {
+            return Err(BrokerError::no_queue_to_acknowledge(topic, queue_id.0.cast_signed(), queues));
+        }
+        if offset >= self.local_bounds().max {
+            let bounds = self.broker.log.known_bounds(topic, queue_id);
+            return Err(BrokerError::no_message_in_queue(topic, queue_id, offset.0.cast_signed(), bounds));
+        }
+        Ok(())
     }
+
+    pub(super) fn is_in_flight(&self) -> Result<bool, BrokerError> {
+        let pops = &self.broker.delivery.pops;
+        pops.catch_up(&self.broker.metadata.offsets)?;
+        Ok(pops.is_in_flight(self.group_queue(), &self.receipt.handle, self.offset()?))
+    }
+
+    pub(super) fn read(&self) -> Result<LogRead<Option<StoredMessage>>, BrokerError> {
+        Ok(self.broker.log.message_in_queue(&self.stored_topic, self.receipt.handle.queue_id, self.offset()?)?)
+    }
+
+    pub(super) fn ack(&self, records: &mut Vec<Message>) -> Result<(), BrokerError> {
+        let Self { broker, receipt, .. } = *self;
+        let ack = self.ack_record();
+        if ack.offsets().next().is_none() {
+            return Ok(());
+        }
+        if receipt.handle.revive_qid == ORDERLY {
+            let group_queue = self.group_queue();
+            return ack.offsets().try_for_each(|offset| self.ack_in_order(&group_queue, offset));
+        }
+        let revive_queue = self.revive_queue()?;
+        let pops = &broker.delivery.pops;
+        // A client can repeat an acknowledgement without end, so the last part of a full disk's reserve only takes
+        // those that end a delivery.
+        if let Err(error) = broker.log.store.check_reserve(AppendPriority::Delivery, 0) {
+            // Otherwise a message would stay in flight for its repeated acknowledgements until the next revival round.
+            pops.catch_up(&broker.metadata.offsets)?;
+            if !pops.ends_delivery(&ack) {
+                return Err(error.into());
+            }
+        }
+        records.push(pops.ack(&ack, revive_queue, broker.clock.now()));
+        Ok(())
+    }
+
+    /// Moves the group's offset to the first unacknowledged message. If there is none, the queue is unblocked.
+    fn ack_in_order(&self, group_queue: &GroupQueue, offset: QueueOffset) -> Result<(), BrokerError> {
+        let Self { broker, receipt, .. } = *self;
+        let GroupQueue { topic, group, queue_id } = group_queue;
+        if broker.metadata.offsets.get(group, topic, *queue_id).is_some_and(|done| offset < done) {
+            return Ok(());
+        }
+        // Keep the lock until the end, so that a concurrent reset comes either before or after all of this.
+        let mut orders = broker.delivery.pops.orders();
+        match orders.ack(group_queue, offset, receipt.handle.pop_time) {
+            OrderlyAckOutcome::Stale => {}
+            OrderlyAckOutcome::Unknown => {
+                let error = BrokerError::offset_not_in_pop(topic, *queue_id, offset);
+                return Err(if receipt.handle.log_offset.is_some() {
+                    BrokerError::invalid_receipt(error)
+                } else {
+                    error
+                });
+            }
+            OrderlyAckOutcome::UpTo(next) => {
+                let end = self.local_bounds().max;
+                broker.metadata.offsets.commit(group, topic, *queue_id, next, end);
+                let is_blocked = orders.is_blocked(group_queue, None, broker.clock.now());
+                drop(orders);
+                if !is_blocked {
+                    broker.peers.held.pops.wake(topic, group, Some(*queue_id));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn change(&self, change: VisibilityChange) -> Result<(ReceiptHandle, Option<LogOffset>), BrokerError> {
+        let broker = self.broker;
+        let PopReceipt { group, handle, .. } = self.receipt;
+        let offset = self.offset()?;
+        let now = broker.clock.now();
+        let invisible_time = millis(change.invisible_time);
+        let is_suspended = change.is_suspended;
+        if handle.revive_qid == ORDERLY {
+            let visible_at = UnixMillis(now.0.saturating_add(invisible_time));
+            let group_queue = self.group_queue();
+            broker.delivery.pops.orders().change(&group_queue, offset, handle.pop_time, visible_at, is_suspended);
+            broker.leader_state.notifiers.revival.notify();
+            let invisible_time = visible_at.0.saturating_sub(handle.pop_time.0);
+            return Ok((ReceiptHandle { invisible_time, ..handle.clone() }, None));
+        }
+        // A client can repeat this without end, so it leaves the last part of the reserve.
+        broker.log.store.check_reserve(AppendPriority::Delivery, 0)?;
+        // It must be later than the old one, so that the two handles differ.
+        let pop_time = now.max(UnixMillis(handle.pop_time.0.saturating_add(1)));
+        let record = PopCheckpointRecord {
+            start_offset: offset,
+            pop_time,
+            invisible_time,
+            bit_map: 0,
+            num: 1,
+            queue_id: handle.queue_id,
+            topic: self.stored_topic.to_string(),
+            consumer_group: group.to_string(),
+            revive_offset: 0,
+            diffs: vec![0],
+            broker_name: Some(handle.broker_name.clone()),
+            re_put_times: None,
+            from: Some(PreviousPopCheckpoint { start_offset: handle.start_offset, pop_time: handle.pop_time }),
+            is_suspended,
+        };
+        let queue = self.revive_queue()?;
+        let at = broker.delivery.pops.write_change(&record, &self.ack_record(), queue, now)?;
+        let at = at.ok_or_else(|| BrokerError::invisible_time_expired(&self.stored_topic, offset))?;
+        Ok((ReceiptHandle { start_offset: offset, pop_time, invisible_time, ..handle.clone() }, Some(at)))
+    }
+
+    /// Skips the offsets of a batch that the queue has never had, as Apache does.
+    fn ack_record(&self) -> PopAckRecord {
+        let PopReceipt { group, handle, batch, .. } = self.receipt;
+        let mut ack_offsets = batch.clone();
+        if !ack_offsets.is_empty() {
+            let end = self.local_bounds().max;
+            ack_offsets.retain(|offset| *offset < end);
+        }
+        PopAckRecord {
+            ack_offset: handle.offset.map_or(-1, |offset| offset.0.cast_signed()),
+            start_offset: handle.start_offset,
+            consumer_group: group.to_string(),
+            topic: self.stored_topic.to_string(),
+            queue_id: handle.queue_id,
+            pop_time: handle.pop_time,
+            broker_name: Some(handle.broker_name.clone()),
+            ack_offsets,
+        }
+    }
+
+    fn offset(&self) -> Result<QueueOffset, BrokerError> {
+        self.receipt.handle.offset.ok_or_else(|| BrokerError::invalid_receipt("it names no single message"))
+    }
+
+    fn local_bounds(&self) -> QueueBounds {
+        self.broker.log.store.queue_bounds(&self.stored_topic, self.receipt.handle.queue_id)
+    }
+
+    /// Copies the names, because the table of orderly pops must not keep a receive buffer.
+    fn group_queue(&self) -> GroupQueue {
+        GroupQueue {
+            topic: ByteString::from(&*self.stored_topic),
+            group: ByteString::from(&*self.receipt.group),
+            queue_id: self.receipt.handle.queue_id,
+        }
+    }
+
+    fn revive_queue(&self) -> Result<QueueId, BrokerError> {
+        let queue = self.receipt.handle.revive_qid;
+        if !self.broker.delivery.pops.is_revive_queue(queue) {
+            return Err(BrokerError::no_revive_queue(queue));
+        }
+        Ok(QueueId(queue))
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Checks what a handle says by itself, and returns the offsets of its message.

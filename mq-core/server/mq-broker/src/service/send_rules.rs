@@ -117,9 +117,7 @@ fn target(broker: &Broker, send: &SendRequest<'_>) -> Result<SendTarget, BrokerE
 fn redirect_retry(broker: &Broker, group: &str, send: &SendRequest<'_>) -> Result<Option<SendTarget>, BrokerError> {
     let dead_letter = retries_exhausted(broker, group, send)?;
     let destination = if dead_letter {
-        run_blocking(|| {
-            writable_topic(broker, || Ok(broker.metadata.topics.dead_letter(group, broker.clock.now())?))
-        })?
+        run_blocking(|| broker.dead_letter_topic(group))?
     } else if let Some(resent) = PoppedDeadLetter::from_send(group, send) {
         run_blocking(|| writable_topic(broker, || resent.retry_topic(broker)))?
     } else {

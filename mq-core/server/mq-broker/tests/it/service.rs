@@ -5,21 +5,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mq_broker::{
-    BrokerError, BrokerToClientRequest, Connection, ErrorKind, HeartbeatRequest, NodeHandle, PopStatus, PullOutcome,
-    ReceiveRequest, ReceivedMessage, SendProperties, SendReceipt, SendRequest, Service, ServicePermit, Verdict,
+    BrokerError, BrokerToClientRequest, Connection, ErrorKind, HeartbeatRequest, NodeHandle, ReceiveRequest,
+    ReceivedMessage, SendProperties, SendReceipt, SendRequest, Service, ServicePermit, Settlement, Verdict,
     VerdictRequest,
 };
 use mq_protocol::ByteString;
 use mq_protocol::body::{HeartbeatData, PoppedMessageQuery, ProducerData, SubscriptionGroupConfig, TopicConfig, perm};
 use mq_protocol::command::Language;
-use mq_protocol::header::{PollingInfo, PopMessage};
 use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK};
 use mq_test_support::{equal, eventually};
 
-use crate::harness::{BrokerEnv, PullBuilder, SendBuilder};
+use crate::harness::{BrokerEnv, SendBuilder};
 use crate::lite::delivered;
-use crate::pop::{LONG_TIMEOUT, pop, waiting};
+use crate::pop::LONG_TIMEOUT;
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "consumers";
@@ -38,6 +37,20 @@ pub(crate) async fn admitted<T>(mut call: impl AsyncFnMut() -> Result<T, BrokerE
         result => Ok(result),
     })
     .await
+}
+
+fn receive_request(wait: Duration) -> ReceiveRequest {
+    ReceiveRequest {
+        group: GROUP.into(),
+        topic: TOPIC.into(),
+        filter_type: "TAG".into(),
+        filter: String::new(),
+        max_messages: 32,
+        invisible_time: None,
+        wait,
+        attempt_id: None,
+        from_first: false,
+    }
 }
 
 impl ServiceClient {
@@ -84,17 +97,7 @@ impl ServiceClient {
 
     /// Waits for a message, and asserts that it comes alone.
     pub(crate) async fn receive_one(&self) -> ReceivedMessage {
-        let request = ReceiveRequest {
-            group: GROUP.into(),
-            topic: TOPIC.into(),
-            filter_type: "TAG",
-            filter: String::new(),
-            max_messages: 32,
-            invisible_time: None,
-            wait: LONG_TIMEOUT,
-            attempt_id: None,
-            from_first: false,
-        };
+        let request = receive_request(LONG_TIMEOUT);
         let batch = eventually("a message arrives", async || {
             let batch = admitted(async || self.service.receive(&self.connection, &request).await).await.unwrap();
             Some(batch).filter(|batch| !batch.messages().is_empty())
@@ -114,7 +117,7 @@ impl ServiceClient {
             self.service.is_popped(&self.connection, message).await.unwrap().popped_at.is_some()
         };
         eventually("the message is in flight", async || is_in_flight().await).await;
-        self.service.ack_receipts(&self.connection, std::slice::from_ref(receipt)).await.unwrap().remove(0).unwrap();
+        self.service.settle_one(&self.connection, receipt.clone(), Settlement::Ack).await.unwrap();
         eventually("the message is acknowledged", async || !is_in_flight().await).await;
     }
 }
@@ -126,30 +129,18 @@ async fn half_message_is_committed_popped_and_acknowledged_without_a_socket() {
     let ServiceClient { service, connection, .. } = &caller;
     caller.create_group().await;
     let half = caller.send_half("paid").await.unwrap();
-    assert_eq!(service.pop(connection, &pop(GROUP, TOPIC)).await.unwrap().status, PopStatus::Empty);
+    assert!(service.receive(connection, &receive_request(Duration::ZERO)).await.unwrap().messages().is_empty());
     let commit_once_the_pop_waits = async {
-        let queue_id = PopMessage::ANY_QUEUE;
-        let info = PollingInfo { consumer_group: GROUP.into(), topic: TOPIC.into(), queue_id, bname: None };
-        eventually("the pop is held", async || equal(service.waiting_pops(connection, &info).await.unwrap(), 1)).await;
+        eventually("the pop is held", async || {
+            equal(service.waiting_pops(connection, GROUP, TOPIC, None).await.unwrap(), 1)
+        })
+        .await;
         caller.end(&half, TRANSACTION_COMMIT).await.unwrap();
     };
     let (delivery, ()) = tokio::join!(caller.receive_one(), commit_once_the_pop_waits);
     assert_eq!(delivery.stored.message.body, "paid");
     caller.ack(&delivery).await;
     assert_eq!(caller.end(&half, TRANSACTION_ROLLBACK).await.unwrap_err().kind(), ErrorKind::FailedPrecondition);
-}
-
-#[tokio::test]
-async fn awaited_pull_gets_the_message_that_arrives_while_it_is_held() {
-    let broker = BrokerEnv::new().start().await;
-    let caller = ServiceClient::connect(&broker.node).await;
-    let half = caller.send_half("paid").await.unwrap();
-    let PullBuilder(header) = PullBuilder::new(TOPIC, 0, 0).waiting(LONG_TIMEOUT);
-    // The call has looked at the queue, and has begun to hold the pull, before it is awaited.
-    let pulling = caller.service.pull(&caller.connection, &header);
-    caller.end(&half, TRANSACTION_COMMIT).await.unwrap();
-    let pulled = pulling.await.unwrap();
-    assert_eq!((pulled.outcome, pulled.next.0), (PullOutcome::Found, 1));
 }
 
 #[tokio::test]
@@ -187,12 +178,9 @@ async fn awaited_polls_end_when_the_permit_is_revoked() {
     caller.create_group().await;
     caller.send_half("open").await.unwrap();
     let ServiceClient { service, connection, _permit: permit } = caller;
-    let PullBuilder(header) = PullBuilder::new(TOPIC, 0, 0).waiting(LONG_TIMEOUT);
-    let pulling = service.pull(&connection, &header);
-    let popping = service.pop(&connection, &waiting(pop(GROUP, TOPIC)));
+    let popping = service.receive(&connection, &receive_request(LONG_TIMEOUT));
     let front_end = async move {
-        assert_eq!(pulling.await.unwrap_err().kind(), ErrorKind::Unavailable);
-        assert_eq!(popping.await.unwrap_err().kind(), ErrorKind::Unavailable);
+        assert_eq!(popping.await.map(drop).unwrap_err().kind(), ErrorKind::Unavailable);
         drop(permit);
     };
     let (stopped, ()) = tokio::join!(broker.stop(), front_end);
@@ -206,13 +194,11 @@ async fn pop_is_no_longer_held_when_its_caller_hangs_up() {
     let ServiceClient { service, connection, .. } = &caller;
     caller.create_group().await;
     caller.send_half("open").await.unwrap();
-    let queue_id = PopMessage::ANY_QUEUE;
-    let info = PollingInfo { consumer_group: GROUP.into(), topic: TOPIC.into(), queue_id, bname: None };
     // A new group has nothing to read from the disk, so the call holds the pop at once.
-    let popping = service.pop(connection, &waiting(pop(GROUP, TOPIC)));
-    assert_eq!(service.waiting_pops(connection, &info).await.unwrap(), 1);
+    let popping = service.receive(connection, &receive_request(LONG_TIMEOUT));
+    assert_eq!(service.waiting_pops(connection, GROUP, TOPIC, None).await.unwrap(), 1);
     drop(popping);
-    assert_eq!(service.waiting_pops(connection, &info).await.unwrap(), 0);
+    assert_eq!(service.waiting_pops(connection, GROUP, TOPIC, None).await.unwrap(), 0);
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use mq_broker::{BrokerError, ErrorKind, ReceiveRequest, ReceivedBatch, check_fil
 use mq_grpc_api::time::{ProtoDuration, from_proto_duration, from_unix_millis};
 use mq_grpc_api::v2::receive_message_response::Content;
 use mq_grpc_api::v2::{self, ClientType, Code, FilterType};
+use mq_protocol::ByteString;
 use mq_protocol::body::Subscription;
 use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
@@ -108,10 +109,11 @@ pub(crate) fn read_request(
     let invisible_time = (!request.auto_renew).then(|| invisible_time(request.invisible_duration, MIN_INVISIBLE));
     let filter = request.filter_expression.unwrap_or_default();
     check_filter_size(&filter.expression)?;
+    let filter_type = if filter.r#type() == FilterType::Sql { Subscription::SQL92 } else { Subscription::TAG };
     Ok(ReceiveRequest {
         group,
         topic,
-        filter_type: if filter.r#type() == FilterType::Sql { Subscription::SQL92 } else { Subscription::TAG },
+        filter_type: ByteString::from_static(filter_type),
         filter: filter.expression,
         max_messages: usize::try_from(request.batch_size).unwrap_or(0),
         invisible_time: invisible_time.transpose()?,

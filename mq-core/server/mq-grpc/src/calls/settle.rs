@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use mq_broker::{BrokerError, PopReceipt, VisibilityChange};
+use mq_broker::limits::MAX_RECEIPTS;
+use mq_broker::{BrokerError, PopReceipt, Settlement, VisibilityChange};
 use mq_grpc_api::v2::{self, Code};
 use mq_protocol::ByteString;
 use mq_protocol::pop::ReceiptHandle;
@@ -16,28 +17,26 @@ use crate::leases::Lease;
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::{group_name, topic_name};
 
-/// The broker's limit for one append of acknowledgements. It is checked before any lease ends.
-const MAX_ACK_ENTRIES: usize = 1024;
-
 pub(crate) async fn ack_message(
     call: &Call,
     request: v2::AckMessageRequest,
 ) -> Result<v2::AckMessageResponse, Rejection> {
     let mut source = MessageSource::new(request.group.as_ref(), request.topic.as_ref())?;
-    if !(1..=MAX_ACK_ENTRIES).contains(&request.entries.len()) {
-        return Err(Rejection::new(Code::BadRequest, format!("send from 1 to {MAX_ACK_ENTRIES} entries in a request")));
+    // The limit is checked here too, so that a rejected request ends no lease.
+    if !(1..=MAX_RECEIPTS).contains(&request.entries.len()) {
+        return Err(Rejection::new(Code::BadRequest, format!("send from 1 to {MAX_RECEIPTS} entries in a request")));
     }
     let mut receipts = Vec::with_capacity(request.entries.len());
     let read = |entry: &v2::AckMessageEntry| source.receipt(call, &entry.receipt_handle).map(|one| receipts.push(one));
     let readable: Vec<Result<(), Rejection>> = request.entries.iter().map(read).collect();
-    let acknowledged = call.service().ack_receipts(call.connection(), &receipts).await;
+    let acknowledged = call.service().settle(call.connection(), receipts, Settlement::Ack).await;
     let mut acknowledged = acknowledged.map_err(|error| source.reject(call, error))?.into_iter();
     let result_entry = |(entry, readable): (v2::AckMessageEntry, Result<(), Rejection>)| {
         let result = readable.and_then(|()| acknowledged.next().expect("a result each").map_err(Rejection::from));
         v2::AckMessageResultEntry {
             message_id: entry.message_id,
             receipt_handle: entry.receipt_handle,
-            status: Some(result.map_or_else(Rejection::into_status, |()| ok_status())),
+            status: Some(result.map_or_else(Rejection::into_status, |_| ok_status())),
         }
     };
     let entries: Vec<_> = request.entries.into_iter().zip(readable).map(result_entry).collect();
@@ -48,12 +47,10 @@ pub(crate) async fn change_invisible_duration(
     call: &Call,
     request: v2::ChangeInvisibleDurationRequest,
 ) -> Result<v2::ChangeInvisibleDurationResponse, Rejection> {
-    let mut source = MessageSource::new(request.group.as_ref(), request.topic.as_ref())?;
+    let source = MessageSource::new(request.group.as_ref(), request.topic.as_ref())?;
     let invisible_time = invisible_time(request.invisible_duration, Duration::ZERO)?;
     let change = VisibilityChange { invisible_time, is_suspended: request.suspend() };
-    let receipt = source.receipt(call, &request.receipt_handle)?;
-    let changed = call.service().change_visibility(call.connection(), &receipt, change).await;
-    let handle = changed.map_err(|error| source.reject(call, error))?;
+    let handle = source.settle_one(call, &request.receipt_handle, Settlement::ChangeVisibility(change)).await?;
     Ok(v2::ChangeInvisibleDurationResponse { status: Some(ok_status()), receipt_handle: handle.to_string() })
 }
 
@@ -61,14 +58,8 @@ pub(crate) async fn forward_message_to_dead_letter_queue(
     call: &Call,
     request: v2::ForwardMessageToDeadLetterQueueRequest,
 ) -> Result<v2::ForwardMessageToDeadLetterQueueResponse, Rejection> {
-    let mut source = MessageSource::new(request.group.as_ref(), request.topic.as_ref())?;
-    let moved = match source.receipt(call, &request.receipt_handle) {
-        Ok(receipt) => {
-            call.service().dead_letter(call.connection(), &receipt).await.map_err(|error| source.reject(call, error))
-        }
-        Err(rejection) => Err(rejection),
-    };
-    match moved {
+    let source = MessageSource::new(request.group.as_ref(), request.topic.as_ref())?;
+    match source.settle_one(call, &request.receipt_handle, Settlement::DeadLetter).await {
         // Clients repeat this call even after INVALID_RECEIPT_HANDLE. The message comes again, and can be moved then.
         Err(rejection) if rejection.code != Code::InvalidReceiptHandle => Err(rejection),
         _ => Ok(v2::ForwardMessageToDeadLetterQueueResponse { status: Some(ok_status()) }),
@@ -88,11 +79,26 @@ impl MessageSource {
         Ok(Self { group: group_name(group)?.into(), topic: topic_name(topic)?.into(), ended: Vec::new() })
     }
 
+    async fn settle_one(
+        mut self,
+        call: &Call,
+        handle: &str,
+        settlement: Settlement,
+    ) -> Result<ReceiptHandle, Rejection> {
+        let receipt = self.receipt(call, handle)?;
+        let settled = call.service().settle_one(call.connection(), receipt, settlement).await;
+        settled.map_err(|error| self.reject(call, error))
+    }
+
     /// Reads a client's handle, ends its lease, and returns the receipt that counts now.
     fn receipt(&mut self, call: &Call, handle: &str) -> Result<PopReceipt, Rejection> {
         let handle = handle.parse::<ReceiptHandle>();
         let handle = handle.map_err(|error| Rejection::new(Code::InvalidReceiptHandle, error.to_string()))?;
-        let receipt = PopReceipt { group: self.group.clone(), topic: self.topic.clone(), handle };
+        if handle.log_offset.is_none() {
+            let message = "the receipt handle is incomplete; send it as it came with the message";
+            return Err(Rejection::new(Code::InvalidReceiptHandle, message));
+        }
+        let receipt = PopReceipt::new(self.group.clone(), self.topic.clone(), handle);
         Ok(call.session.leases.settle(receipt, &mut self.ended))
     }
 

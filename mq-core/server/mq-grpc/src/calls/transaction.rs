@@ -8,7 +8,7 @@ use mq_protocol::ByteString;
 use mq_protocol::record::StoredMessage;
 
 use crate::call::Call;
-use crate::message::outgoing::{inflated_body, to_message};
+use crate::message::outgoing::{BodyDigest, inflated_body, to_message};
 use crate::message::transaction_id::TransactionId;
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::topic_name;
@@ -52,7 +52,7 @@ pub(crate) fn check_command(
     max_body_bytes: usize,
 ) -> Option<v2::RecoverOrphanedTransactionCommand> {
     let half = StoredMessage::decode(&check.body).ok()?;
-    let message = to_message(&half, inflated_body(&half.message, max_body_bytes).ok()?);
+    let message = to_message(&half, inflated_body(&half.message, max_body_bytes).ok()?, BodyDigest::Md5);
     let id = TransactionId {
         message_id: check.header.transaction_id.as_deref()?,
         position: Some((half.queue_offset, half.log_offset)),

@@ -1,6 +1,6 @@
 //! Turns a stored record into the message that a gRPC client gets, in a receive or in a check.
 //!
-//! Every body goes out inflated and with an MD5 digest, the only form that all official clients read.
+//! Every body goes out inflated and with a digest, the only form that all official clients read.
 
 use std::collections::HashMap;
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use md5::{Digest as _, Md5};
 use mq_grpc_api::time::from_unix_millis;
 use mq_grpc_api::v2::{self, MessageType};
+use mq_protocol::command::Language;
 use mq_protocol::compression::{self, InflateError};
 use mq_protocol::message_id::offset_id;
 use mq_protocol::properties::{self, name};
@@ -15,23 +16,44 @@ use mq_protocol::record::{Message, StoredMessage};
 
 use super::reserved::is_reserved;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BodyDigest {
+    /// All official clients read it.
+    Md5,
+    /// It takes a fraction of the time, but clients disagree about its text. This is Java's, and Rust's client ignores it.
+    Crc32,
+}
+
+impl BodyDigest {
+    pub(crate) fn for_client(language: Language) -> Self {
+        if matches!(language, Language::JAVA | Language::RUST) { Self::Crc32 } else { Self::Md5 }
+    }
+
+    fn compute(self, body: &[u8]) -> v2::Digest {
+        let (kind, checksum) = match self {
+            Self::Md5 => (v2::DigestType::Md5, hex::encode_upper(Md5::digest(body))),
+            Self::Crc32 => (v2::DigestType::Crc32, format!("{:X}", crc32fast::hash(body))),
+        };
+        v2::Digest { r#type: kind.into(), checksum }
+    }
+}
+
 /// Returns the body as its producer wrote it. It fails if the body is damaged, or inflates beyond `limit` bytes.
 pub(crate) fn inflated_body(message: &Message, limit: usize) -> Result<Bytes, InflateError> {
     compression::inflate(message.sys_flag, &message.body, limit)
 }
 
 /// Returns the message of a record, with `body` in place of the stored one. It has no fields of a delivery.
-pub(crate) fn to_message(stored: &StoredMessage, body: Bytes) -> v2::Message {
+pub(crate) fn to_message(stored: &StoredMessage, body: Bytes, digest: BodyDigest) -> v2::Message {
     let message = &stored.message;
     let found = RecordProperties::parse(&message.properties);
-    let checksum = hex::encode_upper(Md5::digest(&body));
     let id = found.unique_key.or(found.origin_id).map(str::to_owned);
     let dead_letter = found.dead_letter_topic.zip(found.dead_letter_id);
     let system = v2::SystemProperties {
         tag: found.tag.map(str::to_owned),
         keys: found.keys.split(' ').filter(|key| !key.is_empty()).map(str::to_owned).collect(),
         message_id: id.unwrap_or_else(|| offset_id(message.store_host, stored.log_offset)),
-        body_digest: Some(v2::Digest { r#type: v2::DigestType::Md5.into(), checksum }),
+        body_digest: Some(digest.compute(&body)),
         body_encoding: v2::Encoding::Identity.into(),
         message_type: found.message_type().into(),
         born_timestamp: Some(from_unix_millis(message.born_timestamp.0)),
@@ -147,13 +169,19 @@ mod tests {
             store_timestamp: UnixMillis(2),
             size: 0,
         };
-        let message = to_message(&stored, Bytes::from_static(b"a"));
+        let message = to_message(&stored, Bytes::from_static(b"a"), BodyDigest::Md5);
         (message.system_properties.unwrap(), message.user_properties)
     }
 
     #[test]
     fn digest_is_upper_case_md5_with_leading_zeros() {
         assert_eq!(converted("").0.body_digest.unwrap().checksum, "0CC175B9C0F1B6A831C399E269772661");
+    }
+
+    #[test]
+    fn java_gets_upper_case_crc32_without_leading_zeros() {
+        assert_eq!(BodyDigest::for_client(Language::JAVA).compute(b"c").checksum, "6B9DF6F");
+        assert_eq!(BodyDigest::for_client(Language::from_name("PYTHON")), BodyDigest::Md5);
     }
 
     #[test]

@@ -76,7 +76,7 @@ fn message_of(call: &Call, record: &Bytes) -> Result<v2::Message, String> {
     let stored = StoredMessage::decode(record).map_err(|error| error.to_string())?;
     let limit = call.service().config().max_message_bytes;
     let body = outgoing::inflated_body(&stored.message, limit).map_err(|error| error.to_string())?;
-    Ok(outgoing::to_message(&stored, body))
+    Ok(outgoing::to_message(&stored, body, outgoing::BodyDigest::Md5))
 }
 
 /// Describes a consumer as a remoting consumer would describe itself, as far as the broker knows it.

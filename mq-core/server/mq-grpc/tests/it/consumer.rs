@@ -9,7 +9,7 @@ use mq_grpc_api::v2::{self, Code};
 use mq_protocol::body::{PoppedMessageQuery, PoppedMessageState, SubscriptionGroupConfig};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
-use mq_protocol::header::{PollingInfo, SendMessage};
+use mq_protocol::header::SendMessage;
 use mq_protocol::properties::Properties;
 use mq_test_support::{FrameClient, eventually};
 
@@ -74,8 +74,7 @@ impl Cluster {
     pub(crate) async fn waiting_receives(&self) -> usize {
         let permit = eventually("the node serves", async || self.node.try_acquire()).await;
         let service = permit.service();
-        let query = PollingInfo { consumer_group: GROUP.into(), topic: TOPIC.into(), queue_id: -1, bname: None };
-        service.waiting_pops(&service.connect(([127, 0, 0, 1], 1).into()), &query).await.unwrap()
+        service.waiting_pops(&service.connect(([127, 0, 0, 1], 1).into()), GROUP, TOPIC, None).await.unwrap()
     }
 }
 

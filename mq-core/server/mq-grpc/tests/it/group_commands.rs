@@ -6,17 +6,21 @@ use std::time::Duration;
 
 use mq_admin::{Admin, OffsetResetTarget, QueueProgress};
 use mq_broker::{
-    Connection, LiteSubscriptionChange, LiteSubscriptionRequest, OffsetCommitAckMode, ReceiveRequest, ReceivedMessage,
-    Service, VisibilityChange,
+    Connection, LiteSubscriptionChange, LiteSubscriptionRequest, ReceiveRequest, ReceivedMessage, Service, Settlement,
+    VisibilityChange,
 };
 use mq_protocol::body::{ConsumeStats, HistorySubject};
-use mq_protocol::header::{ConsumerSendMsgBack, PullMessage, QueryConsumerOffset, UpdateConsumerOffset};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::header::{
+    ConsumerSendMsgBack, OffsetResponse, PullMessage, PullMessageResponse, QueryConsumerOffset, UpdateConsumerOffset,
+};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::record::{self, StoredMessage};
 use mq_protocol::topic;
 use mq_store::ManualClock;
-use mq_test_support::{equal, eventually};
+use mq_test_support::{FrameClient, equal, eventually};
 
 use crate::consumer::{GROUP, TOPIC};
 use crate::fixture::Cluster;
@@ -178,12 +182,14 @@ async fn fill_topic(cluster: &Cluster, kind: GroupKind, bodies: &[&'static str])
     }
 }
 
-/// A consumer that calls the broker's service, which serves all four kinds.
+/// A consumer of any of the four kinds. It pops through the broker's service.
 struct Member {
     kind: GroupKind,
     group: &'static str,
     service: Service,
     connection: Connection,
+    /// Only remoting has pulls, so they and their commits take this connection.
+    frames: FrameClient,
     /// Where it pulls next in each topic.
     positions: HashMap<String, QueueOffset>,
 }
@@ -209,7 +215,8 @@ impl Member {
             };
             service.subscribe_lite(&connection, request).await.unwrap();
         }
-        Self { kind, group, service, connection, positions: HashMap::new() }
+        let frames = FrameClient::connect(cluster.address.parse().unwrap()).await;
+        Self { kind, group, service, connection, frames, positions: HashMap::new() }
     }
 
     /// Consumes the first message, fails at the second, and holds the third.
@@ -220,7 +227,8 @@ impl Member {
             let received = self.receive(3).await;
             self.ack(&received[0]).await;
             let failure = VisibilityChange { invisible_time: RETRY_DELAY, is_suspended: false };
-            self.service.change_visibility(&self.connection, &received[1].receipt, failure).await.unwrap();
+            let retry = Settlement::ChangeVisibility(failure);
+            self.service.settle_one(&self.connection, received[1].receipt.clone(), retry).await.unwrap();
         }
         self.wait_for_lag(cluster, 3, &format!("{:?}, before the retry is due", self.kind)).await;
         clock.advance(RETRY_DELAY * 2);
@@ -250,7 +258,8 @@ impl Member {
             bname: None,
             error: None,
         };
-        self.service.send_back(&self.connection, failure).await.unwrap();
+        let sent = self.frames.call(Command::request_with(request::CONSUMER_SEND_MSG_BACK, &failure)).await;
+        assert_eq!(sent.code, response::SUCCESS, "{:?}", sent.remark);
     }
 
     async fn consume(&mut self) -> Vec<StoredMessage> {
@@ -276,29 +285,31 @@ impl Member {
                 set_zero_if_not_found: None,
                 bname: None,
             };
-            let Ok(start) = self.service.fetch_offset(&self.connection, query).await else { return Vec::new() };
+            let fetched = self.frames.call(Command::request_with(request::QUERY_CONSUMER_OFFSET, &query)).await;
+            let Ok(OffsetResponse { offset: start }) = fetched.header() else { return Vec::new() };
             self.positions.insert(topic.into(), start);
         }
         let from = self.positions[topic].0 as i64;
         let request = PullMessage { max_msg_nums, ..PullMessage::new(self.group.into(), topic.into(), QUEUE, from) };
-        let pulled = self.service.pull(&self.connection, &request).await.unwrap();
-        self.positions.insert(topic.into(), pulled.next);
+        let pulled = self.frames.call(Command::request_with(request::PULL_MESSAGE, &request)).await;
+        let PullMessageResponse { next_begin_offset: next, .. } = pulled.header().unwrap();
+        self.positions.insert(topic.into(), next);
         let commit = UpdateConsumerOffset {
             consumer_group: self.group.into(),
             topic: topic.into(),
             queue_id: QUEUE,
-            commit_offset: pulled.next.0 as i64,
+            commit_offset: next.0 as i64,
             bname: None,
         };
-        self.service.commit_offset(&self.connection, commit, OffsetCommitAckMode::OneWay).await.unwrap();
-        pulled.slices.iter().flat_map(|slice| record::decode_all(slice).unwrap()).collect()
+        self.frames.post(Command::request_with(request::UPDATE_CONSUMER_OFFSET, &commit).oneway()).await;
+        record::decode_all(&pulled.body).unwrap()
     }
 
     async fn receive(&self, max_messages: usize) -> Vec<ReceivedMessage> {
         let request = ReceiveRequest {
             group: self.group.into(),
             topic: TOPIC.into(),
-            filter_type: "TAG",
+            filter_type: "TAG".into(),
             filter: "*".into(),
             max_messages,
             invisible_time: Some(INVISIBLE),
@@ -313,8 +324,7 @@ impl Member {
     }
 
     async fn ack(&self, message: &ReceivedMessage) {
-        let receipts = std::slice::from_ref(&message.receipt);
-        self.service.ack_receipts(&self.connection, receipts).await.unwrap().remove(0).unwrap();
+        self.service.settle_one(&self.connection, message.receipt.clone(), Settlement::Ack).await.unwrap();
     }
 
     /// Waits until every figure has this lag.

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use mq_admin::TopicSettings;
 use mq_client::PopConsumer;
 use mq_grpc_api::v2::{self, ClientType, Code};
+use mq_protocol::body::perm;
 use mq_test_support::{equal, eventually};
 
 use crate::consumer::{Consumer, GROUP, HOUR, TOPIC, summary};
@@ -125,6 +127,32 @@ async fn forwarded_message_is_one_dead_letter_also_if_the_call_is_repeated() {
         let dead = cluster.dead_letter_consumer().await.receive().await;
         assert_eq!(summary(&dead), "a#1", "orderly: {is_orderly}");
         assert_eq!(dead[0].system.dead_letter_queue.as_ref().unwrap().topic, TOPIC);
+    }
+}
+
+#[tokio::test]
+async fn message_is_delivered_again_while_its_dead_letters_are_not_writable() {
+    for is_orderly in [false, true] {
+        let cluster = Cluster::start().await;
+        let consumer = cluster.set_up_consumer(|group| {
+            group.retry_max_times = 0;
+            group.consume_message_orderly = is_orderly;
+        });
+        let mut consumer = consumer.await;
+        let set_permission = async |perm: u32| {
+            let settings = TopicSettings { perm, ..TopicSettings::with_queues(1) };
+            cluster.admin().create_topic(&format!("%DLQ%{GROUP}"), settings).await.unwrap();
+        };
+        set_permission(perm::READ).await;
+        cluster.produce(&["a"]).await;
+        let first = consumer.receive().await.remove(0);
+        assert_eq!(consumer.forward(&first.handle).await, Code::Forbidden);
+        consumer.fail(&first).await;
+        let second = consumer.receive().await;
+        assert_eq!(summary(&second), "a#2", "orderly: {is_orderly}");
+        set_permission(perm::READ_WRITE).await;
+        assert_eq!(consumer.forward(&second[0].handle).await, Code::Ok);
+        assert_eq!(summary(&cluster.dead_letter_consumer().await.receive().await), "a#1");
     }
 }
 

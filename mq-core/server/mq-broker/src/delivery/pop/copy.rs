@@ -1,11 +1,10 @@
-//! The copies of a popped message: for the retry topic of its group, and for its dead letters. The caller appends a
-//! copy together with the record that closes the original.
+//! The copy of a popped message for its next attempt. The caller appends it together with the record that closes the
+//! original.
 
 use std::net::SocketAddr;
 
 use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
 use mq_protocol::message_id::offset_id;
-use mq_protocol::pop::normal_topic;
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 
@@ -29,23 +28,4 @@ pub(crate) fn retry_copy(store_host: SocketAddr, stored: StoredMessage, topic: &
         properties: properties.encode(),
         ..message
     }
-}
-
-/// Like [`retry_copy`], for the dead-letter topic of `group`. The copy also names the topic and id of the original.
-pub(crate) fn dead_letter_copy(
-    store_host: SocketAddr,
-    stored: StoredMessage,
-    topic: &str,
-    pop_time: UnixMillis,
-    group: &str,
-) -> Message {
-    let own_topic = normal_topic(&stored.message.topic, group).to_owned();
-    let copy = retry_copy(store_host, stored, topic, pop_time);
-    let mut properties = copy.parsed_properties();
-    let origin = properties.get(name::ORIGIN_MESSAGE_ID).cloned().unwrap_or_default();
-    properties.remove(name::DELAY);
-    properties.set(name::RETRY_TOPIC, own_topic.clone());
-    properties.set(name::DLQ_ORIGIN_TOPIC, own_topic);
-    properties.set(name::DLQ_ORIGIN_MESSAGE_ID, origin);
-    Message { properties: properties.encode(), ..copy }
 }

@@ -38,7 +38,7 @@ use records::ReviveRecordWriter;
 use revive_log::JournaledPopEngine;
 use stats::PopCounterTable;
 
-pub(crate) use copy::{dead_letter_copy, retry_copy};
+pub(crate) use copy::retry_copy;
 pub(crate) use engine::{ExpiredPopCheckpoint, GroupQueue, PopCheckpointId};
 pub(crate) use order::{DeliveryCounts, OrderlyAckOutcome};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use mq_protocol::body::{self, BodyError, PopAckRecord, PopCheckpointRecord};
 use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
-use mq_protocol::properties::{Properties, name};
+use mq_protocol::properties::{self, name};
 use mq_protocol::record::{Message, StoredMessage};
 use serde::Serialize;
 
@@ -86,13 +86,10 @@ impl ReviveRecordWriter {
         queue_id: QueueId,
         now: UnixMillis,
     ) -> Message {
-        let properties: Properties = [
-            (name::TAGS, ByteString::from_static(tag)),
-            (name::UNIQ_KEY, key.into()),
-            (name::TIMER_DELIVER_MS, now.to_string().into()),
-        ]
-        .into_iter()
-        .collect();
+        let mut text = String::with_capacity(key.len() + 64);
+        properties::push(&mut text, name::TAGS, tag);
+        properties::push(&mut text, name::UNIQ_KEY, &key);
+        properties::push(&mut text, name::TIMER_DELIVER_MS, &now.0.to_string());
         Message {
             topic: self.topic.clone(),
             queue_id,
@@ -103,7 +100,7 @@ impl ReviveRecordWriter {
             store_host: self.store_host,
             reconsume_times: 0,
             prepared_transaction_offset: LogOffset::ZERO,
-            properties: properties.encode(),
+            properties: text.into(),
             body: body::to_json(record),
         }
     }

@@ -1,41 +1,150 @@
-//! The requests by which consumers get messages and settle them: pulls, pops, acknowledgements and retries.
+//! The requests by which consumers get messages: pulls, pops, and the requests about pops.
+
+use std::time::Duration;
 
 use mq_protocol::ByteString;
-use mq_protocol::body::from_json;
-use mq_protocol::codes::{request, response};
+use mq_protocol::body::Subscription;
+use mq_protocol::codes::response;
 use mq_protocol::command::Command;
-use mq_protocol::header::{NotificationResponse, PollingInfoResponse, PopMessageResponse, PullMessageResponse};
-use mq_protocol::pop::{ORDERLY, PoppedQueueOffsets, msg_offset_info, start_offset_info};
-use mq_store::PullStatus;
+use mq_protocol::header::{
+    Notification, NotificationResponse, PeekMessage, PollingInfo, PollingInfoResponse, PopMessage, PopMessageResponse,
+    PullMessage, PullMessageResponse,
+};
+use mq_protocol::ids::{QueueOffset, UnixMillis};
+use mq_protocol::pop::{MAX_MESSAGES, ORDERLY, PoppedQueueOffsets, msg_offset_info, start_offset_info};
+use mq_protocol::sys_flag::pull as flag;
+use mq_store::{PullLimits, PullStatus};
 
 use crate::error::{BrokerError, ErrorKind};
-use crate::peers::connection::Connection;
-use crate::remoting::reply::{ErrorFormat, HandlerResult, RequestHead, Response, ResponseResult, empty, fields};
-use crate::service::{AckRequest, AppendBatch, Completion, PopResult, PopStatus, PullOutcome, PullResult, Service};
+use crate::limits::MAX_INVISIBLE;
+use crate::peers::connection::{Connection, PollResumeTarget};
+use crate::peers::held_pops::PopRequest;
+use crate::remoting::reply::{HandlerResult, RequestHead, Response, ResponseResult, fields};
+use crate::service::{
+    PopMode, PopResult, PopStatus, PullFilterRequest, PullOutcome, PullRequest, PullResult, ReceiveRequest, Service,
+};
 
 const FOUND: &str = "FOUND";
 const NO_MESSAGE: &str = "NO_MESSAGE_IN_QUEUE";
+/// A request that arrives this long after its client's wait has ended is rejected.
+const MAX_LATENESS: Duration = Duration::from_millis(500);
+/// No request waits longer in an open connection. A longer delay means that the client's clock differs.
+const MAX_REQUEST_AGE: Duration = Duration::from_secs(60);
 
 pub(crate) fn pull(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.start_pull(from, &request.header()?, RequestHead::new(request).waiter()).and_then(encode_pull)
+    let header: PullMessage = request.header()?;
+    service.pull(from, &pull_request(&header), RequestHead::new(request).waiter()).and_then(encode_pull)
 }
 
+/// Serves a pull at a replica that has no master. It is not held and commits no offset.
 pub(crate) fn pull_without_master(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.pull_without_master(from, request.header()?).and_then(encode_pull)
+    let header: PullMessage = request.header()?;
+    let pull = PullRequest { commit: None, ..pull_request(&header) };
+    service.pull(from, &pull, PollResumeTarget::Nobody).and_then(encode_pull)
+}
+
+fn pull_request(header: &PullMessage) -> PullRequest<'_> {
+    let has = |bit: i32| header.sys_flag & bit != 0;
+    let offset = |signed: i64| u64::try_from(signed).ok().map(QueueOffset);
+    PullRequest {
+        group: &header.consumer_group,
+        topic: &header.topic,
+        queue_id: header.queue_id,
+        from: offset(header.queue_offset),
+        limits: PullLimits {
+            messages: usize::try_from(header.max_msg_nums).unwrap_or(0),
+            bytes: header.max_msg_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX),
+        },
+        commit: if has(flag::COMMIT_OFFSET) { offset(header.commit_offset) } else { None },
+        wait: if has(flag::SUSPEND) {
+            duration(header.suspend_timeout_millis).unwrap_or_default()
+        } else {
+            Duration::ZERO
+        },
+        filter: PullFilterRequest {
+            filter_type: header.expression_type.as_deref().unwrap_or(Subscription::TAG),
+            expression: carried_expression(header),
+            version: header.sub_version,
+            overrides_group: has(flag::SUBSCRIPTION),
+        },
+    }
+}
+
+/// Returns the filter of a pull whose subscription no heartbeat has brought.
+///
+/// Java's consumer skips a heartbeat while another one is in flight. The next one brings the subscription up to 30 s
+/// later. Its pulls have the subscription's type and version, but not the tags. They get every message, because clients
+/// filter by tags again. No client filters by SQL92 itself. Go's consumer writes version 0, and TAG whatever it
+/// subscribed with.
+fn carried_expression(header: &PullMessage) -> Option<&str> {
+    let expression = header.subscription.as_deref().unwrap_or_default();
+    if header.sys_flag & flag::SUBSCRIPTION != 0 || !expression.is_empty() {
+        return Some(expression);
+    }
+    let by_tags = header.expression_type.as_deref().is_none_or(|kind| kind.is_empty() || kind == Subscription::TAG);
+    (by_tags && header.sub_version > 0).then_some(Subscription::ALL)
 }
 
 pub(crate) fn pop(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.start_pop(from, &request.header()?, RequestHead::new(request).waiter()).and_then(encode_pop)
+    let header: PopMessage = request.header()?;
+    let wait = time_left(service.now(), header.born_time, header.poll_time).ok_or_else(BrokerError::poll_too_late)?;
+    let max_messages = usize::try_from(header.max_msg_nums).unwrap_or(0);
+    if max_messages > MAX_MESSAGES {
+        return Err(BrokerError::too_many_to_pop(header.max_msg_nums));
+    }
+    let pop = ReceiveRequest {
+        group: ByteString::from(&*header.consumer_group),
+        topic: ByteString::from(&*header.topic),
+        filter_type: header.exp_type.as_deref().unwrap_or(Subscription::TAG).into(),
+        filter: header.exp.as_deref().unwrap_or_default().to_owned(),
+        max_messages,
+        invisible_time: Some(invisible_time(header.invisible_time)?),
+        wait,
+        attempt_id: header.attempt_id.as_deref().map(ByteString::from),
+        from_first: header.init_mode == PopMessage::INIT_AT_FIRST,
+    };
+    let mode = PopMode::Direct {
+        queue_id: PopMessage::queue(header.queue_id),
+        is_orderly: header.order.unwrap_or(false),
+        waiter: RequestHead::new(request).waiter(),
+    };
+    service.pop(from, &pop, mode).and_then(encode_pop)
 }
 
 pub(crate) fn notification(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service
-        .start_notification(from, &request.header()?, RequestHead::new(request).waiter())
-        .and_then(encode_notification)
+    let header: Notification = request.header()?;
+    let poll = PopRequest {
+        order: header.order.unwrap_or(false),
+        attempt_id: header.attempt_id.as_deref().map(ByteString::from),
+        ..PopRequest::new(&header.consumer_group, &header.topic, PopMessage::queue(header.queue_id))
+    };
+    let wait = time_left(service.now(), header.born_time, header.poll_time).unwrap_or_default();
+    service.notification(from, poll, wait, RequestHead::new(request).waiter()).and_then(encode_notification)
+}
+
+/// Returns how much longer the client of a poll waits. `None`: it has given up.
+fn time_left(now: UnixMillis, born: Option<i64>, poll_millis: i64) -> Option<Duration> {
+    let poll = duration(poll_millis).unwrap_or_default();
+    let age = born.filter(|born| *born != 0).map_or(Duration::ZERO, |born| now.since(UnixMillis(born)));
+    let lateness = age.saturating_sub(poll);
+    if lateness > MAX_REQUEST_AGE {
+        return Some(poll);
+    }
+    (lateness <= MAX_LATENESS).then_some(poll.saturating_sub(age))
+}
+
+pub(super) fn invisible_time(millis: i64) -> Result<Duration, BrokerError> {
+    duration(millis).ok_or_else(|| BrokerError::invisible_time(millis, MAX_INVISIBLE))
+}
+
+fn duration(millis: i64) -> Option<Duration> {
+    u64::try_from(millis).ok().map(Duration::from_millis)
 }
 
 pub(crate) fn peek(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.peek(from, request.header()?).and_then(|peeked| {
+    let header: PeekMessage = request.header()?;
+    let queues = PopRequest::new(&header.consumer_group, &header.topic, PopMessage::queue(header.queue_id));
+    service.peek(from, queues, usize::try_from(header.max_msg_nums).unwrap_or(0)).and_then(|peeked| {
         let header = pop_header(&peeked);
         let response = pop_status(&peeked.status, response::PULL_NOT_FOUND).with_header(&header);
         Ok(response.with_slices(peeked.slices, peeked.bytes))
@@ -43,38 +152,10 @@ pub(crate) fn peek(service: &Service, from: &Connection, request: &Command) -> H
 }
 
 pub(crate) fn polling_info(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    let header: PollingInfo = request.header()?;
     service
-        .waiting_pops(from, &request.header()?)
+        .waiting_pops(from, &header.consumer_group, &header.topic, PopMessage::queue(header.queue_id))
         .and_then(|waiting| fields(PollingInfoResponse { polling_num: u32::try_from(waiting).unwrap_or(u32::MAX) }))
-}
-
-/// Adds an acknowledgement to the records of the same read, or returns its completion if it has none.
-pub(crate) fn add_ack(
-    service: &Service,
-    from: &Connection,
-    request: &Command,
-    batch: &mut AppendBatch<RequestHead>,
-) -> Result<Option<Completion<Response>>, BrokerError> {
-    let ack = match request.code {
-        request::ACK_MESSAGE => AckRequest::One(request.header()?),
-        _ => AckRequest::Batch(from_json("batch of acknowledgements", &request.body)?),
-    };
-    let apart = service.add_ack(from, &ack, batch, RequestHead::new(request))?;
-    apart.map(|completion| completion.and_then(empty)).transpose()
-}
-
-pub(crate) fn change_invisible_time(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.change_invisible_time(from, &request.header()?).and_then(fields)
-}
-
-pub(crate) fn send_back(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    let outcome = service.send_back(from, request.header()?).and_then(empty);
-    if RequestHead::new(request).error_format == ErrorFormat::Code {
-        return outcome;
-    }
-    // The session's commit queue would report a failed wait under the request's own `opaque`.
-    let service = service.clone();
-    Ok(Completion::from_future(async move { service.complete(outcome).await.map(Completion::Ready) }))
 }
 
 pub(crate) fn encode_pull(pulled: PullResult) -> ResponseResult {

@@ -8,4 +8,5 @@ pub(super) mod lite;
 pub(super) mod produce;
 pub(super) mod queries;
 pub(super) mod replica;
+pub(super) mod settle;
 pub(super) mod users;

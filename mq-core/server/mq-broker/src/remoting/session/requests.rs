@@ -13,8 +13,8 @@ use tracing::debug;
 use super::{InFlightRequest, RequestStage, Session, SessionEndReason};
 use crate::error::{BrokerError, ErrorKind};
 use crate::remoting::client::detached;
-use crate::remoting::handlers::consume;
 use crate::remoting::handlers::produce::{self, AppendResponse, send_response};
+use crate::remoting::handlers::settle;
 use crate::remoting::metrics::RpcMetricKey;
 use crate::remoting::pushes;
 use crate::remoting::reply::{HandlerResult, RequestHead, Response, ResponseResult, empty, response_code};
@@ -82,7 +82,7 @@ impl Session<'_> {
             RequestHandlerKind::Send => {
                 produce::add_send(service, from, request, responses.commits.longest_wait(*turn), appends).map(|()| None)
             }
-            RequestHandlerKind::Ack => consume::add_ack(service, from, request, appends),
+            RequestHandlerKind::Ack => settle::add_ack(service, from, request, appends),
             RequestHandlerKind::Verdict => produce::add_verdict(service, from, request, verdicts),
             RequestHandlerKind::Single(handler) => handler(service, from, request).map(Some),
         };

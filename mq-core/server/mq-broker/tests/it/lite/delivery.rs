@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_broker::{
-    BrokerToClientRequest, ErrorKind, LiteStart, LiteSubscriptionChange, ReceivedMessage, VisibilityChange,
+    BrokerToClientRequest, ErrorKind, LiteStart, LiteSubscriptionChange, ReceivedMessage, Settlement, VisibilityChange,
 };
 use mq_protocol::body::LiteTopicInfo;
 use mq_protocol::codes::request;
@@ -69,8 +69,8 @@ async fn delivery_is_no_attempt_if_it_is_cancelled_lost_or_suspended() {
     assert_eq!(attempts(&delivered(client.pop_with(Duration::ZERO, Some("lost")).await)), [1]);
     let mut messages = delivered(client.pop_with(Duration::ZERO, Some("lost")).await);
     for (is_suspended, attempt) in [(true, 1), (false, 2)] {
-        let change = VisibilityChange { invisible_time: Duration::ZERO, is_suspended };
-        client.service.change_visibility(&client.connection, &messages[0].receipt, change).await.unwrap();
+        let change = Settlement::ChangeVisibility(VisibilityChange { invisible_time: Duration::ZERO, is_suspended });
+        client.service.settle_one(&client.connection, messages[0].receipt.clone(), change).await.unwrap();
         messages = client.pop().await;
         assert_eq!(attempts(&messages), [attempt]);
     }
@@ -212,7 +212,7 @@ async fn dead_letter_ends_the_block_and_is_not_indexed_again() {
     client.send("a0").await;
     let poison = client.pop().await;
     client.send("a1").await;
-    client.service.dead_letter(&client.connection, &poison[0].receipt).await.unwrap();
+    client.service.settle_one(&client.connection, poison[0].receipt.clone(), Settlement::DeadLetter).await.unwrap();
     assert_eq!(bodies(&client.consume().await), ["a1"]);
     let dead = broker.connect().await.pull(PullBuilder::new("%DLQ%readers", 0, 0)).await;
     assert_eq!((dead.len(), &dead[0].message.body[..]), (1, &b"a0"[..]));

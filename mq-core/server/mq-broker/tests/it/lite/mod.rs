@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mq_broker::{
     BrokerError, Connection, LiteSubscriptionChange, LiteSubscriptionRequest, NodeHandle, ReceiveRequest,
-    ReceivedBatch, ReceivedMessage, Service,
+    ReceivedBatch, ReceivedMessage, Service, Settlement,
 };
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig, from_json, perm};
 use mq_protocol::command::Command;
@@ -85,7 +85,7 @@ impl LiteClient {
         let request = ReceiveRequest {
             group: GROUP.into(),
             topic: PARENT.into(),
-            filter_type: "TAG",
+            filter_type: "TAG".into(),
             filter: String::new(),
             max_messages: 32,
             invisible_time: Some(INVISIBLE),
@@ -105,7 +105,7 @@ impl LiteClient {
     }
 
     pub(crate) async fn ack(&self, message: &ReceivedMessage) -> Result<(), BrokerError> {
-        self.service.ack_receipts(&self.connection, std::slice::from_ref(&message.receipt)).await?.remove(0)
+        self.service.settle_one(&self.connection, message.receipt.clone(), Settlement::Ack).await.map(drop)
     }
 
     /// Pops without waiting and acknowledges until nothing is left.
