@@ -12,7 +12,6 @@ use txn_coordinator::{HalfOffset, Outcome};
 use txn_sdk::{TRANSACTION_ID_PROPERTY, TransactionId};
 
 use super::broker::CHECK_MAX;
-use super::database::DatabaseFile;
 use super::features::{DELAY, PACKETS, due};
 use super::outbox::is_plain;
 use super::points::WorkloadKind;
@@ -50,6 +49,11 @@ pub(crate) fn check_key(record: &StoredMessage) -> String {
 
 fn order_of(record: &StoredMessage) -> String {
     record.message.property("KEYS").unwrap_or_default().to_owned()
+}
+
+/// Returns true if the rows of a message's transaction are in the consumer's database.
+fn is_from_handler(record: &StoredMessage) -> bool {
+    record.message.property(name::REAL_TOPIC).unwrap_or(&record.message.topic) == PACKETS
 }
 
 impl AuditedLogContents {
@@ -170,7 +174,11 @@ impl Simulator {
     fn audit_visible(&self, view: &AuditedLogContents) {
         let durable = self.broker().store.durable();
         let mut parts: BTreeMap<Option<TransactionId>, (usize, usize)> = BTreeMap::new();
+        // Each snapshot costs a query, so all records share these.
+        let orders = self.orders.committed();
+        let packets = self.packets.committed();
         for record in view.committed().filter(|record| record.log_offset < durable) {
+            let database = if is_from_handler(record) { &packets } else { &orders };
             let position = record.message.prepared_transaction_offset;
             let id = id_of(record);
             let half = view.half_messages.values().find(|half| half.log_offset == position && id_of(half) == id);
@@ -179,7 +187,7 @@ impl Simulator {
                 parts.entry(transaction_of(record)).or_insert((0, of)).0 += 1;
             }
             if is_plain(record) {
-                if !self.source_database(record).committed().has_row(&order_of(record)) {
+                if !database.has_row(&order_of(record)) {
                     self.violation("T4", &format!("{id} is visible, and its transaction did not commit"));
                 }
                 continue;
@@ -187,7 +195,6 @@ impl Simulator {
             if position >= record.log_offset || half.is_none() {
                 self.violation("T6", &format!("{id} is visible without its half message"));
             }
-            let database = self.source_database(record).committed();
             let has_marker =
                 |id: &TransactionId| database.markers.get(id) == Some(&true) || database.has_forgotten(*id);
             if !transaction_of(record).is_some_and(|id| has_marker(&id)) || !database.has_row(&order_of(record)) {
@@ -197,12 +204,6 @@ impl Simulator {
         if let Some((id, (seen, of))) = parts.into_iter().find(|(_, (seen, of))| seen != of) {
             self.violation("T2", &format!("of the {of} messages of {id:?} {seen} are visible"));
         }
-    }
-
-    /// The database that has the rows of a message's transaction.
-    fn source_database(&self, record: &StoredMessage) -> &DatabaseFile {
-        let real = record.message.property(name::REAL_TOPIC).unwrap_or(&record.message.topic);
-        if real == PACKETS { &self.packets } else { &self.orders }
     }
 
     /// Checks delays, the order of commits, and the outbox.
@@ -304,7 +305,8 @@ impl Simulator {
             };
             let transaction = transaction_of(record);
             let is_orphan = transaction.is_none();
-            let is_forgotten = transaction.is_some_and(|id| self.source_database(record).committed().has_forgotten(id));
+            let database = if is_from_handler(record) { &self.packets } else { &self.orders };
+            let is_forgotten = transaction.is_some_and(|id| database.committed().has_forgotten(id));
             let is_parked = outcome == Outcome::Parked;
             // Besides orphans, only a transaction whose marker is gone may be parked. One that stays open for long may not.
             if is_orphan && !is_parked || is_parked && !is_orphan && !is_forgotten {
