@@ -11,6 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::evidence::CrashRunObservations;
+use super::grpc::{GrpcCoverage, GrpcWorkload};
 use super::history::ClientHistory;
 use super::load::{Producer, TopicReader};
 use super::log_scan::LogTransactionSummary;
@@ -39,6 +40,8 @@ pub struct CrashTest {
     pub guarantee: DurabilityGuarantee,
     pub crashes: u32,
     pub producers: u16,
+    /// True if a gRPC client runs beside the producers. It relies on [`DurabilityGuarantee::Everything`].
+    pub with_grpc: bool,
     /// The shortest and the longest load before a crash.
     pub load: (Duration, Duration),
     /// The time in which every transaction must end.
@@ -50,6 +53,7 @@ pub struct CrashReport {
     pub crashes: u32,
     pub evidence: CrashRunObservations,
     pub slowest_start: Duration,
+    grpc: Option<GrpcCoverage>,
 }
 
 impl CrashTest {
@@ -60,10 +64,14 @@ impl CrashTest {
         let mut reader = TopicReader::new(plan);
         let mut history = ClientHistory::default();
         let mut slowest_start = Duration::ZERO;
+        let mut grpc = None;
         for _ in 0..self.crashes {
             let broker = start(target, &mut slowest_start)?;
+            if self.with_grpc && grpc.is_none() {
+                grpc = Some(GrpcWorkload::set_up(broker).context("setting up the gRPC client")?);
+            }
             let time = rng.random_range(self.load.0..self.load.1);
-            let mut learned = under_load(&mut producers, &mut reader, broker, || {
+            let mut learned = under_load(&mut producers, &mut reader, grpc.as_mut(), broker, || {
                 std::thread::sleep(time);
                 target.crash()
             })?;
@@ -76,12 +84,14 @@ impl CrashTest {
             history.merge(learned);
         }
         let broker = start(target, &mut slowest_start)?;
+        let draining = grpc.map(|workload| std::thread::spawn(move || workload.finish(broker)));
         let (after, log) = self.settle(&mut producers, broker, target)?;
         history.merge(after);
+        let grpc = draining.map(|client| client.join().expect("clients do not panic")).transpose()?;
         let view = TopicReader::read_all(plan, mq_test_support::BlockingFrameClient::connect(broker)?)
             .context("reading everything back")?;
         let evidence = CrashRunObservations { plan, history, view, log };
-        Ok(CrashReport { crashes: self.crashes, evidence, slowest_start })
+        Ok(CrashReport { crashes: self.crashes, evidence, slowest_start, grpc })
     }
 
     /// Responds to checks, without new messages, until no half message is open.
@@ -125,6 +135,7 @@ fn start(target: &mut dyn CrashTarget, slowest: &mut Duration) -> Result<SocketA
 fn under_load(
     producers: &mut [Producer],
     reader: &mut TopicReader,
+    grpc: Option<&mut GrpcWorkload>,
     broker: SocketAddr,
     crash: impl FnOnce() -> Result<()>,
 ) -> Result<ClientHistory> {
@@ -134,6 +145,9 @@ fn under_load(
         let mut running: Vec<_> =
             producers.iter_mut().map(|producer| scope.spawn(move || producer.run(broker, stop, stop))).collect();
         running.push(scope.spawn(move || reader.follow(broker, stop)));
+        if let Some(grpc) = grpc {
+            scope.spawn(move || grpc.run(broker, stop));
+        }
         let crashed = crash();
         stop.store(true, Ordering::Relaxed);
         let mut history = ClientHistory::default();
@@ -158,6 +172,9 @@ impl CrashReport {
         ensure!(stored >= min_stored, "only {stored} plain messages were acknowledged: this proves nothing\n{self}");
         for (kind, count) in self.half_messages_by_outcome() {
             ensure!(count > 0, "no transaction was {kind}: this proves nothing\n{self}");
+        }
+        if let Some(grpc) = self.grpc {
+            ensure!(grpc.is_complete(), "a count of the gRPC client is 0: this proves nothing\n{self}");
         }
         Ok(())
     }
@@ -191,6 +208,9 @@ impl fmt::Display for CrashReport {
             log.half_messages.len(),
             log.open_half_messages().len()
         )?;
+        if let Some(grpc) = self.grpc {
+            writeln!(f, "{grpc:?}")?;
+        }
         write!(
             f,
             "checks {}, read under load {}, rejected by code {:?}",

@@ -56,6 +56,7 @@ fn no_guarantee_is_violated_by_graceful_restarts_under_load() {
         guarantee: DurabilityGuarantee::Everything,
         crashes: 3,
         producers: 3,
+        with_grpc: false,
         load: (Duration::from_millis(300), Duration::from_millis(600)),
         settle_timeout: Duration::from_secs(180),
     };

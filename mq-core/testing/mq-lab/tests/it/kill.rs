@@ -63,6 +63,7 @@ fn kill_under_load(test: &str, kills: u32, configuration: &str) {
         guarantee: DurabilityGuarantee::Everything,
         crashes: kills,
         producers: 4,
+        with_grpc: true,
         load: (Duration::from_millis(300), Duration::from_millis(2200)),
         settle_timeout: Duration::from_secs(180),
     };

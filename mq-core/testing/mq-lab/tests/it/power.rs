@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use mq_broker::NodeHandle;
+use mq_grpc::GrpcServer;
 use mq_lab::crash::log_scan::LogTransactionSummary;
 use mq_lab::crash::{CrashTarget, CrashTest, DurabilityGuarantee};
 use mq_store::backend::{
@@ -15,11 +17,12 @@ use mq_store::backend::{
 };
 use mq_store::{Backend, SystemClock};
 use mq_test_support::test_seed;
-use mq_testkit::cluster::{Cluster, ClusterOptions};
+use mq_testkit::cluster::{Cluster, ClusterOptions, FrontEnd};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
 
 const CONFIGURATION: &str = "\
 mappedFileSizeCommitLog=4194304
@@ -71,7 +74,7 @@ impl CrashTarget for PowerCutTarget {
             users: None,
         };
         let runtime = Runtime::new()?;
-        let cluster = runtime.block_on(Cluster::start(options))?;
+        let cluster = runtime.block_on(Cluster::start_with(options, Some(grpc_front_end), |_| {}))?;
         let broker = cluster.broker;
         self.running = Some((runtime, cluster));
         Ok(broker)
@@ -104,12 +107,18 @@ impl CrashTarget for PowerCutTarget {
     }
 }
 
+fn grpc_front_end(node: NodeHandle, shutdown: CancellationToken) -> FrontEnd {
+    let server = GrpcServer::new(node);
+    FrontEnd { handler: server.handler(), task: Box::pin(async move { server.run(shutdown).await }) }
+}
+
 fn test(seed: u64, crashes: u32) -> CrashTest {
     CrashTest {
         seed,
         guarantee: DurabilityGuarantee::Everything,
         crashes,
         producers: 3,
+        with_grpc: false,
         load: (Duration::from_millis(100), Duration::from_millis(900)),
         settle_timeout: Duration::from_secs(180),
     }
@@ -121,7 +130,8 @@ fn no_guarantee_is_violated_by_power_cuts_under_load() {
     let replay = super::replay("power", seed);
     let mut target = PowerCutTarget::new(seed, true, &CrashMode::ALL);
     let cuts = super::times(6);
-    let report = test(seed, cuts).run(&mut target).unwrap_or_else(|error| panic!("{error:#}\n{replay}"));
+    let test = CrashTest { with_grpc: true, ..test(seed, cuts) };
+    let report = test.run(&mut target).unwrap_or_else(|error| panic!("{error:#}\n{replay}"));
     println!("{report}");
     report.verify(15 * cuts as usize).unwrap_or_else(|broken| panic!("{broken}\n{replay}"));
 }
