@@ -25,7 +25,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_broker::{BrokerConfig, Node, NodeOptions, RunError, Security, bootstrap_group_on};
+use mq_broker::{BrokerConfig, Node, NodeHandle, NodeOptions, RunError, Security, bootstrap_group_on};
 use mq_namesrv::ControllerConfig;
 use mq_protocol::body::to_json;
 use mq_protocol::codes::{request, response};
@@ -199,6 +199,10 @@ impl Group {
 
     pub(crate) fn address(&self, machine: usize) -> SocketAddr {
         self.machines[machine].ports[0].local_addr().unwrap()
+    }
+
+    pub(crate) fn node(&self, machine: usize) -> &NodeHandle {
+        &self.machines[machine].process.as_ref().unwrap().node
     }
 
     pub(crate) async fn connect(&self, machine: usize) -> Client {

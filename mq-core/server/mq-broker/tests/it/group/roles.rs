@@ -301,7 +301,7 @@ async fn partitioned_master_keeps_its_role_without_claiming_to_lead_or_holding_c
     let successor = async || group.master_where(|master| master != old).await;
     successor().await;
     let claims_to_lead = async |machine: usize| {
-        let node = &group.machines[machine].process.as_ref().unwrap().node;
+        let node = group.node(machine);
         node.opened().await.confirm_leadership().await
     };
     // Each of these two steps waits for `slaveTimeout`, which is longer than a master that cannot commit waits for a successor.

@@ -8,7 +8,7 @@ use crate::lite::{LiteClient, bodies};
 use crate::service::ServiceClient;
 
 async fn client_at(group: &Group, machine: usize) -> ServiceClient {
-    ServiceClient::connect(&group.machines[machine].process.as_ref().unwrap().node).await
+    ServiceClient::connect(group.node(machine)).await
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn send_is_in_doubt_when_no_slave_syncs_it() {
 async fn lite_topic_continues_at_the_next_master_with_the_position_of_its_group() {
     let group = Group::start_stable("slaveTimeout=120000\n").await;
     let old = group.in_sync(3).await;
-    let client = LiteClient::set_up(&group.machines[old].process.as_ref().unwrap().node, &[]).await;
+    let client = LiteClient::set_up(group.node(old), &[]).await;
     client.send("a0 a1").await;
     client.subscribe(LiteSubscriptionChange::Add(None), &["a"]).await.unwrap();
     client.ack(&client.wait().await[0]).await.unwrap();
@@ -60,7 +60,7 @@ async fn lite_topic_continues_at_the_next_master_with_the_position_of_its_group(
     let new = others(old)[0];
     group.transfer(new).await;
 
-    let client = LiteClient::connect(&group.machines[new].process.as_ref().unwrap().node).await;
+    let client = LiteClient::connect(group.node(new)).await;
     client.subscribe(LiteSubscriptionChange::Replace, &["a"]).await.unwrap();
     let left = client.wait().await;
     assert_eq!((bodies(&left), left[0].stored.queue_offset.0), (vec!["a1"], 1));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mq_broker::{
     BrokerError, Connection, LiteSubscriptionChange, LiteSubscriptionRequest, NodeHandle, ReceiveRequest,
-    ReceivedBatch, ReceivedMessage, Service, Settlement,
+    ReceivedBatch, ReceivedMessage, Service, SettleResult, Settlement,
 };
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig, from_json, perm};
 use mq_protocol::command::Command;
@@ -21,11 +21,11 @@ use crate::harness::{Client, SendBuilder, TestBroker};
 use crate::pop::call_ok;
 use crate::service::admitted;
 
-const PARENT: &str = "chat";
-const GROUP: &str = "readers";
-const INVISIBLE: Duration = Duration::from_secs(30);
+pub(crate) const PARENT: &str = "chat";
+pub(crate) const GROUP: &str = "readers";
+pub(crate) const INVISIBLE: Duration = Duration::from_secs(30);
 const NOTHING: [&str; 0] = [];
-const ADD: LiteSubscriptionChange = LiteSubscriptionChange::Add(None);
+pub(crate) const ADD: LiteSubscriptionChange = LiteSubscriptionChange::Add(None);
 
 /// A producer and consumer of the parent's lite topics. It holds no permit, so that its broker can stop.
 pub(crate) struct LiteClient {
@@ -35,8 +35,12 @@ pub(crate) struct LiteClient {
 
 impl LiteClient {
     pub(crate) async fn connect(node: &NodeHandle) -> Self {
-        let service = eventually("the node serves clients", async || node.try_acquire()).await.service();
-        Self { connection: service.connect(([192, 0, 2, 1], 4711).into()), service }
+        eventually("the node serves clients", async || Self::try_connect(node)).await
+    }
+
+    pub(crate) fn try_connect(node: &NodeHandle) -> Option<Self> {
+        let service = node.try_acquire()?.service();
+        Some(Self { connection: service.connect(([192, 0, 2, 1], 4711).into()), service })
     }
 
     /// Connects, and creates the parent and its group, which has these further attributes.
@@ -71,6 +75,14 @@ impl LiteClient {
     }
 
     pub(crate) async fn subscribe(&self, change: LiteSubscriptionChange, names: &[&str]) -> Result<(), BrokerError> {
+        admitted(async || self.try_subscribe(change, names).await).await
+    }
+
+    pub(crate) async fn try_subscribe(
+        &self,
+        change: LiteSubscriptionChange,
+        names: &[&str],
+    ) -> Result<(), BrokerError> {
         let request = LiteSubscriptionRequest {
             group: GROUP.into(),
             topic: PARENT.into(),
@@ -78,10 +90,14 @@ impl LiteClient {
             change,
             names: names.iter().map(|name| (*name).to_owned()).collect(),
         };
-        admitted(async || self.service.subscribe_lite(&self.connection, request.clone()).await).await
+        self.service.subscribe_lite(&self.connection, request).await
     }
 
     async fn pop_with(&self, wait: Duration, attempt_id: Option<&str>) -> ReceivedBatch {
+        admitted(async || self.try_pop(wait, attempt_id).await).await.unwrap()
+    }
+
+    pub(crate) async fn try_pop(&self, wait: Duration, attempt_id: Option<&str>) -> Result<ReceivedBatch, BrokerError> {
         let request = ReceiveRequest {
             group: GROUP.into(),
             topic: PARENT.into(),
@@ -93,7 +109,7 @@ impl LiteClient {
             attempt_id: attempt_id.map(Into::into),
             from_first: false,
         };
-        admitted(async || self.service.receive(&self.connection, &request).await).await.unwrap()
+        self.service.receive(&self.connection, &request).await
     }
 
     async fn pop(&self) -> Vec<ReceivedMessage> {
@@ -105,7 +121,11 @@ impl LiteClient {
     }
 
     pub(crate) async fn ack(&self, message: &ReceivedMessage) -> Result<(), BrokerError> {
-        self.service.settle_one(&self.connection, message.receipt.clone(), Settlement::Ack).await.map(drop)
+        self.settle(message, Settlement::Ack).await.map(drop)
+    }
+
+    pub(crate) async fn settle(&self, message: &ReceivedMessage, settlement: Settlement) -> SettleResult {
+        self.service.settle_one(&self.connection, message.receipt.clone(), settlement).await
     }
 
     /// Pops without waiting and acknowledges until nothing is left.

@@ -17,15 +17,17 @@ use mq_store::Backend;
 use mq_test_support::{equal, eventually};
 use mq_testkit::cluster::TestNameServer;
 
+use super::Coverage;
 use super::bucket::SharedBucket;
 use super::consumers::{DEAD_LETTERS, POPPERS, PULLERS, RETRIES, read_queue};
+use super::lite::LiteModel;
 use super::model::{RETENTION, ShardModel};
 use super::plan::{HOUR, MAX_QUEUES, MAX_SKEW, MessageKind, PARCELS, PlanStep, QueueSelector, TOPICS, Topology};
 use super::producer::{ModelCheckedProducer, PRODUCERS};
 use super::shard::{MIN_FREE_BYTES, SEGMENT_BYTES, Shard};
-use super::tier_faults::TierCoverage;
 use crate::group::{call_ok, call_with_retry};
 use crate::harness::{Client, START, SendBuilder};
+use crate::lite::{GROUP, PARENT};
 use crate::topics_and_groups::{create, delete};
 
 /// The topic of the messages that only fill the log.
@@ -40,7 +42,8 @@ pub(super) struct ShardUnderTest {
     pub(super) model: ShardModel,
     pub(super) client: Client,
     pub(super) producer: ModelCheckedProducer,
-    pub(super) coverage: TierCoverage,
+    pub(super) lite: LiteModel,
+    pub(super) coverage: Coverage,
 }
 
 impl ShardUnderTest {
@@ -48,8 +51,14 @@ impl ShardUnderTest {
     async fn new(shard: Shard, now: Duration, has_tier: bool) -> Self {
         let client = shard.connect().await;
         let model = ShardModel::new(now, shard.clocks().len(), has_tier, [RETRIES, DEAD_LETTERS]);
-        let mut subject =
-            Self { shard, model, client, producer: ModelCheckedProducer::default(), coverage: TierCoverage::default() };
+        let mut subject = Self {
+            shard,
+            model,
+            client,
+            producer: ModelCheckedProducer::default(),
+            lite: LiteModel::default(),
+            coverage: Coverage::default(),
+        };
         for topic in TOPICS {
             subject.create_topic(topic, MAX_QUEUES).await;
         }
@@ -186,9 +195,14 @@ impl Cluster {
             (Shard::start_standalone("broker-a", topology, name_server, START, bucket.as_ref()).await, name_server)
         };
         let mut first = ShardUnderTest::new(shard, Duration::ZERO, has_tier).await;
-        // Only the first broker is given the groups' start positions.
-        for name in [PULLERS, POPPERS] {
-            let attributes = BTreeMap::from([("+consume.from".into(), "first".into())]);
+        call_ok(&mut first.client, create(PARENT, 2, 6, "+message.type=LITE")).await;
+        // Only the first broker is given the groups' attributes.
+        for (name, key, value) in [
+            (PULLERS, "+consume.from", "first"),
+            (POPPERS, "+consume.from", "first"),
+            (GROUP, "+lite.bind.topic", PARENT),
+        ] {
+            let attributes = BTreeMap::from([(key.into(), value.into())]);
             let group =
                 SubscriptionGroupConfig { group_name: name.into(), attributes, ..SubscriptionGroupConfig::default() };
             let request =
@@ -203,7 +217,7 @@ impl Cluster {
         self.subjects[0].model.now
     }
 
-    pub(super) fn tier_coverage(&self) -> TierCoverage {
+    pub(super) fn coverage(&self) -> Coverage {
         self.subjects[0].coverage.clone()
     }
 
@@ -215,6 +229,8 @@ impl Cluster {
             PlanStep::EndTransaction => subject.end_oldest_transaction().await,
             PlanStep::Pull { from, then } => subject.pull(from, then).await,
             PlanStep::Pop { topic, abandons } => self.pop(shard, topic, abandons).await,
+            PlanStep::SendLite(lite_topic) => subject.send_lite(lite_topic).await,
+            PlanStep::ReceiveLite(action) => Box::pin(self.receive_lite(action)).await,
             PlanStep::Wait(time) => self.advance(time).await,
             PlanStep::Expire => self.expire(shard).await,
             PlanStep::SetClock { machine, skew_seconds } => {
@@ -266,7 +282,7 @@ impl Cluster {
         }
     }
 
-    async fn advance(&mut self, time: Duration) {
+    pub(super) async fn advance(&mut self, time: Duration) {
         for subject in &mut self.subjects {
             subject.model.advance(time);
             subject.shard.clocks().iter().for_each(|clock| clock.advance(time));
@@ -280,7 +296,7 @@ impl Cluster {
 
     /// Waits until each queue has what is due, and each transaction that is old enough has been checked. No time passes while
     /// a message is missing, so that none can be late.
-    async fn settle(&mut self) {
+    pub(super) async fn settle(&mut self) {
         eventually("the brokers have done what is due", async || {
             for subject in &mut self.subjects {
                 subject.respond_to_checkbacks().await;
@@ -300,7 +316,7 @@ impl Cluster {
     }
 
     /// Lets some time pass for work that the brokers do at an interval.
-    async fn tick(&mut self) {
+    pub(super) async fn tick(&mut self) {
         self.advance(TICK).await;
         self.settle().await;
     }

@@ -7,20 +7,21 @@
 mod bucket;
 mod cluster;
 mod consumers;
+mod lite;
 mod model;
 mod plan;
 mod producer;
 mod shard;
 mod tier_faults;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::thread;
 
 use parking_lot::Mutex;
 
 use self::cluster::Cluster;
-use self::plan::{TestPlan, TierFault, has_tier};
-use self::tier_faults::TierCoverage;
+use self::plan::{LiteAction, TestPlan, TierFault, has_tier};
 
 /// `make test-rest` plays these seeds: each topology with and without the tier. `LONG_LIFE_SEEDS=FIRST..END` plays any others.
 const FIXED_SEEDS: Range<u64> = 0..6;
@@ -36,6 +37,31 @@ fn seeds() -> Range<u64> {
     first.parse().unwrap()..end.parse().unwrap()
 }
 
+/// What a run has really tested.
+#[derive(Clone, Debug, Default)]
+struct Coverage {
+    /// How often each fault of the tier has taken effect.
+    faults: BTreeMap<TierFault, usize>,
+    /// How often a message was read after every machine had deleted its file.
+    archived_reads: usize,
+    archived_lite_reads: usize,
+    /// How often each action has succeeded on a lite message.
+    lite_actions: BTreeMap<LiteAction, usize>,
+}
+
+impl Coverage {
+    fn add(&mut self, other: Self) {
+        for (fault, count) in other.faults {
+            *self.faults.entry(fault).or_default() += count;
+        }
+        for (action, count) in other.lite_actions {
+            *self.lite_actions.entry(action).or_default() += count;
+        }
+        self.archived_reads += other.archived_reads;
+        self.archived_lite_reads += other.archived_lite_reads;
+    }
+}
+
 /// Prints the steps up to the one that failed, when a panic drops it.
 struct StepHistory(Vec<String>);
 
@@ -49,7 +75,7 @@ impl Drop for StepHistory {
 }
 
 #[tokio::main(worker_threads = 2)]
-async fn play(seed: u64) -> TierCoverage {
+async fn play(seed: u64) -> Coverage {
     let TestPlan { topology, steps } = TestPlan::from_seed(seed);
     let mut history = StepHistory(vec![format!("seed {seed}: {topology:?}, tier: {}", has_tier(seed))]);
     let mut cluster = Cluster::start(topology, has_tier(seed)).await;
@@ -57,14 +83,14 @@ async fn play(seed: u64) -> TierCoverage {
         history.0.push(format!("seed {seed} at {:?}, shard {shard}: {step:?}", cluster.now()));
         cluster.apply(shard, step).await;
     }
-    cluster.tier_coverage()
+    cluster.coverage()
 }
 
 #[test]
 fn every_group_receives_what_the_model_says_however_old_the_cluster_is() {
     let remaining = Mutex::new(seeds());
     let failed = Mutex::new(Vec::new());
-    let coverage = Mutex::new(TierCoverage::default());
+    let coverage = Mutex::new(Coverage::default());
     let play_remaining = || {
         for seed in std::iter::from_fn(|| remaining.lock().next()) {
             // A panic prints the name of its thread, which says how to play that seed again.
@@ -79,13 +105,18 @@ fn every_group_receives_what_the_model_says_however_old_the_cluster_is() {
     thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(play_remaining)));
     let failed = failed.into_inner();
     println!("long life: seeds {:?}, {} failed", seeds(), failed.len());
-    let TierCoverage { faults, archived_reads } = coverage.into_inner();
+    let Coverage { faults, archived_reads, archived_lite_reads, lite_actions } = coverage.into_inner();
     let with_tier = seeds().filter(|seed| has_tier(*seed)).count();
     println!(
         "with the tier: {with_tier} seeds, {archived_reads} reads of messages that no disk had, faults {faults:?}"
     );
+    println!("lite topics: {archived_lite_reads} messages from the archive, actions {lite_actions:?}");
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
-    assert!(archived_reads > 0 || seeds().count() < FIXED_SEEDS.count(), "no message was read from the archive");
+    if seeds().count() >= FIXED_SEEDS.count() {
+        assert!(archived_reads > 0, "no message was read from the archive");
+        assert!(archived_lite_reads > 0, "no lite message was read from the archive");
+        assert_eq!(Vec::from_iter(lite_actions.into_keys()), LiteAction::ALL, "an action never met a lite message");
+    }
     let absent: Vec<_> = TierFault::ALL.into_iter().filter(|fault| !faults.contains_key(fault)).collect();
     assert!(absent.is_empty() || seeds().count() < SEEDS_WITH_ALL_FAULTS, "these faults never took effect: {absent:?}");
 }

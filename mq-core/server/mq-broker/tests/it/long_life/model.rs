@@ -210,7 +210,7 @@ impl ShardModel {
         time <= self.now + 2 * MAX_SKEW
     }
 
-    fn may_have_expired(&self, topic: &str, stored_at: Duration) -> bool {
+    pub(super) fn may_have_expired(&self, topic: &str, stored_at: Duration) -> bool {
         self.may_have_passed(stored_at + self.reserve_time(topic).unwrap_or(self.default_retention()))
     }
 

@@ -7,6 +7,7 @@ use fastrand::Rng;
 pub(super) const ORDERS: &str = "Orders";
 pub(super) const PARCELS: &str = "Parcels";
 pub(super) const TOPICS: [&str; 2] = [ORDERS, PARCELS];
+pub(super) const LITE_TOPICS: [&str; 2] = ["a", "b"];
 pub(super) const MAX_QUEUES: u32 = 3;
 pub(super) const HOUR: Duration = Duration::from_hours(1);
 /// The delays of the levels, from level 1.
@@ -21,6 +22,16 @@ const RANDOM_STEPS: usize = 60;
 const RANDOM_STEPS_WITH_TIER: usize = 40;
 /// Consecutive seeds of a topology take this many faults each from [`TierFault::ALL`] in turn, and a random one.
 const FAULTS_IN_TURN: usize = 4;
+/// A lite message is received within about so many steps, so that most have not expired by then.
+const MAX_LITE_DISTANCE: usize = 8;
+/// Every life begins so, because random steps rarely restart the master while a lite topic is acknowledged out of order.
+const FIRST_STEPS: [PlanStep; 5] = [
+    PlanStep::SendLite(LITE_TOPICS[0]),
+    PlanStep::ReceiveLite(LiteAction::Abandon),
+    PlanStep::Restart { machine: 0, kills: false },
+    PlanStep::SendLite(LITE_TOPICS[0]),
+    PlanStep::ReceiveLite(LiteAction::Ack),
+];
 
 pub(super) fn has_tier(seed: u64) -> bool {
     seed % 2 == 1
@@ -70,6 +81,23 @@ pub(super) enum PostPullAction {
     /// Sends the last message back with this index of [`LEVELS`], and commits.
     Retry(usize),
     DeadLetter,
+}
+
+/// What the consumer of the lite topics does with the first message that it receives. It acknowledges the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum LiteAction {
+    Ack,
+    /// Extends its invisible time, and acknowledges it with the new handle.
+    Extend,
+    DeadLetter,
+    /// Drops the whole response, and receives again.
+    Cancel,
+    /// Leaves it in flight, and stops after this batch.
+    Abandon,
+}
+
+impl LiteAction {
+    pub(super) const ALL: [Self; 5] = [Self::Ack, Self::Extend, Self::DeadLetter, Self::Cancel, Self::Abandon];
 }
 
 /// A request that changes the bucket.
@@ -177,6 +205,8 @@ pub(super) enum PlanStep {
         topic: &'static str,
         abandons: Option<Duration>,
     },
+    SendLite(&'static str),
+    ReceiveLite(LiteAction),
     Wait(Duration),
     /// Fills log files, lets the retention pass, and waits until every machine has deleted them.
     Expire,
@@ -235,6 +265,14 @@ impl TestPlan {
                 steps.insert(rng.usize(..=steps.len()), (0, PlanStep::Tier(fault)));
             }
         }
+        for action in LiteAction::ALL {
+            let sent_at = rng.usize(..=steps.len());
+            steps.insert(sent_at, (0, PlanStep::SendLite(one_of(rng, &LITE_TOPICS))));
+            let received_at = steps.len().min(sent_at + rng.usize(1..=MAX_LITE_DISTANCE));
+            steps.insert(received_at, (0, PlanStep::ReceiveLite(action)));
+        }
+        steps.splice(..0, FIRST_STEPS.map(|step| (0, step)));
+        steps.push((0, PlanStep::ReceiveLite(LiteAction::Ack)));
         // Everything that still waits becomes due, and both groups read it.
         for _ in 0..5 {
             steps.push((0, PlanStep::Wait(MAX_TIME_STEP)));

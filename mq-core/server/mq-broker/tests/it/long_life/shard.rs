@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use mq_broker::tier::testing::{BucketFault, FaultyStore};
-use mq_broker::{BrokerConfig, Listeners, RestoreOptions, RestoreReport, restore_on};
+use mq_broker::{BrokerConfig, Listeners, NodeHandle, RestoreOptions, RestoreReport, restore_on};
 use mq_protocol::body::{self, ReplicationStatus, SubscriptionGroupTable, TopicConfigTable};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
@@ -284,6 +284,14 @@ impl Shard {
         match self {
             Self::Standalone(standalone) => standalone.master,
             Self::Group { group, .. } => group.master_where(|_| true).await,
+        }
+    }
+
+    pub(super) async fn master_node(&self) -> &NodeHandle {
+        let master = self.master().await;
+        match self {
+            Self::Standalone(standalone) => &standalone.machines[master].broker.as_ref().unwrap().node,
+            Self::Group { group, .. } => group.node(master),
         }
     }
 

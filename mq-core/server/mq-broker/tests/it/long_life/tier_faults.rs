@@ -1,7 +1,6 @@
 //! Plays the faults of the tier on the first shard. A fault uses ordinary steps where it can, so the model judges what
 //! consumers get. It asserts only what the model cannot know.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mq_broker::tier::testing::{BucketFault, BucketWrite};
@@ -16,8 +15,8 @@ use super::bucket::SharedBucket;
 use super::cluster::{Cluster, ShardUnderTest};
 use super::consumers::{body_of, pull_to_end, read_queue};
 use super::plan::{
-    HOUR, MAX_TIME_STEP, MessageKind, ORDERS, ObjectDamage, PARCELS, PlanStep, PostPullAction, QueueSelector,
-    TierFault, Verdict, WritePoint,
+    HOUR, LITE_TOPICS, LiteAction, MAX_TIME_STEP, MessageKind, ORDERS, ObjectDamage, PARCELS, PlanStep, PostPullAction,
+    QueueSelector, TierFault, Verdict, WritePoint,
 };
 use crate::group::{call_ok, call_with_retry};
 use crate::harness::{BrokerEnv, PullBuilder, pulled, query_offset};
@@ -26,27 +25,13 @@ use crate::{pop, topics_and_groups, users};
 
 /// A quarter of a part, so that a series of such messages makes both tails and parts.
 const SMALL_FILLER_BYTES: usize = 4 << 10;
-/// Both groups read [`ORDERS`] to its end. The faults send only to the first queue, which no resize removes.
-const CATCH_UP: [PlanStep; 2] = [
+/// The groups read [`ORDERS`] and the lite topics to their ends.
+/// The faults send only to the first queue, which no resize removes.
+const CATCH_UP: [PlanStep; 3] = [
     PlanStep::Pull { from: QueueSelector { topic: ORDERS, queue: 0 }, then: PostPullAction::Commit },
     PlanStep::Pop { topic: ORDERS, abandons: None },
+    PlanStep::ReceiveLite(LiteAction::Ack),
 ];
-
-/// What a run has really tested.
-#[derive(Clone, Debug, Default)]
-pub(super) struct TierCoverage {
-    /// How often each fault has taken effect.
-    pub(super) faults: BTreeMap<TierFault, usize>,
-    /// How often a message was read after every machine had deleted its file.
-    pub(super) archived_reads: usize,
-}
-
-impl TierCoverage {
-    pub(super) fn add(&mut self, other: Self) {
-        other.faults.into_iter().for_each(|(fault, count)| *self.faults.entry(fault).or_default() += count);
-        self.archived_reads += other.archived_reads;
-    }
-}
 
 fn send(topic: &'static str, kind: MessageKind) -> PlanStep {
     PlanStep::Send { to: QueueSelector { topic, queue: 0 }, kind, reuses_id: false }
@@ -155,7 +140,7 @@ impl Cluster {
         }
     }
 
-    fn subject(&mut self) -> &mut ShardUnderTest {
+    pub(super) fn subject(&mut self) -> &mut ShardUnderTest {
         &mut self.subjects[0]
     }
 
@@ -166,8 +151,9 @@ impl Cluster {
     }
 
     /// Sends a message to the first queue of a topic, and lets three days pass, after which only the bucket has it.
+    /// Some lite messages are archived with it.
     async fn archive_message(&mut self, topic: &'static str) -> StoredMessage {
-        self.play(&[send(topic, MessageKind::Plain)]).await;
+        self.play(&[PlanStep::SendLite(LITE_TOPICS[0]), send(topic, MessageKind::Plain)]).await;
         let (_, mut messages) = pull_to_end(&mut self.subject().client, (topic, 0), 0, TOOLS_GROUP).await;
         let stored = messages.pop().unwrap();
         self.play(&[PlanStep::Expire]).await;
@@ -245,6 +231,8 @@ impl Cluster {
         let stored = self.archive_message(ORDERS).await;
         let part = bucket.part_at(stored.log_offset).await.expect("a part has the message");
         let copy = bucket.damage(part, damage).await;
+        // A start leaves the messages of a damaged object out of the index of lite topics.
+        self.subject().lite.release_all();
         // The error for a missing part knows only the beginning of its name.
         let start = copy.key.filename().unwrap().split('-').next().unwrap().to_owned();
         self.read_until_repair(&stored, &start, bucket.put_back(copy)).await
