@@ -34,7 +34,7 @@ soaks_tests := shop-lab/soak::thirty_seconds mq-lab/group::random_kills mq-lab/g
 proof_tests := $(addprefix mq-lab/,proof::simulation:: proof::real::rows kill:: power::) \
 	$(addprefix mq-store/,crash:: damage:: replication::what_a_slave) mq-grpc/fuzz::
 
-mutants_tests := mq-lab/proof::mutants::.*_is_caught mq-lab/group_mutants::proof:: shop-lab/soak::mutants::proof::
+mutants_tests := mq-lab/proof::mutants::.*_is_caught mq-lab/mutants::proof:: shop-lab/soak::mutants::proof::
 
 part_tests := $(foreach part,lints clients grpc_clients languages apache tier monitoring images databases shop soaks proof mutants,$($(part)_tests))
 

@@ -2,6 +2,7 @@
 //! catches them. `PROOF_MUTANT` activates one mutant at run time. Nothing that is shipped is ever compiled from such a
 //! copy.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -43,23 +44,19 @@ impl SourceEdit {
     }
 }
 
-/// Returns the changed files and their texts. Each edit comes with the name of its mutant. `mutated_crates` has the
-/// `lib.rs` of each crate with a mutant.
+/// Returns the texts of the changed files by their paths. Each edit comes with the name of its mutant.
 ///
 /// # Panics
 /// When the code of an edit no longer stands where the edit says.
-pub fn mutated_files<'e>(
-    edits: impl Iterator<Item = (&'static str, &'e SourceEdit)>,
-    mutated_crates: &[&'static str],
-) -> Vec<(&'static str, String)> {
-    let mut files: Vec<(&str, String)> = Vec::new();
+pub fn mutated_files<'e>(edits: impl Iterator<Item = (&'static str, &'e SourceEdit)>) -> BTreeMap<String, String> {
+    let mut files = BTreeMap::<String, String>::new();
+    let mut crate_roots = BTreeSet::new();
     for (mutant, edit) in edits {
-        let index = files.iter().position(|(file, _)| *file == edit.file).unwrap_or_else(|| {
-            files.push((edit.file, read(edit.file)));
-            files.len() - 1
-        });
-        let changed = edit.apply(&files[index].1, mutant);
-        files[index].1 = changed.unwrap_or_else(|| {
+        if let Some((folder, _)) = edit.file.split_once("/src/") {
+            crate_roots.insert(format!("{folder}/src/lib.rs"));
+        }
+        let text = files.entry(edit.file.to_owned()).or_insert_with(|| read(edit.file));
+        *text = edit.apply(text, mutant).unwrap_or_else(|| {
             panic!(
                 "the mutant {mutant} does not apply: this code does not occur exactly once in {}:\n{}\n\
                  Update the code and the change of its edit to match the sources.",
@@ -67,7 +64,9 @@ pub fn mutated_files<'e>(
             )
         });
     }
-    files.extend(mutated_crates.iter().map(|file| (*file, read(file) + SWITCH_FUNCTION)));
+    for root in crate_roots {
+        files.entry(root).or_insert_with_key(|root| read(root)).push_str(SWITCH_FUNCTION);
+    }
     files
 }
 
@@ -86,28 +85,18 @@ fn manifest_of_copy(name: &str) -> String {
     manifest.replace(BEFORE_VERSION, &format!("{BEFORE_VERSION}99.0.0-{name}+"))
 }
 
-/// Copies the sources to `target/{name}/sources`, changes the files there, and builds one target of cargo: `["--bin",
-/// "mq"]`. Returns the program.
+/// Copies the sources to `target/{name}/sources`, changes the files there, and builds targets of cargo, such as
+/// `["--bin", "mq"]`. Returns their programs in the same order.
 ///
 /// # Panics
 /// When the copy cannot be made or does not compile.
 #[must_use]
-pub fn build(name: &str, files: Vec<(&'static str, String)>, command: &[&str], cargo_target: [&str; 2]) -> PathBuf {
-    let [program] = build_all(name, files, command, [cargo_target]);
-    program
-}
-
-/// Builds several targets as [`build`] does, from one copy and with one compilation of their libraries.
-///
-/// # Panics
-/// When the copy cannot be made or does not compile.
-#[must_use]
-pub fn build_all<const N: usize>(
+pub fn build(
     name: &str,
-    files: Vec<(&'static str, String)>,
+    files: BTreeMap<String, String>,
     command: &[&str],
-    cargo_targets: [[&str; 2]; N],
-) -> [PathBuf; N] {
+    cargo_targets: &[[&str; 2]],
+) -> Vec<PathBuf> {
     let target = workspace().join("target");
     let copy = target.join(name).join("sources");
     let _ = fs::remove_dir_all(&copy);
@@ -118,8 +107,8 @@ pub fn build_all<const N: usize>(
     // The files keep their times, so that unchanged crates are not compiled again.
     let copied = Command::new("cp").arg("--archive").args(sources.map(|entry| entry.path())).arg(&copy).status();
     assert!(copied.is_ok_and(|status| status.success()), "the sources cannot be copied to {}", copy.display());
-    for (file, text) in files.into_iter().chain([("Cargo.toml", manifest_of_copy(name))]) {
-        fs::write(copy.join(file), text).unwrap_or_else(|error| panic!("{file}: {error}"));
+    for (file, text) in files.into_iter().chain([("Cargo.toml".to_owned(), manifest_of_copy(name))]) {
+        fs::write(copy.join(&file), text).unwrap_or_else(|error| panic!("{file}: {error}"));
     }
     // Through rustup, which fixes the toolchain. Otherwise the `rust-toolchain.toml` that sqlx ships would choose its compiler.
     let output = Command::new("cargo")
@@ -135,12 +124,13 @@ pub fn build_all<const N: usize>(
         .output()
         .expect("cargo starts");
     assert!(output.status.success(), "the sources with mutants do not build: {}", copy.display());
-    cargo_targets.map(|[_, program_name]| {
+    let program_of = |&[_, program_name]: &[&str; 2]| {
         let mut messages = Message::parse_stream(&output.stdout[..]).filter_map(Result::ok);
         let program = messages.find_map(|message| match message {
             Message::CompilerArtifact(artifact) if artifact.target.name == program_name => artifact.executable,
             _ => None,
         });
-        program.expect("cargo names the program").into()
-    })
+        PathBuf::from(program.expect("cargo names the program"))
+    };
+    cargo_targets.iter().map(program_of).collect()
 }

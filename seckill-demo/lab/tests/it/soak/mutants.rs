@@ -1,6 +1,7 @@
 //! Mutation tests of the soak. Each mutant has to make the checker exit with 1. The mutants are built into a copy of
 //! the sources, and `PROOF_MUTANT` switches one on.
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use mq_testkit::mutation::{self, MUTANT_VARIABLE, SourceEdit};
@@ -15,9 +16,6 @@ struct Mutant {
     found: &'static str,
 }
 
-/// The crates whose sources have mutants.
-const MUTATED_CRATES: [&str; 3] =
-    ["order-service/src/lib.rs", "order-service/simulators/src/lib.rs", "seckill-demo/sale/src/lib.rs"];
 const SERVICE: &str = "order-service/src/orders/service.rs";
 const CLOSING: &str = "order-service/src/orders/closer.rs";
 const WORKFLOW: &str = "order-service/src/orders/workflow.rs";
@@ -186,11 +184,8 @@ CODE",
     },
 ];
 
-fn mutated_files() -> Vec<(&'static str, String)> {
-    mutation::mutated_files(
-        MUTANTS.iter().flat_map(|mutant| mutant.edits.iter().map(|edit| (mutant.name, edit))),
-        &MUTATED_CRATES,
-    )
+fn mutated_files() -> BTreeMap<String, String> {
+    mutation::mutated_files(MUTANTS.iter().flat_map(|mutant| mutant.edits.iter().map(|edit| (mutant.name, edit))))
 }
 
 #[test]
@@ -228,13 +223,13 @@ mod proof {
         // from there.
         let command = ["build", "--example", "inbox"];
         let services = [["--bin", "order-service"], ["--bin", "flash-sale"], ["--bin", "seckill-demo"]];
-        let [orders, sale, simulators] = mutation::build_all("proof-soak", mutated_files(), &command, services);
-        let lab = workspace_binary("shop-lab").unwrap();
+        let mut programs = mutation::build("proof-soak", mutated_files(), &command, &services);
+        programs.extend([mq_binary().unwrap().to_owned(), workspace_binary("shop-lab").unwrap()]);
         // The soak starts the programs that lie beside `shop-lab`.
         let directory = workspace().join("target/proof-soak/programs");
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).unwrap();
-        for program in [mq_binary().unwrap(), &orders, &sale, &simulators, &lab] {
+        for program in &programs {
             fs::copy(program, directory.join(program.file_name().unwrap())).unwrap();
         }
         let mut table = Vec::new();

@@ -11,7 +11,7 @@ mod broker;
 mod consumer;
 mod database;
 mod features;
-mod mutants;
+pub(crate) mod mutants;
 mod orders;
 mod outbox;
 mod points;

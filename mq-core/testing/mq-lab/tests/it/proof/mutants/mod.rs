@@ -3,13 +3,12 @@
 //! of its own.
 
 mod catalog;
-mod copy;
 
 use std::path::Path;
 use std::process::Command;
 use std::sync::{LazyLock, Mutex};
 
-use mq_testkit::mutation::MUTANT_VARIABLE;
+use mq_testkit::mutation::{MUTANT_VARIABLE, SourceEdit};
 use mq_testkit::process::workspace;
 
 use super::points::{FaultPlan, FaultPoint, WorkloadKind};
@@ -118,8 +117,7 @@ fn assert_all_caught(program: &Path, mutants: &[&Mutant]) {
 }
 
 #[test]
-fn every_mutant_applies_to_the_sources_and_is_documented() {
-    drop(copy::mutated_files());
+fn every_mutant_is_documented() {
     let page = page();
     let rows: Vec<_> =
         page.lines().filter(|line| MUTANTS.iter().any(|mutant| line.starts_with(&mutant.row()))).collect();
@@ -132,12 +130,15 @@ fn every_mutant_without_edits_is_caught() {
     assert_all_caught(&std::env::current_exe().unwrap(), &beside);
 }
 
-#[test]
-#[ignore = "`make test-mutants`: it compiles a copy of the sources"]
-fn every_mutant_is_caught() {
-    let program = copy::build();
+/// Returns each edit with the name of its mutant.
+pub(crate) fn edits() -> impl Iterator<Item = (&'static str, &'static SourceEdit)> {
+    MUTANTS.iter().flat_map(|mutant| mutant.edits.iter().map(move |edit| (mutant.name, edit)))
+}
+
+/// Checks all mutants with the proof that was built with their [`edits`], and keeps that program for replays.
+pub(crate) fn assert_caught_by(program: &Path) {
     let place = workspace().join(PROGRAM);
     let _ = std::fs::remove_file(&place);
-    std::fs::hard_link(&program, &place).unwrap();
+    std::fs::hard_link(program, &place).unwrap();
     assert_all_caught(&place, &MUTANTS.iter().collect::<Vec<_>>());
 }

@@ -1,16 +1,21 @@
-//! Mutation tests of replica groups. Each mutant has to fail the test that it names. The mutants are built into
-//! a copy of the sources, and `PROOF_MUTANT` switches one on.
+//! Mutation tests of the servers. Each mutant has to fail the test that it names. These mutants and those of the
+//! simulation are built into one copy of the sources, and `PROOF_MUTANT` switches one on.
 
+mod auth;
 mod broker;
+mod grpc;
 mod rules;
+mod tier;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use mq_testkit::mutation::{self, MUTANT_VARIABLE, SourceEdit};
 use mq_testkit::process::workspace;
+
+use crate::proof::mutants as simulation;
 
 struct Mutant {
     name: &'static str,
@@ -29,26 +34,28 @@ struct MutantSuite {
     mutants: &'static [Mutant],
 }
 
-const SUITES: [MutantSuite; 2] = [rules::SUITE, broker::SUITE];
-/// The crates whose sources have mutants.
-const MUTATED_CRATES: [&str; 3] = [
-    "mq-core/server/mq-controller/src/lib.rs",
-    "mq-core/server/mq-replica/src/lib.rs",
-    "mq-core/server/mq-broker/src/lib.rs",
-];
+const SUITES: [MutantSuite; 5] = [rules::SUITE, broker::SUITE, grpc::SUITE, tier::SUITE, auth::SUITE];
+/// The copy builds the simulation alone, as the test `mutants`. The mutants nest its futures deeper than rustc looks by
+/// default.
+const SIMULATION_FILE: &str = "mq-core/testing/mq-lab/tests/mutants.rs";
+const SIMULATION_TEXT: &str = r#"#![recursion_limit = "256"]
+#![allow(dead_code)]
+#[path = "it/proof/mod.rs"]
+mod proof;
+"#;
 
 fn mutants() -> impl Iterator<Item = &'static Mutant> {
     SUITES.iter().flat_map(|suite| suite.mutants)
 }
 
-fn mutated_files() -> Vec<(&'static str, String)> {
-    let mut files = mutation::mutated_files(
-        mutants().flat_map(|mutant| mutant.edits.iter().map(|edit| (mutant.name, edit))),
-        &MUTATED_CRATES,
-    );
+fn mutated_files() -> BTreeMap<String, String> {
+    let edits = mutants().flat_map(|mutant| mutant.edits.iter().map(|edit| (mutant.name, edit)));
+    let mut files = mutation::mutated_files(edits.chain(simulation::edits()));
+    files.insert(SIMULATION_FILE.to_owned(), SIMULATION_TEXT.to_owned());
     for MutantSuite { manifest, name, .. } in SUITES {
         let text = fs::read_to_string(workspace().join(manifest)).unwrap();
-        files.push((manifest, format!("{text}\n[[test]]\nname = \"{name}\"\npath = \"tests/it/main.rs\"\n")));
+        let target = format!("\n[[test]]\nname = \"{name}\"\npath = \"tests/it/main.rs\"\n");
+        files.insert(manifest.to_owned(), text + &target);
     }
     files
 }
@@ -70,7 +77,7 @@ mod proof {
 
     /// Runs one test with a mutant, and returns what it has printed. The empty name is no mutant.
     fn run(program: &Path, test: &str, mutant: &str) -> String {
-        let variables = [(MUTANT_VARIABLE, mutant), ("MODEL_SEEDS", "0..20000")];
+        let variables = [(MUTANT_VARIABLE, mutant), ("MODEL_SEEDS", "0..20000"), ("LONG_LIFE_SEEDS", "0..1")];
         let output = Command::new(program).args(["--exact", test]).envs(variables).output().unwrap();
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -80,11 +87,13 @@ mod proof {
     fn every_mutant_fails_its_test() {
         let mut table = Vec::new();
         let mut wrong = Vec::new();
-        let targets = SUITES.map(|suite| ["--test", suite.name]);
+        let mut targets = SUITES.map(|suite| ["--test", suite.name]).to_vec();
+        targets.push(["--test", "mutants"]);
         // The model plays 20,000 seeds for each mutant. At level 1 it would use the unoptimised generics of other
         // crates.
         let command = ["test", "--no-run", "--config", "profile.dev.package.mq-replica.opt-level=2"];
-        let programs = mutation::build_all("proof-group", mutated_files(), &command, targets);
+        let mut programs = mutation::build("proof", mutated_files(), &command, &targets);
+        simulation::assert_caught_by(&programs.pop().unwrap());
         for (suite, program) in SUITES.iter().zip(programs) {
             for test in suite.mutants.iter().map(|mutant| mutant.test).collect::<BTreeSet<_>>() {
                 let printed = run(&program, test, "");
@@ -102,7 +111,7 @@ mod proof {
                 }
             }
         }
-        let total = format!("{} of {} mutants of replica groups caught", table.len(), mutants().count());
+        let total = format!("{} of {} mutants of the servers caught", table.len(), mutants().count());
         println!("{}\n{total}", table.join("\n"));
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     }

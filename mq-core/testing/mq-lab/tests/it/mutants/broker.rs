@@ -1,5 +1,5 @@
-//! Mutants in what runs around the rules: a slave's connection, the relay, control records and roles. The tests of a
-//! group in one process, in `mq-broker/tests/it/group`, have to catch them.
+//! Mutants in a slave's connection, the relay, control records, roles and lite topics. The tests of `mq-broker` have to
+//! catch them.
 
 use mq_testkit::mutation::SourceEdit;
 
@@ -16,6 +16,7 @@ const BARRIER: &str = "mq-core/server/mq-broker/src/service/barrier.rs";
 const MERGE_PATCH: &str = "mq-core/server/mq-broker/src/tables/merge_patch.rs";
 const REPLAY: &str = "mq-core/server/mq-broker/src/control/replay.rs";
 const STANDBY: &str = "mq-core/server/mq-broker/src/broker/standby.rs";
+const LITE_BATCH: &str = "mq-core/server/mq-broker/src/delivery/lite/batch.rs";
 
 const CUT_OFF: &str = "group::roles::partitioned_master_acknowledges_nothing_and_discards_uncommitted_changes";
 const CHANGES: &str = "group::tables::acknowledged_table_changes_survive_an_immediate_failover";
@@ -102,5 +103,11 @@ const MUTANTS: &[Mutant] = &[
         }],
         test: CHANGES,
         message: "left: ",
+    },
+    Mutant {
+        name: "LitePositionSkips",
+        edits: &[SourceEdit { file: LITE_BATCH, code: "message.id != id", change: "!MUTANT && CODE" }],
+        test: "long_life::every_group_receives_what_the_model_says_however_old_the_cluster_is",
+        message: "overtakes",
     },
 ];
