@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The official Java client, 5 and (-Pclient-4) 4.9, against our broker. `make java-clients` builds both. -->
+<!-- The official Java client, 5 and (-Pclient-4) 4.9, against our broker. `make clients` builds both. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>
