@@ -6,7 +6,7 @@ pub(crate) mod connection;
 pub(crate) mod held_pops;
 pub(crate) mod held_pulls;
 pub(crate) mod held_requests;
-mod long_polls;
+pub(crate) mod long_polls;
 pub(crate) mod name_servers;
 pub(crate) mod pending_pull;
 pub(crate) mod reminders;

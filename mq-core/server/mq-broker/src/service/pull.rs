@@ -15,7 +15,6 @@ use super::pull_rules::{OffsetMovedReason, PullPlan, accept, hold, is_at_end, lo
 use super::read_rules::admit_read;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Log, QueueReader, Target};
-use crate::error::BrokerError;
 use crate::peers::connection::{Connection, PollResumeTarget};
 use crate::peers::held_pulls::HeldPull;
 use crate::peers::pending_pull::{PendingPull, QueueReadRequest};

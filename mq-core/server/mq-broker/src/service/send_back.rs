@@ -19,7 +19,6 @@ use crate::broker::{Broker, Target};
 use crate::config::delay_levels::queue_of;
 use crate::delivery::placement::readable_queue;
 use crate::delivery::timers::{self, DeliveryTime};
-use crate::error::BrokerError;
 use crate::peers::connection::Connection;
 
 /// The level of the first retry: 10 s.
