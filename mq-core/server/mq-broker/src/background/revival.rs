@@ -135,6 +135,12 @@ impl ReviveBatch<'_> {
             .groups
             .get(&group_queue.group)
             .filter(|_| self.broker.metadata.topics.get(topic).is_some());
+        let broker = self.broker;
+        let accepts_dead_letters = || match broker.dead_letter_topic(&group_queue.group) {
+            Ok(_) => true,
+            // Any other error occurs again when the copy is made, and postpones the revival.
+            Err(error) => error.kind() != ErrorKind::PermissionDenied,
+        };
         let mut later: Option<UnixMillis> = None;
         for offset in &expired.open {
             let read = match &group {
@@ -146,7 +152,7 @@ impl ReviveBatch<'_> {
                 continue;
             };
             let action = match (&group, &message) {
-                (Some(group), Some(stored)) => decide(group, stored, expired, self.now),
+                (Some(group), Some(stored)) => decide(group, stored, expired, self.now, accepts_dead_letters),
                 _ => ReviveAction::Discard,
             };
             if let ReviveAction::Postpone(until) = action {
@@ -176,11 +182,9 @@ impl ReviveBatch<'_> {
         let pop_time = expired.id.pop_time;
         match action {
             ReviveAction::Retry => {}
-            ReviveAction::DeadLetter => match broker.popped_dead_letter(&group_queue.group, &stored, pop_time) {
-                // The dead letters are not writable, so the message gets another attempt.
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-                dead_letter => return Ok(dead_letter?),
-            },
+            ReviveAction::DeadLetter => {
+                return Ok(Some(broker.popped_dead_letter(&group_queue.group, &stored, pop_time)?));
+            }
             ReviveAction::Discard | ReviveAction::Postpone(_) => return Ok(None),
         }
         let topic = if PopTopicKind::from_topic(&group_queue.topic) == PopTopicKind::Normal {
@@ -240,15 +244,16 @@ enum ReviveAction {
 }
 
 /// Decides what happens to a message. A group's retry policy sets the shortest time between two pops of a message,
-/// unless a consumer chose the time.
+/// unless a consumer chose the time. It also applies to a message that cannot become a dead letter.
 fn decide(
     group: &SubscriptionGroupConfig,
     stored: &StoredMessage,
     expired: &ExpiredPopCheckpoint,
     now: UnixMillis,
+    accepts_dead_letters: impl FnOnce() -> bool,
 ) -> ReviveAction {
     let times = stored.message.reconsume_times;
-    if times >= group.retry_max_times && !expired.is_suspended {
+    if times >= group.retry_max_times && !expired.is_suspended && accepts_dead_letters() {
         return ReviveAction::DeadLetter;
     }
     let policy = RetryPolicy::from_json(&group.group_retry_policy).filter(|_| !expired.by_consumer);

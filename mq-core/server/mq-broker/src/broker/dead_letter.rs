@@ -4,14 +4,15 @@
 //! is rejected then, and a message that the broker would move is delivered again. A read-only broker still moves
 //! popped messages, or a message that always fails would keep it from being drained.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use mq_net::LogThrottle;
 use mq_protocol::body::{TopicConfig, perm};
 use mq_protocol::ids::{QueueId, UnixMillis};
 use mq_protocol::pop::normal_topic;
-use mq_protocol::properties::name;
+use mq_protocol::properties::{MAX_PROPERTIES_BYTES, name};
 use mq_protocol::record::{Message, StoredMessage};
-use mq_protocol::topic;
+use tracing::warn;
 
 use super::Broker;
 use crate::delivery::pop::retry_copy;
@@ -23,8 +24,12 @@ impl Broker {
     /// # Errors
     /// `PermissionDenied` if the topic is not writable.
     pub(crate) fn dead_letter_topic(&self, group: &str) -> Result<Arc<TopicConfig>, BrokerError> {
+        static THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
         let config = self.metadata.topics.dead_letter(group, self.clock.now())?;
         if !perm::writable(config.perm) {
+            if let Some(suppressed) = THROTTLE.count() {
+                warn!(topic = %config.topic_name, suppressed, "dead letter not stored: its topic is not writable");
+            }
             return Err(BrokerError::not_writable(&config.topic_name));
         }
         Ok(config)
@@ -40,22 +45,23 @@ impl Broker {
         properties.set(name::RETRY_TOPIC, origin);
         properties.set(name::DLQ_ORIGIN_TOPIC, origin);
         properties.set(name::DLQ_ORIGIN_MESSAGE_ID, origin_id);
+        // These two repeat other properties, so they must not make the message too long to store.
+        if properties.encode().len() > MAX_PROPERTIES_BYTES {
+            properties.remove(name::DLQ_ORIGIN_TOPIC);
+            properties.remove(name::DLQ_ORIGIN_MESSAGE_ID);
+        }
         Ok(Message { topic, queue_id: QueueId(0), properties: properties.encode(), ..copy })
     }
 
-    /// Returns the dead letter of a popped message. `None`: the group reads its own dead letters, and would get the
-    /// copy again without end.
+    /// Returns the dead letter of a popped message.
     pub(crate) fn popped_dead_letter(
         &self,
         group: &str,
         stored: &StoredMessage,
         pop_time: UnixMillis,
-    ) -> Result<Option<Message>, BrokerError> {
+    ) -> Result<Message, BrokerError> {
         let origin = normal_topic(&stored.message.topic, group);
-        if origin == topic::dead_letter_topic(group) {
-            return Ok(None);
-        }
         let copy = retry_copy(self.log.store_host, stored.clone(), origin, pop_time);
-        self.dead_letter(group, origin, copy).map(Some)
+        self.dead_letter(group, origin, copy)
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use mq_protocol::ids::LogOffset;
 use mq_protocol::pop::{ORDERLY, ReceiptHandle};
 use mq_protocol::record::{Message, StoredMessage};
+use mq_protocol::topic::dead_letter_topic;
 
 use super::append::{AtomicMessageBatch, PreparedAppend, append_delivery};
 use super::completion::{after_read, ready};
@@ -194,8 +195,11 @@ fn store_dead_letter(broker: &Arc<Broker>, payer: Option<Connection>, receipt: P
         // A repeated request may have moved the message during the read.
         let Some(verified) = VerifiedReceipt::in_flight(broker, &receipt)? else { return ready(()) };
         let mut records: Vec<Message> = Vec::new();
-        if let Some(stored) = &stored {
-            records.extend(broker.popped_dead_letter(&receipt.group, stored, receipt.handle.pop_time)?);
+        // A group that reads its own dead letters would get the copy again, without end.
+        if *receipt.topic != *dead_letter_topic(&receipt.group)
+            && let Some(stored) = &stored
+        {
+            records.push(broker.popped_dead_letter(&receipt.group, stored, receipt.handle.pop_time)?);
         }
         let (payer, bytes) = match records.first() {
             Some(copy) => (payer.as_ref(), copy.body.len()),

@@ -98,6 +98,10 @@ fn batch_receipts(broker_name: &str, batch: BatchAcks) -> Result<Vec<PopReceipt>
     if batch.acks.is_empty() {
         return Err(BrokerError::nothing_to_acknowledge());
     }
+    // The service checks this too, but only after each entry has got its receipt.
+    if batch.acks.len() > MAX_RECEIPTS {
+        return Err(BrokerError::too_many_acknowledgements(batch.acks.len(), MAX_RECEIPTS));
+    }
     if batch.acks.iter().flat_map(|entry| entry.bits.iter()).nth(MAX_BATCH_OFFSETS).is_some() {
         return Err(BrokerError::too_many_acknowledged(MAX_BATCH_OFFSETS));
     }

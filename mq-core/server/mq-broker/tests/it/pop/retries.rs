@@ -5,6 +5,7 @@ use mq_test_support::{equal, eventually};
 
 use super::*;
 use crate::harness::commit_offset;
+use crate::topics_and_groups::create;
 
 #[tokio::test]
 async fn a_message_that_fails_as_often_as_its_group_allows_becomes_a_dead_letter() {
@@ -65,6 +66,37 @@ async fn group_retry_policy_delays_redelivery_unless_the_consumer_chose_the_time
     call_ok(&mut client, third[0].change(Duration::from_secs(1))).await;
     env.clock.advance(Duration::from_secs(2));
     assert_eq!(popped(&mut client, &waiting(pop("g", "T"))).await[0].tries(), 3);
+}
+
+#[tokio::test]
+async fn own_dead_letter_is_delivered_again_when_its_time_expires() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let mut client = member(&broker).await;
+    set_group(&mut client, SubscriptionGroupConfig { retry_max_times: 0, ..group() }).await;
+    call_ok(&mut client, create("%DLQ%g", 1, 6, "")).await;
+    send(&mut client, &["poison"]).await;
+    for topic in ["T", "%DLQ%g", "%DLQ%g"] {
+        assert_eq!(bodies(&popped(&mut client, &waiting(pop("g", topic))).await), ["poison"], "{topic}");
+        env.clock.advance(INVISIBLE);
+    }
+}
+
+#[tokio::test]
+async fn retry_policy_delays_an_exhausted_message_while_dead_letters_are_not_writable() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let mut client = member(&broker).await;
+    let policy = r#"{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":100000,"max":7200000,"multiplier":3}}"#;
+    let group_retry_policy = serde_json::from_str(policy).unwrap();
+    set_group(&mut client, SubscriptionGroupConfig { retry_max_times: 0, group_retry_policy, ..group() }).await;
+    call_ok(&mut client, create("%DLQ%g", 1, 4, "")).await;
+    send(&mut client, &["poison"]).await;
+    assert_eq!(bodies(&popped(&mut client, &pop("g", "T")).await), ["poison"]);
+    env.clock.advance(Duration::from_secs(99));
+    assert!(popped(&mut client, &PopMessage { poll_time: 400, ..pop("g", "T") }).await.is_empty());
+    env.clock.advance(Duration::from_secs(1));
+    assert_eq!(popped(&mut client, &waiting(pop("g", "T"))).await[0].tries(), 1);
 }
 
 #[tokio::test]
