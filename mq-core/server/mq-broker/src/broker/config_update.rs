@@ -143,6 +143,21 @@ impl BrokerConfig {
         Ok(())
     }
 
+    /// Updates the settings of a start with the later changes that apply at once, for a replica that reopens its store.
+    /// Returns the other changes. They wait for the next start, because only a start checks them against the directory.
+    pub(crate) fn apply_live_changes(&mut self) -> Result<Vec<(String, String)>, SettingOverridesError> {
+        let mut next = self.clone();
+        next.apply_changed()?;
+        let next_values = next.values();
+        self.live = next.live;
+        self.overridden = next.overridden;
+        let running = self.values();
+        let pending = next_values.into_iter().filter(|(key, value)| {
+            change_of(key) == Some(SettingChangePolicy::NextStart) && running.get(*key) != Some(value)
+        });
+        Ok(pending.map(|(key, value)| (key.to_owned(), value)).collect())
+    }
+
     /// Logs the changes of tools that have no effect, because their keys are pinned.
     pub(super) fn warn_of_pinned(&self, changes: &BTreeMap<String, String>) {
         for key in changes.keys().filter(|key| self.pinned.contains(*key)) {

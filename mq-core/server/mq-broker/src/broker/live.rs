@@ -16,7 +16,7 @@ use super::Broker;
 use super::config_update::{self, ConfigUpdateError, SettingOverridesFile, is_replicated};
 use super::settings::{timer_settings, transaction_schedule};
 use super::shared_settings::{InheritedSettings, SharedSettings};
-use crate::config::{BrokerConfig, LiveConfig, SettingScope, change_of, java_properties, scope_of};
+use crate::config::{BrokerConfig, ConfigError, LiveConfig, SettingScope, change_of, java_properties, scope_of};
 use crate::tables::audit::AuditEntry;
 use crate::tables::config_file::ConfigFile;
 use crate::tables::topics::next_version;
@@ -64,6 +64,14 @@ impl Settings {
     /// Returns the settings of the next start, for tools only.
     pub(crate) fn next_config(&self) -> BrokerConfig {
         BrokerConfig { live: self.live().clone(), ..BrokerConfig::clone(&self.next.load()) }
+    }
+
+    /// Adds the changes that wait for the next start to the settings of a reopened broker, before it serves tools.
+    pub(crate) fn restore_pending(&self, pending: Vec<(String, String)>) -> Result<(), ConfigError> {
+        let mut next = self.config.clone();
+        next.apply_pairs(pending)?;
+        self.next.store(Arc::new(next));
+        Ok(())
     }
 
     /// Returns the settings that tools have changed and that slaves copy.

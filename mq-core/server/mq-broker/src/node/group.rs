@@ -153,12 +153,11 @@ impl Node {
         let mut config = self.handle.config().clone();
         let (member, backend, clock) = (member.clone(), self.backend.clone(), self.clock.clone());
         let opening = mq_process::run_blocking(move || -> Result<Arc<Broker>, Box<StartError>> {
-            let listen_port = config.listen_port;
             // A tool may have changed settings since the start.
-            config.apply_changed().map_err(|error| StartError::Directory(error.to_string()))?;
-            // The node stays in its group until its process ends. Otherwise the store would show its uncommitted log.
-            config.replication.in_group = true;
-            Ok(Broker::open(Some(member), backend, BrokerConfig { listen_port, ..config }, clock)?)
+            let pending = config.apply_live_changes().map_err(|error| StartError::Directory(error.to_string()))?;
+            let broker = Broker::open(Some(member), backend, config, clock)?;
+            broker.settings.restore_pending(pending).map_err(StartError::from)?;
+            Ok(broker)
         });
         opening.await
     }

@@ -315,12 +315,21 @@ async fn partitioned_master_keeps_its_role_without_claiming_to_lead_or_holding_c
 }
 
 #[tokio::test]
-async fn former_master_stays_a_replica_when_a_tool_has_turned_controller_mode_off() {
+async fn former_master_applies_no_setting_that_waits_for_the_next_start() {
     let group = Group::start("").await;
     let old = group.in_sync(3).await;
     let mut client = group.connect(old).await;
-    call_ok(&mut client, Command::request(request::UPDATE_BROKER_CONFIG).with_body("enableControllerMode=false")).await;
+    let changes = "enableControllerMode=false\nbrokerClusterName=Other\ntransactionCheckMax=7";
+    call_ok(&mut client, Command::request(request::UPDATE_BROKER_CONFIG).with_body(changes)).await;
     group.transfer(others(old)[0]).await;
     call_ok(&mut client, SendBuilder::to("T").command()).await;
     group.assert_equal_logs().await;
+
+    group.transfer(old).await;
+    let permit = group.node(old).acquire().await;
+    let service = permit.service();
+    assert_eq!(service.config().cluster_name, "DefaultCluster");
+    assert_eq!(service.config().live.transaction_check_max, 7);
+    let next = service.settings(&service.connect(group.address(old))).await.unwrap().values;
+    assert_eq!([&next["enableControllerMode"], &next["brokerClusterName"]], ["false", "Other"]);
 }
