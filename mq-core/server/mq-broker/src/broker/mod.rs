@@ -193,10 +193,8 @@ impl Broker {
         let groups = GroupTable::open(&config, now).map_err(on_config)?;
         let offsets = OffsetTable::open(&config, backend.clone(), now).map_err(on_config)?;
         // A slave's queues may still grow up to its offsets.
-        let clamped =
-            role.master().map_or(0, |_| offsets.clamp_to_queue_ends(|topic, queue| end_of(&store, topic, queue)));
-        if clamped > 0 {
-            warn!(queues = clamped, "consumer offsets were after the end of their queues and are corrected");
+        if role.master().is_some() {
+            clamp_offsets(&offsets, &store);
         }
         let request_modes = MessageRequestModeTable::open(&config).map_err(on_config)?;
         let transactions = Coordinator::open_lazily(
@@ -416,4 +414,11 @@ fn open_store(
     let role = role.map_err(|error| StartError::Config { directory: config.store_root.clone(), error })?;
     let delay_levels = config.delay_levels.with_former(has_messages);
     Ok((store, role, BrokerConfig { delay_levels, ..config }))
+}
+
+fn clamp_offsets(offsets: &OffsetTable, store: &Store) {
+    let queues = offsets.clamp_to_queue_ends(|topic, queue| end_of(store, topic, queue));
+    if queues > 0 {
+        warn!(queues, "consumer offsets were after the end of their queues and are corrected");
+    }
 }
