@@ -104,7 +104,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "txn-sdk",
         ],
     ),
-    (LAB, &[SUPPORT, "mq-protocol", "mq-auth", "mq-net", "mq-client", "mq-admin", "mq-bench", "txn-sdk", TESTKIT]),
+    (LAB, &[SUPPORT, "mq-protocol", "mq-grpc-api", "mq-net", "mq-client", "mq-admin", "mq-bench", "txn-sdk", TESTKIT]),
 ];
 
 /// The tests of every crate may use it.

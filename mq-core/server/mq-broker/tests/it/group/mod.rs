@@ -144,7 +144,10 @@ impl Group {
     pub(crate) fn power_on(&mut self, machine: usize) {
         let ReplicaMachine { config, disk, stall, clock, ports, process, .. } = &mut self.machines[machine];
         let disk = StalledDisk { files: disk.clone(), stall: stall.clone() };
-        let options = NodeOptions { config: config.clone(), backend: Some(Arc::new(disk)), clock: clock.clone() };
+        // A start of `mq` does the same.
+        let mut config = config.clone();
+        config.apply_changed().unwrap();
+        let options = NodeOptions { config, backend: Some(Arc::new(disk)), clock: clock.clone() };
         *process = Some(ReplicaThread::start(options, ports, None).unwrap());
     }
 
