@@ -240,6 +240,13 @@ fn failed_sync_of_a_deletion_leaves_no_hole_below_the_checkpoint() {
     fail_each_operation(&[append(1), Settle, append(1), Flush, DeleteTopic("T"), append(7), Settle]);
 }
 
+#[test]
+fn deletion_after_a_failed_one_removes_all_messages() {
+    use StoreCall::{Append, DeleteTopic, Flush};
+    let append = || Append(vec![vec![message("T", 0, "body")]]);
+    fail_each_operation(&[append(), Flush, DeleteTopic("T"), append(), Flush, DeleteTopic("T"), append(), Flush]);
+}
+
 fn fail_each_operation(calls: &[StoreCall]) {
     let image = |backend: &CrashBackend, mode, operation| backend.crash(mode, operation);
     for kind in [io::ErrorKind::Other, io::ErrorKind::StorageFull] {

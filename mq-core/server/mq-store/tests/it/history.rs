@@ -127,10 +127,11 @@ impl WorkloadHistory {
             let place = (topic.to_owned(), queue);
             let next = self.next(topic, queue);
             if done {
-                self.deleted.insert(place, next)
+                self.half_deleted.remove(&place);
+                self.deleted.insert(place, next);
             } else {
-                self.half_deleted.insert(place, next)
-            };
+                self.half_deleted.insert(place, next);
+            }
         }
     }
 
