@@ -2,6 +2,7 @@
 //! call.
 
 mod admission;
+mod executor;
 mod request_body;
 mod request_budget;
 mod response_body;
@@ -32,6 +33,7 @@ use tonic::body::Body;
 use tracing::debug;
 
 pub(crate) use self::admission::Admission;
+use self::executor::CallExecutor;
 pub(crate) use self::request_body::{MAX_MESSAGE_BYTES, read_single_message};
 use self::request_body::{RequestBody, RequestMemory};
 use self::request_budget::RequestBudget;
@@ -158,7 +160,10 @@ impl Transport {
             None
         };
         let peer = Arc::new(Peer::new(address, local_address, Admission::new(is_node, permit)));
-        self.serve_http2(stream, peer, needs_tls).await
+        let (executor, calls) = CallExecutor::new(MAX_CALLS_PER_CONNECTION as usize);
+        // The calls go first, so that one write has all responses that are ready. They end when the connection is dropped.
+        let ((), served) = tokio::join!(biased; calls, self.serve_http2(stream, peer, needs_tls, executor));
+        served
     }
 
     async fn accept(&self, mut stream: Stream, address: SocketAddr) -> io::Result<AcceptedStream> {
@@ -171,13 +176,19 @@ impl Transport {
         tls.accept(stream, address, AcceptOptions::RPC).await
     }
 
-    async fn serve_http2(self: Arc<Self>, stream: Stream, peer: Arc<Peer>, needs_tls: bool) -> io::Result<()> {
+    async fn serve_http2(
+        self: Arc<Self>,
+        stream: Stream,
+        peer: Arc<Peer>,
+        needs_tls: bool,
+        executor: CallExecutor,
+    ) -> io::Result<()> {
         let closing = self.closing.child_token();
         let memory = RequestMemory::new(self.request_budget.clone(), peer.admission.request_bytes.clone());
         let meter = Arc::new(ResponseMeter::default());
         let service =
             ConnectionService { transport: self, peer: peer.clone(), needs_tls, memory, meter: meter.clone() };
-        let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
+        let mut connection = pin!(builder(executor).serve_connection(TokioIo::new(stream), service));
         tokio::select! {
             ended = connection.as_mut() => return ended.map_err(io::Error::other),
             () = closing.cancelled() => {}
@@ -235,8 +246,8 @@ impl Service<Request<Incoming>> for ConnectionService {
     }
 }
 
-fn builder() -> http2::Builder<CallExecutor> {
-    let mut builder = http2::Builder::new(CallExecutor);
+fn builder(executor: CallExecutor) -> http2::Builder<CallExecutor> {
+    let mut builder = http2::Builder::new(executor);
     builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
@@ -256,26 +267,15 @@ async fn until_inactive(meter: &ResponseMeter) {
     }
 }
 
-/// Runs each call in a task. A panic while it streams its response resets only that stream.
-#[derive(Clone, Copy)]
-struct CallExecutor;
-
-impl<F> hyper::rt::Executor<F> for CallExecutor
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
-    fn execute(&self, call: F) {
-        tokio::spawn(mq_process::catch_async(call));
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
     use mq_grpc_api::Channel;
     use mq_grpc_api::v2::messaging_service_client::MessagingServiceClient;
     use mq_grpc_api::v2::{HeartbeatRequest, QueryRouteRequest};
     use mq_net::Listener;
+    use tokio::sync::Barrier;
+    use tokio::task::JoinHandle;
 
     use super::*;
 
@@ -284,17 +284,54 @@ mod tests {
         Status::not_found("served").into_http()
     }
 
-    #[tokio::test]
-    async fn panic_fails_only_its_call() {
-        let responder: Responder = Box::new(|request, _| Box::pin(panic_at_heartbeat(request)));
+    /// Returns a client, and the task that serves its connection.
+    async fn connect(responder: Responder) -> (MessagingServiceClient<Channel>, JoinHandle<()>) {
         let handler = Transport::handler(responder, Security::default(), CancellationToken::new());
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        tokio::spawn(async move {
+        let served = tokio::spawn(async move {
             let (stream, peer) = listener.accept().await.unwrap();
             handler.serve(stream, peer).await;
         });
-        let mut client = MessagingServiceClient::new(Channel::connect(&address).await.unwrap());
+        (MessagingServiceClient::new(Channel::connect(&address).await.unwrap()), served)
+    }
+
+    #[tokio::test]
+    async fn calls_of_one_connection_wait_at_the_same_time() {
+        const CALLS: usize = 1000;
+        let barrier = Arc::new(Barrier::new(CALLS));
+        let (client, _) = connect(Box::new(move |mut request, _| {
+            let barrier = barrier.clone();
+            Box::pin(async move {
+                read_single_message(request.body_mut()).await.unwrap();
+                barrier.wait().await;
+                Status::not_found("served").into_http()
+            })
+        }))
+        .await;
+        let call = async |_| client.clone().heartbeat(HeartbeatRequest::default()).await;
+        for response in join_all((0..CALLS).map(call)).await {
+            assert_eq!(response.unwrap_err().message(), "served");
+        }
+    }
+
+    #[tokio::test]
+    async fn waiting_call_does_not_keep_the_task_of_a_closed_connection() {
+        let has_begun = CancellationToken::new();
+        let signal = has_begun.clone();
+        let (mut client, served) = connect(Box::new(move |_, _| {
+            signal.cancel();
+            Box::pin(std::future::pending())
+        }))
+        .await;
+        assert!(has_begun.run_until_cancelled(client.heartbeat(HeartbeatRequest::default())).await.is_none());
+        drop(client);
+        served.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn panic_fails_only_its_call() {
+        let (mut client, _) = connect(Box::new(|request, _| Box::pin(panic_at_heartbeat(request)))).await;
         assert_eq!(client.heartbeat(HeartbeatRequest::default()).await.unwrap_err().code(), tonic::Code::Internal);
         assert_eq!(client.query_route(QueryRouteRequest::default()).await.unwrap_err().message(), "served");
     }
