@@ -161,7 +161,9 @@ impl TimerWheel {
     pub(super) fn for_each(&self, mut each: impl FnMut(WheelSlot)) -> Result<(), DiskError> {
         for first in (0..self.slots).step_by(CHUNK_SLOTS as usize) {
             let chunk = first..self.slots.min(first + CHUNK_SLOTS);
-            if !chunk.clone().any(|index| self.is_occupied(index)) {
+            // Each pass of retention comes here, and the wheel has over a million slots.
+            let words = &self.occupied[(chunk.start / 64) as usize..chunk.end.div_ceil(64) as usize];
+            if words.iter().all(|word| *word == 0) {
                 continue;
             }
             let on_disk = self.read_chunk(chunk.clone())?;
