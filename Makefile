@@ -167,7 +167,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	$(clippy)
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := lint test $(addprefix test-,lints clients grpc-clients languages apache tier monitoring images packages pages console databases shop soaks proof mutants) \
+PARTS := lint test $(addprefix test-,lints clients grpc-clients languages apache tier monitoring images packages pages console databases shop soaks ledger proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -244,6 +244,10 @@ test-shop: servers test-build ## The shop under each fault switch, a failover an
 test-soaks: servers test-build ## Short soaks of the shop and of a replica group, as root
 	$(call run_part,$(call filterset,$(soaks_tests)),,$(with_faults))
 
+.PHONY: test-ledger
+test-ledger: postgres mysql target/java-clients/java-clients.jar test-build ## A ledger's rows against its consumers' effects: 100,000 transactions, 100 kills, 10 failovers
+	$(call run_part,$(call filterset,$(ledger_tests)),,$(with_faults))
+
 # The simulations never wait, so more threads than cores would only starve the tests with real processes.
 .PHONY: test-proof
 test-proof: postgres test-build ## Every crash point and every pair of them, power cuts and damaged files in full
@@ -256,7 +260,7 @@ test-mutants: servers test-build ## Builds copies of the sources with mutants, a
 	$(call run_part,$(call filterset,$(mutants_tests)),,$(with_faults))
 
 .PHONY: test-rest
-test-rest: servers databases test-build ## Every test that no other part names, with a new seed
+test-rest: servers databases target/java-clients/java-clients.jar test-build ## Every test that no other part names, with a new seed
 	$(call run_part,$(rest_filter),,$(with_benchmarks))
 
 .PHONY: proof
@@ -347,11 +351,14 @@ soak-cluster: hosts ## Random kills, pauses and network partitions on a replica 
 	cargo build $(with_faults) --bin mq --bin mq-lab
 	MQ_BIN=$(CURDIR)/target/debug/mq target/debug/mq-lab soak-cluster $(ARGS)
 
+# With ARGS only one scenario runs, because they have different options and --json prints one document.
+SCENARIO := paid-no-red-packet $(if $(ARGS),,refunded-before-paid)
+
 .PHONY: replay
-replay: ## "Paid but no red packet", replayed under kill -9: commit-then-send compared with Checkback
+replay: ## "Paid but no red packet" and "refunded before paid", replayed under kill -9; SCENARIO=refunded-before-paid chooses one
 	@$(require) $(toolchain) redis-server
 	@$(demo_build)
-	@target/demo/seckill-demo replay paid-no-red-packet $(ARGS)
+	@for scenario in $(SCENARIO); do target/demo/seckill-demo replay $$scenario $(ARGS); done
 
 laboratory := $(dist) --bin mq --bin mq-lab && MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench
 
@@ -379,6 +386,10 @@ replay-apache: apache target/java-clients/java-clients.jar ## Public bug reports
 .PHONY: bench-txn
 bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, beside outbox tables and the Java client; ARGS="--only half-messages"
 	@$(laboratory) txn --dir target $(ARGS)
+
+.PHONY: bench-order
+bench-order: postgres ## Transactions in commit order and the ordered consumer on PostgreSQL, with their goals; about 90 s
+	@$(laboratory) txn --dir target --only commit-order --seconds 2.5 --warmup 1.5 $(ARGS)
 
 .PHONY: bench-languages
 bench-languages: apache postgres $(bench_spring_jar) ## A Spring service with our starter and checker beside the official producer on Apache, with its goals

@@ -31,12 +31,14 @@ shop_tests := seckill-demo/faults:: seckill-demo/replay::.*master $(addprefix fl
 
 soaks_tests := shop-lab/soak::thirty_seconds mq-lab/group::random_kills mq-lab/group::operations_guide::
 
+ledger_tests := mq-lab/ledger::long::
+
 proof_tests := $(addprefix mq-lab/,proof::simulation:: proof::real::rows kill:: power::) \
 	$(addprefix mq-store/,crash:: damage:: replication::what_a_slave) mq-grpc/fuzz::
 
 mutants_tests := mq-lab/proof::mutants::.*_is_caught mq-lab/mutants::proof:: shop-lab/soak::mutants::proof::
 
-part_tests := $(foreach part,lints clients grpc_clients languages apache tier monitoring images databases shop soaks proof mutants,$($(part)_tests))
+part_tests := $(foreach part,lints clients grpc_clients languages apache tier monitoring images databases shop soaks ledger proof mutants,$($(part)_tests))
 
 # These two parts use an optimised build. `make test-rest` runs a few of their seeds with debug assertions.
 cluster_tests := mq-broker/group::faults:: mq-replica/model::

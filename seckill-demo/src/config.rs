@@ -36,7 +36,7 @@ pub enum Command {
     Prepare(PrepareCommand),
     /// Try the workflows of a new shop that runs with the usual ports and the demo's secrets, and print the results.
     Walk(WalkArgs),
-    /// Kill real processes at every point where a paid order's red packet can be lost, and count the losses.
+    /// Kill real processes at crash points, and show which messages are lost or reordered.
     Replay(ReplayArgs),
     #[command(flatten)]
     Simulator(SimulatorCommand),
@@ -48,6 +48,16 @@ pub enum Command {
     /// The consumer of the replay's naive variant.
     #[command(hide = true)]
     NaiveRedPackets(NaiveServiceArgs),
+    /// The instance that dies in the replay "refunded before paid".
+    #[command(hide = true)]
+    ReplayPayment {
+        #[arg(long, env = "DATABASE_URL")]
+        database_url: String,
+        #[arg(long, env = "NAMESRV_ADDR")]
+        namesrv_addr: String,
+        #[arg(long)]
+        ordered: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -113,7 +123,10 @@ pub enum PrepareCommand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ReplayScenario {
+    /// Crash at every point where a paid order's red packet can be lost, and count the losses.
     PaidNoRedPacket,
+    /// Crash after one payment and refund it, with and without commit order. --points and --orders do not apply.
+    RefundedBeforePaid,
 }
 
 #[derive(Debug, Args)]

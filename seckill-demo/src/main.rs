@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use flash_sale::admission::proofs;
 use seckill_demo::config::{Cli, Command, NaiveServiceArgs};
-use seckill_demo::replay::naive;
+use seckill_demo::replay::{commit_order, naive};
 use seckill_demo::{faults, replay, stack};
 use shop_platform::{health_check, process};
 
@@ -37,6 +37,9 @@ async fn run() -> anyhow::Result<ExitCode> {
         }
         Command::NaiveRedPackets(NaiveServiceArgs { listen, database_url, namesrv_addr }) => {
             naive::red_packets(listen.bind().await?, &database_url, &namesrv_addr, shutdown).await?;
+        }
+        Command::ReplayPayment { database_url, namesrv_addr, ordered } => {
+            Box::pin(commit_order::pay(&database_url, &namesrv_addr, ordered)).await?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -32,7 +32,7 @@ use crate::stack::shop::until;
 use crate::stack::{catalogue, topics};
 
 /// The first check comes after a second, and then one every second.
-const BROKER_SETTINGS: &str =
+pub(super) const BROKER_SETTINGS: &str =
     "transactionTimeOut=1000\ntransactionCheckInterval=1000\nmappedFileSizeCommitLog=16777216\n";
 /// The order service gets the broker's check interval, and a short deadline for transactions that died.
 const CHECK_INTERVAL_MS: &str = "1000";

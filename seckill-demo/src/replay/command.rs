@@ -1,12 +1,14 @@
 //! The command `seckill-demo replay`.
 
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use tokio_util::sync::CancellationToken;
 use txn_sdk::failpoints;
 
+use super::commit_order::refunded_before_paid;
 use super::{CrashPointComparison, CrashReplayOptions, paid_no_red_packet};
 use crate::config::{ReplayArgs, ReplayScenario};
 
@@ -16,32 +18,47 @@ pub async fn run(args: ReplayArgs, shutdown: CancellationToken) -> Result<ExitCo
     }
     let temporary = tempfile::tempdir()?;
     let data = args.data.clone().unwrap_or_else(|| temporary.path().to_owned());
-    let options = CrashReplayOptions { points: args.points, orders: args.orders, data };
-    let ReplayScenario::PaidNoRedPacket = args.scenario;
-    let report = tokio::select! {
-        report = paid_no_red_packet(options, show_progress) => report,
+    let result = tokio::select! {
+        result = Box::pin(replay_and_print(&args, data)) => result,
         () = shutdown.cancelled() => return Ok(ExitCode::FAILURE),
     };
-    eprint("\r");
-    let report = match report {
-        Ok(report) => report,
+    match result {
+        Ok(holds) => Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
         Err(error) if args.data.is_none() => {
             // Keep the logs that the error names, because they are needed to find the cause.
             let kept = temporary.keep();
-            return Err(error.context(format!("files and logs are kept in {}", kept.display())));
+            Err(error.context(format!("files and logs are kept in {}", kept.display())))
         }
-        Err(error) => return Err(error),
-    };
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns true if the scenario's claims hold.
+async fn replay_and_print(args: &ReplayArgs, data: PathBuf) -> Result<bool> {
     let mut out = std::io::stdout();
-    if args.json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&report)?)?;
-    } else {
-        writeln!(out, "{}", report.table())?;
-        for sentence in report.proof.sentences() {
-            writeln!(out, "{sentence}")?;
+    match args.scenario {
+        ReplayScenario::PaidNoRedPacket => {
+            let options = CrashReplayOptions { points: args.points.clone(), orders: args.orders, data };
+            let report = paid_no_red_packet(options, show_progress).await;
+            eprint("\r");
+            let report = report?;
+            if args.json {
+                writeln!(out, "{}", serde_json::to_string_pretty(&report)?)?;
+            } else {
+                writeln!(out, "{}", report.table())?;
+                for sentence in report.proof.sentences() {
+                    writeln!(out, "{sentence}")?;
+                }
+            }
+            Ok(report.proof.holds())
+        }
+        ReplayScenario::RefundedBeforePaid => {
+            let report = refunded_before_paid(&data).await?;
+            let text = if args.json { serde_json::to_string_pretty(&report)? } else { report.table() };
+            writeln!(out, "{text}")?;
+            Ok(report.holds())
         }
     }
-    Ok(if report.proof.holds() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn show_progress(rows: &[CrashPointComparison]) {

@@ -1,8 +1,9 @@
 //! Replays "the order is paid, but there is no red packet": kills real processes at every point where a packet can be
-//! lost.
+//! lost. `commit_order` replays "refunded before paid".
 
 mod case;
 pub mod command;
+pub mod commit_order;
 mod drain;
 pub mod naive;
 mod outcome;

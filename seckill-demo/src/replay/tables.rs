@@ -44,7 +44,7 @@ impl RedPacketAuditor {
     }
 }
 
-async fn column(db: &DatabaseConnection, sql: &str) -> Result<Vec<String>> {
+pub(super) async fn column(db: &DatabaseConnection, sql: &str) -> Result<Vec<String>> {
     let rows = db.query_all_raw(Statement::from_string(DbBackend::Sqlite, sql)).await?;
     rows.iter().map(|row| Ok(row.try_get_by_index(0)?)).collect()
 }

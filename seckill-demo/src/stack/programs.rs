@@ -243,6 +243,13 @@ impl ProcessSpecFactory {
         self.service("analytics", "order-service", "analytics", self.at.analytics).env("SOURCE_URL", source)
     }
 
+    /// The instance that commits the payment in the replay "refunded before paid".
+    #[must_use]
+    pub fn replay_payment(&self, is_ordered: bool) -> ProcessSpec {
+        let payment = self.service("orders", "seckill-demo", "replay-payment", self.at.orders);
+        if is_ordered { payment.args(["--ordered"]) } else { payment }
+    }
+
     /// The order service that commits and then sends. Only the replay uses it.
     #[must_use]
     pub fn naive_orders(&self) -> ProcessSpec {

@@ -1,21 +1,26 @@
-//! The replay "paid but no red packet", through the command that people use.
+//! The replays, through the command that people use.
 
 use std::process::Command;
 
 use mq_testkit::process::shop_launcher;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-/// Replays one crash point, and returns its row of the report.
-fn replay(point: &str) -> Value {
+/// Runs a replay and returns its report. A failure shows the log of `case`.
+fn run_replay(arguments: &[&str], case: &str) -> Value {
     let program = shop_launcher("seckill-demo").unwrap();
     let directory = tempfile::tempdir().unwrap();
     let mut replay = Command::new(program);
-    replay.args(["replay", "paid-no-red-packet", "--points", point, "--json", "--data"]).arg(directory.path());
+    replay.arg("replay").args(arguments).args(["--json", "--data"]).arg(directory.path());
     let output = replay.output().unwrap();
-    let log = std::fs::read_to_string(directory.path().join("00-transactional/log")).unwrap_or_default();
+    let log = std::fs::read_to_string(directory.path().join(case).join("log")).unwrap_or_default();
     let [report, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{report}\n{errors}\n{log}");
-    serde_json::from_str::<Value>(&report).unwrap()["rows"][0].take()
+    serde_json::from_str(&report).unwrap()
+}
+
+/// Replays one crash point, and returns its row of the report.
+fn replay(point: &str) -> Value {
+    run_replay(&["paid-no-red-packet", "--points", point], "00-transactional")["rows"][0].take()
 }
 
 #[test]
@@ -30,4 +35,13 @@ fn no_red_packet_is_lost_when_the_master_dies_between_half_message_and_commit() 
     let row = replay("master");
     assert_eq!(row["point"], "between half message and commit");
     assert_eq!([&row["transactional"]["paid"], &row["transactional"]["packets"]], [3, 3], "{row}");
+}
+
+#[test]
+fn refund_overtakes_a_crashed_payment_only_without_an_order_key() {
+    let expected = json!({
+        "unordered": { "committed": ["paid", "refunded"], "consumed": ["refunded", "paid"] },
+        "ordered": { "committed": ["paid", "refunded"], "consumed": ["paid", "refunded"] },
+    });
+    assert_eq!(run_replay(&["refunded-before-paid"], "ordered"), expected);
 }

@@ -115,7 +115,7 @@ impl StoredHalf {
     /// broker asks `client` first.
     #[must_use]
     pub fn new(new: HalfTransactionFields, appended: &AppendedRecordOffsets, client: Option<ClientId>) -> Self {
-        let HalfTransactionFields { transaction, part, immunity, check_max, is_for_checker } = new;
+        let HalfTransactionFields { transaction, part, immunity, check_max, is_for_checker, order_digest } = new;
         let (log_offset, offset) = appended.records[0];
         let stored_at = appended.store_timestamp;
         let offset = offset.into();
@@ -130,6 +130,7 @@ impl StoredHalf {
             checks: 0,
             client,
             is_for_checker,
+            order_digest,
         })
     }
 
@@ -195,7 +196,8 @@ impl Coordinator {
     }
 
     /// Opens the coordinator without reading the half messages that an earlier run left pending.
-    /// [`Coordinator::load_batch`] reads them, and until then they are not checked. Everything else works at once.
+    /// [`Coordinator::load_batch`] reads them, and until then they are not checked. The commit of an ordered message
+    /// reads the rest first. Everything else works at once.
     pub fn open_lazily(
         store: Store,
         backend: Arc<dyn Backend>,
@@ -219,7 +221,7 @@ impl Coordinator {
         Ok(Self(Arc::new(CoordinatorInner { store, clock, options, verdict_files, journal, state })))
     }
 
-    /// Reads some of the half messages that an earlier run has left pending. False: all are read.
+    /// Reads some of the half messages and parked copies that an earlier run has left pending. False: all are read.
     pub fn load_batch(&self) -> Result<bool, ReadError> {
         self.0.load_batch()
     }
@@ -265,7 +267,8 @@ impl Coordinator {
     }
 
     /// Decides verdicts in their order, writes the results with one append, and returns one response for each. One OP
-    /// record ends the half messages of many transactions.
+    /// record ends the half messages of many transactions. A commit first commits the undecided predecessors of its
+    /// messages, and fails if one of them cannot be published.
     pub fn end(&self, requests: &[EndRequest]) -> Vec<Result<EndResponse, EndError>> {
         self.0.end(requests, &HistoryEventActor::Broker, None)
     }

@@ -3,6 +3,7 @@
 //! One lock covers deciding, appending and reporting, so two verdicts cannot both be first. Nobody waits for the disk
 //! under this lock. Callers get the offset that the high watermark has to reach before they respond.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
@@ -20,6 +21,7 @@ use crate::loader::PendingHalfLoadProgress;
 use crate::op::op_record;
 use crate::outcomes::TransactionStatsByTopic;
 use crate::plan::{self, AppendPlan};
+use crate::predecessors::index_copy;
 use crate::progress::{CheckConsumerOffsets, DurableCheckOffsets, RetainedOpOffsets};
 use crate::quarantine::{Quarantine, QuarantinedHalf};
 use crate::recovery::{RecoveredState, half_at, log_offset_in, log_offset_of};
@@ -48,6 +50,8 @@ pub(crate) struct CoordinatorState {
     pub(crate) quarantine: Quarantine,
     /// Half messages that the start has not read yet.
     pub(crate) loading: Option<PendingHalfLoadProgress>,
+    /// Parked copies that the start has not searched for order keys yet.
+    pub(crate) unread_copies: Range<QueueOffset>,
     pub(crate) ops: RetainedOpOffsets,
     pub(crate) unsaved_state: UncheckpointedReplayState,
     /// How far the log is replayed. `None`: this coordinator decides, so it knows all records.
@@ -77,6 +81,11 @@ impl CoordinatorInner {
             let (_, op) = appended.records.last().expect("every group ends with its OP record");
             state.ops.record(*op, &group.ends);
             state.written_to = appended.end;
+            for (message, (_, offset)) in group.messages.iter().zip(&appended.records) {
+                if message.topic == topic::CHECK_MAX_TIME {
+                    index_copy(&mut state.engine, *offset, message);
+                }
+            }
         }
         for plan in plans {
             for (index, topic) in plan.topics.iter().enumerate() {
@@ -138,6 +147,7 @@ impl CoordinatorState {
         let (published, outcomes, history) =
             (DurableCheckOffsets::default(), TransactionStatsByTopic::default(), TransactionHistory::default());
         let written_to = store.visible();
+        let copies = store.queue_bounds(topic::CHECK_MAX_TIME, QUEUE);
         let mut state = Self {
             engine,
             time,
@@ -145,6 +155,7 @@ impl CoordinatorState {
             history,
             quarantine,
             loading,
+            unread_copies: copies.min..copies.max,
             ops,
             unsaved_state,
             followed: None,
@@ -287,7 +298,7 @@ impl CoordinatorState {
         let last_at = last.and_then(|last| log_offset_in(store, topic::CHECK_MAX_TIME, last).ok()?);
         let last_half_at = last_at.unwrap_or_default();
         let (first, half) = (HalfOffset::from(min), HalfOffset::from(max));
-        self.engine.copies_mut().forget_below(min);
+        self.engine.forget_copies_below(min);
         let covered = CheckpointOffsets { half, last_half_at, finished: first, first, ..*half_messages };
         (covered, self.engine.copies_mut().take_changed())
     }

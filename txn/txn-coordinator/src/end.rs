@@ -5,7 +5,7 @@ use std::fmt;
 use mq_protocol::ByteString;
 use mq_protocol::ids::LogOffset;
 use mq_protocol::properties::{self, name};
-use mq_protocol::record::Message;
+use mq_protocol::record::{Message, StoredMessage};
 use mq_store::{AppendError, ReadError};
 
 use crate::types::{HalfOffset, NotLeader, Outcome, TxnErrorKind, Verdict, VerdictRejection};
@@ -25,6 +25,11 @@ pub struct EndRequest {
 
 /// Decides whether the sender of a verdict may publish to a topic. The error is the reason for the sender.
 pub type TopicCheck<'c> = &'c dyn Fn(&str) -> Result<(), String>;
+
+/// Applies `check` to the topic in which a half message or parked copy would be published.
+pub(crate) fn check_topic(check: TopicCheck<'_>, record: &StoredMessage) -> Result<(), EndError> {
+    check(record.message.property(name::REAL_TOPIC).ok_or(EndError::NoRealTopic)?).map_err(EndError::Denied)
+}
 
 impl EndRequest {
     /// Checks that the half message on disk is the one that the request names.
@@ -86,7 +91,7 @@ pub enum EndError {
     Rejected(#[from] VerdictRejection),
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
-    /// The [`TopicCheck`] has failed for a message of the transaction.
+    /// The [`TopicCheck`] has failed for a message of the transaction or of a predecessor.
     #[error("{0}")]
     Denied(String),
     #[error("the half message does not name a topic and queue to publish in")]
@@ -102,7 +107,13 @@ impl EndError {
     pub fn kind(&self) -> TxnErrorKind {
         match self {
             Self::Rejected(VerdictRejection::Contrary(_)) | Self::Denied(_) => TxnErrorKind::FailedPrecondition,
-            Self::Rejected(VerdictRejection::NotDurable | VerdictRejection::Incomplete { .. }) => TxnErrorKind::Busy,
+            Self::Rejected(
+                VerdictRejection::NotDurable
+                | VerdictRejection::Incomplete { .. }
+                | VerdictRejection::PredecessorNotReady(_)
+                | VerdictRejection::PredecessorsNotLoaded
+                | VerdictRejection::HomeQueueGone(_),
+            ) => TxnErrorKind::Busy,
             Self::Append(_) | Self::NotLeader(_) => TxnErrorKind::Unavailable,
             Self::NoVerdict(_) | Self::Rejected(_) | Self::NoRealTopic | Self::Read(_) => TxnErrorKind::Internal,
         }

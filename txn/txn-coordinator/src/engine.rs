@@ -18,6 +18,7 @@ mod half_map;
 mod interface;
 mod names;
 mod open_transaction;
+mod order_index;
 mod rules;
 mod table;
 mod view;
@@ -25,14 +26,15 @@ mod view;
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 
 use crate::types::{
-    CheckSendResult, ClientId, HalfOffset, Outcome, ParkReason, ParkedCopyOutcome, TransactionKey, Verdict,
-    VerdictRejection,
+    CheckSendResult, ClientId, HalfOffset, OrderDigest, Outcome, ParkReason, ParkedCopyOutcome, RecordPosition,
+    TransactionKey, Verdict, VerdictRejection,
 };
 use crate::verdicts::{OutcomeTable, ParkedCopyOutcomeTable};
 use check_schedule::CheckKind;
 use ended_cache::{EndedTransaction, EndedTransactionCache};
 use names::NameInterner;
 use open_transaction::{MessagePartBitSet, MissingPartsError, OpenTransaction};
+use order_index::OrderIndex;
 use table::{TableSlot, TransactionTable};
 
 pub(crate) use check_schedule::CheckSchedule;
@@ -49,6 +51,7 @@ pub struct TransactionStateMachine {
     verdicts: OutcomeTable,
     copies: ParkedCopyOutcomeTable,
     ended_cache: EndedTransactionCache,
+    order_index: OrderIndex,
     counters: TransactionCounters,
 }
 
@@ -63,6 +66,7 @@ impl TransactionStateMachine {
             verdicts,
             copies: ParkedCopyOutcomeTable::default(),
             ended_cache,
+            order_index: OrderIndex::default(),
             counters: TransactionCounters::default(),
         }
     }
@@ -95,6 +99,23 @@ impl TransactionStateMachine {
         Vec::new()
     }
 
+    /// Lets successors find an ordered message until it ends. A half message that is stored needs no such call.
+    pub(crate) fn index_ordered(&mut self, position: RecordPosition, digest: OrderDigest) {
+        let is_undecided = match position {
+            RecordPosition::Parked(copy) => self.copies.get(copy).is_none(),
+            RecordPosition::Half(half) => self.verdicts.get(half).is_none(),
+        };
+        if is_undecided {
+            self.order_index.insert(position, digest);
+        }
+    }
+
+    /// Forgets the parked copies that are no longer on disk.
+    pub(crate) fn forget_copies_below(&mut self, first: QueueOffset) {
+        self.copies.forget_below(first);
+        self.order_index.forget_copies_below(first);
+    }
+
     fn stored(&mut self, half: HalfMetadata, now: UnixMillis) {
         if let Some(outcome) = self.verdicts.get(half.offset) {
             return self.ended_before(&half, outcome, now);
@@ -102,6 +123,9 @@ impl TransactionStateMachine {
         if let Some(slot) = self.table.slot_of(half.offset) {
             // The engine knows this half message already, for example from its record. Now its client is known, too.
             return self.set_client(slot, half.client);
+        }
+        if let Some(digest) = half.order_digest {
+            self.order_index.insert(RecordPosition::Half(half.offset), digest);
         }
         let due = now.plus(self.first_check_delay(&half, now));
         let undecided = self.slot_by_key(&half.transaction, None);
@@ -414,6 +438,7 @@ impl TransactionStateMachine {
     fn end_half(&mut self, half: HalfOffset, outcome: Outcome) {
         let Some(slot) = self.table.slot_of(half) else { return };
         self.verdicts.set(half, outcome);
+        self.order_index.remove(RecordPosition::Half(half));
         let Some(ended) = self.table.take_half(slot, half) else { return };
         match outcome {
             Outcome::Committed => self.counters.committed += 1,
@@ -438,12 +463,14 @@ impl TransactionStateMachine {
     fn copy_ended(&mut self, copy: QueueOffset, end: ParkedCopyOutcome) {
         if self.copies.get(copy).is_none() {
             self.copies.set(copy, end);
+            self.order_index.remove(RecordPosition::Parked(copy));
         }
     }
 
     fn gone(&mut self, half: HalfOffset) {
         let Some(slot) = self.table.slot_of(half) else { return };
         self.counters.gone += 1;
+        self.order_index.remove(RecordPosition::Half(half));
         if let Some(gone) = self.table.take_half(slot, half) {
             gone.client.into_iter().chain([gone.group]).for_each(|name| self.names.release(name));
         }

@@ -73,6 +73,7 @@ impl Harness {
                     checks: option("checks").map_or(0, |s| s.parse().unwrap()),
                     client: option("client").map(Into::into),
                     is_for_checker: words.contains(&"checker"),
+                    order_digest: None,
                 })
             }
             "end" => StateMachineInput::End(EndInput {

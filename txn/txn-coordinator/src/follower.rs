@@ -97,6 +97,6 @@ impl CoordinatorState {
     /// Moves the tables of outcomes to the starts of their queues. On a new slave, these may be any offsets.
     fn skip_expired(&mut self, store: &Store) {
         self.engine.verdicts_mut().forget_below(store.queue_bounds(topic::HALF, QUEUE).min.into());
-        self.engine.copies_mut().forget_below(store.queue_bounds(topic::CHECK_MAX_TIME, QUEUE).min);
+        self.engine.forget_copies_below(store.queue_bounds(topic::CHECK_MAX_TIME, QUEUE).min);
     }
 }

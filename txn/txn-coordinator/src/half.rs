@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use crate::engine::HalfMetadata;
 use crate::moved_half::first_stored_at;
 use crate::txn_properties::{TxnProperties, read_properties};
-use crate::types::{HalfOffset, MessagePartNumber, TransactionKey, TxnErrorKind};
+use crate::types::{HalfOffset, MessagePartNumber, OrderDigest, TransactionKey, TxnErrorKind};
 
 /// All half messages and all OP records are in queue 0 of their topics.
 pub(crate) const QUEUE: QueueId = QueueId(0);
@@ -81,6 +81,7 @@ pub struct HalfTransactionFields {
     pub(crate) immunity: Duration,
     pub(crate) check_max: Option<u16>,
     pub(crate) is_for_checker: bool,
+    pub(crate) order_digest: Option<OrderDigest>,
 }
 
 /// Turns a prepared message into the half message that is stored. It goes to the half topic, and its properties name
@@ -131,7 +132,7 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
     if needed > MAX_PROPERTIES_BYTES {
         return Err(HalfError::Properties(needed));
     }
-    let new = txn.fields(txn.key(&message, &message.topic).expect("checked above"));
+    let new = txn.fields(txn.key(&message, &message.topic).expect("checked above"), &message.topic);
     let half = Message {
         topic: ByteString::from_static(topic::HALF),
         queue_id: QUEUE,
@@ -169,10 +170,11 @@ pub(crate) fn read_half(stored: &StoredMessage) -> Result<HalfMetadata, InvalidH
     let checks = message.property(name::TRANSACTION_CHECK_TIMES).and_then(|checks| checks.parse::<i64>().ok());
     let checks = checks.and_then(|checks| u32::try_from(checks).ok());
     let txn = read_properties(message);
+    let topic = message.property(name::REAL_TOPIC).expect("checked above");
     Ok(HalfMetadata {
         offset: HalfOffset::from(stored.queue_offset),
         log_offset: stored.log_offset,
-        transaction: transaction_in(message).expect("its names are there"),
+        transaction: txn.key(message, topic).expect("its names are there"),
         part: txn.part(),
         stored_at: first_stored_at(stored),
         immunity: txn.immunity,
@@ -180,6 +182,7 @@ pub(crate) fn read_half(stored: &StoredMessage) -> Result<HalfMetadata, InvalidH
         checks: checks.unwrap_or(0),
         client: None,
         is_for_checker: txn.checker_group.is_some(),
+        order_digest: txn.order_digest(topic),
     })
 }
 
@@ -194,6 +197,7 @@ pub(crate) struct RealMessage {
     pub(crate) message: Message,
     /// The delay after the commit.
     pub(crate) delay_ms: Option<i64>,
+    pub(crate) is_ordered: bool,
 }
 
 /// Makes the message that consumers see. `followers` records of the same append follow it. `None`: the half message
@@ -202,6 +206,8 @@ pub(crate) struct RealMessage {
 pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<RealMessage> {
     let (mut real_topic, mut queue_id, mut delay_ms) = (None, None, None);
     let mut is_for_checker = false;
+    let mut order_key = None;
+    let mut sharding_key = None;
     let mut marker_properties = SmallVec::<[Range<usize>; 2]>::new();
     let mut text = String::with_capacity(half.message.properties.len());
     for (name, value) in properties::pairs(&half.message.properties) {
@@ -211,7 +217,10 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
             // These are on the copy of a parked half message that an operator publishes.
             name::PARKED_HALF | name::PARKED_REASON | name::PARKED_HISTORY => {}
             // These control one transaction. Frameworks copy the properties of a consumed message to the next one.
-            name::SHARED_ID | name::PART | name::ORDER_KEY | name::MAX_CHECKS | name::SDK_DATABASE => {}
+            name::SHARED_ID | name::PART | name::MAX_CHECKS | name::SDK_DATABASE => {}
+            name::ORDER_AFTER | name::ORDER_HOME => {}
+            name::ORDER_KEY => order_key = order_key.or(Some(value)),
+            name::SHARDING_KEY => sharding_key = Some(value),
             name::DELAY_FROM_COMMIT_MS => delay_ms = delay_ms.or(value.parse().ok()),
             name::MOVED_FROM => {}
             name::CHECKER_GROUP => is_for_checker = true,
@@ -229,6 +238,10 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
             text.replace_range(range, "");
         }
     }
+    // The order key replaces a sharding key that was copied from a consumed message.
+    if let Some(key) = order_key.or(sharding_key) {
+        properties::push(&mut text, name::SHARDING_KEY, key);
+    }
     if followers > 0 {
         properties::push(&mut text, name::FOLLOWERS, &followers.to_string());
     }
@@ -240,7 +253,7 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
         properties: text.into(),
         ..half.message.clone()
     };
-    Some(RealMessage { message, delay_ms })
+    Some(RealMessage { message, delay_ms, is_ordered: order_key.is_some() })
 }
 
 /// Returns how many records directly after this one belong to the same commit. The store needs it to remove a torn

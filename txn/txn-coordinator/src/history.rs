@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use mq_protocol::body::TxnEvent;
 use mq_protocol::ids::UnixMillis;
 
-use crate::types::{ClientId, HalfOffset, ParkReason, Verdict, VerdictRejection};
+use crate::types::{ClientId, HalfOffset, ParkReason, RecordPosition, Verdict, VerdictRejection};
 
 /// Number of events that are kept. They take some 6 MiB and have the whole history of 3,000 transactions with 15 checks
 /// each.
@@ -47,6 +47,8 @@ pub(crate) enum HistoryEventKind {
     /// A verdict that repeated the first one.
     VerdictRepeated(Verdict),
     VerdictRejected(Verdict, VerdictRejection),
+    /// The commit of this later message of its order key published it.
+    PublishedBySuccessor(RecordPosition),
     Parked(ParkReason),
     Resumed,
     CheckRequested,
@@ -85,6 +87,7 @@ impl fmt::Display for HistoryEventKind {
                 write!(f, "{}{verdict}{}{why}", TxnEvent::VERDICT, TxnEvent::REJECTED)
             }
             Self::Parked(reason) => write!(f, "{}{reason}", TxnEvent::PARKED),
+            Self::PublishedBySuccessor(successor) => write!(f, "{}{successor}", TxnEvent::BY_SUCCESSOR),
             Self::Resumed => f.write_str("resumed"),
             Self::CheckRequested => f.write_str("requested a check"),
         }
@@ -116,6 +119,10 @@ impl TransactionHistory {
 
     pub(crate) fn has_events(&self, half: HalfOffset) -> bool {
         self.last.contains_key(&half)
+    }
+
+    pub(crate) fn is_published_by_successor(&self, half: HalfOffset) -> bool {
+        self.events_of(half).any(|(_, event)| matches!(event.what, HistoryEventKind::PublishedBySuccessor(_)))
     }
 
     /// Returns the events of these half messages, oldest first.

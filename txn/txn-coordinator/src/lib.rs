@@ -20,6 +20,7 @@ mod outcomes;
 mod parked_actions;
 mod parked_copy;
 mod plan;
+mod predecessors;
 mod progress;
 mod quarantine;
 mod recovery;
@@ -48,7 +49,7 @@ pub use parked_copy::ResumeError;
 pub use progress::CheckConsumerOffsets;
 pub use quarantine::QuarantinedHalf;
 pub use types::{
-    CheckSendResult, ClientId, HalfOffset, HalfOffsets, MessagePartNumber, NotLeader, Outcome, ParkReason,
-    TransactionKey, TxnErrorKind, Verdict, VerdictRejection,
+    CheckSendResult, ClientId, HalfOffset, HalfOffsets, MessagePartNumber, NotLeader, OrderDigest, Outcome, ParkReason,
+    RecordPosition, TransactionKey, TxnErrorKind, Verdict, VerdictRejection,
 };
 pub use verdicts::OutcomeTable;

@@ -1,15 +1,17 @@
 //! Reads half messages without a verdict after a start, a few at a time, while the broker serves already. If a request
-//! needs one that is not read yet, it reads it first.
+//! needs one that is not read yet, it reads it first. Waiting copies are read last, because they may be predecessors.
 
 use std::collections::HashMap;
 
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::record::StoredMessage;
 use mq_store::ReadError;
+use parking_lot::MutexGuard;
 
 use crate::driver::{CoordinatorInner, CoordinatorState};
 use crate::engine::CheckCount;
-use crate::recovery::half_at;
+use crate::predecessors::index_copy;
+use crate::recovery::{copy_at, half_at};
 use crate::types::HalfOffset;
 
 /// Number of half messages that are added under one lock.
@@ -43,8 +45,31 @@ impl PendingHalfLoadProgress {
 }
 
 impl CoordinatorInner {
-    /// Reads some more half messages. False: all are read.
+    /// Reads some more half messages or parked copies. False: all are read.
     pub(crate) fn load_batch(&self) -> Result<bool, ReadError> {
+        Ok(self.load_half_messages()? || self.load_copies()?)
+    }
+
+    fn load_copies(&self) -> Result<bool, ReadError> {
+        for _ in 0..BATCH {
+            let mut state = self.state.lock();
+            let next = state.engine.copies().next_without(state.unread_copies.start, state.unread_copies.end);
+            state.unread_copies.start = next;
+            if state.unread_copies.is_empty() {
+                return Ok(false);
+            }
+            match MutexGuard::unlocked(&mut state, || copy_at(&self.store, next)) {
+                Ok(Some(copy)) => index_copy(&mut state.engine, next, &copy.message),
+                Ok(None) => {}
+                Err(error @ ReadError::Disk(_)) => return Err(error),
+                Err(error) => tracing::warn!(copy = next.0, %error, "a parked copy is damaged"),
+            }
+            state.unread_copies.start = state.unread_copies.start.max(next.plus(1));
+        }
+        Ok(true)
+    }
+
+    fn load_half_messages(&self) -> Result<bool, ReadError> {
         let Some((half_messages, next)) = ({
             let state = self.state.lock();
             state.loading.as_ref().map(|loading| loading.batch(&state))
@@ -92,6 +117,11 @@ impl CoordinatorState {
         if let Some(loading) = self.loading.as_mut().filter(|loading| (loading.next..loading.end).contains(&half)) {
             loading.left = loading.left.saturating_sub(1);
         }
+    }
+
+    /// Says whether the start has read all open half messages and waiting copies.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.loading.is_none() && self.unread_copies.is_empty()
     }
 
     pub(crate) fn finish_loading(&mut self) {

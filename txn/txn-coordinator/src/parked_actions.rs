@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use mq_protocol::ids::{LogOffset, QueueOffset};
+use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic;
@@ -14,7 +14,7 @@ use mq_store::{AppendError, QueueBounds, ReadError};
 
 use crate::coordinator::{Coordinator, StoredHalf};
 use crate::driver::{CoordinatorInner, CoordinatorState};
-use crate::end::{EndResponse, VerdictEffect};
+use crate::end::{EndError, EndResponse, VerdictEffect};
 use crate::engine::{ParkedCopyState, StateMachineInput};
 use crate::half::{QUEUE, real_message, transaction_in};
 use crate::history::{HistoryEventActor, HistoryEventKind};
@@ -22,7 +22,8 @@ use crate::parked_copy::{ResumeError, half_in, resumed, rolled_back};
 use crate::recovery::copy_at;
 use crate::txn_properties::read_properties;
 use crate::types::{
-    HalfOffset, MessagePartNumber, NotLeader, Outcome, ParkedCopyOutcome, TransactionKey, TxnErrorKind, Verdict,
+    HalfOffset, MessagePartNumber, NotLeader, Outcome, ParkedCopyOutcome, RecordPosition, TransactionKey, TxnErrorKind,
+    Verdict,
 };
 
 /// How many copies on each side are searched for other messages of the same transaction.
@@ -62,6 +63,19 @@ pub enum ParkedActionError {
     Append(#[from] AppendError),
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
+    /// The message or one of its predecessors cannot be published now.
+    #[error(transparent)]
+    Commit(EndError),
+}
+
+impl From<EndError> for ParkedActionError {
+    fn from(error: EndError) -> Self {
+        match error {
+            EndError::Read(error) => Self::Read(error),
+            EndError::Append(error) => Self::Append(error),
+            error => Self::Commit(error),
+        }
+    }
 }
 
 impl ParkedActionError {
@@ -74,6 +88,7 @@ impl ParkedActionError {
             }
             Self::Unusable(_) | Self::Read(_) => TxnErrorKind::Internal,
             Self::Append(_) | Self::NotLeader(_) => TxnErrorKind::Unavailable,
+            Self::Commit(error) => error.kind(),
         }
     }
 }
@@ -106,6 +121,10 @@ impl Coordinator {
         let mut half_messages = Vec::with_capacity(new.len());
         for (new, appended) in new.into_iter().zip(appended) {
             let (_, at) = appended.records[0];
+            // Until the half message is reported as stored, a successor would otherwise take it for published.
+            if let Some(digest) = new.order_digest {
+                state.engine.index_ordered(RecordPosition::Half(at.into()), digest);
+            }
             state.written_to = appended.end;
             state.history.record(now, at.into(), HistoryEventKind::Resumed, HistoryEventActor::Operator(by.into()));
             tracing::warn!(target: "audit", operator = by, copy = copy.0, half = at.0, "an operator resumed a transaction");
@@ -123,6 +142,9 @@ impl Coordinator {
         by: &str,
     ) -> Result<EndResponse, ParkedActionError> {
         let (key, copies) = self.0.copies_with(copy)?;
+        if copies.iter().any(|copy| copy.message.property(name::ORDER_AFTER).is_some()) {
+            while self.load_batch()? {}
+        }
         let (now, mut state) = (self.0.clock.now(), self.0.state.lock());
         let waiting = state.waiting(copy, &key, copies)?;
         let is_set = waiting.iter().any(|copy| part(copy).total > 1);
@@ -136,24 +158,12 @@ impl Coordinator {
                 return Ok(EndResponse { required_offset: LogOffset::ZERO, effect: VerdictEffect::Unknown });
             }
         };
-        let host = self.0.options.store_host;
-        let mut messages = match outcome {
-            Outcome::Committed => self.0.messages_of(&mut state, &waiting)?,
-            _ => Vec::new(),
-        };
-        // A part may have two copies. Only one of them is published.
-        let published = messages.len();
-        let rest = waiting.iter().filter(|copy| {
-            let at = copy.log_offset;
-            !messages.iter().any(|message: &Message| message.prepared_transaction_offset == at)
-        });
-        let rest: Vec<_> = rest.map(|copy| rolled_back(copy, now, host)).collect();
-        messages.extend(rest);
-        let appended = self.0.store.append(&[messages])?.remove(0);
-        state.written_to = appended.end;
-        appended.records[published..].iter().for_each(|(_, op)| state.ops.record(*op, &[]));
+        if verdict == Verdict::Commit {
+            check_complete(&waiting)?;
+            self.0.commit_predecessors(&mut state, &waiting, None, now)?;
+        }
+        self.0.end_copies(&mut state, &waiting, end, now)?;
         for copy in &waiting {
-            state.apply(now, StateMachineInput::CopyEnded(copy.queue_offset, end));
             let half = half_in(&copy.message).into_iter();
             half.for_each(|half| {
                 state.history.record(
@@ -168,7 +178,7 @@ impl Coordinator {
             target: "audit", operator = by, copy = copy.0, %verdict, transaction = waiting[0].message.property(name::UNIQ_KEY),
             "an operator resolved a parked transaction"
         );
-        Ok(EndResponse { required_offset: appended.end, effect: VerdictEffect::Decided(outcome) })
+        Ok(EndResponse { required_offset: state.written_to, effect: VerdictEffect::Decided(outcome) })
     }
 }
 
@@ -178,15 +188,26 @@ impl CoordinatorInner {
         let first = copy_at(&self.store, named)?.ok_or(ParkedActionError::NotFound(named))?;
         resumed(&first)?;
         let key = transaction_in(&first.message).expect("it could be resumed");
-        let MessagePartNumber { number, total: parts } = part(&first);
+        let copies = self.copies_around(named, &key, part(&first).total, vec![first])?;
+        Ok((key, copies))
+    }
+
+    /// Adds the copies of a transaction on both sides of `center` to `found`, and sorts them by their parts.
+    pub(crate) fn copies_around(
+        &self,
+        center: QueueOffset,
+        key: &TransactionKey,
+        parts: u8,
+        mut found: Vec<StoredMessage>,
+    ) -> Result<Vec<StoredMessage>, ReadError> {
         if parts == 1 {
             // Equal messages that were parked separately are separate transactions.
-            return Ok((key, vec![first]));
+            return Ok(found);
         }
-        let (mut present, mut found) = (BTreeSet::from([number]), vec![first]);
+        let mut present: BTreeSet<u8> = found.iter().map(|copy| part(copy).number).collect();
         let QueueBounds { min, max } = self.store.queue_bounds(topic::CHECK_MAX_TIME, QUEUE);
         for distance in 1..=MAX_SEARCH_DISTANCE {
-            let sides = [named.0.checked_sub(distance), named.0.checked_add(distance)];
+            let sides = [center.0.checked_sub(distance), center.0.checked_add(distance)];
             let sides: Vec<_> =
                 sides.into_iter().flatten().map(QueueOffset).filter(|at| (min..max).contains(at)).collect();
             if sides.is_empty() || (distance > MIN_SEARCH_DISTANCE && present.len() >= usize::from(parts)) {
@@ -194,7 +215,7 @@ impl CoordinatorInner {
             }
             for at in sides {
                 match copy_at(&self.store, at) {
-                    Ok(Some(copy)) if transaction_in(&copy.message).as_ref() == Some(&key) => {
+                    Ok(Some(copy)) if transaction_in(&copy.message).as_ref() == Some(key) => {
                         present.insert(part(&copy).number);
                         found.push(copy);
                     }
@@ -202,34 +223,42 @@ impl CoordinatorInner {
                     Err(error) if error.damaged_at().is_some() => {
                         tracing::warn!(copy = at.0, %error, "a parked copy is damaged")
                     }
-                    Err(error) => return Err(error.into()),
+                    Err(error) => return Err(error),
                 }
             }
         }
         found.sort_by_key(|copy| (part(copy).number, copy.queue_offset));
-        Ok((key, found))
+        Ok(found)
     }
 
-    /// Returns the messages that a commit of these copies publishes, one for each part.
-    fn messages_of(
+    /// Commits or rolls back the waiting copies of one transaction, with one append.
+    pub(crate) fn end_copies(
         &self,
         state: &mut CoordinatorState,
         waiting: &[StoredMessage],
-    ) -> Result<Vec<Message>, ParkedActionError> {
-        let mut copies: Vec<_> = waiting.iter().collect();
-        copies.dedup_by_key(|copy| part(copy).number);
-        let total = waiting.iter().map(|copy| part(copy).total).max().unwrap_or(1);
-        if copies.len() < usize::from(total) {
-            return Err(ParkedActionError::Incomplete { present: copies.len(), total });
+        end: ParkedCopyOutcome,
+        now: UnixMillis,
+    ) -> Result<(), EndError> {
+        let published = if end == ParkedCopyOutcome::Committed { one_of_each_part(waiting) } else { Vec::new() };
+        let mut messages = Vec::with_capacity(waiting.len());
+        let mut topics = Vec::with_capacity(published.len());
+        for (index, copy) in published.iter().enumerate() {
+            let real = real_message(copy, published.len() - index - 1).ok_or(EndError::NoRealTopic)?;
+            topics.push(real.message.topic.clone());
+            messages.push(self.placed(real, now)?);
         }
-        let (now, mut messages) = (self.clock.now(), Vec::with_capacity(waiting.len()));
-        for (index, copy) in copies.iter().enumerate() {
-            let real = real_message(copy, copies.len() - index - 1).ok_or(ResumeError::NoRealTopic)?;
-            let topic = real.message.topic.clone();
-            messages.push(self.placed(real, now));
-            state.outcomes.add(&topic, Outcome::Committed, messages.last(), now);
+        let rest = waiting.iter().filter(|copy| published.iter().all(|other| other.log_offset != copy.log_offset));
+        messages.extend(rest.map(|copy| rolled_back(copy, now, self.options.store_host)));
+        let appended = self.store.append(std::slice::from_ref(&messages))?.remove(0);
+        state.written_to = appended.end;
+        appended.records[published.len()..].iter().for_each(|(_, op)| state.ops.record(*op, &[]));
+        for (topic, message) in topics.iter().zip(&messages) {
+            state.outcomes.add(topic, Outcome::Committed, Some(message), now);
         }
-        Ok(messages)
+        for copy in waiting {
+            state.apply(now, StateMachineInput::CopyEnded(copy.queue_offset, end));
+        }
+        Ok(())
     }
 }
 
@@ -252,6 +281,20 @@ impl CoordinatorState {
     }
 }
 
-fn part(copy: &StoredMessage) -> MessagePartNumber {
+/// Returns the copies that a commit publishes. `waiting` is sorted by parts, and may have a part twice.
+fn one_of_each_part(waiting: &[StoredMessage]) -> Vec<&StoredMessage> {
+    let mut copies: Vec<_> = waiting.iter().collect();
+    copies.dedup_by_key(|copy| part(copy).number);
+    copies
+}
+
+/// Fails unless `waiting` has all messages of its transaction.
+pub(crate) fn check_complete(waiting: &[StoredMessage]) -> Result<(), ParkedActionError> {
+    let present = one_of_each_part(waiting).len();
+    let total = waiting.iter().map(|copy| part(copy).total).max().unwrap_or(1);
+    if present < usize::from(total) { Err(ParkedActionError::Incomplete { present, total }) } else { Ok(()) }
+}
+
+pub(crate) fn part(copy: &StoredMessage) -> MessagePartNumber {
     read_properties(&copy.message).part()
 }

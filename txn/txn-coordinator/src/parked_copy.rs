@@ -112,8 +112,8 @@ pub(crate) fn resumed(parked: &StoredMessage) -> Result<(Message, HalfTransactio
     }
     let txn = read_properties(message);
     txn.check().map_err(|reason| ResumeError::NotAHalf { reason })?;
-    real_message(parked, 0).ok_or(ResumeError::NoRealTopic)?;
-    let fields = txn.fields(transaction_in(message).expect("checked above"));
+    let real = real_message(parked, 0).ok_or(ResumeError::NoRealTopic)?;
+    let fields = txn.fields(transaction_in(message).expect("checked above"), &real.message.topic);
     let mut properties = message.parsed_properties();
     properties.set(name::TRANSACTION_CHECK_TIMES, "0");
     for name in [name::PARKED_HALF, name::PARKED_REASON, name::PARKED_HISTORY, name::MOVED_FROM] {

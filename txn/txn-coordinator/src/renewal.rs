@@ -15,6 +15,7 @@ use crate::engine::{CheckCount, StateMachineInput};
 use crate::moved_half::{first_stored_at, moved};
 use crate::op::{op_record, set_outcome};
 use crate::parked_actions::ParkedActionError;
+use crate::predecessors::index_copy;
 use crate::recovery::{copy_at, half_at};
 use crate::types::{HalfOffset, Outcome, ParkedCopyOutcome};
 
@@ -87,7 +88,9 @@ impl Coordinator {
                 continue;
             }
             let message = Message { prepared_transaction_offset: copy.log_offset, ..copy.message };
-            state.written_to = self.0.store.append(&[[message]])?[0].end;
+            let appended = self.0.store.append(&[std::slice::from_ref(&message)])?.remove(0);
+            state.written_to = appended.end;
+            index_copy(&mut state.engine, appended.records[0].1, &message);
             state.apply(self.0.clock.now(), StateMachineInput::CopyEnded(number, ParkedCopyOutcome::Resumed));
             renewed += 1;
         }

@@ -18,6 +18,7 @@ use crate::half::{QUEUE, is_resumed, read_half, transaction_in};
 use crate::moved_half::MovedHalfTable;
 use crate::op::{ended_by, outcome_in};
 use crate::parked_copy::half_in;
+use crate::predecessors::index_copy;
 use crate::progress::RetainedOpOffsets;
 use crate::quarantine::{Quarantine, QuarantinedHalf};
 use crate::recovery::{half_at, log_offset_in};
@@ -97,6 +98,7 @@ impl LogReplayTargets<'_> {
     }
 
     fn parked(&mut self, store: &Store, copy: &StoredMessage, now: UnixMillis) {
+        index_copy(self.engine, copy.queue_offset, &copy.message);
         // A copy that was stored again parks no half message. Neither does one whose half message is deleted.
         let is_deleted = (1..store.min_local().0).contains(&copy.message.prepared_transaction_offset.0);
         if is_deleted || self.end_copy(store, &copy.message, ParkedCopyOutcome::Resumed, now) {

@@ -58,7 +58,7 @@ impl CoordinatorInner {
         planned_checks.into_iter().filter_map(|planned| self.check(planned, now)).collect()
     }
 
-    /// Plans the records that are missing of an outcome. `None`: a message that belongs to it cannot be read now.
+    /// Plans the records that are missing of an outcome. `None`: a message that belongs to it cannot be written now.
     fn close(
         &self,
         state: &mut CoordinatorState,
@@ -72,7 +72,7 @@ impl CoordinatorInner {
             let record = self.read(*half).unwrap_or_else(|lost| state.quarantine_lost_half(*half, &lost, now))?;
             messages.push(match outcome {
                 Outcome::Parked => parked_copy(&record, 0, None, &state.history.entries_for(&ends)),
-                _ => self.placed(half::real_message(&record, 0)?, now),
+                _ => self.placed(half::real_message(&record, 0)?, now).ok()?,
             });
         }
         Some(AppendPlan { messages, ends, outcome, topics: TransactionTopics::new() })

@@ -8,7 +8,7 @@ use mq_protocol::record::Message;
 use mq_protocol::topic;
 
 use crate::half::{HalfError, HalfTransactionFields};
-use crate::types::{MessagePartNumber, TransactionKey};
+use crate::types::{MessagePartNumber, OrderDigest, OrderId, TransactionKey};
 
 /// Longest immunity. It is the time for which Apache keeps messages. With a longer one the half message would never be
 /// checked.
@@ -30,6 +30,8 @@ pub(crate) struct TxnProperties<'t> {
     pub(crate) check_max: Option<&'t str>,
     pub(crate) delay_ms: Option<&'t str>,
     pub(crate) order_key: Option<&'t str>,
+    pub(crate) order_after: Option<&'t str>,
+    pub(crate) order_home: Option<&'t str>,
     pub(crate) checker_group: Option<&'t str>,
     pub(crate) marker_id: Option<&'t str>,
     pub(crate) database: Option<&'t str>,
@@ -45,6 +47,8 @@ impl<'t> TxnProperties<'t> {
             name::MAX_CHECKS => &mut self.check_max,
             name::DELAY_FROM_COMMIT_MS => &mut self.delay_ms,
             name::ORDER_KEY => &mut self.order_key,
+            name::ORDER_AFTER => &mut self.order_after,
+            name::ORDER_HOME => &mut self.order_home,
             name::CHECKER_GROUP => &mut self.checker_group,
             name::SDK_TRANSACTION => &mut self.marker_id,
             name::SDK_DATABASE => &mut self.database,
@@ -72,13 +76,23 @@ impl<'t> TxnProperties<'t> {
         Some(TransactionKey::new(group, id, topic, content))
     }
 
-    pub(crate) fn fields(&self, transaction: TransactionKey) -> HalfTransactionFields {
+    /// Returns the id of the message with `marker_id` in this message's order. `None`: it has no order key.
+    fn order_id(&self, topic: &str, marker_id: &str) -> Option<OrderId> {
+        Some(OrderId::new([self.group?, topic, self.order_key?, self.database?, marker_id]))
+    }
+
+    pub(crate) fn order_digest(&self, topic: &str) -> Option<OrderDigest> {
+        Some(self.order_id(topic, self.marker_id?)?.digest())
+    }
+
+    pub(crate) fn fields(&self, transaction: TransactionKey, topic: &str) -> HalfTransactionFields {
         HalfTransactionFields {
             transaction,
             part: self.part(),
             immunity: self.immunity,
             check_max: self.check_max(),
             is_for_checker: self.checker_group.is_some(),
+            order_digest: self.order_digest(topic),
         }
     }
 
@@ -127,8 +141,22 @@ impl<'t> TxnProperties<'t> {
         if let Some(delay) = self.delay_ms.filter(|delay| !delay.parse().is_ok_and(|delay: i64| delay > 0)) {
             return Err(malformed(name::DELAY_FROM_COMMIT_MS, delay, "a positive number of milliseconds"));
         }
-        check_length(name::ORDER_KEY, self.order_key, MAX_ORDER_KEY_BYTES)?;
-        if self.order_key.is_some() && self.delay_ms.is_some() { Err(HalfError::DelayedInOrder) } else { Ok(()) }
+        self.check_order()
+    }
+
+    fn check_order(&self) -> Result<(), HalfError> {
+        if self.order_key.is_none() && self.order_home.is_none() && self.order_after.is_none() {
+            return Ok(());
+        }
+        check_length(name::ORDER_KEY, self.order_key, MAX_ORDER_KEY_BYTES)?
+            .ok_or(HalfError::Missing(name::ORDER_KEY))?;
+        if self.delay_ms.is_some() {
+            return Err(HalfError::DelayedInOrder);
+        }
+        self.order_home.ok_or(HalfError::Missing(name::ORDER_HOME))?;
+        self.marker_id.ok_or(HalfError::Missing(name::SDK_TRANSACTION))?;
+        self.database.ok_or(HalfError::Missing(name::SDK_DATABASE))?;
+        Ok(())
     }
 }
 
@@ -145,6 +173,18 @@ pub(crate) fn read_properties(message: &Message) -> TxnProperties<'_> {
     let mut txn = TxnProperties::default();
     properties::pairs(&message.properties).for_each(|(name, value)| txn.add(name, value));
     txn
+}
+
+/// Returns the id of a half message or parked copy. `None`: it has no order key.
+pub(crate) fn order_id_of(record: &Message) -> Option<OrderId> {
+    let txn = read_properties(record);
+    txn.order_id(record.property(name::REAL_TOPIC)?, txn.marker_id?)
+}
+
+/// Returns the id of the predecessor that a half message or parked copy names.
+pub(crate) fn predecessor_of(record: &Message) -> Option<OrderId> {
+    let txn = read_properties(record);
+    txn.order_id(record.property(name::REAL_TOPIC)?, txn.order_after?)
 }
 
 fn parse_immunity(seconds: &str) -> Duration {

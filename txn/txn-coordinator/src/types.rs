@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mq_protocol::body::TxnEvent;
 use mq_protocol::fingerprint::MessageContentHash;
-use mq_protocol::ids::QueueOffset;
+use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::{ByteString, sys_flag};
 use smallvec::SmallVec;
 use twox_hash::{XxHash3_64, XxHash3_128};
@@ -118,6 +118,41 @@ impl TransactionKey {
 
     pub(crate) fn digest(&self) -> KeyDigest {
         self.digest
+    }
+}
+
+/// Identifies an ordered message by its producer group, topic, order key, database and marker id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OrderId(String);
+
+impl OrderId {
+    pub(crate) fn new(fields: [&str; 5]) -> Self {
+        // This character ends a property, so no field contains it.
+        Self(fields.join("\u{2}"))
+    }
+
+    pub(crate) fn digest(&self) -> OrderDigest {
+        OrderDigest(XxHash3_64::oneshot(self.0.as_bytes()))
+    }
+}
+
+/// The hash by which a successor looks up an ordered message. Different messages may have the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OrderDigest(u64);
+
+/// The position of a parked copy or of a half message in its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum RecordPosition {
+    Parked(QueueOffset),
+    Half(HalfOffset),
+}
+
+impl fmt::Display for RecordPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Parked(copy) => write!(f, "parked half message p{copy}"),
+            Self::Half(half) => write!(f, "half message {half}"),
+        }
     }
 }
 
@@ -280,4 +315,10 @@ pub enum VerdictRejection {
     Incomplete { present: u8, total: u8 },
     #[error("the transaction is {already}{0}: its first outcome counts", already = TxnEvent::ALREADY)]
     Contrary(Outcome),
+    #[error("its predecessor, {0}, is being parked or resumed: try again, or resume its parked parts")]
+    PredecessorNotReady(RecordPosition),
+    #[error("the broker has not yet read the half messages that may precede it: try again")]
+    PredecessorsNotLoaded,
+    #[error("queue {0}, the home of an order key, is not readable: give the topic that queue again")]
+    HomeQueueGone(QueueId),
 }

@@ -10,14 +10,14 @@ use mq_store::{AppendError, ReadError};
 use parking_lot::MutexGuard;
 
 use crate::driver::{CoordinatorInner, CoordinatorState, is_below_high_watermark};
-use crate::end::{EndError, EndRequest, EndResponse, TopicCheck, VerdictEffect};
+use crate::end::{EndError, EndRequest, EndResponse, TopicCheck, VerdictEffect, check_topic};
 use crate::engine::{EndInput, StateMachineAction, StateMachineInput};
 use crate::half::{self, RealMessage};
 use crate::history::{HistoryEventActor, HistoryEventKind};
 use crate::moved_half::{first_place, first_stored_at};
 use crate::plan::{self, AppendPlan, TransactionMessages, TransactionTopics};
 use crate::recovery::log_offset_of;
-use crate::types::{HalfOffset, Outcome, Verdict, VerdictRejection};
+use crate::types::{HalfOffset, HalfOffsets, Outcome, Verdict, VerdictRejection};
 
 /// The decision about one verdict.
 #[allow(clippy::large_enum_variant, reason = "lives on the stack for a moment")]
@@ -52,11 +52,9 @@ impl CoordinatorInner {
         if let Err(error) = state.ensure_leader() {
             return requests.iter().map(|_| Err(error.into())).collect();
         }
-        let may_have_moved = |request: &EndRequest| {
-            request.log_offset < self.store.min_local() || state.engine.outcome(request.half) == Some(Outcome::Parked)
-        };
-        if state.loading.is_some() && requests.iter().any(may_have_moved) {
-            // The start may not have read the new record yet.
+        if !state.is_loaded()
+            && requests.iter().zip(&found).any(|(request, found)| self.needs_all_loaded(&state, request, found))
+        {
             MutexGuard::unlocked(&mut state, || while matches!(self.load_batch(), Ok(true)) {});
         }
         for (index, (mut request, mut found)) in requests.iter().zip(found).enumerate() {
@@ -81,6 +79,16 @@ impl CoordinatorInner {
                     self.write_verdicts(&mut state, &mut batch, &mut responses, now);
                     decision = self.decide(&mut state, request, &found, check, now)?;
                 }
+                if matches!(&decision, EndTransactionAction::Append(plan) if plan.outcome == Outcome::Committed)
+                    && state.engine.is_ordered(request.half)
+                    && let Ok(named) = &found
+                    && let Some(records) = self.records_to_publish(&state, named)?
+                    && !state.predecessors(&records)?.is_empty()
+                {
+                    // The batch may have a predecessor's verdict. No plan may depend on another, which can fail alone.
+                    self.write_verdicts(&mut state, &mut batch, &mut responses, now);
+                    self.commit_predecessors(&mut state, &records, check, now)?;
+                }
                 Ok(decision)
             });
             if let Some(what) =
@@ -99,6 +107,21 @@ impl CoordinatorInner {
         }
         self.write_verdicts(&mut state, &mut batch, &mut responses, now);
         responses
+    }
+
+    /// Says whether a verdict depends on records that it does not name: the new one of a moved half message, or
+    /// predecessors.
+    fn needs_all_loaded(
+        &self,
+        state: &CoordinatorState,
+        request: &EndRequest,
+        found: &Result<HalfLookupResult, ReadError>,
+    ) -> bool {
+        let may_have_moved =
+            request.log_offset < self.store.min_local() || state.engine.outcome(request.half) == Some(Outcome::Parked);
+        let is_ordered = state.engine.is_ordered(request.half)
+            || matches!(found, Ok(Ok(half)) if half.message.property(name::ORDER_KEY).is_some());
+        may_have_moved || is_ordered && request.verdict == Verdict::Commit
     }
 
     pub(crate) fn restart_checks(&self, request: &EndRequest, check: Option<TopicCheck<'_>>) {
@@ -124,9 +147,7 @@ impl CoordinatorInner {
         check: Option<TopicCheck<'_>>,
     ) -> Result<(), EndError> {
         let Some(check) = check else { return Ok(()) };
-        let check_half = |half: &StoredMessage| {
-            check(half.message.property(name::REAL_TOPIC).ok_or(EndError::NoRealTopic)?).map_err(EndError::Denied)
-        };
+        let check_half = |half: &StoredMessage| check_topic(check, half);
         check_half(named)?;
         let own = HalfOffset::from(named.queue_offset);
         let members = state.engine.half_messages_with(own);
@@ -152,6 +173,14 @@ impl CoordinatorInner {
         });
         if let (Ok(half), true) = (found, on_disk.is_ok()) {
             self.check_topics(state, half, check)?;
+            // The half message stays parked when a successor publishes its copy, but its commit is not contrary then.
+            if request.verdict == Verdict::Commit
+                && state.engine.outcome(request.half) == Some(Outcome::Parked)
+                && state.history.is_published_by_successor(request.half)
+            {
+                let effect = VerdictEffect::Repeated(Outcome::Committed);
+                return Ok(EndTransactionAction::Respond(EndResponse { required_offset: state.written_to, effect }));
+            }
         }
         let end = EndInput { half: request.half, verdict: request.verdict, on_disk };
         let action = state.step(now, StateMachineInput::End(end));
@@ -186,29 +215,27 @@ impl CoordinatorInner {
             }
             Some(StateMachineAction::Commit { copies, ends }) => {
                 let named = found.as_ref().expect("a missing half message is rejected");
-                let part = state.engine.part_of(request.half);
-                let copies = copies.iter().map(|half| (*half, state.engine.part_of(*half) == part));
-                let (messages, topics) = self.real_messages(state, copies, request.half, named, now)?;
-                EndTransactionAction::Append(AppendPlan { messages, ends, outcome: Outcome::Committed, topics })
+                EndTransactionAction::Append(self.commit_plan(state, named, &copies, ends, now)?)
             }
             Some(other) => unreachable!("a verdict leads to no {other:?}"),
         })
     }
 
-    /// Makes the real messages of half messages, with their topics. If a half message cannot be read, `named` replaces
-    /// it, because it is the same message.
-    fn real_messages(
+    /// Plans the commit that publishes `copies`. If one of them cannot be read and is the same message as `record`,
+    /// then `record` replaces it.
+    pub(crate) fn commit_plan(
         &self,
         state: &CoordinatorState,
-        copies: impl ExactSizeIterator<Item = (HalfOffset, bool)>,
-        named: HalfOffset,
         record: &StoredMessage,
+        copies: &[HalfOffset],
+        ends: HalfOffsets,
         now: UnixMillis,
-    ) -> Result<(TransactionMessages, TransactionTopics), EndError> {
+    ) -> Result<AppendPlan, EndError> {
         let (mut messages, mut topics) = (TransactionMessages::new(), TransactionTopics::new());
-        let count = copies.len();
-        for (half, is_same) in copies {
-            let followers = count - messages.len() - 1;
+        let named = HalfOffset::from(record.queue_offset);
+        for &half in copies {
+            let is_same = half == named || state.engine.part_of(half) == state.engine.part_of(named);
+            let followers = copies.len() - messages.len() - 1;
             let other =
                 if half == named { None } else { state.unsaved_state.moved.read(&self.store, half).transpose() };
             let copy = match &other {
@@ -219,17 +246,23 @@ impl CoordinatorInner {
             };
             let real = half::real_message(copy, followers).ok_or(EndError::NoRealTopic)?;
             topics.push(real.message.topic.clone());
-            messages.push(self.placed(real, now));
+            messages.push(self.placed(real, now)?);
         }
-        Ok((messages, topics))
+        Ok(AppendPlan { messages, ends, outcome: Outcome::Committed, topics })
     }
 
     /// Returns the message as it is appended: for its topic, or for the timers if it is delayed.
-    pub(crate) fn placed(&self, real: RealMessage, now: UnixMillis) -> Message {
-        match real.delay_ms.filter(|delay_ms| *delay_ms > 0) {
-            Some(delay_ms) => self.options.placement.delayed(real.message, UnixMillis(now.0.saturating_add(delay_ms))),
-            None => self.options.placement.immediate(real.message),
+    /// An ordered message cannot move to another queue, where it could overtake its predecessors.
+    pub(crate) fn placed(&self, real: RealMessage, now: UnixMillis) -> Result<Message, VerdictRejection> {
+        if let Some(delay_ms) = real.delay_ms.filter(|delay_ms| *delay_ms > 0) {
+            return Ok(self.options.placement.delayed(real.message, UnixMillis(now.0.saturating_add(delay_ms))));
         }
+        let home = real.message.queue_id;
+        let message = self.options.placement.immediate(real.message);
+        if real.is_ordered && message.queue_id != home {
+            return Err(VerdictRejection::HomeQueueGone(home));
+        }
+        Ok(message)
     }
 
     /// Writes all verdicts at once. If that fails, writes them one by one, so that only a bad one fails.
@@ -289,9 +322,12 @@ fn event(
         }
         Ok(EndTransactionAction::Respond(_)) => Some(HistoryEventKind::VerdictRepeated(verdict)),
         // A rejection that matches no half message belongs to no transaction's history.
-        Err(EndError::Rejected(rejection @ (VerdictRejection::Contrary(_) | VerdictRejection::Incomplete { .. }))) => {
-            Some(HistoryEventKind::VerdictRejected(verdict, *rejection))
-        }
+        Err(EndError::Rejected(
+            rejection @ (VerdictRejection::Contrary(_)
+            | VerdictRejection::Incomplete { .. }
+            | VerdictRejection::PredecessorNotReady(_)
+            | VerdictRejection::HomeQueueGone(_)),
+        )) => Some(HistoryEventKind::VerdictRejected(verdict, *rejection)),
         Err(_) => None,
     }
 }

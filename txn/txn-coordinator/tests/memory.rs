@@ -36,6 +36,7 @@ fn half(number: u64) -> HalfMetadata {
         check_max: None,
         checks: 0,
         is_for_checker: false,
+        order_digest: None,
         client: Some(format!("10.1.1.{}@1#2", number % 100).into()),
     }
 }

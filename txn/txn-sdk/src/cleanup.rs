@@ -11,7 +11,7 @@ use crate::{
     clock,
     database::{
         Database, DatabaseError, DurabilityEnforcement, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue,
-        SqlWriter, commit,
+        SqlWriter, commit, unix_hour,
     },
     decision::{self, MarkerRow},
     id::TransactionId,
@@ -22,7 +22,7 @@ pub(crate) const BATCH_ROWS: i64 = 500;
 /// Average time between two clean-ups. Jitter spreads the instances that share a database.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Deletes the markers and tombstones of a producer group.
+/// Deletes the markers, tombstones and order keys of a producer group.
 #[derive(Clone, Debug)]
 pub struct RowCleaner<D> {
     maintenance_pool: MaintenancePool<D>,
@@ -83,7 +83,17 @@ impl<D: Database> RowCleaner<D> {
         self.maintenance_pool.execute(dialect.raise_horizon, &[group, SqlValue::Number(horizon.0)]).await?;
         let [from, to] = [from, horizon].map(TransactionId::lower_bound);
         let markers = self.delete(MarkerRow::COMMITTED.state, &from, &to).await?;
-        Ok(markers + self.clean_tombstones(group, &to, self.tombstones).await?)
+        let tombstones = self.clean_tombstones(group, &to, self.tombstones).await?;
+        Ok(markers + tombstones + self.clean_order_keys(unix_hour(horizon)).await?)
+    }
+
+    async fn clean_order_keys(&self, before_hour: i64) -> Result<u64, DatabaseError> {
+        let pool = &self.maintenance_pool;
+        let values =
+            [SqlValue::Bytes(self.group.as_bytes()), SqlValue::Number(before_hour), SqlValue::Number(BATCH_ROWS)];
+        let delete =
+            |writer: &SqlWriter, rows: &[RowColumns<2, 0>]| writer.delete_order(&self.group, before_hour, rows);
+        delete_in_batches(pool, pool.dialect().expired_order, &values, delete).await
     }
 
     async fn clean_tombstones(&self, group: SqlValue<'_>, below: &[u8], retained: u32) -> Result<u64, DatabaseError> {

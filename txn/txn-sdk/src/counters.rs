@@ -36,6 +36,7 @@ pub(crate) struct TxnCounters {
     pub(crate) inbox_key_taken: Counter,
     pub(crate) inbox_too_old: Counter,
     pub(crate) inbox_failed: Counter,
+    pub(crate) inbox_stuck_keys: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -126,12 +127,14 @@ impl TxnCounters {
     }
 
     pub(crate) fn consumer_samples(&self) -> Vec<MetricSample> {
+        let stuck_keys = self.inbox_stuck_keys.load(Ordering::Relaxed);
         vec![
             MetricSample::new("inbox_handled_total", "Deliveries that had their effect.", self.inbox_handled.get()),
             MetricSample::new("inbox_duplicate_total", "Deliveries skipped as duplicates.", self.inbox_duplicate.get()),
             MetricSample::new("inbox_key_taken_total", "Deliveries skipped for their key.", self.inbox_key_taken.get()),
             MetricSample::new("inbox_too_old_total", "Deliveries rejected for their age.", self.inbox_too_old.get()),
             MetricSample::new("inbox_failed_total", "Deliveries that failed.", self.inbox_failed.get()),
+            MetricSample::new("inbox_stuck_keys", "Order keys that wait for a failing message.", stuck_keys),
         ]
     }
 }

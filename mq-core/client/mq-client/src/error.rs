@@ -196,6 +196,17 @@ pub enum RouteError {
         /// The operation, as the error text names it: `written to` or `popped`.
         used: &'static str,
     },
+    /// The broker name that has the queue of an order key is away, or not writable.
+    #[error(
+        "the order key's queue is on broker {broker}, which takes no messages of topic {topic} now: bring it back, or, once \
+         its messages are consumed, delete the rows of checkback_order with that home"
+    )]
+    NoHome {
+        /// The topic.
+        topic: ByteString,
+        /// The broker name.
+        broker: ByteString,
+    },
     /// The route lacks the broker, or its master, that a queue or a receipt names.
     #[error("broker {broker} is not in the route of {topic}")]
     NoBroker {

@@ -37,8 +37,8 @@ pub struct Message {
     pub(crate) properties: Properties,
     /// `None`: the time of the send.
     pub(crate) born_timestamp: Option<UnixMillis>,
-    /// Why the value could not be written as JSON. The send returns it as an error.
-    pub(crate) json_error: Option<String>,
+    /// Why a builder method could not use its argument. The send returns it as an error.
+    pub(crate) build_error: Option<String>,
 }
 
 impl Message {
@@ -47,7 +47,7 @@ impl Message {
     pub fn new(topic: impl Into<ByteString>, body: impl Into<Bytes>) -> Self {
         let mut properties = Properties::default();
         properties.set(name::WAIT, "true");
-        Self { topic: topic.into(), body: body.into(), flag: 0, properties, born_timestamp: None, json_error: None }
+        Self { topic: topic.into(), body: body.into(), flag: 0, properties, born_timestamp: None, build_error: None }
     }
 
     /// Makes a message with the value as JSON. If JSON cannot express the value, for example a map whose keys are not
@@ -56,7 +56,10 @@ impl Message {
     pub fn json<T: Serialize + ?Sized>(topic: impl Into<ByteString>, value: &T) -> Self {
         match serde_json::to_vec(value) {
             Ok(body) => Self::new(topic, body),
-            Err(error) => Self { json_error: Some(error.to_string()), ..Self::new(topic, Bytes::new()) },
+            Err(error) => Self {
+                build_error: Some(format!("the body cannot be written as JSON: {error}")),
+                ..Self::new(topic, Bytes::new())
+            },
         }
     }
 
@@ -178,8 +181,8 @@ impl Message {
         if !topic::is_writable_by_clients(&self.topic) {
             return Err(format!("topic {} belongs to the system and takes no sends", self.topic));
         }
-        if let Some(error) = &self.json_error {
-            return Err(format!("the body cannot be written as JSON: {error}"));
+        if let Some(error) = &self.build_error {
+            return Err(error.clone());
         }
         if self.body.is_empty() {
             return Err("the body is empty".into());
@@ -282,6 +285,15 @@ impl ReceivedMessage {
             born_timestamp,
             ..Self::pushed(message.properties, message.body, 0, Arc::new(queue))
         }
+    }
+
+    /// Copies the fields that share the buffer of a pull's response, so that this message does not keep all of it in
+    /// memory.
+    pub(crate) fn detach(&mut self) {
+        self.topic = ByteString::from(&*self.topic);
+        self.message_id = ByteString::from(&*self.message_id);
+        self.body = Bytes::copy_from_slice(&self.body);
+        self.properties = Properties::parse(&self.properties.encode());
     }
 
     /// Makes a message that was not read from a queue.

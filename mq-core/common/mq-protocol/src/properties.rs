@@ -72,6 +72,10 @@ pub mod name {
     pub const DELAY_FROM_COMMIT_MS: &str = "CHECKBACK_DELAY_MS";
     /// Messages with the same key are in one queue, in the order of their commits.
     pub const ORDER_KEY: &str = "CHECKBACK_ORDER_KEY";
+    /// The marker id of the previous message with the same order key. The first message of a key has none.
+    pub const ORDER_AFTER: &str = "CHECKBACK_AFTER";
+    /// The queue of the order key, as `BROKER_NAME:QUEUE_ID`.
+    pub const ORDER_HOME: &str = "CHECKBACK_HOME";
     /// The SDK's id of the transaction that a message belongs to.
     pub const SDK_TRANSACTION: &str = "CHECKBACK_TX_ID";
     /// The database that knows the outcome of the transaction.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 
 use crate::types::{
-    CheckSendResult, ClientId, HalfOffset, HalfOffsets, MessagePartNumber, Outcome, ParkReason, ParkedCopyOutcome,
-    TransactionKey, Verdict, VerdictRejection,
+    CheckSendResult, ClientId, HalfOffset, HalfOffsets, MessagePartNumber, OrderDigest, Outcome, ParkReason,
+    ParkedCopyOutcome, TransactionKey, Verdict, VerdictRejection,
 };
 
 /// A half message that is durable.
@@ -27,6 +27,8 @@ pub struct HalfMetadata {
     pub client: Option<ClientId>,
     /// `CHECKBACK_CHECKER_GROUP`: its sender gives no verdict, so only a check ends it.
     pub is_for_checker: bool,
+    /// `None`: it has no order key.
+    pub order_digest: Option<OrderDigest>,
 }
 
 impl HalfMetadata {

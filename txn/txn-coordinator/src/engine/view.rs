@@ -7,10 +7,13 @@ use mq_protocol::ids::{QueueOffset, UnixMillis};
 
 use super::names::NameId;
 use super::{
-    CheckCount, CheckSchedule, CheckSettingsAndLimits, ParkedCopyState, PendingTransaction, TransactionCounters,
-    TransactionStateMachine,
+    CheckCount, CheckSchedule, CheckSettingsAndLimits, EndInput, OrderIndex, ParkedCopyState, PendingTransaction,
+    StateMachineAction, TransactionCounters, TransactionStateMachine,
 };
-use crate::types::{HalfOffset, HalfOffsets, KeyDigest, MessagePartNumber, Outcome, ParkedCopyOutcome, TransactionKey};
+use crate::types::{
+    HalfOffset, HalfOffsets, KeyDigest, MessagePartNumber, Outcome, ParkedCopyOutcome, RecordPosition, TransactionKey,
+    Verdict, VerdictRejection,
+};
 use crate::verdicts::{OutcomeTable, ParkedCopyOutcomeTable};
 
 /// Limit of the groups that are reported to lack a checker. Clients choose the names, and each is a series of a metric.
@@ -88,6 +91,21 @@ impl TransactionStateMachine {
             undecided.filter(|open| has_id(open.digest)).flat_map(|open| open.half_messages()).collect();
         half_messages.sort_unstable();
         half_messages
+    }
+
+    /// Says whether any message of an open half message's transaction has an order key.
+    pub(crate) fn is_ordered(&self, half: HalfOffset) -> bool {
+        !self.order_index.is_empty()
+            && self.half_messages_with(half).iter().any(|half| self.order_index.contains(RecordPosition::Half(*half)))
+    }
+
+    pub(crate) fn order_index(&self) -> &OrderIndex {
+        &self.order_index
+    }
+
+    /// Returns what a commit of this half message would do, without counting a verdict.
+    pub(crate) fn commit_action(&self, half: HalfOffset) -> Result<Option<StateMachineAction>, VerdictRejection> {
+        self.decide_verdict(EndInput { half, verdict: Verdict::Commit, on_disk: Ok(()) })
     }
 
     /// Counts the open half messages of a transaction.

@@ -7,6 +7,7 @@ mod message_sets;
 mod moves;
 mod operators;
 mod parked_actions;
+mod predecessors;
 mod restarts;
 mod reused_ids;
 mod scenarios;

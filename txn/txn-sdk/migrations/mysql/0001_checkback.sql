@@ -18,6 +18,18 @@ CREATE TABLE IF NOT EXISTS checkback_cleaned (
     horizon_ms     BIGINT         NOT NULL
 ) ENGINE=InnoDB;
 
+-- One row for each order key: its last message and its queue. The time is in hours, so that few updates change the index.
+CREATE TABLE IF NOT EXISTS checkback_order (
+    producer_group VARBINARY(255)  NOT NULL,
+    topic          VARBINARY(255)  NOT NULL,
+    order_key      VARBINARY(128)  NOT NULL,
+    last_tx_id     VARBINARY(16)   NOT NULL DEFAULT '',
+    home           VARBINARY(1024) NOT NULL DEFAULT '',
+    updated_hour   BIGINT          NOT NULL,
+    PRIMARY KEY (producer_group, topic, order_key),
+    INDEX checkback_order_age (updated_hour, producer_group)
+) ENGINE=InnoDB ROW_FORMAT=DYNAMIC;
+
 -- One row for each message whose effect is in this database.
 CREATE TABLE IF NOT EXISTS checkback_inbox (
     consumer_group VARBINARY(255)  NOT NULL,

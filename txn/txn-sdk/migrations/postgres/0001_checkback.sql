@@ -18,6 +18,18 @@ CREATE TABLE IF NOT EXISTS checkback_cleaned (
     horizon_ms     BIGINT NOT NULL
 );
 
+-- One row for each order key: its last message and its queue. The time is in hours, so that few updates change the index.
+CREATE TABLE IF NOT EXISTS checkback_order (
+    producer_group BYTEA  NOT NULL,
+    topic          BYTEA  NOT NULL,
+    order_key      BYTEA  NOT NULL,
+    last_tx_id     BYTEA  NOT NULL DEFAULT '',
+    home           BYTEA  NOT NULL DEFAULT '',
+    updated_hour   BIGINT NOT NULL,
+    PRIMARY KEY (producer_group, topic, order_key)
+) WITH (fillfactor = 80);
+CREATE INDEX IF NOT EXISTS checkback_order_age ON checkback_order (updated_hour, producer_group);
+
 -- One row for each message whose effect is in this database.
 CREATE TABLE IF NOT EXISTS checkback_inbox (
     consumer_group BYTEA  NOT NULL,

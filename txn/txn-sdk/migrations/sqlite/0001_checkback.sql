@@ -18,6 +18,20 @@ CREATE TABLE IF NOT EXISTS checkback_cleaned (
     horizon_ms     INTEGER NOT NULL
 ) WITHOUT ROWID;
 
+-- One row for each order key: its last message and its queue. The time is in hours, so that few updates change the index.
+-- pending_tx_id is the last message if its marker exists: a cancelled call may have stopped right after that insert.
+CREATE TABLE IF NOT EXISTS checkback_order (
+    producer_group BLOB    NOT NULL,
+    topic          BLOB    NOT NULL,
+    order_key      BLOB    NOT NULL,
+    last_tx_id     BLOB    NOT NULL DEFAULT x'',
+    pending_tx_id  BLOB,
+    home           BLOB    NOT NULL DEFAULT x'',
+    updated_hour   INTEGER NOT NULL,
+    PRIMARY KEY (producer_group, topic, order_key)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS checkback_order_age ON checkback_order (updated_hour, producer_group);
+
 -- One row for each message whose effect is in this database.
 CREATE TABLE IF NOT EXISTS checkback_inbox (
     consumer_group BLOB    NOT NULL,

@@ -90,8 +90,8 @@ pub struct Consumer<D, H> {
 pub struct ConsumerCounters(Arc<TxnCounters>);
 
 impl ConsumerCounters {
-    /// Returns `inbox_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total` and
-    /// `inbox_failed_total`.
+    /// Returns `inbox_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total`,
+    /// `inbox_failed_total` and the gauge `inbox_stuck_keys`.
     #[must_use]
     pub fn samples(&self) -> Vec<MetricSample> {
         self.0.consumer_samples()
@@ -183,12 +183,13 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
         self
     }
 
-    /// Handles the messages of each queue one after the other, in the order in which they were published. So the messages of
-    /// one [`in_commit_order`](crate::Message::in_commit_order) key and topic have their effects in the order of their commits.
-    /// Set it in all instances of the group.
+    /// Handles the messages of one [`in_commit_order`](crate::Message::in_commit_order) key and topic one after the other, in
+    /// the order of their commits. Different keys run at the same time, up to the [concurrency](Self::concurrency). The
+    /// messages of a queue that have no key count as one key. Set it in all instances of the group.
     ///
-    /// A message whose handler fails is tried again every second, and the later messages of its queue wait. There is no limit
-    /// unless [`Consumer::max_retries`] sets one. After that the message becomes a dead letter, and the queue continues.
+    /// A message whose handler fails is tried again after a second, and the later messages of its key wait. Other keys
+    /// continue until 1,000 messages or 100 MiB wait in the queue. Retries have no limit unless [`Consumer::max_retries`] sets
+    /// one. After that the message becomes a dead letter, and its key continues.
     pub fn in_order(mut self) -> Self {
         self.is_ordered = true;
         self

@@ -1,6 +1,6 @@
 //! Runs a consumer on a broker: deliveries come in through a channel, so that handlers run on the consumer's own task.
 
-use std::{future::Future, pin::pin};
+use std::{future::Future, pin::pin, sync::atomic::Ordering, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use mq_client::{ClientError, ConsumeAction, ConsumeFrom, Filter, PushConsumer, ReceivedMessage};
@@ -12,6 +12,9 @@ use crate::{
     database::{Database, DatabaseError},
     failpoints::reach_soon,
 };
+
+/// How often `inbox_stuck_keys` is updated.
+const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a consumer did not start.
 #[derive(Debug, thiserror::Error)]
@@ -60,8 +63,12 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
             started = self.subscribe(hand_over)?.start() => started.map_err(Box::new)?,
             () = &mut shutdown => return Ok(()), // no broker has responded yet
         };
+        let stuck_keys = &self.counters.inbox_stuck_keys;
         let mut stopping = pin!(async {
-            shutdown.await;
+            while tokio::time::timeout(GAUGE_INTERVAL, &mut shutdown).await.is_err() {
+                stuck_keys.store(consumer.stuck_keys().len() as u64, Ordering::Relaxed);
+            }
+            stuck_keys.store(0, Ordering::Relaxed);
             consumer.shut_down().await; // waits for the handlers, and they for this loop
         });
         let mut running = FuturesUnordered::new();
@@ -91,6 +98,7 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
             .options(|options| {
                 (options.concurrency, options.batch) = (self.concurrency, 1);
                 options.max_reconsume_times = self.max_retries;
+                options.order_by_key = true;
             })
             .inbox(move |message| {
                 let reader = reader.clone();

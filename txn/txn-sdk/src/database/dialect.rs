@@ -11,7 +11,7 @@
 //! * The synchronous standbys have that row, too (`replication`).
 //! * A statement locks only the rows that it names, whatever plan the optimizer chooses.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, fmt::Display, time::Duration};
 
 use mq_protocol::{ByteString, ids::UnixMillis};
 use sqlx::error::DatabaseError;
@@ -54,6 +54,12 @@ pub struct Dialect {
     pub(crate) list_markers: &'static str,
     /// Finds a transaction that has ended without the driver's knowledge, so that each statement commits by itself.
     pub(crate) transaction_probe: TransactionProbe,
+    /// `(group, topic, order_key, updated_hour) -> last_tx_id, home`: locks the key's row. A new row has empty values.
+    pub(crate) lock_order: &'static str,
+    /// `(group, topic, order_key) -> last_tx_id, home`, for databases where `lock_order` cannot return the row
+    pub(crate) select_order: Option<&'static str>,
+    /// `(group, updated_hour to keep, rows) -> topic, order_key`
+    pub(crate) expired_order: &'static str,
     /// `(group, topic, tag, key, message_id, fingerprint, born_ms, created_ms)`
     pub(crate) insert_inbox: &'static str,
     /// `(group, topic, tag, key, key) -> key, message_id, fingerprint, created_ms, born_ms` of the rows that exist
@@ -166,6 +172,27 @@ pub(crate) struct MarkerInsert<'m> {
     pub(crate) database: Option<DatabaseId>,
 }
 
+/// Names a producer group's row in `checkback_order`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OrderKey {
+    pub(crate) topic: String,
+    pub(crate) key: String,
+}
+
+/// The place of a message in the order of its key.
+#[derive(Debug)]
+pub(crate) struct OrderLink {
+    pub(crate) key: OrderKey,
+    pub(crate) predecessor: Option<TransactionId>,
+    /// The key's queue, as `BROKER_NAME:QUEUE_ID`.
+    pub(crate) home: String,
+}
+
+/// Converts a time to the unit of the column `updated_hour`.
+pub(crate) fn unix_hour(time: UnixMillis) -> i64 {
+    time.0 / 3_600_000
+}
+
 /// A message to insert into the outbox.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
@@ -194,6 +221,12 @@ pub(crate) struct InboxExpiry<'e> {
 #[derive(Clone, Debug)]
 pub(crate) enum SdkWrite<'f> {
     Marker(MarkerInsert<'f>),
+    /// Inserts the marker, and makes its message the last one of these keys. The transaction has locked their rows.
+    OrderedMarker {
+        marker: MarkerInsert<'f>,
+        links: &'f [OrderLink],
+        in_caller_transaction: bool,
+    },
     /// Inserts the message. Its row is there if and only if the transaction committed, so it needs no marker.
     Message(OutboxRow<'f>),
     /// Deletes the rows of messages that are published.
@@ -232,6 +265,8 @@ pub(crate) enum SqlErrorClass {
     NotDurable(usize),
     /// The marker was for another database.
     OtherDatabase,
+    /// The marker's message names a predecessor that is no longer the last message of its key.
+    OrderKeyChanged,
     /// The transaction is certainly rolled back.
     Rejected,
     /// Nobody knows whether the transaction committed.
@@ -254,6 +289,8 @@ pub(crate) struct SqlWriter {
     pub(super) second_if: Option<&'static str>,
     /// How many rows an UPDATE or DELETE may name without locking others.
     pub(super) ids_per_statement: usize,
+    /// The driver skips the remaining statements of a call whose future is dropped.
+    pub(super) stops_when_cancelled: bool,
 }
 
 impl SqlWriter {
@@ -263,7 +300,10 @@ impl SqlWriter {
         let mut statements = Vec::from_iter(sets);
         for write in writes {
             match write {
-                SdkWrite::Marker(marker) => statements.push(self.marker(marker)),
+                SdkWrite::Marker(marker) => statements.push(self.marker(marker, None)),
+                SdkWrite::OrderedMarker { marker, links, in_caller_transaction } => {
+                    statements.extend(self.ordered_marker(marker, links, *in_caller_transaction));
+                }
                 SdkWrite::Message(row) => statements.push(self.message(row)),
                 SdkWrite::DeletePublished(ids) => {
                     statements
@@ -290,7 +330,7 @@ impl SqlWriter {
         let InboxExpiry { group, topic, created_before_ms, born_before_ms } = expiry;
         let delete = |row: &RowColumns<2, 0>| {
             let key: [&[u8]; 4] = [group.as_bytes(), topic, &row.bytes[0], &row.bytes[1]];
-            let [group, topic, tag, key] = key.map(|bytes| (self.bytes)(&hex::encode(bytes)));
+            let [group, topic, tag, key] = key.map(|bytes| self.literal(bytes));
             format!(
                 "DELETE FROM checkback_inbox WHERE consumer_group = {group} AND topic = {topic} AND tag = {tag} \
                  AND message_key = {key} AND created_ms + 0 < {created_before_ms} AND born_ms < {born_before_ms}"
@@ -299,8 +339,65 @@ impl SqlWriter {
         rows.iter().map(delete).collect()
     }
 
+    /// Deletes rows that [`Dialect::expired_order`] has found, unless a message has changed them since. It locks them in the
+    /// same order as a commit does.
+    pub(crate) fn delete_order(&self, group: &str, before_hour: i64, rows: &[RowColumns<2, 0>]) -> Vec<String> {
+        let keys: BTreeSet<_> = rows.iter().map(|row| &row.bytes).collect();
+        let delete = |[topic, key]: &[Vec<u8>; 2]| {
+            let row = self.order_row(group, topic, key);
+            format!("DELETE FROM checkback_order WHERE {row} AND updated_hour + 0 < {before_hour}")
+        };
+        keys.into_iter().map(delete).collect()
+    }
+
+    /// The marker precedes `last_tx_id`, so that no row names a message whose marker was rejected.
+    fn ordered_marker(
+        &self,
+        marker: &MarkerInsert<'_>,
+        links: &[OrderLink],
+        in_caller_transaction: bool,
+    ) -> Vec<String> {
+        let id = self.literal(marker.id.as_bytes());
+        let hour = unix_hour(marker.id.born());
+        let unchanged_row = |link: &OrderLink| {
+            let row = self.order_row(marker.owner.group, link.key.topic.as_bytes(), link.key.key.as_bytes());
+            let predecessor = link.predecessor.as_ref().map(|id| id.as_bytes().as_slice()).unwrap_or_default();
+            format!("{row} AND last_tx_id = {}", self.literal(predecessor))
+        };
+        let update = |column: &str, link: &OrderLink| {
+            let home = self.literal(link.home.as_bytes());
+            let row = unchanged_row(link);
+            format!("UPDATE checkback_order SET {column} = {id}, home = {home}, updated_hour = {hour} WHERE {row}")
+        };
+        let mut statements = Vec::new();
+        if in_caller_transaction {
+            if self.stops_when_cancelled {
+                statements.extend(links.iter().map(|link| update("pending_tx_id", link)));
+            }
+            // The locks do not exclude other futures that share the caller's transaction.
+            let exists =
+                |link: &OrderLink| format!("EXISTS (SELECT 1 FROM checkback_order WHERE {})", unchanged_row(link));
+            let conditions: Vec<_> = links.iter().map(exists).collect();
+            statements.push(self.marker(marker, Some(&conditions.join(" AND "))));
+        } else {
+            statements.push(self.marker(marker, None));
+        }
+        statements.extend(links.iter().map(|link| update("last_tx_id", link)));
+        statements
+    }
+
+    /// Returns the condition that selects one row of `checkback_order`.
+    fn order_row(&self, group: &str, topic: &[u8], key: &[u8]) -> String {
+        let [group, topic, key] = [group.as_bytes(), topic, key].map(|bytes| self.literal(bytes));
+        format!("producer_group = {group} AND topic = {topic} AND order_key = {key}")
+    }
+
+    fn literal(&self, bytes: &[u8]) -> String {
+        (self.bytes)(&hex::encode(bytes))
+    }
+
     fn message(&self, row: &OutboxRow<'_>) -> String {
-        let bytes = |bytes: &[u8]| (self.bytes)(&hex::encode(bytes));
+        let bytes = |bytes: &[u8]| self.literal(bytes);
         format!(
             "INSERT INTO checkback_outbox \
              (tx_id, producer_group, topic, properties, body, flag, due_ms, attempts) VALUES \
@@ -310,7 +407,7 @@ impl SqlWriter {
             topic = bytes(row.topic.as_bytes()),
             properties = bytes(row.properties.as_bytes()),
             body = bytes(row.body),
-            flag = value_if(self.first_if, row.flag.into()),
+            flag = value_if(self.first_if, row.flag),
             due = row.due.0,
             attempts = value_if(self.second_if, 0),
         )
@@ -322,7 +419,11 @@ impl SqlWriter {
         ids.chunks(self.ids_per_statement).map(|ids| format!("{prefix} tx_id IN ({})", ids.join(", "))).collect()
     }
 
-    fn marker(&self, MarkerInsert { id, owner, row, keys, database }: &MarkerInsert<'_>) -> String {
+    fn marker(
+        &self,
+        MarkerInsert { id, owner, row, keys, database }: &MarkerInsert<'_>,
+        order_if: Option<&str>,
+    ) -> String {
         let keys = keys.as_bytes();
         let database_if = database.map(|database| {
             let id = (self.bytes)(&hex::encode(database.as_bytes()));
@@ -333,7 +434,7 @@ impl SqlWriter {
              ({id}, {group}, {topic}, {state}, {mode}, {born}, {keys})",
             keys = (self.bytes)(&hex::encode(&keys[..keys.len().min(MAX_MARKER_KEY_BYTES)])),
             group = self.name(owner.group),
-            topic = self.name(owner.topic),
+            topic = value_if(order_if, self.name(owner.topic)),
             state = value_if(self.first_if, row.state),
             mode = value_if(self.second_if, row.mode),
             born = value_if(database_if.as_deref(), id.born().0),
@@ -348,6 +449,6 @@ impl SqlWriter {
     }
 }
 
-fn value_if(holds: Option<&str>, value: i64) -> String {
+fn value_if(holds: Option<&str>, value: impl Display) -> String {
     holds.map_or_else(|| value.to_string(), |holds| format!("CASE WHEN {holds} THEN {value} END"))
 }

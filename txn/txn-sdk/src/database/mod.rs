@@ -28,7 +28,8 @@ use futures_util::future::BoxFuture;
 
 use self::dialect::SqlErrorClass;
 pub(crate) use self::dialect::{
-    Dialect, DurabilityEnforcement, IDS_PER_QUERY, InboxExpiry, MarkerInsert, OutboxRow, SdkWrite, SqlWriter,
+    Dialect, DurabilityEnforcement, IDS_PER_QUERY, InboxExpiry, MarkerInsert, OrderKey, OrderLink, OutboxRow, SdkWrite,
+    SqlWriter, unix_hour,
 };
 pub(crate) use self::maintenance_pool::{MaintenancePool, commit};
 pub(crate) use self::replication::{MAX_STATUS_AGE, ReplicationBarrier, ReplicationMonitor};
@@ -87,6 +88,8 @@ pub trait Database: sealed::Sealed + Clone + Send + Sync + 'static {
     fn connection(tx: &Self::Tx) -> &Self::Connection;
     #[doc(hidden)]
     fn connection_mut(tx: &mut Self::Tx) -> &mut Self::Connection;
+    #[doc(hidden)]
+    fn handle(tx: &mut Self::Tx) -> Self::Handle<'_>;
     /// Says whether the driver counts a transaction as open. The database may have rolled it back.
     #[doc(hidden)]
     fn has_begun(tx: &Self::Handle<'_>) -> bool;
@@ -109,11 +112,20 @@ pub trait Database: sealed::Sealed + Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Option<NumberColumns<N>>, DatabaseError>> + Send;
     /// Runs a query and returns all rows. Each has `B` columns of bytes, then `N` numbers.
     #[doc(hidden)]
+    fn rows_in<'h, const B: usize, const N: usize>(
+        tx: &'h mut Self::Handle<'_>,
+        sql: &'static str,
+        values: &'h [SqlValue<'h>],
+    ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>>;
+    /// Runs [`Database::rows_in`] in a transaction that the SDK began.
+    #[doc(hidden)]
     fn rows<const B: usize, const N: usize>(
         tx: &mut Self::Tx,
         sql: &'static str,
         values: &[SqlValue<'_>],
-    ) -> impl Future<Output = Result<Vec<RowColumns<B, N>>, DatabaseError>> + Send;
+    ) -> impl Future<Output = Result<Vec<RowColumns<B, N>>, DatabaseError>> + Send {
+        async move { Self::rows_in(&mut Self::handle(tx), sql, values).await }
+    }
     /// Begins a transaction for the user's work on a connection that an earlier one has left, and runs `first` with it.
     #[doc(hidden)]
     fn begin_with_sql(
@@ -372,6 +384,11 @@ pub enum DatabaseError {
          address, or restart this process if the change is intended"
     )]
     DatabaseChanged,
+    /// Futures that share a transaction have published with one order key at the same time.
+    #[error(
+        "another call in this transaction has used the same order key meanwhile: await each publish before the next"
+    )]
+    OrderKeyChanged,
     /// Another instance held the migration lock for this long.
     #[error("another instance has held the lock for creating the checkback_* tables for {0:?}: does it hang?")]
     SchemaLocked(Duration),
@@ -415,6 +432,7 @@ impl SqlCommitError {
                 Self::Rejected(DatabaseError::NotDurable(dialect.durability_errors[index]))
             }
             SqlErrorClass::OtherDatabase => Self::Rejected(DatabaseError::DatabaseChanged),
+            SqlErrorClass::OrderKeyChanged => Self::Rejected(DatabaseError::OrderKeyChanged),
             SqlErrorClass::Rejected => Self::Rejected(error),
             SqlErrorClass::Unknown => Self::Unknown(error),
         }

@@ -77,6 +77,16 @@ pub(super) static MYSQL: Dialect = Dialect {
         is_expected: |error| classify_error(error) == SqlErrorClass::Ended,
         fails_inside: false,
     },
+    lock_order: "
+        INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?, ?, ?, ?)
+        ON DUPLICATE KEY UPDATE home = home",
+    // A plain SELECT would read the transaction's snapshot, which may be older than the lock.
+    select_order: Some(
+        "SELECT last_tx_id, home FROM checkback_order WHERE producer_group = ? AND topic = ? AND order_key = ? FOR UPDATE",
+    ),
+    expired_order: "
+        SELECT topic, order_key FROM checkback_order
+        WHERE producer_group = ? AND updated_hour < ? ORDER BY updated_hour LIMIT ?",
     insert_inbox: concat!(
         "INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)
         SELECT ?, ?, ?, ?, ?, ?, ?, ? FROM DUAL WHERE ",
@@ -155,7 +165,7 @@ pub(super) static MYSQL: Dialect = Dialect {
                 WHERE table_schema = DATABASE() AND engine <> 'InnoDB'
                   AND table_name IN (
                       'checkback_marker', 'checkback_cleaned', 'checkback_inbox', 'checkback_inbox_horizon',
-                      'checkback_outbox')) THEN 3
+                      'checkback_order', 'checkback_outbox')) THEN 3
             ELSE 0
         END",
     durability_errors: &[
@@ -191,6 +201,7 @@ fn sql_writer(_: DurabilityEnforcement) -> SqlWriter {
         first_if: Some(log_is_durable!()),
         second_if: Some(binary_log_is_durable!()),
         ids_per_statement: 1,
+        stops_when_cancelled: false,
     }
 }
 
@@ -205,6 +216,7 @@ fn classify_error(error: &dyn DatabaseError) -> SqlErrorClass {
         Some(SAVEPOINT_DOES_NOT_EXIST) => SqlErrorClass::Ended,
         Some(DUPLICATE_KEY) => SqlErrorClass::Fenced,
         Some(NULL) if error.message().contains("'created_ms'") => SqlErrorClass::OtherDatabase,
+        Some(NULL) if error.message().contains("'topic'") => SqlErrorClass::OrderKeyChanged,
         Some(NULL) => {
             let of_binary_log = ["'mode'", "'attempts'"].iter().any(|column| error.message().contains(column));
             SqlErrorClass::NotDurable(usize::from(of_binary_log))

@@ -67,6 +67,14 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         is_expected: |error| error.code().is_some_and(|code| code == "25P01"),
         fails_inside: false,
     },
+    lock_order: "
+        INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES ($1, $2, $3, $4)
+        ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home
+        RETURNING last_tx_id, home",
+    select_order: None,
+    expired_order: "
+        SELECT topic, order_key FROM checkback_order
+        WHERE producer_group = $1 AND updated_hour < $2 ORDER BY updated_hour LIMIT $3",
     insert_inbox: concat!(
         "INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)
         SELECT $1, $2, $3, $4, $5, $6, $7, $8 WHERE ",
@@ -169,6 +177,7 @@ fn sql_writer(durability: DurabilityEnforcement) -> SqlWriter {
         first_if: None,
         second_if,
         ids_per_statement: usize::MAX,
+        stops_when_cancelled: false,
     }
 }
 
@@ -188,6 +197,7 @@ fn classify_error(error: &dyn DatabaseError) -> SqlErrorClass {
         "34000" => SqlErrorClass::Ended,
         "23505" if of_marker => SqlErrorClass::Fenced,
         "23502" if of_marker && error.column() == Some("created_ms") => SqlErrorClass::OtherDatabase,
+        "23502" if of_marker && error.column() == Some("topic") => SqlErrorClass::OrderKeyChanged,
         "23502" if of_marker || of_message => SqlErrorClass::NotDurable(0),
         COMPLETION_UNKNOWN => SqlErrorClass::Unknown,
         "25P02" | "25006" => SqlErrorClass::Rejected,

@@ -114,6 +114,10 @@ impl Database for DatabaseConnection {
         tx
     }
 
+    fn handle(tx: &mut Self::Tx) -> Self::Handle<'_> {
+        tx
+    }
+
     fn has_begun(_: &Self::Handle<'_>) -> bool {
         true
     }
@@ -142,17 +146,20 @@ impl Database for DatabaseConnection {
         Ok(Some(numbers))
     }
 
-    async fn rows<const B: usize, const N: usize>(
-        tx: &mut Self::Tx,
+    fn rows_in<'h, const B: usize, const N: usize>(
+        tx: &'h mut Self::Handle<'_>,
         sql: &'static str,
-        values: &[SqlValue<'_>],
-    ) -> Result<Vec<RowColumns<B, N>>, DatabaseError> {
+        values: &'h [SqlValue<'h>],
+    ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>> {
+        let tx: &DatabaseTransaction = tx;
         let statement = statement(tx.get_database_backend(), sql, values);
-        let rows = tx.query_all_raw(statement).await?;
-        let read = rows
-            .iter()
-            .map(|row| RowColumns::read(|column| row.try_get_by_index(column), |column| row.try_get_by_index(column)));
-        Ok(read.collect::<Result<_, sea_orm::DbErr>>()?)
+        Box::pin(async move {
+            let rows = tx.query_all_raw(statement).await?;
+            let read = rows.iter().map(|row| {
+                RowColumns::read(|column| row.try_get_by_index(column), |column| row.try_get_by_index(column))
+            });
+            Ok(read.collect::<Result<_, sea_orm::DbErr>>()?)
+        })
     }
 
     async fn run_sql(tx: &mut Self::Tx, sql: &str) -> Result<(), DatabaseError> {

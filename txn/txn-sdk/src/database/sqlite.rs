@@ -53,6 +53,15 @@ pub(super) static SQLITE: Dialect = Dialect {
         is_expected: |error| error.message().contains("within a transaction"),
         fails_inside: true,
     },
+    lock_order: "
+        INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?1, ?2, ?3, ?4)
+        ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET pending_tx_id = NULL,
+            last_tx_id = coalesce((SELECT tx_id FROM checkback_marker WHERE tx_id = pending_tx_id AND state = 1), last_tx_id)
+        RETURNING last_tx_id, home",
+    select_order: None,
+    expired_order: "
+        SELECT topic, order_key FROM checkback_order
+        WHERE producer_group = ?1 AND updated_hour < ?2 ORDER BY updated_hour LIMIT ?3",
     insert_inbox: "
         INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)
         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8
@@ -130,6 +139,7 @@ fn sql_writer(_: DurabilityEnforcement) -> SqlWriter {
         first_if: None,
         second_if: Some("(SELECT synchronous FROM pragma_synchronous) >= 2"),
         ids_per_statement: usize::MAX,
+        stops_when_cancelled: true,
     }
 }
 
@@ -148,6 +158,7 @@ fn classify_error(error: &dyn DriverError) -> SqlErrorClass {
         (ERROR, message) if message.starts_with("no such savepoint") => SqlErrorClass::Ended,
         (ERROR, message) if message.starts_with("no such table") => SqlErrorClass::Rejected,
         (CONSTRAINT, "NOT NULL constraint failed: checkback_marker.created_ms") => SqlErrorClass::OtherDatabase,
+        (CONSTRAINT, "NOT NULL constraint failed: checkback_marker.topic") => SqlErrorClass::OrderKeyChanged,
         (CONSTRAINT, "UNIQUE constraint failed: checkback_marker.tx_id") => SqlErrorClass::Fenced,
         (
             CONSTRAINT,

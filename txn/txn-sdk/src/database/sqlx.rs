@@ -106,6 +106,10 @@ macro_rules! database {
                 tx.connection()
             }
 
+            fn handle(tx: &mut Self::Tx) -> Self::Handle<'_> {
+                tx.connection()
+            }
+
             fn has_begun(tx: &Self::Handle<'_>) -> bool {
                 sqlx::Connection::is_in_transaction(&**tx)
             }
@@ -136,15 +140,19 @@ macro_rules! database {
                 Ok(Some(numbers))
             }
 
-            async fn rows<const B: usize, const N: usize>(
-                tx: &mut Self::Tx,
+            fn rows_in<'h, const B: usize, const N: usize>(
+                tx: &'h mut Self::Handle<'_>,
                 sql: &'static str,
-                values: &[SqlValue<'_>],
-            ) -> Result<Vec<RowColumns<B, N>>, DatabaseError> {
-                let rows = bind!(sql, values).fetch_all(tx.connection()).await?;
-                let read =
-                    rows.iter().map(|row| RowColumns::read(|column| row.try_get(column), |column| row.try_get(column)));
-                Ok(read.collect::<Result<_, sqlx::Error>>()?)
+                values: &'h [SqlValue<'h>],
+            ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>> {
+                let connection: &mut $connection = tx;
+                Box::pin(async move {
+                    let rows = bind!(sql, values).fetch_all(connection).await?;
+                    let read = rows
+                        .iter()
+                        .map(|row| RowColumns::read(|column| row.try_get(column), |column| row.try_get(column)));
+                    Ok(read.collect::<Result<_, sqlx::Error>>()?)
+                })
             }
 
             async fn run_sql(tx: &mut Self::Tx, sql: &str) -> Result<(), DatabaseError> {

@@ -35,8 +35,8 @@ pub(crate) use row::{relayed, row};
 const GRACE_PERIOD: Duration = Duration::from_secs(15);
 /// Bodies that wait in memory for their request. Further messages are left to the relay.
 const MAX_BUFFERED_BYTES: usize = 64 * 1024 * 1024;
-/// Messages that need a half message have one of these properties.
-const HALF_MESSAGE_PROPERTIES: [&str; 3] = [property::ORDER_KEY, property::DELAY_FROM_COMMIT_MS, property::MAX_CHECKS];
+/// Unordered messages that need a half message have one of these properties.
+const HALF_MESSAGE_PROPERTIES: [&str; 2] = [property::DELAY_FROM_COMMIT_MS, property::MAX_CHECKS];
 
 /// Says which transactions put their messages into the outbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -220,12 +220,6 @@ impl Outbox {
     fn set_waiting(&self, waiting: u64) {
         self.waiting.store(waiting, Ordering::Relaxed);
     }
-}
-
-/// Says whether a message may wait in the outbox. A message in commit order may not: the relay publishes in the order of
-/// the calls of `publish`, and messages of the same key that go to the broker directly would overtake it.
-pub(crate) fn can_wait(message: &Message) -> bool {
-    message.properties().get(property::ORDER_KEY).is_none()
 }
 
 /// Says whether the message or the broker is the reason why a half message was not acknowledged.

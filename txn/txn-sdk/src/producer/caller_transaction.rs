@@ -1,9 +1,12 @@
 //! Publishes in a transaction that the caller began and will commit. The SDK does not see that commit, so only the marker
 //! decides: the [watcher](super::watcher) looks for it.
 
+use std::slice;
+
 use super::{
     TxnProducer,
     error::TxnError,
+    order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
 use crate::{
@@ -20,6 +23,9 @@ impl<D: Database> TxnProducer<D> {
     /// that row: a rollback cancels them, also one to a savepoint. After your commit they are published within a second,
     /// usually within milliseconds. Dropping this future is like dropping that of an INSERT, which may have happened.
     ///
+    /// A message [in commit order](mq_client::Message::in_commit_order) locks its key from this call until the transaction
+    /// ends. Transactions that publish to the same keys in opposite orders can deadlock.
+    ///
     /// On MySQL and MariaDB, never catch a deadlock and continue. The server has then rolled back the marker, and commits
     /// your later statements one by one, and your commit reports success.
     ///
@@ -33,22 +39,21 @@ impl<D: Database> TxnProducer<D> {
     /// * [`TxnError::HalfRejected`], [`TxnError::HalfUnknown`], [`TxnError::HalfTimeout`]: no broker stored the half
     ///   message, and it cannot wait in an outbox.
     /// * [`TxnError::NoTransaction`], [`TxnError::OtherDatabase`]: `tx` is not a transaction on the producer's database.
-    /// * [`TxnError::CommitOrderNeedsBegin`]: a message is in commit order.
-    /// * [`TxnError::Database`], [`TxnError::Fenced`]: the marker could not be inserted, or the commit would not be durable.
+    /// * [`TxnError::SetAcrossBrokers`], [`TxnError::UnreadableOrderRow`]: the messages cannot be ordered.
+    /// * [`TxnError::Database`], [`TxnError::Fenced`]: an order key could not be locked, the marker could not be
+    ///   inserted, or the commit would not be durable.
     pub async fn publish(
         &self,
         mut tx: D::Handle<'_>,
         messages: impl Into<MessageSet>,
     ) -> Result<PublishReceipt, TxnError> {
-        let messages = messages.into();
-        if messages.has_commit_order() {
-            return Err(TxnError::CommitOrderNeedsBegin);
-        }
         let dialect = self.database().dialect().map_err(TxnError::Database)?;
         let mut watch = self.shared.watched.reserve();
-        let mut publication = Publication::start(&self.shared, messages)?;
+        let mut publication = Publication::start(&self.shared, messages.into())?;
+        let linked = order::lock_and_send::<D>(&mut tx, dialect, &self.shared, slice::from_mut(&mut publication)).await;
+        linked.inspect_err(|_| publication.reject())?;
         // The half message comes first, so that a marker never commits without it, whatever the caller does with an error.
-        publication.prepare(self.shared.wait_limit()).await?;
+        publication.prepare(publication.wait_limit()).await?;
         // Nothing may wait between this probe and the insert. sea-orm shares a transaction between futures, so a concurrent
         // statement could roll it back meanwhile, and the marker would commit by itself.
         if !database::is_in_transaction::<D>(&mut tx, dialect).await.map_err(TxnError::Database)? {

@@ -9,6 +9,7 @@ use super::{
     TxnProducer,
     error::TxnError,
     half::{HalfDropAction, UncommittedMessageGuard},
+    order,
     publication::PublishReceipt,
 };
 use crate::{id::TransactionId, marker::CHECK_TIMEOUT, trace};
@@ -75,6 +76,7 @@ impl TxnProducer<CustomChecker> {
     /// After an error, do not do the work.
     /// * [`TxnError::ShuttingDown`], [`TxnError::UnknownTopic`], [`TxnError::Reserved`], [`TxnError::Unsupported`]: the
     ///   producer does not take the message.
+    /// * [`TxnError::OrderNeedsDatabase`]: the message is in commit order.
     /// * [`TxnError::HalfRejected`]: the message is invalid, or no broker stored it.
     /// * [`TxnError::HalfUnknown`]: a broker may have stored it. Then your check is asked about an id that you never
     ///   saw.
@@ -82,6 +84,9 @@ impl TxnProducer<CustomChecker> {
         let shared = &self.shared;
         let sent = async {
             shared.validate(&message)?;
+            if order::is_ordered(&message) {
+                return Err(TxnError::OrderNeedsDatabase);
+            }
             let message = trace::with_context(message);
             Box::pin(shared.try_send_half(TransactionId::generate(), message, HalfDropAction::LeaveToCheckback)).await
         };

@@ -100,10 +100,31 @@ pub enum TxnError {
     /// find the marker.
     #[error("the transaction is not on this producer's database: build a producer with a group of its own for it")]
     OtherDatabase,
-    /// [`TxnProducer::publish`](crate::TxnProducer::publish) got a message in commit order. The SDK knows the order only of
-    /// commits that it runs itself.
-    #[error("a message in commit order needs a transaction from TxnProducer::begin")]
-    CommitOrderNeedsBegin,
+    /// A producer with a [custom checker](crate::CustomChecker) got a message in commit order.
+    #[error("the commit order comes from a database: build the producer with .database, or leave out in_commit_order")]
+    OrderNeedsDatabase,
+    /// The messages of a set need one broker name, and their order keys or topics are on different ones.
+    #[error(
+        "order key {key:?} of topic {topic} cannot be on the same broker name as the rest of its set: call publish once \
+         for each message"
+    )]
+    SetAcrossBrokers {
+        /// The topic of the key.
+        topic: String,
+        /// The order key.
+        key: String,
+    },
+    /// Another program has written an invalid row to `checkback_order`.
+    #[error(
+        "order key {key:?} of topic {topic} has an invalid last_tx_id or home in checkback_order: delete its row once \
+         its messages are consumed"
+    )]
+    UnreadableOrderRow {
+        /// The topic of the key.
+        topic: String,
+        /// The order key.
+        key: String,
+    },
     /// A handler publishes, and its inbox was not made with [`Inbox::for_producer`](crate::Inbox::for_producer).
     #[error(
         "this inbox has no producer, so the handler cannot publish: make the inbox with Inbox::for_producer(&producer)"
@@ -120,7 +141,7 @@ pub enum TxnError {
     /// Only the relay of the outbox gets this error.
     #[error("the row of the outbox is damaged: its id or its properties cannot be read")]
     UnreadableRow,
-    /// The transaction could not begin, or its marker or outbox row could not be written.
+    /// The transaction could not begin or lock an order key, or its marker or outbox row could not be written.
     #[error("the database returned an error: {0}")]
     Database(#[source] DatabaseError),
     /// The database rejected the commit, for example because of a deferred constraint or a serialization failure.

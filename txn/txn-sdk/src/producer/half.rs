@@ -1,11 +1,19 @@
 //! The broker's side of a transaction: the half message and its end, or the decision to leave the message in the outbox.
 //! Knows no database.
 
-use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
-use futures_util::future::try_join_all;
-use mq_client::{ClientError, HalfReceipt, Message, SendError, SendFailure, SendStatus, Verdict, property};
-use mq_protocol::codes::response;
+use futures_util::future::{join, try_join_all};
+use mq_client::{
+    ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendFailure, SendStatus, Verdict, property,
+};
+use mq_protocol::{ByteString, codes::response};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::{
     sync::CancellationToken,
@@ -17,6 +25,7 @@ use super::{
     error::TxnError, publication::PublishReceipt, silence::BrokerSilence, transport::Producer, watcher::WatchList,
 };
 use crate::{
+    clock::timeout,
     counters::{MetricSample, TxnCounters},
     decision::CommitOutcome,
     failpoints::{during, reach},
@@ -26,9 +35,16 @@ use crate::{
 };
 
 /// Properties that callers may not set, because a broker knows a transaction by them. Its name is the unique key and the
-/// group, and a shared id ends other messages with it.
-const RESERVED: [&str; 5] =
-    [property::UNIQ_KEY, property::PRODUCER_GROUP, property::TRANSACTION_PREPARED, property::SHARED_ID, property::PART];
+/// group, and a shared id or a predecessor ends other messages with it.
+const RESERVED: [&str; 7] = [
+    property::UNIQ_KEY,
+    property::PRODUCER_GROUP,
+    property::TRANSACTION_PREPARED,
+    property::SHARED_ID,
+    property::PART,
+    property::ORDER_AFTER,
+    property::ORDER_HOME,
+];
 
 /// How long a stopping producer waits for a broker. Its client may take as long again to unregister.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
@@ -58,7 +74,9 @@ pub(crate) struct ProducerState {
     /// Where messages wait while no broker takes half messages. `None`: their transactions are rejected.
     pub(crate) outbox: Option<Arc<Outbox>>,
     pub(super) send_timeout: Duration,
-    pub(super) silence: BrokerSilence,
+    silence: Arc<BrokerSilence>,
+    /// The silence of each broker name that has been a home, so that a dead one does not fail the keys of the others.
+    home_silences: Mutex<HashMap<String, Arc<BrokerSilence>>>,
     pub(super) pending_verdicts: Arc<Semaphore>,
     /// The messages in transactions that the service began itself.
     pub(super) watched: Arc<WatchList>,
@@ -79,7 +97,8 @@ impl ProducerState {
             database_id,
             outbox: outbox.map(|options| Arc::new(Outbox::new(options))),
             send_timeout,
-            silence: BrokerSilence::default(),
+            silence: Arc::default(),
+            home_silences: Mutex::default(),
             pending_verdicts: Arc::new(Semaphore::new(MAX_PENDING_VERDICTS)),
             watched,
             running,
@@ -96,9 +115,29 @@ impl ProducerState {
         samples
     }
 
-    /// Returns how long a transaction that holds locks may still wait for its half messages.
-    pub(super) fn wait_limit(&self) -> Duration {
-        self.send_timeout.saturating_sub(self.silence.duration())
+    /// Returns the silence for half messages that must go to `broker`, or for those that any broker may take.
+    pub(super) fn silence(&self, broker: Option<&str>) -> Arc<BrokerSilence> {
+        match broker {
+            Some(broker) => self.home_silences.lock().entry(broker.to_owned()).or_default().clone(),
+            None => self.silence.clone(),
+        }
+    }
+
+    /// Returns the writable queues of the messages' topics. Fails if a topic has none.
+    pub(super) async fn writable_queues(&self, messages: &[Message]) -> Result<Vec<MessageQueue>, TxnError> {
+        let topics: BTreeSet<_> = messages.iter().map(Message::topic).collect();
+        let mut all = Vec::new();
+        for topic in topics {
+            let found = timeout(self.send_timeout, Box::pin(self.producer.queues(topic))).await;
+            let rejected =
+                |error: RouteError| to_txn_error(SendError::new(topic.into(), ByteString::new(), 0, error.into()));
+            let queues = found.map_err(|_| TxnError::HalfTimeout(self.send_timeout))?.map_err(rejected)?;
+            if queues.is_empty() {
+                return Err(rejected(RouteError::NoQueue { topic: topic.into(), used: "written to" }));
+            }
+            all.extend(queues);
+        }
+        Ok(all)
     }
 
     /// Gives a message a place in the outbox. Its transaction has to write the row.
@@ -161,11 +200,12 @@ impl ProducerState {
     }
 
     /// Sends the half message of each message. Several share one verdict: each has the shared id and its number, and all go
-    /// to the broker that took the first. The end of any of them ends them all.
+    /// to `broker`, or else to the one that took the first. The end of any of them ends them all.
     pub(super) async fn send_halves(
         self: Arc<Self>,
         id: TransactionId,
         messages: Vec<Message>,
+        broker: Option<String>,
         running: TaskTrackerToken,
     ) -> Result<UncommittedMessageGuard, TxnError> {
         let count = messages.len();
@@ -177,14 +217,32 @@ impl ProducerState {
         });
         let first = parts.next().ok_or(TxnError::MessageCount { messages: 0 })?;
         let others: Vec<_> = parts.collect();
-        let unacknowledged = self.silence.on_send(self.send_timeout);
-        let half = self.send_half_to(None, id, first, HalfDropAction::Cancel, running).await?;
-        // If one of them fails, `half` is dropped. Its rollback ends the others, and checkbacks those that arrive later.
-        let broker = Some(half.broker());
-        let send = |part| self.send_half_to(broker, id, part, HalfDropAction::LeaveToCheckback, self.running.token());
-        try_join_all(others.into_iter().map(send)).await?;
+        let silence = self.silence(broker.as_deref());
+        let unacknowledged = silence.on_send(self.send_timeout);
+        let first = Box::pin(self.send_half_to(broker.as_deref(), id, first, HalfDropAction::Cancel, running));
+        // If another part fails, `half` is dropped. Its rollback ends the others, and checkbacks those that arrive later.
+        let half = if let Some(broker) = &broker {
+            let (half, others) = join(first, self.send_other_parts(broker, id, others)).await;
+            others?;
+            half?
+        } else {
+            let half = first.await?;
+            self.send_other_parts(half.broker(), id, others).await?;
+            half
+        };
         unacknowledged.on_acknowledged();
         Ok(half)
+    }
+
+    async fn send_other_parts(
+        self: &Arc<Self>,
+        broker: &str,
+        id: TransactionId,
+        parts: Vec<Message>,
+    ) -> Result<(), TxnError> {
+        let send =
+            |part| self.send_half_to(Some(broker), id, part, HalfDropAction::LeaveToCheckback, self.running.token());
+        try_join_all(parts.into_iter().map(send)).await.map(drop)
     }
 
     pub(crate) async fn try_send_half(

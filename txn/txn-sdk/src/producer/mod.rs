@@ -6,6 +6,7 @@ mod checker;
 mod custom_checker;
 mod error;
 mod half;
+mod order;
 mod publication;
 mod silence;
 mod transaction;

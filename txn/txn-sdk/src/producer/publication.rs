@@ -6,15 +6,17 @@ use std::{sync::Arc, time::Duration};
 use mq_client::{MAX_PARTS, Message, property};
 use mq_protocol::ByteString;
 use tokio::task::JoinHandle;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Instrument;
 
 use super::{
     error::TxnError,
     half::{ProducerState, UncommittedMessageGuard},
+    order::{self, LinkedSet},
 };
 use crate::{
     clock::timeout,
-    database::{MarkerInsert, SdkWrite},
+    database::{MarkerInsert, OrderLink, SdkWrite},
     decision::{self, MarkerRow},
     id::TransactionId,
     marker::MarkerGroupAndTopic,
@@ -47,12 +49,6 @@ impl<const N: usize> From<[Message; N]> for MessageSet {
     }
 }
 
-impl MessageSet {
-    pub(super) fn has_commit_order(&self) -> bool {
-        self.0.iter().any(|message| message.properties().get(property::ORDER_KEY).is_some())
-    }
-}
-
 /// The ids of a published message, or of a set, in tables and tools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishReceipt {
@@ -70,7 +66,10 @@ pub(super) struct Publication {
     topic: String,
     /// The KEYS of the first message.
     keys: Option<ByteString>,
-    has_commit_order: bool,
+    /// The places of the ordered messages, once their keys are locked.
+    links: Vec<OrderLink>,
+    /// The broker name of their homes.
+    broker: Option<String>,
     /// The transaction has written the rows already.
     is_written: bool,
     stage: PublicationStage,
@@ -78,6 +77,9 @@ pub(super) struct Publication {
 
 #[expect(clippy::large_enum_variant, reason = "every publication that commits reaches the largest variant")]
 enum PublicationStage {
+    /// A message is ordered, so the half messages wait for [`order::lock_and_send`]. They never go to the outbox, because a
+    /// successor must find them at the broker.
+    Unlinked { messages: Vec<Message>, _running: TaskTrackerToken },
     /// The half messages are on their way. If no broker stores them, `fallback` goes to the outbox.
     Sending { half: JoinHandle<Result<UncommittedMessageGuard, TxnError>>, fallback: Option<Message> },
     /// A broker has stored the half messages, or the message goes to the outbox by this route.
@@ -87,13 +89,13 @@ enum PublicationStage {
 }
 
 impl Publication {
-    /// Validates the messages and starts to send their half messages, without waiting for a broker.
+    /// Validates the messages and starts to send their half messages, without waiting for a broker. Ordered messages
+    /// are sent later.
     pub(super) fn start(shared: &Arc<ProducerState>, messages: MessageSet) -> Result<Self, TxnError> {
         Self::try_start(shared, messages).inspect_err(|_| shared.counters.rejected.add_one())
     }
 
     fn try_start(shared: &Arc<ProducerState>, messages: MessageSet) -> Result<Self, TxnError> {
-        let has_commit_order = messages.has_commit_order();
         let MessageSet(messages) = messages;
         if !(1..=MAX_PARTS).contains(&messages.len()) {
             return Err(TxnError::MessageCount { messages: messages.len() });
@@ -103,20 +105,39 @@ impl Publication {
         let keys = messages[0].properties().get(property::KEYS).cloned();
         let messages = messages.into_iter().map(trace::with_context).collect();
         let stage = first_stage(shared, id, messages)?;
-        Ok(Self { shared: shared.clone(), id, topic, keys, has_commit_order, is_written: false, stage })
+        Ok(Self { shared: shared.clone(), id, topic, keys, links: Vec::new(), broker: None, is_written: false, stage })
     }
 
     pub(super) fn id(&self) -> TransactionId {
         self.id
     }
 
-    pub(super) fn has_commit_order(&self) -> bool {
-        self.has_commit_order
+    /// Returns the messages that wait for the locks of their order keys.
+    pub(super) fn unlinked_messages(&self) -> &[Message] {
+        match &self.stage {
+            PublicationStage::Unlinked { messages, .. } => messages,
+            _ => &[],
+        }
     }
 
-    /// Says whether [`Publication::writes`] is final. It is not while the message may still fall back to the outbox.
+    /// Starts to send the half messages of an ordered publication.
+    pub(super) fn send_linked(&mut self, LinkedSet { messages, links, broker }: LinkedSet) {
+        self.links = links;
+        self.broker = Some(broker);
+        let sending =
+            self.shared.clone().send_halves(self.id, messages, self.broker.clone(), self.shared.running.token());
+        self.stage = PublicationStage::Sending { half: tokio::spawn(sending.in_current_span()), fallback: None };
+    }
+
+    /// Returns how long a transaction that holds locks may still wait for the half messages.
+    pub(super) fn wait_limit(&self) -> Duration {
+        self.shared.send_timeout.saturating_sub(self.shared.silence(self.broker.as_deref()).duration())
+    }
+
+    /// Says whether [`Publication::writes`] is final. It is not while the message has no place in its order, or may still
+    /// fall back to the outbox.
     pub(super) fn knows_writes(&self) -> bool {
-        !matches!(self.stage, PublicationStage::Sending { fallback: Some(_), .. })
+        !matches!(self.stage, PublicationStage::Unlinked { .. } | PublicationStage::Sending { fallback: Some(_), .. })
     }
 
     pub(super) fn set_written(&mut self) {
@@ -124,21 +145,25 @@ impl Publication {
     }
 
     /// Returns the rows that the transaction still has to write. Without a half message no broker will ask how the
-    /// transaction ended, so an outbox row then needs a marker only if the SDK itself `watches` for the commit.
-    pub(super) fn writes(&self, watches: bool) -> Vec<SdkWrite<'_>> {
+    /// transaction ended, so an outbox row then needs a marker only in a caller's transaction, for the watcher.
+    pub(super) fn writes(&self, in_caller_transaction: bool) -> Vec<SdkWrite<'_>> {
         let group = self.shared.producer.group();
         let owner = MarkerGroupAndTopic { group, topic: &self.topic };
         let keys = self.keys.as_deref().unwrap_or_default();
         let database = self.shared.database_id;
-        let marker = |row| SdkWrite::Marker(MarkerInsert { id: self.id, owner, row, keys, database });
+        let marker = |row| MarkerInsert { id: self.id, owner, row, keys, database };
         match &self.stage {
             _ if self.is_written => Vec::new(),
             PublicationStage::Prepared { outboxed: Some((message, route)), .. } => {
-                let needs_marker = watches || *route == OutboxRoute::RelayAfterHalf;
+                let needs_marker = in_caller_transaction || *route == OutboxRoute::RelayAfterHalf;
                 let row = SdkWrite::Message(outbox::row(self.id, group, message, *route));
-                needs_marker.then(|| marker(MarkerRow::OUTBOXED)).into_iter().chain([row]).collect()
+                needs_marker.then(|| SdkWrite::Marker(marker(MarkerRow::OUTBOXED))).into_iter().chain([row]).collect()
             }
-            _ => vec![marker(MarkerRow::COMMITTED)],
+            _ if self.links.is_empty() => vec![SdkWrite::Marker(marker(MarkerRow::COMMITTED))],
+            _ => {
+                let marker = marker(MarkerRow::COMMITTED);
+                vec![SdkWrite::OrderedMarker { marker, links: &self.links, in_caller_transaction }]
+            }
         }
     }
 
@@ -176,7 +201,7 @@ impl Publication {
                 guard.leave_to_checkback();
                 Some(guard)
             }
-            PublicationStage::Sending { .. } | PublicationStage::Finished => None,
+            PublicationStage::Unlinked { .. } | PublicationStage::Sending { .. } | PublicationStage::Finished => None,
         }
     }
 }
@@ -195,20 +220,21 @@ fn first_stage(
     id: TransactionId,
     messages: Vec<Message>,
 ) -> Result<PublicationStage, TxnError> {
+    if messages.iter().any(order::is_ordered) {
+        return Ok(PublicationStage::Unlinked { messages, _running: shared.running.token() });
+    }
     let mut fallback = None;
     if let (Some(outbox), [message]) = (&shared.outbox, messages.as_slice()) {
         if outbox.is_first_choice(message) {
             return outbox_stage(shared, id, message.clone(), outbox.route(shared.send_timeout));
         }
-        if outbox::can_wait(message) {
-            if !outbox.tries_broker(shared.send_timeout) {
-                return outbox_stage(shared, id, message.clone(), OutboxRoute::Relay);
-            }
-            fallback = Some(message.clone());
+        if !outbox.tries_broker(shared.send_timeout) {
+            return outbox_stage(shared, id, message.clone(), OutboxRoute::Relay);
         }
+        fallback = Some(message.clone());
     }
     // A shutdown waits for this transaction from now on, not only from the start of the task.
-    let sending = shared.clone().send_halves(id, messages, shared.running.token());
+    let sending = shared.clone().send_halves(id, messages, None, shared.running.token());
     Ok(PublicationStage::Sending { half: tokio::spawn(sending.in_current_span()), fallback })
 }
 

@@ -16,6 +16,7 @@ use super::{
     TxnProducer,
     error::{CommitError, InDoubtError, TxnError},
     half::{ProducerState, UncommittedMessageGuard},
+    order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
 use crate::{
@@ -76,7 +77,8 @@ impl<D: Database> TxnProducer<D> {
 
     /// Begins a transaction that publishes `messages`. This is faster than [`TxnProducer::begin`] and
     /// [`Transaction::publish`], because the half messages travel while the transaction waits for its connection and its
-    /// locks. The difference is large on SQLite, and wherever many transactions change one row.
+    /// locks. The difference is large on SQLite, and wherever many transactions change one row. Messages in commit order gain
+    /// nothing, because the commit sends them.
     ///
     /// # Errors
     ///
@@ -86,7 +88,7 @@ impl<D: Database> TxnProducer<D> {
         let mut publication = Publication::start(&self.shared, messages.into())?;
         // A transaction that tries a failed broker again must not hold locks meanwhile: the others go on with the outbox.
         let has_failed = self.shared.outbox.as_ref().is_some_and(|outbox| outbox.is_broker_down());
-        if has_failed || self.shared.silence.duration() > SUSPICIOUS_SILENCE {
+        if has_failed || self.shared.silence(None).duration() > SUSPICIOUS_SILENCE {
             publication.prepare(self.shared.send_timeout).await?;
         }
         let writes_now = publication.knows_writes();
@@ -118,6 +120,9 @@ impl<D: Database> Transaction<D> {
     /// The messages belong to the whole transaction, so a rollback to a savepoint does not cancel them. Use
     /// [`TxnProducer::publish`] on the nested transaction for that.
     ///
+    /// Messages [in commit order](mq_client::Message::in_commit_order) are sent by the commit, which locks their keys. They keep
+    /// the order of these calls, and follow all that [`TxnProducer::publish`] has added to this transaction.
+    ///
     /// # Errors
     ///
     /// After an error the messages are not part of the transaction. Pass the error on, so that it is rolled back.
@@ -144,14 +149,15 @@ impl<D: Database> Transaction<D> {
     /// this future does not stop the commit of a transaction that has published.
     ///
     /// `Ok` means that the rows are committed and the messages will be published. The broker learns that in the background,
-    /// so call [`TxnProducer::shutdown`] before the process exits. The commit waits for the broker only if a message is
-    /// [in commit order](mq_client::Message::in_commit_order), or if many verdicts are pending.
+    /// so call [`TxnProducer::shutdown`] before the process exits. The commit waits for the broker only if many verdicts are
+    /// pending.
     ///
     /// # Errors
     ///
     /// * [`CommitError::RolledBack`]: there are no rows and no messages. No broker stored a half message within the
     ///   [send timeout](crate::TxnProducerBuilder::send_timeout) and it cannot wait in an outbox, or the
-    ///   [deadline](crate::TxnProducerBuilder::deadline) passed, or the database rejected the commit.
+    ///   [deadline](crate::TxnProducerBuilder::deadline) passed, or a message cannot be ordered, or the database rejected
+    ///   the commit.
     /// * [`CommitError::InDoubt`]: the transaction may have committed. Look at your rows before you try again.
     pub async fn commit(self) -> Result<Vec<PublishReceipt>, CommitError> {
         let Self { work, publications, shared, crash_points } = self;
@@ -195,10 +201,20 @@ struct PendingCommit<D: Database> {
 }
 
 impl<D: Database> PendingCommit<D> {
-    async fn run(self, caller: oneshot::Sender<CommitResult>) {
+    /// Sends the ordered half messages, and waits until all half messages are stored.
+    async fn prepare(&mut self) -> Result<(), TxnError> {
+        let Self { work, publications, shared, .. } = self;
+        let dialect = D::dialect_of(&work.tx);
+        let linked = order::lock_and_send::<D>(&mut D::handle(&mut work.tx), dialect, shared, publications).await;
+        linked.inspect_err(|_| publications.iter_mut().for_each(Publication::reject))?;
+        try_join_all(publications.iter_mut().map(|publication| publication.prepare(publication.wait_limit()))).await?;
+        Ok(())
+    }
+
+    async fn run(mut self, caller: oneshot::Sender<CommitResult>) {
+        let prepared = self.prepare().await;
         let Self { work, mut publications, shared, crash_points } = self;
-        let limit = shared.wait_limit();
-        if let Err(error) = try_join_all(publications.iter_mut().map(|publication| publication.prepare(limit))).await {
+        if let Err(error) = prepared {
             roll_back(work).await;
             drop(publications);
             let _ = caller.send(Err(CommitError::RolledBack(error)));
@@ -218,9 +234,7 @@ impl<D: Database> PendingCommit<D> {
             return;
         };
         reach(crash_points.before_verdict);
-        // The broker orders messages by their verdicts, so the caller's next transaction has to come after this one's.
-        let has_commit_order = publications.iter().any(Publication::has_commit_order);
-        let background_permit = shared.pending_verdicts.try_acquire().ok().filter(|_| !has_commit_order);
+        let background_permit = shared.pending_verdicts.try_acquire().ok();
         let mut verdicts = pin!(async {
             during("txn-end-sent", join_all(guards.iter_mut().map(|guard| guard.end(verdict)))).await;
             reach("txn-after-end");

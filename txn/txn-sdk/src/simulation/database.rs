@@ -249,6 +249,10 @@ impl<D: Database> Database for ObservedDatabase<D> {
         tx
     }
 
+    fn handle(tx: &mut Self::Tx) -> Self::Handle<'_> {
+        tx
+    }
+
     fn has_begun(_: &Self::Handle<'_>) -> bool {
         true
     }
@@ -278,12 +282,13 @@ impl<D: Database> Database for ObservedDatabase<D> {
         with_tx!(tx.slot, |tx| D::row(tx, sql, values))
     }
 
-    async fn rows<const B: usize, const N: usize>(
-        tx: &mut ObservedTx<D>,
+    fn rows_in<'h, const B: usize, const N: usize>(
+        tx: &'h mut Self::Handle<'_>,
         sql: &'static str,
-        values: &[SqlValue<'_>],
-    ) -> Result<Vec<RowColumns<B, N>>, DatabaseError> {
-        with_tx!(tx.slot, |tx| D::rows(tx, sql, values))
+        values: &'h [SqlValue<'h>],
+    ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>> {
+        let rows = with_tx!(tx.slot, |tx| D::rows::<B, N>(tx, sql, values));
+        Box::pin(std::future::ready(rows))
     }
 
     async fn run_sql(tx: &mut ObservedTx<D>, sql: &str) -> Result<(), DatabaseError> {

@@ -5,13 +5,15 @@ use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use mq_client::{ClientError, HalfReceipt, Message, SendError, SendReceipt, Verdict};
+use mq_client::{ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendReceipt, Verdict};
 
 /// The future of a step that the simulation completes when it chooses.
 pub type StepFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Receives a producer's requests. It may leave them without a response.
 pub trait SimulatedBroker: Send + Sync + 'static {
+    /// Stands in for [`mq_client::Producer::queues`], from which a new order key gets its home.
+    fn queues(&self, topic: &str) -> Vec<MessageQueue>;
     /// Stands in for [`mq_client::Producer::send_half`].
     fn send_half(&self, message: Message) -> StepFuture<Result<HalfReceipt, SendError>>;
     /// Stands in for [`mq_client::Producer::end`].
@@ -31,6 +33,13 @@ impl Producer {
         match self {
             Self::Client(client) => client.group(),
             Self::Simulated { group, .. } => group,
+        }
+    }
+
+    pub(crate) async fn queues(&self, topic: &str) -> Result<Vec<MessageQueue>, RouteError> {
+        match self {
+            Self::Client(client) => client.queues(topic).await,
+            Self::Simulated { broker, .. } => Ok(broker.queues(topic)),
         }
     }
 

@@ -67,7 +67,7 @@ async fn rejects_checkback_extensions(names: &str) {
     for (messages, required) in [
         (vec![message(), message()], "shared-verdict"),
         (vec![message().delay_from_commit(WAIT)], "delay-from-commit"),
-        (vec![message().in_commit_order("account-7")], "commit-order"),
+        (vec![message().in_commit_order("account-7")], "predecessors"),
         (vec![message().max_checks(3)], "max-checks"),
     ] {
         let rejected = pay(&txn, messages).await;

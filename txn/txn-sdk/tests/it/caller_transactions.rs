@@ -43,7 +43,6 @@ on_all_databases_and_libraries!(
     a_swallowed_error_that_ends_the_transaction_publishes_nothing,
     a_transaction_that_a_statement_has_ended_is_rejected,
     a_transaction_on_another_database_is_rejected,
-    a_message_in_commit_order_is_rejected,
     an_open_transaction_does_not_use_up_its_checks,
     a_transaction_older_than_the_horizon_is_left_to_checkbacks,
     a_half_message_that_is_not_acknowledged_gets_no_marker,
@@ -221,15 +220,6 @@ async fn a_transaction_on_another_database_is_rejected<D: CallerDatabase>(engine
     assert!(matches!(error, TxnError::OtherDatabase), "{error:?}");
     tx.end(TransactionEnd::Commit).await.unwrap();
     assert_eq!((broker.ends(0).await, other.count(MARKERS).await), (vec![Verdict::Rollback], 0));
-}
-
-async fn a_message_in_commit_order_is_rejected<D: CallerDatabase>(engine: DatabaseEngine) {
-    let (broker, file, pool, txn) = set_up::<D>(engine).await;
-    let mut tx = begin_order(&pool).await;
-    let error = tx.publish(&txn, message("a").in_commit_order("account-7")).await.unwrap_err();
-    assert!(matches!(error, TxnError::CommitOrderNeedsBegin), "{error:?}");
-    tx.end(TransactionEnd::Commit).await.unwrap();
-    assert_eq!((broker.half_messages().len(), file.count(MARKERS).await), (0, 0));
 }
 
 async fn an_open_transaction_does_not_use_up_its_checks<D: CallerDatabase>(engine: DatabaseEngine) {

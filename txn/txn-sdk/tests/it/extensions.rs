@@ -12,7 +12,7 @@ use mq_protocol::codes::response;
 use mq_test_support::{eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 use parking_lot::Mutex;
-use txn_sdk::{CommitError, Message, TxnError, TxnProducer, TxnProducerBuilder, Verdict};
+use txn_sdk::{CommitError, Message, TxnError, TxnProducer, TxnProducerBuilder};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
@@ -128,23 +128,16 @@ async fn a_delay_counts_from_the_commit<D: TestDatabase>(engine: DatabaseEngine)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_a_key_appear_in_commit_order() {
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let txn = TxnProducer::builder(cluster.name_servers())
-        .send_timeout(LONG)
-        .group("order-service")
-        .topics(TOPICS)
-        .checker(|_| std::future::ready(Verdict::Unknown))
-        .build()
-        .await
-        .unwrap();
-    let mut pending = Vec::new();
-    for number in 0..8 {
-        let message =
-            Message::new(TOPICS[0], "x").key(number.to_string()).in_commit_order("account-7").max_checks(1_000);
-        pending.push(Some(txn.begin_with(message).await.unwrap()));
-    }
+    let file = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
+    let txn = builder(&cluster, file.open::<sqlx::SqlitePool>().await).build().await.unwrap();
     let order = [3, 0, 7, 1, 6, 2, 5, 4];
-    for number in order {
-        pending[number].take().unwrap().commit().await;
+    for numbers in order.chunks(4) {
+        let mut tx = txn.begin().await.unwrap();
+        for number in numbers {
+            let message = Message::new(TOPICS[0], "x").key(number.to_string());
+            tx.publish(message.in_commit_order("account-7").max_checks(1_000)).unwrap();
+        }
+        tx.commit().await.unwrap();
     }
     let reader = TopicReader::start(&cluster).await;
     eventually("all of them", async || reader.seen.lock().len() == order.len()).await;
@@ -170,7 +163,7 @@ async fn extension_is_rejected_when_the_cluster_lacks_it<D: TestDatabase>(engine
     for (messages, required) in [
         (vec![message(), message()], "shared-verdict"),
         (vec![message().delay_from_commit(Duration::from_secs(1))], "delay-from-commit"),
-        (vec![message().in_commit_order("account-7")], "commit-order"),
+        (vec![message().in_commit_order("account-7")], "predecessors"),
         (vec![message().max_checks(3)], "max-checks"),
     ] {
         assert_eq!(missing_capability(&txn, messages).await, required);

@@ -97,6 +97,7 @@ struct BrokerState {
     /// Verdicts that have arrived under [`EndBehavior::Hold`].
     held_ends: usize,
     capabilities: Option<&'static str>,
+    has_dead_broker: bool,
 }
 
 type ClientWriter = Arc<tokio::sync::Mutex<FrameWriter>>;
@@ -114,6 +115,7 @@ impl FakeBroker {
             outage_responses: 0,
             held_ends: 0,
             capabilities: None,
+            has_dead_broker: false,
         };
         let broker = Self(Arc::new(FakeBrokerInner {
             address: listener.local_addr().unwrap(),
@@ -145,6 +147,11 @@ impl FakeBroker {
     /// Lists capabilities in responses to heartbeats. Call it before a producer connects.
     pub(crate) fn offer(&self, capabilities: &'static str) {
         self.0.state.lock().capabilities = Some(capabilities);
+    }
+
+    /// Adds a second broker name to all routes. Nothing listens at its address.
+    pub(crate) fn add_dead_broker(&self) {
+        self.0.state.lock().has_dead_broker = true;
     }
 
     pub(crate) fn held_ends(&self) -> usize {
@@ -284,7 +291,14 @@ impl FakeBroker {
             write_queue_nums: 1,
             ..QueueData::default()
         };
-        let route = TopicRoute { broker_datas: vec![broker], queue_datas: vec![queue], ..TopicRoute::default() };
+        let mut route = TopicRoute::default();
+        if self.0.state.lock().has_dead_broker {
+            let broker_addrs = BTreeMap::from([(0, "127.0.0.1:1".to_owned())]);
+            route.broker_datas.push(BrokerData { broker_addrs, broker_name: "dead".into(), ..BrokerData::default() });
+            route.queue_datas.push(QueueData { broker_name: "dead".into(), ..queue });
+        }
+        route.broker_datas.push(broker);
+        route.queue_datas.push(queue);
         route.to_json(i32::MAX)
     }
 

@@ -9,6 +9,7 @@ mod caller_database;
 mod caller_transactions;
 mod cancellation;
 mod checker;
+mod commit_order;
 mod commits;
 mod connection_reuse;
 #[cfg(feature = "failpoints")]

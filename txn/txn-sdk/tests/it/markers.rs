@@ -398,6 +398,16 @@ async fn instances_may_start_at_once<D: TestDatabase>(engine: DatabaseEngine) {
     assert_eq!(file.count("SELECT count(*) FROM checkback_cleaned").await, 1);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn marker_table_without_transactions_is_rejected() {
+    let place = ScratchDatabase::with_orders(DatabaseEngine::MariaDb).await;
+    let pool = place.open::<sqlx::MySqlPool>().await;
+    MarkerStore::open(pool.clone(), OWNER.group, options()).await.unwrap();
+    place.run("ALTER TABLE checkback_marker ENGINE=MyISAM").await;
+    let opened = MarkerStore::open(pool, OWNER.group, options()).await.map(drop);
+    assert!(matches!(opened, Err(DatabaseError::NotDurable(remedy)) if remedy.contains("InnoDB")), "{opened:?}");
+}
+
 /// Many checkbacks at once, where the server is strict about snapshots: none of them loses to the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strict_snapshots_make_no_verdict_unknown() {

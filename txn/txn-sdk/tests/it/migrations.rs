@@ -67,15 +67,15 @@ async fn start<D: TestDatabase>(shop: &ScratchDatabase) -> Result<(), DatabaseEr
     Inbox::new(shop.open::<D>().await).prepare().await
 }
 
-/// Runs a transaction, a checkback, the outbox, the inbox and a clean-up.
+/// Runs an ordered transaction, a checkback, the outbox, the inbox and a clean-up.
 pub(crate) async fn use_every_table<D: TestDatabase>(shop: &ScratchDatabase) {
     let broker = FakeBroker::start().await;
+    broker.offer("predecessors");
     let txn = with_outbox::<D>(&broker.address(), shop, 10).await;
     txn.registered().await;
-    for on_send in [SendBehavior::Store, SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE)] {
-        broker.on_send(on_send);
-        pay(&txn, message()).await.unwrap();
-    }
+    pay(&txn, message().in_commit_order("order-1")).await.unwrap();
+    broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
+    pay(&txn, message()).await.unwrap();
     broker.on_send(SendBehavior::Store);
     eventually("both messages are published", async || broker.published().len() == 2).await;
     assert_eq!(broker.check(0).await, Verdict::Commit);

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use mq_admin::{Admin, GroupConsumers, InboxRepeatOutcome};
-use mq_client::ClientOptions;
+use mq_client::{ClientOptions, Producer, QueueOffset, property};
 use mq_embedded::TestBroker;
 use mq_test_support::{equal, eventually};
 use sqlx::SqlitePool;
@@ -28,7 +28,7 @@ impl Bank {
         let db = SqlitePool::connect(&format!("sqlite://{}/bank.db?mode=rwc", directory.path().display())).await?;
         sqlx::query("CREATE TABLE ledger (amount INTEGER)").execute(&db).await?;
         let txn = TxnProducer::builder(broker.name_servers()).group("accounts").database(db.clone());
-        let txn = txn.topics(["BALANCE_CHANGED", "DEPOSIT_MADE"]).send_timeout(LONG).build().await?;
+        let txn = txn.topics(["BALANCE_CHANGED"]).send_timeout(LONG).build().await?;
         Ok(Self { txn, db, broker, _directory: directory })
     }
 
@@ -37,6 +37,18 @@ impl Bank {
             let mut tx = self.txn.begin().await?;
             tx.publish(Message::json("BALANCE_CHANGED", amount).in_commit_order("account-7"))?;
             tx.commit().await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the changes of several accounts to one queue.
+    async fn send_to_one_queue(&self, changes: &[(&str, i64)]) -> Result<()> {
+        let producer =
+            Producer::builder(self.broker.name_servers()).group("tellers").send_timeout(LONG).build().await?;
+        for (account, amount) in changes {
+            let message = mq_client::Message::new("BALANCE_CHANGED", amount.to_string());
+            // The hash of the empty text selects the first queue, however many there are.
+            producer.send_by_hash(message.property(property::SHARDING_KEY, *account), "").await?;
         }
         Ok(())
     }
@@ -74,24 +86,43 @@ async fn messages_of_a_key_are_handled_in_commit_order() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failing_message_blocks_only_its_own_queue_until_it_succeeds() -> Result<()> {
+async fn failing_message_blocks_only_its_own_key_until_it_succeeds() -> Result<()> {
     let bank = Bank::start().await?;
-    bank.change_balance(&[10, -50, 1]).await?;
+    bank.send_to_one_queue(&[("a", -50), ("a", 1), ("b", 10)]).await?;
+    let consumer = || {
+        let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger");
+        consumer.inbox(Inbox::new(bank.db.clone())).on("BALANCE_CHANGED", book).in_order()
+    };
+    Box::pin(consumer().run_until(bank.wait_for_ledger(&[10]))).await?;
+
+    // The next instance begins at the stuck message, and its inbox skips the one that has overtaken it.
+    bank.send_to_one_queue(&[("b", 100)]).await?;
+    Box::pin(consumer().run_until(bank.wait_for_ledger(&[10, 100, -50, 1]))).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operators_see_a_stuck_key_until_it_succeeds() -> Result<()> {
+    let bank = Bank::start().await?;
+    bank.send_to_one_queue(&[("a", 10), ("a", -50)]).await?;
     let consumer = Consumer::builder(bank.broker.name_servers())
         .group("ledger")
         .inbox(Inbox::new(bank.db.clone()))
         .on("BALANCE_CHANGED", book)
-        .on("DEPOSIT_MADE", book)
         .in_order();
     let counters = consumer.counters();
     let stop = CancellationToken::new();
     let running = tokio::spawn(consumer.run_until(stop.clone().cancelled_owned()));
 
-    eventually("a failure", async || sample(&counters.samples(), "inbox_failed_total", None) > 0).await;
-    let mut tx = bank.txn.begin().await?;
-    tx.publish(Message::json("DEPOSIT_MADE", &100))?;
-    tx.commit().await?;
-    bank.wait_for_ledger(&[10, 100, -50, 1]).await;
+    eventually("a stuck key", async || sample(&counters.samples(), "inbox_stuck_keys", None) == 1).await;
+    let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
+    let (client, master) = admin.members("ledger").await?.pop_first().expect("a member");
+    let stuck = admin.running_info(&master, "ledger", &client).await?.stuck_keys.remove(0);
+    assert_eq!((&*stuck.key, &*stuck.queue.topic, stuck.offset), ("a", "BALANCE_CHANGED", QueueOffset(1)));
+    assert_eq!(stuck.error, "the handler failed: the account would be overdrawn");
+
+    bank.send_to_one_queue(&[("b", 100)]).await?;
+    eventually("no stuck key", async || sample(&counters.samples(), "inbox_stuck_keys", None) == 0).await;
 
     stop.cancel();
     Ok(running.await??)

@@ -194,24 +194,6 @@ async fn a_commit_does_not_wait_for_its_verdict() {
 }
 
 #[tokio::test]
-async fn a_commit_waits_for_the_verdict_of_a_message_in_commit_order() {
-    let broker = FakeBroker::start().await;
-    broker.offer("commit-order");
-    let (_file, txn) = on_sqlite(&broker).await;
-    broker.on_end(EndBehavior::Hold);
-    let paying = async {
-        pay(&txn, message().in_commit_order("customer-7")).await.unwrap();
-        broker.published()
-    };
-    let releasing = async {
-        eventually("the verdict arrives", async || equal(broker.held_ends(), 1)).await;
-        broker.on_end(EndBehavior::Record);
-    };
-    let (published_at_return, ()) = tokio::join!(paying, releasing);
-    assert_eq!(published_at_return, ["order-1"]);
-}
-
-#[tokio::test]
 async fn a_commit_waits_for_its_verdict_when_too_many_are_pending() {
     const MAX_PENDING_VERDICTS: usize = 1024;
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await);

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use mq_client::{ClientError, HalfReceipt, SendError, SendReceipt};
+use mq_client::{ClientError, HalfReceipt, MessageQueue, SendError, SendReceipt};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use sqlx::SqlitePool;
 use txn_sdk::{
@@ -23,6 +23,10 @@ use crate::{
 struct AcknowledgingBroker;
 
 impl SimulatedBroker for AcknowledgingBroker {
+    fn queues(&self, _: &str) -> Vec<MessageQueue> {
+        Vec::new()
+    }
+
     fn send_half(&self, message: Message) -> StepFuture<Result<HalfReceipt, SendError>> {
         Box::pin(ready(Ok(HalfReceipt {
             group: "order-service".into(),

@@ -295,6 +295,8 @@ impl<'a> FactCollector<'a> {
                 shown,
                 archived,
                 sdk_transaction: last.property(name::SDK_TRANSACTION).map(str::to_owned),
+                order_key: last.property(name::ORDER_KEY).map(str::to_owned),
+                predecessor: last.property(name::ORDER_AFTER).map(str::to_owned),
                 id,
                 fingerprint,
                 group,

@@ -64,6 +64,9 @@ pub(super) struct TransactionFacts {
     pub(super) archived: Option<ArchivedOutcome>,
     /// The transaction's id in its SDK.
     pub(super) sdk_transaction: Option<String>,
+    pub(super) order_key: Option<String>,
+    /// The SDK's id of the transaction that has the previous message of the order key.
+    pub(super) predecessor: Option<String>,
     /// Clients of its producer group that are connected.
     pub(super) producers: usize,
 }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::in_flight::{FlowControlLimits, InFlightMessages};
+use super::key_scheduler::KeyScheduler;
 use crate::message::ReceivedMessage;
 
 /// How long the client relies on a lock after the broker granted it. The broker keeps it for 60 s.
@@ -22,6 +23,8 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512;
 pub(super) struct AssignedQueue {
     pub(super) queue: Arc<MessageQueue>,
     in_flight: Mutex<InFlightMessages>,
+    /// For orderly consumers: the messages in flight, by key.
+    pub(super) scheduler: Mutex<KeyScheduler>,
     /// Wakes the reader after messages were handled.
     settled: Notify,
     /// True once the last message in flight was handled, until the offset is committed.
@@ -37,6 +40,7 @@ impl AssignedQueue {
         Self {
             queue,
             in_flight: Mutex::new(InFlightMessages::new(position)),
+            scheduler: Mutex::default(),
             settled: Notify::new(),
             is_drained: AtomicBool::new(false),
             dropped: CancellationToken::new(),
@@ -77,8 +81,9 @@ impl AssignedQueue {
         *self.in_flight.lock() = InFlightMessages::new(position);
     }
 
-    /// Discards the pulled messages that are not handled yet. They are pulled again.
+    /// Discards the pulled messages that are not handled yet. They are pulled again. No worker may be running.
     pub(super) fn restart(&self) {
+        *self.scheduler.lock() = KeyScheduler::default();
         let mut in_flight = self.in_flight.lock();
         *in_flight = InFlightMessages::new(in_flight.committable());
     }

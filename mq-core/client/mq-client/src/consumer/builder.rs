@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mq_protocol::ByteString;
-use mq_protocol::body::{InboxStatus, MessageQueue};
+use mq_protocol::body::{InboxStatus, MessageQueue, StuckKey};
 use mq_protocol::topic;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -53,6 +53,10 @@ pub struct PushOptions {
     pub max_reconsume_times: Option<u32>,
     /// The limits of the messages in memory, for each queue.
     pub flow: FlowControlLimits,
+    /// For orderly consumers: only messages with the same [`SHARDING_KEY`](crate::property::SHARDING_KEY) wait for each
+    /// other. The messages of a queue that have none count as one key. The committed offset stays at the oldest
+    /// unhandled message, so the queue's next reader gets all later messages again.
+    pub order_by_key: bool,
     /// For orderly consumers: the pause before a failed batch is handled again.
     pub orderly_pause: Duration,
     /// How often offsets are committed while messages are in flight. A queue without any is committed at once.
@@ -78,6 +82,7 @@ impl Default for PushOptions {
             hold: Duration::from_secs(15),
             max_reconsume_times: None,
             flow: FlowControlLimits::default(),
+            order_by_key: false,
             orderly_pause: Duration::from_secs(1),
             commit_interval: Duration::from_secs(5),
             rebalance_interval: Duration::from_secs(20),
@@ -134,6 +139,7 @@ impl PushConsumerBuilder {
     }
 
     /// Handles the messages of a queue one after the other, in the order in which they were sent.
+    /// With [`PushOptions::order_by_key`], different keys of a queue are handled at the same time.
     #[must_use]
     pub fn orderly(mut self, handler: impl MessageHandler) -> Self {
         self.handler = Some((ConsumeMode::Orderly, BoxedHandler::new(handler)));
@@ -261,6 +267,7 @@ impl PushConsumerBuilder {
             group_changed: AtomicBool::new(false),
             no_rebalance_before: Mutex::new(tokio::time::Instant::now()),
             permits: Arc::new(Semaphore::new(self.options.concurrency.max(1))),
+            retry_permits: Semaphore::new((self.options.concurrency / 2).max(1)),
             tasks: TaskTracker::new(),
             handling: TaskTracker::new(),
             stop: CancellationToken::new(),
@@ -330,6 +337,12 @@ impl PushConsumer {
     #[must_use]
     pub fn queues(&self) -> Vec<MessageQueue> {
         self.0.assigned.lock().keys().map(|queue| (**queue).clone()).collect()
+    }
+
+    /// Returns the keys whose next message has failed in this orderly consumer, the longest stuck first.
+    #[must_use]
+    pub fn stuck_keys(&self) -> Vec<StuckKey> {
+        self.0.stuck_keys()
     }
 
     /// Stops pulling, waits for handlers (up to `drain_timeout`), commits and leaves the group. It waits less than two

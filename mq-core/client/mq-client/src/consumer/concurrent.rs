@@ -84,7 +84,7 @@ impl PushConsumerInner {
     }
 }
 
-pub(super) fn batches(messages: Vec<ReceivedMessage>, size: usize) -> impl Iterator<Item = Vec<ReceivedMessage>> {
+fn batches(messages: Vec<ReceivedMessage>, size: usize) -> impl Iterator<Item = Vec<ReceivedMessage>> {
     let mut rest = messages.into_iter();
     std::iter::from_fn(move || {
         let batch: Vec<ReceivedMessage> = rest.by_ref().take(size.max(1)).collect();

@@ -8,7 +8,7 @@ use std::time::{Instant, UNIX_EPOCH};
 
 use mq_protocol::body::{
     self, ConsumeDirectlyResult, ConsumeType, ConsumerData, ConsumerOffsetsByClient, DirectResult, INBOX_PROPERTY,
-    InboxStatus, JsonObjectKey, MessageModel, QueueKey, ResetOffsetBody,
+    InboxStatus, JsonObjectKey, MAX_STUCK_KEYS, MessageModel, QueueKey, ResetOffsetBody,
 };
 use mq_protocol::ids::QueueOffset;
 use serde_json::json;
@@ -96,6 +96,8 @@ impl RegisteredConsumer for PushConsumerInner {
 
     fn running_info(&self, inbox: Option<&InboxStatus>) -> bytes::Bytes {
         let started = self.started.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let mut stuck_keys = self.stuck_keys();
+        stuck_keys.truncate(MAX_STUCK_KEYS);
         let assigned = self.assigned.lock();
         let queues: BTreeMap<QueueKey, serde_json::Value> = assigned
             .values()
@@ -115,6 +117,7 @@ impl RegisteredConsumer for PushConsumerInner {
             "mqTable": queues,
             "properties": properties,
             "statusTable": self.stats.status(),
+            "stuckKeys": stuck_keys,
             "subscriptionSet": self.subscriptions.values().collect::<Vec<_>>(),
         }))
     }

@@ -13,7 +13,7 @@ pub enum ConsumeAction {
     Ack,
     /// The handler failed. For concurrent consumers the broker delivers each message again after 10 s, 30 s, 1 min …,
     /// and after the last retry it moves the message to the group's dead-letter topic. Orderly consumers handle the
-    /// same batch again after a short pause, before any later one.
+    /// same batch again after a short pause, before any later one of its queue or key.
     RetryLater,
     /// Like `RetryLater`, with the text of the error. Checkback's brokers keep the text with the message, and `mq
     /// explain` and the list of dead letters show it.

@@ -12,6 +12,7 @@ pub struct FlowControlLimits {
     /// The size of their bodies, plus a fixed overhead for each. The default is 100 MiB.
     pub bytes: usize,
     /// Largest distance from the oldest unhandled message to the newest one. A crash repeats at most this many.
+    /// Orderly consumers ignore it, because one failing key would stop the others.
     pub span: u64,
 }
 

@@ -12,6 +12,7 @@ mod filter;
 mod handler;
 mod in_flight;
 mod inbox;
+mod key_scheduler;
 mod local_offsets;
 mod orderly;
 mod pop_consumer;

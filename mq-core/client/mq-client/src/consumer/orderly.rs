@@ -1,34 +1,121 @@
-//! Orderly consumption. A queue's next batch is handled only after the one before is acknowledged. The broker locks
-//! each queue for one client of the group.
+//! Orderly consumption. A key's next batch is handled only after the one before is acknowledged. Order by queue is the
+//! case in which all messages have the same key. The broker locks each queue for one client of the group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use mq_protocol::ByteString;
-use mq_protocol::body::MessageQueue;
-use tokio::time::interval;
+use mq_protocol::body::{MessageQueue, StuckKey};
+use mq_protocol::properties::name;
+use tokio::time::{interval, sleep};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::assigned_queue::AssignedQueue;
-use super::concurrent::batches;
 use super::handler::ConsumeAction;
+use super::in_flight::FlowControlLimits;
 use super::push_consumer::{ConsumeMode, PushConsumerInner};
+use crate::clock;
 use crate::message::ReceivedMessage;
+
+/// Handles the messages of one key of a queue, one batch after the other.
+struct KeyWorker {
+    consumer: Arc<PushConsumerInner>,
+    assigned: Arc<AssignedQueue>,
+    key: ByteString,
+    /// Cancelled when no worker of the queue may call the handler any more. Running calls finish.
+    interrupted: CancellationToken,
+}
+
+impl KeyWorker {
+    async fn run(self) {
+        loop {
+            let batch = self.assigned.scheduler.lock().next_batch(&self.key, self.consumer.options.batch);
+            let Some(batch) = batch else { return };
+            if !self.consume(batch).await {
+                self.interrupted.cancel();
+                return;
+            }
+        }
+    }
+
+    /// Handles a batch until it is acknowledged or becomes dead letters. Returns false if it must be pulled again.
+    async fn consume(&self, mut batch: Vec<ReceivedMessage>) -> bool {
+        let mut is_retry = false;
+        while let Some(action) = self.attempt(&batch, is_retry).await {
+            let error = match &action {
+                ConsumeAction::Failed(error) => Some(&**error),
+                _ => None,
+            };
+            // The box keeps the large future of a send out of every worker.
+            if action == ConsumeAction::Ack || Box::pin(self.consumer.move_to_dead_letters(&batch, error)).await {
+                self.consumer.settle(&self.assigned, &batch);
+                return true;
+            }
+            self.report_failure(&batch[0], error.unwrap_or("the handler panicked or asked for a retry"));
+            for message in &mut batch {
+                message.reconsume_times = message.reconsume_times.saturating_add(1);
+            }
+            is_retry = true;
+        }
+        false
+    }
+
+    /// Waits for the batch's turn, and calls the handler. `None`: the queue has ended, or its lock is lost.
+    async fn attempt(&self, batch: &[ReceivedMessage], is_retry: bool) -> Option<ConsumeAction> {
+        let consumer = &self.consumer;
+        let turn = async {
+            let mut retry_permit = None;
+            if is_retry {
+                sleep(consumer.options.orderly_pause).await;
+                retry_permit = Some(consumer.retry_permits.acquire().await.expect("the semaphore is never closed"));
+            }
+            (retry_permit, consumer.permits.acquire().await.expect("the semaphore is never closed"))
+        };
+        let _permits = tokio::select! {
+            biased;
+            () = self.interrupted.cancelled() => return None,
+            permits = turn => permits,
+        };
+        if consumer.broadcast.is_none() && !self.assigned.is_locked() {
+            return None;
+        }
+        consumer.handle(&self.assigned, batch).await
+    }
+
+    fn report_failure(&self, first: &ReceivedMessage, error: &str) {
+        let stuck = self.assigned.scheduler.lock().record_failure(&self.key, first, error, clock::now());
+        // A key may fail for days, so its log lines become rarer.
+        if stuck.attempts.is_power_of_two() {
+            tracing::warn!(
+                group = %self.consumer.name, key = %stuck.key, queue = %stuck.queue, offset = %stuck.offset,
+                attempts = stuck.attempts, error = %stuck.error,
+                "a key is stuck; its later messages wait until this one succeeds"
+            );
+        }
+    }
+}
 
 impl PushConsumerInner {
     pub(super) async fn run_orderly(self: Arc<Self>, assigned: Arc<AssignedQueue>) {
-        let mut broker_id = 0;
         while self.hold_lock(&assigned).await {
-            let Some(messages) = self.next_messages(&assigned, &mut broker_id).await else { break };
-            for batch in batches(messages, self.options.batch) {
-                if self.has_ended(&assigned) || !self.consume_in_order(&assigned, batch).await {
-                    assigned.restart();
-                    break;
-                }
+            let workers = TaskTracker::new();
+            let interrupted = assigned.dropped.child_token();
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => {}
+                () = interrupted.cancelled() => {}
+                () = self.dispatch(&assigned, &workers, &interrupted) => {}
             }
+            // Running handlers finish before the queue is unlocked or read again.
+            interrupted.cancel();
+            workers.close();
+            workers.wait().await;
+            assigned.restart();
         }
         if assigned.dropped.is_cancelled() && self.broadcast.is_none() {
-            self.commit(&assigned, true).await;
-            self.unlock(vec![assigned.queue.clone()]).await;
+            self.release(&assigned).await;
         }
         if self.leaving.lock().remove(&assigned.queue) {
             self.rebalance_requested.notify_one();
@@ -52,32 +139,53 @@ impl PushConsumerInner {
         true
     }
 
-    /// Handles a batch until it is acknowledged or becomes dead letters. Returns false if the messages after it must
-    /// be pulled again.
-    async fn consume_in_order(&self, assigned: &AssignedQueue, mut batch: Vec<ReceivedMessage>) -> bool {
+    /// Pulls messages and starts the workers of their keys, until the queue ends.
+    async fn dispatch(
+        self: &Arc<Self>,
+        assigned: &Arc<AssignedQueue>,
+        workers: &TaskTracker,
+        interrupted: &CancellationToken,
+    ) {
+        // Handled messages take no memory, so the other keys may get any distance ahead of a stuck one.
+        let limits = FlowControlLimits { span: u64::MAX, ..self.options.flow };
+        let mut broker_id = 0;
         loop {
-            if self.broadcast.is_none() && !assigned.is_locked() {
-                return false;
-            }
-            let permit = self.permits.acquire().await.expect("the semaphore is never closed");
-            let action = self.handle(assigned, &batch).await;
-            drop(permit);
-            let Some(action) = action else { return false };
-            let error = match &action {
-                ConsumeAction::Failed(error) => Some(&**error),
-                _ => None,
-            };
-            if action == ConsumeAction::Ack || self.move_to_dead_letters(&batch, error).await {
-                self.settle(assigned, &batch);
-                return true;
-            }
-            for message in &mut batch {
-                message.reconsume_times += 1;
-            }
-            if !self.pause(assigned, self.options.orderly_pause).await {
-                return false;
+            assigned.wait_for_capacity(limits).await;
+            let Some(messages) = self.next_messages(assigned, &mut broker_id).await else { return };
+            let mut scheduler = assigned.scheduler.lock();
+            for mut message in messages {
+                message.detach();
+                let key = self.order_key(&message);
+                if scheduler.push(&key, message) {
+                    let worker = KeyWorker {
+                        consumer: self.clone(),
+                        assigned: assigned.clone(),
+                        key,
+                        interrupted: interrupted.clone(),
+                    };
+                    workers.spawn(mq_process::essential("a key's delivery task", worker.run()));
+                }
             }
         }
+    }
+
+    fn order_key(&self, message: &ReceivedMessage) -> ByteString {
+        if self.options.order_by_key
+            && let Some(key) = message.properties.get(name::SHARDING_KEY)
+        {
+            return key.clone();
+        }
+        ByteString::new()
+    }
+
+    /// Returns the stuck keys of all queues, the longest stuck first.
+    pub(super) fn stuck_keys(&self) -> Vec<StuckKey> {
+        let mut keys: Vec<StuckKey> = Vec::new();
+        for assigned in self.assigned.lock().values() {
+            keys.extend(assigned.scheduler.lock().stuck_keys().cloned());
+        }
+        keys.sort_by_key(|stuck| (stuck.since, stuck.offset));
+        keys
     }
 
     /// Moves messages that failed too often to the dead-letter topic. Returns true if all are there.
@@ -112,47 +220,53 @@ impl PushConsumerInner {
         if self.mode != ConsumeMode::Orderly || self.broadcast.is_some() {
             return;
         }
-        let assigned: Vec<Arc<AssignedQueue>> = self.assigned.lock().values().cloned().collect();
-        // Keep the lock of a queue that was assigned to another member while its last batch is still being
+        let mut queues: Vec<Arc<MessageQueue>> = self.assigned.lock().keys().cloned().collect();
+        // Keep the lock of a queue that was assigned to another member while its last batches are still being
         // handled.
-        let leaving = self.leaving.lock().clone();
-        let queues = assigned.iter().map(|assigned| assigned.queue.clone()).chain(leaving).collect();
-        let Some(locked) = self.lock(queues).await else { return };
-        for assigned in assigned {
-            assigned.set_locked(locked.contains(&assigned.queue));
-        }
+        queues.extend(self.leaving.lock().iter().cloned());
+        self.lock(queues).await;
         if !self.unused_locks().is_empty() {
             // The queue was assigned to another member while its lock was renewed.
             self.rebalance_requested.notify_one();
         }
     }
 
-    /// Locks queues, and returns those that this client has now. `None`: a broker did not respond, so a lock may still
-    /// be held.
-    pub(super) async fn lock(&self, queues: Vec<Arc<MessageQueue>>) -> Option<Vec<MessageQueue>> {
-        let mut locked = Vec::new();
-        for (address, queues) in self.by_master(queues) {
-            let requested: Vec<Arc<MessageQueue>> = queues.iter().cloned().map(Arc::new).collect();
-            self.locks.lock().extend(requested.iter().cloned());
-            match self.inner().lock(&address, &self.name, queues).await {
-                Ok(granted) => {
-                    let mut locks = self.locks.lock();
-                    for queue in requested {
-                        if granted.contains(&queue) {
-                            locks.insert(queue);
-                        } else {
-                            locks.remove(&queue);
-                        }
-                    }
-                    locked.extend(granted);
-                }
-                Err(error) => {
-                    tracing::warn!(group = %self.name, %error, "a broker did not grant the locks of its queues");
-                    return None;
-                }
+    /// Locks queues or renews their locks, and returns those that were granted. It asks all brokers at once, so that one
+    /// that does not respond affects only its own queues.
+    pub(super) async fn lock(&self, queues: Vec<Arc<MessageQueue>>) -> Vec<MessageQueue> {
+        let requests = self.by_master(queues).into_iter().map(|(address, queues)| self.lock_at(address, queues));
+        join_all(requests).await.concat()
+    }
+
+    async fn lock_at(&self, address: ByteString, queues: Vec<MessageQueue>) -> Vec<MessageQueue> {
+        let requested: Vec<Arc<MessageQueue>> = queues.iter().cloned().map(Arc::new).collect();
+        self.locks.lock().extend(requested.iter().cloned());
+        let granted = match self.inner().lock(&address, &self.name, queues).await {
+            Ok(granted) => granted,
+            Err(error) => {
+                // The broker may still hold the locks, so their leases stay as they are.
+                tracing::warn!(group = %self.name, %error, "a broker did not grant the locks of its queues");
+                return Vec::new();
+            }
+        };
+        for queue in requested {
+            let is_granted = granted.contains(&queue);
+            if let Some(assigned) = self.assigned.lock().get(&queue) {
+                assigned.set_locked(is_granted);
+            }
+            if is_granted {
+                self.locks.lock().insert(queue);
+            } else {
+                self.locks.lock().remove(&queue);
             }
         }
-        Some(locked)
+        granted
+    }
+
+    /// Commits the offset of a queue, and then unlocks it for its next reader.
+    pub(super) async fn release(&self, assigned: &AssignedQueue) {
+        self.commit(assigned, true).await;
+        self.unlock(vec![assigned.queue.clone()]).await;
     }
 
     pub(super) async fn unlock_all(&self) {
@@ -176,17 +290,17 @@ impl PushConsumerInner {
 
     /// Unlocks queues. Returns false if a broker did not confirm it.
     async fn unlock(&self, queues: Vec<Arc<MessageQueue>>) -> bool {
-        let mut unlocked = true;
-        for (address, queues) in self.by_master(queues) {
-            match self.inner().unlock(&address, &self.name, queues.clone()).await {
-                Ok(()) => self.locks.lock().retain(|lock| !queues.contains(lock)),
-                Err(error) => {
-                    tracing::debug!(group = %self.name, %error, "queues not unlocked");
-                    unlocked = false;
-                }
-            }
+        let requests = self.by_master(queues).into_iter().map(|(address, queues)| self.unlock_at(address, queues));
+        !join_all(requests).await.contains(&false)
+    }
+
+    async fn unlock_at(&self, address: ByteString, queues: Vec<MessageQueue>) -> bool {
+        if let Err(error) = self.inner().unlock(&address, &self.name, queues.clone()).await {
+            tracing::debug!(group = %self.name, %error, "queues not unlocked");
+            return false;
         }
-        unlocked
+        self.locks.lock().retain(|lock| !queues.contains(lock));
+        true
     }
 
     fn by_master(&self, queues: Vec<Arc<MessageQueue>>) -> BTreeMap<ByteString, Vec<MessageQueue>> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use mq_protocol::ByteString;
 use mq_protocol::body::{MessageQueue, Subscription};
 use mq_protocol::codes::response;
@@ -64,7 +65,7 @@ pub(super) struct PushConsumerInner {
     pub(super) producer: Producer,
     pub(super) assigned: Mutex<BTreeMap<Arc<MessageQueue>, Arc<AssignedQueue>>>,
     /// For orderly consumers: queues that were assigned to other members while this one still handles their last
-    /// batch. Nobody may begin them before that.
+    /// batches. Nobody may begin them before that.
     pub(super) leaving: Mutex<BTreeSet<Arc<MessageQueue>>>,
     /// For orderly consumers: every queue whose lock a broker may hold for this client, also if its response was lost.
     pub(super) locks: Mutex<BTreeSet<Arc<MessageQueue>>>,
@@ -77,6 +78,9 @@ pub(super) struct PushConsumerInner {
     pub(super) no_rebalance_before: Mutex<Instant>,
     /// One permit for each batch that may be handled at the same time.
     pub(super) permits: Arc<Semaphore>,
+    /// For orderly consumers: a retry needs one of these permits, too. There are half as many, so that failing keys
+    /// cannot starve the others.
+    pub(super) retry_permits: Semaphore,
     pub(super) tasks: TaskTracker,
     /// Tracks running calls of the user's code.
     pub(super) handling: TaskTracker,
@@ -336,10 +340,14 @@ impl PushConsumerInner {
     }
 
     async fn commit_and_unlock(self: &Arc<Self>) {
-        self.commit_all(true).await;
-        if self.mode == ConsumeMode::Orderly {
-            self.unlock_all().await;
+        if self.mode != ConsumeMode::Orderly || self.broadcast.is_some() {
+            return self.commit_all(true).await;
         }
+        // Each queue is released by itself, so that a broker that does not respond keeps no other broker's locks.
+        let assigned: Vec<Arc<AssignedQueue>> = self.assigned.lock().values().cloned().collect();
+        let releases = join_all(assigned.iter().map(|assigned| self.release(assigned)));
+        releases.await;
+        self.unlock_all().await;
     }
 
     /// Waits for `pause`. False: the consumer stopped or the queue was dropped before.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use mq_protocol::ByteString;
 use mq_protocol::body::MessageQueue;
 use mq_protocol::ids::QueueOffset;
@@ -48,24 +49,27 @@ impl PushConsumerInner {
 
     /// Computes and applies the plan of every topic. Returns true if all are complete.
     pub(super) async fn rebalance(self: &Arc<Self>) -> bool {
-        let mut settled = true;
         if self.group_changed.swap(false, Ordering::Relaxed) {
             for topic in self.subscriptions.keys() {
                 // If the topic is still unknown, the code below handles that.
                 let _ = self.inner().routes.refresh(&topic.as_str().into()).await;
             }
         }
-        for topic in self.subscriptions.keys() {
-            match self.assignment(topic).await {
-                Ok(Some(assignment)) => settled &= self.apply_assignment(topic, assignment).await,
-                Ok(None) => settled = false,
-                Err(error) => {
-                    tracing::debug!(group = %self.name, topic, %error, "rebalance failed");
-                    settled = false;
-                }
+        // Topics run at the same time, so that the timeouts of a dead broker do not add up.
+        let topics = join_all(self.subscriptions.keys().map(|topic| self.rebalance_topic(topic)));
+        let settled = !topics.await.contains(&false);
+        settled & self.free_unused_locks().await
+    }
+
+    async fn rebalance_topic(self: &Arc<Self>, topic: &str) -> bool {
+        match self.assignment(topic).await {
+            Ok(Some(assignment)) => self.apply_assignment(topic, assignment).await,
+            Ok(None) => false,
+            Err(error) => {
+                tracing::debug!(group = %self.name, topic, %error, "rebalance failed");
+                false
             }
         }
-        settled & self.free_unused_locks().await
     }
 
     /// Returns this member's queues of a topic. `None`: the brokers do not know it, or the others, as members yet.
@@ -101,19 +105,30 @@ impl PushConsumerInner {
 
     async fn apply_assignment(self: &Arc<Self>, topic: &str, assignment: Vec<QueueRef>) -> bool {
         let assignment: BTreeSet<QueueRef> = assignment.into_iter().collect();
-        for assigned in self.revoked_queues(topic, &assignment) {
+        let revoked = self.revoked_queues(topic, &assignment);
+        for assigned in &revoked {
             tracing::info!(group = %self.name, queue = %assigned.queue, "another member reads this queue now");
-            self.drop_queue(&assigned);
-            self.commit(&assigned, false).await;
+            self.drop_queue(assigned);
         }
-        let mut new: Vec<QueueRef> = {
+        let new: Vec<QueueRef> = {
             let assigned = self.assigned.lock();
             assignment.into_iter().filter(|queue| !assigned.contains_key(queue)).collect()
         };
+        // A broker that does not respond must not delay the queues of the others.
+        let commits = join_all(revoked.iter().map(|assigned| self.commit(assigned, false)));
+        let brokers = join_all(
+            new.chunk_by(|a, b| a.broker_name == b.broker_name).map(|queues| self.acquire_queues(queues.to_vec())),
+        );
+        let (_, acquired) = tokio::join!(commits, brokers);
+        !acquired.contains(&false)
+    }
+
+    /// Begins to read queues of one broker. Returns false if some have to be tried again.
+    async fn acquire_queues(self: &Arc<Self>, mut new: Vec<QueueRef>) -> bool {
         let wanted = new.len();
         new.retain(|queue| !self.leaving.lock().contains(queue));
         if self.mode == ConsumeMode::Orderly && self.broadcast.is_none() && !new.is_empty() {
-            let locked = self.lock(new.clone()).await.unwrap_or_default();
+            let locked = self.lock(new.clone()).await;
             new.retain(|queue| locked.contains(queue));
         }
         let mut taken = 0;

@@ -32,6 +32,8 @@ pub(super) enum SendTarget<'t> {
     Queue(&'t MessageQueue),
     /// Any queue of this broker, also for retries.
     Broker(&'t str),
+    /// The broker name of an order key's home. That broker takes the queue from the message.
+    Home(&'t str),
 }
 
 /// What a failed attempt means for the next one.
@@ -167,6 +169,13 @@ impl Producer {
                 return Err((Some(queue), failed.fatal_if_denied(has_alternative)));
             }
         };
+        if outgoing.is_half()
+            && let Err(reason) = self.check_capabilities(connection.address(), outgoing)
+        {
+            let failed =
+                if has_alternative { AttemptFailure::Retryable(reason) } else { AttemptFailure::Fatal(reason) };
+            return Err((Some(queue), failed));
+        }
         match self.exchange(&connection, outgoing, &queue, deadline).await {
             Ok(stored) => Ok(stored),
             Err(failed) => Err((Some(queue), failed.fatal_if_denied(has_alternative))),
@@ -240,12 +249,15 @@ impl Producer {
             }
             SendTarget::Key(key) => queue_selector::by_hash(queues, key).cloned(),
             SendTarget::Queue(queue) => Some(Arc::new(queue.clone())),
-            SendTarget::Broker(broker) => {
+            SendTarget::Broker(broker) | SendTarget::Home(broker) => {
                 let there = queues.iter().filter(|queue| queue.broker_name == broker).cloned().collect::<Vec<_>>();
                 queue_selector::round_robin(&there, route.next_index(), None, |_| true).cloned()
             }
         };
-        chosen.ok_or_else(|| RouteError::NoQueue { topic: route.topic().into(), used: "written to" })
+        chosen.ok_or_else(|| match target {
+            SendTarget::Home(broker) => RouteError::NoHome { topic: route.topic().into(), broker: broker.into() },
+            _ => RouteError::NoQueue { topic: route.topic().into(), used: "written to" },
+        })
     }
 
     /// Prepares the next attempt, for example with a fresh route.

@@ -20,6 +20,9 @@ use crate::remoting::{BackoffWaitPolicy, LingerPolicy};
 /// there.
 const DELAYS: [&str; 4] = [name::DELAY, name::TIMER_DELIVER_MS, name::TIMER_DELAY_MS, name::TIMER_DELAY_SEC];
 
+/// The limit of the broker, and the size of the column in `checkback_order`.
+const MAX_ORDER_KEY_BYTES: usize = 128;
+
 /// From this number of open transactions on, their requests wait for each other.
 const LINGER_MIN_TRANSACTIONS: usize = 24;
 /// The requests go when this fraction of the open transactions waits: one in four.
@@ -35,7 +38,7 @@ impl Producer {
     /// Fails as [`Producer::send`] does, but an attempt that may have been stored is never repeated. Further reasons
     /// are:
     /// * [`SendFailure::Invalid`]: the message has a delay.
-    /// * [`SendFailure::Unsupported`]: a property needs a capability that a broker of the topic lacks.
+    /// * [`SendFailure::Unsupported`]: a property needs a capability that the broker lacks.
     /// * [`SendFailure::NotDurable`]: the broker stored the message, but its disk or its slaves did not confirm it.
     pub async fn send_half(&self, message: Message) -> Result<HalfReceipt, SendError> {
         self.half(message, None).await
@@ -56,14 +59,14 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// [`SendFailure::Invalid`] if the message has a delay, or is invalid as for [`Producer::send`].
+    /// [`SendFailure::Invalid`] if the message has a delay, cannot be ordered, or is invalid as for [`Producer::send`].
     pub fn check_half(&self, message: &Message) -> Result<(), SendError> {
         let delay = DELAYS.into_iter().find(|delay| message.properties.get(delay).is_some());
         let checked = match delay {
             Some(delay) => {
                 Err(format!("a transactional message cannot have {delay}: delays and transactions do not mix"))
             }
-            None => message.check(self.0.options.max_message_bytes),
+            None => message.check(self.0.options.max_message_bytes).and_then(|()| check_order(message)),
         };
         let invalid =
             |reason| SendError::new(message.topic.clone(), ByteString::new(), 0, SendFailure::Invalid(reason));
@@ -73,14 +76,23 @@ impl Producer {
     async fn half(&self, mut message: Message, broker: Option<&str>) -> Result<HalfReceipt, SendError> {
         self.check_half(&message)?;
         let topic = message.topic.clone();
-        self.check_capabilities(&message).await?;
-        let order_key = message.properties.get(name::ORDER_KEY).cloned();
+        let home = message.properties.get(name::ORDER_HOME).cloned();
+        let target = match home.as_deref().and_then(|home| home.rsplit_once(':')) {
+            Some((broker, _)) => SendTarget::Home(broker),
+            None => broker.map_or(SendTarget::Any, SendTarget::Broker),
+        };
+        // Another instance may have chosen the broker from a newer route.
+        if let SendTarget::Home(broker) | SendTarget::Broker(broker) = target
+            && let Some(route) = self.inner().routes.known(&topic)
+            && route.writable.iter().all(|queue| queue.broker_name != broker)
+        {
+            drop(self.inner().routes.refresh(&topic).await);
+        }
         message.properties.set(name::TRANSACTION_PREPARED, "true");
         message.properties.set(name::PRODUCER_GROUP, self.0.group.clone());
         let mut outgoing = self.prepare_checked(message);
         outgoing.header.sys_flag |= sys_flag::TRANSACTION_PREPARED;
-        let (receipt, response) =
-            self.send_with_retries(&outgoing, SendTarget::for_half_message(broker, order_key.as_deref()), true).await?;
+        let (receipt, response) = self.send_with_retries(&outgoing, target, true).await?;
         let header: SendMessageResponse = response.header().expect("the receipt was made from it");
         if receipt.status != SendStatus::SendOk {
             return Err(outgoing.error(1, SendFailure::NotDurable(receipt.status)));
@@ -139,6 +151,18 @@ impl Producer {
         self.trace_end(half, verdict);
         Ok(())
     }
+}
+
+fn check_order(message: &Message) -> Result<(), String> {
+    let Some(key) = message.properties.get(name::ORDER_KEY) else { return Ok(()) };
+    if key.len() > MAX_ORDER_KEY_BYTES {
+        let bytes = key.len();
+        return Err(format!("the order key takes {bytes} bytes, the limit is {MAX_ORDER_KEY_BYTES}: use a hash of it"));
+    }
+    if message.properties.get(name::DELAY_FROM_COMMIT_MS).is_some() {
+        return Err("a message cannot have both a delay and a commit order: leave one of them out".into());
+    }
+    Ok(())
 }
 
 pub(super) fn end_command(half: &HalfReceipt, verdict: Verdict, from_check: bool) -> Command {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mq_client::{
     ClientError, ConsumeAction, ConsumeFrom, Filter, Message, MessageQueue, PullConsumer, PushConsumer,
-    PushConsumerBuilder, QueueOffset, ReceivedMessage,
+    PushConsumerBuilder, QueueOffset, ReceivedMessage, property,
 };
 use mq_test_support::eventually;
 use tokio::sync::Notify;
@@ -199,6 +199,69 @@ async fn orderly_consumers_repeat_a_failed_message_before_the_next_one() {
     seen.reach(12).await;
     assert_eq!(seen.all(), ["0.0", "1.0", "2.0", "3.0", "4.0", "4.1", "4.2", "5.0", "6.0", "7.0", "8.0", "9.0"]);
     consumer.expect("valid").shut_down().await;
+}
+
+/// Sends a message for each key to one queue. Its body is the key.
+async fn send_keys(producer: &mq_client::Producer, topic: &str, keys: &[&str]) {
+    for key in keys {
+        let message = Message::new(topic.to_owned(), (*key).to_owned()).tags("keyed");
+        // The hash of the empty text selects the first queue, however many there are.
+        producer.send_by_hash(message.property(property::SHARDING_KEY, *key), "").await.expect("stored");
+    }
+}
+
+#[tokio::test]
+async fn keys_of_one_queue_are_handled_at_the_same_time() {
+    let cluster = Cluster::start().await;
+    let producer = cluster.producer().await;
+    let topic = cluster.topic("keys", &producer).await;
+    send_keys(&producer, &topic, &["a", "a", "b", "b", "c"]).await;
+    let seen = HandlerLog::default();
+    let log = seen.clone();
+    let never_ends = move |batch: Vec<ReceivedMessage>| {
+        log.add(body(&batch[0]));
+        std::future::pending::<ConsumeAction>()
+    };
+    let builder = member(&cluster, &unique("g"), &topic, Filter::tags("keyed")).orderly(never_ends);
+    let _consumer = builder.options(|options| options.order_by_key = true).start().await.expect("valid");
+    seen.reach(3).await;
+    assert_eq!(seen.sorted(), ["a", "b", "c"]);
+}
+
+#[tokio::test]
+async fn stuck_keys_do_not_starve_a_healthy_one() {
+    let cluster = Cluster::start().await;
+    let producer = cluster.producer().await;
+    let topic = cluster.topic("stuck", &producer).await;
+    send_keys(&producer, &topic, &["a", "b", "c"]).await;
+    let seen = HandlerLog::default();
+    let log = seen.clone();
+    let hangs_in_retries = move |batch: Vec<ReceivedMessage>| {
+        let log = log.clone();
+        async move {
+            if body(&batch[0]) == "healthy" {
+                log.add("healthy");
+                return ConsumeAction::Ack;
+            }
+            if batch[0].reconsume_times > 0 {
+                std::future::pending::<()>().await;
+            }
+            ConsumeAction::RetryLater
+        }
+    };
+    let builder = member(&cluster, &unique("g"), &topic, Filter::tags("keyed")).options(|options| {
+        options.order_by_key = true;
+        options.orderly_pause = Duration::ZERO;
+        options.concurrency = 2;
+        // The healthy key gets further ahead than both limits.
+        options.flow.messages = 4;
+        options.flow.span = 4;
+        options.pull_batch = 1;
+    });
+    let consumer = builder.orderly(hangs_in_retries).start().await.expect("valid");
+    eventually("three stuck keys", async || consumer.stuck_keys().len() == 3).await;
+    send_keys(&producer, &topic, &["healthy"; 10]).await;
+    seen.reach(10).await;
 }
 
 #[tokio::test]

@@ -185,6 +185,25 @@ async fn unusable_lock_is_released_even_when_its_grant_was_lost() {
     consumer.shut_down().await;
 }
 
+#[tokio::test]
+async fn silent_broker_does_not_affect_the_locks_of_a_healthy_one() {
+    let silent = replica(Arc::new(AtomicBool::new(true)), silence).await;
+    let healthy = replica(Arc::default(), silence).await;
+    let names = ScriptedServer::name_server(&[("a", &silent), ("b", &healthy)]).await;
+    let consumer = PushConsumer::builder(&names.address)
+        .group("g")
+        .subscribe("T", Filter::all())
+        .client_options(|options| options.request_timeout = Duration::from_secs(1))
+        .options(|options| options.lock_interval = Duration::from_millis(50))
+        .orderly(|_: Vec<ReceivedMessage>| std::future::ready(ConsumeAction::Ack));
+    let consumer = consumer.start().await.expect("valid");
+    eventually("the healthy broker's queues", async || consumer.queues().len() == 2).await;
+    let locks = healthy.request_count(request::LOCK_BATCH_MQ);
+    eventually("a renewal", async || healthy.request_count(request::LOCK_BATCH_MQ) > locks).await;
+    consumer.shut_down().await;
+    eventually("the release", async || healthy.request_count(request::UNLOCK_BATCH_MQ) > 0).await;
+}
+
 /// Starts a broker whose queues end at 7 and have no committed offset. It rejects the first commit, and logs the
 /// commits and the pulls of topic `T`.
 async fn broker_that_rejects_the_first_commit(log: HandlerLog) -> ScriptedServer {

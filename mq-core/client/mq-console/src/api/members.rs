@@ -82,7 +82,7 @@ fn member(
 ) -> ConsumerGroupMember {
     let is_reachable = info.is_some();
     let (protocol, version) = connection.protocol_and_version();
-    let ConsumerRunningInfoBody { mq_table, properties, status_table, subscription_set } = info.unwrap_or_default();
+    let ConsumerRunningInfoBody { mq_table, properties, status_table, subscription_set, .. } = info.unwrap_or_default();
     // Members of one group may subscribe differently by mistake, so a member's own word counts.
     let subscriptions = if subscription_set.is_empty() {
         group.subscription_table.values().cloned().collect()

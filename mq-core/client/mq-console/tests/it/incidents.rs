@@ -38,7 +38,8 @@ async fn a_stuck_consumer_that_no_longer_pulls_goes_on_once_its_message_is_skipp
         console.send(key).await;
     }
     let handled = HandledBodies::default();
-    let _consumer = console.consumer(GROUP).orderly(handled.unless(|body| body == "unreadable")).start().await.unwrap();
+    let consumer = console.consumer(GROUP).options(|options| options.flow.messages = 1);
+    let _consumer = consumer.orderly(handled.unless(|body| body == "unreadable")).start().await.unwrap();
     skip_the_blocking_message(&console, 1, "unreadable").await;
     handled.wait_for("third").await;
     console.no_attention("stuck").await;

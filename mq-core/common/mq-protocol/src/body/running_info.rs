@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{QueueKey, Subscription};
-use crate::ids::UnixMillis;
+use super::{MessageQueue, QueueKey, Subscription};
+use crate::ids::{QueueOffset, UnixMillis};
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -14,6 +14,8 @@ pub struct ConsumerRunningInfoBody {
     pub properties: BTreeMap<String, String>,
     /// Keyed by topic.
     pub status_table: BTreeMap<String, ConsumeRates>,
+    /// The keys that are stuck longest, at most [`MAX_STUCK_KEYS`]. Apache's clients do not report them.
+    pub stuck_keys: Vec<StuckKey>,
     pub subscription_set: Vec<Subscription>,
 }
 
@@ -23,6 +25,26 @@ impl ConsumerRunningInfoBody {
     pub fn is_of_grpc_client(&self) -> bool {
         self.properties.get("protocol").is_some_and(|protocol| protocol == "grpc")
     }
+}
+
+/// A consumer reports at most this many stuck keys, so that its response stays small when all keys fail.
+pub const MAX_STUCK_KEYS: usize = 100;
+
+/// A key whose later messages wait in an orderly consumer, because the handler fails on its next one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckKey {
+    /// The order key. It is empty for messages without one, and if the consumer orders by queue.
+    pub key: String,
+    /// The queue of the failing message.
+    pub queue: MessageQueue,
+    /// The offset of the failing message.
+    pub offset: QueueOffset,
+    /// The number of failed attempts since this consumer began to read the queue.
+    pub attempts: u64,
+    /// When the first of these attempts failed, by the consumer's clock.
+    pub since: UnixMillis,
+    /// The error of the last attempt.
+    pub error: String,
 }
 
 /// The property of a [`ConsumerRunningInfoBody`] that contains an [`InboxStatus`] as JSON.

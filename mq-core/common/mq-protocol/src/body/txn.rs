@@ -179,6 +179,8 @@ impl TxnEvent {
     pub const ALREADY: &str = "already ";
     /// The start of `what` for a parking. The reason follows.
     pub const PARKED: &str = "parked: ";
+    /// The start of `what` if a later message of the same order key was committed first. That message follows.
+    pub const BY_SUCCESSOR: &str = "published by the commit of a successor, ";
 }
 
 /// TXN_CHECK (7003), TXN_RESOLVE (7004) and TXN_RESUME (7005): an operator's action on one half message.

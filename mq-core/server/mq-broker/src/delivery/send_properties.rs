@@ -31,12 +31,13 @@ pub(crate) struct ParsedSendProperties<'t> {
     pub(crate) came_from_timer: bool,
     pub(crate) priority: Option<u32>,
     pub(crate) lite_topic: Option<&'t str>,
-    /// Checkback's property of half messages: the key of a FIFO order.
-    pub(crate) order_key: Option<&'t str>,
-    pub(crate) delay_from_commit: Option<&'t str>,
-    /// True with any delay level or an order key. A priority does not count then.
-    pub(crate) has_level: bool,
     pub(crate) has_order_key: bool,
+    /// The queue of the order key, as `BROKER_NAME:QUEUE_ID`.
+    pub(crate) order_home: Option<&'t str>,
+    pub(crate) delay_from_commit: Option<&'t str>,
+    /// True with any delay level or a sharding key. A priority does not count then.
+    pub(crate) has_level: bool,
+    pub(crate) has_sharding_key: bool,
     /// The client that waits for a reply to this message (`REPLY_TO_CLIENT`). The reply names it, too.
     pub(crate) requester: Option<&'t str>,
     /// The topic from which a retried message or a dead letter came.
@@ -59,14 +60,15 @@ impl<'t> ParsedSendProperties<'t> {
             match key {
                 name::UNIQ_KEY => options.unique_key = Some(value),
                 name::DELAY => (options.delay_level, options.has_level) = (value.parse().unwrap_or(0), true),
-                name::SHARDING_KEY => options.has_order_key = true,
+                name::SHARDING_KEY => options.has_sharding_key = true,
                 name::PRIORITY => options.priority = value.parse().ok(),
                 name::LITE_TOPIC => options.lite_topic = Some(value),
                 name::TIMER_OUT_MS => options.came_from_timer = true,
                 name::TIMER_DELETE_KEY => options.is_recall = true,
                 name::TRANSACTION_PREPARED => options.transactional = value.eq_ignore_ascii_case("true"),
                 name::CHECKER_GROUP => options.has_checker_group = true,
-                name::ORDER_KEY => options.order_key = Some(value),
+                name::ORDER_KEY => options.has_order_key = true,
+                name::ORDER_HOME => options.order_home = Some(value),
                 name::DELAY_FROM_COMMIT_MS => options.delay_from_commit = Some(value),
                 name::REPLY_TO_CLIENT => options.requester = Some(value),
                 name::RETRY_TOPIC => options.retry_topic = options.retry_topic.or(Some(value)),
@@ -86,7 +88,7 @@ impl<'t> ParsedSendProperties<'t> {
 
     /// Returns the priority, unless the message asks for another kind of delivery.
     pub(crate) fn effective_priority(&self) -> Option<u32> {
-        let plain = !self.transactional && !self.has_level && self.time.is_none() && !self.has_order_key;
+        let plain = !self.transactional && !self.has_level && self.time.is_none() && !self.has_sharding_key;
         self.priority.filter(|_| plain)
     }
 }

@@ -23,7 +23,7 @@ use crate::tables::topics::TopicTable;
 
 /// What this broker offers beyond Apache's, for the SDK.
 const CAPABILITIES: &str = "end-transaction-answer,checkback-topics,first-verdict,shared-verdict,delay-from-commit,\
-                            commit-order,max-checks";
+                            predecessors,max-checks";
 
 #[derive(Clone, Debug)]
 pub struct HeartbeatRequest {

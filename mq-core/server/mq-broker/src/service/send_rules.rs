@@ -81,6 +81,11 @@ fn check_message(
             "a message with CHECKBACK_CHECKER_GROUP needs TRAN_MSG=true, or it would be published before its commit",
         ));
     }
+    if options.has_order_key && !options.transactional && !topic::is_retry(send.topic) {
+        return Err(BrokerError::invalid_message(
+            "only a transactional message has a commit order: publish it in a transaction, or remove CHECKBACK_ORDER_KEY",
+        ));
+    }
     if let Some(name) = options.lite_topic {
         broker.delivery.lite.admit_send(&target.topic, name)?;
     }
@@ -98,7 +103,14 @@ fn target(broker: &Broker, send: &SendRequest<'_>) -> Result<SendTarget, BrokerE
         None => run_blocking(|| create_topic(broker, send)),
     })?;
     let queues = config.read_queue_nums.max(config.write_queue_nums);
-    if let Some(QueueId(requested)) = send.queue_id
+    let options = &send.properties.options;
+    let queue_id = match options.order_home {
+        Some(home) if options.transactional && !topic::is_retry(send.topic) => {
+            Some(home_queue(home, &broker.settings.config.broker_name, &config)?)
+        }
+        _ => send.queue_id,
+    };
+    if let Some(QueueId(requested)) = queue_id
         && requested >= queues
     {
         return Err(BrokerError::no_such_queue(send.topic, requested.cast_signed(), queues));
@@ -109,8 +121,29 @@ fn target(broker: &Broker, send: &SendRequest<'_>) -> Result<SendTarget, BrokerE
         return Ok(SendTarget { is_new, ..target });
     }
     let last_queue = config.write_queue_nums.saturating_sub(1);
-    let queue_id = send.queue_id.unwrap_or_else(|| QueueId(fastrand::u32(0..=last_queue)));
+    let queue_id = queue_id.unwrap_or_else(|| QueueId(fastrand::u32(0..=last_queue)));
     Ok(SendTarget { topic: send.topic.clone(), queue_id, last_queue, dead_letter: false, is_new })
+}
+
+/// Returns the queue that the home of an order key names. It must be on this broker, writable and readable.
+fn home_queue(home: &str, broker_name: &str, config: &TopicConfig) -> Result<QueueId, BrokerError> {
+    let parsed = home.rsplit_once(':').and_then(|(name, queue)| Some((name, queue.parse::<u32>().ok()?)));
+    let Some((name, queue)) = parsed else {
+        return Err(BrokerError::invalid_message("the property CHECKBACK_HOME must be BROKER_NAME:QUEUE_ID"));
+    };
+    if name != broker_name {
+        return Err(BrokerError::invalid_message(format!(
+            "the home of the order key is on {name:.127}, and this is {broker_name}: send the message there"
+        )));
+    }
+    if queue >= config.read_queue_nums.min(config.write_queue_nums) {
+        return Err(BrokerError::invalid_message(format!(
+            "the home of the order key is queue {queue}, which topic {} no longer has on {broker_name}: restore the \
+             queue, or let consumers drain it and delete the rows of checkback_order with that home",
+            config.topic_name
+        )));
+    }
+    Ok(QueueId(queue))
 }
 
 /// Returns where a send to the retry topic of `group` goes instead. `None`: it stays there.
@@ -172,9 +205,6 @@ fn prepare_one(
     let delivery = DeliveryTiming::new(options, attempt, &broker.settings.config.delay_levels);
     if delivery == DeliveryTiming::AtCommit {
         check_half(broker, options)?;
-        if let Some(key) = options.order_key {
-            target.queue_id = QueueId(crc32fast::hash(key.as_bytes()) % (target.last_queue + 1));
-        }
     }
     let waits = delay_queue(broker, delivery, options.is_recall)?;
     let slot = waits.and_then(|queue| queue.slot);

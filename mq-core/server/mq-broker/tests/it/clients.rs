@@ -84,7 +84,7 @@ async fn heartbeat_response_lists_the_brokers_capabilities() {
         assert_eq!(header.supports_v2, Some(true));
         assert_eq!(header.subscription_changed, Some(changed), "{what}");
         let capabilities = header.capabilities.unwrap_or_default();
-        for capability in ["first-verdict", "shared-verdict", "delay-from-commit", "commit-order", "max-checks"] {
+        for capability in ["first-verdict", "shared-verdict", "delay-from-commit", "predecessors", "max-checks"] {
             assert!(capabilities.split(',').any(|known| known == capability), "{capability}: {capabilities}");
         }
     }

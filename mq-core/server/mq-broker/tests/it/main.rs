@@ -11,6 +11,7 @@ mod busy_peers;
 mod checkers;
 mod clients;
 mod clocks;
+mod commit_order;
 mod consumer_control;
 mod consumer_offsets;
 mod damage;

@@ -272,7 +272,6 @@ async fn a_delay_begins_at_the_commit() {
 async fn consumers_get_no_property_that_would_control_a_forwarded_message() {
     for (property, value) in [
         ("CHECKBACK_DELAY_MS", "15000"),
-        ("CHECKBACK_ORDER_KEY", "account"),
         ("CHECKBACK_MAX_CHECKS", "1"),
         ("CHECKBACK_DATABASE", "orders"),
         ("CHECKBACK_DELAYED_SINCE_MS", "1"),
@@ -289,36 +288,6 @@ async fn consumers_get_no_property_that_would_control_a_forwarded_message() {
         assert_eq!((message.property(property), message.property("own")), (None, Some("1")), "{property}");
         broker.stop().await.unwrap();
     }
-}
-
-#[tokio::test]
-async fn messages_of_an_order_key_stand_in_one_queue_in_the_order_of_their_commits() {
-    let broker = BrokerEnv::new().start().await;
-    let mut client = broker.connect().await;
-    let mut sent = Vec::new();
-    for n in 0..12 {
-        let key = format!("K{n}");
-        let order = if n % 2 == 0 { "customer-1" } else { "customer-2" };
-        sent.push(
-            client
-                .send(SendBuilder::to("FIFO").half(&key).property("CHECKBACK_ORDER_KEY", order).body(key.clone()))
-                .await,
-        );
-    }
-    let queues: Vec<_> = sent.iter().map(|sent| sent.queue_id.0).collect();
-    assert!((0..12).all(|n| queues[n] == queues[n % 2]), "{queues:?}");
-    let commits = [4, 0, 10, 2, 8, 6];
-    for n in commits {
-        assert_eq!(client.call(end(&sent[n], GROUP, TRANSACTION_COMMIT)).await.code, response::SUCCESS);
-    }
-    let stored = client.pull(PullBuilder::new("FIFO", queues[0], 0)).await;
-    let bodies: Vec<_> =
-        stored.iter().map(|stored| String::from_utf8_lossy(&stored.message.body).into_owned()).collect();
-    assert_eq!(bodies, commits.map(|n| format!("K{n}")));
-    let both =
-        SendBuilder::to("FIFO").half("K99").property("CHECKBACK_ORDER_KEY", "k").property("CHECKBACK_DELAY_MS", "5");
-    assert_eq!(client.call(both.command()).await.code, response::MESSAGE_ILLEGAL);
-    broker.stop().await.unwrap();
 }
 
 #[tokio::test]

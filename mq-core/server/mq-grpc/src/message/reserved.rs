@@ -26,5 +26,13 @@ pub(crate) fn is_reserved(key: &str) -> bool {
 
 /// Returns true for the properties of the SQL contract. A half message that names its checker group may have them.
 pub(crate) fn is_contract_property(key: &str) -> bool {
-    matches!(key, name::CHECKER_GROUP | name::SDK_TRANSACTION | name::SDK_DATABASE)
+    matches!(
+        key,
+        name::CHECKER_GROUP
+            | name::SDK_TRANSACTION
+            | name::SDK_DATABASE
+            | name::ORDER_KEY
+            | name::ORDER_AFTER
+            | name::ORDER_HOME
+    )
 }

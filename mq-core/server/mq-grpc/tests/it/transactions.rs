@@ -231,3 +231,13 @@ async fn only_a_half_message_may_name_a_checker_group() {
     let response = send(&mut client, vec![message_for_checker("orders", MessageType::Normal)]).await;
     assert_eq!(code(&response.status), Code::IllegalMessagePropertyKey);
 }
+
+#[tokio::test]
+async fn half_message_for_a_checker_may_be_ordered() {
+    let (cluster, _) = start(15).await;
+    let mut client = cluster.client("p").await;
+    let mut half = message_for_checker("orders", MessageType::Transaction);
+    let order = [("CHECKBACK_ORDER_KEY", "k"), ("CHECKBACK_AFTER", "0"), ("CHECKBACK_HOME", "broker-a:0")];
+    half.user_properties.extend(order.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    assert_eq!(code(&send(&mut client, vec![half]).await.status), Code::Ok);
+}

@@ -71,6 +71,8 @@ pub(super) enum GroupSubcommand {
         #[arg(long)]
         client: Option<String>,
     },
+    /// Lists the keys on which the group's ordered Rust consumers fail, with the last error.
+    Stuck { group: String },
     /// Shows the group's settings on each broker.
     Show { group: String },
     /// Creates or changes the groups of a file on every broker. The file is a JSON list, as for `mqadmin updateSubGroupList`.
@@ -143,6 +145,7 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
         GroupSubcommand::Dead => health::dead_letters(admin).await,
         GroupSubcommand::Clients { group } => clients(admin, group).await,
         GroupSubcommand::Status { group, client } => status::table(admin, group, client.as_deref()).await,
+        GroupSubcommand::Stuck { group } => status::stuck_keys(admin, group).await,
         GroupSubcommand::Show { group } => show(admin, group).await,
         GroupSubcommand::Import { file } => {
             let groups: Vec<SubscriptionGroupConfig> = read_json(file)?;

@@ -1,11 +1,11 @@
-//! `mq admin group status`: what a group's consumers report about themselves.
+//! `mq admin group status` and `mq admin group stuck`: what a group's consumers report about themselves.
 
 use anyhow::{Result, bail};
 use mq_admin::Admin;
-use mq_protocol::body::ConsumerRunningInfoBody;
+use mq_protocol::body::{ConsumerRunningInfoBody, MAX_STUCK_KEYS};
 use serde_json::Value;
 
-use super::{OutputTable, groups};
+use super::{OutputTable, groups, timestamp};
 
 /// Returns a row for each consumer and topic. It is empty for a gRPC consumer, and for one that does not respond.
 pub(super) async fn table(admin: &Admin, group: &str, wanted: Option<&str>) -> Result<OutputTable> {
@@ -47,6 +47,44 @@ pub(super) async fn table(admin: &Admin, group: &str, wanted: Option<&str>) -> R
         }
     }
     Ok(table.remark(remark))
+}
+
+/// Returns a row for each stuck key. The command fails if a consumer does not respond, because keys may be missing.
+pub(super) async fn stuck_keys(admin: &Admin, group: &str) -> Result<OutputTable> {
+    let columns = ["key", "topic", "broker", "queue", "offset", "attempts", "since", "client", "error"];
+    let mut table = OutputTable::new(&columns).times(&["since"]).prose(&["error"]).optional(&["client"]);
+    let members = admin.members(group).await?;
+    if members.is_empty() {
+        return Ok(table.remark(groups::offline_remark(admin, group).await?));
+    }
+    let mut failures = Vec::new();
+    for (client, master) in members {
+        let keys = match admin.running_info(&master, group, &client).await {
+            Ok(info) => info.stuck_keys,
+            Err(error) => {
+                failures.push(format!("{client} did not report its keys: {error}"));
+                continue;
+            }
+        };
+        if keys.len() >= MAX_STUCK_KEYS {
+            table =
+                table.remark(format!("each consumer reports only the {MAX_STUCK_KEYS} keys that are stuck longest"));
+        }
+        for stuck in keys {
+            table.row([
+                stuck.key.into(),
+                stuck.queue.topic.into(),
+                stuck.queue.broker_name.into(),
+                stuck.queue.queue_id.into(),
+                stuck.offset.0.into(),
+                stuck.attempts.into(),
+                timestamp::format(stuck.since),
+                client.as_str().into(),
+                stuck.error.into(),
+            ]);
+        }
+    }
+    Ok(table.failures(failures))
 }
 
 fn empty_row(client: &str, topic: Value) -> Vec<Value> {

@@ -347,9 +347,10 @@ fn groups(cli: &AdminCli, runtime: &tokio::runtime::Runtime) {
     let status = cli.json("group status packers");
     let row = status.as_array().expect("rows").iter().find(|row| row["topic"] == "orders").expect("listed");
     assert_eq!((&row["queues"], &row["failed_in_an_hour"]), (&json!(2), &json!(0)));
+    assert_eq!(cli.json("group stuck packers"), json!([]));
     assert!(cli.expect_error("group status packers --client nobody").contains("nobody is not connected"));
     runtime.block_on(consumer.shut_down());
-    for words in ["group clients packers", "group status packers"] {
+    for words in ["group clients packers", "group status packers", "group stuck packers"] {
         assert_eq!(cli.json(words), json!([]));
         let (_, _, remark) = cli.run(words);
         assert!(remark.contains("group packers is offline: none of its consumers is connected"), "{words}: {remark}");

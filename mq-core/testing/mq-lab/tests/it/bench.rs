@@ -26,3 +26,19 @@ fn builds_are_compared_on_both_protocols_without_leaving_files() {
     }
     assert_eq!(directory.path().read_dir().expect("readable").count(), 0);
 }
+
+#[test]
+fn commit_order_is_measured_against_its_goals() {
+    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
+    let mq = mq_binary().expect("mq builds");
+    let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
+        .args(["bench", "txn", "--only", "commit-order", "--runs", "1", "--seconds", "2", "--warmup", "0"])
+        .args(["--workers", "4", "--dir"])
+        .arg(directory.path())
+        .env("MQ_BIN", mq.as_os_str())
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("it starts");
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(table.matches("at least").count(), 3, "{table}");
+}

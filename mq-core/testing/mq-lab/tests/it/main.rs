@@ -15,6 +15,7 @@ mod group;
 mod group_tools;
 mod grpc_clients;
 mod kill;
+mod ledger;
 mod monitoring;
 mod mqadmin;
 mod mutants;

@@ -28,7 +28,11 @@ impl ExplanationBuilder<'_> {
         match state_of(half, is_published) {
             Some(TxnState::Committed) => {
                 let at = committed_at(half, visible, delayed).unwrap_or(last);
-                self.step(id, at, Stage::Verdict, source, "committed");
+                let what = match half.events(is_by_successor).last() {
+                    Some(event) => format!("committed: {}", event.what),
+                    None => "committed".to_owned(),
+                };
+                self.step(id, at, Stage::Verdict, source, what);
                 // The broker reports a commit before the message is on disk and on its replicas.
                 if !is_published && self.now.since(at) <= MAX_DELIVERY_DELAY {
                     let what = format!("it is being published to {topic}");
@@ -72,8 +76,9 @@ impl ExplanationBuilder<'_> {
         let history = half.shown.as_ref().map_or(&[][..], |shown| &shown.history);
         let decider = if is_for_checker(half) { ", whose checker gives the verdict" } else { "" };
         let what = format!(
-            "half message {} for {topic} stored on {broker} by producer group {group}{part}{decider}",
-            half.half
+            "half message {} for {topic} stored on {broker} by producer group {group}{part}{decider}{}",
+            half.half,
+            position_in_order(half)
         );
         self.step(id, half.stored_at, Stage::Half, StepSource::Log, what);
         self.by_client(history.iter().find(|event| event.what == TxnEvent::SENT).and_then(client));
@@ -93,7 +98,7 @@ impl ExplanationBuilder<'_> {
         }
         let events =
             history.iter().filter(|event| event.what != TxnEvent::SENT && !event.what.starts_with(TxnEvent::PARKED));
-        let events: Vec<&TxnEvent> = events.collect();
+        let events: Vec<&TxnEvent> = events.filter(|event| !is_by_successor(event)).collect();
         for alike in events.chunk_by(|one, next| (&one.what, &one.by) == (&next.what, &next.by)) {
             let times = if alike.len() > 1 { format!(", {} times since", alike.len()) } else { String::new() };
             let actor = actor(alike[0], group).map(|actor| format!("{actor} ")).unwrap_or_default();
@@ -202,7 +207,11 @@ impl ExplanationBuilder<'_> {
         let settle = format!("or settle it: `mq admin txn resolve {number} commit|rollback`");
         if let Some(event) = response.filter(|event| is_incomplete(event)) {
             let why = format!("{so_far}: producer group {group} {}{next}", event.what);
-            let fix = format!("send what is missing, or `mq admin txn resolve {number} rollback`");
+            let fix = if half.order_key.is_some() {
+                format!("remove that cause, then `mq admin txn check {number}`")
+            } else {
+                format!("send what is missing, or `mq admin txn resolve {number} rollback`")
+            };
             self.add_missing(id, Stage::Verdict, why, fix);
         } else if half.producers == 0 {
             let why = format!("{so_far}: producer group {group} has no client online{next}");
@@ -231,6 +240,19 @@ impl ExplanationBuilder<'_> {
     }
 }
 
+/// Describes the order key and the predecessor of an ordered message, as the end of a sentence.
+fn position_in_order(half: &TransactionFacts) -> String {
+    let (Some(key), Some(own)) = (&half.order_key, &half.sdk_transaction) else { return String::new() };
+    match &half.predecessor {
+        Some(predecessor) => format!("; for order key {key}, its transaction {own} follows {predecessor}"),
+        None => format!("; for order key {key}, its transaction {own} is the first"),
+    }
+}
+
+fn is_by_successor(event: &TxnEvent) -> bool {
+    event.what.starts_with(TxnEvent::BY_SUCCESSOR)
+}
+
 fn is_for_checker(half: &TransactionFacts) -> bool {
     half.shown.as_ref().is_some_and(|shown| shown.half.for_checker)
 }
@@ -252,7 +274,7 @@ fn is_rejection(event: &TxnEvent) -> bool {
     event.what.starts_with(TxnEvent::VERDICT) && event.what.contains(TxnEvent::REJECTED) && !is_by_operator(event)
 }
 
-/// Says whether the event is a verdict that was rejected because messages of the transaction are missing.
+/// Says whether the event is a verdict that was rejected because a part, a predecessor or a queue is missing.
 fn is_incomplete(event: &TxnEvent) -> bool {
     is_rejection(event) && !event.what.contains(TxnEvent::ALREADY)
 }

@@ -18,7 +18,8 @@ const MESSAGES: &str = "messages";
 pub(crate) const TRANSACTIONS: &str = "transactions";
 const KILLS: usize = 5;
 /// No half message is parked, however long its producer is unreachable.
-const QUICK_CHECKS: &str = "transactionTimeOut=500\ntransactionCheckInterval=500\ntransactionCheckMax=1000\n";
+pub(crate) const QUICK_CHECKS: &str =
+    "transactionTimeOut=500\ntransactionCheckInterval=500\ntransactionCheckMax=1000\n";
 
 pub(crate) fn start(more: &str) -> ReplicaGroup {
     let configuration = &format!("{SMALL_FILES}{QUICK_CHECKS}{more}");

@@ -30,6 +30,8 @@ pub(crate) struct AuditedLogContents {
     /// Committed messages that wait for their delivery time.
     pub(crate) waiting: BTreeMap<String, StoredMessage>,
     parked: BTreeMap<String, u32>,
+    /// For the position of each parked copy, that of its half message.
+    parked_from: BTreeMap<LogOffset, LogOffset>,
     /// Half messages that have an OP record.
     ended: BTreeSet<u64>,
 }
@@ -47,7 +49,7 @@ pub(crate) fn check_key(record: &StoredMessage) -> String {
     transaction_of(record).map_or_else(|| id_of(record), |id| id.to_string())
 }
 
-fn order_of(record: &StoredMessage) -> String {
+pub(crate) fn order_of(record: &StoredMessage) -> String {
     record.message.property("KEYS").unwrap_or_default().to_owned()
 }
 
@@ -94,7 +96,10 @@ impl Simulator {
                         view.ended.insert(half);
                     }
                 }
-                topic::CHECK_MAX_TIME => *view.parked.entry(id_of(&record)).or_default() += 1,
+                topic::CHECK_MAX_TIME => {
+                    *view.parked.entry(id_of(&record)).or_default() += 1;
+                    view.parked_from.insert(record.log_offset, record.message.prepared_transaction_offset);
+                }
                 topic::TIMER => {
                     let id = id_of(&record);
                     if view.waiting.insert(id.clone(), record).is_some() {
@@ -130,7 +135,11 @@ impl Simulator {
             if before.is_some() && before != outcome {
                 self.violation("T2", &format!("{id}: {before:?} became {outcome:?}"));
             }
-            let acknowledged = self.facts.acknowledged_outcomes.get(&id).copied();
+            let acknowledged = match self.facts.acknowledged_outcomes.get(&id).copied() {
+                // The half message stays parked when a successor publishes its copy.
+                Some(Outcome::Committed) if outcome == Some(Outcome::Parked) && copies > 0 => None,
+                acknowledged => acknowledged,
+            };
             if outcome.is_some() && acknowledged.is_some() && acknowledged != outcome && resumed == 0 {
                 self.violation("T2", &format!("{id} was acknowledged as {acknowledged:?} and is {outcome:?}"));
             }
@@ -179,7 +188,8 @@ impl Simulator {
         let packets = self.packets.committed();
         for record in view.committed().filter(|record| record.log_offset < durable) {
             let database = if is_from_handler(record) { &packets } else { &orders };
-            let position = record.message.prepared_transaction_offset;
+            let source = record.message.prepared_transaction_offset;
+            let position = view.parked_from.get(&source).copied().unwrap_or(source);
             let id = id_of(record);
             let half = view.half_messages.values().find(|half| half.log_offset == position && id_of(half) == id);
             if let Some((_, of)) = half.and_then(|half| half.message.property(PART)?.split_once('/')) {
@@ -219,19 +229,9 @@ impl Simulator {
                 );
             }
         }
-        let ordered_halves = view.half_messages.values().filter(|half| half.message.property(ORDER_KEY).is_some());
-        let ordered_ids: BTreeSet<_> = ordered_halves.map(id_of).collect();
-        let mut in_order: Vec<_> =
-            view.visible.values().flatten().filter(|it| ordered_ids.contains(&id_of(it))).collect();
-        in_order.sort_by_key(|record| record.queue_offset);
-        let position =
-            |record: &&StoredMessage| self.facts.features.committed.iter().position(|id| *id == id_of(record));
-        let positions: Vec<_> = in_order.iter().filter_map(position).collect();
-        if !positions.is_sorted() {
-            self.violation("O", &format!("committed as {:?}, visible as {positions:?}", self.facts.features.committed));
-        }
-        let waiting = &self.orders.committed().waiting;
-        if let Some((id, _)) = waiting.iter().find(|(_, (_, properties))| properties.contains(ORDER_KEY)) {
+        let orders = self.orders.committed();
+        self.audit_commit_order(view, &orders.rows_in_commit_order);
+        if let Some((id, _)) = orders.waiting.iter().find(|(_, (_, properties))| properties.contains(ORDER_KEY)) {
             self.violation("O", &format!("{id} waits in the outbox, and those behind it do not"));
         }
         let mut published: BTreeMap<(&str, String), Vec<&StoredMessage>> = BTreeMap::new();
@@ -308,8 +308,11 @@ impl Simulator {
             let database = if is_from_handler(record) { &self.packets } else { &self.orders };
             let is_forgotten = transaction.is_some_and(|id| database.committed().has_forgotten(id));
             let is_parked = outcome == Outcome::Parked;
-            // Besides orphans, only a transaction whose marker is gone may be parked. One that stays open for long may not.
-            if is_orphan && !is_parked || is_parked && !is_orphan && !is_forgotten {
+            let may_have_lost_commits = self.plan.workload == WorkloadKind::CommitOrder
+                && transaction.is_some_and(|id| database.committed().markers.get(&id) == Some(&true));
+            // A transaction that only stays open for long must not be parked.
+            let may_be_parked = is_orphan || is_forgotten || may_have_lost_commits;
+            if is_orphan && !is_parked || is_parked && !may_be_parked {
                 self.violation("T5", &format!("{id} ended {outcome}, orphan: {is_orphan}"));
             }
             if is_parked && record.message.property(name::REAL_TOPIC) != Some(PACKETS) {

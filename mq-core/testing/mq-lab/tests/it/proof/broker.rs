@@ -13,7 +13,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 use txn_coordinator::{
     CheckSendResult, CheckSettingsAndLimits, Coordinator, CoordinatorOptions, DueCheck, EndError, EndRequest,
-    EndResponse, HalfOffset, Outcome, StoredHalf, Verdict, VerdictEffect, VerdictRejection, followers, make_half,
+    EndResponse, HalfOffset, StoredHalf, Verdict, VerdictEffect, VerdictRejection, followers, make_half,
 };
 
 use super::audit::{AuditedLogContents, check_key};
@@ -257,6 +257,10 @@ impl Simulator {
         half: &HalfReceipt,
         client_verdict: ClientVerdict,
     ) -> Result<Result<(), RequestFailure>, ProcessKilledError> {
+        if self.facts.loses_commits && client_verdict == ClientVerdict::Commit {
+            self.note(format!("the commit of {} is lost", half.message_id));
+            return Ok(Err(RequestFailure::Lost));
+        }
         let verdict = match client_verdict {
             ClientVerdict::Commit => Verdict::Commit,
             ClientVerdict::Rollback => Verdict::Rollback,
@@ -339,9 +343,6 @@ impl Simulator {
     fn record_response(&mut self, request: &EndRequest, effect: VerdictEffect) {
         let (VerdictEffect::Decided(outcome) | VerdictEffect::Repeated(outcome)) = effect else { return };
         let id = request.transaction_id.as_deref().unwrap_or_default().to_owned();
-        if effect == VerdictEffect::Decided(Outcome::Committed) {
-            self.facts.features.committed.push(id.clone());
-        }
         let first = *self.facts.acknowledged_outcomes.entry(id.clone()).or_insert(outcome);
         if first != outcome {
             self.violation("T2", &format!("{id} was acknowledged as {first}, then as {outcome}"));

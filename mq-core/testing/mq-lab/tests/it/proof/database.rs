@@ -35,6 +35,8 @@ pub(crate) struct CommittedDatabaseSnapshot {
     version: Option<i64>,
     /// The keys of the user's rows.
     pub(crate) rows: BTreeSet<String>,
+    /// The same keys by their rowids. SQLite has one writer at a time, so that is the order of the commits.
+    pub(crate) rows_in_commit_order: Vec<String>,
     /// Markers of older transactions may have been cleaned.
     pub(crate) horizon: UnixMillis,
     /// True for the transaction's own marker, false for a tombstone.
@@ -130,7 +132,8 @@ impl CommittedDatabaseSnapshot {
         if version == self.version {
             return Ok(());
         }
-        let rows: Vec<String> = sqlx::query_scalar("SELECT key FROM effects").fetch_all(&mut *reader).await?;
+        let rows: Vec<String> =
+            sqlx::query_scalar("SELECT key FROM effects ORDER BY rowid").fetch_all(&mut *reader).await?;
         let markers: Vec<(Vec<u8>, bool)> =
             sqlx::query_as("SELECT tx_id, state = 1 FROM checkback_marker").fetch_all(&mut *reader).await?;
         let cleaned: Option<i64> =
@@ -148,7 +151,8 @@ impl CommittedDatabaseSnapshot {
         *self = Self {
             version,
             horizon,
-            rows: rows.into_iter().collect(),
+            rows: rows.iter().cloned().collect(),
+            rows_in_commit_order: rows,
             markers: markers.into_iter().filter_map(id).collect(),
             waiting: waiting.into_iter().filter_map(message).collect(),
         };

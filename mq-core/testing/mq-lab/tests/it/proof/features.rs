@@ -39,13 +39,11 @@ pub(crate) struct TxnScenarioState {
     pub(crate) broker_is_unreachable: bool,
     /// The next order is delayed between its half message and its begin.
     is_slow: bool,
-    /// Another caller's order, which overtakes the next one between its half message and its begin.
+    /// Another caller's order, which overtakes the next one before its begin.
     overtakes: Option<String>,
     /// The half message whose END arrives together with the next one.
     pub(crate) next_end_is_unread: Option<String>,
     pub(crate) unread: Vec<EndRequest>,
-    /// Messages that were committed, in the order in which their verdicts came.
-    pub(crate) committed: Vec<String>,
     /// When the rows of an order were committed.
     pub(crate) paid_at: BTreeMap<String, UnixMillis>,
     /// The contents of an outbox when its relay read it.
@@ -77,8 +75,8 @@ pub(crate) fn due(record: &StoredMessage) -> Option<UnixMillis> {
 impl Simulator {
     pub(crate) async fn features_round(&mut self, round: u32) {
         let order = |what: &str| format!("order-{round}-{what}");
-        self.facts.features.overtakes = Some(order("second"));
-        self.submit_order(order("first"), TransactionScenario::PaysInOrder).await;
+        self.facts.features.overtakes = Some(order("second@x"));
+        self.submit_order(order("first@x"), TransactionScenario::Pays).await;
         self.facts.features.overtakes = None;
         self.consume().await;
         self.facts.features.is_slow = true;
@@ -89,7 +87,7 @@ impl Simulator {
         self.submit_order(order("away-1"), TransactionScenario::Pays).await;
         self.submit_order(order("away-2"), TransactionScenario::CallerCommits).await;
         self.submit_order(order("away-3"), TransactionScenario::Pays).await;
-        self.submit_order(order("away-4"), TransactionScenario::PaysInOrder).await;
+        self.submit_order(order("away-4@x"), TransactionScenario::Pays).await;
         self.facts.features.broker_is_unreachable = false;
         self.pass_time(Duration::from_secs(2)).await;
         self.submit_order(order("back"), TransactionScenario::Pays).await;
@@ -108,7 +106,7 @@ impl Simulator {
         self.clean().await;
     }
 
-    /// Runs between the half message and the begin. Either time passes, or another caller is faster, and its END waits
+    /// Runs before a transaction begins. Either time passes, or another caller is faster, and its END waits
     /// in the broker's socket until the next one arrives.
     pub(crate) async fn before_begin(&mut self) {
         if std::mem::take(&mut self.facts.features.is_slow) {
@@ -117,7 +115,7 @@ impl Simulator {
         let Some(second) = self.facts.features.overtakes.take() else { return };
         let first = std::mem::replace(&mut self.facts.order, second.clone());
         self.facts.features.next_end_is_unread = Some(format!("m{:04}", self.facts.messages + 1));
-        self.place_order(&second, TransactionScenario::PaysInOrder).await;
+        self.place_order(&second, TransactionScenario::Pays).await;
         self.facts.features.next_end_is_unread = None;
         self.facts.order = first;
     }

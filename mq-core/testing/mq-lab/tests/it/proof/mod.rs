@@ -8,6 +8,7 @@
 
 mod audit;
 mod broker;
+mod commit_order;
 mod consumer;
 mod database;
 mod features;

@@ -12,7 +12,7 @@ use super::simulator::Producer;
 /// What a caller does in its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionScenario {
-    /// Pays in a transaction from `begin_with`, as the next five do.
+    /// Pays in a transaction from `begin_with`, as the next four do.
     Pays,
     /// Pays with several messages under one verdict.
     PaysInParts,
@@ -22,8 +22,6 @@ pub(crate) enum TransactionScenario {
     BeginsAnew,
     /// Pays with a message that is delivered a while after the commit.
     PaysLater,
-    /// Pays with a message that keeps the order of commits.
-    PaysInOrder,
     /// Publishes twice in a transaction from `begin`, each time after a row.
     PublishesTwice,
     /// Publishes in a transaction from `begin`, and rolls back before the half message is stored.
@@ -71,6 +69,14 @@ fn declined() -> OrderResult {
     Err(OrderFailure::RolledBack("declined".to_owned()))
 }
 
+/// Returns the order key of a row's message. The name of an order lists one letter for each of its messages after an `@`,
+/// so `order@xyx#2` has the key `y`. A row without a number has the first key.
+pub(crate) fn order_key(row: &str) -> Option<char> {
+    let (_, keys) = row.split_once('@')?;
+    let number: usize = keys.split_once('#').and_then(|(_, number)| number.parse().ok()).unwrap_or(1);
+    keys.chars().nth(number - 1)
+}
+
 impl TransactionScenario {
     /// The keys of the rows that it means to commit. Each row has a message with the same key.
     pub(crate) fn keys(self, order: &str) -> Vec<String> {
@@ -84,22 +90,18 @@ impl TransactionScenario {
 
     fn message(self, key: &str) -> Message {
         let message = Message::new(TOPIC, format!("{key:?}")).key(key);
-        match self {
-            Self::PaysLater => message.delay_from_commit(DELAY),
-            Self::PaysInOrder => message.in_commit_order("orders"),
-            _ => message,
+        if let Some(order_key) = order_key(key) {
+            return message.in_commit_order(order_key.to_string());
         }
+        if self == Self::PaysLater { message.delay_from_commit(DELAY) } else { message }
     }
 
     /// Places the order. `database` is the service's own pool.
     pub(crate) async fn play(self, producer: Producer, database: Database, order: String) -> OrderResult {
         match self {
-            Self::Pays
-            | Self::PaysInParts
-            | Self::Declines
-            | Self::BeginsAnew
-            | Self::PaysLater
-            | Self::PaysInOrder => self.with_begin_with(&producer, &order).await,
+            Self::Pays | Self::PaysInParts | Self::Declines | Self::BeginsAnew | Self::PaysLater => {
+                self.with_begin_with(&producer, &order).await
+            }
             Self::PublishesTwice | Self::PublishesAndDeclines | Self::LosesTransaction => {
                 self.with_begin(&producer, &order).await
             }

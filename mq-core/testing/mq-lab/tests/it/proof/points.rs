@@ -96,10 +96,13 @@ pub(crate) enum WorkloadKind {
     Outbox,
     /// Each way to publish, in the SDK's transactions and in the caller's own.
     Publishing,
+    /// Ordered messages from two instances, with lost commits and a parked predecessor.
+    CommitOrder,
 }
 
 impl WorkloadKind {
-    const ALL: [Self; 5] = [Self::Basic, Self::ClockJumps, Self::Features, Self::Outbox, Self::Publishing];
+    const ALL: [Self; 6] =
+        [Self::Basic, Self::ClockJumps, Self::Features, Self::Outbox, Self::Publishing, Self::CommitOrder];
 }
 
 /// A fault at the point's visit of this number (from 0), counted since the previous fault.

@@ -83,6 +83,10 @@ impl RequestFailure {
 }
 
 impl SimulatedBroker for SimulatedProcess {
+    fn queues(&self, topic: &str) -> Vec<MessageQueue> {
+        vec![MessageQueue { topic: topic.to_owned(), broker_name: "broker-a".into(), queue_id: 0 }]
+    }
+
     fn send_half(&self, message: Message) -> StepFuture<Result<HalfReceipt, SendError>> {
         let process = self.clone();
         Box::pin(async move {
@@ -116,7 +120,7 @@ impl SimulatedBroker for SimulatedProcess {
             };
             let SimulatorResponse::Batch(sent) = response else { unreachable!("the response matches the request") };
             sent.map_err(|why| SendError::new(topic.clone(), "".into(), 1, SendFailure::Call(why.reason().into())))?;
-            let queue = MessageQueue { topic: topic.to_string(), broker_name: "broker-a".into(), queue_id: 0 };
+            let queue = process.queues(&topic).remove(0);
             let receipt = SendReceipt {
                 status: SendStatus::SendOk,
                 message_id: "".into(),

@@ -51,7 +51,9 @@ impl Simulator {
         let outbox = match self.plan.workload {
             WorkloadKind::Features => Some(OutboxOptions::default()),
             WorkloadKind::Outbox => Some(OutboxOptions::always()),
-            WorkloadKind::Basic | WorkloadKind::ClockJumps | WorkloadKind::Publishing => None,
+            WorkloadKind::Basic | WorkloadKind::ClockJumps | WorkloadKind::Publishing | WorkloadKind::CommitOrder => {
+                None
+            }
         };
         let topics = [topic];
         let starts =

@@ -35,6 +35,7 @@ impl Simulator {
             match self.plan.workload {
                 WorkloadKind::Features => self.features_round(round).await,
                 WorkloadKind::Publishing => self.publishing_round(round).await,
+                WorkloadKind::CommitOrder => self.commit_order_round(round).await,
                 _ => self.basic_round(round).await,
             }
         }
@@ -152,8 +153,8 @@ pub(crate) fn spread_singles(workload: WorkloadKind) -> impl Iterator<Item = Fau
 }
 
 /// Every kind of fault and both cancellations at each visit of each point, so that each way to publish gets them all.
-pub(crate) fn publishing_singles() -> impl Iterator<Item = FaultPlan> {
-    let visits = visits(WorkloadKind::Publishing);
+pub(crate) fn singles_at_each_visit(workload: WorkloadKind) -> impl Iterator<Item = FaultPlan> {
+    let visits = visits(workload);
     let each = |point| FaultKind::ALL.into_iter().chain(FaultKind::CANCELLATIONS).map(move |kind| (point, kind));
     FaultPoint::ALL.into_iter().flat_map(each).enumerate().flat_map(move |(number, (point, kind))| {
         // Three seeds in a row have the three lengths of a delay.
@@ -161,9 +162,18 @@ pub(crate) fn publishing_singles() -> impl Iterator<Item = FaultPlan> {
         (0..visits[&point]).flat_map(move |visit| {
             let first = u64::from(visit) + number as u64;
             let fault = ScheduledFault { point, kind, visit };
-            (first..first + seeds).map(move |seed| FaultPlan::new([fault], seed).on(WorkloadKind::Publishing))
+            (first..first + seeds).map(move |seed| FaultPlan::new([fault], seed).on(workload))
         })
     })
+}
+
+/// Every fault at the appends that may publish predecessors. The other singles and the pairs are thinned out, because the
+/// other workloads cover most of their code.
+pub(crate) fn commit_order_plans() -> impl Iterator<Item = FaultPlan> {
+    let (at_append, others): (Vec<_>, Vec<_>) = singles_at_each_visit(WorkloadKind::CommitOrder)
+        .partition(|plan| matches!(plan.faults[0].point, FaultPoint::DecisionAppended | FaultPoint::DecisionDurable));
+    let pairs = pairs(WorkloadKind::CommitOrder, 0..seeds() / 2);
+    at_append.into_iter().chain(others.into_iter().step_by(7)).chain(pairs.step_by(3))
 }
 
 /// The clock jumps at each point: that of the broker, of the services, or of all.
@@ -180,7 +190,8 @@ pub(crate) fn clock_jumps() -> impl Iterator<Item = FaultPlan> {
 /// A crash at each point, and a second one at each point during or after the recovery.
 pub(crate) fn pairs(workload: WorkloadKind, seeds: Range<u64>) -> impl Iterator<Item = FaultPlan> {
     let visits = visits(workload);
-    let max_visits = if workload == WorkloadKind::Publishing { u32::MAX } else { MAX_VISITS };
+    let max_visits =
+        if matches!(workload, WorkloadKind::Publishing | WorkloadKind::CommitOrder) { u32::MAX } else { MAX_VISITS };
     let ordered = FaultPoint::ALL.into_iter().flat_map(|first| FaultPoint::ALL.map(|second| (first, second)));
     ordered.enumerate().flat_map(move |(number, (first, second))| {
         let visits = u64::from(visits[&first].min(max_visits));
@@ -249,7 +260,7 @@ fn an_outbox_that_all_orders_use_keeps_every_invariant() {
 
 #[test]
 fn each_way_to_publish_survives_every_fault_or_cancellation() {
-    let runs = check_sample(|| Box::new(publishing_singles()), 1);
+    let runs = check_sample(|| Box::new(singles_at_each_visit(WorkloadKind::Publishing)), 1);
     let number = FaultPoint::ALL.len() * (FaultKind::ALL.len() + FaultKind::CANCELLATIONS.len());
     show(&format!("each way to publish: {number} singles and cancellations ({runs})"));
 }
@@ -258,6 +269,12 @@ fn each_way_to_publish_survives_every_fault_or_cancellation() {
 fn each_way_to_publish_survives_every_pair_of_crashes() {
     let runs = check_sample(|| Box::new(pairs(WorkloadKind::Publishing, 0..seeds() / 2)), 1);
     show(&format!("each way to publish: pairs ({runs})"));
+}
+
+#[test]
+fn messages_of_a_key_keep_the_order_of_their_database_commits() {
+    let runs = check_sample(|| Box::new(commit_order_plans()), 1);
+    show(&format!("commit order on two instances: singles, cancellations and pairs ({runs})"));
 }
 
 #[test]
@@ -288,7 +305,8 @@ fn two_runs_of_a_plan_are_equal() {
         for plan in plans
             .chain(spread_singles(WorkloadKind::Features).step_by(149))
             .chain(spread_singles(WorkloadKind::Outbox).step_by(149))
-            .chain(publishing_singles().step_by(499))
+            .chain(singles_at_each_visit(WorkloadKind::Publishing).step_by(499))
+            .chain(commit_order_plans().step_by(293))
             .chain(clock_jumps().step_by(67))
         {
             let [first, second] = [0, 1].map(|_| check_plan(&plan, 3).history);

@@ -67,6 +67,8 @@ pub(crate) struct Simulator {
     pub(crate) broker_starts: u64,
     pub(crate) orders: DatabaseFile,
     pub(crate) service: Option<ServiceInstance>,
+    /// A second instance on the same database, which waits for its turn.
+    pub(crate) paused_service: Option<ServiceInstance>,
     pub(crate) packets: DatabaseFile,
     pub(crate) consumer: Option<ConsumerInstance>,
     pub(crate) facts: InvariantObservations,
@@ -121,6 +123,8 @@ pub(crate) struct InvariantObservations {
     pub(crate) delivering: Option<StoredMessage>,
     /// The next END is lost on the way. That is part of the workload, and not a planned fault.
     pub(crate) loses_end: bool,
+    /// The workload loses each commit verdict on the way, also in the response to a check.
+    pub(crate) loses_commits: bool,
     pub(crate) features: TxnScenarioState,
 }
 
@@ -141,6 +145,7 @@ impl Simulator {
             broker_starts: 0,
             orders: DatabaseFile::new(&directory.path().join("orders")),
             service: None,
+            paused_service: None,
             packets: DatabaseFile::new(&directory.path().join("packets")),
             consumer: None,
             facts: InvariantObservations::default(),
@@ -440,7 +445,10 @@ impl Simulator {
                     self.publish().await;
                     self.relay(ProcessRole::Service).await;
                 }
-                WorkloadKind::Basic | WorkloadKind::ClockJumps | WorkloadKind::Publishing => {}
+                WorkloadKind::Basic
+                | WorkloadKind::ClockJumps
+                | WorkloadKind::Publishing
+                | WorkloadKind::CommitOrder => {}
             }
             let left = until.saturating_sub(self.clock.uptime());
             if left.is_zero() {

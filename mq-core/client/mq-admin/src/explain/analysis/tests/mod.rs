@@ -42,6 +42,8 @@ fn consumed_transaction() -> MessageKeyFacts {
         shown: Some(TxnDetails { half: status, members: vec![7], history: vec![check] }),
         archived: None,
         sdk_transaction: Some("T1".into()),
+        order_key: None,
+        predecessor: None,
         producers: 1,
     };
     let group = GroupFacts { group: "packets".into(), consumers: 2, committed: Some(5), ..GroupFacts::default() };

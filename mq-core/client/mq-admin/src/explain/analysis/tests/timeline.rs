@@ -62,6 +62,19 @@ fn timeline_is_in_time_order_when_a_half_was_parked_and_resumed() {
 }
 
 #[test]
+fn ordered_message_names_its_predecessor_and_the_successor_that_published_it() {
+    let mut facts = consumed_transaction();
+    let half = &mut facts.transactions[0];
+    half.order_key = Some("account-7".into());
+    half.predecessor = Some("T0".into());
+    let what = format!("{}half message 9", TxnEvent::BY_SUCCESSOR);
+    half.shown.as_mut().expect("the broker reports it").history = vec![event(12_000, 7, &what, TxnEvent::THE_BROKER)];
+    let steps = analyze(&facts).timeline;
+    assert!(steps[0].what.ends_with("; for order key account-7, its transaction T1 follows T0"), "{}", steps[0].what);
+    assert_eq!(steps[1].what, "committed: published by the commit of a successor, half message 9");
+}
+
+#[test]
 fn repeated_events_are_one_step() {
     let mut facts = consumed_transaction();
     let nobody = |at| TxnEvent { at, half: 7, what: "no producer connected".into(), by: Some("the broker".into()) };

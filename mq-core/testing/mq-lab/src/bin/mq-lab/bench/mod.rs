@@ -24,6 +24,8 @@ enum BenchSubcommand {
     /// Measures the CPU time of sends, reads and transactions on both protocols, in turn with another build of `mq`.
     Builds(builds::CompareBuildsOptions),
     /// Measures a service's transactions end to end: the SDK beside no message, outbox tables and the Java client.
+    // The ARGS of `make bench-order` may repeat its options.
+    #[command(args_override_self = true)]
     Txn(txn::TxnBenchOptions),
     /// Runs the service that `txn` measures.
     #[command(hide = true)]

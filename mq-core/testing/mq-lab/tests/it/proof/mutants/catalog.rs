@@ -36,6 +36,10 @@ impl Mutant {
         Self { workload: WorkloadKind::Outbox, ..self }
     }
 
+    const fn commit_order(self) -> Self {
+        Self { workload: WorkloadKind::CommitOrder, ..self }
+    }
+
     const fn publishing(self) -> Self {
         Self { workload: WorkloadKind::Publishing, ..self }
     }
@@ -45,6 +49,7 @@ const DRIVER: &str = "txn/txn-coordinator/src/driver.rs";
 const ENGINE: &str = "txn/txn-coordinator/src/engine.rs";
 const PARKED: &str = "txn/txn-coordinator/src/parked_actions.rs";
 const PLAN: &str = "txn/txn-coordinator/src/plan.rs";
+const PREDECESSORS: &str = "txn/txn-coordinator/src/predecessors.rs";
 const REPLAY: &str = "txn/txn-coordinator/src/replay.rs";
 const TICK: &str = "txn/txn-coordinator/src/tick.rs";
 const CALLER: &str = "txn/txn-sdk/src/producer/caller_transaction.rs";
@@ -55,7 +60,8 @@ const HALF: &str = "txn/txn-sdk/src/producer/half.rs";
 const CLEANUP: &str = "txn/txn-sdk/src/cleanup.rs";
 const INBOX: &str = "txn/txn-sdk/src/consumer/inbox.rs";
 const MARKER: &str = "txn/txn-sdk/src/marker.rs";
-const OUTBOX: &str = "txn/txn-sdk/src/outbox/mod.rs";
+const ORDER: &str = "txn/txn-sdk/src/producer/order.rs";
+const PUBLICATION: &str = "txn/txn-sdk/src/producer/publication.rs";
 const PUBLISHER: &str = "txn/txn-sdk/src/outbox/publisher.rs";
 const RELAY: &str = "txn/txn-sdk/src/outbox/relay.rs";
 const TRANSACTION: &str = "txn/txn-sdk/src/producer/transaction.rs";
@@ -95,17 +101,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }
         let appended = appended?;",
     )]).near(FaultPoint::DecisionAppended),
-    mutant("CommitOrderIgnored", &[edit(
-        DRIVER,
-        "let groups = plan::groups(plans, now, self.options.store_host);",
-        "let groups = {
-            let mut plans = plans.to_vec();
-            if MUTANT {
-                plans.sort_by_key(|plan| plan.ends.first().copied());
-            }
-            plan::groups(&plans, now, self.options.store_host)
-        };",
-    )]).features(),
+    mutant("PredecessorLeftOpen", &[edit(
+        PREDECESSORS,
+        "while let Some(step) = steps.pop() {",
+        "if MUTANT { steps.clear(); } CODE",
+    )]).commit_order(),
+    mutant("NewestFirst", &[edit(
+        PREDECESSORS,
+        "steps.push(WalkStep::Commit(candidate.position));",
+        "if MUTANT { self.commit_predecessor(state, candidate.position, now)?; } else { CODE }",
+    )]).commit_order(),
+    mutant("SetFollowsOneLink", &[edit(
+        PREDECESSORS,
+        ".filter_map(|record| predecessor_of(&record.message))",
+        "CODE.take(if MUTANT { 1 } else { usize::MAX })",
+    )]).commit_order(),
+    mutant("ParkedSkipped", &[edit(
+        PREDECESSORS,
+        "engine.index_ordered(RecordPosition::Parked(offset), id.digest());",
+        "if !MUTANT { CODE }",
+    )]).commit_order(),
     mutant("FileAhead", &[edit(
         DRIVER,
         "self.store.wait_for_high_watermark(end, ",
@@ -163,8 +178,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]),
     mutant("CommitWithoutHalf", &[edit(
         TRANSACTION,
-        "if let Err(error) = try_join_all(",
-        "if !MUTANT && let Err(error) = try_join_all(",
+        "try_join_all(publications.iter_mut()",
+        "CODE.filter(|_| !MUTANT)",
     )]).publishing(),
     mutant("MarkerBeforeGuard", &[edit(
         DATABASE,
@@ -174,7 +189,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).publishing(),
     mutant("MarkerBeforeHalf", &[edit(
         CALLER,
-        "publication.prepare(self.shared.wait_limit()).await?;",
+        "publication.prepare(publication.wait_limit()).await?;",
         "if MUTANT {
             let sql = (dialect.sql_writer)(DurabilityEnforcement::Check).statements(&publication.writes(true)).join(\"; \");
             D::run_sql_in(&mut tx, sql).await.map_err(TxnError::Database)?;
@@ -182,6 +197,23 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }
         CODE",
     )]).publishing().near(FaultPoint::HalfAcked),
+    mutant("NoPredecessorNamed", &[edit(ORDER, "let after = link.predecessor", "CODE.filter(|_| !MUTANT)")]).commit_order(),
+    mutant("UndoneIsPredecessor", &[edit(
+        ORDER,
+        "publication.send_linked(set);",
+        "let mut set = set;
+        if MUTANT {
+            static LAST_SENT: std::sync::Mutex<BTreeMap<OrderKey, TransactionId>> = std::sync::Mutex::new(BTreeMap::new());
+            let mut last_sent = LAST_SENT.lock().unwrap();
+            for message in &mut set.messages {
+                if let Some(key) = key_of(message) && let Some(id) = last_sent.get(&key) {
+                    *message = message.clone().property(property::ORDER_AFTER, id.to_string());
+                }
+            }
+            last_sent.extend(set.links.iter().map(|link| (link.key.clone(), publication.id())));
+        }
+        CODE",
+    )]).commit_order(),
     mutant("WatcherNeedsNoRow", &[edit(
         WATCHER,
         "for (id, state) in with_timeout(self.markers.confirmed_states(&due)).await? {",
@@ -264,9 +296,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "(COMMITTED, MODE_OUTBOX) if MUTANT => Verdict::Commit, CODE",
     )]).features(),
     mutant("OrderedWaits", &[edit(
-        OUTBOX,
-        "message.properties().get(property::ORDER_KEY).is_none()",
-        "CODE || MUTANT",
+        PUBLICATION,
+        "messages.iter().any(order::is_ordered)",
+        "CODE && !(MUTANT && shared.outbox.as_ref().is_some_and(|outbox| outbox.is_broker_down()))",
     )]).features(),
     mutant("RelayKeepsRow", &[edit(
         RELAY,

@@ -12,7 +12,9 @@ use mq_testkit::mutation::{MUTANT_VARIABLE, SourceEdit};
 use mq_testkit::process::workspace;
 
 use super::points::{FaultPlan, FaultPoint, WorkloadKind};
-use super::simulation::{on_large_stack, pairs, publishing_singles, run_plan, singles, spread_singles};
+use super::simulation::{
+    commit_order_plans, on_large_stack, pairs, run_plan, singles, singles_at_each_visit, spread_singles,
+};
 use catalog::{MUTANTS, Mutant};
 
 /// The proof, built from sources with all mutants in them.
@@ -55,7 +57,8 @@ impl Mutant {
         violated(FaultPlan::new([], 0).on(self.workload)).or_else(|| {
             let mut plans: Vec<_> = match self.workload {
                 WorkloadKind::Features | WorkloadKind::Outbox => spread_singles(self.workload).collect(),
-                WorkloadKind::Publishing => publishing_singles().collect(),
+                WorkloadKind::Publishing => singles_at_each_visit(self.workload).collect(),
+                WorkloadKind::CommitOrder => commit_order_plans().collect(),
                 _ => singles().chain(pairs(WorkloadKind::Basic, 0..1)).collect(),
             };
             plans.sort_by_key(|plan| plan.faults.front().is_some_and(|fault| !is_near(fault.point)));

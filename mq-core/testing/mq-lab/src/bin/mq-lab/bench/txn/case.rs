@@ -3,6 +3,9 @@
 
 use clap::ValueEnum;
 
+/// The accounts of [`Workload::ManyAccounts`].
+pub(super) const ACCOUNTS: u64 = 10_000;
+
 /// Cases run in the order of these fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TxnCase {
@@ -26,6 +29,10 @@ pub(super) enum Workload {
     SlowStatements,
     /// As many transactions as the workers get done.
     FullLoad,
+    /// Full load, in which each transaction raises the version of a random account under its row lock. It needs PostgreSQL.
+    ManyAccounts,
+    /// Full load, in which all transactions raise the version of one account. It needs PostgreSQL.
+    HotAccount,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -36,6 +43,8 @@ pub(super) enum PublishMode {
     BeginWith,
     /// The SDK's `begin`, and `publish` after the statements.
     BeginThenPublish,
+    /// The SDK's `begin`, and `publish` after the statements with the account as the order key.
+    InCommitOrder,
     /// The SDK's `publish` after the statements, in a transaction that the service began.
     CallerTransaction,
     /// The SDK with an outbox that all transactions use.
@@ -64,6 +73,7 @@ impl PublishMode {
             Self::NoMessage => "no message",
             Self::BeginWith => "`begin_with`",
             Self::BeginThenPublish => "`begin` + `publish`",
+            Self::InCommitOrder => "`in_commit_order`",
             Self::CallerTransaction => "the caller's transaction",
             Self::SdkOutbox => "the SDK's outbox",
             Self::PolledOutbox => "a polled outbox",

@@ -17,7 +17,10 @@ use txn_sdk::{Database, Message, TxnError, TxnProducer};
 pub(super) const RELAY_ROWS: usize = 500;
 
 const TABLES: &str = "CREATE TABLE IF NOT EXISTS orders (id BIGINT PRIMARY KEY, amount BIGINT NOT NULL);
+                      CREATE TABLE IF NOT EXISTS accounts (id BIGINT PRIMARY KEY, version BIGINT NOT NULL);
                       CREATE TABLE IF NOT EXISTS outbox (id BIGINT PRIMARY KEY, body TEXT NOT NULL)";
+const RAISE_VERSION: &str =
+    "INSERT INTO accounts VALUES ($1, 1) ON CONFLICT (id) DO UPDATE SET version = accounts.version + 1";
 
 type SqlFuture<'c, T = ()> = BoxFuture<'c, sqlx::Result<T>>;
 
@@ -32,6 +35,8 @@ pub(super) trait OrderDatabase: Database {
     fn run_statement<'c>(tx: &'c mut Self::Connection, sql: &'static str) -> SqlFuture<'c>;
     fn insert_order(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
     fn insert_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
+    /// Raises the version of an account, which it creates if necessary. It needs PostgreSQL.
+    fn raise_version(tx: &mut Self::Connection, account: u64) -> SqlFuture<'_>;
     /// Returns the oldest rows of the outbox.
     fn outbox_rows(&self) -> SqlFuture<'_, Vec<(i64, String)>>;
     fn delete_outbox_rows(&self, ids: Vec<i64>) -> SqlFuture<'_>;
@@ -79,6 +84,10 @@ macro_rules! order_database {
                     let insert = sqlx::query(concat!("INSERT INTO outbox (id, body) VALUES ", $values));
                     insert.bind(order as i64).bind(order.to_string()).execute(tx).await.map(drop)
                 })
+            }
+
+            fn raise_version(tx: &mut Self::Connection, account: u64) -> SqlFuture<'_> {
+                Box::pin(async move { sqlx::query(RAISE_VERSION).bind(account as i64).execute(tx).await.map(drop) })
             }
 
             fn outbox_rows(&self) -> SqlFuture<'_, Vec<(i64, String)>> {

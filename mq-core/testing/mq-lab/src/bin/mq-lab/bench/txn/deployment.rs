@@ -18,8 +18,8 @@ use super::case::DatabaseEngine;
 use super::pacer::{CommittedOrder, unix_micros};
 use crate::bench::servers::{ApacheServer, BenchmarkServer, CheckbackServer};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The body of the first message, which belongs to no transaction.
 const PROBE_ORDER: u64 = 0;
 

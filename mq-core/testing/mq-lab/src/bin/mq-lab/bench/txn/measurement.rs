@@ -24,8 +24,6 @@ use crate::bench::servers::directory;
 
 /// Each run has a range of this many order ids.
 const ORDERS_PER_RUN: u64 = 1 << 32;
-/// At full load every worker opens a connection during the warm-up.
-const MIN_FULL_LOAD_WARMUP_SECONDS: f64 = 1.5;
 
 /// The results of one run. What the run could not measure is NaN.
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +111,7 @@ impl TxnBenchDeployment {
     fn service_command(&self, case: TxnCase, broker: &DeployedBroker, options: &TxnBenchOptions) -> Result<Command> {
         let (rate, warmup) = match case.workload {
             Workload::FixedRate | Workload::SlowStatements => (options.rate, options.warmup),
-            Workload::FullLoad => (0, options.warmup.max(MIN_FULL_LOAD_WARMUP_SECONDS)),
+            Workload::FullLoad | Workload::ManyAccounts | Workload::HotAccount => (0, options.full_load_warmup()),
         };
         let arguments = [
             ("mode", argument_value(&case.mode)),

@@ -5,6 +5,7 @@ pub(super) mod case;
 mod database;
 pub(super) mod deployment;
 mod measurement;
+mod ordered_consumer;
 pub(super) mod pacer;
 pub(crate) mod service;
 mod table;
@@ -18,6 +19,8 @@ use mq_bench::goals::print_and_check;
 use self::table::{ComparisonRow, TxnTable};
 
 pub(super) const TOPIC: &str = "ORDER_PAID";
+/// At full load every worker opens a connection during the warm-up.
+const MIN_FULL_LOAD_WARMUP_SECONDS: f64 = 1.5;
 
 #[derive(Args)]
 pub(crate) struct TxnBenchOptions {
@@ -44,12 +47,26 @@ pub(crate) struct TxnBenchOptions {
     dir: PathBuf,
 }
 
+impl TxnBenchOptions {
+    fn includes(&self, table: TxnTable) -> bool {
+        self.only.is_none_or(|only| only == table)
+    }
+
+    /// Returns the seconds of warm-up before a run at full load.
+    fn full_load_warmup(&self) -> f64 {
+        self.warmup.max(MIN_FULL_LOAD_WARMUP_SECONDS)
+    }
+}
+
 #[tokio::main]
 pub(crate) async fn compare(options: &TxnBenchOptions) -> Result<()> {
-    let tables = TxnTable::value_variants().iter().filter(|table| options.only.is_none_or(|only| only == **table));
+    let tables = TxnTable::value_variants().iter().filter(|table| options.includes(**table));
     let rows: Vec<_> = tables.flat_map(|table| table.rows()).collect();
     let cases = rows.iter().flat_map(ComparisonRow::cases).collect();
     let runs = measurement::measure_all(&cases, options).await?;
-    let measurements: Vec<_> = rows.iter().map(|row| row.measurement(&runs, options)).collect();
+    let mut measurements: Vec<_> = rows.iter().map(|row| row.measurement(&runs, options)).collect();
+    if options.includes(TxnTable::CommitOrder) {
+        measurements.push(Box::pin(ordered_consumer::measure(options)).await?);
+    }
     print_and_check(&measurements)
 }

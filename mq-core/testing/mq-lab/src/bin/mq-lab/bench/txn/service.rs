@@ -1,4 +1,4 @@
-//! The measured service, as a process of its own. Each transaction writes an order and publishes it. The service prints
+//! The measured service, as a process of its own. Each transaction writes a row and publishes an order. The service prints
 //! when its measured time begins and ends, and then a line for each [`CommittedOrder`].
 
 use std::io::Write;
@@ -8,6 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use futures_util::future::try_join_all;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 use sqlx::{MySqlPool, PgPool, SqlitePool};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet};
@@ -15,7 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until};
 use txn_sdk::{Message, OutboxOptions, Transaction, TxnProducer};
 
 use super::TOPIC;
-use super::case::{PublishMode, Workload};
+use super::case::{ACCOUNTS, PublishMode, Workload};
 use super::database::{OrderDatabase, RELAY_ROWS};
 use super::pacer::{CommittedOrder, OrderPacer, unix_micros};
 
@@ -98,6 +100,7 @@ enum Publisher<D: OrderDatabase> {
     NoMessage,
     BeginWith(TxnProducer<D>),
     BeginThenPublish(TxnProducer<D>),
+    InCommitOrder(TxnProducer<D>),
     CallerTransaction(TxnProducer<D>),
     Outbox { relay: JoinHandle<()>, wakeup: Option<Arc<Notify>> },
 }
@@ -112,6 +115,7 @@ impl<D: OrderDatabase> OrderService<D> {
             PublishMode::NoMessage => Publisher::NoMessage,
             PublishMode::BeginWith => Publisher::BeginWith(sdk.build().await?),
             PublishMode::BeginThenPublish => Publisher::BeginThenPublish(sdk.build().await?),
+            PublishMode::InCommitOrder => Publisher::InCommitOrder(sdk.build().await?),
             PublishMode::CallerTransaction => Publisher::CallerTransaction(sdk.build().await?),
             PublishMode::SdkOutbox => Publisher::BeginWith(sdk.outbox(OutboxOptions::always()).build().await?),
             PublishMode::PolledOutbox | PublishMode::WokenOutbox => {
@@ -157,6 +161,12 @@ impl<D: OrderDatabase> OrderService<D> {
                 tx.publish(message(order))?;
                 commit(tx).await
             }
+            Publisher::InCommitOrder(txn) => {
+                let mut tx = txn.begin().await?;
+                self.run_statements(&mut tx, order).await?;
+                tx.publish(message(order).in_commit_order(format!("account-{}", self.account(order))))?;
+                commit(tx).await
+            }
             Publisher::CallerTransaction(txn) => {
                 let mut tx = self.begin_own_order(order).await?;
                 D::publish_in(txn, &mut tx, message(order)).await?;
@@ -182,18 +192,29 @@ impl<D: OrderDatabase> OrderService<D> {
     }
 
     async fn run_statements(&self, tx: &mut D::Connection, order: u64) -> sqlx::Result<()> {
-        D::insert_order(tx, order).await?;
         match self.workload {
-            Workload::FixedRate | Workload::FullLoad => Ok(()),
-            Workload::SlowStatements => D::run_statement(tx, "SELECT pg_sleep(0.005)").await,
+            Workload::FixedRate | Workload::FullLoad => D::insert_order(tx, order).await,
+            Workload::SlowStatements => {
+                D::insert_order(tx, order).await?;
+                D::run_statement(tx, "SELECT pg_sleep(0.005)").await
+            }
+            Workload::ManyAccounts | Workload::HotAccount => D::raise_version(tx, self.account(order)).await,
         }
+    }
+
+    /// Returns the account of an order. With consecutive accounts, concurrent transactions would never share one.
+    fn account(&self, order: u64) -> u64 {
+        if self.workload == Workload::HotAccount { 0 } else { SmallRng::seed_from_u64(order).random_range(0..ACCOUNTS) }
     }
 
     /// Returns when the broker has everything that was committed.
     async fn shutdown(&self) -> Result<()> {
         match &self.publisher {
             Publisher::NoMessage => {}
-            Publisher::BeginWith(txn) | Publisher::BeginThenPublish(txn) | Publisher::CallerTransaction(txn) => {
+            Publisher::BeginWith(txn)
+            | Publisher::BeginThenPublish(txn)
+            | Publisher::InCommitOrder(txn)
+            | Publisher::CallerTransaction(txn) => {
                 txn.shutdown().await;
             }
             Publisher::Outbox { relay, .. } => {

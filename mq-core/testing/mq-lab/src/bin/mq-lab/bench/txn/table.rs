@@ -2,15 +2,16 @@
 //! Nothing here starts a process.
 
 use clap::ValueEnum;
-use mq_bench::goals::Measurement;
+use mq_bench::goals::{Goal, Measurement};
 
 use super::TxnBenchOptions;
 use super::case::DatabaseEngine::{self, MariaDb, Postgres, Sqlite};
 use super::case::PublishMode::{
-    self, BeginThenPublish, BeginWith, CallerTransaction, Java, NoMessage, PolledOutbox, SdkOutbox, WokenOutbox,
+    self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, SdkOutbox,
+    WokenOutbox,
 };
-use super::case::TxnCase;
-use super::case::Workload::{self, FixedRate, FullLoad, SlowStatements};
+use super::case::Workload::{self, FixedRate, FullLoad, HotAccount, ManyAccounts, SlowStatements};
+use super::case::{ACCOUNTS, TxnCase};
 use super::measurement::{RunsByCase, TxnRunStats};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -21,6 +22,8 @@ pub(super) enum TxnTable {
     Outbox,
     /// Latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
     Alternatives,
+    /// Transactions in commit order beside unordered ones, and the ordered consumer, with their goals.
+    CommitOrder,
 }
 
 impl TxnTable {
@@ -29,6 +32,7 @@ impl TxnTable {
             Self::HalfMessages => [half_messages(), late_publishing()].concat(),
             Self::Outbox => outbox(),
             Self::Alternatives => alternatives(),
+            Self::CommitOrder => commit_order(),
         }
     }
 }
@@ -60,6 +64,7 @@ fn half_messages() -> Vec<ComparisonRow> {
         case: TxnCase { database, workload, mode: BeginWith },
         metric,
         reference,
+        goal: None,
     }))
 }
 
@@ -100,17 +105,27 @@ fn alternatives() -> Vec<ComparisonRow> {
     rows
 }
 
+fn commit_order() -> Vec<ComparisonRow> {
+    Vec::from([(ManyAccounts, 0.8), (HotAccount, 0.85)].map(|(workload, ratio)| ComparisonRow {
+        case: TxnCase { database: Postgres, workload, mode: InCommitOrder },
+        metric: THROUGHPUT,
+        reference: BeginThenPublish,
+        goal: Some(Goal::RatioAtLeast(ratio)),
+    }))
+}
+
 /// One metric of a case, beside that of another way to publish with the same database and workload.
 #[derive(Clone, Copy)]
 pub(super) struct ComparisonRow {
     case: TxnCase,
     metric: Metric,
     reference: PublishMode,
+    goal: Option<Goal>,
 }
 
 impl ComparisonRow {
     fn new(case: TxnCase, metric: Metric, reference: PublishMode) -> Self {
-        Self { case, metric, reference }
+        Self { case, metric, reference, goal: None }
     }
 
     /// Returns the measured case and its reference.
@@ -126,9 +141,11 @@ impl ComparisonRow {
             FixedRate => format!("{}/s", options.rate),
             SlowStatements => format!("{}/s, statements of 5 ms", options.rate),
             FullLoad => format!("{} at once", options.workers),
+            ManyAccounts => format!("{} at once on {ACCOUNTS} keys", options.workers),
+            HotAccount => format!("{} at once on one key", options.workers),
         };
         let modes = self.cases().map(|case| case.mode.label()).join(" beside ");
         let name = format!("{}, {load}: {metric}; {modes}", self.case.database.label());
-        Measurement::paired(name, &measured, &reference)
+        Measurement::paired(name, &measured, &reference).with_goal(self.goal)
     }
 }

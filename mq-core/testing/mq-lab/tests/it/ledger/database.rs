@@ -1,0 +1,76 @@
+//! The ledger's database server and tables, as the test reads them. It knows no table of the SDK.
+
+use anyhow::Result;
+use mq_testkit::database::{DatabaseKind, DatabaseServer};
+use sea_orm::{ConnectionTrait, Database, DatabaseConnection, Statement, TryGetableMany};
+use tokio::runtime::Runtime;
+
+use super::comparison::Entry;
+use super::service::{ACCOUNTS, PublishMethod};
+
+const NAME: &str = "ledger";
+
+/// Its calls block the thread.
+pub(super) struct LedgerDatabase {
+    connection: DatabaseConnection,
+    runtime: Runtime,
+    server: DatabaseServer,
+}
+
+impl LedgerDatabase {
+    pub(super) fn start(kind: DatabaseKind) -> Result<Self> {
+        let server = DatabaseServer::start(kind, &[])?;
+        let runtime = Runtime::new()?;
+        let admin = runtime.block_on(Database::connect(server.url(None)))?;
+        runtime.block_on(admin.execute_unprepared(&format!("CREATE DATABASE {NAME}")))?;
+        let connection = runtime.block_on(Database::connect(server.url(Some(NAME))))?;
+        let serial = if kind == DatabaseKind::Postgres { "BIGSERIAL" } else { "BIGINT AUTO_INCREMENT" };
+        let accounts = (0..ACCOUNTS).map(|id| format!("({id}, 0)")).collect::<Vec<_>>().join(", ");
+        // A unique `entry_id` would hide doubled effects.
+        let schema = format!(
+            "CREATE TABLE accounts (id BIGINT PRIMARY KEY, version BIGINT);
+             CREATE TABLE entries (
+                 seq {serial} PRIMARY KEY, id BIGINT, account BIGINT, version BIGINT, booking_id BIGINT, method TEXT);
+             CREATE TABLE effects (seq {serial} PRIMARY KEY, entry_id BIGINT);
+             INSERT INTO accounts VALUES {accounts}"
+        );
+        runtime.block_on(connection.execute_unprepared(&schema))?;
+        Ok(Self { connection, runtime, server })
+    }
+
+    pub(super) fn url(&self) -> String {
+        self.server.url(Some(NAME))
+    }
+
+    pub(super) fn entries(&self) -> Result<Vec<Entry>> {
+        let rows: Vec<(i64, i64, i64)> = self.rows("SELECT id, account, version FROM entries")?;
+        Ok(rows.into_iter().map(|(id, account, version)| Entry { id, account, version }).collect())
+    }
+
+    /// Returns the ids of the entries in the order in which the SDK's consumers handled them.
+    pub(super) fn effects(&self) -> Result<Vec<i64>> {
+        self.rows("SELECT entry_id FROM effects ORDER BY seq")
+    }
+
+    pub(super) fn last_seq(&self, table: &str) -> Result<usize> {
+        self.number(&format!("SELECT COALESCE(MAX(seq), 0) FROM {table}"))
+    }
+
+    pub(super) fn transactions_after(&self, seq: usize) -> Result<usize> {
+        self.number(&format!("SELECT COUNT(DISTINCT booking_id) FROM entries WHERE seq > {seq}"))
+    }
+
+    pub(super) fn entries_by(&self, method: PublishMethod) -> Result<usize> {
+        self.number(&format!("SELECT COUNT(*) FROM entries WHERE method = '{method:?}'"))
+    }
+
+    fn number(&self, sql: &str) -> Result<usize> {
+        Ok(usize::try_from(self.rows::<i64>(sql)?[0])?)
+    }
+
+    fn rows<T: TryGetableMany>(&self, sql: &str) -> Result<Vec<T>> {
+        let statement = Statement::from_string(self.connection.get_database_backend(), sql);
+        let rows = self.runtime.block_on(self.connection.query_all_raw(statement))?;
+        rows.iter().map(|row| row.try_get_many_by_index::<T>().map_err(anyhow::Error::from)).collect()
+    }
+}

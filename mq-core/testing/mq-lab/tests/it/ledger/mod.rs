@@ -1,0 +1,112 @@
+//! Real services write a ledger and consume it, while processes are killed and routes change. The rows that the writers have
+//! committed decide which effects the consumers must have, and in which order. No broker or library is asked for that.
+
+mod comparison;
+mod database;
+mod deployment;
+mod service;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use mq_test_support::{matching, try_eventually_blocking};
+use mq_testkit::database::DatabaseKind;
+
+use comparison::{DifferenceCounts, compare};
+use deployment::Fault::{AddBroker, AddQueues, KillJavaConsumer, KillMaster, KillSdkConsumer, KillWriter};
+use deployment::{Deployment, FIRST_QUEUES, Fault, SECOND_BROKER};
+use service::PublishMethod;
+
+const TOPIC: &str = "ENTRY_BOOKED";
+/// A comparison reads all rows, so more frequent ones would take the CPU from the consumers.
+const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
+
+#[test]
+fn effects_match_rows_after_each_kind_of_fault() {
+    // A restart makes the SDK read the new route, which otherwise takes up to 30 s.
+    let faults = [AddQueues, KillWriter, AddBroker, KillWriter, KillSdkConsumer, KillJavaConsumer, KillMaster];
+    run(DatabaseKind::Postgres, 1_200, &faults).unwrap();
+}
+
+mod long {
+    use super::*;
+
+    const TRANSACTIONS: usize = 50_000;
+
+    /// Returns 50 kills of services, 5 failovers and both route changes.
+    fn faults() -> Vec<Fault> {
+        let kills = [KillWriter, KillSdkConsumer, KillWriter].repeat(3);
+        let round = [kills, vec![KillJavaConsumer, KillMaster]].concat();
+        [round.clone(), vec![AddQueues], round.repeat(2), vec![AddBroker], round.repeat(2)].concat()
+    }
+
+    #[test]
+    #[ignore = "it takes minutes; `make test-ledger` runs it"]
+    fn effects_match_rows_on_postgres() {
+        run(DatabaseKind::Postgres, TRANSACTIONS, &faults()).unwrap();
+    }
+
+    #[test]
+    #[ignore = "it takes minutes; `make test-ledger` runs it"]
+    fn effects_match_rows_on_mysql() {
+        run(DatabaseKind::MySql, TRANSACTIONS, &faults()).unwrap();
+    }
+}
+
+/// Commits at least `transactions`, with an equal share before, between and after the faults.
+fn run(kind: DatabaseKind, transactions: usize, faults: &[Fault]) -> Result<()> {
+    let mut deployment = Deployment::start(kind)?;
+    let share = transactions.div_ceil(faults.len() + 1);
+    // A panic makes the deployment print its logs.
+    deployment.wait_for_commits(share).unwrap();
+    for &fault in faults {
+        deployment.inject(fault).unwrap_or_else(|error| panic!("{fault:?}: {error:#}"));
+        deployment.wait_for_commits(share).unwrap_or_else(|error| panic!("after {fault:?}: {error:#}"));
+    }
+    deployment.stop_writing().unwrap();
+
+    let [sdk, java] = final_differences(&deployment)?;
+    let report = format!(
+        "{kind:?}: {} transactions, {} entries, {} faults\nSDK consumers: {sdk:?}\nJava consumer: {java:?}",
+        deployment.database.transactions_after(0)?,
+        deployment.database.entries()?.len(),
+        faults.len(),
+    );
+    assert!([sdk, java] == [DifferenceCounts::default(); 2], "the effects do not match the rows on {report}");
+    println!("{report}");
+    assert_coverage(&deployment)
+}
+
+/// Returns the differences of the SDK's consumers and of Java's, once nothing is missing or the consumers make no progress.
+fn final_differences(deployment: &Deployment) -> Result<[DifferenceCounts; 2]> {
+    let read = || -> Result<[DifferenceCounts; 2]> {
+        let sdk = deployment.database.effects()?;
+        let java: Vec<_> = deployment.java_deliveries()?.iter().map(|delivery| delivery.entry_id).collect();
+        let entries = deployment.database.entries()?;
+        Ok([compare(&entries, &sdk), compare(&entries, &java)])
+    };
+    let missing = |[sdk, java]: &[DifferenceCounts; 2]| sdk.missing + java.missing;
+    let mut differences = read()?;
+    while missing(&differences) > 0 {
+        let progress = try_eventually_blocking("fewer effects are missing", || {
+            std::thread::sleep(COMPARISON_INTERVAL);
+            matching(read().unwrap(), |next| missing(next) < missing(&differences))
+        });
+        let Ok(next) = progress else { break };
+        differences = next;
+    }
+    Ok(differences)
+}
+
+/// Writers ignore errors, so a method or a route that never works would leave no difference.
+fn assert_coverage(deployment: &Deployment) -> Result<()> {
+    for method in PublishMethod::ALL {
+        let entries = deployment.database.entries_by(method)?;
+        assert!(entries > 0, "{method:?} has committed nothing");
+        println!("{method:?}: {entries} entries");
+    }
+    let deliveries = deployment.java_deliveries()?;
+    assert!(deliveries.iter().any(|delivery| delivery.queue_id >= FIRST_QUEUES), "the added queues got no message");
+    assert!(deliveries.iter().any(|delivery| delivery.broker_name == SECOND_BROKER), "the added broker got no message");
+    Ok(())
+}

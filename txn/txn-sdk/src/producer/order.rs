@@ -1,0 +1,191 @@
+//! Links ordered messages to their predecessors, under the locks of their keys' rows in `checkback_order`. The rows change
+//! only with the markers, because a successor's commit publishes whatever message a row names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mq_client::{Message, MessageQueue, property};
+use mq_protocol::java;
+
+use super::{error::TxnError, half::ProducerState, publication::Publication};
+use crate::{
+    clock,
+    database::{Database, DatabaseError, Dialect, OrderKey, OrderLink, SqlValue, unix_hour},
+    id::TransactionId,
+};
+
+/// The last message of a key.
+struct LastMessage {
+    id: TransactionId,
+    /// Its queue, as `BROKER_NAME:QUEUE_ID`.
+    home: String,
+}
+
+/// The messages of one call of `publish`, with their predecessors and homes.
+pub(super) struct LinkedSet {
+    pub(super) messages: Vec<Message>,
+    /// One link for each key.
+    pub(super) links: Vec<OrderLink>,
+    /// The broker name of all homes.
+    pub(super) broker: String,
+}
+
+pub(super) fn is_ordered(message: &Message) -> bool {
+    message.properties().get(property::ORDER_KEY).is_some()
+}
+
+fn key_of(message: &Message) -> Option<OrderKey> {
+    let key = message.properties().get(property::ORDER_KEY)?;
+    Some(OrderKey { topic: message.topic().to_owned(), key: key.to_string() })
+}
+
+fn broker_of(home: &str) -> &str {
+    home.rsplit_once(':').map_or(home, |(broker, _)| broker)
+}
+
+/// Locks the keys of the ordered publications, and starts to send their half messages. Publications of one key follow each
+/// other as they do in the slice.
+pub(super) async fn lock_and_send<D: Database>(
+    tx: &mut D::Handle<'_>,
+    dialect: &Dialect,
+    shared: &ProducerState,
+    publications: &mut [Publication],
+) -> Result<(), TxnError> {
+    // The keys are sorted, so that two commits do not deadlock.
+    let keys: BTreeSet<_> = publications.iter().flat_map(Publication::unlinked_messages).filter_map(key_of).collect();
+    let mut last_messages = BTreeMap::new();
+    for key in keys {
+        let row = lock::<D>(tx, dialect, shared.producer.group(), &key).await.map_err(TxnError::Database)?;
+        if let Some(last) = parse_row(&key, row)? {
+            last_messages.insert(key, last);
+        }
+    }
+    for publication in publications {
+        let messages = publication.unlinked_messages().to_vec();
+        if messages.is_empty() {
+            continue;
+        }
+        let has_new_key = messages.iter().filter_map(key_of).any(|key| !last_messages.contains_key(&key));
+        let queues = if has_new_key { Box::pin(shared.writable_queues(&messages)).await? } else { Vec::new() };
+        let set = link(messages, &last_messages, &queues)?;
+        for link in &set.links {
+            last_messages.insert(link.key.clone(), LastMessage { id: publication.id(), home: link.home.clone() });
+        }
+        publication.send_linked(set);
+    }
+    Ok(())
+}
+
+/// Locks the row of a key until the transaction ends, and returns its `last_tx_id` and `home`.
+async fn lock<D: Database>(
+    tx: &mut D::Handle<'_>,
+    dialect: &Dialect,
+    group: &str,
+    key: &OrderKey,
+) -> Result<[Vec<u8>; 2], DatabaseError> {
+    let values = [
+        SqlValue::Bytes(group.as_bytes()),
+        SqlValue::Bytes(key.topic.as_bytes()),
+        SqlValue::Bytes(key.key.as_bytes()),
+        SqlValue::Number(unix_hour(clock::now())),
+    ];
+    let mut rows = D::rows_in::<2, 0>(tx, dialect.lock_order, &values).await?;
+    if let Some(select) = dialect.select_order {
+        rows = D::rows_in::<2, 0>(tx, select, &values[..3]).await?;
+    }
+    Ok(rows.pop().ok_or(sqlx::Error::RowNotFound)?.bytes)
+}
+
+/// Returns `None` for a key that has no message yet.
+fn parse_row(key: &OrderKey, [id, home]: [Vec<u8>; 2]) -> Result<Option<LastMessage>, TxnError> {
+    if id.is_empty() {
+        return Ok(None);
+    }
+    match (TransactionId::try_from(id.as_slice()), String::from_utf8(home)) {
+        (Ok(id), Ok(home)) if home.contains(':') => Ok(Some(LastMessage { id, home })),
+        _ => Err(TxnError::UnreadableOrderRow { topic: key.topic.clone(), key: key.key.clone() }),
+    }
+}
+
+/// Gives each ordered message of a set its predecessor and its home. New keys get their homes from `queues`.
+fn link(
+    messages: Vec<Message>,
+    last_messages: &BTreeMap<OrderKey, LastMessage>,
+    queues: &[MessageQueue],
+) -> Result<LinkedSet, TxnError> {
+    let keys: BTreeSet<_> = messages.iter().filter_map(key_of).collect();
+    let mut broker = keys.iter().find_map(|key| last_messages.get(key)).map(|last| broker_of(&last.home).to_owned());
+    let mut links = Vec::new();
+    for key in keys {
+        let last = last_messages.get(&key);
+        let home = match last {
+            Some(last) => Some(last.home.clone()),
+            None => choose_home(&key, broker.as_deref(), &messages, queues),
+        };
+        match home {
+            Some(home) if broker.as_deref().is_none_or(|broker| broker == broker_of(&home)) => {
+                broker = Some(broker_of(&home).to_owned());
+                links.push(OrderLink { key, predecessor: last.map(|last| last.id), home });
+            }
+            _ => return Err(TxnError::SetAcrossBrokers { topic: key.topic, key: key.key }),
+        }
+    }
+    let messages = messages.into_iter().map(|message| with_link(message, &links)).collect();
+    Ok(LinkedSet { messages, links, broker: broker.expect("an ordered set has a key") })
+}
+
+/// Chooses a queue by the key's hash: on `broker` if the set has one already, or else on any that has all topics of the set.
+fn choose_home(key: &OrderKey, broker: Option<&str>, set: &[Message], queues: &[MessageQueue]) -> Option<String> {
+    let served: BTreeSet<_> = queues.iter().map(|queue| (queue.broker_name.as_str(), queue.topic.as_str())).collect();
+    let mut candidates: Vec<_> = queues.iter().filter(|queue| queue.topic == key.topic).collect();
+    candidates.retain(|queue| match broker {
+        Some(broker) => queue.broker_name == broker,
+        None => set.iter().all(|message| served.contains(&(queue.broker_name.as_str(), message.topic()))),
+    });
+    let hash = java::string_hash(&key.key).unsigned_abs() as usize;
+    let queue = candidates[hash.checked_rem(candidates.len())?];
+    Some(format!("{}:{}", queue.broker_name, queue.queue_id))
+}
+
+fn with_link(message: Message, links: &[OrderLink]) -> Message {
+    let key = key_of(&message);
+    let Some(link) = links.iter().find(|link| Some(&link.key) == key.as_ref()) else { return message };
+    let after = link.predecessor.map(|id| id.to_string()).unwrap_or_default();
+    message.property(property::ORDER_AFTER, after).property(property::ORDER_HOME, link.home.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Makes a message from `TOPIC/KEY`, or an unordered one from `TOPIC/`.
+    fn message(text: &str) -> Message {
+        let (topic, key) = text.split_once('/').unwrap();
+        Message::new(topic.to_owned(), "x").property(property::ORDER_KEY, key.to_owned())
+    }
+
+    #[test]
+    fn keys_of_a_set_get_homes_on_one_broker_name() {
+        let queues = [("T", "a", 0), ("T", "a", 1), ("T", "b", 0), ("T", "b", 1), ("U", "b", 0)].map(
+            |(topic, broker, queue_id)| MessageQueue { topic: topic.into(), broker_name: broker.into(), queue_id },
+        );
+        let last_messages = BTreeMap::from([("T/x", "a:7"), ("T/y", "b:0")].map(|(key, home)| {
+            (key_of(&message(key)).unwrap(), LastMessage { id: TransactionId::generate(), home: home.into() })
+        }));
+        // The hash of "d" is 100, and that of "g" is 103.
+        for (set, expected) in [
+            ("T/d", Some("a:0")),
+            ("T/g", Some("b:1")),
+            ("T/x", Some("a:7")),
+            ("T/d T/d", Some("a:0")),
+            ("T/d T/g", Some("a:0 a:1")),
+            ("T/d T/y", Some("b:0 b:0")),
+            ("T/d U/", Some("b:0")),
+            ("T/x T/y", None),
+            ("T/x U/d", None),
+        ] {
+            let linked = link(set.split(' ').map(message).collect(), &last_messages, &queues).ok();
+            let homes = linked.map(|set| set.links.into_iter().map(|link| link.home).collect::<Vec<_>>().join(" "));
+            assert_eq!(homes.as_deref(), expected, "{set}");
+        }
+    }
+}

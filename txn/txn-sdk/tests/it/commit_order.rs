@@ -1,0 +1,255 @@
+//! Messages in commit order: each half message names the last committed message of its key, and goes to the key's home.
+
+use std::{collections::BTreeSet, future::ready, time::Duration};
+
+use futures_util::future::join_all;
+use mq_client::property::{KEYS, ORDER_AFTER, ORDER_HOME, SDK_TRANSACTION};
+use mq_protocol::codes::response;
+use mq_test_support::{equal, eventually};
+use sea_orm::DatabaseConnection;
+use sqlx::SqlitePool;
+use txn_sdk::{
+    CommitError, Consumer, DatabaseError, DeliveryResult, Inbox, MarkerOptions, MarkerStore, Message, Msg, TxnError,
+    TxnProducer, Verdict,
+};
+
+use crate::{
+    caller_database::{CallerDatabase, CallerTransaction, TransactionEnd},
+    cancellation::dropped_after,
+    databases::{DatabaseEngine, Isolation, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
+    fake_broker::{EndBehavior, FakeBroker, SendBehavior, StoredHalf},
+    inbox::paid,
+    producer::{LONG, pay, producer, sample},
+};
+
+on_all_databases!(
+    all_ways_to_publish_continue_one_chain,
+    a_message_that_did_not_commit_is_no_predecessor,
+    concurrent_commits_have_different_predecessors,
+    keys_are_compared_by_their_bytes,
+    cleanup_deletes_only_expired_keys_of_its_group,
+);
+on_database_servers!(an_old_snapshot_never_gives_a_stale_predecessor);
+
+fn ordered(name: &str, key: &str) -> Message {
+    Message::new("ORDER_PAID", "{}").key(name.to_owned()).in_commit_order(key.to_owned())
+}
+
+async fn set_up<D: TestDatabase>(engine: DatabaseEngine) -> (FakeBroker, ScratchDatabase, D, TxnProducer<D>) {
+    let broker = FakeBroker::start().await;
+    broker.offer("predecessors,shared-verdict");
+    let file = ScratchDatabase::with_orders(engine).await;
+    let pool = file.open::<D>().await;
+    let txn = producer(&broker, pool.clone(), LONG).await;
+    (broker, file, pool, txn)
+}
+
+/// Follows the predecessors of the last half message. Returns the names of that chain, the oldest first.
+fn chain(broker: &FakeBroker) -> Vec<String> {
+    let halves = broker.half_messages();
+    let predecessor = |half: &&StoredHalf| {
+        let id = half.property(ORDER_AFTER)?;
+        Some(halves.iter().find(|other| other.property(SDK_TRANSACTION) == Some(id)).unwrap())
+    };
+    let chain: Vec<_> = std::iter::successors(halves.last(), predecessor).take(halves.len() + 1).collect();
+    chain.iter().rev().map(|half| half.property(KEYS).unwrap().to_owned()).collect()
+}
+
+async fn all_ways_to_publish_continue_one_chain<D: CallerDatabase>(engine: DatabaseEngine) {
+    let (broker, _file, pool, txn) = set_up::<D>(engine).await;
+    let mut tx = txn.begin_with(ordered("begin_with", "k")).await.unwrap();
+    tx.publish([ordered("set", "k"), ordered("set", "k")]).unwrap();
+    tx.publish(ordered("publish", "k")).unwrap();
+    tx.commit().await.unwrap();
+
+    let mut tx = pool.begin_as_caller().await;
+    tx.publish(&txn, ordered("own-1", "k")).await.unwrap();
+    tx.publish(&txn, ordered("own-2", "k")).await.unwrap();
+    tx.end(TransactionEnd::Commit).await.unwrap();
+
+    let consumer = Consumer::builder("no broker")
+        .group("ledger")
+        .inbox(Inbox::for_producer(&txn))
+        .on("ORDER_PAID", async |tx, _: Msg<serde_json::Value>| tx.publish(ordered("handler", "k")));
+    consumer.prepare().await.unwrap();
+    assert_eq!(consumer.deliver(paid(1)).await, DeliveryResult::Done);
+    assert_eq!(chain(&broker), ["begin_with", "set", "publish", "own-1", "own-2", "handler"]);
+}
+
+async fn a_message_that_did_not_commit_is_no_predecessor<D: CallerDatabase>(engine: DatabaseEngine) {
+    let (broker, _file, pool, txn) = set_up::<D>(engine).await;
+    pay(&txn, ordered("first", "k")).await.unwrap();
+
+    let mut tx = txn.begin_with(ordered("ended", "k")).await.unwrap();
+    D::run(&mut tx, "ROLLBACK").await.unwrap();
+    tx.commit().await.unwrap_err();
+
+    let mut tx = pool.begin_as_caller().await;
+    tx.run("SAVEPOINT attempt").await.unwrap();
+    tx.publish(&txn, ordered("savepoint", "k")).await.unwrap();
+    tx.run("ROLLBACK TO SAVEPOINT attempt").await.unwrap();
+    broker.on_send(SendBehavior::StoreAndRespond(response::FLUSH_DISK_TIMEOUT));
+    tx.publish(&txn, ordered("ignored-error", "k")).await.unwrap_err();
+    tx.end(TransactionEnd::Commit).await.unwrap();
+    pay(&txn, ordered("unacknowledged", "k")).await.unwrap_err();
+
+    broker.on_send(SendBehavior::Store);
+    pay(&txn, ordered("last", "k")).await.unwrap();
+    assert_eq!(chain(&broker), ["first", "last"]);
+}
+
+async fn concurrent_commits_have_different_predecessors<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, _file, _pool, txn) = set_up::<D>(engine).await;
+    pay(&txn, [ordered("first", "a"), ordered("first", "b")]).await.unwrap();
+    // The opposite orders would deadlock if the keys were not sorted.
+    let sets = [["a", "b"], ["b", "a"]].repeat(8).into_iter().map(|keys| keys.map(|key| ordered("next", key)));
+    for paid in join_all(sets.map(|set| pay(&txn, set))).await {
+        paid.unwrap();
+    }
+    assert_eq!(chain(&broker).len(), 17);
+}
+
+async fn keys_are_compared_by_their_bytes<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, _file, _pool, txn) = set_up::<D>(engine).await;
+    let longest = "é".repeat(64);
+    for key in ["e", "E", "e ", "é", "e\0", r"\'; --", longest.as_str()] {
+        pay(&txn, ordered("first", key)).await.unwrap();
+        pay(&txn, ordered("second", key)).await.unwrap();
+        assert_eq!(chain(&broker), ["first", "second"], "{key:?}");
+    }
+}
+
+async fn cleanup_deletes_only_expired_keys_of_its_group<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, file, pool, txn) = set_up::<D>(engine).await;
+    pay(&txn, [ordered("old", "idle"), ordered("old", "busy")]).await.unwrap();
+    file.run("UPDATE checkback_order SET updated_hour = 1").await;
+    pay(&txn, ordered("recent", "busy")).await.unwrap();
+    for (group, remaining) in [("other-service", 2), ("order-service", 1)] {
+        let markers = MarkerStore::open(pool.clone(), group, MarkerOptions::default()).await.unwrap();
+        markers.clean(mq_client::now()).await.unwrap();
+        assert_eq!(file.count("SELECT count(*) FROM checkback_order").await, remaining, "{group}");
+    }
+    pay(&txn, ordered("new", "busy")).await.unwrap();
+    assert_eq!(chain(&broker), ["old", "recent", "new"]);
+}
+
+async fn an_old_snapshot_never_gives_a_stale_predecessor<D: CallerDatabase>(engine: DatabaseEngine) {
+    let (broker, file, _pool, txn) = set_up::<D>(engine).await;
+    pay(&txn, ordered("first", "k")).await.unwrap();
+    let pool = file.open_isolated::<D>(Isolation::Repeatable).await;
+    let mut tx = pool.begin_as_caller().await;
+    tx.run("SELECT count(*) FROM checkback_order").await.unwrap();
+    pay(&txn, ordered("second", "k")).await.unwrap();
+    match tx.publish(&txn, ordered("third", "k")).await {
+        Ok(_) => assert_eq!(chain(&broker), ["first", "second", "third"]),
+        // A server with snapshot isolation rejects the lock.
+        Err(error) => assert_eq!(chain(&broker), ["first", "second"], "{error}"),
+    }
+}
+
+async fn concurrent_calls_in_one_transaction_do_not_fork_the_chain(engine: DatabaseEngine) {
+    let (_broker, _file, pool, txn) = set_up::<DatabaseConnection>(engine).await;
+    let tx = pool.begin_as_caller().await;
+    // sea-orm runs the statements in turn, so both calls lock the key before one of them writes.
+    let results = join_all(["a", "b"].map(|name| txn.publish(&tx, ordered(name, "k")))).await;
+    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(matches!(errors[..], [TxnError::Database(DatabaseError::OrderKeyChanged)]), "{errors:?}");
+}
+
+mod concurrent_calls {
+    use super::{DatabaseEngine, concurrent_calls_in_one_transaction_do_not_fork_the_chain as check};
+
+    #[tokio::test]
+    async fn on_sqlite() {
+        check(DatabaseEngine::Sqlite).await;
+    }
+
+    #[tokio::test]
+    async fn on_mariadb() {
+        check(DatabaseEngine::MariaDb).await;
+    }
+
+    #[tokio::test]
+    async fn on_postgres() {
+        check(DatabaseEngine::Postgres).await;
+    }
+}
+
+#[tokio::test]
+async fn a_cancelled_publish_is_a_predecessor_if_its_marker_commits() {
+    let (broker, file, pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
+    for polls in 1.. {
+        let mut tx = pool.begin_as_caller().await;
+        let is_done = dropped_after(polls, async { tx.publish(&txn, ordered("any", "k")).await.unwrap() }).await;
+        tx.end(TransactionEnd::Commit).await.unwrap();
+        if is_done {
+            break;
+        }
+    }
+    // This is the row after a call that stopped right behind its marker.
+    file.run("UPDATE checkback_order SET last_tx_id = x''").await;
+    pay(&txn, ordered("last", "k")).await.unwrap();
+    assert_eq!(chain(&broker).len() as i64, file.count("SELECT count(*) FROM checkback_marker WHERE state = 1").await);
+}
+
+#[tokio::test]
+async fn messages_of_the_commit_follow_those_published_on_its_connection() {
+    let (broker, _file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
+    let mut tx = txn.begin_with(ordered("commit", "k")).await.unwrap();
+    txn.publish(&mut tx, ordered("connection", "k")).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(chain(&broker), ["connection", "commit"]);
+}
+
+#[tokio::test]
+async fn an_ordered_commit_does_not_wait_for_its_verdict() {
+    let (broker, _file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
+    broker.on_end(EndBehavior::Hold);
+    pay(&txn, ordered("first", "k")).await.unwrap();
+    eventually("the verdict arrives", async || equal(broker.held_ends(), 1)).await;
+    assert_eq!(sample(&txn.counters(), "txn_end_lost_total", None), 0);
+}
+
+#[tokio::test]
+async fn keys_keep_their_home_when_a_dead_broker_joins_the_route() {
+    let (broker, _file, pool, before) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
+    pay(&before, [ordered("old", "1"), ordered("old", "2")]).await.unwrap();
+    broker.add_dead_broker();
+    let after = producer(&broker, pool, LONG).await;
+    // One of two consecutive keys hashes to the dead broker.
+    pay(&after, ordered("new", "1")).await.unwrap();
+    pay(&after, ordered("new", "2")).await.unwrap();
+    let halves = broker.half_messages();
+    let homes: BTreeSet<_> = halves.iter().map(|half| half.property(ORDER_HOME)).collect();
+    assert_eq!(homes, BTreeSet::from([Some("scripted:0")]));
+}
+
+#[tokio::test]
+async fn what_cannot_be_ordered_is_rejected_with_its_remedy() {
+    let (broker, file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
+    pay(&txn, ["here", "gone", "damaged"].map(|key| ordered("first", key))).await.unwrap();
+    file.run("UPDATE checkback_order SET home = CAST('gone:0' AS BLOB) WHERE order_key = CAST('gone' AS BLOB)").await;
+    file.run("UPDATE checkback_order SET last_tx_id = x'07' WHERE order_key = CAST('damaged' AS BLOB)").await;
+    for (messages, remedy) in [
+        (vec![ordered("x", "")], "pass the id"),
+        (vec![ordered("x", &"k".repeat(129))], "use a hash"),
+        (vec![ordered("x", "k").delay_from_commit(Duration::from_secs(1))], "leave one of them out"),
+        (vec![ordered("x", "k").property(ORDER_AFTER, "forged")], "leave it out"),
+        (vec![ordered("x", "k").property(ORDER_HOME, "scripted:0")], "leave it out"),
+        (vec![ordered("x", "here"), ordered("x", "gone")], "call publish once for each message"),
+        (vec![ordered("x", "gone")], "delete the rows of checkback_order"),
+        (vec![ordered("x", "damaged")], "delete its row"),
+    ] {
+        let Err(CommitError::RolledBack(error)) = pay(&txn, messages).await else { panic!("not rejected: {remedy}") };
+        assert!(error.to_string().contains(remedy), "{error}");
+    }
+    assert_eq!((broker.half_messages().len(), file.orders().await), (3, 1));
+}
+
+#[tokio::test]
+async fn a_producer_without_a_database_rejects_ordered_messages() {
+    let broker = FakeBroker::start().await;
+    let builder = TxnProducer::builder(broker.address()).group("order-service").topics(["ORDER_PAID"]);
+    let txn = builder.checker(|_| ready(Verdict::Unknown)).build().await.unwrap();
+    assert!(matches!(txn.begin_with(ordered("x", "k")).await, Err(TxnError::OrderNeedsDatabase)));
+}
