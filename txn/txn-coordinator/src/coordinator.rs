@@ -58,6 +58,11 @@ pub trait DelayedDeliveryPolicy: fmt::Debug + Send + Sync {
     fn immediate(&self, message: Message) -> Message {
         message
     }
+
+    /// Returns true if the topic of `message` exists, and consumers no longer read its queue.
+    fn is_queue_removed(&self, _message: &Message) -> bool {
+        false
+    }
 }
 
 /// For brokers without timers: every message goes to its topic at once.

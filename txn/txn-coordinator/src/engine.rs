@@ -26,8 +26,8 @@ mod view;
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 
 use crate::types::{
-    CheckSendResult, ClientId, HalfOffset, OrderDigest, Outcome, ParkReason, ParkedCopyOutcome, RecordPosition,
-    TransactionKey, Verdict, VerdictRejection,
+    CheckSendResult, ClientId, HalfOffset, OrderDigest, Outcome, ParkReason, ParkedCopyOutcome, PredecessorCandidate,
+    RecordPosition, TransactionKey, Verdict, VerdictRejection,
 };
 use crate::verdicts::{OutcomeTable, ParkedCopyOutcomeTable};
 use check_schedule::CheckKind;
@@ -97,6 +97,11 @@ impl TransactionStateMachine {
             StateMachineInput::CopyEnded(copy, end) => self.copy_ended(copy, end),
         }
         Vec::new()
+    }
+
+    /// Notes the predecessor at which the commit of an ordered message failed.
+    pub(crate) fn set_blocker(&mut self, position: RecordPosition, blocker: PredecessorCandidate) {
+        self.order_index.set_blocker(position, blocker);
     }
 
     /// Lets successors find an ordered message until it ends. A half message that is stored needs no such call.

@@ -188,7 +188,8 @@ impl CoordinatorInner {
         let first = copy_at(&self.store, named)?.ok_or(ParkedActionError::NotFound(named))?;
         resumed(&first)?;
         let key = transaction_in(&first.message).expect("it could be resumed");
-        let copies = self.copies_around(named, &key, part(&first).total, vec![first])?;
+        let is_waiting = |copy| self.state.lock().engine.copies().get(copy).is_none();
+        let copies = self.copies_around(named, &key, part(&first).total, vec![first], is_waiting)?;
         Ok((key, copies))
     }
 
@@ -199,6 +200,7 @@ impl CoordinatorInner {
         key: &TransactionKey,
         parts: u8,
         mut found: Vec<StoredMessage>,
+        is_waiting: impl Fn(QueueOffset) -> bool,
     ) -> Result<Vec<StoredMessage>, ReadError> {
         if parts == 1 {
             // Equal messages that were parked separately are separate transactions.
@@ -216,7 +218,10 @@ impl CoordinatorInner {
             for at in sides {
                 match copy_at(&self.store, at) {
                     Ok(Some(copy)) if transaction_in(&copy.message).as_ref() == Some(key) => {
-                        present.insert(part(&copy).number);
+                        // A renewed part waits under a new number, which may be far away.
+                        if is_waiting(at) {
+                            present.insert(part(&copy).number);
+                        }
                         found.push(copy);
                     }
                     Ok(_) => {}

@@ -20,18 +20,28 @@ use crate::parked_actions::{check_complete, part};
 use crate::parked_copy::half_in;
 use crate::recovery::{copy_at, log_offset_in};
 use crate::txn_properties::{order_id_of, predecessor_of};
-use crate::types::{HalfOffset, OrderId, Outcome, ParkedCopyOutcome, RecordPosition, VerdictRejection};
+use crate::types::{HalfOffset, Outcome, ParkedCopyOutcome, PredecessorCandidate, RecordPosition, VerdictRejection};
 
-/// A record that the index has for a predecessor's id. Only its own id proves that it is the predecessor.
-pub(crate) struct PredecessorCandidate {
-    position: RecordPosition,
-    id: OrderId,
+/// A depth-first walk. A set has a predecessor for each of its keys, so the links form a graph.
+struct PredecessorWalk {
+    successor: RecordPosition,
+    visited: HashSet<RecordPosition>,
+    steps: Vec<WalkStep>,
 }
 
-/// A step of the depth-first walk. A set has a predecessor for each of its keys, so the links form a graph.
+impl PredecessorWalk {
+    /// Returns the records whose commit waits for the current step.
+    fn path(&self) -> impl Iterator<Item = RecordPosition> {
+        self.steps.iter().filter_map(|step| match step {
+            WalkStep::Visit(_) => None,
+            WalkStep::Commit(candidate) => Some(candidate.position),
+        })
+    }
+}
+
 enum WalkStep {
     Visit(PredecessorCandidate),
-    Commit(RecordPosition),
+    Commit(PredecessorCandidate),
 }
 
 /// Lets successors find a parked copy, if it has an order key.
@@ -80,25 +90,49 @@ impl CoordinatorInner {
         check: Option<TopicCheck<'_>>,
         now: UnixMillis,
     ) -> Result<(), EndError> {
-        let mut visited: HashSet<RecordPosition> = state.members(successor).into_iter().collect();
-        let mut steps: Vec<WalkStep> = state.predecessors(successor)?.into_iter().rev().map(WalkStep::Visit).collect();
-        while let Some(step) = steps.pop() {
-            match step {
-                WalkStep::Visit(candidate) if visited.contains(&candidate.position) => {}
-                WalkStep::Visit(candidate) => {
-                    let Some(records) = self.predecessor_records(state, &candidate, now)? else { continue };
-                    if let Some(check) = check {
-                        records.iter().try_for_each(|record| check_topic(check, record))?;
-                    }
-                    visited.extend(state.members(&records));
-                    steps.push(WalkStep::Commit(candidate.position));
-                    steps.extend(state.predecessors(&records)?.into_iter().rev().map(WalkStep::Visit));
+        let members = state.members(successor);
+        let mut walk = PredecessorWalk {
+            successor: position_of(&successor[0]),
+            visited: members.iter().copied().collect(),
+            steps: state.predecessors(successor)?.into_iter().rev().map(WalkStep::Visit).collect(),
+        };
+        while let Some(step) = walk.steps.pop() {
+            if let Err(error) = self.take_step(state, &mut walk, &step, check, now) {
+                let (WalkStep::Visit(blocker) | WalkStep::Commit(blocker)) = step;
+                for blocked in walk.path().chain(members) {
+                    state.engine.set_blocker(blocked, blocker.clone());
                 }
-                WalkStep::Commit(position) => {
-                    let event = HistoryEventKind::PublishedBySuccessor(position_of(&successor[0]));
-                    for half in self.commit_predecessor(state, position, now)? {
-                        state.history.record(now, half, event.clone(), HistoryEventActor::Broker);
-                    }
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn take_step(
+        &self,
+        state: &mut CoordinatorState,
+        walk: &mut PredecessorWalk,
+        step: &WalkStep,
+        check: Option<TopicCheck<'_>>,
+        now: UnixMillis,
+    ) -> Result<(), EndError> {
+        match step {
+            WalkStep::Visit(candidate) if walk.visited.contains(&candidate.position) => {}
+            WalkStep::Visit(candidate) => {
+                let Some(records) = self.predecessor_records(state, candidate, now)? else { return Ok(()) };
+                if let Some(check) = check {
+                    records.iter().try_for_each(|record| check_topic(check, record))?;
+                }
+                walk.visited.extend(state.members(&records));
+                walk.steps.push(WalkStep::Commit(candidate.clone()));
+                walk.steps.extend(state.predecessors(&records)?.into_iter().rev().map(WalkStep::Visit));
+                // A blocked chain grows with each transaction. Try its blocker first, so that a commit need not read it all.
+                walk.steps.extend(state.engine.order_index().blocker_of(candidate.position).map(WalkStep::Visit));
+            }
+            WalkStep::Commit(candidate) => {
+                let event = HistoryEventKind::PublishedBySuccessor(walk.successor);
+                for half in self.commit_predecessor(state, candidate.position, now)? {
+                    state.history.record(now, half, event.clone(), HistoryEventActor::Broker);
                 }
             }
         }
@@ -226,8 +260,9 @@ impl CoordinatorInner {
             RecordPosition::Parked(copy) => (copy, vec![record.clone()]),
             RecordPosition::Half(_) => (self.visible_copies_end(), Vec::new()),
         };
-        let mut copies = self.copies_around(center, &key, part(record).total, known)?;
-        copies.retain(|copy| state.engine.copies().get(copy.queue_offset).is_none());
+        let is_waiting = |copy| state.engine.copies().get(copy).is_none();
+        let mut copies = self.copies_around(center, &key, part(record).total, known, is_waiting)?;
+        copies.retain(|copy| is_waiting(copy.queue_offset));
         Ok(copies)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mq_protocol::fingerprint::MessageContentHash;
-use mq_protocol::properties::{self, Properties, name};
+use mq_protocol::properties::{self, MAX_ORDER_KEY_BYTES, Properties, name};
 use mq_protocol::record::Message;
 use mq_protocol::topic;
 
@@ -17,7 +17,6 @@ const MAX_IMMUNITY: Duration = Duration::from_secs(72 * 3600);
 const MAX_NAME_BYTES: usize = 255;
 /// Highest limit of checks. With more, a transaction would be checked for longer than its messages are kept.
 const MAX_CHECKS: u16 = 1_000;
-const MAX_ORDER_KEY_BYTES: usize = 128;
 
 /// The properties of a message that describe its transaction.
 #[derive(Default)]

@@ -140,6 +140,13 @@ impl OrderId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OrderDigest(u64);
 
+/// A record that the index has for a predecessor's id. Only its own id proves that it is the predecessor.
+#[derive(Clone, Debug)]
+pub(crate) struct PredecessorCandidate {
+    pub(crate) position: RecordPosition,
+    pub(crate) id: OrderId,
+}
+
 /// The position of a parked copy or of a half message in its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RecordPosition {
@@ -319,6 +326,6 @@ pub enum VerdictRejection {
     PredecessorNotReady(RecordPosition),
     #[error("the broker has not yet read the half messages that may precede it: try again")]
     PredecessorsNotLoaded,
-    #[error("queue {0}, the home of an order key, is not readable: give the topic that queue again")]
+    #[error("it or a predecessor is ordered in queue {0} of a topic that was shrunk: give the topic that queue again")]
     HomeQueueGone(QueueId),
 }

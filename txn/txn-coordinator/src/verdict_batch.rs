@@ -257,12 +257,13 @@ impl CoordinatorInner {
         if let Some(delay_ms) = real.delay_ms.filter(|delay_ms| *delay_ms > 0) {
             return Ok(self.options.placement.delayed(real.message, UnixMillis(now.0.saturating_add(delay_ms))));
         }
-        let home = real.message.queue_id;
-        let message = self.options.placement.immediate(real.message);
-        if real.is_ordered && message.queue_id != home {
-            return Err(VerdictRejection::HomeQueueGone(home));
+        if !real.is_ordered {
+            return Ok(self.options.placement.immediate(real.message));
         }
-        Ok(message)
+        if self.options.placement.is_queue_removed(&real.message) {
+            return Err(VerdictRejection::HomeQueueGone(real.message.queue_id));
+        }
+        Ok(real.message)
     }
 
     /// Writes all verdicts at once. If that fails, writes them one by one, so that only a bad one fails.

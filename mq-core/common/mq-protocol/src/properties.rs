@@ -120,6 +120,8 @@ pub mod name {
 
 /// The limit of a handler's error text that is stored with its message.
 pub const MAX_ERROR_BYTES: usize = 1024;
+/// The limit of an order key, and the size of its column in `checkback_order`.
+pub const MAX_ORDER_KEY_BYTES: usize = 128;
 /// Bytes that a handler's error leaves free for properties that a delay adds.
 const ROOM_BESIDE_ERROR: usize = 2048;
 

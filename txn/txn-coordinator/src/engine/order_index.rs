@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mq_protocol::ids::QueueOffset;
 
-use crate::types::{OrderDigest, RecordPosition};
+use crate::types::{OrderDigest, PredecessorCandidate, RecordPosition};
 
 /// It has at most one entry for each open half message and each waiting copy.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OrderIndex {
     by_digest: BTreeSet<(OrderDigest, RecordPosition)>,
     by_position: BTreeMap<RecordPosition, OrderDigest>,
+    /// For a record that could not be committed, the direct or indirect predecessor at which that failed.
+    blockers: BTreeMap<RecordPosition, PredecessorCandidate>,
 }
 
 impl OrderIndex {
@@ -22,7 +24,19 @@ impl OrderIndex {
     pub(super) fn remove(&mut self, position: RecordPosition) {
         if let Some(digest) = self.by_position.remove(&position) {
             self.by_digest.remove(&(digest, position));
+            self.blockers.remove(&position);
         }
+    }
+
+    pub(super) fn set_blocker(&mut self, position: RecordPosition, blocker: PredecessorCandidate) {
+        if self.contains(position) {
+            self.blockers.insert(position, blocker);
+        }
+    }
+
+    /// Returns the predecessor at which the last commit of this record failed, if it is still undecided.
+    pub(crate) fn blocker_of(&self, position: RecordPosition) -> Option<PredecessorCandidate> {
+        self.blockers.get(&position).filter(|blocker| self.contains(blocker.position)).cloned()
     }
 
     pub(super) fn is_empty(&self) -> bool {

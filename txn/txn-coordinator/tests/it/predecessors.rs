@@ -1,6 +1,7 @@
 //! Ordered messages, whose commit first commits their predecessors. A message's id is also its marker id.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use mq_protocol::ids::{LogOffset, QueueOffset};
 use mq_protocol::properties::name;
@@ -275,4 +276,41 @@ fn commit_needs_permission_for_all_topics_of_a_predecessor() {
     let response = broker.coordinator.end_by(([10, 0, 0, 1], 1).into(), None, &[request], Some(&check)).remove(0);
     assert!(matches!(response, Err(EndError::Denied(_))), "{response:?}");
     assert!(published(&broker).is_empty());
+}
+
+#[test]
+fn commit_does_not_read_a_blocked_chain_again() {
+    let broker = broker();
+    store(&broker, part(&broker, "0", 1, "k", ""));
+    store(&broker, Message { topic: "OTHER".into(), ..part(&broker, "0", 2, "k", "") });
+    let checked_records = AtomicUsize::new(0);
+    let check = |topic: &str| {
+        checked_records.fetch_add(1, Ordering::Relaxed);
+        if topic == TOPIC { Ok(()) } else { Err("denied".to_owned()) }
+    };
+    let ids: Vec<String> = (0..50).map(|number| number.to_string()).collect();
+    for pair in ids.windows(2) {
+        let request = end_request(send(&broker, &pair[1], &pair[0]), &pair[1], Verdict::Commit);
+        broker.coordinator.end_by(([10, 0, 0, 1], 1).into(), None, &[request], Some(&check)).remove(0).unwrap_err();
+        // These are the message, its predecessor and the two parts of the set.
+        assert!(checked_records.swap(0, Ordering::Relaxed) <= 4, "{pair:?}");
+    }
+    commit(&broker, "last", "49");
+    assert_eq!(published(&broker).join(" "), format!("01 02 {} last", ids[1..].join(" ")));
+}
+
+#[test]
+fn partly_renewed_predecessor_is_published_first() {
+    let broker = broker();
+    store(&broker, part(&broker, "s", 1, "other", ""));
+    store(&broker, part(&broker, "s", 2, "k", ""));
+    park_all(&broker);
+    for number in 0..100 {
+        store(&broker, broker.message(&number.to_string(), &[]));
+        park_all(&broker);
+    }
+    let second_copy = broker.read_log().parked["s2"][0].log_offset;
+    assert_eq!(broker.coordinator.renew_parked(second_copy).unwrap(), 1);
+    commit(&broker, "a", "s");
+    assert_eq!(published(&broker), ["s1", "s2", "a"]);
 }

@@ -19,6 +19,10 @@ use super::push_consumer::{ConsumeMode, PushConsumerInner};
 use crate::clock;
 use crate::message::ReceivedMessage;
 
+/// How many messages the other keys may get ahead of a stuck one. Handled messages take no memory, but the next owner of
+/// the queue gets them all again.
+const MAX_SPAN: u64 = 1_000_000;
+
 /// Handles the messages of one key of a queue, one batch after the other.
 struct KeyWorker {
     consumer: Arc<PushConsumerInner>,
@@ -146,8 +150,7 @@ impl PushConsumerInner {
         workers: &TaskTracker,
         interrupted: &CancellationToken,
     ) {
-        // Handled messages take no memory, so the other keys may get any distance ahead of a stuck one.
-        let limits = FlowControlLimits { span: u64::MAX, ..self.options.flow };
+        let limits = FlowControlLimits { span: MAX_SPAN, ..self.options.flow };
         let mut broker_id = 0;
         loop {
             assigned.wait_for_capacity(limits).await;

@@ -6,7 +6,7 @@ use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{EndTransaction, SendMessageResponse};
 use mq_protocol::message_id::parse_offset_id;
-use mq_protocol::properties::name;
+use mq_protocol::properties::{MAX_ORDER_KEY_BYTES, name};
 use mq_protocol::sys_flag;
 
 use super::attempts::SendTarget;
@@ -19,9 +19,6 @@ use crate::remoting::{BackoffWaitPolicy, LingerPolicy};
 /// Properties that would move the half message to the delay topic. On Apache's brokers it would lose its transaction
 /// there.
 const DELAYS: [&str; 4] = [name::DELAY, name::TIMER_DELIVER_MS, name::TIMER_DELAY_MS, name::TIMER_DELAY_SEC];
-
-/// The limit of the broker, and the size of the column in `checkback_order`.
-const MAX_ORDER_KEY_BYTES: usize = 128;
 
 /// From this number of open transactions on, their requests wait for each other.
 const LINGER_MIN_TRANSACTIONS: usize = 24;

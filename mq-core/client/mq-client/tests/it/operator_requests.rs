@@ -88,6 +88,29 @@ async fn running_consumer_serves_operator_requests() {
 }
 
 #[tokio::test]
+async fn orderly_consumer_lets_an_operator_skip_the_newest_message() {
+    let cluster = Cluster::start().await;
+    let producer = cluster.producer().await;
+    let (topic, group) = (unique("skipped"), unique("g"));
+    let receipt = producer.send(Message::new(topic.clone(), "bad")).await.expect("stored");
+    let (broker, _) = parse_offset_id(&receipt.offset_message_id).expect("our broker's");
+    let consumer = PushConsumer::builder(&cluster.name_servers)
+        .group(group.clone())
+        .subscribe(&topic, Filter::all())
+        .consume_from(ConsumeFrom::First)
+        .orderly(|_: Vec<ReceivedMessage>| std::future::ready(ConsumeAction::RetryLater))
+        .start()
+        .await
+        .expect("valid");
+    eventually("the queue is stuck", async || consumer.stuck_keys().len() == 1).await;
+    let queue_id = receipt.queue.queue_id.to_string();
+    let fields = [("topic", &*topic), ("group", &group), ("timestamp", "0"), ("queueId", &queue_id), ("offset", "1")];
+    call(broker, request::INVOKE_BROKER_TO_RESET_OFFSET, &fields).await;
+    eventually("the message is skipped", async || consumer.stuck_keys().is_empty()).await;
+    consumer.shut_down().await;
+}
+
+#[tokio::test]
 async fn start_fails_when_the_broker_rejects_the_filter() {
     let cluster = Cluster::start().await;
     let topic = cluster.topic("conditions", &cluster.producer().await).await;

@@ -35,6 +35,10 @@ impl DelayedDeliveryPolicy for DelayedMessageRouter {
         };
         Message { queue_id, ..message }
     }
+
+    fn is_queue_removed(&self, message: &Message) -> bool {
+        self.topics.get(&message.topic).is_some_and(|config| message.queue_id.0 >= config.read_queue_nums)
+    }
 }
 
 impl fmt::Debug for DelayedMessageRouter {

@@ -139,7 +139,8 @@ fn home_queue(home: &str, broker_name: &str, config: &TopicConfig) -> Result<Que
     if queue >= config.read_queue_nums.min(config.write_queue_nums) {
         return Err(BrokerError::invalid_message(format!(
             "the home of the order key is queue {queue}, which topic {} no longer has on {broker_name}: restore the \
-             queue, or let consumers drain it and delete the rows of checkback_order with that home",
+             queue, or, once its half messages are decided and its messages consumed, delete the rows of checkback_order \
+             with that home",
             config.topic_name
         )));
     }

@@ -6,7 +6,7 @@ use mq_protocol::sys_flag::TRANSACTION_COMMIT;
 
 use crate::harness::{BrokerEnv, PullBuilder, SendBuilder, end};
 use crate::pop::call_ok;
-use crate::topics_and_groups::create;
+use crate::topics_and_groups::{create, delete};
 
 fn ordered(id: &'static str) -> SendBuilder {
     SendBuilder::to("T")
@@ -69,5 +69,18 @@ async fn commit_is_rejected_while_the_home_queue_is_gone() {
         assert_eq!(client.call(end(&sent, "producers", TRANSACTION_COMMIT)).await.code, code);
     }
     assert_eq!(client.pull(PullBuilder::new("T", 3, 0)).await.len(), 1);
+    broker.stop().await.unwrap();
+}
+
+/// A rejection would block the keys that a set has in other topics.
+#[tokio::test]
+async fn commit_is_accepted_after_the_topic_was_deleted() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let mut client = broker.connect().await;
+    call_ok(&mut client, create("T", 4, 6, "")).await;
+    let sent = client.send(ordered("a")).await;
+    call_ok(&mut client, delete("T")).await;
+    call_ok(&mut client, end(&sent, "producers", TRANSACTION_COMMIT)).await;
     broker.stop().await.unwrap();
 }

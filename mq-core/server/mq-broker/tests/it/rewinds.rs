@@ -102,6 +102,8 @@ async fn no_stale_commit_undoes_a_reset() {
         // A lite pull consumer repeats its old commit until it has polled a message.
         ("a query, a pull 0, a persist 3, b reset 10, a redirected 4, a pull 10, a persist 3, a rejected 4", 10),
         ("a pull 0, a persist 8, b query, b pull 8, a reset 2, b redirected 9, b pull 2, a rejected 9", 2),
+        // A consumer that is stuck at the newest message pulls at the new offset already.
+        ("a pull 0, a persist 9, a pull 10, b reset 10, a redirected 10, a pull 10", 10),
         // Commits count again once the consumer has arrived, or has chosen another offset.
         ("a pull 0, a persist 9, b reset 2, a redirected 9, a pull 2, a commit 4, restart, a pull 4", 4),
         ("a pull 0, a persist 3, b reset 10, a redirected 4, a pull 1, a persist 2", 2),

@@ -251,8 +251,8 @@ fn lag(lags: &[ConsumerLag]) -> Vec<CheckResult> {
         .map(|lag| {
             let found = format!("{} is {} messages behind in {}", lag.group, lag.messages, lag.topic);
             let fix = format!(
-                "`mq admin group status {0}` shows who consumes, how fast and with how many failures; start more consumers, or \
-                 skip messages that nobody needs with `mq admin offset skip {0} {1}`",
+                "`mq admin group status {0}` shows who consumes, how fast and with how many failures, and `mq admin group stuck \
+                 {0}` its stuck keys; start more consumers, or skip messages that nobody needs with `mq admin offset skip {0} {1}`",
                 lag.group, lag.topic
             );
             CheckResult::warn("consumers", found, fix)

@@ -259,7 +259,10 @@ impl ExplanationBuilder<'_> {
         }
         let (why, text) = if is_in_flight {
             let why = format!("{group} received it and has not acknowledged it: a handler is slow or stuck");
-            (why, format!("`mq admin group status {group}`"))
+            (
+                why,
+                format!("`mq admin group status {group}`, and `mq admin group stuck {group}` if it consumes in order"),
+            )
         } else if *consumers == 0 {
             let why = format!("{group} has no consumer online");
             (why, format!("start one; `mq admin group clients {group}` shows them"))

@@ -195,8 +195,11 @@ impl OffsetTable {
         from: i64,
     ) -> Option<QueueOffset> {
         let mut table = self.table.lock();
+        let table = &mut *table;
         if let Some(reset) = table.resets.get_mut(group, topic, queue) {
-            if !reset.is_completed_by(consumer, from) {
+            let has_pulled =
+                table.consumers.queues.get(group, topic, queue).is_some_and(|all| all.has_pulled(consumer));
+            if !reset.is_completed_by(consumer, from, has_pulled) {
                 reset.state = ResetState::Redirected { consumer, from };
                 return Some(reset.to);
             }

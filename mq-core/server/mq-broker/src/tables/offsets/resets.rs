@@ -38,7 +38,11 @@ impl PendingReset {
 
     /// Returns true if this pull proves that its consumer knows of the reset. It is at the new offset, or the
     /// redirected consumer has chosen another one. A consumer whose response was lost repeats its old offset.
-    pub(super) fn is_completed_by(&self, puller: ConsumerConnectionId, offset: i64) -> bool {
+    pub(super) fn is_completed_by(&self, puller: ConsumerConnectionId, offset: i64, has_pulled: bool) -> bool {
+        if has_pulled && self.state == ResetState::Pending {
+            // It may have read up to the new offset by itself, and still hold the messages that are to be skipped.
+            return false;
+        }
         let has_moved =
             matches!(self.state, ResetState::Redirected { consumer, from } if consumer == puller && from != offset);
         has_moved || u64::try_from(offset) == Ok(self.to.0)

@@ -103,12 +103,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).near(FaultPoint::DecisionAppended),
     mutant("PredecessorLeftOpen", &[edit(
         PREDECESSORS,
-        "while let Some(step) = steps.pop() {",
-        "if MUTANT { steps.clear(); } CODE",
+        "while let Some(step) = walk.steps.pop() {",
+        "if MUTANT { walk.steps.clear(); } CODE",
     )]).commit_order(),
     mutant("NewestFirst", &[edit(
         PREDECESSORS,
-        "steps.push(WalkStep::Commit(candidate.position));",
+        "walk.steps.push(WalkStep::Commit(candidate.clone()));",
         "if MUTANT { self.commit_predecessor(state, candidate.position, now)?; } else { CODE }",
     )]).commit_order(),
     mutant("SetFollowsOneLink", &[edit(
