@@ -337,6 +337,29 @@ impl Admin {
         self.send_to(masters, &reset_command(&header)).await
     }
 
+    /// Plans the skip of one message, for [`Admin::reset_queue`]. Fails unless it is the oldest message of its queue that
+    /// the group has not consumed, because the earlier ones would be skipped too.
+    pub async fn plan_skip(
+        &self,
+        group: &str,
+        queue: MessageQueue,
+        offset: QueueOffset,
+    ) -> Result<QueueOffsetReset, ClientError> {
+        let location = format!("queue {} of {} on {}", queue.queue_id, queue.topic, queue.broker_name);
+        let progress = self.progress(group, Some(&queue.topic)).await?;
+        let Some(found) = progress.queues.iter().find(|row| row.queue == queue) else {
+            return Err(ClientError::Invalid(format!("group {group} does not read {location}")));
+        };
+        if found.committed != offset || found.committed >= found.end {
+            return Err(ClientError::Invalid(format!(
+                "only a group's next message can be skipped: {group} is at offset {} of {location}, and its lag is {}",
+                found.committed,
+                found.lag()
+            )));
+        }
+        Ok(QueueOffsetReset { queue, from: Some(offset), to: QueueOffset(offset.0 + 1) })
+    }
+
     /// Resets a group's offset in one queue. Connected consumers continue there. Fails at a broker that leaves resets
     /// to the consumers, as Apache's did before 5.x: such a broker of Apache would ignore the queue, and move all
     /// queues to their ends.

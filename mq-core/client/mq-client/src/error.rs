@@ -279,7 +279,7 @@ impl ClientError {
 
 /// A message that was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("message {message_id} to {topic} was not acknowledged after {attempts} attempts ({}): {reason}", self.storage_status())]
+#[error("{}: {reason}", self.summary())]
 pub struct SendError {
     /// The topic of the message.
     pub topic: ByteString,
@@ -356,8 +356,13 @@ impl SendError {
         }
     }
 
-    fn storage_status(&self) -> &'static str {
-        if self.may_be_stored { "it may be stored" } else { "it is not stored" }
+    fn summary(&self) -> String {
+        let Self { message_id, topic, attempts, .. } = self;
+        if matches!(*self.reason, SendFailure::Invalid(_)) && *attempts == 0 {
+            return format!("the message to {topic} is invalid, so it is not stored");
+        }
+        let status = if self.may_be_stored { "it may be stored" } else { "it is not stored" };
+        format!("message {message_id} to {topic} was not acknowledged after {attempts} attempts ({status})")
     }
 }
 

@@ -51,7 +51,7 @@ pub enum TxnError {
     )]
     UnknownTopic(String),
     /// The message is invalid, or no broker took its half message.
-    #[error("no broker took the half message: {0}")]
+    #[error("the half message was not accepted: {0}")]
     HalfRejected(#[source] Box<mq_client::SendError>),
     /// A broker may have the half message: its response timed out, or it had stored the message but not safely yet.
     /// The checkback finds no marker and rolls the half message back.

@@ -89,7 +89,7 @@ async fn explain_reports_the_inbox_state_when_an_effect_is_missing<D: TestDataba
     assert_eq!(packets.orders().await, 1);
 
     packets.run("DELETE FROM checkback_inbox").await;
-    let why = ["the position of red-packet is past it, and the inbox has no row order-1: its handler never ran"];
+    let why = ["the position of red-packet is past it, and the inbox has no row order-1: its handler never succeeded"];
     explained(&admin, "without its row", |explanation| lacks(explanation, Stage::Inbox, &why)).await;
     shutdown.cancel();
     consuming.await.unwrap().unwrap();

@@ -103,7 +103,7 @@ async fn delivery_fails_when_its_half_message_is_rejected<D: TestDatabase>(engin
     let consumer = packets!(&txn, async |tx: &mut Transaction<D>, paid: Msg<OrderPaid>| issue(tx, &paid.body).await);
     broker.on_send(SendBehavior::Reject(response::NO_PERMISSION));
     let DeliveryResult::RetryLater(why) = consumer.deliver(paid(1)).await else { panic!("it was taken") };
-    assert!(why.contains("no broker took the half message"), "{why}");
+    assert!(why.contains("the half message was not accepted"), "{why}");
     assert_eq!((broker.half_messages().len(), file.orders().await), (0, 0));
     broker.on_send(SendBehavior::Store);
     assert_eq!(consumer.deliver(paid(1)).await, DeliveryResult::Done);

@@ -61,7 +61,7 @@ impl Producer {
         let delay = DELAYS.into_iter().find(|delay| message.properties.get(delay).is_some());
         let checked = match delay {
             Some(delay) => {
-                Err(format!("a transactional message cannot have {delay}: delays and transactions do not mix"))
+                Err(format!("a transactional message cannot have {delay}: only `delay_from_commit` can delay it"))
             }
             None => message.check(self.0.options.max_message_bytes).and_then(|()| check_order(message)),
         };

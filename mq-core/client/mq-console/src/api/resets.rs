@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{GroupPath, groups};
 use crate::console::Console;
 use crate::json_body::JsonBody;
-use crate::problem::{ApiError, ApiResult, ProblemKind, confirmed};
+use crate::problem::{ApiError, ApiResult, confirmed};
 use crate::tables::{ActionResponse, Table};
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -144,21 +144,13 @@ pub(crate) async fn skip(
 ) -> ApiResult<ActionResponse> {
     confirmed(&confirm, &group)?;
     let location = format!("queue {queue} of {topic} on {broker}");
-    let progress = console.admin.progress(&group, Some(&topic)).await?;
+    let line = console.lines.admin("offset skip-one").argument(&group).argument(&topic);
+    let command = line.option("broker", &broker).option("queue", queue).option("offset", offset).flag("apply").end();
     let queue = MessageQueue { topic, broker_name: broker, queue_id: queue };
-    let found = progress.queues.iter().find(|of| of.queue == queue);
-    let found = found.ok_or_else(|| ApiError::not_found(format!("group {group} does not read {location}")))?;
-    if found.committed.0 != offset || found.committed >= found.end {
-        let why = format!(
-            "nothing was skipped: group {group} is at offset {} of {location}, and its lag is {}",
-            found.committed,
-            found.lag()
-        );
-        return Err(ApiError::new(ProblemKind::Rejected, why));
-    }
-    console.admin.reset_queue(&group, &queue, QueueOffset(offset + 1)).await?;
+    let skip = console.admin.plan_skip(&group, queue, QueueOffset(offset)).await?;
+    console.admin.reset_queue(&group, &skip.queue, skip.to).await?;
     Ok(Json(ActionResponse {
         done: format!("group {group} skips the message at offset {offset} of {location}"),
-        command: None,
+        command: Some(command),
     }))
 }

@@ -140,7 +140,7 @@ fn home_queue(home: &str, broker_name: &str, config: &TopicConfig) -> Result<Que
         return Err(BrokerError::invalid_message(format!(
             "the home of the order key is queue {queue}, which topic {} no longer has on {broker_name}: restore the \
              queue, or, once its half messages are decided and its messages consumed, delete the rows of checkback_order \
-             with that home",
+             with the home {broker_name}:{queue}",
             config.topic_name
         )));
     }

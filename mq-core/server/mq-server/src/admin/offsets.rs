@@ -3,6 +3,7 @@
 use anyhow::Result;
 use clap::Subcommand;
 use mq_admin::{Admin, QueueOffsetReset};
+use mq_client::{MessageQueue, QueueOffset};
 use mq_protocol::topic;
 use serde_json::Value;
 
@@ -32,6 +33,21 @@ pub(super) enum OffsetSubcommand {
         #[arg(long)]
         apply: bool,
     },
+    /// Skips the one message at which a group is stuck. Without --apply it only shows the change.
+    SkipOne {
+        group: String,
+        topic: String,
+        /// The broker name.
+        #[arg(long)]
+        broker: String,
+        #[arg(long)]
+        queue: u32,
+        /// The message's offset, as `group stuck` or `group progress` shows it.
+        #[arg(long)]
+        offset: u64,
+        #[arg(long)]
+        apply: bool,
+    },
     /// Copies a group's offsets to another group. Without --apply it only shows the change.
     Clone {
         from: String,
@@ -46,7 +62,10 @@ pub(super) enum OffsetSubcommand {
 
 impl OffsetSubcommand {
     pub(super) fn is_mutating(&self) -> bool {
-        let (Self::Reset { apply, .. } | Self::Skip { apply, .. } | Self::Clone { apply, .. }) = self;
+        let (Self::Reset { apply, .. }
+        | Self::Skip { apply, .. }
+        | Self::SkipOne { apply, .. }
+        | Self::Clone { apply, .. }) = self;
         *apply
     }
 }
@@ -55,6 +74,15 @@ pub(super) async fn offset(admin: &Admin, command: &OffsetSubcommand) -> Result<
     match command {
         OffsetSubcommand::Reset { group, topic, to, apply } => reset(admin, group, topic, *to, *apply).await,
         OffsetSubcommand::Skip { group, topic, apply } => reset(admin, group, topic, TimeSpec::End, *apply).await,
+        OffsetSubcommand::SkipOne { group, topic, broker, queue, offset, apply } => {
+            let queue = MessageQueue { topic: topic.clone(), broker_name: broker.clone(), queue_id: *queue };
+            let skip = admin.plan_skip(group, queue, QueueOffset(*offset)).await?;
+            if !apply {
+                return Ok(plan(vec![skip]).remark(DRY_RUN_REMARK));
+            }
+            admin.reset_queue(group, &skip.queue, skip.to).await?;
+            Ok(plan(vec![skip]).remark(format!("group {group} skips the message")))
+        }
         OffsetSubcommand::Clone { from, to, topic, apply } => clone(admin, from, to, topic.as_deref(), *apply).await,
     }
 }

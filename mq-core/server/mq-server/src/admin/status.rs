@@ -66,9 +66,11 @@ pub(super) async fn stuck_keys(admin: &Admin, group: &str) -> Result<OutputTable
                 continue;
             }
         };
-        if keys.len() >= MAX_STUCK_KEYS {
-            table =
-                table.remark(format!("each consumer reports only the {MAX_STUCK_KEYS} keys that are stuck longest"));
+        if !keys.is_empty() {
+            table = table.remark(format!(
+                "fix the handler or its data, or use `mq admin offset skip-one`; each consumer reports at most \
+                 {MAX_STUCK_KEYS} keys"
+            ));
         }
         for stuck in keys {
             table.row([

@@ -128,6 +128,7 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
                 ensure!(
                     queues >= before || *shrink,
                     "topic {topic} has {before} queues, and nobody would read what is left in queues {queues} and up; \
+                     transactions of order keys in these queues would fail until their rows in checkback_order are deleted; \
                      use --shrink to remove them anyway"
                 );
                 settings.read_queues = queues;

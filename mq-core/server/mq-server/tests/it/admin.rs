@@ -335,7 +335,6 @@ fn groups(cli: &AdminCli, runtime: &tokio::runtime::Runtime) {
         let builder = builder.subscribe("orders", Filter::all()).consume_from(ConsumeFrom::First);
         builder.concurrent(|_| std::future::ready(ConsumeAction::Ack)).start().await.expect("valid")
     });
-    let total = |response: &Value, name: &str| -> i64 { column(response, name).iter().filter_map(Value::as_i64).sum() };
     let progress = "group progress packers --topic orders";
     let done = cli.wait_until(progress, |response| total(response, "committed") == 10);
     assert_eq!(total(&done, "lag"), 0);
@@ -378,10 +377,27 @@ fn groups(cli: &AdminCli, runtime: &tokio::runtime::Runtime) {
     );
     assert!(health[0]["disk_free"].as_str().is_some_and(|free| free.ends_with("iB")), "{health}");
     overviews_fit_the_terminal(cli);
+    skip_one(cli, progress);
     cli.json("offset skip packers orders --apply");
     cli.wait_until(progress, |response| total(response, "lag") == 0);
     assert_eq!(cli.json("group delete packers --yes"), json!({"done": "group packers is deleted"}));
     assert_eq!(cli.json("group delete packers --yes"), json!({"done": "group packers was not there"}));
+}
+
+fn total(response: &Value, name: &str) -> i64 {
+    response.as_array().expect("rows").iter().filter_map(|row| row[name].as_i64()).sum()
+}
+
+fn skip_one(cli: &AdminCli, progress: &str) {
+    let queues = cli.json(progress);
+    let row = queues.as_array().expect("rows").iter().find(|row| row["lag"] != 0).expect("a queue with a lag");
+    let broker = row["broker"].as_str().expect("a name");
+    let skip = format!("offset skip-one packers orders --broker {broker} --queue {}", row["queue"]);
+    assert!(cli.expect_error(&format!("{skip} --offset 1 --apply")).contains("packers is at offset 0"));
+    for (option, lag) in [("", 10), (" --apply", 9)] {
+        cli.json(&format!("{skip} --offset 0{option}"));
+        assert_eq!(total(&cli.json(progress), "lag"), lag);
+    }
 }
 
 fn brokers(cli: &AdminCli) {

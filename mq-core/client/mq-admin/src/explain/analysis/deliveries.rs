@@ -163,14 +163,14 @@ impl ExplanationBuilder<'_> {
             }
             Some(InboxStatus::NotThere { key }) => {
                 let why = format!(
-                    "the position of {group} is past it, and the inbox has no row{}: its handler never ran (the group \
+                    "the position of {group} is past it, and the inbox has no row{}: its handler never succeeded (the group \
                      began after it, or was reset or skipped past it), a member with another database took it, or the row is \
                      older than the inbox keeps them",
                     row_key_text(key, &message.id, " ")
                 );
                 let fix = format!(
                     "if the effect is missing, deliver again: `mq admin offset reset {group} {} --to {} --apply`; what is in the \
-                     inbox is not done twice",
+                     inbox is not done twice, so this effect follows those of later messages",
                     message.topic, message.stored_at.0
                 );
                 (why, fix)

@@ -353,7 +353,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             |facts| facts.messages[0].groups[0].inbox = not_there(),
             Some((
                 Stage::Inbox,
-                "the position of packets is past it, and the inbox has no row order-7: its handler never ran",
+                "the position of packets is past it, and the inbox has no row order-7: its handler never succeeded",
                 "`mq admin offset reset packets PAID --to 12000 --apply`",
             )),
         ),
