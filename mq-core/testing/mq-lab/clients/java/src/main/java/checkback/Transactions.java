@@ -90,6 +90,8 @@ final class Transactions {
         producer.sendMessageInTransaction(reused, UNKNOWN);
         reused.setBody("twice".getBytes(StandardCharsets.UTF_8));
         producer.sendMessageInTransaction(reused, COMMIT);
+        // In the client 5.3.3 a send can overtake the one-way commit before it. The broker would then see a retry of an open half message.
+        eventuallySame("the first commit has arrived", true, () -> bodies(seen).contains("twice"));
         producer.sendMessageInTransaction(reused, COMMIT);
 
         MessageExt consumed = seen.stream().filter(m -> "retried".equals(body(m))).findFirst().orElseThrow();
