@@ -204,7 +204,7 @@ test-clients: servers clients test-build ## All scenarios of all official client
 	$(call run_part,$(call filterset,$(clients_tests)),,$(with_faults))
 
 .PHONY: test-grpc-clients
-test-grpc-clients: grpc-clients hosts test-build ## All scenarios of the official gRPC clients, and transactions through failovers; needs root
+test-grpc-clients: grpc-clients target/java-clients/java-clients.jar hosts test-build ## All scenarios of the official gRPC clients, and transactions through failovers; needs root
 	$(call run_part,$(call filterset,$(grpc_clients_tests)),,$(with_faults))
 
 include txn/clients/clients.mk
@@ -346,6 +346,11 @@ soak: redis nginx mariadb ## Load on the whole shop while its processes are kill
 	$(demo_build) --package shop-lab --features order-service/mysql
 	target/demo/shop-lab soak $(ARGS)
 
+.PHONY: bench-shop
+bench-shop: redis nginx postgres ## Orders a second of the whole shop on PostgreSQL, and the CPU share of each process
+	@$(dist) $(addprefix --bin ,mq order-service flash-sale seckill-demo shop-lab)
+	@target/dist/shop-lab bench $(ARGS)
+
 .PHONY: soak-cluster
 soak-cluster: hosts ## Random kills, pauses and network partitions on a replica group, as root; ARGS="--rounds 10 --seconds 120 --seed 1"
 	cargo build $(with_faults) --bin mq --bin mq-lab
@@ -390,6 +395,19 @@ bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK e
 .PHONY: bench-order
 bench-order: postgres ## Transactions in commit order and the ordered consumer on PostgreSQL, with their goals; about 90 s
 	@$(laboratory) txn --dir target --only commit-order --seconds 2.5 --warmup 1.5 $(ARGS)
+
+# A missed goal fails the target only after all benchmarks have run.
+.PHONY: bench-peak
+bench-peak: postgres mysql ## The inbox, a group's rate and cold reads, with their goals; OTHER=/directory has an older mq and mq-lab for the ratios
+	@$(dist) --bin mq --bin mq-lab
+	@status=0; \
+	bench() { MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench "$$@" --dir target || status=1; }; \
+	bench inbox $(if $(OTHER),--other $(OTHER)/mq-lab); \
+	bench rate; \
+	bench cold $(if $(OTHER),--other $(OTHER)/mq); \
+	$(if $(OTHER),bench builds --only remoting --runs 6 $(OTHER)/mq;) \
+	echo 'make bench-shop measures the whole shop.'; \
+	exit $$status
 
 .PHONY: bench-languages
 bench-languages: apache postgres $(bench_spring_jar) ## A Spring service with our starter and checker beside the official producer on Apache, with its goals

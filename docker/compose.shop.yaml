@@ -111,7 +111,7 @@ services:
   topics:
     <<: *seckill-demo
     build: {context: .., dockerfile: docker/Dockerfile, target: seckill-demo}
-    command: [prepare, topics]
+    command: [prepare, topics, --orders-per-second=200]
     restart: on-failure
     depends_on:
       broker: {condition: service_healthy}
@@ -134,8 +134,8 @@ services:
       CALLBACK_URL: http://127.0.0.1:8091/gateway/callback
       DATABASE_URL: mysql://shop:${DATABASE_PASSWORD:-checkback-demo-database}@127.0.0.1/shop_orders
       PRESET_USERS: ${PRESET_USERS:-ada:demo-password,bob:demo-password,cleo:demo-password}
-      # 4 is 30 seconds, after which an unpaid order is closed.
-      CLOSE_AFTER_LEVEL: ${CLOSE_AFTER_LEVEL:-4}
+      # An unpaid order is closed after this time.
+      CLOSE_AFTER_SECONDS: ${CLOSE_AFTER_SECONDS:-30}
 
   gateway:
     <<: *simulator

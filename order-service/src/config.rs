@@ -1,6 +1,5 @@
 //! Command line and environment of the binary's processes. Only `main` reads it.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use shop_platform::clock::Clock;
 use shop_platform::publisher::CheckbackOptions;
 use shop_platform::signature::Secret;
 
-use crate::orders::closer::DelayLevel;
 use crate::orders::users::PresetUser;
 use crate::schemas::ServiceName;
 
@@ -66,9 +64,9 @@ pub struct RepublishArgs {
     pub database_url: String,
     #[arg(long, env = "NAMESRV_ADDR", default_value = "127.0.0.1:9876")]
     pub namesrv_addr: String,
-    /// The delay level after which an unpaid order is closed, as for `serve`.
-    #[arg(long, env = "CLOSE_AFTER_LEVEL", default_value = "16", value_parser = delay_level)]
-    pub close_after_level: DelayLevel,
+    /// The time in seconds after which an unpaid order is closed, as for `serve`.
+    #[arg(long, env = "CLOSE_AFTER_SECONDS", default_value = "1800", value_parser = clap::value_parser!(u64).range(1..=259_200))]
+    pub close_after_seconds: u64,
 }
 
 /// A service that publishes messages with its transactions.
@@ -124,13 +122,9 @@ pub struct ServeArgs {
     /// Users to create at the start if they are missing: `name:password`, separated by commas.
     #[arg(long, env = "PRESET_USERS", value_delimiter = ',')]
     pub preset_users: Vec<PresetUser>,
-    /// The number of flash-sale orders created per second.
-    #[arg(long, env = "ORDERS_PER_SECOND", default_value = "200")]
-    pub orders_per_second: NonZeroU32,
-    /// Delay level (1 s, 5 s, 10 s, 30 s, 1 to 10 min, 20 min, 30 min, 1 h, 2 h: 1 to 18) after which an unpaid order
-    /// is closed.
-    #[arg(long, env = "CLOSE_AFTER_LEVEL", default_value = "16", value_parser = delay_level)]
-    pub close_after_level: DelayLevel,
+    /// The time in seconds after which an unpaid order is closed.
+    #[arg(long, env = "CLOSE_AFTER_SECONDS", default_value = "1800", value_parser = clap::value_parser!(u64).range(1..=259_200))]
+    pub close_after_seconds: u64,
     #[command(flatten)]
     pub checks: CheckbackArgs,
 }
@@ -219,9 +213,4 @@ pub struct NotificationsArgs {
     pub partner: PartnerArgs,
     #[arg(long, env = "DATABASE_URL", default_value = "sqlite://notifications.db?mode=rwc")]
     pub database_url: String,
-}
-
-fn delay_level(text: &str) -> Result<DelayLevel, String> {
-    let level = text.parse().ok().and_then(DelayLevel::new);
-    level.ok_or_else(|| "a delay level is a number from 1 to 18".to_owned())
 }

@@ -68,7 +68,9 @@ async fn publish_again(args: RepublishArgs) -> anyhow::Result<()> {
         since_ms: args.since.as_millisecond(),
     };
     let messages = match args.service {
-        PublishingService::Orders => Box::pin(republisher.orders(args.close_after_level)).await?,
+        PublishingService::Orders => {
+            Box::pin(republisher.orders(Duration::from_secs(args.close_after_seconds))).await?
+        }
         PublishingService::Logistics => Box::pin(republisher.logistics()).await?,
     };
     republisher.producer.close().await;
@@ -88,8 +90,7 @@ async fn serve(args: ServeArgs, shutdown: CancellationToken) -> anyhow::Result<(
         callback_url: args.callback_url.unwrap_or(here),
         access: args.service.access.access(),
         preset_users: args.preset_users,
-        orders_per_second: args.orders_per_second,
-        close_after: args.close_after_level,
+        close_after: Duration::from_secs(args.close_after_seconds),
         checks: args.checks.into(),
     };
     // `open` waits for unreachable brokers.

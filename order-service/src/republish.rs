@@ -1,16 +1,18 @@
 //! Publishes the messages of a time span again after a restore of the broker has lost them. It builds them from the rows, and
 //! changes none. Every consumer of the shop knows a message by its order, so one that was not lost has no second effect.
 
+use std::time::Duration;
+
 use anyhow::Context;
 use mq_client::{Message, Producer};
 use sea_orm::{
     ColumnTrait, Condition, DatabaseConnection, EntityTrait, ModelTrait, QueryFilter, QueryOrder, QuerySelect,
 };
-use shop_platform::events::{self, CloseDue, OrderClosed, OrderShipped, ParcelSent};
+use shop_platform::events::{self, OrderClosed, OrderShipped, ParcelSent};
 
 use crate::logistics::dispatcher;
 use crate::logistics::shipments::{self, Shipment, ShipmentState};
-use crate::orders::closer::DelayLevel;
+use crate::orders::closer::close_due;
 use crate::orders::reader::{self, Order};
 use crate::orders::refunds;
 use crate::orders::tables::{OrderState, PaymentState, order, payment, purchase};
@@ -29,7 +31,7 @@ pub struct Republisher {
 
 impl Republisher {
     /// Publishes the messages of the order service, and returns their number. An unpaid order gets its whole time to pay again.
-    pub async fn orders(&self, close_after: DelayLevel) -> anyhow::Result<u64> {
+    pub async fn orders(&self, close_after: Duration) -> anyhow::Result<u64> {
         let created = Condition::any().add(order::Column::CreatedMs.gte(self.since_ms));
         let changed = WORKFLOW.into_iter().fold(created, |any, (_, _, _, at)| any.add(at.gte(self.since_ms)));
         let of_order = async |row: order::Model| {
@@ -85,13 +87,12 @@ impl Republisher {
     }
 }
 
-fn order_messages(order: &Order, since_ms: i64, close_after: DelayLevel) -> Vec<Message> {
+fn order_messages(order: &Order, since_ms: i64, close_after: Duration) -> Vec<Message> {
     let row = &order.row;
     let recent = |at_ms: Option<i64>| at_ms.filter(|at_ms| *at_ms >= since_ms);
     let mut messages = Vec::new();
     if row.state == OrderState::Created {
-        let due = CloseDue { order_id: row.id.clone(), scheduled_ms: row.created_ms };
-        messages.push(events::message(events::ORDER_CLOSE_DUE, &row.id, &due).delay_level(close_after.level()));
+        messages.push(close_due(&row.id).delay(close_after));
     }
     if let Some(paid_ms) = recent(row.paid_ms) {
         messages.push(events::message(events::ORDER_PAID, &row.id, &order.paid(paid_ms)));

@@ -110,6 +110,9 @@ pub enum PrepareCommand {
     Topics {
         #[arg(long, env = "NAMESRV_ADDR", default_value_t = loopback(NAME_SERVER_PORT))]
         namesrv_addr: SocketAddr,
+        /// Also limit the orders of flash sales to this rate, unless they have a rate. Apache's brokers have no rates.
+        #[arg(long)]
+        orders_per_second: Option<u32>,
     },
     /// Add the demo's products to the catalogue.
     Products {

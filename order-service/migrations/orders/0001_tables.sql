@@ -8,11 +8,14 @@ CREATE TABLE users (
 );
 
 CREATE TABLE products (
-    id          VARCHAR(255) NOT NULL,
-    name        VARCHAR(255) NOT NULL,
-    price_minor BIGINT       NOT NULL,
-    currency    VARCHAR(255) NOT NULL,
-    PRIMARY KEY (id)
+    id            VARCHAR(255) NOT NULL,
+    name          VARCHAR(255) NOT NULL,
+    price_minor   BIGINT       NOT NULL,
+    currency      VARCHAR(255) NOT NULL,
+    total_units   BIGINT       NOT NULL,
+    ordered_units BIGINT       NOT NULL,
+    PRIMARY KEY (id),
+    CHECK (ordered_units >= 0)
 );
 
 CREATE TABLE coupons (

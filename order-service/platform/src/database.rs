@@ -21,6 +21,9 @@ const MAX_CONNECTIONS: u32 = 8;
 /// login. So connections to a server are replaced after this time. The SDK's pools copy the setting.
 const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
 
+/// Only a connection that was idle for this long is tested before its use, because the test costs a round trip.
+const PING_AFTER_IDLE: Duration = Duration::from_millis(100);
+
 /// How a connection fails whose server ends.
 const CONNECTION_ERRORS: [ErrorKind; 4] =
     [ErrorKind::ConnectionRefused, ErrorKind::ConnectionReset, ErrorKind::BrokenPipe, ErrorKind::UnexpectedEof];
@@ -30,7 +33,7 @@ pub async fn connect(url: &str) -> Result<DatabaseConnection, DbErr> {
     let mut options = ConnectOptions::new(url);
     options.max_connections(MAX_CONNECTIONS).sqlx_logging(false);
     if !url.starts_with("sqlite:") {
-        options.max_lifetime(MAX_CONNECTION_LIFETIME);
+        options.max_lifetime(MAX_CONNECTION_LIFETIME).test_before_acquire_if_idle_for(PING_AFTER_IDLE);
     }
     options.map_sqlx_sqlite_opts(|sqlite| {
         sqlite

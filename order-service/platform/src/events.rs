@@ -14,7 +14,7 @@ pub const ORDER_CLOSED: &str = "ORDER_CLOSED";
 pub const ORDER_SHIPPED: &str = "ORDER_SHIPPED";
 /// The buyer of a paid order has the money back.
 pub const ORDER_REFUNDED: &str = "ORDER_REFUNDED";
-/// A plain delayed message: close this order if it is still unpaid.
+/// A delayed message from the transaction that placed the order: close this order if it is still unpaid.
 pub const ORDER_CLOSE_DUE: &str = "ORDER_CLOSE_DUE";
 /// A charge has to go back to the buyer.
 pub const REFUND_DUE: &str = "REFUND_DUE";
@@ -96,8 +96,8 @@ pub struct OrderRefunded {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CloseDue {
     pub order_id: String,
-    /// When the close was scheduled, in Unix milliseconds. It does not concern an order that was created later.
-    pub scheduled_ms: i64,
+    /// A delay that the broker could not apply. The consumer sends the message again with this delay.
+    pub pending_delay_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -88,8 +88,9 @@ impl LogisticsService {
             .on(events::ORDER_REFUNDED, async move |tx, refunded: Msg<OrderRefunded>| {
                 on_order_refunded(tx, &refunded.body, refunded_at.now_ms()).await
             });
-        let carrying =
-            EventConsumer::new(&name_servers, CARRIER_GROUP).on(events::PARCEL_DUE, move |due: ParcelDue| {
+        let carrying = EventConsumer::new(&name_servers, CARRIER_GROUP)
+            .wait_for_database(db.clone(), &schemas::LOGISTICS)
+            .on(events::PARCEL_DUE, move |due: ParcelDue| {
                 let dispatcher = dispatcher.clone();
                 async move { dispatcher.settle(&due).await }
             });

@@ -57,6 +57,7 @@ impl NotificationService {
         let NotificationService { app, name_servers } = self;
         let [paid, shipped, refunded] = [(); 3].map(|()| app.sender.clone());
         let consumer = EventConsumer::new(&name_servers, GROUP)
+            .wait_for_database(app.sender.db.clone(), &schemas::NOTIFICATIONS)
             .on(events::ORDER_PAID, move |event: OrderPaid| paid.clone().send(event.into()))
             .on(events::ORDER_SHIPPED, move |event: OrderShipped| shipped.clone().send(event.into()))
             .on(events::ORDER_REFUNDED, move |event: OrderRefunded| refunded.clone().send(event.into()));

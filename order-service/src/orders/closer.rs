@@ -2,17 +2,19 @@
 //! changes the order's state, gives its stock and its coupon back, and publishes ORDER_CLOSED. Repeated messages have no
 //! further effect.
 
+use std::time::Duration;
+
 use sea_orm::DatabaseConnection;
 use shop_platform::clock::Clock;
 use shop_platform::events::{self, CloseDue, OrderClosed};
 use shop_platform::publisher::PublishError;
 use thiserror::Error;
-use txn_sdk::TxnProducer;
+use txn_sdk::{Message, TxnProducer};
 
 use super::reader::{self, Order, OrderReader, ReadOrderError};
-use super::tables::{OrderState, order};
+use super::tables::OrderState;
 use super::workflow::{self, OrderTransition};
-use super::{coupons, sales};
+use super::{coupons, sales, stock};
 
 #[derive(Debug, Error)]
 pub enum CloseOrderError {
@@ -22,14 +24,6 @@ pub enum CloseOrderError {
     Paid(String),
     #[error(transparent)]
     Publish(#[from] PublishError),
-}
-
-#[derive(Debug, Error)]
-pub enum CloseScheduleError {
-    #[error("the order was not placed, because its close could not be scheduled; try again: {0}")]
-    Queue(String),
-    #[error("the order was not placed, because it took longer than half of the time it may stay unpaid; try again")]
-    TooSlow,
 }
 
 /// The result of a request to close an order.
@@ -43,36 +37,12 @@ pub enum CloseResult {
     Unknown,
 }
 
-/// When the close of an order was scheduled, in Unix milliseconds.
-#[derive(Clone, Copy, Debug)]
-pub struct CloseScheduledAt(pub i64);
-
-/// One of RocketMQ's 18 delays.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DelayLevel(u8);
-
-impl DelayLevel {
-    const SECONDS: [i64; 18] = [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
-
-    pub fn new(level: u8) -> Option<DelayLevel> {
-        (1..=18).contains(&level).then_some(DelayLevel(level))
-    }
-
-    pub fn level(self) -> u8 {
-        self.0
-    }
-
-    pub fn millis(self) -> i64 {
-        DelayLevel::SECONDS[usize::from(self.0) - 1] * 1000
-    }
-}
-
 #[derive(Clone)]
 pub struct OrderCloser {
     db: DatabaseConnection,
     clock: Clock,
     txn: TxnProducer<DatabaseConnection>,
-    after: DelayLevel,
+    after: Duration,
 }
 
 impl OrderCloser {
@@ -81,31 +51,28 @@ impl OrderCloser {
         db: DatabaseConnection,
         clock: Clock,
         txn: TxnProducer<DatabaseConnection>,
-        after: DelayLevel,
+        after: Duration,
     ) -> OrderCloser {
         OrderCloser { db, clock, txn, after }
     }
 
-    /// Schedules the close of an order that is about to be placed. A close without an order has no effect.
-    pub async fn schedule(&self, order_id: &str) -> Result<CloseScheduledAt, CloseScheduleError> {
-        let scheduled = CloseScheduledAt(self.clock.now_ms());
-        let due = CloseDue { order_id: order_id.to_owned(), scheduled_ms: scheduled.0 };
-        let message = events::message(events::ORDER_CLOSE_DUE, order_id, &due).delay_level(self.after.level());
-        let sent = self.txn.producer().send(message).await;
-        sent.map(|_| scheduled).map_err(|e| CloseScheduleError::Queue(e.to_string()))
-    }
-
-    /// Fails if the close may come before the order's rows. Call it right before the commit.
-    pub fn check_deadline(&self, scheduled: CloseScheduledAt) -> Result<(), CloseScheduleError> {
-        let took_ms = self.clock.now_ms().saturating_sub(scheduled.0);
-        if took_ms > self.after.millis() / 2 { Err(CloseScheduleError::TooSlow) } else { Ok(()) }
+    /// Returns the message that closes the order when its time to pay is over. Publish it in the order's transaction.
+    pub fn due_message(&self, order_id: &str) -> Message {
+        let delayed = close_due(order_id).delay_from_commit(self.after);
+        if self.txn.producer().check_known_capabilities(&delayed).is_ok() {
+            return delayed;
+        }
+        // Apache's brokers cannot delay a transactional message.
+        let due = CloseDue { order_id: order_id.to_owned(), pending_delay_ms: Some(self.after.as_millis() as u64) };
+        events::message(events::ORDER_CLOSE_DUE, order_id, &due)
     }
 
     /// Closes an order that is still unpaid when its close is due.
     pub async fn close_unpaid(&self, due: &CloseDue) -> Result<(), PublishError> {
-        // An earlier attempt to create the order may have scheduled a close, too.
-        let order = reader::find(&self.db, &due.order_id).await?;
-        if order.is_some_and(|order| order.created_ms <= due.scheduled_ms) {
+        if let Some(delay_ms) = due.pending_delay_ms {
+            let delayed = close_due(&due.order_id).delay(Duration::from_millis(delay_ms));
+            self.txn.producer().send(delayed).await.map_err(|error| PublishError::Queue(error.to_string()))?;
+        } else {
             self.close(&due.order_id, "unpaid").await?;
         }
         Ok(())
@@ -129,6 +96,7 @@ impl OrderCloser {
         if let Some(settled) = settled(order.state) {
             return Ok(settled);
         }
+        let order = reader::with_items(&self.db, order).await?;
         if self.try_close(&order, reason).await? {
             return Ok(CloseResult::Closed);
         }
@@ -137,25 +105,34 @@ impl OrderCloser {
     }
 
     /// Returns false, without a change, if the order was paid or closed in the meantime.
-    async fn try_close(&self, order: &order::Model, reason: &str) -> Result<bool, PublishError> {
+    async fn try_close(&self, order: &Order, reason: &str) -> Result<bool, PublishError> {
+        let row = &order.row;
         let closed = OrderClosed {
-            order_id: order.id.clone(),
-            user_id: order.user_id.clone(),
-            sale_id: order.sale_id.clone(),
+            order_id: row.id.clone(),
+            user_id: row.user_id.clone(),
+            sale_id: row.sale_id.clone(),
             reason: reason.to_owned(),
             is_rejection: false,
         };
-        let tx = self.txn.begin_with(events::message(events::ORDER_CLOSED, &order.id, &closed)).await?;
-        if !workflow::apply(&*tx, &order.id, OrderTransition::Close, self.clock.now_ms()).await? {
+        let tx = self.txn.begin_with(events::message(events::ORDER_CLOSED, &row.id, &closed)).await?;
+        if !workflow::apply(&*tx, &row.id, OrderTransition::Close, self.clock.now_ms()).await? {
             return Ok(false);
         }
-        if order.sale_id.is_some() {
-            sales::return_units(&tx, order).await?;
+        coupons::release(&tx, row).await?;
+        if row.sale_id.is_some() {
+            sales::return_units(&tx, row).await?;
+        } else {
+            stock::release(&tx, order).await?;
         }
-        coupons::release(&tx, order).await?;
         tx.commit().await?;
         Ok(true)
     }
+}
+
+/// Returns a message that closes the order when it is delivered, unless the order is paid.
+pub fn close_due(order_id: &str) -> Message {
+    let due = CloseDue { order_id: order_id.to_owned(), pending_delay_ms: None };
+    events::message(events::ORDER_CLOSE_DUE, order_id, &due)
 }
 
 fn settled(state: OrderState) -> Option<CloseResult> {

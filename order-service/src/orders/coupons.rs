@@ -81,14 +81,18 @@ pub async fn release(tx: &DatabaseTransaction, order: &order::Model) -> Result<(
     used_here.exec(tx).await.map(drop)
 }
 
-/// Takes back the coupon that the order earned, because its money goes back. If another order uses the coupon, returns that order,
-/// which keeps its price. The coupon expires then, so that nobody can use it once more.
-pub async fn revoke(tx: &DatabaseTransaction, order_id: &str, now_ms: i64) -> Result<Option<String>, DbErr> {
+/// Takes back the coupon that the order earned, because its money goes back. If another order uses the coupon, that order
+/// keeps its price. The coupon expires then, so that nobody can use it once more.
+pub async fn revoke(tx: &DatabaseTransaction, order_id: &str, now_ms: i64) -> Result<(), DbErr> {
     let earned_here = || Column::EarnedBy.eq(order_id);
     Entity::delete_many().filter(earned_here()).filter(Column::OrderId.is_null()).exec(tx).await?;
     let expire = Entity::update_many().col_expr(Column::ExpiresMs, Expr::value(now_ms));
-    expire.filter(earned_here()).exec(tx).await?;
-    Ok(Entity::find().filter(earned_here()).one(tx).await?.and_then(|coupon| coupon.order_id))
+    expire.filter(earned_here()).exec(tx).await.map(drop)
+}
+
+/// Returns the order that uses the coupon which this order earned.
+pub async fn used_by(tx: &DatabaseTransaction, order_id: &str) -> Result<Option<String>, DbErr> {
+    Ok(Entity::find().filter(Column::EarnedBy.eq(order_id)).one(tx).await?.and_then(|coupon| coupon.order_id))
 }
 
 fn worth(paid: &OrderPaid) -> i64 {

@@ -1,4 +1,4 @@
-//! The order service: catalogue, logins, orders and their payments, coupons, and the orders of flash sales. `workflow` says
+//! The order service: catalogue, stock, logins, orders and their payments, coupons, and the orders of flash sales. `workflow` says
 //! which state an order may go to. `routes` only translates requests.
 
 pub mod callbacks;
@@ -19,6 +19,7 @@ pub mod routes;
 pub mod sales;
 pub mod service;
 pub mod shipping;
+pub mod stock;
 pub mod tables;
 pub mod users;
 pub mod workflow;

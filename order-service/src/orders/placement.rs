@@ -8,7 +8,6 @@ use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait, IntoA
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use shop_platform::clock::Clock;
-use shop_platform::database;
 use shop_platform::events::{self, OrderItem};
 use shop_platform::money::{self, AmountError};
 use shop_platform::publisher::PublishError;
@@ -17,9 +16,10 @@ use txn_sdk::{CommitError, TxnError, TxnProducer};
 use uuid::Uuid;
 
 use super::catalogue::Catalogue;
-use super::closer::{CloseScheduleError, OrderCloser};
+use super::closer::OrderCloser;
 use super::coupons::{self, CouponError};
 use super::reader::Order;
+use super::stock::{self, HoldStockError};
 use super::tables::{OrderState, idempotency_key, order, order_item};
 
 /// Different products in one order.
@@ -68,7 +68,7 @@ pub enum PlaceOrderError {
     #[error("this Idempotency-Key was used for another request: choose a new one")]
     KeyReused,
     #[error(transparent)]
-    Schedule(#[from] CloseScheduleError),
+    Stock(#[from] HoldStockError),
     #[error(transparent)]
     Publish(PublishError),
     #[error("the database did not confirm the commit; try again with the same Idempotency-Key")]
@@ -137,11 +137,14 @@ impl OrderPlacer {
 
     async fn place_new(&self, request: IdempotentRequest<'_>, new: &NewOrder) -> Result<Order, PlaceOrderError> {
         let order = self.price(request.user_id, new).await?;
-        if order.row.amount_minor == 0 {
-            self.insert_paid(request, order).await
-        } else {
-            self.insert(request, order).await
-        }
+        let message = match order.row.paid_ms {
+            Some(paid_ms) => events::message(events::ORDER_PAID, &order.row.id, &order.paid(paid_ms)),
+            None => self.closer.due_message(&order.row.id),
+        };
+        let tx = self.txn.begin_with(message).await?;
+        write(&tx, request, &order, self.clock.now_ms()).await?;
+        tx.commit().await?;
+        Ok(order)
     }
 
     async fn stored_response(&self, request: IdempotentRequest<'_>) -> Result<Option<Order>, PlaceOrderError> {
@@ -195,26 +198,6 @@ impl OrderPlacer {
         };
         Ok(Order { row, items })
     }
-
-    /// Schedules the close before the rows commit, so that every unpaid order has one. A close without an order has no effect.
-    async fn insert(&self, request: IdempotentRequest<'_>, mut order: Order) -> Result<Order, PlaceOrderError> {
-        let scheduled = self.closer.schedule(&order.row.id).await?;
-        // A close concerns no order that was created after it was scheduled, and the clock may have been set back since.
-        order.row.created_ms = scheduled.0;
-        let tx = database::begin(&self.db).await?;
-        write(&tx, request, &order, self.clock.now_ms()).await?;
-        self.closer.check_deadline(scheduled)?;
-        tx.commit().await?;
-        Ok(order)
-    }
-
-    async fn insert_paid(&self, request: IdempotentRequest<'_>, order: Order) -> Result<Order, PlaceOrderError> {
-        let now_ms = self.clock.now_ms();
-        let tx = self.txn.begin_with(events::message(events::ORDER_PAID, &order.row.id, &order.paid(now_ms))).await?;
-        write(&tx, request, &order, now_ms).await?;
-        tx.commit().await?;
-        Ok(order)
-    }
 }
 
 fn validate(key: &str, new: &NewOrder) -> Result<(), PlaceOrderError> {
@@ -247,7 +230,8 @@ async fn write(
     if let Some(coupon) = &order.row.coupon_id {
         coupons::use_for(tx, coupon, &order.row, now_ms).await?;
     }
-    Ok(insert(tx, order).await?)
+    insert(tx, order).await?;
+    Ok(stock::hold(tx, order).await?)
 }
 
 /// Writes the order and its items.

@@ -8,7 +8,7 @@ use shop_platform::third_party::CallError;
 
 use super::callbacks::CallbackError;
 use super::catalogue::ProductError;
-use super::closer::{CloseOrderError, CloseScheduleError};
+use super::closer::CloseOrderError;
 use super::coupons::CouponError;
 use super::payments::{SettlePaymentError, StartPaymentError};
 use super::placement::PlaceOrderError;
@@ -17,6 +17,7 @@ use super::refunds::RefundError;
 use super::removal::RemoveOrderError;
 use super::sales::SaleError;
 use super::shipping::CompleteOrderError;
+use super::stock::HoldStockError;
 use super::users::LoginError;
 
 fn queue_unavailable(error: impl std::fmt::Display) -> Problem {
@@ -44,11 +45,11 @@ fn publish_failed(error: PublishError) -> Problem {
     }
 }
 
-impl From<CloseScheduleError> for Problem {
-    fn from(error: CloseScheduleError) -> Problem {
+impl From<HoldStockError> for Problem {
+    fn from(error: HoldStockError) -> Problem {
         match error {
-            CloseScheduleError::Queue(error) => queue_unavailable(error),
-            CloseScheduleError::TooSlow => Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_slow", error),
+            HoldStockError::Database(error) => error.into(),
+            HoldStockError::SoldOut { .. } => Problem::new(StatusCode::CONFLICT, "sold_out", error),
         }
     }
 }
@@ -76,7 +77,7 @@ impl From<PlaceOrderError> for Problem {
         let (status, name) = match error {
             PlaceOrderError::Database(error) => return error.into(),
             PlaceOrderError::Coupon(error) => return error.into(),
-            PlaceOrderError::Schedule(error) => return error.into(),
+            PlaceOrderError::Stock(error) => return error.into(),
             PlaceOrderError::Amount(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
             PlaceOrderError::Items(_) | PlaceOrderError::Twice(_) | PlaceOrderError::Currency(_) => {
                 (StatusCode::UNPROCESSABLE_ENTITY, "invalid_items")

@@ -1,24 +1,19 @@
-//! Turns purchases that passed the flash sale's gate into orders, at a limited rate. The database decides: a
+//! Turns purchases that passed the flash sale's gate into orders, at the consumer group's rate. The database decides: a
 //! conditional update takes the units, each user gets one order per sale, and each purchase has one outcome. If a
 //! purchase is rejected, ORDER_CLOSED releases its reservation.
 
-use std::num::NonZeroU32;
-use std::sync::Arc;
-
-use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait, IntoActiveModel,
     PaginatorTrait, QueryFilter,
 };
 use shop_platform::clock::Clock;
 use shop_platform::events::{self, OrderClosed, OrderItem, Purchase};
+use shop_platform::money;
 use shop_platform::publisher::PublishError;
 use shop_platform::sales::{PurchaseOutcome, PurchaseQuery};
-use shop_platform::{database, money};
-use thiserror::Error;
 use txn_sdk::{Message, TxnProducer};
 
-use super::closer::{CloseScheduleError, CloseScheduledAt, OrderCloser};
+use super::closer::OrderCloser;
 use super::placement;
 use super::reader::Order;
 use super::sales::{self, SaleStore};
@@ -49,24 +44,12 @@ impl PurchaseRejectReason {
     }
 }
 
-/// An error after which the message is delivered again.
-#[derive(Debug, Error)]
-pub enum PurchaseHandlerError {
-    #[error(transparent)]
-    Schedule(#[from] CloseScheduleError),
-    #[error(transparent)]
-    Publish(#[from] PublishError),
-    #[error(transparent)]
-    Database(#[from] DbErr),
-}
-
 #[derive(Clone)]
 pub struct PurchaseHandler {
     db: DatabaseConnection,
     clock: Clock,
     txn: TxnProducer<DatabaseConnection>,
     closer: OrderCloser,
-    limiter: Arc<DefaultDirectRateLimiter>,
 }
 
 impl PurchaseHandler {
@@ -75,16 +58,12 @@ impl PurchaseHandler {
         clock: Clock,
         txn: TxnProducer<DatabaseConnection>,
         closer: OrderCloser,
-        orders_per_second: NonZeroU32,
     ) -> PurchaseHandler {
-        let quota = Quota::per_second(orders_per_second).allow_burst(burst(orders_per_second));
-        let limiter = Arc::new(RateLimiter::direct(quota));
-        PurchaseHandler { db, clock, txn, closer, limiter }
+        PurchaseHandler { db, clock, txn, closer }
     }
 
-    /// Decides a purchase, once. The delayed close is sent before the rows commit, so that every order has one. A close
-    /// without an order has no effect.
-    pub async fn accept(&self, purchase: &Purchase) -> Result<PurchaseOutcome, PurchaseHandlerError> {
+    /// Decides a purchase, once. After an error the message must be delivered again.
+    pub async fn accept(&self, purchase: &Purchase) -> Result<PurchaseOutcome, PublishError> {
         let known = self.outcome(purchase).await?;
         if let PurchaseOutcome::Rejected { reason } = &known {
             // The buyer's ticket may have reserved again, at a gate that did not know about the rejection.
@@ -93,10 +72,8 @@ impl PurchaseHandler {
         if known != PurchaseOutcome::Pending {
             return Ok(known);
         }
-        self.limiter.until_ready().await;
-        let scheduled = self.closer.schedule(&purchase.purchase_id).await?;
-        let decided = match self.create(purchase, scheduled).await {
-            Ok(Err(rejection)) => self.reject(purchase, rejection).await.map_err(PurchaseHandlerError::from),
+        let decided = match self.create(purchase).await {
+            Ok(Err(rejection)) => self.reject(purchase, rejection).await,
             created => created.map(drop),
         };
         match (decided, self.outcome(purchase).await?) {
@@ -115,18 +92,12 @@ impl PurchaseHandler {
         SaleStore::new(self.db.clone(), self.clock.clone()).outcome(&wanted).await
     }
 
-    async fn create(
-        &self,
-        purchase: &Purchase,
-        scheduled: CloseScheduledAt,
-    ) -> Result<Result<(), PurchaseRejectReason>, PurchaseHandlerError> {
-        let tx = database::begin(&self.db).await?;
-        // The close of this attempt counts for the order, and those of earlier attempts do not.
-        if let Err(rejection) = place(&tx, purchase, scheduled.0).await? {
-            tx.rollback().await?;
+    async fn create(&self, purchase: &Purchase) -> Result<Result<(), PurchaseRejectReason>, PublishError> {
+        let tx = self.txn.begin_with(self.closer.due_message(&purchase.purchase_id)).await?;
+        if let Err(rejection) = place(&tx, purchase, self.clock.now_ms()).await? {
+            tx.rollback().await;
             return Ok(Err(rejection));
         }
-        self.closer.check_deadline(scheduled)?;
         tx.commit().await?;
         Ok(Ok(()))
     }
@@ -143,11 +114,6 @@ impl PurchaseHandler {
         self.txn.begin_with(released(purchase, reason)).await?.commit().await?;
         Ok(())
     }
-}
-
-/// The orders of a hundredth of a second may come at once, so that the database never sees more than the set rate.
-fn burst(orders_per_second: NonZeroU32) -> NonZeroU32 {
-    NonZeroU32::new(orders_per_second.get() / 100).unwrap_or(NonZeroU32::MIN)
 }
 
 /// The message that releases the reservation of a rejected purchase.

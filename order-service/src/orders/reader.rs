@@ -63,8 +63,7 @@ impl OrderReader {
 
     /// Reads the order if it belongs to this user. The error does not tell whether somebody else has such an order.
     pub async fn read(&self, user_id: &str, id: &str) -> Result<Order, ReadOrderError> {
-        let order = find(&self.db, id).await?.filter(|order| order.user_id == user_id);
-        let row = order.ok_or_else(|| ReadOrderError::Unknown(id.to_owned()))?;
+        let row = find_own(&self.db, user_id, id).await?;
         Ok(with_items(&self.db, row).await?)
     }
 
@@ -94,6 +93,12 @@ impl OrderReader {
 
 pub async fn find(db: &impl ConnectionTrait, id: &str) -> Result<Option<order::Model>, DbErr> {
     order::Entity::find_by_id(id.to_owned()).one(db).await
+}
+
+/// Reads an order of this user without its items.
+pub async fn find_own(db: &DatabaseConnection, user_id: &str, id: &str) -> Result<order::Model, ReadOrderError> {
+    let order = find(db, id).await?.filter(|order| order.user_id == user_id);
+    order.ok_or_else(|| ReadOrderError::Unknown(id.to_owned()))
 }
 
 pub async fn with_items(db: &impl ConnectionTrait, row: order::Model) -> Result<Order, DbErr> {

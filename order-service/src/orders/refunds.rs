@@ -10,11 +10,11 @@ use shop_platform::third_party::CallError;
 use thiserror::Error;
 use txn_sdk::{Message, Transaction, TxnProducer};
 
-use super::coupons;
 use super::payments::rows;
 use super::reader::{self, Order, OrderReader, ReadOrderError};
 use super::tables::{OrderState, PaymentState, order, payment};
 use super::workflow::{self, OrderTransition};
+use super::{coupons, stock};
 
 /// RocketMQ's longest delay level, 2 h. The first one is 1 s.
 const LAST_DELAY_LEVEL: u8 = 18;
@@ -96,16 +96,18 @@ impl RefundProcessor {
     async fn begin(&self, order: &order::Model, step: OrderTransition) -> Result<Option<String>, PublishError> {
         let now_ms = self.clock.now_ms();
         let payment = rows::for_order(&self.db, &order.id).await?;
+        let with_items = reader::with_items(&self.db, order.clone()).await?;
         let mut tx = self.txn.begin().await?;
         if !workflow::apply(&*tx, &order.id, step, now_ms).await? {
             return Ok(None);
         }
         let Some(payment) = payment else {
             // A coupon covered everything, so no money goes back.
-            return commit_refunded(tx, order, None, now_ms).await.map(|_| None);
+            return commit_refunded(tx, &with_items, None, now_ms).await.map(|_| None);
         };
         let is_due = rows::change(&*tx, &payment, &[PaymentState::Paid], PaymentState::RefundDue, now_ms).await?;
-        let used_by = coupons::revoke(&tx, &order.id, now_ms).await?;
+        coupons::revoke(&tx, &order.id, now_ms).await?;
+        let used_by = coupons::used_by(&tx, &order.id).await?;
         if is_due && (used_by.is_none() || step == OrderTransition::Return) {
             tx.publish(due(&payment, Some(&order.user_id)))?;
             tx.commit().await?;
@@ -178,6 +180,7 @@ impl RefundProcessor {
             order = self.paid_order(payment).await?;
         }
         let Some(order) = order.filter(|order| order.state != OrderState::Refunded) else { return Ok(false) };
+        let order = reader::with_items(&self.db, order).await?;
         commit_refunded(self.txn.begin().await?, &order, Some(payment), now_ms).await
     }
 
@@ -213,15 +216,16 @@ pub(crate) fn due(payment: &payment::Model, paid_by: Option<&str>) -> Message {
     events::message(events::REFUND_DUE, &payment.order_id, &due)
 }
 
-/// Marks the order as refunded, publishes ORDER_REFUNDED, and commits. Returns false, without a change, if the order is
+/// Marks the order as refunded, returns its stock, publishes ORDER_REFUNDED, and commits. Returns false, without a change, if the order is
 /// refunded already.
 async fn commit_refunded(
     mut tx: Transaction<DatabaseConnection>,
-    order: &order::Model,
+    order: &Order,
     payment: Option<&payment::Model>,
     now_ms: i64,
 ) -> Result<bool, PublishError> {
-    if !workflow::apply(&*tx, &order.id, OrderTransition::FinishRefund, now_ms).await? {
+    let row = &order.row;
+    if !workflow::apply(&*tx, &row.id, OrderTransition::FinishRefund, now_ms).await? {
         return Ok(false);
     }
     if let Some(payment) = payment {
@@ -229,11 +233,15 @@ async fn commit_refunded(
         let any = [PaymentState::Started, PaymentState::Paid, PaymentState::RefundDue];
         rows::change(&*tx, payment, &any, PaymentState::Refunded, now_ms).await?;
     }
-    coupons::release(&tx, order).await?;
+    coupons::release(&tx, row).await?;
     // The gateway's own staff may refund an order whose coupon is used. Then the shop bears it.
-    coupons::revoke(&tx, &order.id, now_ms).await?;
+    coupons::revoke(&tx, &row.id, now_ms).await?;
+    // A flash sale does not sell a refunded unit again.
+    if row.sale_id.is_none() {
+        stock::release(&tx, order).await?;
+    }
     // The event says whether the order was shipped, and that may have happened since the caller read it.
-    let order = reader::find(&*tx, &order.id).await?.ok_or_else(|| DbErr::RecordNotFound(order.id.clone()))?;
+    let order = reader::find(&*tx, &row.id).await?.ok_or_else(|| DbErr::RecordNotFound(row.id.clone()))?;
     tx.publish(refunded(&order, now_ms))?;
     tx.commit().await?;
     Ok(true)

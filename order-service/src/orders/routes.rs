@@ -40,6 +40,7 @@ use super::refunds::RefundProcessor;
 use super::removal::OrderRemover;
 use super::sales::SaleStore;
 use super::shipping::ShipmentTracker;
+use super::stock::{self, ProductStock};
 use super::tables::{OrderState, coupon, order, payment, product, sale};
 use super::users::{LoginRequest, UserStore};
 use crate::schemas;
@@ -111,6 +112,7 @@ pub fn routes() -> ApiRouter<AppState> {
         .api_route("/admin/orders", get(all_orders))
         .api_route("/admin/payments", get(all_payments))
         .api_route("/admin/refunds", get(all_refunds))
+        .api_route("/admin/stock", get(all_stock))
         .api_route("/gateway/callback", post(callback))
         .api_route("/reconciliation", post(reconcile))
         .api_route("/sales", post(create_sale).get(recent_sales))
@@ -212,6 +214,10 @@ async fn all_refunds(
     Query(cursor): Query<PageCursor>,
 ) -> Reply<Page<payment::Model>> {
     Ok(Json(pagination::refunds(&app.db, cursor).await?))
+}
+
+async fn all_stock(State(app): State<AppState>, _: AdminUser) -> Reply<Vec<ProductStock>> {
+    Ok(Json(stock::count(&app.db).await?))
 }
 
 /// Removes a closed order.

@@ -1,7 +1,7 @@
 //! The process order-service: tables, transactional producer, HTTP interface, and the consumers that move orders on.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use sea_orm::DatabaseConnection;
 use shop_platform::access::AccessControl;
@@ -18,7 +18,7 @@ use txn_sdk::{Consumer, DedupeKey, Inbox, Msg, ReceivedMessage, TxnProducer};
 
 use super::callbacks::CallbackVerifier;
 use super::catalogue::Catalogue;
-use super::closer::{DelayLevel, OrderCloser};
+use super::closer::OrderCloser;
 use super::coupons;
 use super::payments::PaymentProcessor;
 use super::placement::OrderPlacer;
@@ -54,10 +54,8 @@ pub struct OrderServiceOptions {
     pub callback_url: String,
     pub access: Arc<AccessControl>,
     pub preset_users: Vec<PresetUser>,
-    /// The limit of flash-sale orders created per second.
-    pub orders_per_second: NonZeroU32,
     /// The delay after which an unpaid order is closed.
-    pub close_after: DelayLevel,
+    pub close_after: Duration,
     pub checks: CheckbackOptions,
 }
 
@@ -77,6 +75,7 @@ impl OrderService {
             .group(GROUP)
             .topics([
                 events::ORDER_PAID,
+                events::ORDER_CLOSE_DUE,
                 events::ORDER_CLOSED,
                 events::ORDER_SHIPPED,
                 events::ORDER_REFUNDED,
@@ -100,8 +99,7 @@ impl OrderService {
             refunds.clone(),
             options.callback_url,
         );
-        let purchases =
-            PurchaseHandler::new(db.clone(), clock.clone(), txn.clone(), closer.clone(), options.orders_per_second);
+        let purchases = PurchaseHandler::new(db.clone(), clock.clone(), txn.clone(), closer.clone());
         let shared = AppStateInner {
             access,
             users,
@@ -128,15 +126,17 @@ impl OrderService {
     pub async fn run(self, listener: mq_net::Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
         let OrderService { app, purchases, name_servers } = self;
         let txn = app.txn.clone();
-        let buying =
-            EventConsumer::new(&name_servers, PURCHASES_GROUP).on(events::SALE_PURCHASE, move |purchase: Purchase| {
+        let buying = EventConsumer::new(&name_servers, PURCHASES_GROUP)
+            .wait_for_database(app.db.clone(), &schemas::ORDERS)
+            .on(events::SALE_PURCHASE, move |purchase: Purchase| {
                 let purchases = purchases.clone();
                 async move { purchases.accept(&purchase).await.map(drop) }
             });
         let workflow = workflow(&app, &name_servers);
         let refunds = app.refunds.clone();
-        let refunding =
-            EventConsumer::new(&name_servers, REFUNDS_GROUP).on(events::REFUND_DUE, move |due: RefundDue| {
+        let refunding = EventConsumer::new(&name_servers, REFUNDS_GROUP)
+            .wait_for_database(app.db.clone(), &schemas::ORDERS)
+            .on(events::REFUND_DUE, move |due: RefundDue| {
                 let refunds = refunds.clone();
                 async move { refunds.execute(&due).await }
             });
@@ -175,6 +175,7 @@ impl OrderService {
 fn workflow(app: &AppState, name_servers: &str) -> EventConsumer {
     let (closer, shipping) = (app.closer.clone(), app.shipping.clone());
     EventConsumer::new(name_servers, WORKFLOW_GROUP)
+        .wait_for_database(app.db.clone(), &schemas::ORDERS)
         .on(events::ORDER_CLOSE_DUE, move |due: CloseDue| {
             let closer = closer.clone();
             async move { closer.close_unpaid(&due).await }

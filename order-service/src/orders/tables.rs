@@ -126,6 +126,10 @@ pub mod product {
         pub name: String,
         pub price_minor: i64,
         pub currency: String,
+        /// All units that the shop has ever stocked, including the sold ones.
+        pub total_units: i64,
+        /// The units of orders that are neither closed nor refunded.
+        pub ordered_units: i64,
     }
 
     #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]

@@ -83,8 +83,9 @@ pub fn describe(message: &ReceivedMessage) -> Option<String> {
     Some(format!("{:+} points", entry.points))
 }
 
-pub async fn record(tx: &DatabaseTransaction, entry: Model) -> Result<(), DbErr> {
-    entry.into_active_model().insert(tx).await.map(drop)
+pub async fn record(tx: &DatabaseTransaction, entries: Vec<Model>) -> Result<(), DbErr> {
+    let rows: Vec<ActiveModel> = entries.into_iter().map(IntoActiveModel::into_active_model).collect();
+    Entity::insert_many(rows).exec_without_returning(tx).await.map(drop)
 }
 
 pub async fn account(db: &DatabaseConnection, user_id: &str) -> Result<PointsAccount, DbErr> {

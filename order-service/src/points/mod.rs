@@ -56,9 +56,12 @@ impl PointsService {
                     .dedupe_by(DedupeKey::Business)
                     .described_by(async |message| ledger::describe(&message)),
             )
-            .on(events::ORDER_PAID, async |tx, paid: Msg<OrderPaid>| ledger::record(tx, Entry::paid(paid.body)).await)
+            .on_batch(events::ORDER_PAID, async |tx, batch: Vec<Msg<OrderPaid>>| {
+                let entries = batch.into_iter().map(|paid| Entry::paid(paid.body)).collect();
+                ledger::record(tx, entries).await
+            })
             .on(events::ORDER_REFUNDED, async |tx, refunded: Msg<OrderRefunded>| {
-                ledger::record(tx, Entry::refunded(refunded.body)).await
+                ledger::record(tx, vec![Entry::refunded(refunded.body)]).await
             });
         // If one of them fails, both end, because a service that cannot consume must not look ready.
         let serving = async {

@@ -65,8 +65,10 @@ impl RedPacketService {
                     async move { packets::describe(&db, message.keys().next()?).await }
                 }
             }))
-            .on(events::ORDER_PAID, async move |tx, paid: Msg<OrderPaid>| {
-                packets::issue(tx, RedPacketOrderFields::from_payment(paid.body, open_for)).await
+            .on_batch(events::ORDER_PAID, async move |tx, batch: Vec<Msg<OrderPaid>>| {
+                let orders =
+                    batch.into_iter().map(|paid| RedPacketOrderFields::from_payment(paid.body, open_for)).collect();
+                packets::issue(tx, orders).await
             })
             // The gateway may take hours to refund, and friends should not open shares meanwhile.
             .on(events::REFUND_DUE, async move |tx, due: Msg<RefundDue>| {

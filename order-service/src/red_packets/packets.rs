@@ -119,13 +119,17 @@ pub fn expires_ms(paid_ms: i64, open_for: Duration) -> i64 {
     paid_ms.saturating_add(i64::try_from(open_for.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// Issues the packet of an order, unless the order has one or was free.
-pub async fn issue(tx: &DatabaseTransaction, terms: RedPacketOrderFields) -> Result<(), DbErr> {
-    if terms.order_minor <= 0 {
-        return Ok(());
-    }
+/// Issues the packet of each order with one statement, unless the order has one or was free.
+pub async fn issue(tx: &DatabaseTransaction, mut orders: Vec<RedPacketOrderFields>) -> Result<(), DbErr> {
+    orders.retain(|order| order.order_minor > 0);
+    let packets: Vec<ActiveModel> = orders.into_iter().map(|order| new_packet(order).into_active_model()).collect();
+    let keeps = OnConflict::column(Column::OrderId).do_nothing_on([Column::OrderId]).to_owned();
+    Entity::insert_many(packets).on_conflict(keeps).exec_without_returning(tx).await.map(drop)
+}
+
+fn new_packet(terms: RedPacketOrderFields) -> Model {
     let amount_minor = (terms.order_minor / ORDER_PARTS).max(1);
-    let packet = Model {
+    Model {
         order_id: terms.order_id,
         // A random id, because the order's id is known to others.
         id: Uuid::new_v4().to_string(),
@@ -140,15 +144,13 @@ pub async fn issue(tx: &DatabaseTransaction, terms: RedPacketOrderFields) -> Res
         shares_left: amount_minor.min(SHARES),
         earned_ms: terms.earned_ms,
         expires_ms: terms.expires_ms,
-    };
-    let keeps = OnConflict::column(Column::OrderId).do_nothing_on([Column::OrderId]).to_owned();
-    Entity::insert(packet.into_active_model()).on_conflict(keeps).exec_without_returning(tx).await.map(drop)
+    }
 }
 
 /// Ends the packet of an order when it expires.
 pub async fn expire(tx: &DatabaseTransaction, terms: RedPacketOrderFields) -> Result<(), DbErr> {
     let order_id = terms.order_id.clone();
-    issue(tx, terms).await?;
+    issue(tx, vec![terms]).await?;
     let open = end(PacketState::Expired).filter(Column::State.eq(PacketState::Open));
     open.filter(Column::OrderId.eq(order_id)).exec(tx).await.map(drop)
 }
@@ -157,7 +159,7 @@ pub async fn expire(tx: &DatabaseTransaction, terms: RedPacketOrderFields) -> Re
 /// what friends have opened. A missing packet is issued first, so that a late ORDER_PAID finds it ended.
 pub async fn refund(tx: &DatabaseTransaction, terms: RedPacketOrderFields) -> Result<Option<Model>, DbErr> {
     let order_id = terms.order_id.clone();
-    issue(tx, terms).await?;
+    issue(tx, vec![terms]).await?;
     let ended = end(PacketState::Refunded)
         .col_expr(Column::OwedMinor, Expr::col(Column::OpenedMinor))
         .filter(Column::State.ne(PacketState::Refunded))

@@ -3,14 +3,17 @@
 
 use std::process::Stdio;
 
+use mq_client::{Message, Producer};
 use mq_test_support::{equal, eventually};
 use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
+use order_service::schemas;
 use reqwest::{Client, RequestBuilder};
 use sea_orm::{ConnectionTrait, DatabaseConnection};
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
+use shop_platform::consumer::EventConsumer;
 use shop_platform::database;
 use shop_platform::signature::Secret;
 use tokio::io::copy_bidirectional;
@@ -18,6 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::support::{fill_catalogue, free_address, on_servers};
@@ -97,13 +101,12 @@ struct ServiceProcess {
 
 impl ServiceProcess {
     async fn start(database_url: &str) -> ServiceProcess {
-        // No order is closed by its timer.
-        let configuration = FAST.replace(" 7s", " 1h").replace("=200", "=1000");
+        let configuration = FAST.replace("=200", "=1000");
         let cluster = Cluster::start(ClusterOptions { configuration, ..ClusterOptions::default() }).await.unwrap();
         let listen = free_address().to_string();
         let process = program(database_url)
             .args(["serve", "--listen", &listen, "--namesrv-addr", &cluster.name_servers()])
-            .args(["--gateway-url", "http://127.0.0.1:1", "--close-after-level", "18", "--check-interval-ms", "1000"])
+            .args(["--gateway-url", "http://127.0.0.1:1", "--check-interval-ms", "1000"])
             .args(["--transaction-deadline-ms", "10000"])
             .spawn()
             .unwrap();
@@ -127,14 +130,12 @@ impl ServiceProcess {
         self.send(self.http.get(format!("{}/readyz", self.url))).await
     }
 
-    /// Writes through the service's own pool.
     async fn place(&self) -> Result<Value, String> {
         let request = self.http.post(format!("{}/orders", self.url));
         let request = request.header("idempotency-key", Uuid::now_v7().to_string());
         self.send(request.json(&json!({ "items": [{ "product": "book" }] }))).await
     }
 
-    /// Writes through the pool of the SDK.
     async fn cancel(&self, order: &Value) -> Result<Value, String> {
         self.send(self.http.post(format!("{}/orders/{}/cancel", self.url, order["id"].as_str().unwrap()))).await
     }
@@ -208,6 +209,36 @@ async fn fault_is_named_until_it_ends(kind: DatabaseKind) {
     service.until_failing_with("database_login_failed").await;
     database.set_password("secret").await;
     service.until_working().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn event_uses_no_retry_while_the_database_is_read_only() {
+    let database = ShopDatabase::start(DatabaseKind::MariaDb).await;
+    database.migrate().await;
+    database.set_read_only("ON").await;
+    let db = database::connect(&database.url()).await.unwrap();
+    // A retry would come after an hour.
+    let configuration = format!("messageDelayLevel={}\n", ["1h"; 18].join(" "));
+    let cluster = Cluster::start(ClusterOptions { configuration, ..ClusterOptions::default() }).await.unwrap();
+    let producer = Producer::builder(cluster.name_servers()).group("test").build().await.unwrap();
+    producer.send(Message::new("EVENT", "{}")).await.unwrap();
+
+    let (log, successes) = watch::channel(Vec::<bool>::new());
+    let consumer =
+        EventConsumer::new(&cluster.name_servers(), "test-outage").wait_for_database(db.clone(), &schemas::ORDERS);
+    let consumer = consumer.on("EVENT", move |_: Value| {
+        let db = db.clone();
+        let log = log.clone();
+        async move {
+            let result = db.execute_unprepared("DELETE FROM orders").await.map(drop);
+            log.send_modify(|successes| successes.push(result.is_ok()));
+            result
+        }
+    });
+    let shutdown = CancellationToken::new();
+    tokio::spawn(consumer.run_until(shutdown.clone()));
+    eventually("a second attempt", async || successes.borrow().starts_with(&[false, false])).await;
+    shutdown.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread")]

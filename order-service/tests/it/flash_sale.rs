@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 
 use mq_client::Producer;
 use mq_test_support::eventually;
+use order_service::orders::closer::close_due;
 use order_service::orders::tables::OrderState;
 use serde_json::json;
-use shop_platform::clock::Clock;
 use shop_platform::consumer::EventConsumer;
-use shop_platform::events::{self, CloseDue, OrderClosed, Purchase};
+use shop_platform::events::{self, OrderClosed, Purchase};
 use shop_platform::sales::{GateStockSnapshot, SaleStats};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -51,8 +51,7 @@ impl SaleFixture {
     }
 
     async fn send_close(&self, id: &str) {
-        let due = CloseDue { order_id: id.to_owned(), scheduled_ms: Clock::system().now_ms() };
-        self.producer.send(events::message(events::ORDER_CLOSE_DUE, id, &due)).await.unwrap();
+        self.producer.send(close_due(id)).await.unwrap();
     }
 
     async fn stats(&self) -> SaleStats {
@@ -72,7 +71,7 @@ impl SaleFixture {
 #[tokio::test(flavor = "multi_thread")]
 async fn unpaid_order_is_closed_once_when_messages_repeat() {
     let sale = SaleFixture::open(3).await;
-    sale.send_close("p1").await; // before there is an order: does nothing
+    sale.send_close("p0").await; // A close without an order has no effect.
     for _ in 0..3 {
         sale.send("p1", "ann", sale.epoch).await;
     }

@@ -13,6 +13,7 @@ mod interfaces;
 mod migrations;
 mod orders;
 mod payments;
+mod product_stock;
 mod republish;
 mod rewards;
 mod secrets;

@@ -196,7 +196,7 @@ async fn the_timeline_of_an_order_leads_from_the_request_to_the_effects() {
     let expected = [
         ("cause", "POST /orders"),
         ("cause", "POST /gateway/callback"),
-        ("half", "half message 0 for ORDER_PAID"),
+        ("half", "half message 1 for ORDER_PAID"),
         ("verdict", "committed"),
         ("visible", "of ORDER_PAID"),
         ("inbox", "a coupon of 0.50 CNY"),

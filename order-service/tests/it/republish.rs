@@ -1,11 +1,11 @@
 //! `order-service republish`, towards a second broker that stands for a restored one.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use mq_admin::Admin;
 use mq_client::{ClientOptions, Filter, Producer, QueueOffset, ReceivedMessage};
 use mq_testkit::cluster::{Cluster, ClusterOptions, create_topics};
-use order_service::orders::closer::DelayLevel;
 use order_service::republish::{GROUP, Republisher};
 use serde_json::json;
 use shop_platform::events;
@@ -26,7 +26,7 @@ async fn each_order_of_the_time_span_gets_the_message_of_its_state_again() {
     create_topics(&restored.name_servers(), &topics, 1).await.unwrap();
     let producer = Producer::builder(restored.name_servers()).group(GROUP).build().await.unwrap();
     let mut republisher = Republisher { db: shop.orders_db.clone(), producer, since_ms: 0 };
-    let close_after = DelayLevel::new(1).unwrap();
+    let close_after = Duration::from_secs(1);
     assert_eq!(republisher.orders(close_after).await.unwrap(), 3);
     republisher.since_ms = i64::MAX;
     assert_eq!(republisher.orders(close_after).await.unwrap(), 0);

@@ -1,12 +1,10 @@
 //! A complete shop in this process: broker, gateway, order service and red packets.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_test_support::eventually;
 use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
-use order_service::orders::closer::DelayLevel;
 use order_service::orders::reader::Order;
 use order_service::orders::service::{OrderService, OrderServiceOptions};
 use order_service::orders::tables::OrderState;
@@ -72,9 +70,9 @@ impl std::ops::Deref for TestShop {
     }
 }
 
-/// A broker with short times. The longest delay closes unpaid orders, and leaves a busy machine time to pay them.
+/// A broker with short times.
 pub(crate) async fn cluster() -> Cluster {
-    let configuration = FAST.replace(" 7s", " 20s").replace("=200", "=1000");
+    let configuration = FAST.replace("=200", "=1000");
     Cluster::start(ClusterOptions { configuration, ..ClusterOptions::default() }).await.unwrap()
 }
 
@@ -127,8 +125,8 @@ impl ShopServices {
             callback_url: format!("{orders_url}/gateway/callback"),
             access: access.clone(),
             preset_users: vec!["ann:in the open".parse().unwrap()],
-            orders_per_second: NonZeroU32::new(1000).unwrap(),
-            close_after: DelayLevel::new(18).unwrap(),
+            // This leaves a busy machine time to pay.
+            close_after: Duration::from_secs(20),
             checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
         };
         let orders = OrderService::open(options).await.unwrap();

@@ -26,6 +26,15 @@ pub enum Command {
     Soak(SoakArgs),
     /// Send buyers to a running flash sale at a fixed rate, and report its responses.
     Load(LoadArgs),
+    /// Measure how many orders a second the whole shop completes on PostgreSQL.
+    Bench(BenchArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct BenchArgs {
+    /// How many orders are measured.
+    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub orders: u64,
 }
 
 #[derive(Debug, Args)]

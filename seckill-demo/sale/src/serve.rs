@@ -94,7 +94,12 @@ impl FlashSaleService {
         let reconciler = app.sales.reconciler();
         let paid_gate = gate.clone();
         let closed_gate = gate.clone();
+        let probed_gate = gate.clone();
         let settling = EventConsumer::new(&name_servers, SETTLING_GROUP)
+            .postpone_if(move || {
+                let gate = probed_gate.clone();
+                async move { gate.probe().await.is_err() }
+            })
             .on(events::ORDER_PAID, move |paid: OrderPaid| {
                 settle(paid_gate.clone(), paid.sale_id, paid.order_id, ReservationOutcome::Sold)
             })

@@ -22,8 +22,9 @@ pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<String> {
     let FaultContext { shop, admin, .. } = ctx;
     let kim = shop.user("kim");
     for _ in 0..MAX_ATTEMPTS {
-        arm_crash(ctx).await?;
         let order = until("order-service", || async { kim.place(shop.at.orders, "tea").await.ok() }).await?;
+        // Placing an order passes the crash point, too.
+        arm_crash(ctx).await?;
         let paid = || async {
             // The service may die before it responds, so the request is repeated. It continues the same payment.
             let _ = shop.start_payment(&kim, &order).await;

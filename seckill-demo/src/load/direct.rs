@@ -60,8 +60,12 @@ async fn create(
     _: AdminUser,
     JsonBody(new): JsonBody<NewSale>,
 ) -> Reply<sale::Model> {
-    let product =
-        NewProduct { name: new.product.clone(), price_minor: new.unit_price_minor, currency: new.currency.clone() };
+    let product = NewProduct {
+        name: new.product.clone(),
+        price_minor: new.unit_price_minor,
+        currency: new.currency.clone(),
+        total_units: new.units,
+    };
     Catalogue::new(app.db).put(&new.product, product).await?;
     Ok(Json(app.sales.create(&new).await?))
 }

@@ -28,6 +28,8 @@ pub(crate) struct LoadSample {
     sold_out: f64,
     /// Requests with any other response, or with none.
     failed: f64,
+    /// Orders that the database has written.
+    orders: f64,
     /// `null` if there was no response.
     p50_ms: Option<f64>,
     p99_ms: Option<f64>,
@@ -67,6 +69,7 @@ struct LoadSampler {
     /// All buyers whose request has ended without a unit.
     rejected: u64,
     sampled_at: Duration,
+    sampled_orders: u64,
     recent: RecentResponseStats,
 }
 
@@ -94,6 +97,8 @@ impl LoadSampler {
         let RecentResponseStats { accepted, sold_out, failed, times } = take(&mut self.recent);
         let seconds = (at - self.sampled_at).as_secs_f64();
         self.sampled_at = at;
+        let orders = stock.orders.saturating_sub(self.sampled_orders);
+        self.sampled_orders = stock.orders;
         let responses = accepted + sold_out + failed;
         let came = self.buyers.min((at.as_secs_f64() * f64::from(self.rate)).ceil() as u64);
         LoadSample {
@@ -102,6 +107,7 @@ impl LoadSampler {
             accepted: f64::from(accepted) / seconds,
             sold_out: f64::from(sold_out) / seconds,
             failed: f64::from(failed) / seconds,
+            orders: orders as f64 / seconds,
             p50_ms: (responses > 0).then(|| times.percentile_ms(50.0)),
             p99_ms: (responses > 0).then(|| times.percentile_ms(99.0)),
             waiting: came.saturating_sub(self.rejected + stock.orders),
@@ -131,5 +137,6 @@ mod tests {
         assert_eq!((first.waiting, first.left, first.p99_ms), (2, 1, Some(1.0)));
         let second = sampler.sample(Duration::from_secs(2), with_orders(2));
         assert_eq!((second.responses, second.waiting, second.left, second.p99_ms), (0.0, 4, 0, None));
+        assert_eq!([first.orders, second.orders], [2.0, 1.0 / 1.5]);
     }
 }

@@ -5,6 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use mq_admin::Admin;
+use mq_admin::explain::Stage;
+use mq_client::ClientOptions;
 use order_service::red_packets;
 use serde_json::Value;
 use shop_platform::clock::Clock;
@@ -156,6 +159,10 @@ impl CrashScenarioRunner {
             if self.variant == ShopVariant::Transactional && target == CrashTarget::Broker {
                 self.wait_for_appends(number, tables).await?;
             }
+            // A batch passes a crash point only once, so the first two orders must not share one.
+            if self.variant == ShopVariant::Transactional && target == CrashTarget::Consumer && number == 0 {
+                wait_for_packets(tables).await?;
+            }
         }
         let Ok(restarted) = timeout(HEAL_TIMEOUT, crashing.restarted).await else {
             if let Some(group) = &self.group {
@@ -207,6 +214,7 @@ impl CrashScenarioRunner {
     /// a process may die at that verdict while this order is placed.
     async fn pay_transactional(&self, tables: &RedPacketAuditor) -> Result<String> {
         let order_id = until("a new order", || async { self.buyer.place(self.at.orders, "tea").await.ok() }).await?;
+        self.wait_for_scheduled_close(&order_id).await?;
         let path = format!("/orders/{order_id}/pay");
         let charged = || async {
             // A repeated request continues the same payment. Only the gateway's table says whether it has charged.
@@ -215,6 +223,18 @@ impl CrashScenarioRunner {
         };
         until("the charge", charged).await?;
         Ok(order_id)
+    }
+
+    /// The verdict of a new order is sent in the background. Crash points count their visits, so it must precede the payment.
+    async fn wait_for_scheduled_close(&self, order_id: &str) -> Result<()> {
+        let admin = Admin::new(ClientOptions::new(self.at.name_server.to_string()))?;
+        let is_scheduled = || async {
+            let explained = Box::pin(admin.explain(order_id, Some(events::ORDER_CLOSE_DUE))).await.ok()?;
+            explained.timeline.iter().any(|step| step.stage == Stage::Delayed).then_some(())
+        };
+        let scheduled = until("the close of the order to be scheduled", is_scheduled).await;
+        admin.client().close();
+        scheduled
     }
 
     /// The broker's crash points count appends and flushes. The verdict of a payment and the expiry of its packet are appended

@@ -99,15 +99,20 @@ const fn second_order(name: &'static str) -> Option<Failpoint> {
     Some(Failpoint { name, passes: 1 })
 }
 
+/// Each order passes the point in two transactions: when it is placed, and when it is paid.
+const fn second_payment(name: &'static str) -> Option<Failpoint> {
+    Some(Failpoint { name, passes: 3 })
+}
+
 /// The broker appends (and flushes) once for a plain send.
 const fn second_send(name: &'static str) -> Option<Failpoint> {
     Some(Failpoint { name, passes: 1 })
 }
 
-/// The broker appends (and flushes) four times for an order: the delayed message that closes it, the half message of its payment,
-/// the commit, and the delayed expiry of its red packet. The replay keeps the orders apart, so the seventh append is the second commit.
+/// The broker appends (and flushes) five times for an order: half message and commit of its close and of its payment, and the
+/// delayed expiry of its red packet. The replay keeps them apart, so the ninth append commits the second payment.
 const fn second_commit(name: &'static str) -> Option<Failpoint> {
-    Some(Failpoint { name, passes: 6 })
+    Some(Failpoint { name, passes: 8 })
 }
 
 const fn producer(name: &'static str, naive: Option<Failpoint>, transactional: Option<Failpoint>) -> CrashPoint {
@@ -133,25 +138,25 @@ const fn consumer(name: &'static str, naive: Option<Failpoint>, transactional: O
 
 /// Sorted by the steps of a payment.
 pub const POINTS: &[CrashPoint] = &[
-    producer("before the half message", None, second_order("txn-before-half")),
-    producer("after the half message", None, second_order("txn-after-half")),
-    producer("after the business rows", second_order("naive-after-rows"), second_order("txn-after-rows")),
+    producer("before the half message", None, second_payment("txn-before-half")),
+    producer("after the half message", None, second_payment("txn-after-half")),
+    producer("after the business rows", second_order("naive-after-rows"), second_payment("txn-after-rows")),
     producer(
         "between commit and send",
         second_order("naive-between-commit-and-send"),
-        second_order("txn-between-commit-and-end"),
+        second_payment("txn-between-commit-and-end"),
     ),
-    producer("after the send", second_order("naive-after-send"), second_order("txn-after-end")),
+    producer("after the send", second_order("naive-after-send"), second_payment("txn-after-end")),
     broker("after append", CrashKind::Kill, second_send("store-after-append"), second_commit("store-after-append")),
     broker("after append", CrashKind::PowerCut, second_send("store-after-append"), second_commit("store-after-append")),
     broker("before flush", CrashKind::Kill, second_send("store-before-flush"), second_commit("store-before-flush")),
     broker("before flush", CrashKind::PowerCut, second_send("store-before-flush"), second_commit("store-before-flush")),
     broker("after flush", CrashKind::Kill, second_send("store-after-flush"), second_commit("store-after-flush")),
     broker("after flush", CrashKind::PowerCut, second_send("store-after-flush"), second_commit("store-after-flush")),
-    broker("torn commit", CrashKind::Kill, None, second_order("store-torn-group")),
-    broker("torn commit", CrashKind::PowerCut, None, second_order("store-torn-group")),
+    broker("torn commit", CrashKind::Kill, None, second_payment("store-torn-group")),
+    broker("torn commit", CrashKind::PowerCut, None, second_payment("store-torn-group")),
     // The master has acknowledged the half message, and dies before it stores the commit that it has just received.
-    master("between half message and commit", second_order("end-parsed")),
+    master("between half message and commit", second_payment("end-parsed")),
     consumer("before the work", second_order("naive-before-work"), second_order("inbox-before-row")),
     consumer("after the inbox row", None, second_order("inbox-after-row")),
     consumer("before the acknowledgement", second_order("naive-before-ack"), second_order("inbox-before-ack")),

@@ -2,6 +2,7 @@
 //! operator's header, which a page of another site cannot send.
 
 use std::future::ready;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use aide::axum::ApiRouter;
@@ -18,6 +19,7 @@ use shop_platform::access::AccessControl;
 use shop_platform::http::{
     AcceptedResponse, AdminUser, ApiInfo, EventStream, JsonBody, Path, Problem, Reply, ShutdownSignal, alive,
 };
+use shop_platform::sales::PURCHASES_GROUP;
 use txn_sdk::failpoints;
 
 use super::comparison::{LoadComparison, LoadRequest};
@@ -60,6 +62,7 @@ pub fn routes() -> ApiRouter<DemoSite> {
         .api_route("/demo/dead-letters", get(dead_letters))
         .api_route("/demo/backlogs", get(backlogs))
         .api_route("/demo/backlogs/events", get(backlog_events))
+        .api_route("/demo/order-rate", get(order_rate).put(set_order_rate))
         .api_route("/demo/load", get(load).post(start_load))
         .api_route("/demo/load/events", get(load_events))
         .api_route("/demo/replay", get(replayed).post(start_replay))
@@ -160,6 +163,32 @@ async fn backlog_events(
         async move { consumers.backlogs().await.map_err(failed) }
     };
     EventStream::snapshots(stopping, snapshot).await
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct OrderRate {
+    /// How many purchases a second the broker delivers to the order service. `null` means unlimited.
+    per_second: Option<NonZeroU32>,
+}
+
+async fn order_rate(State(site): State<DemoSite>) -> Reply<OrderRate> {
+    let status = site.consumers.admin.group_rate(PURCHASES_GROUP).await.map_err(|error| failed(error.into()))?;
+    Ok(Json(OrderRate { per_second: status.rate.and_then(NonZeroU32::new) }))
+}
+
+async fn set_order_rate(
+    State(site): State<DemoSite>,
+    _: AdminUser,
+    JsonBody(rate): JsonBody<OrderRate>,
+) -> Result<NoContent, Problem> {
+    let admin = &site.consumers.admin;
+    let changed = match rate.per_second {
+        Some(per_second) => admin.set_group_rate(PURCHASES_GROUP, per_second.get().into()).await,
+        None => admin.clear_group_rate(PURCHASES_GROUP).await,
+    };
+    changed.map_err(|error| failed(error.into()))?;
+    Ok(NoContent)
 }
 
 async fn load(State(site): State<DemoSite>) -> Json<JobStatus<LoadComparison>> {

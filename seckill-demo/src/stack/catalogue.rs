@@ -14,6 +14,8 @@ use super::programs::StackAddresses;
 /// The id, the name and the price in minor units of each product.
 const PRODUCTS: [(&str, &str, i64); 3] =
     [("tea", "Green tea", 8_800), ("book", "A thick book", 4_500), ("phone", "A phone", 99_900)];
+/// Enough for a soak of a day.
+const UNITS_PER_PRODUCT: i64 = 1_000_000;
 
 /// The product, the price in minor units, the units, and the minutes until the start of each flash sale.
 const SALES: [(&str, i64, u32, i64); 3] = [("book", 990, 20, 5), ("tea", 2_900, 2, 0), ("phone", 49_900, 100, 0)];
@@ -27,7 +29,7 @@ pub async fn fill(orders: SocketAddr) -> Result<()> {
 
 pub async fn fill_as(operator: &ApiClient, orders: SocketAddr) -> Result<()> {
     for (id, name, price_minor) in PRODUCTS {
-        let product = json!({"name": name, "price_minor": price_minor});
+        let product = json!({"name": name, "price_minor": price_minor, "total_units": UNITS_PER_PRODUCT});
         operator.put(orders, &format!("/products/{id}"), &product).await?;
     }
     Ok(())

@@ -30,6 +30,7 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
         broker_settings: args.broker_settings.join("\n"),
         program_directory: None,
         database: DatabaseKind::Sqlite,
+        database_url: None,
         time_to_pay,
         // Only the walk on the shop's own broker waits for a packet to expire.
         packet_seconds: (args.check && args.name_server.is_none()).then_some(walk::PACKET_SECONDS),

@@ -18,8 +18,11 @@ pub enum DatabaseKind {
     Mariadb,
 }
 
+/// Stands for the name of a service in the URL of its database.
+pub const SERVICE_PLACEHOLDER: &str = "{service}";
+
 /// The services that have a database.
-const DATABASES: [&str; 9] =
+pub const DATABASES: [&str; 9] =
     ["gateway", "orders", "red-packets", "flash-sale", "points", "logistics", "notifications", "partners", "analytics"];
 
 /// The server waits for the disk at each commit, as it does by default. Analytics reads its binary log.
@@ -89,8 +92,8 @@ fn path() -> String {
     format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default())
 }
 
-/// The URL of a service's database on the server.
+/// The URL of the services' databases on the server, with [`SERVICE_PLACEHOLDER`].
 #[must_use]
-pub fn url(server: SocketAddr, name: &str) -> String {
-    format!("mysql://root@{server}/{name}")
+pub fn url(server: SocketAddr) -> String {
+    format!("mysql://root@{server}/{SERVICE_PLACEHOLDER}")
 }

@@ -10,7 +10,13 @@ use crate::config::PrepareCommand;
 
 pub async fn run(what: PrepareCommand) -> Result<()> {
     match what {
-        PrepareCommand::Topics { namesrv_addr } => topics::create(namesrv_addr, &events::TOPICS).await,
+        PrepareCommand::Topics { namesrv_addr, orders_per_second } => {
+            topics::create(namesrv_addr, &events::TOPICS).await?;
+            if let Some(rate) = orders_per_second {
+                Box::pin(topics::init_order_rate(&namesrv_addr.to_string(), rate)).await?;
+            }
+            Ok(())
+        }
         PrepareCommand::Products { orders, admin_token } => {
             catalogue::fill_as(&ApiClient::with_admin_token(&Client::new(), &admin_token), orders).await
         }

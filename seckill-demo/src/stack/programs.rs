@@ -89,8 +89,8 @@ pub struct ProcessSpecFactory {
     bin: PathBuf,
     data: PathBuf,
     at: StackAddresses,
-    /// The MariaDB server with the databases of all services. Without one, each service has an SQLite file.
-    pub mariadb: Option<SocketAddr>,
+    /// The URL of all databases, with a placeholder for the service. Without one, each service has an SQLite file.
+    pub(super) database_url: Option<String>,
     /// Whether nginx and the console listen on all addresses, and not only on loopback.
     pub(super) is_exposed: bool,
 }
@@ -105,7 +105,7 @@ impl ProcessSpecFactory {
     /// Takes the programs from the directory `bin`.
     pub fn from_directory(bin: &Path, data: &Path, at: StackAddresses) -> Result<Self> {
         std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
-        Ok(Self { bin: bin.to_owned(), data: data.to_owned(), at, mariadb: None, is_exposed: false })
+        Ok(Self { bin: bin.to_owned(), data: data.to_owned(), at, database_url: None, is_exposed: false })
     }
 
     fn program(&self, name: &'static str, file: &str) -> ProcessSpec {
@@ -131,8 +131,10 @@ impl ProcessSpecFactory {
     /// The URL of a service's database.
     #[must_use]
     pub fn database_url(&self, name: &str) -> String {
-        let file = || shop_platform::database::sqlite_url(&self.database(name));
-        self.mariadb.map_or_else(file, |server| database::url(server, name))
+        match &self.database_url {
+            Some(url) => url.replace(database::SERVICE_PLACEHOLDER, name),
+            None => shop_platform::database::sqlite_url(&self.database(name)),
+        }
     }
 
     /// The SQLite file of a service.

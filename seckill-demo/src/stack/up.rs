@@ -32,6 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of outages that are kept for each part.
 const MAX_OUTAGES: usize = 16;
 const CONSOLE_PORT: u16 = 9886;
+/// The rate of flash-sale orders. It is low, because the demo is compiled without optimisation.
+const ORDERS_PER_SECOND: u32 = 100;
 
 #[derive(Debug)]
 pub struct StackOptions {
@@ -45,6 +47,8 @@ pub struct StackOptions {
     /// The directory with `mq` and the services. `None`: they are beside the running program.
     pub program_directory: Option<PathBuf>,
     pub database: DatabaseKind,
+    /// The URL of existing databases, with [`database::SERVICE_PLACEHOLDER`]. It takes precedence over `database`.
+    pub database_url: Option<String>,
     pub time_to_pay: TimeToPay,
     /// The time in which friends can open a red packet. `None` leaves the service's default.
     pub packet_seconds: Option<u32>,
@@ -67,15 +71,14 @@ pub enum BrokerNodeCount {
 /// The delay after which an unpaid order is closed.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeToPay {
-    delay_level: u8,
     pub seconds: u32,
 }
 
 impl TimeToPay {
     /// Short enough to wait for, and long enough to pay on a busy machine.
-    pub const FOR_PROGRAMS: Self = Self { delay_level: 4, seconds: 30 };
+    pub const FOR_PROGRAMS: Self = Self { seconds: 30 };
     /// Long enough to read the page, and for a reconciliation to find a lost callback.
-    pub const FOR_PEOPLE: Self = Self { delay_level: 6, seconds: 120 };
+    pub const FOR_PEOPLE: Self = Self { seconds: 120 };
 }
 
 #[derive(Debug)]
@@ -159,9 +162,10 @@ impl ShopProcessStack {
                 (Some(group), parts)
             }
         };
-        if database == DatabaseKind::Mariadb {
+        programs.database_url = options.database_url;
+        if programs.database_url.is_none() && database == DatabaseKind::Mariadb {
             let port = ports.pick("mariadb", 3306, &[])?;
-            programs.mariadb = Some(loopback(port));
+            programs.database_url = Some(database::url(loopback(port)));
             first.push((database::mariadb(&data, port).await?, ReadinessProbe::Tcp(loopback(port))));
         }
         let redis_url = match redis_url {
@@ -188,16 +192,20 @@ impl ShopProcessStack {
         if let Some(group) = &stack.group {
             group.all_in_sync().await?;
         }
+        topics::create(at.name_server, &events::TOPICS).await?;
+        // Somebody else's brokers may be Apache's, which have no rates.
+        if name_server.is_none() {
+            Box::pin(topics::init_order_rate(&at.name_server.to_string(), ORDERS_PER_SECOND)).await?;
+        }
         stack.add_services(packet_seconds).await?;
         Ok(stack)
     }
 
-    /// Creates the topics, starts the services and nginx, and fills the catalogue.
+    /// Starts the services and nginx, and fills the catalogue.
     async fn add_services(&mut self, packet_seconds: Option<u32>) -> Result<()> {
         let at = self.at;
         let programs = self.programs.clone();
-        topics::create(at.name_server, &events::TOPICS).await?;
-        let orders = programs.orders().env("CLOSE_AFTER_LEVEL", self.time_to_pay.delay_level.to_string());
+        let orders = programs.orders().env("CLOSE_AFTER_SECONDS", self.time_to_pay.seconds.to_string());
         let mut red_packets = programs.red_packets();
         if let Some(seconds) = packet_seconds {
             red_packets = red_packets.env("PACKET_SECONDS", seconds.to_string());

@@ -55,3 +55,9 @@ test("a reconciliation finds a lost callback, and lists and report show the paym
   await expect(stat(page, "Refunded")).toHaveText(/^¥[1-9]/);
   await inspect(page, "daily-sales");
 });
+
+test("an unpaid order holds a unit of its product", async ({ page }) => {
+  await orderTea(page);
+  await page.goto("/#/admin/stock");
+  await expect(cells(row(panel(page, "Products"), "tea"), "Reserved")).toHaveText(/^[1-9]/);
+});

@@ -8,7 +8,7 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
   await press(page, "Send the crowd");
   await expect(page.getByRole("alert")).toContainText("choose a rate of at least");
   // A picture shows the load that the page suggests.
-  const [users, rate, units] = process.env.PICTURES ? ["2000", "400", "300"] : ["150", "50", "50"];
+  const [users, rate, units] = process.env.PICTURES ? ["2000", "400", "1000"] : ["150", "50", "50"];
   await page.getByLabel("Buyers").fill(users);
   await page.getByLabel("Arrivals per second").fill(rate);
   await page.getByLabel("Units for sale").fill(units);
@@ -18,6 +18,7 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
   await expect(cells(closing, "Lost")).toHaveText(["0", "0"]);
   await expect(cells(closing, "Oversold")).toHaveText(["0", "0"]);
   await expect(page.getByRole("img", { name: /queue p99: at most [1-9].*database p99: at most [1-9]/ })).toBeVisible();
+  await expect(page.getByRole("img", { name: /queue orders written: at most [1-9]/ })).toBeVisible();
   await inspect(page, "load");
 
   await page.goto("/#/admin/orders");
@@ -27,4 +28,13 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
   await press(page, "Next page");
   await expect(orders).toHaveCount(20);
   expect(new Set([...newer, ...(await orders.allTextContents())]).size).toBe(40);
+});
+
+test("the slider sets the rate of orders at the broker", async ({ page }) => {
+  await page.goto("/#/load");
+  await page.getByRole("slider").press("ArrowRight");
+  await expect(panel(page, "Peak shaving")).toContainText("Orders per second: 110");
+  await page.reload();
+  await page.getByRole("slider").press("ArrowLeft");
+  await expect(panel(page, "Peak shaving")).toContainText("Orders per second: 100");
 });

@@ -9,10 +9,12 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strings"
 	"sync/atomic"
 
 	rmq "github.com/apache/rocketmq-clients/golang/v5"
 	"github.com/apache/rocketmq-clients/golang/v5/credentials"
+	protocol "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 )
@@ -54,8 +56,8 @@ func init() {
 		connection := []rmq.ConnOption{
 			// The default logger writes a line for each call to a file in /tmp.
 			rmq.WithZapLogger(zap.NewNop()),
-			// Otherwise a rejected certificate is reported as a timeout.
-			rmq.WithDialOptions(grpc.WithReturnConnectionError()),
+			// Without the first option, a rejected certificate is reported as a timeout.
+			rmq.WithDialOptions(grpc.WithReturnConnectionError(), grpc.WithChainUnaryInterceptor(setSuspend)),
 		}
 		if config := tlsConfig.Load(); config != nil {
 			if !rmq.EnableSsl {
@@ -65,6 +67,22 @@ func init() {
 		}
 		return connect(target, append(options, rmq.WithRpcClientConnOption(connection...))...)
 	}
+}
+
+// suspendPrefix marks the receipt handle of a request for setSuspend.
+const suspendPrefix = "checkback-suspend:"
+
+// setSuspend sets the protocol's field Suspend, for which RocketMQ's simple consumer has no parameter.
+func setSuspend(
+	ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption,
+) error {
+	if change, ok := request.(*protocol.ChangeInvisibleDurationRequest); ok {
+		if handle, suspend := strings.CutPrefix(change.ReceiptHandle, suspendPrefix); suspend {
+			change.ReceiptHandle = handle
+			change.Suspend = &suspend
+		}
+	}
+	return invoke(ctx, method, request, reply, conn, options...)
 }
 
 // logToStderr replaces the client's log file in the home directory. The client's only other choice is the file that

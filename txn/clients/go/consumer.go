@@ -24,6 +24,10 @@ const (
 	longPollDuration = 20 * time.Second
 	// receiveBackoff keeps a worker from spinning while the broker is down.
 	receiveBackoff = time.Second
+	// outageBackoff is the pause between two tries while the database is unavailable.
+	outageBackoff = time.Second
+	// renewalMargin keeps a message invisible beyond a pause and a handler's timeout, so that it can still be renewed.
+	renewalMargin = 5 * time.Second
 )
 
 // ConsumerConfig describes a [Consumer]. Broker and Topic are required. The group is that of the inbox.
@@ -34,12 +38,13 @@ type ConsumerConfig struct {
 	Tags string
 	// Workers is the number of messages that are handled at once. The default is 4.
 	Workers int
-	// InvisibleDuration is the timeout of a handler, and the time after which the broker delivers an unacknowledged
-	// message again. The default is 30 seconds.
+	// InvisibleDuration is the timeout of a handler, and the time after which the broker delivers a failed message
+	// again. The default is 30 seconds.
 	InvisibleDuration time.Duration
 	// Logger gets failed receives, handlers and acknowledgements. The default is [slog.Default].
 	Logger *slog.Logger
-	// AfterDelivery optionally gets each result of [Inbox.Handle], for example for metrics. Workers call it concurrently.
+	// AfterDelivery optionally gets the last result of [Inbox.Handle] in each delivery, for example for metrics.
+	// Workers call it concurrently.
 	AfterDelivery func(delivery Delivery, duplicate bool, err error)
 }
 
@@ -91,7 +96,8 @@ func (c ConsumerConfig) connect(ctx context.Context, group string) (rmq.SimpleCo
 }
 
 // Run handles messages until ctx is cancelled, and then waits for the running handlers. It logs failures and retries.
-// A message whose handler keeps failing becomes a dead letter after the group's retries.
+// A message whose handler keeps failing becomes a dead letter after the group's retries. While the database is
+// unavailable, the workers wait, and their messages use up no retries.
 func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
 	var workers sync.WaitGroup
 	for range c.config.Workers {
@@ -100,7 +106,7 @@ func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
 			defer workers.Done()
 			for ctx.Err() == nil {
 				for _, message := range c.receive(ctx) {
-					c.deliver(context.WithoutCancel(ctx), message, handler)
+					c.deliver(ctx, message, handler)
 				}
 			}
 		}()
@@ -117,7 +123,7 @@ func (c *Consumer[T]) Close() error {
 func (c *Consumer[T]) receive(ctx context.Context) []*rmq.MessageView {
 	// Without this, the broker would start a new group at the end of each queue.
 	ctx = metadata.AppendToOutgoingContext(ctx, "x-checkback-consume-from", "first")
-	messages, err := c.client.Receive(ctx, 1, c.config.InvisibleDuration)
+	messages, err := c.client.Receive(ctx, 1, c.config.InvisibleDuration+renewalMargin)
 	status, _ := rmq.AsErrRpcStatus(err)
 	isIdle := status != nil && status.Code == int32(protocol.Code_MESSAGE_NOT_FOUND)
 	if err != nil && !isIdle && ctx.Err() == nil {
@@ -132,16 +138,56 @@ func (c *Consumer[T]) receive(ctx context.Context) []*rmq.MessageView {
 
 func (c *Consumer[T]) deliver(ctx context.Context, message *rmq.MessageView, handler Handler[T]) {
 	delivery := NewDelivery(message)
-	handlerCtx, cancel := context.WithTimeout(ctx, c.config.InvisibleDuration)
-	defer cancel()
-	duplicate, err := c.inbox.Handle(handlerCtx, delivery, handler)
-	if err != nil {
+	duplicate, err := c.handleWhenAvailable(ctx, message, handler)
+	if err != nil && !errors.Is(err, ErrDatabaseUnavailable) {
+		// The connection may have died in the handler or the commit. Only another try tells that from a bad message.
+		c.config.Logger.Warn("checkback: message failed and is tried again at once", "error", err)
+		c.hide(message, c.config.InvisibleDuration+renewalMargin, false)
+		duplicate, err = c.handleWhenAvailable(ctx, message, handler)
+	}
+	if err == nil {
+		if err := c.client.Ack(context.WithoutCancel(ctx), message); err != nil {
+			c.config.Logger.Warn("checkback: acknowledgement failed", "id", delivery.ID, "error", err)
+		}
+	} else if !errors.Is(err, ErrDatabaseUnavailable) {
 		c.config.Logger.Error("checkback: message was not handled", "attempt", delivery.Attempt, "error", err)
-	} else if err := c.client.Ack(ctx, message); err != nil {
-		c.config.Logger.Warn("checkback: acknowledgement failed", "id", delivery.ID, "error", err)
+		c.hide(message, c.config.InvisibleDuration, false)
 	}
 	if c.config.AfterDelivery != nil {
 		c.config.AfterDelivery(delivery, duplicate, err)
+	}
+}
+
+// handleWhenAvailable returns [ErrDatabaseUnavailable] only after ctx is cancelled. The message is suspended then.
+func (c *Consumer[T]) handleWhenAvailable(ctx context.Context, message *rmq.MessageView, handler Handler[T]) (bool, error) {
+	for isFirst := true; ; isFirst = false {
+		handlerCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.config.InvisibleDuration)
+		duplicate, err := c.inbox.Handle(handlerCtx, NewDelivery(message), handler)
+		cancel()
+		if !errors.Is(err, ErrDatabaseUnavailable) {
+			return duplicate, err
+		}
+		c.hide(message, c.config.InvisibleDuration+renewalMargin, true)
+		if isFirst {
+			c.config.Logger.Warn("checkback: message waits for the database", "error", err)
+		}
+		select {
+		case <-ctx.Done():
+			return false, err
+		case <-time.After(outageBackoff):
+		}
+	}
+}
+
+// hide makes the message invisible for duration from now. With suspend, the end of that time uses up no attempt.
+func (c *Consumer[T]) hide(message *rmq.MessageView, duration time.Duration, suspend bool) {
+	handle := message.ReceiptHandle
+	if suspend {
+		message.ReceiptHandle = suspendPrefix + handle
+	}
+	if c.client.ChangeInvisibleDuration(message, duration) != nil {
+		// The client logs the error. It also erases the handle, which may still be valid.
+		message.ReceiptHandle = handle
 	}
 }
 

@@ -27,6 +27,9 @@ const recentAge = time.Hour
 // ErrTooOld reports a message whose inbox row may have been deleted. Its handler does not run.
 var ErrTooOld = errors.New("the message is older than the inbox's horizon")
 
+// ErrDatabaseUnavailable reports that the inbox could not write or read its own row, which is no fault of the message.
+var ErrDatabaseUnavailable = errors.New("the database is unavailable")
+
 // Delivery is a message that a consumer has received.
 type Delivery struct {
 	Message
@@ -86,6 +89,7 @@ func NewInboxWith[T any](db DBAdapter[T], dialect Dialect, config InboxConfig) *
 
 // Handle records the delivery and runs handler in one transaction. It skips the handler for a duplicate. Without an error
 // the message's effect is committed, so the caller may acknowledge the message. A panic is returned as an error.
+// After [ErrDatabaseUnavailable], wait and call it again.
 func (i *Inbox[T]) Handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
 	duplicate, err = i.handle(ctx, delivery, handler)
 	if err != nil {
@@ -115,6 +119,7 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 	if born.UnixMilli() <= 0 {
 		born = now
 	}
+	isInserted := false
 	err = i.db.Transact(ctx, func(tx T, adapter TxAdapter) error {
 		row := append(primaryKey[:], []byte(delivery.ID), int64(fingerprint), born.UnixMilli(), now.UnixMilli())
 		inserted, err := adapter.Exec(ctx, statements.insertInbox, row...)
@@ -128,6 +133,7 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 		if duplicate {
 			return nil
 		}
+		isInserted = true
 		// This comes after the insert: a cleaner that made room for it has raised the horizon before.
 		if now.Sub(born).Abs() >= recentAge {
 			row := adapter.QueryRow(ctx, statements.selectHorizon, primaryKey[0], primaryKey[1], born.UnixMilli(), now.UnixMilli())
@@ -144,6 +150,9 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 		}
 		return nil
 	})
+	if err != nil && !isInserted {
+		return false, fmt.Errorf("%w: %w", ErrDatabaseUnavailable, err)
+	}
 	if err != nil {
 		return false, err
 	}
@@ -164,7 +173,7 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 	case err == nil:
 		return duplicate, nil
 	case !errors.Is(err, sql.ErrNoRows):
-		return false, fmt.Errorf("read the inbox row back: %w", err)
+		return false, fmt.Errorf("%w: read the inbox row back: %w", ErrDatabaseUnavailable, err)
 	case duplicate && i.dialect == PostgreSQL:
 		// No other row prevented the insert, so its condition did.
 		return false, ErrNotDurable

@@ -3,7 +3,7 @@
 
 use std::{
     collections::HashSet,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use mq_client::Verdict;
@@ -36,6 +36,9 @@ pub(crate) struct TxnCounters {
     pub(crate) inbox_key_taken: Counter,
     pub(crate) inbox_too_old: Counter,
     pub(crate) inbox_failed: Counter,
+    pub(crate) inbox_postponed: Counter,
+    /// True from a consumer's warning about its database until its next successful delivery.
+    pub(crate) is_outage_logged: AtomicBool,
     pub(crate) inbox_stuck_keys: AtomicU64,
 }
 
@@ -134,6 +137,11 @@ impl TxnCounters {
             MetricSample::new("inbox_key_taken_total", "Deliveries skipped for their key.", self.inbox_key_taken.get()),
             MetricSample::new("inbox_too_old_total", "Deliveries rejected for their age.", self.inbox_too_old.get()),
             MetricSample::new("inbox_failed_total", "Deliveries that failed.", self.inbox_failed.get()),
+            MetricSample::new(
+                "inbox_postponed_total",
+                "Attempts during a database outage.",
+                self.inbox_postponed.get(),
+            ),
             MetricSample::new("inbox_stuck_keys", "Order keys that wait for a failing message.", stuck_keys),
         ]
     }

@@ -111,8 +111,8 @@ pub mod simulation;
 mod trace;
 
 pub use consumer::{
-    ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryResult, HandlerError, Handlers,
-    Inbox, InboxError, InboxReader, Msg, NoHandler, TopicHandler,
+    BatchHandler, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryResult, HandlerError,
+    Handlers, Inbox, InboxError, InboxReader, Msg, NoHandler, TopicHandler,
 };
 pub use counters::MetricSample;
 #[doc(hidden)]

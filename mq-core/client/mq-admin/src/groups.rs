@@ -393,7 +393,7 @@ fn reset_command(header: &ResetOffset) -> Command {
 }
 
 /// Turns a rejection with this code into an empty list, because it means that there is nothing to list.
-fn none_if<T>(code: i32, responses: Result<Vec<T>, ClientError>) -> Result<Vec<T>, ClientError> {
+pub(crate) fn none_if<T>(code: i32, responses: Result<Vec<T>, ClientError>) -> Result<Vec<T>, ClientError> {
     match responses {
         Err(ClientError::Call(error)) if error.code() == Some(code) => Ok(Vec::new()),
         responses => responses,

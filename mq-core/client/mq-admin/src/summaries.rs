@@ -132,6 +132,7 @@ fn merged(mut rows: Vec<GroupSummary>) -> Vec<GroupSummary> {
             sum.open_dead_letters += more.open_dead_letters;
             sum.expiring += more.expiring;
             sum.expiring_dead_letters += more.expiring_dead_letters;
+            sum.is_throttled |= more.is_throttled;
         }
         is_same
     });

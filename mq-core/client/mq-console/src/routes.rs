@@ -6,8 +6,8 @@ use aide::openapi::{Info, OpenApi};
 use axum::Router;
 
 use crate::api::{
-    brokers, dead_letters, groups, history, message_list, messages, overview, producers, resets, search, session,
-    timers, topics, traces, transactions, users,
+    brokers, dead_letters, groups, history, message_list, messages, overview, producers, rates, resets, search,
+    session, timers, topics, traces, transactions, users,
 };
 use crate::state::AppState;
 
@@ -49,6 +49,9 @@ routes! {
     post "/api/groups/{group}/skip" => resets::skip,
     get "/api/groups/{group}/reset" => resets::plan,
     post "/api/groups/{group}/reset" => resets::apply,
+    get "/api/groups/{group}/rate" => rates::status,
+    post "/api/groups/{group}/rate" => rates::set_rate,
+    post "/api/groups/{group}/pause" => rates::set_pause,
 
     get "/api/producers" => producers::list,
 

@@ -29,6 +29,7 @@ pub mod record;
 pub mod record_view;
 pub mod rejections;
 pub mod sys_flag;
+pub mod throttle;
 pub mod topic;
 pub mod unique_key;
 

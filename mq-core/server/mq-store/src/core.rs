@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::append::{Appender, UndispatchedMessage};
 use crate::checkpoint::CheckpointFiles;
 use crate::checksums::CommitLogChecksums;
+use crate::cold_regions::ColdRegionTable;
 use crate::error::{AppendError, DiskError, PoisonedError, ReplicaAppendError, TruncateError};
 use crate::failpoints;
 use crate::index::KeyIndex;
@@ -65,6 +66,8 @@ pub(crate) struct StoreCore {
     pub(crate) rules: Arc<dyn DispatchRules>,
     pub(crate) segments: Arc<Segments>,
     pub(crate) log_min_at_start: LogOffset,
+    pub(crate) hot_bytes: u64,
+    pub(crate) cold_regions: Mutex<ColdRegionTable>,
     pub(crate) queues: QueueTable,
     pub(crate) appender: Appender,
     pub(crate) index: Option<KeyIndex>,
@@ -122,6 +125,8 @@ impl StoreCore {
         Self {
             flush_mode: options.flush,
             is_follower: options.is_follower.into(),
+            hot_bytes: options.hot_bytes,
+            cold_regions: Mutex::new(ColdRegionTable::new(options.cold_cache_bytes)),
             rules: options.rules.clone(),
             log_min_at_start: segments.min(),
             segments,

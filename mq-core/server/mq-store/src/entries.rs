@@ -37,6 +37,8 @@ impl StoreCore {
         }
         let end = queue.bounds().1;
         let count = end.0.saturating_sub(from.0).min(count.min(BATCH_ENTRIES) as u64);
+        // Verification reads every record, whatever the reader's filter accepts.
+        self.prefetch_records(queue, from, count as usize, &|_| true);
         let mut entries: SmallVec<[QueueEntry; BATCH_ENTRIES]> = SmallVec::new();
         for offset in (from.0..).map(QueueOffset).take(count as usize) {
             match self.entry_in(queue, offset) {

@@ -57,6 +57,10 @@ pub struct StoreOptions {
     /// messages.
     pub min_free_bytes: u64,
     pub flush: FlushMode,
+    /// This many of the log's newest bytes count as being in memory. The store never evicts them from the page cache.
+    pub hot_bytes: u64,
+    /// The limit of page cache for what pulls read from the disk, so that a backlog does not displace the newest bytes.
+    pub cold_cache_bytes: u64,
     /// Writes checksums of the whole log beside it. Existing checksums are compared in any case.
     pub checksums: bool,
     pub rules: Arc<dyn DispatchRules>,
@@ -77,6 +81,8 @@ impl Default for StoreOptions {
             queue_file_entries: 300_000,
             min_free_bytes: 0,
             flush: FlushMode::Sync,
+            hot_bytes: 1 << 30,
+            cold_cache_bytes: 256 << 20,
             checksums: true,
             rules: Arc::new(DefaultDispatchRules),
             index: None,

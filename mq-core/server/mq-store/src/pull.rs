@@ -1,15 +1,13 @@
 //! Reads single records, and queues as slices of the log, up to the visible mark.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::record::{StoredMessage, decode_all};
 use smallvec::SmallVec;
 
-use crate::checksums::RANGE_BYTES;
 use crate::core::StoreCore;
 use crate::error::ReadError;
+use crate::prefetch::{LogParts, push_part};
 use crate::queue::{ConsumeQueue, QueueEntry, partition_point};
 use crate::record_reader::LogScanItem;
 use crate::skipped_ranges;
@@ -166,10 +164,19 @@ impl StoreCore {
         let mut next = from;
         let mut full = false;
         let mut failure = None;
+        let filters_cold_records = match filter.record {
+            Some(RecordFilter { cold_below, .. }) if cold_below > log_min => {
+                matches!(queue.entry(from), Ok(Some(first)) if first.log_offset < cold_below)
+            }
+            _ => false,
+        };
         while next < last && !full {
             let mut examined = 0;
-            let count = (last.0 - next.0) as usize;
-            let scanned = self.scan(queue, next, count.min(limits.messages.max(16)), |entry| {
+            let count = ((last.0 - next.0) as usize).min(limits.messages.max(16));
+            if filters_cold_records {
+                self.prefetch_records(queue, next, count, filter.entry);
+            }
+            let scanned = self.scan(queue, next, count, |entry| {
                 if full {
                     return;
                 }
@@ -219,7 +226,9 @@ impl StoreCore {
     }
 
     pub(crate) fn check(&self, pulled: &mut PulledRecords) -> Result<(), ReadError> {
-        for part in pulled.parts() {
+        let parts = pulled.parts();
+        self.prefetch(&parts);
+        for part in parts {
             if self.checksums.check(part)?.is_some() {
                 let mut slices = pulled.starts.iter().zip(&mut pulled.slices);
                 return slices.try_for_each(|(at, records)| self.correct(*at, records));
@@ -243,7 +252,17 @@ impl StoreCore {
 
     pub(crate) fn is_cached(&self, pulled: &PulledRecords) -> bool {
         let parts = pulled.parts();
-        parts.len() <= MAX_CACHED_PARTS && parts.into_iter().all(|part| self.checksums.is_cached(part).unwrap_or(false))
+        if parts.len() > MAX_CACHED_PARTS
+            || !parts.iter().all(|part| self.checksums.is_cached(part.clone()).unwrap_or(false))
+        {
+            return false;
+        }
+        let mut regions = self.cold_regions.lock();
+        for part in &parts {
+            regions.record(part, false, |region| self.segments.is_resident(region));
+        }
+        // Readahead may stay in front of a reader for ever. Eviction takes too long for this thread, so `check` does it.
+        !regions.is_over_limit()
     }
 
     pub(crate) fn bounds(&self, topic: &str, queue_id: QueueId) -> QueueBounds {
@@ -311,15 +330,11 @@ impl PulledRecords {
         Self { status, next, min, max, slices, starts, messages: 0, bytes: 0 }
     }
 
-    /// The parts of the log that hold the records. Parts without a checksum range between them are merged.
-    fn parts(&self) -> SmallVec<[Range<u64>; 2]> {
-        let mut parts: SmallVec<[Range<u64>; 2]> = SmallVec::new();
+    /// The parts of the log that hold the records.
+    fn parts(&self) -> LogParts {
+        let mut parts = LogParts::new();
         for (at, slice) in self.starts.iter().zip(&self.slices) {
-            let end = at.0 + slice.len() as u64;
-            match parts.last_mut() {
-                Some(last) if (last.end..last.end + RANGE_BYTES).contains(&at.0) => last.end = end,
-                _ => parts.push(at.0..end),
-            }
+            push_part(&mut parts, at.0..at.0 + slice.len() as u64);
         }
         parts
     }

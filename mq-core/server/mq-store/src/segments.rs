@@ -141,6 +141,47 @@ impl Segments {
         segment.bytes(at, bytes).map(Some).at_path(&*self.backend, &segment.path)
     }
 
+    /// Returns false if a mapped page of this part of the log is not in memory.
+    pub(crate) fn is_resident(&self, log: Range<u64>) -> bool {
+        self.file_ranges(log).all(|(segment, within)| {
+            segment
+                .map
+                .as_ref()
+                .is_none_or(|map| backend::is_resident(&map[within.start as usize..within.end as usize]))
+        })
+    }
+
+    /// Starts to read the pages of this part of the log.
+    pub(crate) fn prefetch(&self, log: Range<u64>) {
+        for (segment, within) in self.file_ranges(log) {
+            segment.file.prefetch(within);
+        }
+    }
+
+    /// Drops this part of the log from the page cache.
+    pub(crate) fn evict(&self, log: Range<u64>) {
+        for (segment, within) in self.file_ranges(log) {
+            segment.file.evict(within);
+        }
+    }
+
+    /// The existing segments that hold a part of the log, each with the range in its file.
+    fn file_ranges(&self, log: Range<u64>) -> impl Iterator<Item = (Arc<Segment>, Range<u64>)> + '_ {
+        self.split(log).filter_map(|(base, piece)| Some((self.get(base)?, piece.start - base..piece.end - base)))
+    }
+
+    /// Splits a part of the log by segments. Each piece comes with the base of its segment.
+    pub(crate) fn split(&self, log: Range<u64>) -> impl Iterator<Item = (u64, Range<u64>)> + '_ {
+        let end = log.end.min(self.limit());
+        let mut at = log.start.max(self.min().0);
+        std::iter::from_fn(move || {
+            let base = self.base_of(at);
+            let piece = at..end.min(base + self.segment_bytes);
+            at = piece.end;
+            (piece.start < piece.end).then_some((base, piece))
+        })
+    }
+
     /// The checksum of the last bytes before `end`, within one segment.
     pub(crate) fn tail(&self, end: u64) -> Result<u32, DiskError> {
         let from = self.base_of(end.saturating_sub(1)).max(end.saturating_sub(TAIL_BYTES));

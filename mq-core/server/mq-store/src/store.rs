@@ -205,14 +205,20 @@ impl Store {
         self.0.core.check(pulled)
     }
 
+    /// The place in the log below which data may be on disk only. See [`StoreOptions::hot_bytes`].
+    #[must_use]
+    pub fn cold_below(&self) -> LogOffset {
+        self.0.core.cold_below()
+    }
+
     /// Returns true if all pulled messages were written or found intact since the start.
     #[must_use]
     pub fn is_verified(&self, pulled: &PulledRecords) -> bool {
         self.0.core.is_verified(pulled)
     }
 
-    /// Returns true if the pulled messages are in memory and match their checksums. Then [`Store::check`] neither waits
-    /// nor fails. This call itself does not wait for the disk.
+    /// Returns true if the pulled messages are in memory and match their checksums. Then [`Store::check`] is needless.
+    /// Returns false while `check` has cold pages to evict. This call itself does not wait for the disk.
     #[must_use]
     pub fn is_cached(&self, pulled: &PulledRecords) -> bool {
         self.0.core.is_cached(pulled)

@@ -9,6 +9,7 @@ use sea_orm::DbErr;
 use shop_platform::clock::Clock;
 use shop_platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP_HEADER};
 use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -16,9 +17,9 @@ use super::charges::{Charge, ChargeStore};
 use super::faults::{FaultInjector, GatewayFault};
 
 /// The limit of callbacks under way.
-const MAX_CALLS: usize = 32;
+const MAX_CALLS: usize = 128;
 /// The limit for one address. A merchant that never responds leaves room for the callbacks of others.
-const MAX_CALLS_PER_ADDRESS: usize = 8;
+const MAX_CALLS_PER_ADDRESS: usize = 32;
 /// How often the table is checked for new charges and due retries.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A merchant's time to respond. The merchant may be waiting for its broker.
@@ -74,13 +75,15 @@ impl CallbackSender {
     pub async fn run(self, shutdown: CancellationToken) {
         let mut calls = JoinSet::new();
         let mut in_flight = InFlightCallbacks::default();
+        let mut polls = tokio::time::interval(POLL_INTERVAL);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 Some(done) = calls.join_next() => {
                     in_flight.end(&done.expect("a call does not panic"));
                 }
-                () = tokio::time::sleep(POLL_INTERVAL) => {
+                _ = polls.tick() => {
                     if let Err(error) = self.start_due(&mut calls, &mut in_flight).await {
                         tracing::warn!(%error, "the pending callbacks cannot be read; retrying");
                     }

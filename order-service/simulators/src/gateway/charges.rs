@@ -43,6 +43,7 @@ pub struct Model {
     #[sea_orm(indexed)]
     pub changed_ms: i64,
     /// When the merchant accepted the callback about the last change.
+    #[sea_orm(indexed)]
     pub acknowledged_ms: Option<i64>,
     pub attempts: i64,
     #[sea_orm(indexed)]

@@ -167,14 +167,14 @@ async fn unresponsive_merchant_does_not_delay_other_callbacks() {
     let (silent, other) = similar_addresses().await;
     let silent_url = format!("http://{}/callback", silent.local_addr().unwrap());
     let client = client(&gateway, "shared");
-    for number in 0..100 {
+    for number in 0..150 {
         let pay_id = format!("silent-{number}");
         client.charge(&ChargeRequest { pay_id, ..request(&silent_url) }).await.unwrap();
     }
     let (url, mut calls) = TestMerchant::listen(0, other);
     client.charge(&request(&url)).await.unwrap();
     calls.recv().await.unwrap();
-    assert_eq!(gateway.charges.totals().await.unwrap().charges, 101);
+    assert_eq!(gateway.charges.totals().await.unwrap().charges, 151);
 }
 
 /// Listens on two ports such as 4321 and 43210.

@@ -16,7 +16,7 @@ use thiserror::Error;
 use txn_sdk::TxnProducer;
 use uuid::Uuid;
 
-use super::reader::{self, OrderReader, ReadOrderError};
+use super::reader::{self, ReadOrderError};
 use super::refunds::RefundProcessor;
 use super::tables::payment::Model;
 use super::tables::{OrderState, PaymentState, order};
@@ -93,11 +93,11 @@ impl PaymentProcessor {
 
     /// Requests a charge for the order. A repeated request continues the same payment, so nobody is charged twice.
     pub async fn start(&self, user_id: &str, order_id: &str) -> Result<Model, StartPaymentError> {
-        let order = OrderReader::new(self.db.clone()).read(user_id, order_id).await?.row;
+        let order = reader::find_own(&self.db, user_id, order_id).await?;
         if order.state != OrderState::Created {
             return Err(StartPaymentError::NotPayable { order_id: order.id, state: order.state });
         }
-        let payment = self.find_or_create_payment(&order).await?;
+        let payment = self.create_or_find_payment(&order).await?;
         if payment.state == PaymentState::Refunded {
             return Err(StartPaymentError::Returned(order.id));
         }
@@ -112,10 +112,7 @@ impl PaymentProcessor {
         Ok(payment)
     }
 
-    async fn find_or_create_payment(&self, order: &order::Model) -> Result<Model, DbErr> {
-        if let Some(payment) = rows::for_order(&self.db, &order.id).await? {
-            return Ok(payment);
-        }
+    async fn create_or_find_payment(&self, order: &order::Model) -> Result<Model, DbErr> {
         let now = self.clock.now_ms();
         let payment = Model {
             id: Uuid::now_v7().to_string(),

@@ -158,7 +158,13 @@ async fn add_rows(shop: &TestShop) {
 async fn names_come_back_as_they_were_written(shop: &TestShop) {
     for name in ["红包 🧧", "شاي أخضر", "Ω'; -- \\ \" <b>", "e\u{301}te\u{301}"] {
         let request = shop.request(Method::PUT, "", "products/named").header(ADMIN_HEADER, ADMIN);
-        request.json(&json!({ "name": name, "price_minor": 5 })).send().await.unwrap().error_for_status().unwrap();
+        request
+            .json(&json!({ "name": name, "price_minor": 5, "total_units": 1 }))
+            .send()
+            .await
+            .unwrap()
+            .error_for_status()
+            .unwrap();
         let products: Vec<Value> = shop.get("ann", "products").await.json().await.unwrap();
         assert!(products.iter().any(|product| product["name"] == name), "{name}");
     }

@@ -57,6 +57,7 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
         broker_settings: String::new(),
         program_directory: None,
         database,
+        database_url: None,
         time_to_pay: TimeToPay::FOR_PROGRAMS,
         packet_seconds: None,
         log,

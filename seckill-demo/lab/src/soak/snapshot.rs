@@ -4,7 +4,7 @@ use anyhow::Result;
 use flash_sale::gate::GateStatus;
 use order_service::analytics::tables::order as analytics_order;
 use order_service::logistics::shipments::Shipment;
-use order_service::orders::tables::{coupon, idempotency_key, order, order_item, payment, purchase};
+use order_service::orders::tables::{coupon, idempotency_key, order, order_item, payment, product, purchase};
 use order_service::points::ledger;
 use order_service::red_packets::{packets, wallet};
 use seckill_demo::stack::storage::{ShopDatabases, all_rows};
@@ -26,6 +26,7 @@ pub struct ShopSnapshot {
     pub receipts: Vec<AcknowledgedOrder>,
     pub orders: Vec<order::Model>,
     pub items: Vec<order_item::Model>,
+    pub products: Vec<product::Model>,
     pub keys: Vec<idempotency_key::Model>,
     pub payments: Vec<payment::Model>,
     pub coupons: Vec<coupon::Model>,
@@ -61,6 +62,7 @@ impl ShopSnapshot {
             receipts,
             orders: all_rows(orders).await?,
             items: all_rows(orders).await?,
+            products: all_rows(orders).await?,
             keys: all_rows(orders).await?,
             payments: all_rows(orders).await?,
             coupons: all_rows(orders).await?,

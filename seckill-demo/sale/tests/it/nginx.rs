@@ -8,6 +8,7 @@ use seckill_demo::stack::ports::PortAllocator;
 use seckill_demo::stack::process::{LogSink, Process};
 use seckill_demo::stack::programs::{ProcessSpecFactory, StackAddresses};
 use seckill_demo::stack::ready::ReadinessProbe;
+use seckill_demo::stack::topics;
 use serde_json::{Value, json};
 use shop_platform::http::Problem;
 use tempfile::TempDir;
@@ -109,7 +110,8 @@ async fn a_unit_that_comes_back_is_sold_through_nginx() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_position_is_streamed_until_purchase_is_decided() {
-    let shop = TestSaleShop::with(ShopOptions { orders_per_second: 1, ..ShopOptions::default() }).await;
+    let shop = TestSaleShop::open(CLOSE_LATE).await;
+    topics::init_order_rate(&shop.cluster.name_servers(), 1).await.unwrap();
     let proxy = NginxProxy::open(&shop).await;
     shop.sell(30).await;
     // With their tickets at hand, all buy before the queue has moved far.

@@ -16,7 +16,7 @@ use mq_test_support::try_eventually;
 use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
 use mq_testkit::redis::RedisServer;
 use order_service::orders::catalogue::{Catalogue, NewProduct};
-use order_service::orders::closer::DelayLevel;
+use order_service::orders::closer::close_due;
 use order_service::orders::service::{OrderService, OrderServiceOptions};
 use order_service::orders::tables::order;
 use reqwest::{Client, RequestBuilder, Response};
@@ -25,7 +25,6 @@ use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::database;
-use shop_platform::events::{self, CloseDue};
 use shop_platform::http::ADMIN_HEADER;
 use shop_platform::publisher::CheckbackOptions;
 use shop_platform::sales::SaleStats;
@@ -36,14 +35,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub(crate) const ADMIN: &str = "the operator's token";
 pub(crate) const SESSION_KEY: &str = "the key of all sessions";
-/// Delay levels of this cluster: 6 s and 2 h. With the later one, [`TestSaleShop::close_unpaid`] says when orders are closed.
-pub(crate) const CLOSE_SOON: u8 = 17;
-pub(crate) const CLOSE_LATE: u8 = 18;
+/// Times to pay. With the later one, [`TestSaleShop::close_unpaid`] says when orders are closed.
+pub(crate) const CLOSE_SOON: Duration = Duration::from_secs(6);
+pub(crate) const CLOSE_LATE: Duration = Duration::from_secs(7_200);
 
 pub(crate) struct ShopOptions {
-    /// The delay level after which unpaid orders are closed.
-    pub(crate) close_after: u8,
-    pub(crate) orders_per_second: u32,
+    /// The delay after which unpaid orders are closed.
+    pub(crate) close_after: Duration,
     pub(crate) sold_out_ttl: Duration,
     /// The limits of requests per second, of a user and of an address.
     pub(crate) requests: u32,
@@ -55,7 +53,6 @@ impl Default for ShopOptions {
     fn default() -> ShopOptions {
         ShopOptions {
             close_after: CLOSE_LATE,
-            orders_per_second: 1000,
             sold_out_ttl: Duration::from_secs(1),
             requests: 1_000_000,
             redis_url: None,
@@ -79,15 +76,15 @@ pub(crate) struct TestSaleShop {
 }
 
 impl TestSaleShop {
-    pub(crate) async fn open(close_after: u8) -> TestSaleShop {
+    pub(crate) async fn open(close_after: Duration) -> TestSaleShop {
         TestSaleShop::with(ShopOptions { close_after, ..ShopOptions::default() }).await
     }
 
     pub(crate) async fn with(settings: ShopOptions) -> TestSaleShop {
-        let ShopOptions { close_after, orders_per_second, sold_out_ttl, requests, redis_url } = settings;
+        let ShopOptions { close_after, sold_out_ttl, requests, redis_url } = settings;
         let requests = NonZeroU32::new(requests).unwrap();
         // A checkback rolls back a purchase that has no reservation yet, so it must not come while a busy machine makes one.
-        let configuration = FAST.replace(" 7s", " 2h").replace("TimeOut=200", "TimeOut=10000").replace("=200", "=1000");
+        let configuration = FAST.replace("TimeOut=200", "TimeOut=10000").replace("=200", "=1000");
         let cluster = Cluster::start(ClusterOptions { configuration, ..ClusterOptions::default() }).await.unwrap();
         let redis = RedisServer::start().unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -102,14 +99,13 @@ impl TestSaleShop {
             callback_url: "http://127.0.0.1:9".into(),
             access: access(),
             preset_users: Vec::new(),
-            orders_per_second: NonZeroU32::new(orders_per_second).unwrap(),
-            close_after: DelayLevel::new(close_after).unwrap(),
+            close_after,
             checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
         };
         let orders_db = options.db.clone();
         let catalogue = Catalogue::new(orders_db.clone());
         let orders = OrderService::open(options).await.unwrap();
-        let phone = NewProduct { name: "A phone".into(), price_minor: 99_900, currency: "CNY".into() };
+        let phone = NewProduct { name: "A phone".into(), price_minor: 99_900, currency: "CNY".into(), total_units: 1 };
         catalogue.put("phone", phone).await.unwrap();
         tokio::spawn(orders.run(listener.into(), shutdown.clone()));
         let (listener, url) = listen().await;
@@ -203,8 +199,7 @@ impl TestSaleShop {
     pub(crate) async fn close_unpaid(&self) {
         let producer = Producer::builder(self.cluster.name_servers()).group("test-closing").build().await.unwrap();
         for order in order::Entity::find().all(&self.orders_db).await.unwrap() {
-            let due = CloseDue { order_id: order.id, scheduled_ms: order.created_ms };
-            producer.send(events::message(events::ORDER_CLOSE_DUE, &due.order_id, &due)).await.unwrap();
+            producer.send(close_due(&order.id)).await.unwrap();
         }
     }
 

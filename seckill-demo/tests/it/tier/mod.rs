@@ -33,9 +33,9 @@ use tokio_util::sync::CancellationToken;
 const PAGE: &str = include_str!("../../../../docs/how-to/backup.md");
 /// The parts of the shop that talk to brokers.
 const CLIENTS: [&str; 6] = ["orders", "red-packets", "flash-sale", "points", "logistics", "notifications"];
-/// One transaction publishes each of these on an order's way from its payment to its shipment.
-const TOPICS_OF_AN_ORDER: [&str; 4] =
-    [events::ORDER_PAID, events::PARCEL_DUE, events::PARCEL_SENT, events::ORDER_SHIPPED];
+/// One transaction publishes each of these on an order's way from its placement to its shipment.
+const TOPICS_OF_AN_ORDER: [&str; 5] =
+    [events::ORDER_CLOSE_DUE, events::ORDER_PAID, events::PARCEL_DUE, events::PARCEL_SENT, events::ORDER_SHIPPED];
 const ORDERS_PER_BATCH: usize = 3;
 
 /// Returns the page's command lines that begin with this text.
@@ -255,6 +255,7 @@ async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
         broker_settings: S3Server::configuration_at(bucket.address) + "tieredStoreGroupCommitTimeout=1000\n",
         program_directory: Some(bin.clone()),
         database: DatabaseKind::Sqlite,
+        database_url: None,
         time_to_pay: TimeToPay::FOR_PEOPLE,
         packet_seconds: None,
         is_exposed: false,

@@ -32,19 +32,24 @@ pub enum HandlerError {
     Failed(String),
 }
 
-/// A list of handlers. Sealed: it grows by [`Consumer::on`](super::Consumer::on).
+/// A list of handlers. Sealed: it grows by [`Consumer::on`](super::Consumer::on) and
+/// [`Consumer::on_batch`](super::Consumer::on_batch).
 pub trait Handlers<D: Database>: sealed::Sealed {
     #[doc(hidden)]
     fn topics(&self) -> Vec<String>;
     #[doc(hidden)]
+    fn takes_batches(&self, topic: &str) -> bool;
+    /// Handles one or more messages of one topic.
+    #[doc(hidden)]
     #[allow(async_fn_in_trait, reason = "Send is inferred where the consumer is spawned, from the concrete list")]
-    async fn handle(&self, tx: &mut Transaction<D>, message: ReceivedMessage) -> Result<(), HandlerError>;
+    async fn handle(&self, tx: &mut Transaction<D>, messages: Vec<ReceivedMessage>) -> Result<(), HandlerError>;
 }
 
 mod sealed {
     pub trait Sealed {}
     impl Sealed for super::NoHandler {}
     impl<F, T, R> Sealed for super::TopicHandler<F, T, R> {}
+    impl<F, T, R> Sealed for super::BatchHandler<F, T, R> {}
 }
 
 /// The empty list.
@@ -59,13 +64,20 @@ pub struct TopicHandler<F, T, R> {
     pub(crate) body: PhantomData<fn() -> T>,
 }
 
+/// One batch handler before the others.
+pub struct BatchHandler<F, T, R>(pub(crate) TopicHandler<F, T, R>);
+
 impl<D: Database> Handlers<D> for NoHandler {
     fn topics(&self) -> Vec<String> {
         Vec::new()
     }
 
-    async fn handle(&self, _: &mut Transaction<D>, message: ReceivedMessage) -> Result<(), HandlerError> {
-        Err(HandlerError::NoHandler(message.topic.to_string()))
+    fn takes_batches(&self, _: &str) -> bool {
+        false
+    }
+
+    async fn handle(&self, _: &mut Transaction<D>, messages: Vec<ReceivedMessage>) -> Result<(), HandlerError> {
+        Err(HandlerError::NoHandler(messages[0].topic.to_string()))
     }
 }
 
@@ -83,12 +95,49 @@ where
         topics
     }
 
-    async fn handle(&self, tx: &mut Transaction<D>, message: ReceivedMessage) -> Result<(), HandlerError> {
-        if *message.topic != *self.topic {
-            return self.rest.handle(tx, message).await;
-        }
-        let body = message.json()?;
-        let done = (self.handler)(tx, Msg { body, message }).await;
-        done.map_err(|error| HandlerError::Failed(error.to_string()))
+    fn takes_batches(&self, topic: &str) -> bool {
+        self.rest.takes_batches(topic)
     }
+
+    async fn handle(&self, tx: &mut Transaction<D>, messages: Vec<ReceivedMessage>) -> Result<(), HandlerError> {
+        if *messages[0].topic != *self.topic {
+            return self.rest.handle(tx, messages).await;
+        }
+        for message in messages {
+            let message = parse(message)?;
+            (self.handler)(&mut *tx, message).await.map_err(|error| HandlerError::Failed(error.to_string()))?;
+        }
+        Ok(())
+    }
+}
+
+impl<D, F, T, E, R> Handlers<D> for BatchHandler<F, (T, E), R>
+where
+    D: Database,
+    F: for<'t> AsyncFn(&'t mut Transaction<D>, Vec<Msg<T>>) -> Result<(), E>,
+    T: DeserializeOwned,
+    E: Display,
+    R: Handlers<D>,
+{
+    fn topics(&self) -> Vec<String> {
+        let mut topics = self.0.rest.topics();
+        topics.push(self.0.topic.clone());
+        topics
+    }
+
+    fn takes_batches(&self, topic: &str) -> bool {
+        topic == self.0.topic || self.0.rest.takes_batches(topic)
+    }
+
+    async fn handle(&self, tx: &mut Transaction<D>, messages: Vec<ReceivedMessage>) -> Result<(), HandlerError> {
+        if *messages[0].topic != *self.0.topic {
+            return self.0.rest.handle(tx, messages).await;
+        }
+        let batch = messages.into_iter().map(parse).collect::<Result<Vec<Msg<T>>, _>>()?;
+        (self.0.handler)(tx, batch).await.map_err(|error| HandlerError::Failed(error.to_string()))
+    }
+}
+
+fn parse<T: DeserializeOwned>(message: ReceivedMessage) -> Result<Msg<T>, HandlerError> {
+    Ok(Msg { body: message.json()?, message })
 }

@@ -190,6 +190,16 @@ impl InboxLookupKeys {
         self.earlier.is_some()
     }
 
+    /// Returns the other key that a row of the message may have. It is empty if there is none, and no row has an empty key.
+    pub(super) fn earlier_key(&self) -> SqlValue<'_> {
+        SqlValue::Bytes(self.earlier.as_ref().map_or("", |key| key.stored.as_str()).as_bytes())
+    }
+
+    /// Returns what sorts the rows of one group and topic.
+    pub(super) fn lock_order(&self) -> (&str, &str) {
+        (&self.tag, &self.key.stored)
+    }
+
     /// Returns the values that find all rows which may belong to the message.
     pub(super) fn lookup_values(&self) -> [SqlValue<'_>; 5] {
         let [group, topic, tag, key, ..] = self.row();

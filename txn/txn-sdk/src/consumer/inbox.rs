@@ -8,14 +8,12 @@ use mq_protocol::ids::UnixMillis;
 use tokio::sync::OnceCell;
 
 use super::{
-    horizon::{self, InboxCleaner},
+    horizon::InboxCleaner,
     identity::{DedupeKey, InboxLookupKeys, InboxMatch},
 };
 use crate::{
-    clock,
     database::{
-        self, Database, DatabaseError, MaintenancePool, ReplicationMonitor, SdkPoolSize, SqlTransactionPurpose,
-        SqlValue,
+        Database, DatabaseError, MaintenancePool, SdkPoolSize, SqlCommitError, TransactionPool, UserTransaction,
     },
     producer::{ProducerState, TxnProducer},
     schema,
@@ -84,11 +82,12 @@ impl fmt::Debug for EffectDescriber {
 
 /// Remembers in `D` which messages have had their effect there.
 #[derive(Clone, Debug)]
-pub struct Inbox<D> {
+pub struct Inbox<D: Database> {
     database: D,
     /// Set once [`Database::set_up`] has succeeded. Its probe of a pooler opens many connections, so it runs only once.
     is_set_up: Arc<OnceCell<()>>,
-    replication: ReplicationMonitor<D>,
+    /// The first delivery makes the pool, because that needs a connection.
+    transaction_pool: Arc<OnceCell<TransactionPool<D>>>,
     key: DedupeKey,
     retention: Duration,
     delete_delay: Duration,
@@ -104,7 +103,7 @@ impl<D: Database> Inbox<D> {
         Self {
             database: database.with_own_pool(SdkPoolSize::Same),
             is_set_up: Arc::default(),
-            replication: ReplicationMonitor::new(&database),
+            transaction_pool: Arc::default(),
             key: DedupeKey::default(),
             retention: Duration::from_secs(7 * 24 * 3600),
             delete_delay: Duration::from_secs(60),
@@ -179,8 +178,14 @@ impl<D: Database> Inbox<D> {
         &self.database
     }
 
-    pub(super) fn replication(&self) -> &ReplicationMonitor<D> {
-        &self.replication
+    pub(super) async fn begin(&self) -> Result<UserTransaction<D>, DatabaseError> {
+        let pool =
+            self.transaction_pool.get_or_try_init(|| Box::pin(TransactionPool::new(self.database.clone()))).await?;
+        Box::pin(pool.begin(&[])).await.map_err(SqlCommitError::into_error)
+    }
+
+    pub(super) fn lookup_keys(&self, group: &str, message: &ReceivedMessage) -> Result<InboxLookupKeys, InboxError> {
+        InboxLookupKeys::new(group, message, &self.key)
     }
 
     pub(super) fn shared(&self) -> Option<Arc<ProducerState>> {
@@ -208,88 +213,6 @@ impl<D: Database> Inbox<D> {
         let maintenance_pool = MaintenancePool::new(&self.database, 1, LOCK_TIMEOUT)?;
         Ok(InboxCleaner::new(maintenance_pool, group, self.retention, self.delete_delay))
     }
-
-    /// Writes the message's row into `tx`. `None` means that the handler may run: the message is new, or an operator repeats
-    /// it. Otherwise call [`Inbox::end_duplicate`].
-    pub(crate) async fn admit(
-        &self,
-        tx: &mut D::Tx,
-        group: &str,
-        message: &ReceivedMessage,
-    ) -> Result<Option<InboxMatch>, InboxError> {
-        let identity = InboxLookupKeys::new(group, message, &self.key)?;
-        let dialect = D::dialect_of(tx);
-        let is_written = write::<D>(tx, identity.row(), message).await?;
-        if is_written && !identity.has_earlier() {
-            return horizon::require_remembered::<D>(tx, group, message).await.map(|()| None);
-        }
-        if !is_written {
-            schema::require_durable::<D>(tx).await?;
-        }
-        let rows = D::rows(tx, dialect.select_inbox, &identity.lookup_values()).await?;
-        match identity.find_match(&rows, is_written) {
-            // Something other than an earlier row prevented the insert, and only an earlier row proves an effect.
-            None if !is_written => Err(InboxError::NotWritten),
-            None => horizon::require_remembered::<D>(tx, group, message).await.map(|()| None),
-            Some(known) if message.repeats => {
-                // The row under the key belongs to another message. Without a row of its own, this message would still be
-                // shown as skipped.
-                if let (InboxMatch::OtherMessage { .. }, false, Some(row)) = (known, is_written, identity.own_row()) {
-                    write::<D>(tx, row, message).await?;
-                }
-                Ok(None)
-            }
-            known => Ok(known),
-        }
-    }
-
-    /// Ends the transaction of a message that the inbox knows already. Afterwards the commit of its earlier effect is on
-    /// disk, so the message may be acknowledged.
-    ///
-    /// A copy may be younger than the message that wrote the row: an outbox has sent it again, or it shares a business key. The
-    /// row then takes the copy's time, so that it stays until the horizon has passed the copy, too.
-    pub(crate) async fn end_duplicate(
-        &self,
-        tx: D::Tx,
-        group: &str,
-        message: &ReceivedMessage,
-        known: &InboxMatch,
-    ) -> Result<(), InboxError> {
-        let dialect = D::dialect_of(&tx);
-        D::rollback(tx).await?;
-        let (InboxMatch::SameMessage { row, .. } | InboxMatch::OtherMessage { row, .. }) = known;
-        let is_younger = row.born.0 < message.born_timestamp.0;
-        if !is_younger && dialect.barrier.is_none() {
-            return Ok(());
-        }
-        let mut tx = self.database.begin_as(SqlTransactionPurpose::Write).await?;
-        if is_younger {
-            let values = [
-                SqlValue::Number(message.born_timestamp.0),
-                SqlValue::Bytes(group.as_bytes()),
-                SqlValue::Bytes(message.topic.as_bytes()),
-                SqlValue::Bytes(message.tags().unwrap_or_default().as_bytes()),
-                SqlValue::Bytes(row.stored_key.as_bytes()),
-            ];
-            if D::execute(&mut tx, dialect.raise_inbox_born, &values).await? == 0 {
-                return Err(InboxError::NotWritten);
-            }
-        }
-        schema::write_barrier::<D>(&mut tx).await?;
-        Ok(database::commit::<D>(tx).await?)
-    }
-}
-
-/// Inserts the row of a message that is handled now. False: another row has the key, or the commit would not be durable.
-async fn write<D: Database>(
-    tx: &mut D::Tx,
-    row: [SqlValue<'_>; 6],
-    message: &ReceivedMessage,
-) -> Result<bool, DatabaseError> {
-    let [group, topic, tag, key, message_id, fingerprint] = row;
-    let [born, created] = [horizon::born(message), clock::now()].map(|time| SqlValue::Number(time.0));
-    let values = [group, topic, tag, key, message_id, fingerprint, born, created];
-    database::insert::<D>(tx, D::dialect_of(tx).insert_inbox, &values).await
 }
 
 /// Says whether messages had their effect. Made by [`Inbox::reader`].

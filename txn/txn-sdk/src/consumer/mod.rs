@@ -1,11 +1,14 @@
 //! The consumer. Each message changes the consumer's database exactly once, because inbox row and effect share a
 //! transaction.
 
+mod admission;
+mod delivery;
 mod handlers;
 mod horizon;
 mod identity;
 mod inbox;
 mod run;
+mod suspects;
 
 use std::{marker::PhantomData, sync::Arc};
 
@@ -13,22 +16,22 @@ use mq_client::{ReceivedMessage, SecurityOptions};
 use mq_protocol::ids::UnixMillis;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
-use tracing::Instrument;
 
 use crate::{
     counters::{MetricSample, TxnCounters},
-    database::{Database, DatabaseError, UserTransaction},
-    failpoints::reach,
-    producer::{CommitError, Transaction},
-    trace,
+    database::{Database, DatabaseError},
+    producer::Transaction,
 };
-pub use handlers::{HandlerError, Handlers, Msg, NoHandler, TopicHandler};
+pub use handlers::{BatchHandler, HandlerError, Handlers, Msg, NoHandler, TopicHandler};
 pub use identity::DedupeKey;
-use identity::InboxMatch;
 pub use inbox::{Inbox, InboxError, InboxReader};
 pub use run::ConsumeError;
+use suspects::SuspectMessages;
 
 const DEFAULT_CONCURRENCY: usize = 20;
+const DEFAULT_MAX_BATCH: usize = 32;
+/// A transaction can publish this many times, so a handler may publish once for each message.
+const LARGEST_BATCH: usize = 1000;
 
 /// A consumer that has no inbox yet. Made by [`Consumer::builder`].
 #[derive(Debug)]
@@ -62,27 +65,41 @@ impl ConsumerBuilder {
             group,
             inbox,
             handlers: NoHandler,
-            concurrency: DEFAULT_CONCURRENCY,
-            max_retries: None,
-            is_ordered: false,
+            options: ConsumerOptions {
+                concurrency: DEFAULT_CONCURRENCY,
+                max_batch: DEFAULT_MAX_BATCH,
+                max_retries: None,
+                is_ordered: false,
+            },
+            database: PhantomData,
             counters: Arc::default(),
+            suspects: SuspectMessages::default(),
         }
     }
 }
 
 /// Consumes topics into a database. The effect there happens exactly once per message; what a handler does outside the
 /// transaction (an e-mail, an HTTP call) happens at least once.
+///
+/// Leave out the parameter `I`. It only lets [`Consumer::builder`] be called before the database's type is known.
 #[must_use = "it consumes when it runs"]
-pub struct Consumer<D, H> {
+pub struct Consumer<D, H, I = Inbox<D>> {
     name_servers: String,
     security: Option<SecurityOptions>,
     group: String,
-    inbox: Inbox<D>,
+    inbox: I,
     handlers: H,
+    options: ConsumerOptions,
+    database: PhantomData<D>,
+    counters: Arc<TxnCounters>,
+    suspects: SuspectMessages,
+}
+
+struct ConsumerOptions {
     concurrency: usize,
+    max_batch: usize,
     max_retries: Option<u32>,
     is_ordered: bool,
-    counters: Arc<TxnCounters>,
 }
 
 /// The counters of a consumer.
@@ -91,7 +108,7 @@ pub struct ConsumerCounters(Arc<TxnCounters>);
 
 impl ConsumerCounters {
     /// Returns `inbox_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total`,
-    /// `inbox_failed_total` and the gauge `inbox_stuck_keys`.
+    /// `inbox_failed_total`, `inbox_postponed_total` and the gauge `inbox_stuck_keys`.
     #[must_use]
     pub fn samples(&self) -> Vec<MetricSample> {
         self.0.consumer_samples()
@@ -110,26 +127,14 @@ pub enum DeliveryResult {
         /// The unique key of that message.
         by: String,
     },
-    /// Nothing was written. Deliver the message again later. The text says why.
+    /// The message has failed. Deliver it again later, and count a retry. The text says why.
     RetryLater(String),
+    /// The database is unavailable, or an earlier message of the same order key has failed. Deliver the message again
+    /// later, and count no retry. The text says why.
+    Postponed(String),
 }
 
-#[derive(Debug, thiserror::Error)]
-enum DeliveryError {
-    #[error(transparent)]
-    Database(#[from] DatabaseError),
-    #[error(transparent)]
-    Inbox(#[from] InboxError),
-    #[error(transparent)]
-    Handler(#[from] HandlerError),
-    /// If the transaction did commit, the next delivery finds its inbox row.
-    #[error(transparent)]
-    Commit(#[from] CommitError),
-    #[error("the handler panicked")]
-    Panic,
-}
-
-impl Consumer<(), NoHandler> {
+impl Consumer<(), NoHandler, ()> {
     /// Starts a consumer. `name_servers` has the form of `NAMESRV_ADDR` and belongs to a cluster of Checkback or Apache
     /// RocketMQ.
     pub fn builder(name_servers: impl Into<String>) -> ConsumerBuilder {
@@ -153,33 +158,54 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
         self.with(|rest| TopicHandler { topic: topic.into(), handler, rest, body: PhantomData })
     }
 
+    /// Handles the messages of a topic in batches, each in one transaction. Otherwise it works like [`Consumer::on`].
+    ///
+    /// `handler` gets 1 to [`max_batch`](Self::max_batch) new messages that have already arrived: the consumer never waits for
+    /// more. If it fails, the batch is rolled back and split until the bad message is alone. Only that message uses a retry.
+    /// With [`in_order`](Self::in_order), a batch may have several keys, and has the messages of each key in their order.
+    pub fn on_batch<F, T, E>(self, topic: impl Into<String>, handler: F) -> Consumer<D, BatchHandler<F, (T, E), H>>
+    where
+        F: for<'t> AsyncFn(&'t mut Transaction<D>, Vec<Msg<T>>) -> Result<(), E>,
+        T: DeserializeOwned,
+        E: std::fmt::Display,
+    {
+        self.with(|rest| BatchHandler(TopicHandler { topic: topic.into(), handler, rest, body: PhantomData }))
+    }
+
     fn with<M>(self, more: impl FnOnce(H) -> M) -> Consumer<D, M> {
-        let Self { name_servers, security, group, inbox, handlers, concurrency, max_retries, is_ordered, counters } =
-            self;
+        let Self { name_servers, security, group, inbox, handlers, options, database, counters, suspects } = self;
         Consumer {
             name_servers,
             security,
             group,
             inbox,
             handlers: more(handlers),
-            concurrency,
-            max_retries,
-            is_ordered,
+            options,
+            database,
             counters,
+            suspects,
         }
     }
 
-    /// Sets how many messages are handled at the same time.
-    pub fn concurrency(mut self, messages: usize) -> Self {
-        self.concurrency = messages;
+    /// Sets how many transactions run at the same time. Each has one message or one batch. The default is 20.
+    /// An operator's repeat runs in addition to them.
+    pub fn concurrency(mut self, transactions: usize) -> Self {
+        self.options.concurrency = transactions.max(1);
+        self
+    }
+
+    /// Sets how many messages a [batch handler](Self::on_batch) gets at most. The default is 32. Zero counts as 1, and more
+    /// than 1,000 as 1,000.
+    pub fn max_batch(mut self, messages: usize) -> Self {
+        self.options.max_batch = messages.clamp(1, LARGEST_BATCH);
         self
     }
 
     /// Sets how often a message is delivered again before it becomes a dead letter. Without this the group's setting on the
     /// broker counts (`mq admin group create GROUP --retry-max-times`), which is 16 by default. A consumer
-    /// [in order](Self::in_order) ignores that setting.
+    /// [in order](Self::in_order) ignores that setting. An outage of the database uses no retries.
     pub fn max_retries(mut self, deliveries: u32) -> Self {
-        self.max_retries = Some(deliveries);
+        self.options.max_retries = Some(deliveries);
         self
     }
 
@@ -191,7 +217,7 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
     /// continue until 1,000 messages or 100 MiB wait in the queue. Retries have no limit unless [`Consumer::max_retries`] sets
     /// one. After that the message becomes a dead letter, and its key continues.
     pub fn in_order(mut self) -> Self {
-        self.is_ordered = true;
+        self.options.is_ordered = true;
         self
     }
 
@@ -243,58 +269,6 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
     /// Handles one message with the inbox and the handler of its topic. Never fails and never panics. Use it for tests, with
     /// [`ReceivedMessage::undelivered`], and for messages that do not come from a broker.
     pub async fn deliver(&self, message: ReceivedMessage) -> DeliveryResult {
-        let name = (message.topic.clone(), message.message_id.clone());
-        let span = trace::delivery_span(&self.group, &message);
-        if message.repeats {
-            tracing::warn!(topic = %name.0, message_id = %name.1, "the message is handled again at an operator's request");
-        }
-        let processing = self.process(message).instrument(span.clone());
-        let result = mq_process::catch_async(processing).await.unwrap_or(Err(DeliveryError::Panic));
-        match result {
-            Ok(None) => {
-                self.counters.inbox_handled.add_one();
-                DeliveryResult::Done
-            }
-            Ok(Some(InboxMatch::SameMessage { .. })) => {
-                self.counters.inbox_duplicate.add_one();
-                DeliveryResult::Duplicate
-            }
-            Ok(Some(InboxMatch::OtherMessage { key, by, .. })) => {
-                self.counters.inbox_key_taken.add_one();
-                tracing::warn!(
-                    topic = %name.0, message_id = %name.1, key, had_by = by.as_str(),
-                    "message skipped: the inbox compares keys, and another message with this key had its effect"
-                );
-                DeliveryResult::KeyTaken { by }
-            }
-            Err(error) => {
-                self.counters.inbox_failed.add_one();
-                if matches!(error, DeliveryError::Inbox(InboxError::TooOld { .. })) {
-                    self.counters.inbox_too_old.add_one();
-                }
-                trace::record_failure(&span, &error);
-                tracing::warn!(topic = %name.0, message_id = %name.1, %error, "delivery failed; the message comes again, or becomes a dead letter after the last try");
-                DeliveryResult::RetryLater(error.to_string())
-            }
-        }
-    }
-
-    /// Returns what the inbox knew about the message. `None`: the message was new, and its effect is committed.
-    async fn process(&self, message: ReceivedMessage) -> Result<Option<InboxMatch>, DeliveryError> {
-        reach("inbox-before-row");
-        // An error would use up one of the message's retries, and a long outage all of them.
-        let (mut tx, replication) = self.inbox.replication().begin_when_available(self.inbox.database()).await?;
-        if let Some(known) = self.inbox.admit(&mut tx, &self.group, &message).await? {
-            self.inbox.end_duplicate(tx, &self.group, &message, &known).await?;
-            replication.confirm().await?;
-            return Ok(Some(known));
-        }
-        reach("inbox-after-row");
-        let mut effect = Transaction::for_handler(UserTransaction::new(tx, replication), self.inbox.shared());
-        self.handlers.handle(&mut effect, message).await?;
-        reach("inbox-after-effect");
-        effect.commit().await?;
-        reach("inbox-before-ack");
-        Ok(None)
+        self.deliver_batch(vec![message]).await.pop().expect("each message has a result")
     }
 }

@@ -16,7 +16,7 @@ use std::{collections::BTreeSet, fmt::Display, time::Duration};
 use mq_protocol::{ByteString, ids::UnixMillis};
 use sqlx::error::DatabaseError;
 
-use super::{RowColumns, SqlTransactionPurpose};
+use super::{InboxBatchStatements, RowColumns, SqlTransactionPurpose};
 use crate::{
     decision::MarkerRow,
     id::{DatabaseId, TransactionId},
@@ -62,6 +62,8 @@ pub struct Dialect {
     pub(crate) expired_order: &'static str,
     /// `(group, topic, tag, key, message_id, fingerprint, born_ms, created_ms)`
     pub(crate) insert_inbox: &'static str,
+    /// Inserts the rows of messages that are expected to be new.
+    pub(crate) insert_inbox_batch: &'static InboxBatchStatements,
     /// `(group, topic, tag, key, key) -> key, message_id, fingerprint, created_ms, born_ms` of the rows that exist
     pub(crate) select_inbox: &'static str,
     /// `(born_ms, group, topic, tag, key)`

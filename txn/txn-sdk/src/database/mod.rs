@@ -2,6 +2,7 @@
 //! PostgreSQL. Knows how to begin, run one statement and finish. Knows no broker.
 
 mod dialect;
+mod inbox_batch;
 mod lease;
 mod maintenance_pool;
 #[cfg(feature = "mysql")]
@@ -31,6 +32,7 @@ pub(crate) use self::dialect::{
     Dialect, DurabilityEnforcement, IDS_PER_QUERY, InboxExpiry, MarkerInsert, OrderKey, OrderLink, OutboxRow, SdkWrite,
     SqlWriter, unix_hour,
 };
+pub(crate) use self::inbox_batch::{InboxBatchSql, InboxBatchStatements};
 pub(crate) use self::maintenance_pool::{MaintenancePool, commit};
 pub(crate) use self::replication::{MAX_STATUS_AGE, ReplicationBarrier, ReplicationMonitor};
 pub(crate) use self::transaction_pool::{TransactionPool, UserTransaction};
@@ -234,10 +236,18 @@ pub(crate) async fn insert<D: Database>(
     sql: &'static str,
     values: &[SqlValue<'_>],
 ) -> Result<bool, DatabaseError> {
+    Ok(insert_rows::<D>(tx, sql, values).await? == 1)
+}
+
+/// Runs an insert and returns its number of rows. MySQL inserts none if one of the keys is taken.
+pub(crate) async fn insert_rows<D: Database>(
+    tx: &mut D::Tx,
+    sql: &'static str,
+    values: &[SqlValue<'_>],
+) -> Result<u64, DatabaseError> {
     match D::execute(tx, sql, values).await {
-        Ok(rows) => Ok(rows == 1),
-        Err(error) if error.is_duplicate_key() => Ok(false),
-        Err(error) => Err(error),
+        Err(error) if error.is_duplicate_key() => Ok(0),
+        result => result,
     }
 }
 

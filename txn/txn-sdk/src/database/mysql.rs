@@ -15,7 +15,7 @@ use std::time::Duration;
 use sqlx::{error::DatabaseError, mysql::MySqlDatabaseError};
 
 use super::{
-    Dialect, SqlErrorClass, SqlTransactionPurpose,
+    Dialect, InboxBatchSql, InboxBatchStatements, SqlErrorClass, SqlTransactionPurpose,
     dialect::{DurabilityEnforcement, SAVEPOINT_PROBE, SELECT_MARKER_STATES, SqlWriter, TransactionProbe},
 };
 
@@ -43,6 +43,8 @@ macro_rules! guard {
         "SAVEPOINT checkback"
     };
 }
+
+static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| InboxBatchSql::verified(durable!()));
 
 pub(super) static MYSQL: Dialect = Dialect {
     one_writer: false,
@@ -92,6 +94,7 @@ pub(super) static MYSQL: Dialect = Dialect {
         SELECT ?, ?, ?, ?, ?, ?, ?, ? FROM DUAL WHERE ",
         durable!()
     ),
+    insert_inbox_batch: &INSERT_INBOX_BATCH,
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key IN (?, ?)",

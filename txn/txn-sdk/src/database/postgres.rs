@@ -11,7 +11,7 @@ use sqlx::{
 };
 
 use super::{
-    Dialect, SqlErrorClass, SqlTransactionPurpose,
+    Dialect, InboxBatchSql, InboxBatchStatements, SqlErrorClass, SqlTransactionPurpose,
     dialect::{DurabilityEnforcement, DurabilitySetting, SAVEPOINT_PROBE, SqlWriter, TransactionProbe},
 };
 
@@ -29,6 +29,9 @@ macro_rules! guard {
         "DECLARE checkback CURSOR FOR SELECT 1"
     };
 }
+
+static INSERT_INBOX_BATCH: InboxBatchStatements =
+    InboxBatchStatements::new(|| InboxBatchSql::conditional(durable!(), |number| format!("${number}")));
 
 pub(crate) static POSTGRES: Dialect = Dialect {
     one_writer: false,
@@ -81,6 +84,7 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         durable!(),
         " ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING"
     ),
+    insert_inbox_batch: &INSERT_INBOX_BATCH,
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key IN ($4, $5)",

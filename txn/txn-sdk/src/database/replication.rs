@@ -100,33 +100,6 @@ impl<D: Database> ReplicationMonitor<D> {
         self.check_from(status)
     }
 
-    /// Begins a transaction on `database` and starts its check. Waits without a connection for a standby that is not
-    /// connected.
-    pub(crate) async fn begin_when_available(
-        &self,
-        database: &D,
-    ) -> Result<(D::Tx, ReplicationBarrier<D>), DatabaseError> {
-        let mut is_logged = false;
-        loop {
-            match self.begin(database).await {
-                Err(error @ DatabaseError::StandbyUnavailable) if !is_logged => {
-                    tracing::warn!(%error, "a delivery waits for the database's standby");
-                    is_logged = true;
-                }
-                Err(DatabaseError::StandbyUnavailable) => {}
-                begun => return begun,
-            }
-            sleep(POLL_INTERVALS.1).await;
-        }
-    }
-
-    async fn begin(&self, database: &D) -> Result<(D::Tx, ReplicationBarrier<D>), DatabaseError> {
-        self.require_available().await?;
-        let mut tx = database.begin().await?;
-        let check = self.start_check(&mut tx).await?;
-        Ok((tx, check))
-    }
-
     /// A failed sample counts, because only a monitor that knows of a standby records one.
     fn knows_standby(&self) -> bool {
         !matches!(self.latest(), None | Some((_, Ok(None))))

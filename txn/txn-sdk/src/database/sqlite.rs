@@ -11,7 +11,7 @@ use sqlx::{
 };
 
 use super::{
-    DatabaseError, Dialect, SdkPoolSize, SqlErrorClass, SqlTransactionPurpose,
+    DatabaseError, Dialect, InboxBatchSql, InboxBatchStatements, SdkPoolSize, SqlErrorClass, SqlTransactionPurpose,
     dialect::{DurabilityEnforcement, SELECT_MARKER_STATES, SqlWriter, TransactionProbe},
     own_pool,
 };
@@ -21,6 +21,10 @@ macro_rules! guard {
         "SAVEPOINT checkback"
     };
 }
+
+static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| {
+    InboxBatchSql::conditional("(SELECT synchronous FROM pragma_synchronous) >= 2", |_| "?".to_owned())
+});
 
 pub(super) static SQLITE: Dialect = Dialect {
     one_writer: true,
@@ -67,6 +71,7 @@ pub(super) static SQLITE: Dialect = Dialect {
         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8
         WHERE (SELECT synchronous FROM pragma_synchronous) >= 2
         ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING",
+    insert_inbox_batch: &INSERT_INBOX_BATCH,
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = ?1 AND topic = ?2 AND tag = ?3 AND message_key IN (?4, ?5)",

@@ -91,7 +91,7 @@ impl<D: Database> TransactionPool<D> {
         };
         let (mut tx, durability) = self.begin_tx(first).await?;
         let replication = self.0.replication.start_check(&mut tx).await.map_err(SqlCommitError::Rejected)?;
-        let transaction_pool = Some(self.clone());
+        let transaction_pool = self.clone();
         Ok(UserTransaction { tx, connection_permit, writer_permit, durability, replication, transaction_pool })
     }
 
@@ -184,17 +184,11 @@ pub(crate) struct UserTransaction<D: Database> {
     writer_permit: Option<OwnedSemaphorePermit>,
     durability: DurabilityEnforcement,
     replication: ReplicationBarrier<D>,
-    /// Takes the connection after the commit. `None`: it goes back to the database's pool.
-    transaction_pool: Option<TransactionPool<D>>,
+    /// Takes the connection after the commit.
+    transaction_pool: TransactionPool<D>,
 }
 
 impl<D: Database> UserTransaction<D> {
-    /// Wraps a transaction that was begun without a [`TransactionPool`].
-    pub(crate) fn new(tx: D::Tx, replication: ReplicationBarrier<D>) -> Self {
-        let durability = DurabilityEnforcement::Check;
-        Self { tx, connection_permit: None, writer_permit: None, durability, replication, transaction_pool: None }
-    }
-
     /// Returns the statements for [`UserTransaction::commit`] that write these rows.
     pub(crate) fn statements(&self, writes: &[SdkWrite<'_>]) -> Vec<String> {
         (D::dialect_of(&self.tx).sql_writer)(self.durability).statements(writes)
@@ -203,9 +197,8 @@ impl<D: Database> UserTransaction<D> {
     /// Runs the statements `last` and commits.
     pub(crate) async fn commit(self, last: &[String]) -> Result<(), SqlCommitError> {
         let Self { tx, connection_permit, writer_permit, replication, transaction_pool, .. } = self;
-        match transaction_pool {
-            Some(pool) => D::commit_and_keep(tx, last).await?.into_iter().for_each(|idle| pool.put_idle(idle)),
-            None => D::commit_work(tx, last).await?,
+        if let Some(idle) = D::commit_and_keep(tx, last).await? {
+            transaction_pool.put_idle(idle);
         }
         drop((connection_permit, writer_permit));
         replication.confirm_commit(Ok(())).await
@@ -213,6 +206,13 @@ impl<D: Database> UserTransaction<D> {
 
     pub(crate) async fn rollback(self) -> Result<(), DatabaseError> {
         D::rollback(self.tx).await
+    }
+
+    /// Rolls back, and waits until the synchronous standbys have the rows that the transaction has read.
+    pub(crate) async fn rollback_and_confirm(self) -> Result<(), DatabaseError> {
+        D::rollback(self.tx).await?;
+        drop((self.connection_permit, self.writer_permit));
+        self.replication.confirm().await
     }
 }
 

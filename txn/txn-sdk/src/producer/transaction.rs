@@ -184,6 +184,14 @@ impl<D: Database> Transaction<D> {
         roll_back(work).await;
         drop(publications);
     }
+
+    /// Rolls back like [`Transaction::rollback`], and returns the database's error.
+    pub(crate) async fn try_rollback(self) -> Result<(), DatabaseError> {
+        let Self { work, publications, .. } = self;
+        let result = work.rollback().await;
+        drop(publications);
+        result
+    }
 }
 
 async fn roll_back<D: Database>(work: UserTransaction<D>) {

@@ -171,13 +171,6 @@ impl<D: Database> ObservedTx<D> {
             None => Ok(()),
         }
     }
-
-    fn step(&self, sql: &'static str) -> Option<TransactionStep> {
-        match sql {
-            sql if sql == self.dialect.insert_inbox => Some(TransactionStep::InboxRow),
-            _ => None,
-        }
-    }
 }
 
 /// `$work` with the transaction in `$slot`.
@@ -263,7 +256,7 @@ impl<D: Database> Database for ObservedDatabase<D> {
     }
 
     async fn execute(tx: &mut ObservedTx<D>, sql: &'static str, values: &[SqlValue<'_>]) -> Result<u64, DatabaseError> {
-        let step = tx.step(sql);
+        let step = sql.contains("INSERT INTO checkback_inbox (").then_some(TransactionStep::InboxRow);
         if let Some(step) = step {
             tx.before(step).await?;
         }

@@ -51,7 +51,7 @@ pub(crate) fn paid(order: u64) -> ReceivedMessage {
 }
 
 /// The message with this unique id.
-fn paid_by(id: &str, order: u64) -> ReceivedMessage {
+pub(crate) fn paid_by(id: &str, order: u64) -> ReceivedMessage {
     let keys = format!("order-{order}");
     message("ORDER_PAID", &[("KEYS", &keys), ("UNIQ_KEY", id)], &format!(r#"{{"order":{order}}}"#))
 }
@@ -60,7 +60,7 @@ fn counted(consumer: &ConsumerCounters, name: &str) -> u64 {
     consumer.samples().into_iter().filter(|sample| sample.name == name).map(|sample| sample.value).sum()
 }
 
-fn key_taken(by: &str) -> DeliveryResult {
+pub(crate) fn key_taken(by: &str) -> DeliveryResult {
     DeliveryResult::KeyTaken { by: by.to_owned() }
 }
 
@@ -454,4 +454,20 @@ async fn two_handlers_of_one_topic_are_rejected<D: TestDatabase>(engine: Databas
         .on("A", async |tx, _: Msg<OrderPaid>| D::run(tx, INSERT_ORDER).await);
     let run = tokio::spawn(consumer.run_until(std::future::pending())).await.unwrap();
     assert!(matches!(&run, Err(ConsumeError::TwoHandlers(topic)) if topic == "A"), "{run:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_without_keys_takes_no_snapshot_before_its_handler() {
+    const TAKE_ONE: &str = "UPDATE stock SET units = units - 1 WHERE id = 1";
+    let file = ScratchDatabase::strict().await;
+    file.run("CREATE TABLE stock (id INT PRIMARY KEY, units BIGINT)").await;
+    file.run("INSERT INTO stock VALUES (1, 2)").await;
+    let inbox = Inbox::new(file.open::<sqlx::MySqlPool>().await);
+    let consumer = Consumer::builder("127.0.0.1:1").group("stock").inbox(inbox);
+    let consumer = consumer.on("ORDER_PAID", async |tx, _: Msg<u64>| {
+        file.run(TAKE_ONE).await;
+        sqlx::MySqlPool::run(tx, TAKE_ONE).await
+    });
+    consumer.prepare().await.unwrap();
+    assert_eq!(consumer.deliver(message("ORDER_PAID", &[], "1")).await, DeliveryResult::Done);
 }

@@ -84,8 +84,7 @@ async fn a_delivery_that_is_cut_within_its_commit_has_one_effect_and_publishes_o
             },
         );
         proxy.arm(cut);
-        assert!(matches!(consumer.deliver(paid(1)).await, DeliveryResult::RetryLater(_)), "{cut:?}");
-        assert_eq!(consumer.deliver(paid(1)).await, again, "{cut:?}");
+        assert_eq!(consumer.deliver(paid(1)).await, again, "{cut:?}: the second attempt uses no retry");
         for index in 0..broker.half_messages().len() {
             broker.settle(index).await;
         }

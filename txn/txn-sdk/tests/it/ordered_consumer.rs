@@ -3,15 +3,21 @@
 
 use anyhow::{Result, ensure};
 use mq_admin::{Admin, GroupConsumers, InboxRepeatOutcome};
-use mq_client::{ClientOptions, Producer, QueueOffset, property};
+use mq_client::{
+    ClientOptions, ConsumeAction, ConsumeFrom, Filter, Producer, PushConsumer, QueueOffset, ReceivedMessage, property,
+};
 use mq_embedded::TestBroker;
 use mq_test_support::{equal, eventually};
-use sqlx::SqlitePool;
+use parking_lot::Mutex;
+use sqlx::{PgPool, SqlitePool};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
 
-use crate::producer::{LONG, sample};
+use crate::{
+    databases::{DatabaseEngine, ScratchDatabase},
+    producer::{LONG, sample},
+};
 
 /// A service that publishes the changes of an account, and books them in its own database.
 struct Bank {
@@ -180,4 +186,92 @@ async fn resent_dead_letter_is_handled_while_the_group_runs() -> Result<()> {
 
     stop.cancel();
     Ok(running.await??)
+}
+
+async fn book_all(tx: &mut Transaction<SqlitePool>, changes: Vec<Msg<i64>>) -> Result<()> {
+    for change in changes {
+        book(tx, change).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_bad_message_of_a_batch_becomes_a_dead_letter() -> Result<()> {
+    let bank = Bank::start().await?;
+    bank.send_to_one_queue(&[("a", 10), ("a", 1), ("a", -50), ("a", 2), ("a", 3)]).await?;
+    let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(Inbox::new(bank.db.clone()));
+    let consumer = consumer.on_batch("BALANCE_CHANGED", book_all).max_batch(100);
+    Box::pin(consumer.in_order().max_retries(0).run_until(bank.wait_for_ledger(&[10, 1, 2, 3]))).await?;
+
+    let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
+    eventually("one dead letter", async || {
+        let dead = admin.newest_dead_letters("ledger", 9).await.unwrap_or_default();
+        dead.len() == 1 && dead[0].body == "-50"
+    })
+    .await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_deliveries_of_a_revoked_queue_do_not_begin() -> Result<()> {
+    let bank = Bank::start().await?;
+    bank.send_to_one_queue(&[("a", 1), ("b", 2), ("c", 3), ("d", 4)]).await?;
+    let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
+    let begun = Mutex::new(Vec::<ReceivedMessage>::new());
+    let revoked = CancellationToken::new();
+    let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(Inbox::new(bank.db.clone()));
+    let consumer = consumer.on_batch("BALANCE_CHANGED", async |_, changes: Vec<Msg<i64>>| {
+        begun.lock().push(changes[0].message.clone());
+        revoked.cancelled().await;
+        anyhow::Ok(())
+    });
+    let rebalance = Box::pin(async {
+        let first = eventually("the first batch", async || begun.lock().first().cloned()).await;
+        let (client, master) = admin.members("ledger").await.unwrap().pop_first().unwrap();
+        // This member sorts first, so it gets the first queue.
+        let successor = PushConsumer::builder(bank.broker.name_servers())
+            .client_options(|options| options.instance = Some("!".to_owned()))
+            .group("ledger")
+            .consume_from(ConsumeFrom::First)
+            .subscribe("BALANCE_CHANGED", Filter::all())
+            .orderly(|_: Vec<ReceivedMessage>| std::future::ready(ConsumeAction::Ack));
+        let successor = successor.start().await.unwrap();
+        eventually("the queue is revoked", async || {
+            let info = admin.running_info(&master, "ledger", &client).await.unwrap();
+            info.mq_table.keys().all(|queue| queue.0 != *first.queue)
+        })
+        .await;
+        revoked.cancel();
+        eventually("the successor has the queue", async || successor.queues().contains(&*first.queue)).await;
+        assert_eq!(begun.lock().len(), 1);
+        successor.shut_down().await;
+    });
+    Ok(Box::pin(consumer.in_order().concurrency(1).max_batch(2).run_until(rebalance)).await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeat_does_not_wait_for_other_deliveries() -> Result<()> {
+    let bank = Bank::start().await?;
+    bank.send_to_one_queue(&[("a", 1), ("a", 2)]).await?;
+    let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
+    let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+    let begun = Mutex::new(Vec::<ReceivedMessage>::new());
+    let repeated = CancellationToken::new();
+    let inbox = Inbox::new(file.open::<PgPool>().await);
+    let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(inbox);
+    let consumer = consumer.on("BALANCE_CHANGED", async |_, change: Msg<i64>| {
+        begun.lock().push(change.message);
+        if change.body == 2 {
+            repeated.cancelled().await;
+        }
+        anyhow::Ok(())
+    });
+    let repeat = Box::pin(async {
+        eventually("the second message", async || begun.lock().len() == 2).await;
+        let first = begun.lock()[0].clone();
+        let outcome = GroupConsumers::fetch(&admin, "ledger").await.unwrap().repeat(&first, "test").await;
+        assert_eq!(outcome, InboxRepeatOutcome::Handled);
+        repeated.cancel();
+    });
+    Ok(Box::pin(consumer.in_order().concurrency(1).run_until(repeat)).await?)
 }

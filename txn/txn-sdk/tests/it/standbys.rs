@@ -136,13 +136,12 @@ async fn a_delivery_is_not_acknowledged_until_the_standby_has_its_effect<D: Test
     });
     consumer.prepare().await.unwrap();
     let first = pair.with_cancelled_wait(consumer.deliver(paid(1))).await;
-    assert!(matches!(first, DeliveryResult::RetryLater(_)), "{first:?}");
+    assert!(matches!(first, DeliveryResult::Postponed(_)), "{first:?}");
 
-    let mut again = Box::pin(consumer.deliver(paid(1)));
-    let early = tokio::time::timeout(Duration::from_millis(500), &mut again).await;
-    assert!(early.is_err(), "only the primary has the inbox row: {early:?}");
+    let early = consumer.deliver(paid(1)).await;
+    assert!(matches!(early, DeliveryResult::Postponed(_)), "only the primary has the inbox row: {early:?}");
     pair.standby.resume().unwrap();
-    assert_eq!(again.await, DeliveryResult::Duplicate);
+    eventually("a duplicate", async || consumer.deliver(paid(1)).await == DeliveryResult::Duplicate).await;
 }
 
 async fn only_an_outage_or_an_open_transaction_restarts_the_count_of_checks<D: TestDatabase>(engine: DatabaseEngine) {

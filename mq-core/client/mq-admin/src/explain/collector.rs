@@ -12,6 +12,7 @@ use mq_protocol::codes::response;
 use mq_protocol::header::QueryConsumeQueue;
 use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
 use mq_protocol::properties::name;
+use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic;
 
 use super::facts::{
@@ -125,6 +126,8 @@ type PopLease = Option<(UnixMillis, Option<UnixMillis>)>;
 struct GroupTopicSnapshot {
     progress: GroupProgress,
     members: Vec<ConsumerConnections>,
+    /// By broker name.
+    throttles: BTreeMap<String, GroupThrottle>,
 }
 
 impl<'a> FactCollector<'a> {
@@ -419,8 +422,15 @@ impl<'a> FactCollector<'a> {
             if !groups.contains_key(&pair) {
                 let progress = default_if_unknown(self.admin.progress(&pair.0, Some(&pair.1)).await)?;
                 let members = default_if_unknown(self.admin.consumers(&pair.0).await)?;
+                let mut throttles = BTreeMap::new();
+                // An offline group may have been deleted, and Apache's broker would create it for this request.
+                if !members.is_empty() {
+                    for (master, config) in none_if_rejected(self.admin.group(&pair.0).await)?.unwrap_or_default() {
+                        throttles.insert(master.name, GroupThrottle::from_group(&config, mq_client::now()));
+                    }
+                }
                 let members = members.into_iter().map(|(_, members)| members).collect();
-                groups.insert(pair.clone(), GroupTopicSnapshot { progress, members });
+                groups.insert(pair.clone(), GroupTopicSnapshot { progress, members, throttles });
             }
             // A lite group has no offset in the message's queue, so the message would count as unread for ever.
             if groups[&pair].progress.lite_parent.is_none() {
@@ -474,6 +484,7 @@ impl<'a> FactCollector<'a> {
             group: group.to_owned(),
             consumers: clients.map(|client| &client.client_id).collect::<BTreeSet<_>>().len(),
             broadcast: state.members.iter().any(|members| members.message_model == MessageModel::Broadcasting),
+            throttle: state.throttles.get(&message.queue.broker_name).copied().unwrap_or_default(),
             popped: popped.flatten(),
             acks_unknown: popped.is_none()
                 && state.members.iter().any(|members| members.consume_type == ConsumeType::ConsumePop),

@@ -6,6 +6,7 @@ use mq_client::TraceRecord;
 use mq_protocol::body::{InboxStatus, TxnDetails, TxnEvent};
 use mq_protocol::fingerprint::MessageContentHash;
 use mq_protocol::ids::UnixMillis;
+use mq_protocol::throttle::GroupThrottle;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct MessageKeyFacts {
@@ -124,6 +125,8 @@ pub(super) struct GroupFacts {
     pub(super) consumers: usize,
     /// True if each member reads everything and keeps its own position.
     pub(super) broadcast: bool,
+    /// The group's rate and pause on the message's broker.
+    pub(super) throttle: GroupThrottle,
     /// The group's subscription, if it excludes this message.
     pub(super) excluded_by: Option<String>,
     /// The offset that the group committed in the message's queue.

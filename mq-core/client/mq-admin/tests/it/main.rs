@@ -5,3 +5,4 @@
 mod comparisons;
 mod replica_groups;
 mod resets;
+mod throttle;

@@ -42,6 +42,8 @@ pub struct PushOptions {
     pub allocation: AllocationStrategy,
     /// Number of batches that are handled at the same time, over all queues.
     pub concurrency: usize,
+    /// For orderly consumers: the number of retries that are handled at the same time. `None`: half of `concurrency`.
+    pub retry_concurrency: Option<usize>,
     /// Number of messages that the handler gets at once.
     pub batch: usize,
     /// Number of messages that one pull returns at most.
@@ -77,6 +79,7 @@ impl Default for PushOptions {
             consume_from: ConsumeFrom::Last,
             allocation: AllocationStrategy::Average,
             concurrency: 20,
+            retry_concurrency: None,
             batch: 1,
             pull_batch: 32,
             hold: Duration::from_secs(15),
@@ -267,7 +270,9 @@ impl PushConsumerBuilder {
             group_changed: AtomicBool::new(false),
             no_rebalance_before: Mutex::new(tokio::time::Instant::now()),
             permits: Arc::new(Semaphore::new(self.options.concurrency.max(1))),
-            retry_permits: Semaphore::new((self.options.concurrency / 2).max(1)),
+            retry_permits: Semaphore::new(
+                self.options.retry_concurrency.unwrap_or(self.options.concurrency / 2).max(1),
+            ),
             tasks: TaskTracker::new(),
             handling: TaskTracker::new(),
             stop: CancellationToken::new(),

@@ -12,6 +12,8 @@ use crate::message::ReceivedMessage;
 
 /// Pause before this client retries failed messages that no broker accepted.
 const LOCAL_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Pause before a postponed batch is handled again. The batch keeps its permit, so the consumer soon stops pulling.
+const POSTPONE_DELAY: Duration = Duration::from_secs(1);
 
 impl PushConsumerInner {
     pub(super) async fn run_concurrent(self: Arc<Self>, assigned: Arc<AssignedQueue>) {
@@ -49,6 +51,15 @@ impl PushConsumerInner {
                 ConsumeAction::RetryLater => self.return_failed(&batch, 0, None).await,
                 ConsumeAction::Failed(error) => self.return_failed(&batch, 0, Some(&error)).await,
                 ConsumeAction::RetryAfterLevel(level) => self.return_failed(&batch, i32::from(level), None).await,
+                ConsumeAction::FailedAt { index, error } => {
+                    self.return_failed(&batch[index.min(batch.len() - 1)..], 0, Some(&error)).await
+                }
+                ConsumeAction::Postpone(_) => {
+                    if !self.pause(&assigned, POSTPONE_DELAY).await {
+                        return;
+                    }
+                    continue;
+                }
             };
             batch.retain(|message| !to_retry.contains(message));
             self.settle(&assigned, &batch);

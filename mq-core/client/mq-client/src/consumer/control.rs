@@ -75,9 +75,11 @@ impl RegisteredConsumer for PushConsumerInner {
     fn consume_directly(self: Arc<Self>, message: ReceivedMessage) -> ConsumeDirectlyFuture {
         Box::pin(async move {
             let began = Instant::now();
-            let (consume_result, remark) = match self.handler.handle(vec![message]).await {
+            let (consume_result, remark) = match self.handler.handle(vec![message], None).await {
                 ConsumeAction::Ack => (DirectResult::Success, None),
-                ConsumeAction::Failed(error) => (DirectResult::Later, Some(error)),
+                ConsumeAction::Failed(error)
+                | ConsumeAction::FailedAt { error, .. }
+                | ConsumeAction::Postpone(error) => (DirectResult::Later, Some(error)),
                 ConsumeAction::RetryLater | ConsumeAction::RetryAfterLevel(_) => (DirectResult::Later, None),
             };
             ConsumeDirectlyResult {

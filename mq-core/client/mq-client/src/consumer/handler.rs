@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use super::assigned_queue::AssignedQueue;
 use crate::message::ReceivedMessage;
 
 /// What a consumer does with a batch after its handler.
@@ -21,14 +22,49 @@ pub enum ConsumeAction {
     /// The handler failed. Concurrent consumers get the messages again after this delay level (1 to 18). Orderly ones
     /// treat it as `RetryLater`.
     RetryAfterLevel(u8),
+    /// One message has failed, and those before it are done. Orderly consumers retry that message alone, and the later ones
+    /// wait without using a retry. Concurrent consumers treat it and all later ones as `Failed`.
+    FailedAt {
+        /// The position of the message in the batch. A position beyond the end means the last message.
+        index: usize,
+        /// The text of the error.
+        error: String,
+    },
+    /// The handler cannot work at present, for example because its database is down. The consumer keeps the batch, and
+    /// handles it again after a short pause. This uses no retry. The text says why.
+    Postpone(String),
+}
+
+/// A consumer's right to handle the messages of a queue.
+pub struct QueueLease {
+    pub(super) assigned: Arc<AssignedQueue>,
+    pub(super) needs_lock: bool,
+}
+
+impl QueueLease {
+    /// Returns false if the queue was revoked, or if an orderly consumer has lost its lock.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        !self.assigned.dropped.is_cancelled() && (!self.needs_lock || self.assigned.is_locked())
+    }
 }
 
 /// Handles messages. A panic counts as [`ConsumeAction::RetryLater`].
 ///
 /// The batch has one message unless the consumer was built with a larger batch size.
 pub trait MessageHandler: Send + Sync + 'static {
-    /// Handles one batch. The action applies to all of its messages.
+    /// Handles one batch.
     fn handle(&self, batch: Vec<ReceivedMessage>) -> impl Future<Output = ConsumeAction> + Send;
+
+    /// Handles a batch that was read from a queue, and not passed in by an operator. The default calls [`Self::handle`].
+    /// Override it if batches wait in your handler, and postpone those whose lease is lost before they begin.
+    fn handle_leased(
+        &self,
+        batch: Vec<ReceivedMessage>,
+        _lease: QueueLease,
+    ) -> impl Future<Output = ConsumeAction> + Send {
+        self.handle(batch)
+    }
 }
 
 impl<F, Fut> MessageHandler for F
@@ -42,21 +78,27 @@ where
 }
 
 type HandlerFuture = Pin<Box<dyn Future<Output = ConsumeAction> + Send>>;
+type HandlerFn = dyn Fn(Vec<ReceivedMessage>, Option<QueueLease>) -> HandlerFuture + Send + Sync;
 
 #[derive(Clone)]
-pub(super) struct BoxedHandler(Arc<dyn Fn(Vec<ReceivedMessage>) -> HandlerFuture + Send + Sync>);
+pub(super) struct BoxedHandler(Arc<HandlerFn>);
 
 impl BoxedHandler {
     pub(super) fn new(handler: impl MessageHandler) -> Self {
         let handler = Arc::new(handler);
-        Self(Arc::new(move |batch| {
+        Self(Arc::new(move |batch, lease| {
             let handler = handler.clone();
-            Box::pin(async move { handler.handle(batch).await })
+            Box::pin(async move {
+                match lease {
+                    Some(lease) => handler.handle_leased(batch, lease).await,
+                    None => handler.handle(batch).await,
+                }
+            })
         }))
     }
 
-    pub(super) async fn handle(&self, batch: Vec<ReceivedMessage>) -> ConsumeAction {
-        mq_process::catch_async((self.0)(batch)).await.unwrap_or_else(|_| {
+    pub(super) async fn handle(&self, batch: Vec<ReceivedMessage>, lease: Option<QueueLease>) -> ConsumeAction {
+        mq_process::catch_async((self.0)(batch, lease)).await.unwrap_or_else(|_| {
             tracing::error!("a message handler panicked; its messages will be delivered again");
             ConsumeAction::RetryLater
         })

@@ -48,6 +48,14 @@ impl KeyScheduler {
         Some(backlog.waiting.drain(..size).collect())
     }
 
+    /// Returns the end of the worker's batch to the front of its key's messages.
+    pub(super) fn put_back(&mut self, key: &ByteString, messages: Vec<ReceivedMessage>) {
+        let backlog = self.keys.get_mut(key).expect("a key stays until its worker ends");
+        for message in messages.into_iter().rev() {
+            backlog.waiting.push_front(message);
+        }
+    }
+
     /// Records a failure of the worker's batch, which begins with `first`. Returns the updated report.
     pub(super) fn record_failure(
         &mut self,

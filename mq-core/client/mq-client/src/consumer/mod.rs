@@ -27,7 +27,7 @@ pub use builder::{PushConsumer, PushConsumerBuilder, PushOptions};
 pub use calls::{PullResult, PullStatus};
 pub use consume_from::ConsumeFrom;
 pub use filter::Filter;
-pub use handler::{ConsumeAction, MessageHandler};
+pub use handler::{ConsumeAction, MessageHandler, QueueLease};
 pub use in_flight::FlowControlLimits;
 pub(crate) use inbox::InboxLookupFn;
 pub use pop_consumer::{PopConsumer, PopConsumerBuilder, PoppedMessage};

@@ -48,8 +48,14 @@ impl KeyWorker {
     async fn consume(&self, mut batch: Vec<ReceivedMessage>) -> bool {
         let mut is_retry = false;
         while let Some(action) = self.attempt(&batch, is_retry).await {
+            is_retry = true;
             let error = match &action {
                 ConsumeAction::Failed(error) => Some(&**error),
+                ConsumeAction::FailedAt { index, error } => {
+                    self.isolate(&mut batch, *index);
+                    Some(&**error)
+                }
+                ConsumeAction::Postpone(_) => continue,
                 _ => None,
             };
             // The box keeps the large future of a send out of every worker.
@@ -61,9 +67,16 @@ impl KeyWorker {
             for message in &mut batch {
                 message.reconsume_times = message.reconsume_times.saturating_add(1);
             }
-            is_retry = true;
         }
         false
+    }
+
+    /// Leaves only the failed message in the batch. The earlier ones are done, and the later ones wait again.
+    fn isolate(&self, batch: &mut Vec<ReceivedMessage>, failed: usize) {
+        let failed = failed.min(batch.len() - 1);
+        self.assigned.scheduler.lock().put_back(&self.key, batch.split_off(failed + 1));
+        self.consumer.settle(&self.assigned, &batch[..failed]);
+        batch.drain(..failed);
     }
 
     /// Waits for the batch's turn, and calls the handler. `None`: the queue has ended, or its lock is lost.

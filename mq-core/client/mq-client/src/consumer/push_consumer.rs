@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use super::assigned_queue::AssignedQueue;
 use super::builder::PushOptions;
 use super::calls::{PullRequest, PullResult, PullStatus};
-use super::handler::{BoxedHandler, ConsumeAction};
+use super::handler::{BoxedHandler, ConsumeAction, QueueLease};
 use super::inbox::InboxLookupFn;
 use super::local_offsets::LocalOffsets;
 use super::stats::ConsumerStats;
@@ -78,7 +78,7 @@ pub(super) struct PushConsumerInner {
     pub(super) no_rebalance_before: Mutex<Instant>,
     /// One permit for each batch that may be handled at the same time.
     pub(super) permits: Arc<Semaphore>,
-    /// For orderly consumers: a retry needs one of these permits, too. There are half as many, so that failing keys
+    /// For orderly consumers: a retry needs one of these permits, too. There are fewer of them, so that failing keys
     /// cannot starve the others.
     pub(super) retry_permits: Semaphore,
     pub(super) tasks: TaskTracker,
@@ -217,7 +217,11 @@ impl PushConsumerInner {
 
     /// Calls the user's handler with a batch of a queue, and notes the result. `None`: the consumer stops, and the
     /// handler was not called.
-    pub(super) async fn handle(&self, assigned: &AssignedQueue, batch: &[ReceivedMessage]) -> Option<ConsumeAction> {
+    pub(super) async fn handle(
+        &self,
+        assigned: &Arc<AssignedQueue>,
+        batch: &[ReceivedMessage],
+    ) -> Option<ConsumeAction> {
         // Take the token before looking at `stop`, because a shutdown waits only for the tokens that it finds.
         let _running = self.handling.token();
         if self.stop.is_cancelled() {
@@ -225,7 +229,9 @@ impl PushConsumerInner {
         }
         let handling = self.tracer.as_ref().and_then(|tracer| Some((tracer, tracer.begun(&self.name, batch)?)));
         let began = Instant::now();
-        let action = self.handler.handle(batch.to_vec()).await;
+        let needs_lock = self.mode == ConsumeMode::Orderly && self.broadcast.is_none();
+        let lease = QueueLease { assigned: assigned.clone(), needs_lock };
+        let action = self.handler.handle(batch.to_vec(), Some(lease)).await;
         let took = began.elapsed();
         let acknowledged = action == ConsumeAction::Ack;
         self.stats.handled(&assigned.queue.topic, batch.len(), took, acknowledged);

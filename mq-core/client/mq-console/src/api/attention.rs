@@ -70,6 +70,7 @@ enum AttentionKind {
     Stuck,
     DeadLetters,
     NoConsumer,
+    Throttled,
     NoRetention,
     ReplicaBehind,
     ArchiveBehind,
@@ -260,7 +261,13 @@ fn group_items(group: &GroupSummary, facts: &AttentionInputs, lines: &CommandLin
     };
     let mut items = Vec::new();
     if group.waiting_since.is_some_and(|since| facts.is_overdue(since)) {
-        let kind = if group.members == Some(0) { AttentionKind::NoConsumer } else { AttentionKind::Stuck };
+        let kind = if group.members == Some(0) {
+            AttentionKind::NoConsumer
+        } else if group.is_throttled {
+            AttentionKind::Throttled
+        } else {
+            AttentionKind::Stuck
+        };
         let command = lines.admin("group progress").argument(&group.name).end();
         items.push(AttentionItem { since: group.waiting_since, ..item(kind, group.lag, command) });
     }
@@ -320,6 +327,7 @@ mod tests {
             (group(1, 1_000_000, 29_999), vec![]),
             (group(1, 1, 30_000), vec![Stuck]),
             (group(0, 1, 30_000), vec![NoConsumer]),
+            (GroupSummary { is_throttled: true, ..group(1, 1, 30_000) }, vec![Throttled]),
             (group(0, 1, -5_000), vec![]),
             (closed_dead_letters.clone(), vec![]),
             (GroupSummary { open_dead_letters: 1, ..closed_dead_letters }, vec![DeadLetters]),

@@ -11,6 +11,7 @@ pub(crate) mod messages;
 mod nodes;
 pub(crate) mod overview;
 pub(crate) mod producers;
+pub(crate) mod rates;
 pub(crate) mod resets;
 pub(crate) mod search;
 pub(crate) mod session;

@@ -11,5 +11,6 @@ mod incidents;
 mod lists;
 mod login;
 mod messages;
+mod rates;
 mod search;
 mod test_console;

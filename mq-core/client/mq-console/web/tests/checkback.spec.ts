@@ -1,9 +1,9 @@
-import { readdir, stat } from "node:fs/promises";
-import { cells, follow, panel, press, row } from "@checkback/ui/testing";
+import { stat as fileStatus, readdir } from "node:fs/promises";
+import { cells, follow, panel, press, row, stat } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
 import { inspect, onCheckback as test } from "./cluster";
 import { testCommonPages } from "./common";
-import { confirm, dialog, outcome } from "./console";
+import { confirm, dialog, outcome, submit } from "./console";
 
 const MAX_BYTES = 700 * 1024;
 
@@ -20,6 +20,26 @@ test("the charts show a lag from before the page was opened", async ({ page }) =
     await page.goto(path);
     await expect(page.getByRole("img", { name: /^Lag: at most [1-9]/ })).toBeVisible();
   }
+});
+
+test("a group's page follows each change of rate or pause", async ({ page }) => {
+  await page.goto("/groups/shipping");
+  await press(page, "Set rate");
+  await submit(page, "Set rate", { "Messages a second": "2" });
+  await expect(stat(page, "Limit per second")).toHaveText("2");
+  await expect(stat(page, "Time until drained")).toHaveText("5.0 s");
+  await press(page, "Pause");
+  await submit(page, "Pause");
+  await expect(stat(page, "Paused")).toHaveText("until it is resumed");
+  await press(page, "Pause");
+  await submit(page, "Pause", { "End of the pause": "2099-01-02T03:04" });
+  await expect(stat(page, "Paused")).toHaveText("until 2099-01-02 03:04:00");
+  await inspect(page, "console-rate");
+  await press(page, "Resume");
+  await expect(stat(page, "Paused")).toHaveText("no");
+  await press(page, "Set rate");
+  await submit(page, "Set rate", { "Messages a second": "" });
+  await expect(stat(page, "Limit per second")).toHaveText("none");
 });
 
 test("the server has the address of every section, and no other", async ({ page }) => {
@@ -81,7 +101,7 @@ test("the keyboard alone adds a group, and copies a command", async ({ page, tes
 test("a console that only reads says so, and offers no change", async ({ page, testbed: { cluster } }) => {
   await page.goto(`${await cluster.startConsole("--read-only")}groups/shipping`);
   await expect(page.getByRole("note")).toContainText("This console only reads");
-  for (const name of ["Reset offsets", "Change", "Delete", "Skip one message"]) {
+  for (const name of ["Reset offsets", "Change", "Delete", "Set rate", "Pause", "Skip one message"]) {
     await expect(page.getByRole("button", { name })).toBeDisabled();
   }
   await inspect(page, "console-read-only");
@@ -89,7 +109,7 @@ test("a console that only reads says so, and offers no change", async ({ page, t
 
 test("the built pages take at most 700 KiB of the program", async () => {
   const names = await readdir("built/pages/assets");
-  const sizes = await Promise.all(names.map(async (name) => (await stat(`built/pages/assets/${name}`)).size));
+  const sizes = await Promise.all(names.map(async (name) => (await fileStatus(`built/pages/assets/${name}`)).size));
   const bytes = sizes.reduce((sum, size) => sum + size);
   console.log(`the console's pages take ${Math.round(bytes / 1024)} KiB`);
   expect(bytes).toBeLessThanOrEqual(MAX_BYTES);

@@ -175,6 +175,9 @@ pub struct GroupSummary {
     /// The open dead letters in such files.
     #[serde(skip_serializing_if = "is_default")]
     pub expiring_dead_letters: u64,
+    /// True if the group has a rate or is paused.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_throttled: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

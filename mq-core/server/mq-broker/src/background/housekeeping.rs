@@ -32,6 +32,7 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
             _ = scan.tick() => {
                 let now = broker.clock.uptime();
                 broker.leader_state.queue_locks.expire(now);
+                broker.peers.rate_limiters.lock().retain(|group, _| broker.metadata.groups.get(group).is_some());
                 broker.peers.notify_members(&broker.metadata.groups, &broker.peers.clients.expire(now));
             }
             _ = journal.tick() => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::pop::normal_topic;
+use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic;
 use mq_store::DiskError;
 use tracing::{error, warn};
@@ -186,7 +187,15 @@ fn scan_if_due(broker: &Broker, last: &mut Option<LastUnreadScan>) -> Result<(),
             Some(_) => "tieredStoreFileReservedTime",
             None => "fileReservedTime",
         };
-        warn!(group, topic, count, "unread messages will be deleted soon: consume them, or raise {setting}");
+        let config = broker.metadata.groups.get(&group);
+        let is_throttled =
+            config.is_some_and(|config| GroupThrottle::from_group(&config, broker.clock.now()).is_active());
+        let remedy = if is_throttled && !topic::is_dead_letter(&topic) {
+            "lift the group's pause or rate"
+        } else {
+            "consume them"
+        };
+        warn!(group, topic, count, "unread messages will be deleted soon: {remedy}, or raise {setting}");
     }
     Ok(())
 }

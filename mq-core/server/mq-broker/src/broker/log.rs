@@ -27,8 +27,6 @@ pub(crate) struct Log {
     pub(crate) durability: DurabilityState,
     /// The broker's address in the form that records and message ids have.
     pub(crate) store_host: SocketAddr,
-    /// The number of bytes before the end of the log that are surely still in memory.
-    pub(crate) hot_bytes: u64,
     /// Allows one round of retention at a time.
     pub(crate) retention: Mutex<RetentionState>,
     pub(crate) retention_clock: SharedRetentionClock,

@@ -79,7 +79,7 @@ pub(crate) use reader::{LiteMessageReader, LogRead, PoppedMessageReads, QueueRea
 use retention_state::RetentionState;
 pub(crate) use role::ReplicationState;
 use role::RoleState;
-use settings::{hot_bytes, store_host, store_options, timer_options, transaction_options};
+use settings::{store_host, store_options, timer_options, transaction_options};
 pub(crate) use shared_settings::SharedSettings;
 use store_listener::StoreEventSink;
 use timer_state::TimerState;
@@ -229,7 +229,6 @@ impl Broker {
                 archive,
                 archive_files,
                 store_host,
-                hot_bytes: hot_bytes(&config),
                 retention_clock: retention.clock.clone(),
                 retention: Mutex::new(retention),
                 deletions,

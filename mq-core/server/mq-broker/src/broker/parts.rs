@@ -1,5 +1,6 @@
 //! The parts of a broker that group the types of lower folders: metadata, delivery, peers and metrics.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig};
@@ -7,6 +8,7 @@ use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::lite::LiteGroupSettings;
 use mq_protocol::topic;
 use mq_protocol::unique_key::UniqueKeyGenerator;
+use parking_lot::Mutex;
 use tracing::warn;
 
 use super::Log;
@@ -24,6 +26,7 @@ use crate::peers::clients::Clients;
 use crate::peers::connection::Connection;
 use crate::peers::held_requests::HeldRequests;
 use crate::peers::name_servers::NameServerState;
+use crate::peers::rate_limiter::RateLimiter;
 use crate::peers::reminders::PendingRebalanceNotifications;
 use crate::peers::selector::FilterCache;
 use crate::stats::{BrokerMetricInstruments, Stats};
@@ -116,6 +119,8 @@ pub(crate) struct PeerRegistries {
     pub(crate) reminders: PendingRebalanceNotifications,
     pub(crate) filters: FilterCache,
     pub(crate) held: Arc<HeldRequests>,
+    /// By group. Housekeeping removes those of deleted groups.
+    pub(crate) rate_limiters: Mutex<HashMap<String, Arc<Mutex<RateLimiter>>>>,
     pub(crate) name_servers: NameServerState,
 }
 
@@ -126,6 +131,7 @@ impl PeerRegistries {
             reminders: PendingRebalanceNotifications::default(),
             filters: FilterCache::default(),
             held: Arc::new(HeldRequests::new(&config.pop)),
+            rate_limiters: Mutex::default(),
             name_servers: NameServerState::at(
                 &config.name_servers,
                 config.security.connector(),

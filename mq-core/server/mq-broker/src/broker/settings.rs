@@ -17,9 +17,11 @@ use crate::delivery::timers::LiveTimerSettings;
 
 /// Slots between the last used one and the first, so that the wheel never overwrites a used slot.
 const TIMER_BLANK_SLOTS: u64 = 60;
+/// The part of the memory that cold reads may fill. It lets consumers that are near each other share their reads.
+const COLD_CACHE_PERCENT: u64 = 10;
 
 /// Returns how many of the newest bytes count as being in memory (`accessMessageInMemoryMaxRatio`).
-pub(crate) fn hot_bytes(config: &BrokerConfig) -> u64 {
+fn hot_bytes(config: &BrokerConfig) -> u64 {
     usable_memory_bytes() / 100 * u64::from(config.memory_hot_percent.min(100))
 }
 
@@ -63,6 +65,8 @@ pub(crate) fn store_options(config: &BrokerConfig) -> StoreOptions {
             FlushDiskType::Sync => FlushMode::Sync,
             FlushDiskType::Async => FlushMode::Async { interval: config.flush_interval },
         },
+        hot_bytes: hot_bytes(config),
+        cold_cache_bytes: usable_memory_bytes() / 100 * COLD_CACHE_PERCENT,
         committed: None,
         is_follower: config.replication.in_group || config.replication.role == BrokerRole::Slave,
         checksums: config.range_checksums,

@@ -58,6 +58,8 @@ pub(crate) struct PendingPop {
     pub(crate) since: Instant,
     /// `None`: it does not wait.
     pub(crate) until: Option<Instant>,
+    /// True while it waits for its group's rate or pause. A new message does not wake it then.
+    pub(crate) is_throttled: bool,
 }
 
 pub(crate) struct HeldPop {
@@ -206,7 +208,8 @@ impl HeldPops {
 /// Wakes the connected pop that has waited longest, and all notifications, because they take no messages.
 fn wake(table: &mut LongPollTable<PopLongPollKey, HeldPop>, key: &PopLongPollKey, wants: impl Fn(&PopRequest) -> bool) {
     loop {
-        let wanting = table.at(key).find(|(_, held)| wants(&held.poll.request)).map(|(id, _)| id);
+        let wanting =
+            table.at(key).find(|(_, held)| !held.poll.is_throttled && wants(&held.poll.request)).map(|(id, _)| id);
         let Some(held) = wanting.and_then(|id| table.remove(key, id)) else { return };
         let has_receiver = !held.connection.is_closed() && !held.task.as_ref().is_some_and(oneshot::Sender::is_closed);
         held.wake();
@@ -224,8 +227,13 @@ mod tests {
 
     fn hold(polls: &HeldPops, connection: &Connection, group: &str) -> Option<PollLimitError> {
         let request = PopRequest::new(group, "T", None);
-        let poll =
-            Box::new(PendingPop { waiter: PollResumeTarget::Session(0), request, since: Instant::now(), until: None });
+        let poll = Box::new(PendingPop {
+            waiter: PollResumeTarget::Session(0),
+            request,
+            since: Instant::now(),
+            until: None,
+            is_throttled: false,
+        });
         let held = HeldPop { connection: connection.clone(), poll, task: None };
         polls.hold(held, Instant::now() + Duration::from_secs(20)).err().map(|(full, _)| full)
     }

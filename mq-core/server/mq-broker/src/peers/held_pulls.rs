@@ -23,7 +23,7 @@ pub(crate) struct HeldPull {
 
 impl HeldPull {
     fn wants(&self, next: QueueOffset, tags_code: i64) -> bool {
-        next > self.pull.read.from && self.pull.read.wants(tags_code)
+        !self.pull.is_throttled && next > self.pull.read.from && self.pull.read.wants(tags_code)
     }
 }
 
@@ -147,6 +147,7 @@ mod tests {
             },
             hold: Duration::from_secs(20),
             until: None,
+            is_throttled: false,
         };
         let held = HeldPull { connection: connection.clone(), pull: Box::new(pull) };
         pulls.hold(held, Instant::now() + Duration::from_secs(20)).is_ok()

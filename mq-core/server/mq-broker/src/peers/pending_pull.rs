@@ -37,6 +37,8 @@ pub(crate) struct PendingPull {
     pub(crate) hold: Duration,
     /// The end of that time, once it waits.
     pub(crate) until: Option<Instant>,
+    /// True while it waits for its group's rate or pause. A new message does not wake it then.
+    pub(crate) is_throttled: bool,
 }
 
 impl QueueReadRequest {

@@ -10,12 +10,13 @@ use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::lite::{self, LiteGroupSettings};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, ReceiptHandle};
 use mq_protocol::record::StoredMessage;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
 
 use super::completion::{after_read, ready};
 use super::read_rules::admit_read;
 use super::receipts::{check_handle, millis};
+use super::throttle::ReadPermit;
 use super::{
     Completion, CompletionResult, Operation, PendingResult, PopReceipt, ReceivedMessage, Service, VisibilityChange,
 };
@@ -116,28 +117,45 @@ fn pop(
     }
     broker.authorize(&from, Operation::Pop.requirement(), [Target::GroupAndTopic(&request.group, &request.topic)])?;
     let (settings, config) = binding(broker, &request.group, &request.topic)?;
-    admit_read(broker, &request.group, &request.topic)?;
+    let group = admit_read(broker, &request.group, &request.topic)?.group.ok();
+    let mut permit = match ReadPermit::acquire(broker, group.as_deref(), from.id(), request.max_messages) {
+        Ok(permit) => permit,
+        Err(_) if Instant::now() >= until => return ready(Vec::new()),
+        Err(retry_at) => return Ok(pop_after(broker, from, request, until, sleep_until(retry_at))),
+    };
     let parent = broker.delivery.lite.get_or_create(&request.topic);
     let context = broker.lite_context(&request.topic);
     // This step lets a pop see the messages whose producers had their receipts before it began.
     if let Err(error) = broker.advance_lite_index(&parent, &config) {
         debug!(%error, "the pop goes on with the messages that are indexed");
     }
-    let TakenMessages { messages, offered } = parent.take(context, &from, settings, &request);
+    let permitted = LitePopRequest { max_messages: permit.messages(), ..request.clone() };
+    let TakenMessages { messages, offered } = parent.take(context, &from, settings, &permitted);
     let reader = LiteMessageReader::open(&broker.log, messages.iter().map(|(_, message)| message.id.log_offset));
     after_read(broker, reader, move |broker, reader| {
         let messages = read(broker, &parent, &request, messages, reader);
+        permit.consume(messages.len());
         if !messages.is_empty() || Instant::now() >= until {
             return ready(messages);
         }
-        let broker = broker.clone();
-        Ok(Completion::from_future(async move {
-            let woken = timeout_at(until, offered.notified());
-            if broker.peers.held.revoked.run_until_cancelled(woken).await.is_none() {
-                return Err(BrokerError::stops_serving());
-            }
-            Ok(Completion::blocking(&broker, move |broker| pop(broker, from, request, until)))
-        }))
+        Ok(pop_after(broker, from, request, until, async move { offered.notified().await }))
+    })
+}
+
+/// Pops again after `event`, or at `until` if that comes first.
+fn pop_after(
+    broker: &Arc<Broker>,
+    from: Connection,
+    request: LitePopRequest,
+    until: Instant,
+    event: impl Future<Output = ()> + Send + 'static,
+) -> Completion<Vec<ReceivedMessage>> {
+    let broker = broker.clone();
+    Completion::from_future(async move {
+        if broker.peers.held.revoked.run_until_cancelled(timeout_at(until, event)).await.is_none() {
+            return Err(BrokerError::stops_serving());
+        }
+        Ok(Completion::blocking(&broker, move |broker| pop(broker, from, request, until)))
     })
 }
 

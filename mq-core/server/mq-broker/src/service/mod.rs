@@ -32,6 +32,7 @@ mod send;
 mod send_back;
 mod send_rules;
 mod settle;
+mod throttle;
 mod transaction;
 
 use std::net::SocketAddr;

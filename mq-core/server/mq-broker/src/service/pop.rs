@@ -1,6 +1,7 @@
 //! Pops and the requests about them. A pop that finds nothing is held until a message arrives. `pop_scan.rs` reads the
 //! queues.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use super::pop_scan::{self, PopReadTier};
 use super::pull_rules::check_filter_enabled;
 use super::read_rules::{admit_read, subscription};
 use super::receipts::millis;
+use super::throttle::ReadPermit;
 use super::{Completion, CompletionResult, Operation, PendingResult, PopResult, PopStatus, Service};
 use crate::broker::{Broker, LogRead, QueueReader, Target};
 use crate::delivery::lite::LitePopRequest;
@@ -233,7 +235,13 @@ fn new_poll(broker: &Broker, request: PopRequest, wait: Duration, waiter: PollRe
     let since = Instant::now();
     let wait = wait.min(broker.settings.config.max_poll);
     let waits = !wait.is_zero() && waiter != PollResumeTarget::Nobody;
-    PendingPop { waiter, request, since, until: waits.then(|| since + broker.replication.limit_hold(wait)) }
+    PendingPop {
+        waiter,
+        request,
+        since,
+        until: waits.then(|| since + broker.replication.limit_hold(wait)),
+        is_throttled: false,
+    }
 }
 
 /// Tries a poll whose wait has ended, or for which a message may have arrived.
@@ -247,11 +255,20 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
     try_poll(broker, from, poll)
 }
 
-fn try_poll(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> CompletionResult<PopResult> {
+fn try_poll(broker: &Arc<Broker>, from: &Connection, mut poll: PendingPop) -> CompletionResult<PopResult> {
+    let PopRequest { group, topic, queue_id, pop, .. } = &poll.request;
+    let config = broker.metadata.groups.get(group);
+    let wanted = pop.as_ref().map_or(1, |options| options.max_messages);
+    let permit =
+        match ReadPermit::acquire(broker, config.as_deref(), (from.id(), topic, queue_id, pop.is_some()), wanted) {
+            Ok(permit) => permit,
+            Err(retry_at) => return hold_throttled(broker, from, poll, retry_at),
+        };
+    poll.is_throttled = false;
     // A pending read goes first, or a topic whose other queues always have messages would never get to its queue.
     let reader = QueueReader::at_positions(&broker.log, || pop_scan::positions(broker, &poll.request));
     if reader.is_pending() {
-        return Ok(take_later(broker, from, poll, reader));
+        return Ok(take_later(broker, from, poll, reader, permit));
     }
     // An error of the disk occurs again on the blocking pool, which can report it.
     if let Some(options) = &poll.request.pop
@@ -260,25 +277,34 @@ fn try_poll(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Comple
     {
         let from = from.clone();
         return Ok(Completion::blocking(broker, move |broker| {
-            take_or_wait(broker, &from, poll, PopReadTier::Disk, reader)
+            take_or_wait(broker, &from, poll, PopReadTier::Disk, reader, permit)
         }));
     }
-    take_or_wait(broker, from, poll, PopReadTier::Memory, reader)
+    take_or_wait(broker, from, poll, PopReadTier::Memory, reader, permit)
 }
 
 /// Continues a pop whose read of one queue is pending. If that is slow or fails, the other queues are still served.
-fn take_later(broker: &Arc<Broker>, from: &Connection, poll: PendingPop, reader: QueueReader) -> Completion<PopResult> {
+fn take_later(
+    broker: &Arc<Broker>,
+    from: &Connection,
+    poll: PendingPop,
+    reader: QueueReader,
+    mut permit: ReadPermit,
+) -> Completion<PopResult> {
     let broker = broker.clone();
     let from = from.clone();
     Completion::from_future(async move {
         let read = reader.wait_at_most(PENDING_READ_WAIT).await;
         Ok(Completion::blocking(&broker, move |broker| {
             if read.is_pending()
-                && let Some(outcome) = attempt(broker, &poll, PopReadTier::Disk, &mut QueueReader::default())
+                && let Some(outcome) =
+                    attempt(broker, &poll, PopReadTier::Disk, &mut QueueReader::default(), &mut permit)
             {
                 return outcome;
             }
-            after_read(broker, read, move |broker, reader| take_or_wait(broker, &from, poll, PopReadTier::Disk, reader))
+            after_read(broker, read, move |broker, reader| {
+                take_or_wait(broker, &from, poll, PopReadTier::Disk, reader, permit)
+            })
         }))
     })
 }
@@ -289,40 +315,84 @@ fn take_or_wait(
     mut poll: PendingPop,
     source: PopReadTier,
     mut reader: QueueReader,
+    mut permit: ReadPermit,
 ) -> CompletionResult<PopResult> {
     loop {
-        if let Some(outcome) = attempt(broker, &poll, source, &mut reader) {
+        if let Some(outcome) = attempt(broker, &poll, source, &mut reader, &mut permit) {
             return outcome;
         }
         let until = poll.until.filter(|until| *until > Instant::now());
         // A pop that does not wait for new messages still waits for one read.
         if reader.is_pending() && (until.is_some() || !reader.has_waited()) {
-            return Ok(take_later(broker, from, poll, reader));
+            return Ok(take_later(broker, from, poll, reader, permit));
         }
         let Some(until) = until else {
             return without_messages(&*broker.clock, &poll, PopStatus::Empty);
         };
-        let request = poll.request.clone();
-        let (task, receiver) = (poll.waiter == PollResumeTarget::Task).then(oneshot::channel).unzip();
-        let held = HeldPop { connection: from.clone(), poll: Box::new(poll), task };
-        let id = match broker.peers.held.pops.hold(held, until) {
-            Ok(id) => id,
-            Err((full, rejected)) => return without_messages(&*broker.clock, &rejected.poll, limit_reached(full)),
-        };
-        // A message may have arrived after the queues were read and before the poll was held.
-        let missed =
-            pop_scan::has_message(&broker.log, &broker.metadata, &broker.delivery.pops, &*broker.clock, &request);
-        let Some(held) = missed.then(|| broker.peers.held.pops.take(&request, id)).flatten() else {
-            let Some(receiver) = receiver else { return Ok(Completion::Held) };
-            let mut awaited = AwaitedPop { broker: broker.clone(), held: Some((request, id)), receiver };
-            let from = from.clone();
-            return Ok(Completion::from_future(async move {
-                let poll = awaited.woken().await?;
-                resume(&awaited.broker, &from, poll)
-            }));
-        };
-        poll = *held.poll;
+        match hold(broker, from, poll, until) {
+            ControlFlow::Break(outcome) => return outcome,
+            ControlFlow::Continue(again) => poll = again,
+        }
     }
+}
+
+/// Holds a poll until `until`. Gives it back if a message arrived after the queues were read and before it was held.
+fn hold(
+    broker: &Arc<Broker>,
+    from: &Connection,
+    poll: PendingPop,
+    until: Instant,
+) -> ControlFlow<CompletionResult<PopResult>, PendingPop> {
+    let request = poll.request.clone();
+    let is_throttled = poll.is_throttled;
+    let (task, receiver) = (poll.waiter == PollResumeTarget::Task).then(oneshot::channel).unzip();
+    let held = HeldPop { connection: from.clone(), poll: Box::new(poll), task };
+    let id = match broker.peers.held.pops.hold(held, until) {
+        Ok(id) => id,
+        Err((full, rejected)) => {
+            return ControlFlow::Break(without_messages(&*broker.clock, &rejected.poll, limit_reached(full)));
+        }
+    };
+    if !is_throttled
+        && pop_scan::has_message(&broker.log, &broker.metadata, &broker.delivery.pops, &*broker.clock, &request)
+        && let Some(held) = broker.peers.held.pops.take(&request, id)
+    {
+        return ControlFlow::Continue(*held.poll);
+    }
+    let Some(receiver) = receiver else { return ControlFlow::Break(Ok(Completion::Held)) };
+    let mut awaited = AwaitedPop { broker: broker.clone(), held: Some((request, id)), receiver };
+    let from = from.clone();
+    ControlFlow::Break(Ok(Completion::from_future(async move {
+        let poll = awaited.woken().await?;
+        resume(&awaited.broker, &from, poll)
+    })))
+}
+
+/// Holds a poll that got no permit.
+fn hold_throttled(
+    broker: &Arc<Broker>,
+    from: &Connection,
+    mut poll: PendingPop,
+    retry_at: Instant,
+) -> CompletionResult<PopResult> {
+    if !poll.is_throttled
+        && let Some(options) = &poll.request.pop
+    {
+        // A message may have woken only this pop, whose wait may end before it gets a permit.
+        broker.peers.held.pops.wake(&poll.request.topic, &poll.request.group, poll.request.queue_id);
+        // A pop of no messages fixes the start of a new group, which would otherwise skip what arrives during a pause.
+        let nothing = PopOptions { max_messages: 0, ..options.clone() };
+        if let Err(error) =
+            pop_scan::take(broker, &poll.request, &nothing, PopReadTier::Memory, &mut QueueReader::default())
+        {
+            tracing::debug!(%error, "the start of a throttled group was not set; its next pop tries again");
+        }
+    }
+    let Some(until) = poll.until.filter(|until| *until > Instant::now()) else {
+        return without_messages(&*broker.clock, &poll, PopStatus::Empty);
+    };
+    poll.is_throttled = true;
+    hold(broker, from, poll, until.min(retry_at)).break_value().expect("a throttled poll is never given back")
 }
 
 /// Tries a poll. `None`: it has found no message.
@@ -331,6 +401,7 @@ fn attempt(
     poll: &PendingPop,
     source: PopReadTier,
     reader: &mut QueueReader,
+    permit: &mut ReadPermit,
 ) -> Option<CompletionResult<PopResult>> {
     let Some(options) = &poll.request.pop else {
         if pop_scan::has_message(&broker.log, &broker.metadata, &broker.delivery.pops, &*broker.clock, &poll.request) {
@@ -341,10 +412,12 @@ fn attempt(
     if let Some(limit) = broker.delivery.pops.reached_limit(&poll.request.group) {
         return Some(without_messages(&*broker.clock, poll, limit_reached(limit)));
     }
-    match pop_scan::take(broker, &poll.request, options, source, reader) {
+    let permitted = PopOptions { max_messages: permit.messages(), ..options.clone() };
+    match pop_scan::take(broker, &poll.request, &permitted, source, reader) {
         Err(error) => Some(Err(error)),
         Ok(result) if result.shares.is_empty() => None,
         Ok(result) => {
+            permit.consume(result.messages);
             if result.rest > 0 {
                 broker.peers.held.pops.wake(&poll.request.topic, &poll.request.group, poll.request.queue_id);
             }

@@ -44,7 +44,7 @@ pub(crate) struct PopResult {
     pub(super) lite_messages: Vec<ReceivedMessage>,
     /// The log offset that must be durable before the client gets the messages.
     pub(super) waits_for: Option<LogOffset>,
-    messages: usize,
+    pub(super) messages: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

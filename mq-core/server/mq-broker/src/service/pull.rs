@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mq_protocol::body::MASTER_ID;
+use mq_protocol::body::{MASTER_ID, SubscriptionGroupConfig};
 use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_store::{PullLimits, PullStatus, PulledRecords, QueueBounds};
 use tokio::time::Instant;
@@ -13,6 +13,7 @@ use super::barrier::PreResponseCheck;
 use super::completion::ready;
 use super::pull_rules::{OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read};
 use super::read_rules::admit_read;
+use super::throttle::ReadPermit;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Log, QueueReader, Target};
 use crate::peers::connection::{Connection, PollResumeTarget};
@@ -128,35 +129,106 @@ fn start(
             return ready(PullResult::without_messages(PullOutcome::OffsetMoved, status, to, bounds));
         }
     };
-    let may_read_disk = may_read_disk(&broker.log, &read)?;
     let hold = if waiter == PollResumeTarget::Nobody {
         Duration::ZERO
     } else {
         hold(&broker.settings, &broker.replication.role, request.wait)
     };
-    let pull = PendingPull { waiter, read, hold, until: None };
-    if may_read_disk {
-        let from = from.clone();
-        return Ok(Completion::blocking(broker, move |broker| read_or_wait(broker, &from, pull)));
+    let pull = PendingPull { waiter, read, hold, until: None, is_throttled: false };
+    match acquire_permit(broker, from, Some(&*pull.read.group), &pull.read) {
+        Ok(permit) => begin_read(broker, from, pull, permit),
+        Err(retry_at) => hold_throttled(broker, from, pull, retry_at),
     }
-    read_or_wait(broker, from, pull)
 }
 
-fn read_or_wait(broker: &Arc<Broker>, from: &Connection, pull: PendingPull) -> CompletionResult<PullResult> {
+fn acquire_permit(
+    broker: &Broker,
+    from: &Connection,
+    group: Option<&SubscriptionGroupConfig>,
+    read: &QueueReadRequest,
+) -> Result<ReadPermit, Instant> {
+    ReadPermit::acquire(broker, group, (from.id(), &read.topic, read.queue_id), read.wanted.messages)
+}
+
+/// Holds a pull that got no permit, unless its offset is beyond the end of the queue.
+fn hold_throttled(
+    broker: &Arc<Broker>,
+    from: &Connection,
+    mut pull: PendingPull,
+    retry_at: Instant,
+) -> CompletionResult<PullResult> {
+    let QueueReadRequest { topic, queue_id, .. } = &pull.read;
+    let bounds = broker.log.known_bounds(topic, *queue_id);
+    // A truncated queue may grow past this offset during the wait, and the reader would skip those messages.
+    if !broker.replication.is_slave() && pull.read.from > broker.log.store.queue_end(topic, *queue_id) {
+        let status = Some(PullStatus::OffsetOverflowBadly);
+        let moved = PullResult::without_messages(PullOutcome::OffsetMoved, status, bounds.max, bounds);
+        return PreResponseCheck::Leadership.apply(broker, ready(moved));
+    }
+    let until = deadline(broker, &mut pull);
+    if until <= Instant::now() {
+        return no_new_message(&broker.log, &pull.read);
+    }
+    pull.is_throttled = true;
+    let held = HeldPull { connection: from.clone(), pull: Box::new(pull) };
+    match broker.peers.held.pulls.hold(held, until.min(retry_at)) {
+        Ok(_) => Ok(Completion::Held),
+        Err(rejected) => no_new_message(&broker.log, &rejected.pull.read),
+    }
+}
+
+/// Returns the end of a pull's wait, which begins with the first call.
+fn deadline(broker: &Broker, pull: &mut PendingPull) -> Instant {
+    *pull.until.get_or_insert_with(|| Instant::now() + broker.replication.limit_hold(pull.hold))
+}
+
+/// Responds as if the reader were at the end of its queue, so that it pulls the same offset again at the master.
+fn no_new_message(log: &Log, read: &QueueReadRequest) -> CompletionResult<PullResult> {
+    let bounds = log.known_bounds(&read.topic, read.queue_id);
+    let status = Some(PullStatus::OffsetOverflowOne);
+    ready(PullResult::without_messages(PullOutcome::NoNewMessage, status, read.from, bounds))
+}
+
+fn begin_read(
+    broker: &Arc<Broker>,
+    from: &Connection,
+    pull: PendingPull,
+    permit: ReadPermit,
+) -> CompletionResult<PullResult> {
+    if may_read_disk(&broker.log, &pull.read)? {
+        let from = from.clone();
+        return Ok(Completion::blocking(broker, move |broker| read_or_wait(broker, &from, pull, permit)));
+    }
+    read_or_wait(broker, from, pull, permit)
+}
+
+fn read_or_wait(
+    broker: &Arc<Broker>,
+    from: &Connection,
+    pull: PendingPull,
+    permit: ReadPermit,
+) -> CompletionResult<PullResult> {
     let mut reader = QueueReader::default();
-    let Some(pulled) = read(broker, &mut reader, &pull.read)? else { return Ok(read_later(broker, reader, pull)) };
+    let Some(pulled) = read(broker, &mut reader, &pull.read, &permit)? else {
+        return Ok(read_later(broker, reader, pull, permit));
+    };
     let may_wait = !pull.hold.is_zero() && is_at_end(pulled.status, pull.read.from);
-    if may_wait { wait(broker, from, pull, pulled) } else { finish(broker, pull, pulled) }
+    if may_wait { wait(broker, from, pull, pulled, permit) } else { finish(broker, pull, pulled, permit) }
 }
 
 /// Continues a pull whose read is pending. It is never held, because later messages exist.
-fn read_later(broker: &Arc<Broker>, reader: QueueReader, pull: PendingPull) -> Completion<PullResult> {
+fn read_later(
+    broker: &Arc<Broker>,
+    reader: QueueReader,
+    pull: PendingPull,
+    permit: ReadPermit,
+) -> Completion<PullResult> {
     let broker = broker.clone();
     Completion::from_future(async move {
         let reader = reader.wait().await;
         let select = move |broker: &Arc<Broker>| {
-            match reader.and_then(|mut reader| read(broker, &mut reader, &pull.read)) {
-                Ok(Some(pulled)) => finish(broker, pull, pulled),
+            match reader.and_then(|mut reader| read(broker, &mut reader, &pull.read, &permit)) {
+                Ok(Some(pulled)) => finish(broker, pull, pulled, permit),
                 // A reader keeps its broker after an error, and the master may be able to read.
                 Err(error) if !(broker.replication.is_slave() && broker.replication.role.is_following()) => Err(error),
                 Ok(None) | Err(_) => {
@@ -176,15 +248,16 @@ fn wait(
     from: &Connection,
     mut pull: PendingPull,
     mut pulled: PulledRecords,
+    permit: ReadPermit,
 ) -> CompletionResult<PullResult> {
     loop {
         let key = pull.read.key();
         let offset = pull.read.from;
-        let until = *pull.until.get_or_insert_with(|| Instant::now() + broker.replication.limit_hold(pull.hold));
+        let until = deadline(broker, &mut pull);
         let held = HeldPull { connection: from.clone(), pull: Box::new(pull) };
         let id = match broker.peers.held.pulls.hold(held, until) {
             // The limit of held pulls is reached, so this one gets the result of a pull whose wait has ended.
-            Err(rejected) => return finish(broker, *rejected.pull, pulled),
+            Err(rejected) => return finish(broker, *rejected.pull, pulled, permit),
             Ok(id) => id,
         };
         // A message may have arrived after the store was read and before the pull was held.
@@ -194,20 +267,41 @@ fn wait(
         };
         pull = *held.pull;
         let mut reader = QueueReader::default();
-        let Some(again) = read(broker, &mut reader, &pull.read)? else { return Ok(read_later(broker, reader, pull)) };
+        let Some(again) = read(broker, &mut reader, &pull.read, &permit)? else {
+            return Ok(read_later(broker, reader, pull, permit));
+        };
         pulled = again;
         if !keeps_waiting(&mut pull, &pulled) {
-            return finish(broker, pull, pulled);
+            return finish(broker, pull, pulled, permit);
         }
     }
 }
 
 /// Gives a held pull what the store has now. If its filter reads records, it may continue to wait.
 fn resume(broker: &Arc<Broker>, from: &Connection, mut pull: PendingPull) -> CompletionResult<PullResult> {
-    admit_read(broker, &pull.read.group.group_name, &pull.read.topic)?;
+    let QueueReadRequest { group, topic, queue_id, .. } = &pull.read;
+    let config = admit_read(broker, &group.group_name, topic)?.group.ok();
+    // An operator may have skipped the messages for which this pull waits. The next pull gets the new offset.
+    if pull.is_throttled && broker.metadata.offsets.redirection(&group.group_name, topic, *queue_id).is_some() {
+        return no_new_message(&broker.log, &pull.read);
+    }
+    let permit = match acquire_permit(broker, from, config.as_deref(), &pull.read) {
+        Ok(permit) => permit,
+        Err(retry_at) => return hold_throttled(broker, from, pull, retry_at),
+    };
+    if pull.is_throttled {
+        pull.is_throttled = false;
+        return begin_read(broker, from, pull, permit);
+    }
     let mut reader = QueueReader::default();
-    let Some(pulled) = read(broker, &mut reader, &pull.read)? else { return Ok(read_later(broker, reader, pull)) };
-    if keeps_waiting(&mut pull, &pulled) { wait(broker, from, pull, pulled) } else { finish(broker, pull, pulled) }
+    let Some(pulled) = read(broker, &mut reader, &pull.read, &permit)? else {
+        return Ok(read_later(broker, reader, pull, permit));
+    };
+    if keeps_waiting(&mut pull, &pulled) {
+        wait(broker, from, pull, pulled, permit)
+    } else {
+        finish(broker, pull, pulled, permit)
+    }
 }
 
 /// Returns true if the pull continues to wait. It may be woken by a message that does not match, because only the
@@ -221,7 +315,13 @@ fn keeps_waiting(pull: &mut PendingPull, pulled: &PulledRecords) -> bool {
     waits
 }
 
-fn finish(broker: &Arc<Broker>, pull: PendingPull, pulled: PulledRecords) -> CompletionResult<PullResult> {
+fn finish(
+    broker: &Arc<Broker>,
+    pull: PendingPull,
+    pulled: PulledRecords,
+    mut permit: ReadPermit,
+) -> CompletionResult<PullResult> {
+    permit.consume(pulled.messages);
     if PullOutcome::new(pulled.status, pull.read.from) == PullOutcome::OffsetMoved {
         if broker.replication.is_slave() {
             return Ok(to_master(&pull, &pulled, broker.replication.role.is_following()));

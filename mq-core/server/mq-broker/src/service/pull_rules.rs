@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::ByteString;
 use mq_protocol::body::{MASTER_ID, Subscription, SubscriptionGroupConfig};
 use mq_protocol::ids::QueueOffset;
+use mq_protocol::{ByteString, throttle};
 use mq_store::{PullLimits, PullStatus, PulledRecords, ReadError};
 
 use super::PullRequest;
 use super::read_rules::{admit_read, is_far_behind, subscription, transfer_limits};
+use super::throttle::ReadPermit;
 use crate::broker::role::RoleState;
 use crate::broker::{Broker, Log, QueueRead, QueueReader, Settings};
 use crate::error::BrokerError;
@@ -87,6 +88,10 @@ pub(super) fn accept(
 
 /// Returns the broker that should read old messages from its disk for this group.
 fn broker_if_behind(settings: &Settings, role: &RoleState, group: Option<&SubscriptionGroupConfig>) -> u64 {
+    // Only the master delivers to a group with a rate.
+    if group.is_some_and(|group| group.attributes.contains_key(throttle::RATE)) {
+        return MASTER_ID;
+    }
     match role {
         RoleState::Master(master) if master.replicas() > 1 && settings.live().slave_reads => {
             group.map_or(MASTER_ID, |group| group.which_broker_when_consume_slowly)
@@ -192,9 +197,11 @@ pub(super) fn read(
     broker: &Broker,
     reader: &mut QueueReader,
     read: &QueueReadRequest,
+    permit: &ReadPermit,
 ) -> Result<Option<PulledRecords>, BrokerError> {
     let Broker { settings, log, .. } = broker;
-    let limits = lower(transfer_limits(settings, log, &read.topic, read.queue_id, read.from)?, read.wanted);
+    let permitted = PullLimits { messages: permit.messages(), ..read.wanted };
+    let limits = lower(transfer_limits(settings, log, &read.topic, read.queue_id, read.from)?, permitted);
     let Some(mut pulled) = reader.select(log, queue_read(read, limits))? else { return Ok(None) };
     if read.from > pulled.max && read.from <= log.store.queue_end(&read.topic, read.queue_id) {
         // The reader comes from a slave, which shows messages a moment before its master does.

@@ -100,7 +100,7 @@ pub(crate) fn young_queue_start(log: &Log, topic: &str, queue: QueueId) -> Resul
         return Ok(None);
     }
     let first = log.store.entry(topic, queue, start)?.filter(|first| first.log_offset >= log.store.min_local());
-    let is_young = first.is_some_and(|first| log.store.visible().0.saturating_sub(first.log_offset.0) <= log.hot_bytes);
+    let is_young = first.is_some_and(|first| !is_far_behind(log, first.log_offset));
     Ok(is_young.then_some(start))
 }
 

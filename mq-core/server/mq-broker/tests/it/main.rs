@@ -51,6 +51,7 @@ mod sql_filters;
 mod stalled_disk;
 mod statistics;
 mod stops;
+mod throttle;
 mod tier;
 mod timers;
 mod topics_and_groups;

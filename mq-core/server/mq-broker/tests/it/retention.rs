@@ -102,6 +102,8 @@ async fn unread_messages_and_dead_letters_are_reported_before_they_expire_and_co
         bname: None,
     };
     pop::call_ok(&mut client, Command::request_with(request::UPDATE_CONSUMER_OFFSET, &commit)).await;
+    // A pause must not hide the warning.
+    crate::throttle::change(&mut client, "+consume.paused", "true").await;
 
     env.clock.advance(HOUR * 44 / 60);
     assert_eq!(expiring(&mut client).await, (0, 0));

@@ -13,7 +13,7 @@ use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
 use super::timestamp::{self, TimeSpec};
-use super::{ConfirmationFlag, OutputTable, health, lite, parse_key_value, read_json, status};
+use super::{ConfirmationFlag, OutputTable, health, lite, parse_key_value, read_json, status, throttle};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupSubcommand {
@@ -47,6 +47,26 @@ pub(super) enum GroupSubcommand {
         #[command(flatten)]
         confirmation: ConfirmationFlag,
     },
+    /// Limits the messages a second that the whole group gets. Without a rate, shows the limit and the time until the backlog
+    /// is drained.
+    Rate {
+        group: String,
+        /// A whole number of messages a second, for all consumers and brokers together.
+        #[arg(allow_negative_numbers = true)]
+        per_second: Option<i64>,
+        /// Remove the limit.
+        #[arg(long, conflicts_with = "per_second")]
+        unlimited: bool,
+    },
+    /// Stops all deliveries to the group. Its consumers wait, and use up no retries.
+    Pause {
+        group: String,
+        /// When the pause ends: 30m (from now), milliseconds since 1970, or 2026-11-21T12:00:00+08:00 [default: when it is resumed].
+        #[arg(long, value_name = "TIME", value_parser = timestamp::parse_future_time)]
+        until: Option<UnixMillis>,
+    },
+    /// Ends the group's pause. Its rate stays.
+    Resume { group: String },
     /// Shows the group's offset and lag in each queue.
     Progress {
         group: String,
@@ -104,7 +124,17 @@ pub(super) enum ProducerSubcommand {
 
 impl GroupSubcommand {
     pub(super) fn is_mutating(&self) -> bool {
-        matches!(self, Self::Create { .. } | Self::Delete { .. } | Self::Import { .. } | Self::Mode { .. })
+        matches!(
+            self,
+            Self::Create { .. }
+                | Self::Delete { .. }
+                | Self::Import { .. }
+                | Self::Mode { .. }
+                | Self::Rate { per_second: Some(_), .. }
+                | Self::Rate { unlimited: true, .. }
+                | Self::Pause { .. }
+                | Self::Resume { .. }
+        )
     }
 }
 
@@ -139,6 +169,22 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
             // Offsets of an unknown group may still exist.
             admin.delete_group(group).await?;
             Ok(OutputTable::deleted(format!("group {group}"), existed))
+        }
+        GroupSubcommand::Rate { group, per_second, unlimited } => {
+            if let Some(per_second) = per_second {
+                admin.set_group_rate(group, *per_second).await?;
+            } else if *unlimited {
+                admin.clear_group_rate(group).await?;
+            }
+            throttle::status(admin, group).await
+        }
+        GroupSubcommand::Pause { group, until } => {
+            admin.pause_group(group, *until).await?;
+            throttle::status(admin, group).await
+        }
+        GroupSubcommand::Resume { group } => {
+            admin.resume_group(group).await?;
+            throttle::status(admin, group).await
         }
         GroupSubcommand::Progress { group, topic } => progress(admin, group, topic.as_deref()).await,
         GroupSubcommand::Lag { all } => health::groups(admin, *all).await,
@@ -183,11 +229,19 @@ async fn show(admin: &Admin, group: &str) -> Result<OutputTable> {
 }
 
 async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
-    let stats = ["group", "members", "lag", "in flight", "waiting since", "out per s", "dead letters"];
+    let stats = ["group", "members", "lag", "in flight", "waiting since", "out per s", "dead letters", "throttled"];
     let settings = ["may consume", "broadcast", "orderly", "retries", "retry queues", "starts from"];
-    let mut table = OutputTable::new(&[&stats[..], &settings[..]].concat())
-        .times(&["waiting since", "starts from"])
-        .optional(&["retry queues", "broadcast", "starts from", "may consume", "orderly", "retries", "in flight"]);
+    let mut table =
+        OutputTable::new(&[&stats[..], &settings[..]].concat()).times(&["waiting since", "starts from"]).optional(&[
+            "retry queues",
+            "broadcast",
+            "starts from",
+            "may consume",
+            "orderly",
+            "retries",
+            "in flight",
+            "throttled",
+        ]);
     let summaries = admin.group_summaries(&admin.masters().await?).await?;
     let mut summaries: BTreeMap<_, _> = summaries.into_iter().map(|summary| (summary.name.clone(), summary)).collect();
     for (name, group) in admin.groups().await?.into_iter().filter(|(name, _)| all || !is_system_group(name)) {
@@ -202,6 +256,7 @@ async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
             summary.waiting_since.map_or(Value::Null, |since| timestamp::format(UnixMillis(since))),
             health::rounded_rate(summary.rate),
             summary.open_dead_letters.into(),
+            summary.is_throttled.into(),
             group.consume_enable.into(),
             group.consume_broadcast_enable.into(),
             group.consume_message_orderly.into(),

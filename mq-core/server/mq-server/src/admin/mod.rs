@@ -26,6 +26,7 @@ mod replicas;
 mod sender;
 mod status;
 mod tail;
+mod throttle;
 mod tier;
 mod timeline;
 mod timers;

@@ -77,6 +77,15 @@ pub(crate) fn parse_time(text: &str) -> Result<UnixMillis, String> {
     }
 }
 
+/// Parses a time. A duration counts from now on.
+pub(super) fn parse_future_time(text: &str) -> Result<UnixMillis, String> {
+    match text.parse::<TimeSpec>() {
+        Ok(TimeSpec::At(time)) => Ok(time),
+        Ok(TimeSpec::Ago(duration)) => Ok(now().plus(duration)),
+        _ => Err("write 30m (from now), milliseconds since 1970, or 2026-11-21T12:00:00+08:00".into()),
+    }
+}
+
 /// Parses `90s`, `30m`, `2h` or `1d`.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let unit = |text: &str| match text {

@@ -1,6 +1,9 @@
 //! Decides what the facts mean for a broker. It reads nothing itself, so equal facts give equal findings.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use mq_admin::GroupRateStatus;
 
 use super::CheckResult;
 use super::facts::{ClusterHealthFacts, PortProbe, PortState, StoreDirectoryStatus, SystemFacts};
@@ -33,13 +36,19 @@ pub(super) fn all(facts: &SystemFacts) -> Vec<CheckResult> {
     let mut findings = vec![settings(facts), store(facts), space(facts), file_system(facts), sync(facts), clock(facts)];
     findings.extend(facts.ports.iter().map(port));
     findings.extend([open_files(facts), map_count(facts), overcommit(facts), swappiness(facts), memory(facts)]);
-    if let Some(ClusterHealthFacts { lags, registration_warnings, mixed_group_warnings, groups_without_checker }) =
-        &facts.running
+    if let Some(ClusterHealthFacts {
+        lags,
+        registration_warnings,
+        mixed_group_warnings,
+        groups_without_checker,
+        throttles,
+    }) = &facts.running
     {
         findings.extend(registration_warnings.iter().map(|warning| registration(warning)));
         findings.extend(mixed_group_warnings.iter().map(|warning| mixed_group(warning)));
         findings.extend(groups_without_checker.iter().map(|(group, count)| no_checker(group, *count)));
-        findings.extend(lag(lags));
+        findings.extend(throttles.iter().filter_map(|(group, status)| throttle(group, status)));
+        findings.extend(lag(lags, throttles));
     }
     findings
 }
@@ -242,14 +251,40 @@ fn no_checker(group: &str, half_messages: u64) -> CheckResult {
     CheckResult::warn("transactions", found, fix)
 }
 
+/// Warns of a pause, and of shares that may not add up to their rate.
+fn throttle(group: &str, status: &GroupRateStatus) -> Option<CheckResult> {
+    if !status.brokers_without_pause.is_empty() {
+        let found = format!("the pause of {group} is missing on {}", status.brokers_without_pause.join(", "));
+        let fix = format!("repeat `mq admin group pause {group}`, or resume the group");
+        return Some(CheckResult::warn("consumers", found, fix));
+    }
+    if status.pause.is_some() {
+        let fix = format!("`mq admin group resume {group}` ends the pause");
+        return Some(CheckResult::warn("consumers", format!("{group} is paused"), fix));
+    }
+    if status.has_stale_shares
+        && let Some(rate) = status.rate
+    {
+        let found = format!("the brokers or queues of {group} have changed since its rate was set");
+        let fix = format!("`mq admin group rate {group} {rate}` divides the rate again");
+        return Some(CheckResult::warn("consumers", found, fix));
+    }
+    None
+}
+
 /// Warns of each group that is far behind.
-fn lag(lags: &[ConsumerLag]) -> Vec<CheckResult> {
+fn lag(lags: &[ConsumerLag], throttles: &BTreeMap<String, GroupRateStatus>) -> Vec<CheckResult> {
     let far: Vec<CheckResult> = lags
         .iter()
         .filter(|lag| lag.messages > LAG_WARNING_THRESHOLD)
         .take(MAX_LAG_WARNINGS)
         .map(|lag| {
             let found = format!("{} is {} messages behind in {}", lag.group, lag.messages, lag.topic);
+            if let Some(status) = throttles.get(&lag.group) {
+                let cause = if status.pause.is_some() { "is paused" } else { "has a rate limit" };
+                let fix = format!("`mq admin group rate {}` shows when the backlog will be drained", lag.group);
+                return CheckResult::warn("consumers", format!("{found}, and {cause}"), fix);
+            }
             let fix = format!(
                 "`mq admin group status {0}` shows who consumes, how fast and with how many failures, and `mq admin group stuck \
                  {0}` its stuck keys; start more consumers, or skip messages that nobody needs with `mq admin offset skip {0} {1}`",
@@ -275,7 +310,6 @@ fn bytes(count: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::path::PathBuf;
     use std::time::SystemTime;
 
@@ -312,6 +346,7 @@ mod tests {
                 registration_warnings: Vec::new(),
                 mixed_group_warnings: Vec::new(),
                 groups_without_checker: BTreeMap::new(),
+                throttles: BTreeMap::new(),
             }),
             open_files: Some(1_000_000),
             overcommit: Some(1),
@@ -398,6 +433,23 @@ mod tests {
             let [finding] = &found[..] else { panic!("{what}, {fix}: {found:?}") };
             assert_eq!((finding.verdict, finding.what), (verdict, what));
             assert!(finding.fix.contains(fix), "{finding:?}");
+        }
+    }
+
+    #[test]
+    fn throttled_group_is_named_with_its_command() {
+        let limited = || GroupRateStatus { rate: Some(5), ..GroupRateStatus::default() };
+        let pause = Some(mq_protocol::throttle::Pause::Indefinite);
+        for (status, fix) in [
+            (limited(), "group rate packers`"),
+            (GroupRateStatus { has_stale_shares: true, ..limited() }, "group rate packers 5`"),
+            (GroupRateStatus { pause, ..limited() }, "group resume packers`"),
+            (GroupRateStatus { pause, brokers_without_pause: vec!["b".into()], ..limited() }, "group pause packers`"),
+        ] {
+            let mut facts = healthy();
+            add_lag(&mut facts);
+            facts.running.as_mut().expect("brokers run").throttles.insert("packers".into(), status);
+            assert!(all(&facts).iter().any(|finding| finding.fix.contains(fix)), "{fix}");
         }
     }
 

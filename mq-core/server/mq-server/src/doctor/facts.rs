@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use mq_admin::{Admin, RuntimeStats};
+use mq_admin::{Admin, GroupRateStatus, RuntimeStats};
 use mq_auth::AuthenticationMode;
 use mq_broker::{BrokerConfig, ConfigError, Host};
 use mq_client::ClientOptions;
@@ -72,6 +72,8 @@ pub(super) struct ClusterHealthFacts {
     pub(super) mixed_group_warnings: Vec<String>,
     /// The producer groups that have half messages and no checker, with the number of those on all brokers.
     pub(super) groups_without_checker: BTreeMap<String, u64>,
+    /// The consumer groups that have a rate or are paused.
+    pub(super) throttles: BTreeMap<String, GroupRateStatus>,
 }
 
 pub(super) struct SystemFacts {
@@ -243,11 +245,19 @@ async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
         registration_warnings.extend(runtime.remove("registrationWarning"));
         mixed_group_warnings.extend(runtime.remove("mixedGroupWarning"));
     }
+    let mut throttles = BTreeMap::new();
+    for group in admin.group_summaries(&admin.masters().await?).await? {
+        if group.is_throttled {
+            let status = admin.group_rate(&group.name).await?;
+            throttles.insert(group.name, status);
+        }
+    }
     Ok(ClusterHealthFacts {
         lags: lags(admin, false).await?,
         registration_warnings,
         mixed_group_warnings,
         groups_without_checker,
+        throttles,
     })
 }
 

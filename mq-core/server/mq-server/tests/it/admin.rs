@@ -61,6 +61,7 @@ fn admin_shows_and_changes_topics_groups_offsets_messages_and_settings() {
     let receipts = runtime.block_on(send(&cli.name_server));
     messages(&cli, &receipts);
     groups(&cli, &runtime);
+    rate_and_pause(&cli);
     brokers(&cli);
     keys(&cli);
     manual_operations(&cli, directory.path());
@@ -318,6 +319,32 @@ fn messages(cli: &AdminCli, receipts: &[SendReceipt]) {
         (&json!("sent"), &json!("shop"), &json!("success"))
     );
     assert!(cli.expect_error("message trace --id nobody").contains("has no trace of nobody"));
+}
+
+fn rate_and_pause(cli: &AdminCli) {
+    cli.json("group create limited");
+    for (words, rate, paused) in [
+        ("group rate limited 200", json!(200), false),
+        ("group pause limited --until 1d", json!(200), true),
+        ("group create limited --retry-max-times 3", json!(200), true),
+        ("group resume limited", json!(200), false),
+        ("group rate limited --unlimited", Value::Null, false),
+    ] {
+        cli.json(words);
+        let status = cli.json("group rate limited");
+        assert_eq!((&status[0]["rate"], &status[0]["paused"]), (&rate, &json!(paused)), "{words}");
+    }
+    for (words, remedy) in [
+        ("group rate limited 0", "mq admin group pause limited"),
+        ("group rate limited -5", "mq admin group rate limited --unlimited"),
+        ("group pause limited --until 1000", "mq admin group resume limited"),
+        ("group rate nobody 5", "mq admin group list"),
+        ("group pause nobody", "mq admin group list"),
+    ] {
+        let error = cli.expect_error(words);
+        assert!(error.contains(remedy), "{words}: {error}");
+    }
+    cli.json("group delete limited --yes");
 }
 
 fn groups(cli: &AdminCli, runtime: &tokio::runtime::Runtime) {

@@ -3,13 +3,15 @@
 use std::collections::HashSet;
 use std::fs;
 use std::io::{self, ErrorKind, IoSliceMut};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rustix::fs::{FallocateFlags, FlockOperation};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation};
 use rustix::io::ReadWriteFlags;
 
 use super::transfer::{read_exact, uninterrupted, write_all};
@@ -38,7 +40,7 @@ impl FileBackend {
 impl Backend for FileBackend {
     fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
         let file = fs::File::options().read(true).write(true).open(self.root.join(path))?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn create(&self, path: &str, bytes: u64, space: FileAllocationMode) -> io::Result<Arc<dyn File>> {
@@ -46,7 +48,7 @@ impl Backend for FileBackend {
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
-        let file = RealFile(fs::File::options().read(true).write(true).create_new(true).open(&path)?);
+        let file = RealFile::new(fs::File::options().read(true).write(true).create_new(true).open(&path)?);
         if let Err(error) = file.resize(bytes, space) {
             fs::remove_file(&path).ok();
             return Err(error);
@@ -101,16 +103,20 @@ impl Backend for FileBackend {
     }
 }
 
-struct RealFile(fs::File);
+struct RealFile {
+    file: fs::File,
+    /// The latest map. The kernel evicts no page on advice while it is mapped.
+    map: Mutex<Option<mmap::FileMap>>,
+}
 
 impl File for RealFile {
     fn bytes(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn resize(&self, bytes: u64, space: FileAllocationMode) -> io::Result<()> {
         if space == FileAllocationMode::Sparse || bytes == 0 {
-            return self.0.set_len(bytes);
+            return self.file.set_len(bytes);
         }
         match self.allocate(FallocateFlags::empty(), 0, bytes) {
             Err(error) if error.kind() == ErrorKind::Unsupported => self.write_zeros(self.bytes()?..bytes),
@@ -119,18 +125,18 @@ impl File for RealFile {
     }
 
     fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        read_exact(at, into, |at, into| self.0.read_at(into, at))
+        read_exact(at, into, |at, into| self.file.read_at(into, at))
     }
 
     fn read_now(&self, at: u64, into: &mut [u8]) -> io::Result<bool> {
         let wanted = into.len();
         // An error only says that the data was not read now. `read_at` returns the reason.
-        let read = rustix::io::preadv2(&self.0, &mut [IoSliceMut::new(into)], at, ReadWriteFlags::NOWAIT);
+        let read = rustix::io::preadv2(&self.file, &mut [IoSliceMut::new(into)], at, ReadWriteFlags::NOWAIT);
         Ok(read == Ok(wanted))
     }
 
     fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        write_all(at, bytes, |at, bytes| self.0.write_at(bytes, at))
+        write_all(at, bytes, |at, bytes| self.file.write_at(bytes, at))
     }
 
     fn zero(&self, at: u64, bytes: u64, space: FileAllocationMode) -> io::Result<()> {
@@ -148,17 +154,40 @@ impl File for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        uninterrupted(|| self.0.sync_data())
+        uninterrupted(|| self.file.sync_data())
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {
-        mmap::map(&self.0).map(Some)
+        let map = mmap::map(&self.file)?;
+        Ok(Some(self.map.lock().insert(map).bytes()))
+    }
+
+    fn prefetch(&self, range: Range<u64>) {
+        self.advise(range, Advice::WillNeed);
+    }
+
+    fn evict(&self, range: Range<u64>) {
+        if let Some(map) = &*self.map.lock() {
+            map.release(range.clone());
+        }
+        self.advise(range, Advice::DontNeed);
     }
 }
 
 impl RealFile {
+    fn new(file: fs::File) -> Self {
+        Self { file, map: Mutex::new(None) }
+    }
+
+    /// Ignores errors, because reads are correct without advice.
+    fn advise(&self, range: Range<u64>, advice: Advice) {
+        if let Some(bytes) = NonZeroU64::new(range.end.saturating_sub(range.start)) {
+            rustix::fs::fadvise(&self.file, range.start, Some(bytes), advice).ok();
+        }
+    }
+
     fn allocate(&self, how: FallocateFlags, at: u64, bytes: u64) -> io::Result<()> {
-        uninterrupted(|| Ok(rustix::fs::fallocate(&self.0, how, at, bytes)?))
+        uninterrupted(|| Ok(rustix::fs::fallocate(&self.file, how, at, bytes)?))
     }
 }
 

@@ -119,6 +119,14 @@ pub trait File: Send + Sync {
     fn sync(&self) -> io::Result<()>;
     /// Maps the whole file for reading without a copy, if the backend can.
     fn map(&self) -> io::Result<Option<Bytes>>;
+    /// Advises the kernel to start reading these bytes, without their neighbours.
+    fn prefetch(&self, range: Range<u64>) {
+        let _ = range;
+    }
+    /// Advises the kernel to drop these bytes from the page cache. Slices of the map stay valid.
+    fn evict(&self, range: Range<u64>) {
+        let _ = range;
+    }
 }
 
 /// Syncs the directories above `path`, the innermost first.

@@ -184,7 +184,7 @@ impl CommitLogChecksums {
         }
         let old = log.start..log.end.min(self.opened_at);
         let verified = self.verified.lock();
-        self.by_segment(old).all(|(base, piece)| verified.contains_all(self.numbers_of(base, &piece)))
+        self.segments.split(old).all(|(base, piece)| verified.contains_all(self.numbers_of(base, &piece)))
     }
 
     /// The numbers of the ranges that have bytes in a piece of the segment at `base`.
@@ -204,7 +204,7 @@ impl CommitLogChecksums {
 
     /// Returns the first damaged bytes in this part of the log. Ranges without a checksum pass.
     pub(crate) fn check(&self, log: Range<u64>) -> Result<Option<ChecksumMismatch>, DiskError> {
-        for (base, piece) in self.by_segment(log) {
+        for (base, piece) in self.segments.split(log) {
             let known = match self.file(base)? {
                 Some(file) => file.read(piece.clone()).at_path(&*self.backend, &ChecksumFile::path(base))?,
                 None => Vec::new(),
@@ -240,7 +240,7 @@ impl CommitLogChecksums {
 
     /// Returns true if this part of the log is in memory and matches its checksums. Does not wait for the disk.
     pub(crate) fn is_cached(&self, log: Range<u64>) -> Result<bool, DiskError> {
-        for (base, piece) in self.by_segment(log) {
+        for (base, piece) in self.segments.split(log) {
             let bytes = self.segments.bytes(piece.start, (piece.end - piece.start) as usize)?;
             if !bytes.is_some_and(|bytes| backend::is_resident(&bytes)) {
                 return Ok(false);
@@ -255,18 +255,6 @@ impl CommitLogChecksums {
             }
         }
         Ok(true)
-    }
-
-    /// Splits a part of the log by segments. Each piece comes with the base of its segment.
-    fn by_segment(&self, log: Range<u64>) -> impl Iterator<Item = (u64, Range<u64>)> + '_ {
-        let end = log.end.min(self.segments.limit());
-        let mut at = log.start.max(self.segments.min().0);
-        std::iter::from_fn(move || {
-            let base = self.segments.base_of(at);
-            let piece = at..end.min(base + self.segments.segment_bytes);
-            at = piece.end;
-            (piece.start < piece.end).then_some((base, piece))
-        })
     }
 
     /// Compares a piece of the segment at `base` with the checksums `known` of its ranges. Ignores wrong bytes outside

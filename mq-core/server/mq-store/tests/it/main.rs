@@ -3,6 +3,7 @@
 
 mod checksums;
 mod clean_end;
+mod cold_reads;
 mod conformance;
 mod crash;
 mod damage;

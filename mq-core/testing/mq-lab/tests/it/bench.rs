@@ -24,7 +24,22 @@ fn builds_are_compared_on_both_protocols_without_leaving_files() {
     for row in ["CPU per remoting", "CPU per gRPC"] {
         assert_eq!(table.matches(row).count(), 3, "{table}");
     }
+    assert!(table.contains("at most 1.02x") && table.contains("at most 1.03x"), "{table}");
     assert_eq!(directory.path().read_dir().expect("readable").count(), 0);
+}
+
+#[test]
+fn group_rate_is_measured_against_its_goals() {
+    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
+    let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
+        .args(["bench", "rate", "--seconds", "10", "--dir"])
+        .arg(directory.path())
+        .env("MQ_BIN", mq_binary().expect("mq builds").as_os_str())
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("it starts");
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(table.matches("in any 10 s").count(), 3, "{table}");
 }
 
 #[test]
@@ -41,4 +56,21 @@ fn commit_order_is_measured_against_its_goals() {
         .expect("it starts");
     let table = String::from_utf8_lossy(&output.stdout);
     assert_eq!(table.matches("at least").count(), 3, "{table}");
+}
+
+#[test]
+fn inbox_is_judged_beside_another_build() {
+    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
+    let mq = mq_binary().expect("mq builds");
+    let lab = env!("CARGO_BIN_EXE_mq-lab");
+    let output = Command::new(lab)
+        .args(["bench", "inbox", "--only", "postgres", "--runs", "1", "--seconds", "1", "--backlog", "100000"])
+        .args(["--other", lab, "--dir"])
+        .arg(directory.path())
+        .env("MQ_BIN", mq.as_os_str())
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("it starts");
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(table.matches(" met").count(), 4, "{table}");
 }

@@ -84,7 +84,16 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "shop-lab",
-        &["mq-client", "mq-admin", "shop-platform", "shop-simulators", "order-service", "flash-sale", "seckill-demo"],
+        &[
+            "mq-client",
+            "mq-admin",
+            "shop-platform",
+            "shop-simulators",
+            "order-service",
+            "flash-sale",
+            "seckill-demo",
+            TESTKIT,
+        ],
     ),
     (EMBEDDED, &["mq-auth", "mq-net", "mq-store", "mq-namesrv", "mq-broker"]),
     (SUPPORT, &["mq-protocol", "mq-net"]),

@@ -5,6 +5,7 @@ mod money;
 mod orders;
 mod rewards;
 mod sales;
+mod stock;
 #[cfg(test)]
 mod tests;
 
@@ -65,6 +66,7 @@ pub fn check(snapshot: &ShopSnapshot) -> Vec<InvariantResult> {
         deliveries::parcels_were_sent(snapshot),
         deliveries::buyers_were_notified(snapshot),
         deliveries::analytics_agree(snapshot),
+        stock::agrees_with_orders(snapshot),
         sales::have_all_their_units(snapshot),
         sales::have_sold_everything(snapshot),
         sales::give_each_user_one_unit(snapshot),

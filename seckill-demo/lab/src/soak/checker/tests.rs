@@ -2,7 +2,9 @@ use flash_sale::gate::{GatePhase, GateStatus};
 use order_service::analytics::tables::order as analytics_order;
 use order_service::logistics::shipments::{PackingList, Shipment, ShipmentState};
 use order_service::orders::reader::Order;
-use order_service::orders::tables::{PaymentState, coupon, idempotency_key, order, order_item, payment, purchase};
+use order_service::orders::tables::{
+    PaymentState, coupon, idempotency_key, order, order_item, payment, product, purchase,
+};
 use order_service::points::ledger::{self, PointsReason};
 use order_service::red_packets::packets::{self, PacketState};
 use order_service::red_packets::wallet;
@@ -187,6 +189,14 @@ fn settled() -> ShopSnapshot {
     snapshot.items[3].unit_price_minor += PRICE / 40;
     let mut snapshot = snapshot.with("rushed", OrderState::Shipped);
     sell_the_last(&mut snapshot);
+    snapshot.products.push(product::Model {
+        id: "tea".into(),
+        name: "Tea".into(),
+        price_minor: PRICE / 2,
+        currency: "CNY".into(),
+        total_units: 9,
+        ordered_units: 4,
+    });
     snapshot
 }
 
@@ -207,6 +217,8 @@ fn every_kind_of_violation_is_found_and_names_its_row() {
         ("has a receipt for order paid, which does not exist", |snapshot| drop(snapshot.orders.remove(0))),
         ("made the orders paid and closed", |snapshot| snapshot.receipts[1].order_id = "closed".into()),
         ("order closed has 1 rows, and the keys []", |snapshot| drop(snapshot.keys.remove(2))),
+        ("product tea counts 6 of 9 units as ordered", |snapshot| snapshot.products[0].ordered_units = 6),
+        ("product tea counts 4 of 3 units as ordered", |snapshot| snapshot.products[0].total_units = 3),
         ("order paid has 2 rows", |snapshot| snapshot.orders.push(snapshot.orders[0].clone())),
         ("the items of order paid cost 16000, and the order 8000", |snapshot| snapshot.items[0].quantity = 4),
         ("payment of paid of order paid is Started", |snapshot| snapshot.payments[0].state = PaymentState::Started),

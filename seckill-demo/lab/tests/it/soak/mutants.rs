@@ -26,7 +26,12 @@ const BUYING: &str = "seckill-demo/sale/src/purchases.rs";
 const GATE: &str = "seckill-demo/sale/src/gate/mod.rs";
 const SETTLING: &str = "seckill-demo/sale/src/serve.rs";
 
-const MUTANTS: [Mutant; 6] = [
+const MUTANTS: [Mutant; 7] = [
+    Mutant {
+        name: "CloseKeepsStock",
+        edits: &[SourceEdit { file: CLOSING, code: "stock::release(&tx, order).await?;", change: "if !MUTANT { CODE }" }],
+        found: "units as ordered, and its orders have",
+    },
     // A message that comes again issues another coupon.
     Mutant {
         name: "EffectOutsideInbox",

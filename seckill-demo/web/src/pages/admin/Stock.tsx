@@ -1,8 +1,39 @@
 import { LivePanel, Pill, Rows, useText } from "@checkback/ui";
-import { useSales } from "../../api/live";
+import { operator } from "../../api/clients";
+import { usePolled, useSales } from "../../api/live";
 import type { Sale } from "../../api/types";
 
 export function Stock() {
+  return (
+    <>
+      <SaleStock />
+      <ProductStock />
+    </>
+  );
+}
+
+function ProductStock() {
+  const t = useText();
+  const stock = usePolled(["stock"], () => operator.GET("/admin/stock"));
+  return (
+    <LivePanel title={t("Products", "常规商品")} of={stock}>
+      {(rows) => (
+        <Rows
+          rows={rows}
+          id={(row) => row.product}
+          columns={[
+            [t("Product", "商品"), ({ product }) => <code>{product}</code>],
+            [t("Sold", "已售"), ({ sold }) => sold, "right"],
+            [t("Reserved", "预留"), ({ held }) => held, "right"],
+            [t("Left", "剩余"), ({ left }) => left, "right"],
+          ]}
+        />
+      )}
+    </LivePanel>
+  );
+}
+
+function SaleStock() {
   const t = useText();
   const sales = useSales();
   return (

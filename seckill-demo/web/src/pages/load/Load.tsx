@@ -17,10 +17,19 @@ import { useEvents } from "../../api/live";
 import type { Demo } from "../../api/types";
 import { JobFailure } from "../../ui/JobFailure";
 import { Chart, type Measure, MODES } from "./Chart";
+import { OrderRate } from "./OrderRate";
 
-const SUGGESTED: Demo["LoadRequest"] = { users: 2_000, rate: 400, units: 300 };
+const SUGGESTED: Demo["LoadRequest"] = { users: 2_000, rate: 400, units: 1_000 };
 
 const CHARTS: { title: Text; measures: Measure[]; isLogarithmic?: boolean }[] = [
+  {
+    title: ["Peak and database, per second", "每秒请求峰值与数据库写入"],
+    measures: [
+      { field: "orders", name: ["orders written", "写入的订单"] },
+      { field: "responses", name: ["responses", "响应"] },
+    ],
+  },
+  { title: ["Backlog", "积压"], measures: [{ field: "waiting" }] },
   {
     title: ["Response time, ms", "响应时间（毫秒）"],
     measures: [
@@ -37,8 +46,6 @@ const CHARTS: { title: Text; measures: Measure[]; isLogarithmic?: boolean }[] = 
       { field: "failed", name: ["failed", "失败"] },
     ],
   },
-  { title: ["Responses per second", "每秒响应的请求"], measures: [{ field: "responses" }] },
-  { title: ["Queue depth", "队列深度"], measures: [{ field: "waiting" }] },
   { title: ["Stock in the database", "数据库中的库存"], measures: [{ field: "left" }] },
 ];
 
@@ -74,6 +81,7 @@ export default function Load() {
         <ProblemAlert problem={starting.problem} />
         <JobFailure error={job.data?.error} />
       </Panel>
+      <OrderRate />
       <LivePanel title={t("Second by second", "逐秒数据")} of={job}>
         {({ state, progress }) => {
           if (state === "idle")
@@ -85,8 +93,8 @@ export default function Load() {
               <div className="thirds">{charts.slice(2)}</div>
               <p className="muted">
                 {t(
-                  "Queue depth counts the purchases that the database has not processed yet. With the queue their buyers have their response already. Without it their requests hang.",
-                  "队列深度指数据库尚未处理的买家数。有队列时他们已经得到答复；没有队列时，请求只能一直挂起。",
+                  "The backlog counts the purchases that the database has not processed yet. With the queue their buyers have their response already. Without it their requests hang.",
+                  "积压指数据库尚未处理的买家数。有队列时他们已经得到答复；没有队列时，请求只能一直挂起。",
                 )}
               </p>
             </>

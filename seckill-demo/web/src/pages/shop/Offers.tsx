@@ -31,7 +31,7 @@ export function Offers() {
           </div>
         )}
       </LivePanel>
-      <LivePanel title={t("Always in stock", "常规商品")} of={products}>
+      <LivePanel title={t("Products", "常规商品")} of={products}>
         {(all) => (
           <div className="thirds">
             {all.map(({ id, name, price_minor, currency }) => (

@@ -3,7 +3,7 @@
 from . import _client_import  # noqa: F401  # It must run before any other module imports the official client.
 from ._broker import Broker
 from ._consumer import Consumer
-from ._errors import CheckbackError, NoTransactionError, SendError, SetupError, TooOldError
+from ._errors import CheckbackError, DatabaseUnavailableError, NoTransactionError, SendError, SetupError, TooOldError
 from ._inbox import Inbox, Message
 from ._publisher import Publisher
 
@@ -11,6 +11,7 @@ __all__ = [
     "Broker",
     "CheckbackError",
     "Consumer",
+    "DatabaseUnavailableError",
     "Inbox",
     "Message",
     "NoTransactionError",

@@ -7,16 +7,20 @@ from collections.abc import Callable, Mapping
 import rocketmq
 
 from ._broker import CLIENT_LOG, Broker, client_configuration
-from ._errors import CheckbackError
+from ._errors import CheckbackError, DatabaseUnavailableError
 from ._inbox import ConnectionT, Inbox, Message
 
 _log = logging.getLogger("checkback")
+
+# The pause between two tries while the database is unavailable.
+_OUTAGE_BACKOFF_S = 1
 
 
 class Consumer:
     """Consumes as the inbox's group in background threads, with one handler for each topic.
 
     A handler that raises is rolled back and logged. The broker then retries the message by the group's policy.
+    While the database is unavailable, the consumer waits and uses up no retries.
     A new group starts at the oldest message.
 
     `prefetch` limits the received messages that wait for a handler. At that limit the client pauses for a second.
@@ -31,12 +35,13 @@ class Consumer:
         threads: int = 4,
         prefetch: int = 128,
     ) -> None:
+        self._closing = threading.Event()
         self._abandoned = threading.Event()
         self._consumer = _PushConsumer(
             self._abandoned,
             client_configuration(broker),
             inbox.group,
-            _Listener(lambda message: inbox.handle(message, handlers[message.topic]), self._abandoned),
+            _Listener(lambda message: inbox.handle(message, handlers[message.topic]), self._closing, self._abandoned),
             {topic: rocketmq.FilterExpression() for topic in handlers},
             max_cache_message_count=prefetch,
             consumption_thread_count=threads,
@@ -55,7 +60,9 @@ class Consumer:
         """Stops receiving, and waits at most `timeout_s` until the received messages are handled and acknowledged.
 
         After the timeout no handler starts. The broker delivers the unacknowledged messages again.
+        It does not wait for a database that is unavailable.
         """
+        self._closing.set()
         if self._shutdown.ident is None:
             self._shutdown.start()
         self._shutdown.join(timeout_s)
@@ -98,8 +105,11 @@ class _PushConsumer(rocketmq.PushConsumer):  # type: ignore[misc]  # The officia
 
 
 class _Listener(rocketmq.MessageListener):  # type: ignore[misc]
-    def __init__(self, handle: Callable[[Message], object], abandoned: threading.Event) -> None:
+    def __init__(
+        self, handle: Callable[[Message], object], closing: threading.Event, abandoned: threading.Event
+    ) -> None:
         self._handle = handle
+        self._closing = closing
         self._abandoned = abandoned
 
     def consume(self, received: rocketmq.Message) -> rocketmq.ConsumeResult:
@@ -117,8 +127,31 @@ class _Listener(rocketmq.MessageListener):  # type: ignore[misc]
             born_ms=int(received.born_timestamp or 0),
         )
         try:
-            self._handle(message)
+            self._deliver(message)
         except Exception:
             _log.exception("message %s of %s failed in attempt %d", message.id, message.topic, message.delivery_attempt)
             return rocketmq.ConsumeResult.FAILURE
         return rocketmq.ConsumeResult.SUCCESS
+
+    def _deliver(self, message: Message) -> None:
+        try:
+            self._handle_when_available(message)
+        except Exception as error:
+            # The connection may have died in the handler or the commit. Only another try tells that from a bad message.
+            _log.warning("message %s of %s failed and is tried again at once: %r", message.id, message.topic, error)
+            self._handle_when_available(message)
+
+    def _handle_when_available(self, message: Message) -> None:
+        """Returns once the message is handled or the consumer is abandoned. The broker renews the leases meanwhile."""
+        is_first = True
+        while not self._abandoned.is_set():
+            try:
+                self._handle(message)
+                return
+            except DatabaseUnavailableError as error:
+                if is_first:
+                    _log.warning("message %s of %s waits for the database: %s", message.id, message.topic, error)
+            is_first = False
+            if self._closing.wait(_OUTAGE_BACKOFF_S):
+                # When the client says that it stops, the broker takes its messages back without an attempt.
+                self._abandoned.set()

@@ -1,8 +1,12 @@
-"""The errors of this package. Errors of the database driver pass through unchanged."""
+"""The errors of this package. Errors of the database driver pass through unchanged, or are the cause."""
 
 
 class CheckbackError(Exception):
     """The base class of this package's errors."""
+
+
+class DatabaseUnavailableError(CheckbackError):
+    """The inbox could not write or read its own row, which is no fault of the message. Wait and try again."""
 
 
 class NoTransactionError(CheckbackError):

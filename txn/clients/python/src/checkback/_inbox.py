@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 
 from . import _sql
 from ._connection import Connection, current_transaction, transaction_block
-from ._errors import CheckbackError, SetupError, TooOldError
+from ._errors import CheckbackError, DatabaseUnavailableError, TooOldError
 
 ConnectionT = TypeVar("ConnectionT", bound=Connection)
 
@@ -57,15 +57,31 @@ class Inbox(Generic[ConnectionT]):
         self._key = key
 
     def handle(self, message: Message, handler: Callable[[ConnectionT, Message], object]) -> bool:
-        """Runs the handler in a transaction, or returns False for a duplicate. Acknowledge unless this raises."""
+        """Runs the handler in a transaction, or returns False for a duplicate. Acknowledge unless this raises.
+
+        After `DatabaseUnavailableError`, wait and call it again.
+        """
         row = inbox_row(self.group, message, self._key)
-        with self._begin() as connection, transaction_block(connection):
-            is_new = self._insert(current_transaction(connection), row)
-            if is_new:
-                _require_remembered(connection, row, message)
-                _require_synchronous(handler(connection, message))
-                # After a deadlock that the handler caught, MySQL would commit the later statements without the row.
-                _require_row(connection, row, message, "the handler's transaction was rolled back")
+        is_new = False
+        is_committed = False
+        try:
+            with self._begin() as connection, transaction_block(connection):
+                is_new = self._insert(current_transaction(connection), row)
+                if is_new:
+                    _require_remembered(connection, row, message)
+                    _require_synchronous(handler(connection, message))
+                    # After a deadlock that the handler caught, MySQL would commit the later statements without the row.
+                    _require_row(connection, row, message, "the handler's transaction was rolled back")
+            is_committed = True
+            self._read_back(row, message, is_new)
+        except Exception as error:
+            # Only the handler and its commit can fail because of the message.
+            if (is_new and not is_committed) or isinstance(error, CheckbackError | TypeError):
+                raise
+            raise DatabaseUnavailableError(f"the database is unavailable: {error}") from error
+        return is_new
+
+    def _read_back(self, row: _sql.Parameters, message: Message, is_new: bool) -> None:
         # A commit can return normally although the database rolled back, so only the row proves the effect.
         with self._begin() as connection, transaction_block(connection):
             cause = "the transaction did not commit" if is_new else "the database is not durable (set fsync = on)"
@@ -75,7 +91,6 @@ class Inbox(Generic[ConnectionT]):
             with self._begin() as connection, transaction_block(connection):
                 current_transaction(connection).insert(_sql.RAISE_INBOX_BORN, row)
                 _require_row(connection, row, message, "its row has just been deleted")
-        return is_new
 
     def _insert(self, transaction: _sql.Transaction, row: _sql.Parameters) -> bool:
         try:
@@ -83,7 +98,7 @@ class Inbox(Generic[ConnectionT]):
         except Exception as error:
             if _sql.is_missing_table(error):
                 advice = f"start `txn-checker --consumer-groups {self.group}` on this database"
-                raise SetupError(f"the table checkback_inbox is missing: {advice}") from error
+                raise DatabaseUnavailableError(f"the table checkback_inbox is missing: {advice}") from error
             raise
 
 

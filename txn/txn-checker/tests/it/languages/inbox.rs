@@ -1,18 +1,27 @@
-//! The inbox of each library: copies of a message change the database once, and a forgotten one not at all.
+//! The inbox of each library: copies of a message change the database once, and a forgotten one not at all. An outage of
+//! the database makes no dead letters.
+
+use std::time::Duration;
 
 use mq_client::{Message, UnixMillis};
+use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::fingerprint::inbox_fingerprint;
-use mq_test_support::{eventually, matching};
-use mq_testkit::database::DatabaseKind;
+use mq_test_support::{equal, eventually, matching};
+use mq_testkit::database::{DatabaseKind, DatabaseServer};
+use mq_testkit::database_proxy::ConnectionCutPoint;
 
 use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::service::{ServiceProcess, Variant};
 use super::{in_each_language, in_each_variant};
 
+/// An outage of this length outlasts the invisible time of the Go driver's messages.
+const OUTAGE: Duration = Duration::from_secs(12);
+
 in_each_variant!(repeated_delivery_changes_the_database_once);
 in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it);
 in_each_language!(message_has_the_row_that_the_rust_sdk_writes);
+in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage);
 crate::languages::test_rows!(new_group_starts_at_the_oldest_message:
     spring(SPRING_JDBC, Postgres),
     go(GO_SQL, Postgres),
@@ -85,6 +94,51 @@ async fn message_has_the_row_that_the_rust_sdk_writes(variant: Variant, kind: Da
     };
     let key = format!("row#{:08x}", inbox_fingerprint("b a", b"order-1"));
     assert_eq!(deployment.database.texts(query).await, [key]);
+}
+
+async fn only_a_bad_message_becomes_a_dead_letter_in_an_outage(variant: Variant, kind: DatabaseKind) {
+    let server = DatabaseServer::start(kind, &[]).unwrap();
+    let deployment = Deployment::start(ServiceDatabase::create_at(kind, |name| server.url(name)).await, "").await;
+    let database = &deployment.database;
+    let _checker = deployment.start_checker();
+    // Without retries, a used attempt shows as a dead letter.
+    let group = SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), retry_max_times: 0, ..Default::default() };
+    deployment.admin.put_group(&group).await.unwrap();
+    let mut first = ServiceProcess::driver(&deployment, variant).await;
+    let mut second = ServiceProcess::driver(&deployment, variant).await;
+    let orders: Vec<String> = (0..10).map(|order| format!("order-{order}")).collect();
+
+    // The second service pools a connection that will be stale. The first one loses a connection in a commit.
+    assert_eq!(second.run("commit", &orders[0]).await, "done");
+    deployment.wait_for_message(TOPIC, &orders[0]).await;
+    database.proxy.arm(ConnectionCutPoint::AfterCommit);
+    assert_eq!(first.run("consume", CONSUMER_GROUP).await, "done");
+    first.responses(&orders[0], 1).await;
+    assert!(!database.proxy.is_armed());
+
+    server.stop().unwrap();
+    // It is too long for the table `effects`.
+    let bad = "x".repeat(101);
+    for body in std::iter::once(&bad).chain(&orders[1..]) {
+        deployment.send(Message::new(TOPIC, body.clone())).await;
+    }
+    let waits = async || matching(first.output(), |output| output.contains("waits for the database"));
+    eventually("the service logs the outage", waits).await;
+    assert_eq!(first.run("close-consumer", "closed").await, "done");
+    assert_eq!(second.run("consume", CONSUMER_GROUP).await, "done");
+    tokio::time::sleep(OUTAGE).await;
+    server.resume().unwrap();
+
+    for order in &orders[1..] {
+        second.responses(order, 1).await;
+    }
+    assert_eq!(database.texts("SELECT order_key FROM effects ORDER BY order_key").await, orders);
+    eventually("only the bad message is a dead letter", async || {
+        let dead_letters = deployment.admin.newest_dead_letters(CONSUMER_GROUP, 32).await.unwrap_or_default();
+        let bodies: Vec<&[u8]> = dead_letters.iter().map(|message| &message.body[..]).collect();
+        equal(bodies, [bad.as_bytes()])
+    })
+    .await;
 }
 
 async fn new_group_starts_at_the_oldest_message(variant: Variant, kind: DatabaseKind) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mq_client::TraceRecord;
 use mq_protocol::body::InboxStatus;
 use mq_protocol::ids::UnixMillis;
+use mq_protocol::throttle::Pause;
 
 use super::super::facts::{GroupFacts, MessageFacts, RetryState};
 use super::super::{PendingStep, Remedy, Stage, StepSource};
@@ -55,6 +56,11 @@ impl ExplanationBuilder<'_> {
             }
         }
         if let Some(retry) = facts.retries.last() {
+            if matches!(retry.state, RetryState::Ready)
+                && let Some((why, fix)) = self.throttle_cause(facts)
+            {
+                return self.undelivered(message, facts, None, format!("try {} waits: {why}", retry.number), fix);
+            }
             let (why, due) = match retry.state {
                 RetryState::Done => {
                     return self.handled(message, facts, traces, &format!("at try {}", retry.number));
@@ -97,6 +103,23 @@ impl ExplanationBuilder<'_> {
             Some(committed) if committed > message.offset => self.passed(message, facts, traces),
             committed => self.not_reached(message, facts, traces, committed),
         }
+    }
+
+    /// Returns the cause and its fix if a pause or a rate withholds messages from connected consumers.
+    fn throttle_cause(&self, facts: &GroupFacts) -> Option<(String, String)> {
+        let group = &facts.group;
+        if facts.consumers == 0 {
+            return None;
+        }
+        if let Some(pause) = facts.throttle.pause {
+            let why = match pause {
+                Pause::Until(end) => format!("{group} is paused for another {}", format_duration(end.since(self.now))),
+                Pause::Indefinite => format!("{group} is paused"),
+            };
+            return Some((why, format!("`mq admin group resume {group}` ends the pause")));
+        }
+        let why = format!("{group} is limited to {} messages a second", facts.throttle.rate?.per_second);
+        Some((why, format!("wait, or raise the rate; `mq admin group rate {group}` shows the time for its backlog")))
     }
 
     fn next_try(&self, group: &str, number: i32, due: Option<UnixMillis>) -> String {
@@ -249,7 +272,7 @@ impl ExplanationBuilder<'_> {
         }
         let is_next = committed.is_none_or(|committed| committed == message.offset);
         let is_young = self.now.0 - message.stored_at.0 < MAX_COMMIT_DELAY_MS;
-        if is_young && *consumers > 0 && (is_in_flight || is_next) {
+        if is_young && *consumers > 0 && (is_in_flight || (is_next && facts.throttle.pause.is_none())) {
             let what = match is_in_flight {
                 true => format!("{group} is handling it and has not acknowledged it yet"),
                 false => format!("{group} is online and reads it next"),
@@ -263,6 +286,8 @@ impl ExplanationBuilder<'_> {
                 why,
                 format!("`mq admin group status {group}`, and `mq admin group stuck {group}` if it consumes in order"),
             )
+        } else if let Some(cause) = self.throttle_cause(facts) {
+            cause
         } else if *consumers == 0 {
             let why = format!("{group} has no consumer online");
             (why, format!("start one; `mq admin group clients {group}` shows them"))

@@ -203,7 +203,7 @@ impl Log {
 
     /// Returns the place in the log below which data may be on disk only.
     pub(crate) fn cold_below(&self) -> LogOffset {
-        LogOffset(self.store.end().0.saturating_sub(self.hot_bytes))
+        self.store.cold_below()
     }
 
     /// Returns true if messages must be compared with their checksums before they are delivered.

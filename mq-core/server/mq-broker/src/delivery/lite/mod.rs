@@ -68,6 +68,7 @@ pub enum LiteStart {
     Position(LogOffset),
 }
 
+#[derive(Clone)]
 pub(crate) struct LitePopRequest {
     pub(crate) group: ByteString,
     /// The parent.

@@ -5,6 +5,7 @@ use mq_protocol::body::{
     AuditLine, GroupSummary, HistoryKind, HistorySample, HistorySubject, TopicListQuery, TopicSummaries,
 };
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
+use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic;
 
 use crate::background::unread::{self, still_subscribed};
@@ -87,6 +88,9 @@ impl Service {
 fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary {
     let members = broker.peers.clients.consumer(name, |group| group.client_ids().len()).unwrap_or(0);
     let mut summary = GroupSummary { name: name.to_owned(), members: Some(members as u32), ..GroupSummary::default() };
+    if let Some(config) = broker.metadata.groups.get(name) {
+        summary.is_throttled = GroupThrottle::from_group(&config, broker.clock.now()).is_active();
+    }
     let topics = still_subscribed(&broker.peers.clients, name, broker.topics_of(name));
     let lite = broker.lite_backlog(name).map(|(_, backlog)| backlog).unwrap_or_default();
     summary.lag = lite.lag;

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::lite::LiteGroupSettings;
+use mq_protocol::throttle::{GroupThrottle, PAUSED, RATE, SHARE};
 
 const CONSUME_FROM: &str = "consume.from";
 
@@ -24,14 +25,16 @@ pub(crate) enum ConsumeStart {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GroupAttributeError {
-    #[error("{0}: write +{CONSUME_FROM} to set a group's attribute and -{CONSUME_FROM} to remove it")]
+    #[error("{0}: write +{0} to set a group's attribute and -{0} to remove it")]
     Unsigned(String),
-    #[error("{0} is not an attribute of groups on this broker, which has {CONSUME_FROM} and those of lite topics")]
+    #[error(
+        "{0} is not an attribute of groups on this broker, which has {CONSUME_FROM}, {RATE}, {PAUSED} and those of lite topics"
+    )]
     Unknown(String),
     #[error("{CONSUME_FROM}={0}: first, last, or timestamp:<milliseconds since 1970> is expected")]
     Value(String),
     #[error("{0}: {1} is expected")]
-    LiteValue(String, &'static str),
+    InvalidValue(String, &'static str),
 }
 
 impl ConsumeStart {
@@ -87,22 +90,28 @@ pub(crate) fn altered(
 ) -> Result<Attributes, GroupAttributeError> {
     let mut altered = held.clone();
     for (signed, value) in changes {
-        if held.get(signed) == Some(value) {
-            continue; // A tool that read the group and writes it back.
+        // A tool has read the group and writes it back. It may have read another broker's share.
+        if held.get(signed) == Some(value) || signed == SHARE {
+            continue;
         }
         let (set, key) = match (signed.strip_prefix('+'), signed.strip_prefix('-')) {
             (Some(key), _) => (true, key),
             (_, Some(key)) => (false, key),
             _ => return Err(GroupAttributeError::Unsigned(signed.clone())),
         };
-        let lite_check = LiteGroupSettings::check_attribute(key, value);
-        if key != CONSUME_FROM && lite_check.is_none() {
+        let check =
+            LiteGroupSettings::check_attribute(key, value).or_else(|| GroupThrottle::check_attribute(key, value));
+        if key != CONSUME_FROM && check.is_none() {
             return Err(GroupAttributeError::Unknown(key.to_owned()));
+        }
+        if key == RATE {
+            // The share belongs to the former rate. A new share sorts after its rate, so it is set later.
+            altered.remove(SHARE);
         }
         if !set {
             altered.remove(key);
-        } else if let Some(check) = lite_check {
-            check.map_err(|expected| GroupAttributeError::LiteValue(format!("{key}={value}"), expected))?;
+        } else if let Some(check) = check {
+            check.map_err(|expected| GroupAttributeError::InvalidValue(format!("{key}={value}"), expected))?;
             altered.insert(key.to_owned(), value.clone());
         } else {
             let held = held.get(key).and_then(|held| held.parse().ok());
@@ -139,8 +148,15 @@ mod tests {
             (
                 "",
                 "+lite.sub.model=x",
-                Err(GroupAttributeError::LiteValue("lite.sub.model=x".into(), "Shared or Exclusive")),
+                Err(GroupAttributeError::InvalidValue("lite.sub.model=x".into(), "Shared or Exclusive")),
             ),
+            ("", "+consume.rate=8 +consume.rate.share=4", Ok("consume.rate=8 consume.rate.share=4")),
+            ("consume.rate=8 consume.rate.share=4", "+consume.rate=2", Ok("consume.rate=2")),
+            ("consume.rate=8 consume.rate.share=4", "-consume.rate=", Ok("")),
+            ("consume.rate=8", "consume.rate=8 consume.rate.share=2", Ok("consume.rate=8")),
+            ("consume.rate=8", "consume.rate=2", Err(GroupAttributeError::Unsigned(RATE.into()))),
+            ("", "consume.rate=8 consume.rate.share=4", Err(GroupAttributeError::Unsigned(RATE.into()))),
+            ("", "consume.paused=true", Err(GroupAttributeError::Unsigned(PAUSED.into()))),
             ("", "+other=1", Err(GroupAttributeError::Unknown("other".into()))),
             ("", "+consume.from=timestamp:noon", Err(GroupAttributeError::Value("timestamp:noon".into()))),
             ("", "+consume.from=never:1", Err(GroupAttributeError::Value("never:1".into()))),

@@ -14,7 +14,7 @@ use crate::harness::SendBuilder;
 use crate::probes::{wait_until_ready, wait_until_unready};
 use crate::stalled_disk::StalledDisk;
 use crate::topics_and_groups::group;
-use crate::{pop, retention};
+use crate::{pop, retention, throttle};
 
 #[tokio::test]
 async fn slave_serves_reads_with_and_without_its_master_and_rejects_writes() {
@@ -296,4 +296,24 @@ async fn a_tool_ends_an_inherited_retention_by_repeating_the_pinned_one() {
         assert_eq!(tool.call(crate::settings::update(format!("fileReservedTime={hours}"))).await.code, code);
         assert_eq!(crate::settings::value_of(&mut tool, "fileReservedTime").await, applied);
     }
+}
+
+#[tokio::test]
+async fn slave_sends_a_group_with_a_rate_to_the_master() {
+    let master_env = BrokerEnv::new();
+    let slave_env = BrokerEnv::new();
+    let master = master(&master_env, SYNC).await;
+    let mut producer = master.connect().await;
+    producer.send(SendBuilder::to("T")).await;
+    // The attempts of this test cannot use up such a rate.
+    throttle::change(&mut producer, "+consume.rate", "1000000000").await;
+    let slave = slave(&slave_env, &master, "").await;
+    let mut client = slave.connect().await;
+    bodies(&mut client, "T", 1).await;
+    eventually("the slave withholds the message", async || {
+        let reply = client.call(throttle::pull().command()).await;
+        reply.code == response::PULL_NOT_FOUND
+            && reply.header::<PullMessageResponse>().unwrap().suggest_which_broker_id == 0
+    })
+    .await;
 }

@@ -15,6 +15,8 @@ func runCase(ctx context.Context, db database, name, key string) error {
 	switch name {
 	case "consume":
 		return db.consume(ctx, key)
+	case "close-consumer":
+		return closeConsumer()
 	case "no-transaction":
 		return db.publishWithoutTransaction(ctx, message(*topic, key))
 	case "other-database":

@@ -11,6 +11,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"time"
 
 	"checkback.example/checkback"
 	rmq "github.com/apache/rocketmq-clients/golang/v5"
@@ -27,6 +28,9 @@ var (
 
 // resumes has a channel for each stopped key.
 var resumes sync.Map
+
+// closeConsumer stops the consumer that was started last.
+var closeConsumer func() error
 
 func main() {
 	flag.Parse()
@@ -87,6 +91,8 @@ func startConsumer[T any](ctx context.Context, inbox *checkback.Inbox[T], handle
 	consumer, err := checkback.NewConsumer(ctx, inbox, checkback.ConsumerConfig{
 		Broker: checkback.Broker{Address: *brokerAddress},
 		Topic:  *topic,
+		// The outage in the tests must outlast this.
+		InvisibleDuration: 5 * time.Second,
 		AfterDelivery: func(delivery checkback.Delivery, duplicate bool, err error) {
 			if duplicate {
 				fmt.Println(string(delivery.Body), "duplicate")
@@ -95,8 +101,18 @@ func startConsumer[T any](ctx context.Context, inbox *checkback.Inbox[T], handle
 			}
 		},
 	})
-	if err == nil {
-		go consumer.Run(ctx, handler)
+	if err != nil {
+		return err
 	}
-	return err
+	ctx, cancel := context.WithCancel(ctx)
+	closed := make(chan error)
+	go func() {
+		consumer.Run(ctx, handler)
+		closed <- consumer.Close()
+	}()
+	closeConsumer = func() error {
+		cancel()
+		return <-closed
+	}
+	return nil
 }

@@ -190,6 +190,8 @@ class Driver:
         try:
             if case == "consume":
                 self.consume(key)
+            elif case == "close-consumer":
+                self.consumers.pop().close()
             elif case == "no-transaction":
                 with self.database.autocommit() as connection:
                     self.publisher.publish(connection, self.topic, key, keys=key)

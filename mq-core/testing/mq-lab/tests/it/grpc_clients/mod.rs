@@ -6,6 +6,7 @@ mod failover;
 mod forwarder;
 mod operations_guide;
 mod quickstarts;
+mod rate;
 mod remoting;
 mod secured;
 
@@ -24,7 +25,7 @@ const NEWEST_JAVA: &str = "grpc-java/grpc-java.jar";
 
 fn built(program: &str) -> String {
     let path = workspace().join("target").join(program);
-    assert!(path.is_file(), "{} is not there: `make grpc-clients` builds it", path.display());
+    assert!(path.is_file(), "{} is not there: `make test-grpc-clients` builds it", path.display());
     path.display().to_string()
 }
 

@@ -1,4 +1,4 @@
-//! The ledger's database server and tables, as the test reads them. It knows no table of the SDK.
+//! The database servers of the writers and of the consumers, as the test reads them. It knows no table of the SDK.
 
 use anyhow::Result;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
@@ -6,7 +6,7 @@ use sea_orm::{ConnectionTrait, Database, DatabaseConnection, Statement, TryGetab
 use tokio::runtime::Runtime;
 
 use super::comparison::Entry;
-use super::service::{ACCOUNTS, PublishMethod};
+use super::service::{ACCOUNTS, POISONED_ENTRY, PublishMethod};
 
 const NAME: &str = "ledger";
 
@@ -14,27 +14,41 @@ const NAME: &str = "ledger";
 pub(super) struct LedgerDatabase {
     connection: DatabaseConnection,
     runtime: Runtime,
-    server: DatabaseServer,
+    pub(super) server: DatabaseServer,
 }
 
 impl LedgerDatabase {
-    pub(super) fn start(kind: DatabaseKind) -> Result<Self> {
+    pub(super) fn for_writers(kind: DatabaseKind) -> Result<Self> {
+        let serial = serial_type(kind);
+        let accounts = (0..ACCOUNTS).map(|id| format!("({id}, 0)")).collect::<Vec<_>>().join(", ");
+        let schema = format!(
+            "CREATE TABLE accounts (id BIGINT PRIMARY KEY, version BIGINT);
+             CREATE TABLE entries (
+                 seq {serial} PRIMARY KEY, id BIGINT, account BIGINT, version BIGINT, booking_id BIGINT, method TEXT);
+             INSERT INTO accounts VALUES {accounts}"
+        );
+        Self::start(kind, &schema)
+    }
+
+    pub(super) fn for_consumers(kind: DatabaseKind) -> Result<Self> {
+        let serial = serial_type(kind);
+        // A unique `entry_id` would hide doubled effects. The constraint makes the poisoned entry fail with an error of
+        // the database, which the SDK has to tell from an outage.
+        let schema = format!(
+            "CREATE TABLE effects (
+                 seq {serial} PRIMARY KEY, entry_id BIGINT, batch_size BIGINT, retries BIGINT,
+                 CHECK (entry_id <> {POISONED_ENTRY}))"
+        );
+        Self::start(kind, &schema)
+    }
+
+    fn start(kind: DatabaseKind, schema: &str) -> Result<Self> {
         let server = DatabaseServer::start(kind, &[])?;
         let runtime = Runtime::new()?;
         let admin = runtime.block_on(Database::connect(server.url(None)))?;
         runtime.block_on(admin.execute_unprepared(&format!("CREATE DATABASE {NAME}")))?;
         let connection = runtime.block_on(Database::connect(server.url(Some(NAME))))?;
-        let serial = if kind == DatabaseKind::Postgres { "BIGSERIAL" } else { "BIGINT AUTO_INCREMENT" };
-        let accounts = (0..ACCOUNTS).map(|id| format!("({id}, 0)")).collect::<Vec<_>>().join(", ");
-        // A unique `entry_id` would hide doubled effects.
-        let schema = format!(
-            "CREATE TABLE accounts (id BIGINT PRIMARY KEY, version BIGINT);
-             CREATE TABLE entries (
-                 seq {serial} PRIMARY KEY, id BIGINT, account BIGINT, version BIGINT, booking_id BIGINT, method TEXT);
-             CREATE TABLE effects (seq {serial} PRIMARY KEY, entry_id BIGINT);
-             INSERT INTO accounts VALUES {accounts}"
-        );
-        runtime.block_on(connection.execute_unprepared(&schema))?;
+        runtime.block_on(connection.execute_unprepared(schema))?;
         Ok(Self { connection, runtime, server })
     }
 
@@ -64,6 +78,18 @@ impl LedgerDatabase {
         self.number(&format!("SELECT COUNT(*) FROM entries WHERE method = '{method:?}'"))
     }
 
+    pub(super) fn has_entry(&self, id: i64) -> Result<bool> {
+        Ok(self.number(&format!("SELECT COUNT(*) FROM entries WHERE id = {id}"))? > 0)
+    }
+
+    pub(super) fn batched_effects(&self) -> Result<usize> {
+        self.number("SELECT COUNT(*) FROM effects WHERE batch_size > 1")
+    }
+
+    pub(super) fn retried_effects(&self) -> Result<usize> {
+        self.number("SELECT COUNT(*) FROM effects WHERE retries > 0")
+    }
+
     fn number(&self, sql: &str) -> Result<usize> {
         Ok(usize::try_from(self.rows::<i64>(sql)?[0])?)
     }
@@ -73,4 +99,8 @@ impl LedgerDatabase {
         let rows = self.runtime.block_on(self.connection.query_all_raw(statement))?;
         rows.iter().map(|row| row.try_get_many_by_index::<T>().map_err(anyhow::Error::from)).collect()
     }
+}
+
+fn serial_type(kind: DatabaseKind) -> &'static str {
+    if kind == DatabaseKind::Postgres { "BIGSERIAL" } else { "BIGINT AUTO_INCREMENT" }
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::process::Command as ProcessCommand;
 
 use anyhow::{Context, Result, ensure};
+use mq_admin::Admin;
+use mq_client::ClientOptions;
 use mq_lab::group::{GroupNodeId, GroupOptions, ReplicaGroup, SMALL_FILES, succeeded};
 use mq_lab::java;
 use mq_protocol::body::{self, ConsumerIds, TxnListQuery, TxnPage};
@@ -19,7 +21,7 @@ use mq_testkit::process::{MqProcess, START_TIMEOUT, is_ready_in};
 
 use super::TOPIC;
 use super::database::LedgerDatabase;
-use super::service::{self, CONSUMER_GROUP, ServiceRole};
+use super::service::{self, CONSUMER_GROUP, OUTAGE, POISONED_ENTRY, ServiceRole};
 use crate::group::clients::QUICK_CHECKS;
 
 /// A [`ReplicaGroup`] creates its topics with this many queues.
@@ -28,6 +30,8 @@ const MORE_QUEUES: u32 = 7;
 pub(super) const SECOND_BROKER: &str = "broker-b";
 const WRITERS: usize = 3;
 const SDK_CONSUMERS: usize = 2;
+/// Kills can repeat the one expected dead letter, but not this often.
+const MAX_DEAD_LETTERS: u32 = 1_000;
 const JAR: &str = "target/java-clients/java-clients.jar";
 
 /// A killed process is started again. The instances of a service are killed in turn.
@@ -39,6 +43,8 @@ pub(super) enum Fault {
     KillMaster,
     AddQueues,
     AddBroker,
+    /// The consumers' database is down for longer than all retries, and the poisoned entry joins the backlog.
+    DatabaseOutage,
 }
 
 pub(super) struct JavaDelivery {
@@ -55,6 +61,8 @@ pub(super) struct Deployment {
     second_broker: Option<MqProcess>,
     group: ReplicaGroup,
     pub(super) database: LedgerDatabase,
+    /// It has its own server, so that the writers continue during its outage.
+    pub(super) consumer_database: LedgerDatabase,
 }
 
 impl Deployment {
@@ -69,15 +77,17 @@ impl Deployment {
         let mut java = java::client(directory);
         java.arg("-cp").arg(jar).arg("checkback.OrderlyReader").arg(group.name_servers()).arg(TOPIC);
         let java_consumer = ServiceProcess::start(java, directory.join("java.log"))?;
-        let database = LedgerDatabase::start(kind)?;
+        let database = LedgerDatabase::for_writers(kind)?;
+        let consumer_database = LedgerDatabase::for_consumers(kind)?;
         let start = |role: ServiceRole, number: usize| {
-            let command = service::command(role, &group.name_servers(), &database.url())?;
+            let url = if matches!(role, ServiceRole::Consumer) { consumer_database.url() } else { database.url() };
+            let command = service::command(role, &group.name_servers(), &url)?;
             ServiceProcess::start(command, directory.join(format!("{role:?}-{number}.log")))
         };
         let sdk_consumers =
             (0..SDK_CONSUMERS).map(|number| start(ServiceRole::Consumer, number)).collect::<Result<Vec<_>>>()?;
         let writers = (0..WRITERS).map(|number| start(ServiceRole::Writer, number)).collect::<Result<Vec<_>>>()?;
-        Ok(Self { writers, sdk_consumers, java_consumer, second_broker: None, group, database })
+        Ok(Self { writers, sdk_consumers, java_consumer, second_broker: None, group, database, consumer_database })
     }
 
     /// Waits until the writers have committed this many further transactions.
@@ -110,6 +120,7 @@ impl Deployment {
                 self.group.master()?;
                 self.group.restart(master)
             }
+            Fault::DatabaseOutage => self.interrupt_consumer_database(),
             Fault::AddQueues => self.extend_topic(),
             Fault::AddBroker => {
                 let configuration = format!("brokerName={SECOND_BROKER}\n{SMALL_FILES}{QUICK_CHECKS}");
@@ -121,6 +132,37 @@ impl Deployment {
         }
     }
 
+    fn interrupt_consumer_database(&self) -> Result<()> {
+        // A consumer cannot start without its database, and it joins its group after the start.
+        for consumer in &self.sdk_consumers {
+            self.wait_for_membership(consumer)?;
+        }
+        self.wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
+        self.consumer_database.server.stop()?;
+        self.group.retry("the poisoned entry is committed", || {
+            while !self.database.has_entry(POISONED_ENTRY)? {
+                mq_bench::block_on(service::write_poisoned_booking(&self.group.name_servers(), &self.database.url()))?;
+            }
+            Ok(())
+        })?;
+        std::thread::sleep(OUTAGE);
+        self.consumer_database.server.resume()?;
+        // The consumers have to recover by themselves, before a later fault restarts them.
+        self.wait_for_dead_letters().map(drop)
+    }
+
+    /// Waits until the SDK's consumers have a dead letter, and returns the entry ids of all. A redelivery can repeat one.
+    pub(super) fn wait_for_dead_letters(&self) -> Result<HashSet<i64>> {
+        self.group.retry("the SDK's consumers have a dead letter", || {
+            let letters = mq_bench::block_on(async {
+                let admin = Admin::new(ClientOptions::new(self.group.name_servers()))?;
+                Ok(Box::pin(admin.newest_dead_letters(CONSUMER_GROUP, MAX_DEAD_LETTERS)).await?)
+            })?;
+            ensure!(!letters.is_empty(), "the dead-letter topic is empty");
+            letters.iter().map(|letter| letter.json::<i64>().context("the body is no entry id")).collect()
+        })
+    }
+
     fn extend_topic(&self) -> Result<()> {
         mq_bench::block_on(create_topics(&self.group.name_servers(), &[TOPIC], MORE_QUEUES))
     }
@@ -128,15 +170,20 @@ impl Deployment {
     /// Kills a consumer and unregisters it, because its queue locks would otherwise last for 60 s.
     fn kill_sdk_consumer(&mut self) -> Result<()> {
         self.sdk_consumers.rotate_left(1);
-        let process_id = self.sdk_consumers[0].child.id().context("the consumer does not run")?;
-        let client_id = self.group.retry("the consumer is a member of its group", || self.client_id(process_id))?;
-        self.wait_for_growth("the SDK consumes", || self.database.last_seq("effects"))?;
+        let client_id = self.wait_for_membership(&self.sdk_consumers[0])?;
+        self.wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
         self.sdk_consumers[0].child.kill()?;
         let consumer_group = Some(CONSUMER_GROUP.into());
         let header = UnregisterClient { client_id: client_id.into(), producer_group: None, consumer_group };
         let unregister = Command::request_with(request::UNREGISTER_CLIENT, &header);
         self.group.retry("the consumer is unregistered", || self.call_masters(&unregister))?;
         self.sdk_consumers[0].restart()
+    }
+
+    /// Returns the consumer's client id.
+    fn wait_for_membership(&self, consumer: &ServiceProcess) -> Result<String> {
+        let process_id = consumer.child.id().context("the consumer does not run")?;
+        self.group.retry("the consumer is a member of its group", || self.client_id(process_id))
     }
 
     fn client_id(&self, process_id: u32) -> Result<String> {

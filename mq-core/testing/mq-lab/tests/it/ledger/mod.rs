@@ -6,6 +6,7 @@ mod database;
 mod deployment;
 mod service;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -13,9 +14,11 @@ use mq_test_support::{matching, try_eventually_blocking};
 use mq_testkit::database::DatabaseKind;
 
 use comparison::{DifferenceCounts, compare};
-use deployment::Fault::{AddBroker, AddQueues, KillJavaConsumer, KillMaster, KillSdkConsumer, KillWriter};
+use deployment::Fault::{
+    AddBroker, AddQueues, DatabaseOutage, KillJavaConsumer, KillMaster, KillSdkConsumer, KillWriter,
+};
 use deployment::{Deployment, FIRST_QUEUES, Fault, SECOND_BROKER};
-use service::PublishMethod;
+use service::{POISONED_ENTRY, PublishMethod};
 
 const TOPIC: &str = "ENTRY_BOOKED";
 /// A comparison reads all rows, so more frequent ones would take the CPU from the consumers.
@@ -24,7 +27,8 @@ const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 #[test]
 fn effects_match_rows_after_each_kind_of_fault() {
     // A restart makes the SDK read the new route, which otherwise takes up to 30 s.
-    let faults = [AddQueues, KillWriter, AddBroker, KillWriter, KillSdkConsumer, KillJavaConsumer, KillMaster];
+    let faults =
+        [DatabaseOutage, AddQueues, KillWriter, AddBroker, KillWriter, KillSdkConsumer, KillJavaConsumer, KillMaster];
     run(DatabaseKind::Postgres, 1_200, &faults).unwrap();
 }
 
@@ -33,11 +37,11 @@ mod long {
 
     const TRANSACTIONS: usize = 50_000;
 
-    /// Returns 50 kills of services, 5 failovers and both route changes.
+    /// Returns 50 kills of services, 5 failovers, an outage of the database and both route changes.
     fn faults() -> Vec<Fault> {
         let kills = [KillWriter, KillSdkConsumer, KillWriter].repeat(3);
         let round = [kills, vec![KillJavaConsumer, KillMaster]].concat();
-        [round.clone(), vec![AddQueues], round.repeat(2), vec![AddBroker], round.repeat(2)].concat()
+        [round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2), vec![AddBroker], round.repeat(2)].concat()
     }
 
     #[test]
@@ -72,6 +76,9 @@ fn run(kind: DatabaseKind, transactions: usize, faults: &[Fault]) -> Result<()> 
         deployment.database.entries()?.len(),
         faults.len(),
     );
+    assert_eq!(deployment.wait_for_dead_letters()?, HashSet::from([POISONED_ENTRY]), "the dead letters on {report}");
+    // Under a backlog a retry waits for its turn, so an outage could cost retries without making a dead letter.
+    assert_eq!(deployment.consumer_database.retried_effects()?, 0, "good messages have used up retries on {report}");
     assert!([sdk, java] == [DifferenceCounts::default(); 2], "the effects do not match the rows on {report}");
     println!("{report}");
     assert_coverage(&deployment)
@@ -80,10 +87,12 @@ fn run(kind: DatabaseKind, transactions: usize, faults: &[Fault]) -> Result<()> 
 /// Returns the differences of the SDK's consumers and of Java's, once nothing is missing or the consumers make no progress.
 fn final_differences(deployment: &Deployment) -> Result<[DifferenceCounts; 2]> {
     let read = || -> Result<[DifferenceCounts; 2]> {
-        let sdk = deployment.database.effects()?;
+        let sdk = deployment.consumer_database.effects()?;
         let java: Vec<_> = deployment.java_deliveries()?.iter().map(|delivery| delivery.entry_id).collect();
-        let entries = deployment.database.entries()?;
-        Ok([compare(&entries, &sdk), compare(&entries, &java)])
+        let mut entries = deployment.database.entries()?;
+        let java_differences = compare(&entries, &java);
+        entries.retain(|entry| entry.id != POISONED_ENTRY);
+        Ok([compare(&entries, &sdk), java_differences])
     };
     let missing = |[sdk, java]: &[DifferenceCounts; 2]| sdk.missing + java.missing;
     let mut differences = read()?;
@@ -105,6 +114,7 @@ fn assert_coverage(deployment: &Deployment) -> Result<()> {
         assert!(entries > 0, "{method:?} has committed nothing");
         println!("{method:?}: {entries} entries");
     }
+    assert!(deployment.consumer_database.batched_effects()? > 0, "no batch had more than one message");
     let deliveries = deployment.java_deliveries()?;
     assert!(deliveries.iter().any(|delivery| delivery.queue_id >= FIRST_QUEUES), "the added queues got no message");
     assert!(deliveries.iter().any(|delivery| delivery.broker_name == SECOND_BROKER), "the added broker got no message");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::join_all;
 use rand::{random, random_bool, random_range};
-use sea_orm::{ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, TransactionTrait};
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, TransactionTrait};
 use tracing_subscriber::filter::LevelFilter;
 use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
 
@@ -24,6 +24,16 @@ const TRANSACTIONS_PER_WRITER: usize = 3;
 /// The half messages of a killed writer stay open for this long.
 const DEADLINE: Duration = Duration::from_secs(2);
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
+/// The consumers' database rejects the effect of the entry with this id.
+pub(super) const POISONED_ENTRY: i64 = 0;
+/// No handler of the SDK's default concurrency waits for a connection while the database is up.
+const CONSUMER_CONNECTIONS: u32 = 20;
+const POOL_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_RETRIES: u32 = 1;
+/// An ordered consumer of the SDK waits this long after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// An outage of this length outlasts all attempts of a message, even if each one waits for the pool's timeout.
+pub(super) const OUTAGE: Duration = POOL_TIMEOUT.saturating_add(RETRY_DELAY).saturating_mul(MAX_RETRIES + 1);
 const OPTIONS_VARIABLE: &str = "LEDGER_SERVICE";
 /// It begins with a line break, because the test harness may have begun a line.
 const READY: &str = "\nready";
@@ -51,29 +61,55 @@ async fn child() -> Result<()> {
     let Ok(options) = std::env::var(OPTIONS_VARIABLE) else { return Ok(()) };
     let (role, name_servers, database_url): (ServiceRole, String, String) = serde_json::from_str(&options)?;
     tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init();
-    let database = Box::pin(Database::connect(database_url)).await?;
     match role {
-        ServiceRole::Writer => Box::pin(produce(&name_servers, &database, TRANSACTIONS_PER_WRITER)).await,
-        ServiceRole::Checker => Box::pin(produce(&name_servers, &database, 0)).await,
-        ServiceRole::Consumer => {
-            let consumer = Consumer::builder(name_servers).group(CONSUMER_GROUP).inbox(Inbox::new(database));
-            println!("{READY}");
-            Ok(Box::pin(consumer.on(TOPIC, insert_effect).in_order().run_until(pending())).await?)
-        }
+        ServiceRole::Writer => Box::pin(produce(&name_servers, &database_url, TRANSACTIONS_PER_WRITER)).await,
+        ServiceRole::Checker => Box::pin(produce(&name_servers, &database_url, 0)).await,
+        ServiceRole::Consumer => Box::pin(consume(&name_servers, &database_url)).await,
     }
 }
 
-async fn insert_effect(tx: &mut Transaction<DatabaseConnection>, entry: Msg<i64>) -> Result<()> {
-    tx.execute_unprepared(&format!("INSERT INTO effects (entry_id) VALUES ({})", entry.body)).await?;
+async fn consume(name_servers: &str, database_url: &str) -> Result<()> {
+    let mut options = ConnectOptions::new(database_url);
+    options.acquire_timeout(POOL_TIMEOUT).max_connections(CONSUMER_CONNECTIONS);
+    let database = Box::pin(Database::connect(options)).await?;
+    let consumer = Consumer::builder(name_servers).group(CONSUMER_GROUP).inbox(Inbox::new(database));
+    let consumer = consumer.on_batch(TOPIC, insert_effects).in_order().max_retries(MAX_RETRIES);
+    println!("{READY}");
+    Ok(Box::pin(consumer.run_until(pending())).await?)
+}
+
+/// Each entry has its own statement, so a batch that fails has written effects that must be rolled back.
+async fn insert_effects(tx: &mut Transaction<DatabaseConnection>, entries: Vec<Msg<i64>>) -> Result<()> {
+    for entry in &entries {
+        let values = format!("{}, {}, {}", entry.body, entries.len(), entry.message.reconsume_times);
+        tx.execute_unprepared(&format!("INSERT INTO effects (entry_id, batch_size, retries) VALUES ({values})"))
+            .await?;
+    }
     Ok(())
 }
 
-async fn produce(name_servers: &str, database: &DatabaseConnection, concurrency: usize) -> Result<()> {
+async fn connect_writer(name_servers: &str, database_url: &str) -> Result<(Producer, DatabaseConnection)> {
+    let database = Box::pin(Database::connect(database_url)).await?;
     let builder = TxnProducer::builder(name_servers).group("accounts").database(database.clone());
     let txn = Box::pin(builder.topics([TOPIC]).deadline(DEADLINE).build()).await?;
+    Ok((txn, database))
+}
+
+async fn produce(name_servers: &str, database_url: &str, concurrency: usize) -> Result<()> {
+    let (txn, database) = connect_writer(name_servers, database_url).await?;
     println!("{READY}");
-    join_all((0..concurrency).map(|_| write_bookings(&txn, database))).await;
+    join_all((0..concurrency).map(|_| write_bookings(&txn, &database))).await;
     pending().await
+}
+
+/// Writes the poisoned entry between two others of a hot account. Like every booking, this one may be rolled back.
+pub(super) async fn write_poisoned_booking(name_servers: &str, database_url: &str) -> Result<()> {
+    let (txn, database) = connect_writer(name_servers, database_url).await?;
+    let entries = Vec::from([random(), POISONED_ENTRY, random()].map(|id| NewEntry { id, account: 0 }));
+    let booking = Booking { id: random(), method: PublishMethod::Begin, entries };
+    let written = Box::pin(booking.write(&txn, &database)).await;
+    txn.shutdown().await;
+    written
 }
 
 async fn write_bookings(txn: &Producer, database: &DatabaseConnection) {

@@ -1,9 +1,12 @@
 //! The consumer of a run: the real inbox, whose effect is one red packet for each order that was paid.
 
+use std::cell::Cell;
+
 use mq_client::{Message, ReceivedMessage};
 use mq_protocol::record::StoredMessage;
 use txn_sdk::{Consumer, DeliveryResult, Inbox, Msg, Transaction};
 
+use super::audit::order_of;
 use super::broker::{QUEUE, TOPIC};
 use super::database::{Database, insert};
 use super::features::{PACKETS, PACKETS_GROUP};
@@ -13,6 +16,9 @@ use super::points::{FaultPoint, ProcessRole, WorkloadKind};
 use super::process::SimulatedProcess;
 use super::service::received;
 use super::simulator::{ProcessKilledError, ServiceInstance, Simulator, StepFaultDecision};
+
+/// A batch of three has a message before and after a poisoned one, and its inbox rows take two statements.
+const MAX_BATCH: u64 = 3;
 
 pub(crate) struct ConsumerInstance {
     pub(crate) process: SimulatedProcess,
@@ -38,10 +44,11 @@ impl Simulator {
         self.consumer = Some(ConsumerInstance { process, database, inbox, sender });
     }
 
-    /// Consumes the available messages one by one, until one has to be retried.
+    /// Consumes the available messages in batches, until one has to be retried.
     pub(crate) async fn consume(&mut self) {
-        while let Some(message) = self.next_message() {
-            if !matches!(self.deliver_and_acknowledge(&message).await, Ok(true)) {
+        loop {
+            let batch: Vec<_> = (0..MAX_BATCH).map_while(|index| self.unconsumed_message(index)).collect();
+            if batch.is_empty() || !matches!(self.deliver_and_acknowledge(&batch).await, Ok(true)) {
                 break;
             }
         }
@@ -49,18 +56,18 @@ impl Simulator {
     }
 
     pub(crate) fn is_drained(&self) -> bool {
-        self.next_message().is_none()
+        self.unconsumed_message(0).is_none()
     }
 
-    fn next_message(&self) -> Option<StoredMessage> {
+    fn unconsumed_message(&self, index: u64) -> Option<StoredMessage> {
         let store = &self.broker().store;
-        let entry = store.entry(TOPIC, QUEUE, self.facts.consumed).expect("the queue can be read")?;
+        let entry = store.entry(TOPIC, QUEUE, self.facts.consumed.plus(index)).expect("the queue can be read")?;
         let message = store.read(entry.log_offset).expect("the log can be read")?;
         (message.log_offset < store.durable()).then_some(message)
     }
 
-    /// Returns false if the message has to be delivered again.
-    async fn deliver_and_acknowledge(&mut self, message: &StoredMessage) -> Result<bool, ProcessKilledError> {
+    /// Returns false if the batch has to be delivered again.
+    async fn deliver_and_acknowledge(&mut self, batch: &[StoredMessage]) -> Result<bool, ProcessKilledError> {
         if self.consumer.is_none() {
             return Ok(false);
         }
@@ -68,8 +75,18 @@ impl Simulator {
         if directive == StepFaultDecision::Fail {
             return Ok(false);
         }
+        if self.plan.workload == WorkloadKind::Basic
+            && let [_, poisoned, last] = batch
+        {
+            // The batch is split, and its next delivery has both known and new messages. It has one order key.
+            Box::pin(self.deliver(batch, Some(poisoned))).await?;
+            let packets = self.packets.committed();
+            if packets.has_row(&order_of(last)) && !packets.has_row(&order_of(poisoned)) {
+                self.violation("C", &format!("{} had its effect before {}", order_of(last), order_of(poisoned)));
+            }
+        }
         for _ in 0..if directive == StepFaultDecision::Repeat { 2 } else { 1 } {
-            if !self.deliver(message).await? {
+            if !self.deliver(batch, None).await? {
                 return Ok(false);
             }
         }
@@ -79,58 +96,78 @@ impl Simulator {
         }
         self.leave(FaultPoint::BeforeAck)?;
         let directive = self.enter(FaultPoint::AckLost).await?;
-        if directive != StepFaultDecision::Fail && self.facts.consumed == message.queue_offset {
-            self.facts.consumed = message.queue_offset.plus(1);
+        if directive != StepFaultDecision::Fail && self.facts.consumed == batch[0].queue_offset {
+            self.facts.consumed = batch[0].queue_offset.plus(batch.len() as u64);
         }
         if directive == StepFaultDecision::Repeat {
-            Box::pin(self.deliver(message)).await?;
+            Box::pin(self.deliver(batch, None)).await?;
         }
         self.leave(FaultPoint::AckLost)?;
         Ok(directive != StepFaultDecision::Fail)
     }
 
-    /// Returns true if the consumer accepted the message.
-    async fn deliver(&mut self, message: &StoredMessage) -> Result<bool, ProcessKilledError> {
+    /// Returns true if the consumer accepted all messages. The handler fails at the `poisoned` one.
+    async fn deliver(
+        &mut self,
+        batch: &[StoredMessage],
+        poisoned: Option<&StoredMessage>,
+    ) -> Result<bool, ProcessKilledError> {
         let Some(ConsumerInstance { inbox, sender, .. }) = &self.consumer else { return Err(ProcessKilledError) };
         let (inbox, publishes) = (inbox.clone(), sender.is_some());
         self.facts.effects += 1;
-        self.facts.delivering = Some(message.clone());
+        self.facts.delivering = Some(batch.to_vec());
         let number = self.number_of(ProcessRole::Consumer);
-        let delivery = ReceivedMessage { message_id: unique_id(message).into(), ..received(message) };
-        let delivers = Box::pin(delivered_to(inbox, delivery, self.facts.effects, publishes));
+        let delivery =
+            |message: &StoredMessage| ReceivedMessage { message_id: unique_id(message).into(), ..received(message) };
+        let messages = batch.iter().map(delivery).collect();
+        let delivers = Box::pin(delivered_to(inbox, messages, poisoned.map(order_of), self.facts.effects, publishes));
         let delivered = self.drive_cancellable(ProcessRole::Consumer, delivers).await.ok_or(ProcessKilledError)?;
-        self.note(format!("{} is delivered: {delivered:?}", message.queue_offset));
+        self.note(format!("{} is delivered: {delivered:?}", batch[0].queue_offset));
         // The verdict for the handler's message is sent in the background.
         self.let_tasks_run().await;
         if self.number_of(ProcessRole::Consumer) != number {
             return Err(ProcessKilledError);
         }
         self.audit();
-        Ok(!matches!(delivered, DeliveryResult::RetryLater(_)) || is_active("AckBeforeEffect"))
+        let comes_again = delivered
+            .iter()
+            .any(|result| matches!(result, DeliveryResult::RetryLater(_) | DeliveryResult::Postponed(_)));
+        Ok(!comes_again || is_active("AckBeforeEffect"))
     }
 
-    /// The broker considers the consumer dead, and delivers its message to another one while it is still working.
+    /// The broker considers the consumer dead, and delivers its batch to another one while it is still working.
     pub(crate) async fn redeliver_elsewhere(&mut self) {
-        if let Some(message) = self.facts.delivering.clone() {
-            let _ = self.deliver(&message).await;
+        if let Some(batch) = self.facts.delivering.clone() {
+            let _ = self.deliver(&batch, None).await;
         }
     }
 }
 
 async fn delivered_to(
     inbox: Inbox<Database>,
-    message: ReceivedMessage,
+    messages: Vec<ReceivedMessage>,
+    poisoned: Option<String>,
     effect: u64,
     publishes: bool,
-) -> DeliveryResult {
+) -> Vec<DeliveryResult> {
     let consumer = Consumer::builder("nowhere").group("red-packet").inbox(inbox);
-    let packs =
-        async move |tx: &mut Transaction<Database>, order: Msg<String>| pack(tx, order.body, effect, publishes).await;
-    consumer.on(TOPIC, packs).deliver(message).await
+    let calls = Cell::new(0_u32);
+    let packs = async |tx: &mut Transaction<Database>, orders: Vec<Msg<String>>| {
+        for order in orders {
+            if poisoned.as_ref() == Some(&order.body) {
+                return Err("the message is poisoned".to_owned());
+            }
+            // Each call has its own row, so that the table's primary key cannot hide a second effect.
+            calls.set(calls.get() + 1);
+            pack(tx, order.body, &format!("{effect}-{}", calls.get()), publishes).await?;
+        }
+        Ok::<(), String>(())
+    };
+    consumer.on_batch(TOPIC, packs).in_order().deliver_batch(messages).await
 }
 
 /// Writes one packet. With `publishes`, it also publishes a message about it.
-async fn pack(tx: &mut Transaction<Database>, order: String, effect: u64, publishes: bool) -> Result<(), String> {
+async fn pack(tx: &mut Transaction<Database>, order: String, effect: &str, publishes: bool) -> Result<(), String> {
     insert(tx, &format!("{order}/{effect}")).await?;
     if publishes {
         tx.publish(Message::new(PACKETS, format!("{order:?}")).key(order)).map_err(|error| error.to_string())?;

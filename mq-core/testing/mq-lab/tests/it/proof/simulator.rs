@@ -119,8 +119,8 @@ pub(crate) struct InvariantObservations {
     pub(crate) consumed_saved: QueueOffset,
     /// The order that is being placed.
     pub(crate) order: String,
-    /// The message that is being delivered.
-    pub(crate) delivering: Option<StoredMessage>,
+    /// The batch that is being delivered.
+    pub(crate) delivering: Option<Vec<StoredMessage>>,
     /// The next END is lost on the way. That is part of the workload, and not a planned fault.
     pub(crate) loses_end: bool,
     /// The workload loses each commit verdict on the way, also in the response to a check.

@@ -1,5 +1,7 @@
 //! Tests every step that can be missing, with its likely cause and its remedy.
 
+use mq_protocol::throttle::{Pause, RateLimit};
+
 use super::*;
 
 #[test]
@@ -7,7 +9,7 @@ use super::*;
 fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
     type FactsChange = fn(&mut MessageKeyFacts);
     type ExpectedStep = (Stage, &'static str, &'static str);
-    let table: [(&str, FactsChange, Option<ExpectedStep>); 57] = [
+    let table: [(&str, FactsChange, Option<ExpectedStep>); 59] = [
         ("all there", |_| {}, None),
         ("rolled back", |facts| status(open(facts)).state = TxnState::RolledBack, None),
         (
@@ -232,6 +234,16 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             "no consumer, after one had it in flight",
             |facts| (unread(facts).consumers, unread(facts).delivered_offset) = (0, 5),
             Some((Stage::Delivery, "packets has no consumer online", "mq admin group clients packets")),
+        ),
+        (
+            "paused",
+            |facts| unread(facts).throttle.pause = Some(Pause::Indefinite),
+            Some((Stage::Delivery, "packets is paused", "mq admin group resume packets")),
+        ),
+        (
+            "limited",
+            |facts| unread(facts).throttle.rate = Some(RateLimit { per_second: 8, share: 4.0 }),
+            Some((Stage::Delivery, "packets is limited to 8 messages a second", "mq admin group rate packets")),
         ),
         (
             "a backlog",

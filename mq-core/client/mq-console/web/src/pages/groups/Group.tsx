@@ -2,13 +2,14 @@
 import { Loaded, Page, StatList, useText } from "@checkback/ui";
 import { Alert } from "antd";
 import { Link } from "wouter";
-import { type Api, api, useResponse } from "../../api/client";
+import { type Api, api, useResponse, useSession } from "../../api/client";
 import { address } from "../../ui/address";
 import { AlertCount, age, count, Name, text } from "../../ui/format";
 import { History } from "../../ui/History";
 import { TablePanel } from "../../ui/tables";
 import { DeleteGroup, PutGroup, Skip } from "./changes";
 import { Members } from "./Members";
+import { Rate } from "./Rate";
 import { Reset } from "./Reset";
 
 const retriesLast = (one: string, other: string) =>
@@ -16,6 +17,7 @@ const retriesLast = (one: string, other: string) =>
 
 export function Group({ group }: { group: string }) {
   const t = useText();
+  const session = useSession();
   const live = useResponse(["group", group], () => api.GET("/api/groups/{group}", { params: { path: { group } } }));
   const topics = new Set(live.data?.queues.rows.map(({ topic }) => topic));
   const buttons = live.data && (
@@ -31,6 +33,7 @@ export function Group({ group }: { group: string }) {
         {(details) => (
           <>
             <Summary of={details} />
+            {session?.checkback && <Rate group={group} />}
             <History of={{ group }} />
             <Queues of={details} />
             <Members of={details.members} />

@@ -155,6 +155,14 @@ function describe(item: Attention, now: number): AttentionText {
       ],
       toGroup,
     ],
+    throttled: [
+      ["Throttled", "限速或暂停"],
+      [
+        `Group ${group} has a rate limit or is paused. Its lag is ${n}, and its oldest message has waited ${waited}.`,
+        `${group} 已限速或暂停，堆积 ${n} 条，已等待 ${waited}。`,
+      ],
+      toGroup,
+    ],
     noConsumer: [
       ["No consumer", "无消费者"],
       [

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic::is_system_group;
 
 use super::{counter, gauge, gauge_family, group_labels, label};
@@ -25,7 +26,7 @@ struct Backlog {
 }
 
 /// Returns the backlogs. Reads a message or two from each queue with a backlog.
-pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 6] {
+pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 9] {
     let mut lag = gauge_family("rocketmq_consumer_lag_messages", "Messages that a group has not consumed");
     let mut latency = gauge_family(
         "rocketmq_consumer_lag_latency_milliseconds",
@@ -56,7 +57,34 @@ pub(super) fn backlogs(broker: &Broker) -> [MetricFamily; 6] {
             family.push(group_labels(group, topic), value);
         }
     }
-    [lag, latency, in_flight, queueing, ready, oldest_unconsumed(broker, &backlogs, now)]
+    let [rate, paused, drain] = throttles(broker, &backlogs, now);
+    [lag, latency, in_flight, queueing, ready, oldest_unconsumed(broker, &backlogs, now), rate, paused, drain]
+}
+
+/// Has rows only for groups that have a rate or are paused.
+fn throttles(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now: UnixMillis) -> [MetricFamily; 3] {
+    let mut rate = gauge_family("checkback_consumer_rate_limit", "Messages a second that a group may get in total");
+    let mut paused = gauge_family("checkback_consumer_paused", "1 while a group is paused");
+    let mut drain = gauge_family("checkback_consumer_drain_seconds", "Time for a group's backlog at its rate");
+    for group in &user_groups(broker) {
+        let Some(config) = broker.metadata.groups.get(group) else { continue };
+        let throttle = GroupThrottle::from_group(&config, now);
+        let labels = || vec![label("consumer_group", group)];
+        if throttle.is_active() {
+            paused.push(labels(), u64::from(throttle.pause.is_some()));
+        }
+        let Some(limit) = throttle.rate else { continue };
+        rate.push(labels(), u64::from(limit.per_second));
+        let topics = match broker.metadata.lite_group(group) {
+            Some(lite) => vec![lite.parent],
+            None => unread::still_subscribed(&broker.peers.clients, group, broker.topics_of(group)).collect(),
+        };
+        let in_topics = topics.iter().filter_map(|topic| backlogs.get(&format!("{topic}@{group}")));
+        if let Some(time) = throttle.drain_time(in_topics.map(|backlog| backlog.unconsumed).sum(), now) {
+            drain.push(labels(), time.as_secs());
+        }
+    }
+    [rate, paused, drain]
 }
 
 /// Has one row for each group, so that an alert needs no row for each topic.

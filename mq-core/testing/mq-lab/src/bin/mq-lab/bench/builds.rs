@@ -12,8 +12,6 @@ use super::scenarios::{Operation, Protocol, timed};
 use super::servers::{BenchmarkServer as _, CheckbackServer};
 
 const WARMUP_SECONDS: f64 = 0.5;
-/// A change may cost this much. A smaller difference is hard to tell from noise.
-const GOAL: Goal = Goal::RatioAtMost(1.05);
 
 #[derive(Args)]
 pub(crate) struct CompareBuildsOptions {
@@ -55,6 +53,15 @@ fn operations(protocol: Protocol) -> [Operation; 3] {
     }
 }
 
+/// Returns how much a change may cost.
+fn goal(operation: Operation) -> Goal {
+    Goal::RatioAtMost(match operation {
+        Operation::Pull => 1.02,
+        Operation::Transaction => 1.03,
+        _ => 1.05,
+    })
+}
+
 fn compare_protocol(options: &CompareBuildsOptions, protocol: Protocol) -> Result<Vec<Measurement>> {
     let builds = [("this build", None), ("the other build", Some(options.other.as_path()))];
     let mut samples = [SamplesByMetric::default(), SamplesByMetric::default()];
@@ -64,8 +71,12 @@ fn compare_protocol(options: &CompareBuildsOptions, protocol: Protocol) -> Resul
         measure(options, protocol, program, &mut samples[build]).context(name)?;
     }
     let [this, other] = &samples;
-    let names = operations(protocol).map(|operation| operation.label(protocol));
-    Ok(names.iter().flat_map(|name| summarise(name, this.values(name), other.values(name))).collect())
+    let mut results = Vec::new();
+    for operation in operations(protocol) {
+        let name = operation.label(protocol);
+        results.extend(summarise(&name, goal(operation), this.values(&name), other.values(&name)));
+    }
+    Ok(results)
 }
 
 fn measure(
@@ -85,10 +96,10 @@ fn measure(
     broker.stop()
 }
 
-fn summarise(operation: &str, this: &[f64], other: &[f64]) -> [Measurement; 3] {
+fn summarise(operation: &str, goal: Goal, this: &[f64], other: &[f64]) -> [Measurement; 3] {
     let [low, high] = median_interval(ratios(this, other)).unwrap_or([f64::NAN; 2]);
     [
-        Measurement::paired(format!("µs of CPU per {operation}, beside the other build"), this, other).with_goal(GOAL),
+        Measurement::paired(format!("µs of CPU per {operation}, beside the other build"), this, other).with_goal(goal),
         Measurement::new("lower end of the ratio's 95 % interval", low),
         Measurement::new("upper end of the ratio's 95 % interval", high),
     ]

@@ -3,7 +3,10 @@
 mod apache;
 mod builds;
 mod cluster;
+mod cold;
+mod inbox;
 mod languages;
+mod rate;
 mod scenarios;
 mod servers;
 mod txn;
@@ -23,6 +26,8 @@ enum BenchSubcommand {
     Apache(apache::CompareApacheOptions),
     /// Measures the CPU time of sends, reads and transactions on both protocols, in turn with another build of `mq`.
     Builds(builds::CompareBuildsOptions),
+    /// Measures reads of a backlog that has left the page cache, and live transactions beside them.
+    Cold(cold::ColdBenchOptions),
     /// Measures a service's transactions end to end: the SDK beside no message, outbox tables and the Java client.
     // The ARGS of `make bench-order` may repeat its options.
     #[command(args_override_self = true)]
@@ -30,8 +35,18 @@ enum BenchSubcommand {
     /// Runs the service that `txn` measures.
     #[command(hide = true)]
     TxnService(txn::service::TxnServiceBenchOptions),
+    /// Measures how fast the SDK's consumer drains a backlog into each database, and how soon a commit has its effect.
+    Inbox(inbox::InboxBenchOptions),
+    /// Runs the consumer that `inbox` measures.
+    #[command(hide = true)]
+    InboxService(inbox::service::InboxServiceBenchOptions),
     /// Measures a Spring service with our starter, checker and broker beside the official producer on Apache's, with its goals.
     Languages(languages::LanguagesBenchOptions),
+    /// Measures how closely five consumers keep the rate of their group while one is killed, with its goals.
+    Rate(rate::RateBenchOptions),
+    /// Runs a consumer that `rate` measures.
+    #[command(hide = true)]
+    RateConsumer { name_server: String },
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
 }
@@ -40,9 +55,14 @@ pub(crate) fn run(options: BenchOptions) -> Result<()> {
     match options.scenario {
         BenchSubcommand::Apache(options) => apache::compare(&options),
         BenchSubcommand::Builds(options) => builds::compare(&options),
+        BenchSubcommand::Cold(options) => cold::compare(&options),
         BenchSubcommand::Txn(options) => txn::compare(&options),
         BenchSubcommand::TxnService(options) => txn::service::run(&options),
+        BenchSubcommand::Inbox(options) => inbox::compare(&options),
+        BenchSubcommand::InboxService(options) => inbox::service::run(&options),
         BenchSubcommand::Languages(options) => languages::compare(&options),
+        BenchSubcommand::Rate(options) => rate::measure(&options),
+        BenchSubcommand::RateConsumer { name_server } => rate::consume(&name_server),
         BenchSubcommand::Cluster(options) => cluster::compare(&options),
     }
 }

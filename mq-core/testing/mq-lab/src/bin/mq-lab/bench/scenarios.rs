@@ -15,7 +15,7 @@ use super::servers::BenchmarkServer;
 
 pub(crate) const LOAD: LoadOptions = LoadOptions { connections: 4, in_flight: 64, size: 256 };
 /// The messages of one pull or pop.
-const READ_BATCH: i32 = 32;
+pub(crate) const READ_BATCH: i32 = 32;
 
 /// What the benchmarks compare between two brokers.
 #[derive(Clone, Copy, PartialEq, Eq)]

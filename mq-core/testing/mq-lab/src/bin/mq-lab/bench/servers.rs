@@ -1,7 +1,7 @@
 //! The brokers that are measured: each is a process with a directory of its own, started and stopped as its user would.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use mq_bench::options::TargetOptions;
@@ -96,8 +96,13 @@ pub(crate) struct CheckbackServer {
 
 impl CheckbackServer {
     pub(crate) fn new(parent: &Path, flush: &str) -> Result<Self> {
+        Self::from_settings(parent, &format!("flushDiskType={flush}\n"))
+    }
+
+    /// `settings` has the lines of its broker.conf.
+    pub(crate) fn from_settings(parent: &Path, settings: &str) -> Result<Self> {
         let directory = directory(parent)?;
-        let process = MqProcess::new(directory.path(), &format!("flushDiskType={flush}\n"))?;
+        let process = MqProcess::new(directory.path(), settings)?;
         Ok(Self { process, _directory: directory })
     }
 
@@ -105,6 +110,10 @@ impl CheckbackServer {
     pub(crate) fn with_program(mut self, program: Option<&Path>) -> Self {
         self.process.program = program.map(Into::into);
         self
+    }
+
+    pub(crate) fn store(&self) -> PathBuf {
+        self.process.store()
     }
 
     pub(crate) fn name_server(&self) -> SocketAddr {

@@ -53,12 +53,12 @@ const PREDECESSORS: &str = "txn/txn-coordinator/src/predecessors.rs";
 const REPLAY: &str = "txn/txn-coordinator/src/replay.rs";
 const TICK: &str = "txn/txn-coordinator/src/tick.rs";
 const CALLER: &str = "txn/txn-sdk/src/producer/caller_transaction.rs";
-const CONSUMER: &str = "txn/txn-sdk/src/consumer/mod.rs";
+const CONSUMER: &str = "txn/txn-sdk/src/consumer/delivery.rs";
 const DATABASE: &str = "txn/txn-sdk/src/database/mod.rs";
 const DECISION: &str = "txn/txn-sdk/src/decision.rs";
 const HALF: &str = "txn/txn-sdk/src/producer/half.rs";
 const CLEANUP: &str = "txn/txn-sdk/src/cleanup.rs";
-const INBOX: &str = "txn/txn-sdk/src/consumer/inbox.rs";
+const INBOX: &str = "txn/txn-sdk/src/consumer/admission.rs";
 const MARKER: &str = "txn/txn-sdk/src/marker.rs";
 const ORDER: &str = "txn/txn-sdk/src/producer/order.rs";
 const PUBLICATION: &str = "txn/txn-sdk/src/producer/publication.rs";
@@ -269,9 +269,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant("InboxRowOutside", &[edit(
         CONSUMER,
         "reach(\"inbox-after-row\");",
-        "if MUTANT {
-            let _ = D::commit(tx).await;
-            tx = self.inbox.database().begin().await?;
+        "let mut work = work;
+        if MUTANT {
+            let _ = work.commit(&[]).await;
+            work = self.inbox.begin().await.map_err(InboxError::Database)?;
         }
         CODE",
     )]).near(FaultPoint::EffectWritten),
@@ -280,6 +281,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "if is_written && !identity.has_earlier() {",
         "if MUTANT || is_written && !identity.has_earlier() {",
     )]).near(FaultPoint::Received),
+    mutant("PartlyKnownBatchIsNew", &[edit(INBOX, "inserted == entries.len()", "(CODE || MUTANT && inserted != 0)")]),
+    mutant("PartialInsertKept", &[edit(INBOX, "if inserted > 0", "CODE && !MUTANT")]),
+    mutant("FailedKeyContinues", &[edit(CONSUMER, "if self.options.is_ordered", "CODE && !MUTANT")]),
+    mutant("SecondHalfFirst", &[edit(
+        CONSUMER,
+        "parts.push_front(second_half);",
+        "if MUTANT { parts.push_front(std::mem::replace(&mut part, second_half)); } else { CODE }",
+    )]),
     mutant("HandlerPublishesBeforeCommit", &[edit(
         TRANSACTION,
         COMMIT,

@@ -14,10 +14,12 @@ pub(super) struct TxnCase {
     pub(super) mode: PublishMode,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[value(rename_all = "lower")]
 pub(crate) enum DatabaseEngine {
     Postgres,
     MariaDb,
+    MySql,
     Sqlite,
 }
 
@@ -58,10 +60,11 @@ pub(super) enum PublishMode {
 }
 
 impl DatabaseEngine {
-    pub(super) fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Postgres => "PostgreSQL",
             Self::MariaDb => "MariaDB",
+            Self::MySql => "MySQL",
             Self::Sqlite => "SQLite",
         }
     }

@@ -1,4 +1,4 @@
-//! The tables and statements of the measured service, on PostgreSQL, MariaDB and SQLite.
+//! The tables and statements of the measured service, on PostgreSQL, MariaDB, MySQL and SQLite.
 //! The pools keep the defaults of sqlx, as those of most services do.
 
 use std::ops::DerefMut;
@@ -10,7 +10,7 @@ use sqlx::mysql::MySqlConnectOptions;
 use sqlx::pool::PoolOptions;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteSynchronous};
-use sqlx::{AssertSqlSafe, Executor, MySql, Pool, Postgres, Row, Sqlite};
+use sqlx::{AssertSqlSafe, Executor, MySql, Pool, Postgres, QueryBuilder, Row, Sqlite};
 use txn_sdk::{Database, Message, TxnError, TxnProducer};
 
 /// How many rows the relay takes at once.
@@ -18,6 +18,7 @@ pub(super) const RELAY_ROWS: usize = 500;
 
 const TABLES: &str = "CREATE TABLE IF NOT EXISTS orders (id BIGINT PRIMARY KEY, amount BIGINT NOT NULL);
                       CREATE TABLE IF NOT EXISTS accounts (id BIGINT PRIMARY KEY, version BIGINT NOT NULL);
+                      CREATE TABLE IF NOT EXISTS effects (id BIGINT PRIMARY KEY);
                       CREATE TABLE IF NOT EXISTS outbox (id BIGINT PRIMARY KEY, body TEXT NOT NULL)";
 const RAISE_VERSION: &str =
     "INSERT INTO accounts VALUES ($1, 1) ON CONFLICT (id) DO UPDATE SET version = accounts.version + 1";
@@ -25,7 +26,7 @@ const RAISE_VERSION: &str =
 type SqlFuture<'c, T = ()> = BoxFuture<'c, sqlx::Result<T>>;
 
 /// The statements of the service. Every way to publish runs the same ones.
-pub(super) trait OrderDatabase: Database {
+pub(crate) trait OrderDatabase: Database {
     /// A transaction of sqlx.
     type OwnTransaction: DerefMut<Target = <Self as Database>::Connection> + Send;
 
@@ -35,6 +36,8 @@ pub(super) trait OrderDatabase: Database {
     fn run_statement<'c>(tx: &'c mut Self::Connection, sql: &'static str) -> SqlFuture<'c>;
     fn insert_order(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
     fn insert_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
+    /// Inserts a consumer's row for each order, with one statement.
+    fn insert_effects(tx: &mut Self::Connection, orders: Vec<i64>) -> SqlFuture<'_>;
     /// Raises the version of an account, which it creates if necessary. It needs PostgreSQL.
     fn raise_version(tx: &mut Self::Connection, account: u64) -> SqlFuture<'_>;
     /// Returns the oldest rows of the outbox.
@@ -84,6 +87,14 @@ macro_rules! order_database {
                     let insert = sqlx::query(concat!("INSERT INTO outbox (id, body) VALUES ", $values));
                     insert.bind(order as i64).bind(order.to_string()).execute(tx).await.map(drop)
                 })
+            }
+
+            fn insert_effects(tx: &mut Self::Connection, orders: Vec<i64>) -> SqlFuture<'_> {
+                let mut insert = QueryBuilder::<$driver>::new("INSERT INTO effects (id) ");
+                insert.push_values(orders, |mut row, order| {
+                    row.push_bind(order);
+                });
+                Box::pin(async move { insert.build().execute(tx).await.map(drop) })
             }
 
             fn raise_version(tx: &mut Self::Connection, account: u64) -> SqlFuture<'_> {

@@ -1,4 +1,4 @@
-//! The servers of `txn` and `languages`: a database and a broker that both sync to disk.
+//! The servers of `txn`, `inbox` and `languages`: a database and a broker that both sync to disk.
 //! A message counts as published when the broker's consumer has received it.
 
 use std::collections::HashMap;
@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, Producer, PushConsumer, ReceivedMessage};
 use mq_testkit::cluster::TestNameServer;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use parking_lot::Mutex;
-use sqlx::{Connection, MySqlConnection, PgConnection};
+use sqlx::{AssertSqlSafe, Connection, MySqlConnection, PgConnection};
 
 use super::TOPIC;
 use super::case::DatabaseEngine;
@@ -24,6 +24,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PROBE_ORDER: u64 = 0;
 
 pub(crate) struct DeployedDatabase {
+    pub(crate) engine: DatabaseEngine,
     pub(crate) url: String,
     _server: Option<DatabaseServer>,
 }
@@ -33,19 +34,39 @@ impl DeployedDatabase {
     pub(crate) async fn start(engine: DatabaseEngine, directory: &Path) -> Result<Self> {
         match engine {
             DatabaseEngine::Sqlite => {
-                Ok(Self { url: format!("sqlite://{}", directory.join("shop.db").display()), _server: None })
+                Ok(Self { engine, url: format!("sqlite://{}", directory.join("shop.db").display()), _server: None })
             }
             DatabaseEngine::Postgres => {
-                let server = DatabaseServer::start_with_tcp(DatabaseKind::Postgres, &[("ssl", "off")])?;
+                // `inbox` reads its latency from the times of commits.
+                let settings = [("ssl", "off"), ("track_commit_timestamp", "on")];
+                let server = DatabaseServer::start_with_tcp(DatabaseKind::Postgres, &settings)?;
                 let mut admin = PgConnection::connect(&server.url(None)).await?;
                 sqlx::raw_sql("ALTER ROLE root PASSWORD 'bench'").execute(&mut admin).await?;
-                Ok(Self { url: server.tcp_url("root:bench", "postgres"), _server: Some(server) })
+                Ok(Self { engine, url: server.tcp_url("root:bench", "postgres"), _server: Some(server) })
             }
-            DatabaseEngine::MariaDb => {
-                let server = DatabaseServer::start_with_tcp(DatabaseKind::MariaDb, &[])?;
+            DatabaseEngine::MariaDb | DatabaseEngine::MySql => {
+                let kind = if engine == DatabaseEngine::MySql { DatabaseKind::MySql } else { DatabaseKind::MariaDb };
+                let server = DatabaseServer::start_with_tcp(kind, &[])?;
                 let mut admin = MySqlConnection::connect(&server.url(None)).await?;
                 sqlx::raw_sql("CREATE DATABASE shop").execute(&mut admin).await?;
-                Ok(Self { url: server.tcp_url("root", "shop") + "?ssl-mode=disabled", _server: Some(server) })
+                Ok(Self { engine, url: server.tcp_url("root", "shop") + "?ssl-mode=disabled", _server: Some(server) })
+            }
+        }
+    }
+
+    /// Creates an empty database beside this one, and returns its URL.
+    pub(crate) async fn create_empty(&self, name: &str) -> Result<String> {
+        let (location, _) = self.url.rsplit_once('/').context("the URL names no database")?;
+        let create = sqlx::raw_sql(AssertSqlSafe(format!("CREATE DATABASE {name}")));
+        match self.engine {
+            DatabaseEngine::Sqlite => Ok(format!("{location}/{name}.db")),
+            DatabaseEngine::Postgres => {
+                create.execute(&mut PgConnection::connect(&self.url).await?).await?;
+                Ok(format!("{location}/{name}"))
+            }
+            DatabaseEngine::MariaDb | DatabaseEngine::MySql => {
+                create.execute(&mut MySqlConnection::connect(&self.url).await?).await?;
+                Ok(format!("{location}/{name}?ssl-mode=disabled"))
             }
         }
     }

@@ -130,7 +130,7 @@ impl TxnBenchDeployment {
     }
 }
 
-fn argument_value(value: &impl ValueEnum) -> String {
+pub(crate) fn argument_value(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("no variant is skipped").get_name().to_owned()
 }
 

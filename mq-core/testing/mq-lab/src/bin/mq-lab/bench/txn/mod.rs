@@ -1,10 +1,11 @@
 //! `txn`: a service's transactions with their messages, end to end. Each row of a table compares two ways to publish on
 //! the same database, and only the cases that the rows need are run.
 
+pub(super) mod backlog;
 pub(super) mod case;
-mod database;
+pub(super) mod database;
 pub(super) mod deployment;
-mod measurement;
+pub(super) mod measurement;
 mod ordered_consumer;
 pub(super) mod pacer;
 pub(crate) mod service;

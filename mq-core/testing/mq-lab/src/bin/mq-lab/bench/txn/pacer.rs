@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, sleep_until};
 
 /// Hands out order ids to the workers.
-pub(super) struct OrderPacer {
+pub(crate) struct OrderPacer {
     next: AtomicU64,
     first_id: u64,
     /// Orders a second. With 0 every order is due at once.
@@ -17,12 +17,12 @@ pub(super) struct OrderPacer {
 }
 
 impl OrderPacer {
-    pub(super) fn new(first_id: u64, rate: u64, began: Instant, end: Instant) -> Self {
+    pub(crate) fn new(first_id: u64, rate: u64, began: Instant, end: Instant) -> Self {
         Self { next: AtomicU64::new(0), first_id, rate, began, end }
     }
 
     /// Returns the next order once it is due, and `None` when the time is over.
-    pub(super) async fn next_order(&self) -> Option<u64> {
+    pub(crate) async fn next_order(&self) -> Option<u64> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         if let Some(nanos) = (number * 1_000_000_000).checked_div(self.rate) {
             sleep_until((self.began + Duration::from_nanos(nanos)).min(self.end)).await;

@@ -1,5 +1,6 @@
 package io.checkback.spring;
 
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.springframework.dao.DuplicateKeyException;
 import org.springframework.jdbc.BadSqlGrammarException;
@@ -36,6 +37,7 @@ public class Inbox {
      * may have been deleted.
      *
      * @return false if the message was a duplicate and the handler did not run
+     * @throws DatabaseUnavailableException if the caller should wait and call this method again
      */
     public boolean handle(String group, MessageExt message, Runnable handler) {
         return handle(InboxRow.of(group, message), handler);
@@ -53,16 +55,31 @@ public class Inbox {
         if (TransactionSynchronizationManager.isActualTransactionActive()) {
             throw new CheckbackException("the inbox commits its own transaction: call handle outside of one");
         }
-        boolean isNew = Boolean.TRUE.equals(transaction.execute(status -> {
-            boolean isInserted = insert(row);
-            if (isInserted) {
-                requireRemembered(row);
-                handler.run();
-                // After a deadlock that the handler caught, MySQL would commit the later statements without the row.
-                requireRow(row, "its transaction was rolled back; the handler must not swallow SQL errors");
+        var isNew = new AtomicBoolean();
+        boolean isCommitted = false;
+        try {
+            transaction.executeWithoutResult(status -> {
+                isNew.set(insert(row));
+                if (isNew.get()) {
+                    requireRemembered(row);
+                    handler.run();
+                    // After a deadlock that the handler caught, MySQL would commit the later statements without the row.
+                    requireRow(row, "its transaction was rolled back; the handler must not swallow SQL errors");
+                }
+            });
+            isCommitted = true;
+            readBack(row, isNew.get());
+        } catch (RuntimeException failure) {
+            // Only the handler and its commit can fail because of the message.
+            if ((isNew.get() && !isCommitted) || failure instanceof CheckbackException) {
+                throw failure;
             }
-            return isInserted;
-        }));
+            throw new DatabaseUnavailableException("the database is unavailable", failure);
+        }
+        return isNew.get();
+    }
+
+    private void readBack(InboxRow row, boolean isNew) {
         // A commit can report success although the database rolled back, so only the row proves the effect.
         var cause = isNew ? "its transaction did not commit" : "the database is not durable; set fsync = on";
         if (requireRow(row, cause) < row.bornMs()) {
@@ -72,7 +89,6 @@ public class Inbox {
                 requireRow(row, "its row has just been deleted");
             });
         }
-        return isNew;
     }
 
     PlatformTransactionManager transactionManager() {
@@ -109,7 +125,7 @@ public class Inbox {
         } catch (DuplicateKeyException taken) {
             return false;
         } catch (BadSqlGrammarException cause) {
-            throw new CheckbackException("checkback_inbox is missing or not writable: start `txn-checker"
+            throw new DatabaseUnavailableException("checkback_inbox is missing or not writable: start `txn-checker"
                     + " --consumer-groups " + row.group() + "` on this database", cause);
         }
     }

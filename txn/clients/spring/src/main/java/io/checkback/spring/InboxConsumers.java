@@ -9,11 +9,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import org.apache.commons.logging.Log;
-import org.apache.commons.logging.LogFactory;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
-import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
@@ -30,8 +26,6 @@ import org.springframework.util.ReflectionUtils;
 
 /** Finds the methods with {@link InboxListener}, and runs one push consumer for each of their groups. */
 final class InboxConsumers implements SmartLifecycle {
-    private static final Log LOG = LogFactory.getLog(InboxConsumers.class);
-
     private final ConfigurableListableBeanFactory beans;
     private final RocketMqClients clients;
     private final Inbox inbox;
@@ -98,31 +92,22 @@ final class InboxConsumers implements SmartLifecycle {
     }
 
     private void startConsumer(String group, Map<String, Subscription> topics) throws MQClientException {
-        var consumer = clients.consumer(group);
+        var consumer = clients.consumer(group, message -> deliver(group, topics.get(message.getTopic()), message));
         consumers.add(consumer);
         for (var topic : topics.entrySet()) {
             consumer.subscribe(topic.getKey(), topic.getValue().tags());
         }
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) ->
-                messages.stream().allMatch(message -> deliver(group, topics.get(message.getTopic()), message))
-                        ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS
-                        : ConsumeConcurrentlyStatus.RECONSUME_LATER);
         consumer.start();
     }
 
-    /** Returns true if the message may be acknowledged. */
-    private boolean deliver(String group, Subscription subscription, MessageExt message) {
+    private void deliver(String group, Subscription subscription, MessageExt message) {
+        Assert.state(subscription != null, "the group has no @InboxListener for this topic");
         try {
-            Assert.state(subscription != null, "the group has no @InboxListener for this topic");
             var argument = decode(message, subscription.method());
             inbox.handle(group, message,
                     () -> ReflectionUtils.invokeMethod(subscription.method(), subscription.bean(), argument));
-            return true;
-        } catch (IOException | RuntimeException failure) {
-            // The official client would log this only to its own file.
-            LOG.warn("group " + group + " failed to handle message " + message.getMsgId() + " of " + message.getTopic(),
-                    failure);
-            return false;
+        } catch (IOException cause) {
+            throw new CheckbackException("cannot read the body as the parameter of " + subscription.method(), cause);
         }
     }
 

@@ -3,13 +3,14 @@ package io.checkback.spring;
 import static org.springframework.util.StringUtils.hasText;
 
 import java.io.File;
+import java.util.function.Consumer;
 import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
-import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
+import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.remoting.netty.TlsSystemConfig;
 import org.springframework.util.Assert;
@@ -39,9 +40,13 @@ public class RocketMqClients {
         return producer;
     }
 
-    /** Returns a push consumer. A new group starts at the first offset. */
-    public DefaultMQPushConsumer consumer(String group) {
-        var consumer = configure(new DefaultMQPushConsumer(group, credentials(), new AllocateMessageQueueAveragely()));
+    /**
+     * Returns a push consumer that acknowledges a message when the listener returns. It waits while the listener throws
+     * {@link DatabaseUnavailableException}. After any other exception it tries once more, and then the broker retries
+     * the message. A new group starts at the first offset.
+     */
+    public DefaultMQPushConsumer consumer(String group, Consumer<MessageExt> listener) {
+        var consumer = configure(new InboxPushConsumer(group, credentials(), listener));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setAwaitTerminationMillisWhenShutdown(SHUTDOWN_TIMEOUT_MS);
         return consumer;

@@ -9,8 +9,7 @@ import io.checkback.spring.Inbox;
 import io.checkback.spring.RocketMqClients;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
-import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
@@ -23,6 +22,8 @@ import org.springframework.transaction.PlatformTransactionManager;
 /** Reads the harness's commands from stdin, runs each in a thread, and prints its outcome. The profile is the variant. */
 @SpringBootApplication(proxyBeanMethods = false)
 public class Driver {
+    private static volatile DefaultMQPushConsumer consumer;
+
     public static void main(String[] arguments) throws Exception {
         var context = SpringApplication.run(Driver.class, arguments);
         System.out.println("ready");
@@ -55,6 +56,8 @@ public class Driver {
         try {
             if (run.name().equals("consume")) {
                 consume(context, run.key());
+            } else if (run.name().equals("close-consumer")) {
+                consumer.shutdown();
             } else {
                 context.getBean(Cases.class).run(run.name(), run.key());
             }
@@ -67,21 +70,14 @@ public class Driver {
     private static void consume(ApplicationContext context, String group) throws MQClientException {
         var inbox = context.getBean(Inbox.class);
         var jdbc = context.getBean(JdbcTemplate.class);
-        var consumer = context.getBean(RocketMqClients.class).consumer(group);
-        consumer.subscribe(context.getEnvironment().getRequiredProperty("driver.topic"), "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, delivery) -> {
-            for (var message : messages) {
-                var body = new String(message.getBody(), UTF_8);
-                try {
-                    boolean isNew = inbox.handle(group, message, () -> jdbc.update("INSERT INTO effects VALUES (?)", body));
-                    System.out.println(body + (isNew ? " handled" : " duplicate"));
-                } catch (RuntimeException failure) {
-                    failure.printStackTrace();
-                    return ConsumeConcurrentlyStatus.RECONSUME_LATER;
-                }
-            }
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+        consumer = context.getBean(RocketMqClients.class).consumer(group, message -> {
+            var body = new String(message.getBody(), UTF_8);
+            boolean isNew = inbox.handle(group, message, () -> jdbc.update("INSERT INTO effects VALUES (?)", body));
+            System.out.println(body + (isNew ? " handled" : " duplicate"));
         });
+        // This client ignores the group's limit. Without retries, a used attempt shows as a dead letter.
+        consumer.setMaxReconsumeTimes(0);
+        consumer.subscribe(context.getEnvironment().getRequiredProperty("driver.topic"), "*");
         consumer.start();
     }
 }

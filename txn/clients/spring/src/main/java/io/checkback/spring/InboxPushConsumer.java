@@ -1,0 +1,97 @@
+package io.checkback.spring;
+
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
+import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
+import org.apache.rocketmq.common.message.MessageAccessor;
+import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.common.message.MessageQueue;
+import org.apache.rocketmq.remoting.RPCHook;
+
+/** A push consumer whose listener calls an {@link Inbox}. It waits while the database is unavailable. */
+final class InboxPushConsumer extends DefaultMQPushConsumer {
+    private static final Log LOG = LogFactory.getLog(InboxPushConsumer.class);
+    /** The pause between two tries while the database is unavailable. */
+    private static final long OUTAGE_BACKOFF_MS = 1_000;
+
+    private final Consumer<MessageExt> listener;
+    private final CountDownLatch stopping = new CountDownLatch(1);
+
+    InboxPushConsumer(String group, RPCHook credentials, Consumer<MessageExt> listener) {
+        super(group, credentials, new AllocateMessageQueueAveragely());
+        this.listener = listener;
+        registerMessageListener((MessageListenerConcurrently) (messages, context) ->
+                messages.stream().allMatch(message -> deliver(message, context.getMessageQueue()))
+                        ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS
+                        : ConsumeConcurrentlyStatus.RECONSUME_LATER);
+    }
+
+    @Override
+    public void shutdown() {
+        stopping.countDown();
+        super.shutdown();
+    }
+
+    /** Returns true if the message may be acknowledged. The official client would log failures only to its own file. */
+    private boolean deliver(MessageExt message, MessageQueue queue) {
+        try {
+            return handleWhenAvailable(message, queue);
+        } catch (RuntimeException failure) {
+            LOG.warn(describe(message) + " failed and is tried again at once: " + failure);
+        }
+        // The connection may have died in the handler or the commit. Only another try tells that from a bad message.
+        try {
+            return handleWhenAvailable(message, queue);
+        } catch (RuntimeException failure) {
+            LOG.warn(describe(message) + " failed", failure);
+            return false;
+        }
+    }
+
+    /** Returns false if the consumer shuts down during an outage. */
+    private boolean handleWhenAvailable(MessageExt message, MessageQueue queue) {
+        for (boolean isFirst = true; ; isFirst = false) {
+            try {
+                listener.accept(message);
+                return true;
+            } catch (DatabaseUnavailableException outage) {
+                if (isFirst) {
+                    LOG.warn(describe(message) + " waits for the database", outage);
+                }
+            }
+            // The client sends a message back as failed once this time is older than its consumeTimeout.
+            MessageAccessor.setConsumeStartTimeStamp(message, String.valueOf(System.currentTimeMillis()));
+            if (stopsDuringBackoff()) {
+                drop(queue);
+                return false;
+            }
+        }
+    }
+
+    private boolean stopsDuringBackoff() {
+        try {
+            return stopping.await(OUTAGE_BACKOFF_MS, TimeUnit.MILLISECONDS);
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+            return true;
+        }
+    }
+
+    /** The client ignores the results of a dropped queue, so its next consumer gets the messages without a retry. */
+    private void drop(MessageQueue queue) {
+        var prefetched = defaultMQPushConsumerImpl.getRebalanceImpl().getProcessQueueTable().get(queue);
+        if (prefetched != null) {
+            prefetched.setDropped(true);
+        }
+    }
+
+    private String describe(MessageExt message) {
+        return "message " + message.getMsgId() + " of " + message.getTopic() + " in group " + getConsumerGroup();
+    }
+}
