@@ -167,7 +167,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	$(clippy)
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := lint test $(addprefix test-,lints clients grpc-clients languages apache tier monitoring images packages pages console databases shop soaks ledger proof mutants) \
+PARTS := lint test $(addprefix test-,lints clients grpc-clients names languages apache tier monitoring images packages pages console databases shop soaks ledger scaling proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -205,7 +205,11 @@ test-clients: servers clients test-build ## All scenarios of all official client
 
 .PHONY: test-grpc-clients
 test-grpc-clients: grpc-clients target/java-clients/java-clients.jar hosts test-build ## All scenarios of the official gRPC clients, and transactions through failovers; needs root
-	$(call run_part,$(call filterset,$(grpc_clients_tests)),,$(with_faults))
+	$(call run_part,$(call filterset,$(grpc_clients_tests)) and not $(call filterset,$(names_tests)),,$(with_faults))
+
+.PHONY: test-names
+test-names: servers grpc-clients test-build ## Several broker names: an operator's commands, and the official gRPC clients, also behind nginx
+	$(call run_part,$(call filterset,$(names_tests)),,$(with_faults))
 
 include txn/clients/clients.mk
 
@@ -248,6 +252,10 @@ test-soaks: servers test-build ## Short soaks of the shop and of a replica group
 test-ledger: postgres mysql target/java-clients/java-clients.jar test-build ## A ledger's rows against its consumers' effects: 100,000 transactions, 100 kills, 10 failovers
 	$(call run_part,$(call filterset,$(ledger_tests)),,$(with_faults))
 
+.PHONY: test-scaling
+test-scaling: servers seaweedfs target/java-clients/java-clients.jar test-build ## The ledger and the shop's soak with users, TLS and the tier, while groups are added and removed; needs micromamba
+	$(call run_part,$(call filterset,$(scaling_tests)),,$(with_faults))
+
 # The simulations never wait, so more threads than cores would only starve the tests with real processes.
 .PHONY: test-proof
 test-proof: postgres test-build ## Every crash point and every pair of them, power cuts and damaged files in full
@@ -286,12 +294,12 @@ demo_targets := --package mq-server --package order-service --package flash-sale
 demo_build := cargo build --profile demo $(demo_targets)
 
 .PHONY: demo
-demo: ## Starts a shop and prints the address of its pages; CHECK=1 tries all its workflows and stops; NODES=3 gives it three replicas
+demo: ## Starts a shop and prints the address of its pages; CHECK=1 tries all its workflows and stops; NODES=3 gives it three replicas, or BROKERS=2 two broker names
 	@$(require) $(toolchain) redis-server nginx
 	@$(require) npm || true
 	@$(MAKE) pages-if-possible
 	$(demo_build)
-	target/demo/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(ARGS)
+	target/demo/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(if $(BROKERS),--brokers $(BROKERS)) $(ARGS)
 
 include docker/dist.mk
 
@@ -382,6 +390,10 @@ bench-builds: ## CPU of sends, reads and transactions on both protocols, alterna
 .PHONY: bench-cluster
 bench-cluster: apache target/java-clients/java-clients.jar ## Sends and failover of a replica group, beside Apache's
 	@$(laboratory) cluster --dir target $(ARGS)
+
+.PHONY: bench-names
+bench-names: apache apache-proxy postgres ## Several broker names with their goals, and the inputs of the capacity page; ARGS="--only forwarding"
+	@$(laboratory) names $(ARGS)
 
 .PHONY: replay-apache
 replay-apache: apache target/java-clients/java-clients.jar ## Public bug reports about transactions, replayed against Apache RocketMQ 5.5 and ours side by side

@@ -9,6 +9,9 @@ clients_tests := $(addprefix mq-lab/,clients:: dashboard:: group::clients:: grou
 
 grpc_clients_tests := mq-lab/grpc_clients::
 
+# `make test-grpc-clients` leaves these out.
+names_tests := $(addprefix mq-lab/,grpc_clients::names:: names::)
+
 languages_tests := txn-checker/languages::
 
 apache_tests := $(addprefix mq-lab/,apache:: replication:: replay::half_message_that_no_replica) \
@@ -33,12 +36,14 @@ soaks_tests := shop-lab/soak::thirty_seconds mq-lab/group::random_kills mq-lab/g
 
 ledger_tests := mq-lab/ledger::long::
 
+scaling_tests := mq-lab/ledger::scaling:: shop-lab/soak::scaling::
+
 proof_tests := $(addprefix mq-lab/,proof::simulation:: proof::real::rows kill:: power::) \
 	$(addprefix mq-store/,crash:: damage:: replication::what_a_slave) mq-grpc/fuzz::
 
 mutants_tests := mq-lab/proof::mutants::.*_is_caught mq-lab/mutants::proof:: shop-lab/soak::mutants::proof::
 
-part_tests := $(foreach part,lints clients grpc_clients languages apache tier monitoring images databases shop soaks ledger proof mutants,$($(part)_tests))
+part_tests := $(foreach part,lints clients grpc_clients names languages apache tier monitoring images databases shop soaks ledger scaling proof mutants,$($(part)_tests))
 
 # These two parts use an optimised build. `make test-rest` runs a few of their seeds with debug assertions.
 cluster_tests := mq-broker/group::faults:: mq-replica/model::
@@ -54,7 +59,7 @@ smoke_tests := \
 	mq-store/crash:: mq-store/damage:: mq-grpc/fuzz::
 
 # Tests that are too slow for `make test`, whatever the lists above say.
-slow_tests := mq-broker/group::faults:: mq-broker/long_life:: $(addprefix mq-lab/,group::state:: replay::) \
+slow_tests := mq-server/nodes::several_names:: mq-broker/group::faults:: mq-broker/long_life:: $(addprefix mq-lab/,group::state:: replay::) \
 	mq-store/crash::what_was_acknowledged mq-store/damage::after_a_clean_restart
 
 all_patterns := $(part_tests) $(cluster_tests) $(long_life_tests) $(smoke_tests) $(slow_tests)

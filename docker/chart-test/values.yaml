@@ -1,9 +1,15 @@
-# The test cluster has one small node, and its client is outside.
+# The test cluster has one small node, and its client, its S3 server and its database are outside.
 image: {repository: local/mq, pullPolicy: Never}
 log: {format: text}
 broker:
-  settings: {mappedFileSizeCommitLog: 16777216, maxHashSlotNum: 10000, maxIndexNum: 100000}
+  settings: {mappedFileSizeCommitLog: 16777216, maxHashSlotNum: 10000, maxIndexNum: 100000, tieredStoreGroupCommitTimeout: 5000}
   storage: {size: 1Gi, className: local}
+  resources: {requests: null}
+tier: {endpoint: "http://10.88.0.1:8333", credentialsSecret: s3, encryptionKeySecret: archive-keys}
+checkers:
+  - {name: load, group: load, topics: [load], databaseSecret: database, user: load}
+checkerDefaults:
+  repository: local/txn-checker
   resources: {requests: null}
 nameServer:
   storage: {className: local}
@@ -14,4 +20,4 @@ security:
   users:
     load:
       acl:
-        - {actions: [Pub, Sub], resources: ["Topic:load", "Group:verify-*"]}
+        - {actions: [Pub, Sub], resources: ["Topic:load", "Group:load", "Group:verify-*"]}

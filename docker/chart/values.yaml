@@ -1,8 +1,12 @@
 # docs/how-to/kubernetes.md explains the chart, and values.schema.json checks these values.
 
-# `group` is three name servers and a replica group that fails over by itself. `single` is one name server and one broker.
+# `group` is three name servers and replica groups that fail over by themselves. `single` is one name server and one broker.
 # An upgrade cannot change the mode.
 mode: group
+# The number of replica groups, including removed ones. An upgrade can only raise it.
+groups: 1
+# The broker names that no longer run, such as [broker-a]. Drain a name before you add it here.
+removedGroups: []
 
 image:
   repository: checkback/mq
@@ -17,14 +21,14 @@ log:
   format: json
   level: info
 
-# With `required`, two replicas or two name servers never share a node, so a group needs three nodes.
+# With `required`, two replicas of a group or two name servers never share a node, so a group needs three nodes.
 antiAffinity:
   type: preferred
   topologyKey: kubernetes.io/hostname
 
 broker:
-  # An upgrade cannot change the name.
-  name: broker-a
+  # The broker names are PREFIX-a, PREFIX-b and so on. An upgrade cannot change the prefix.
+  namePrefix: broker
   # The size of a group. The mode `single` has one broker.
   replicas: 3
   # The keys of broker.conf: docs/reference/settings.md.
@@ -109,7 +113,7 @@ checkerDefaults:
   tolerations: []
   priorityClassName: ""
 
-# The Jobs that bootstrap the group and apply the users.
+# The Jobs that add and remove groups, and apply the users.
 jobs:
   resources:
     requests: {cpu: 50m, memory: 64Mi}

@@ -12,9 +12,13 @@ app.kubernetes.io/name: checkback
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{/* If the last element has a brokerName, this selects only that group. */}}
 {{- define "checkback.selector" -}}
 {{ include "checkback.releaseSelector" (first .) }}
 app.kubernetes.io/component: {{ index . 1 }}
+{{- if and (kindIs "map" (last .)) (last .).brokerName }}
+checkback/broker-name: {{ quote (last .).brokerName }}
+{{- end }}
 {{- end }}
 
 {{/* The name is RELEASE-COMPONENT, or RELEASE-SUFFIX if the list has a third element. */}}
@@ -39,6 +43,13 @@ labels:
 {{- define "checkback.nameServers" -}}
 {{- range $index := until (include "checkback.nameServerCount" . | int) -}}
 {{ if $index }};{{ end }}{{ $.Release.Name }}-namesrv-{{ $index }}.{{ include "checkback.host" (list $ "namesrv") }}:9876
+{{- end }}
+{{- end }}
+
+{{/* The broker name of each group by its letter, as YAML. It includes removed groups. */}}
+{{- define "checkback.brokerNames" -}}
+{{- range $letter := trunc (int .Values.groups) "abcdefghijklmnopqrstuvwxyz" | splitList "" }}
+{{ quote $letter }}: {{ printf "%s-%s" $.Values.broker.namePrefix $letter | quote }}
 {{- end }}
 {{- end }}
 

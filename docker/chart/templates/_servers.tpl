@@ -52,6 +52,7 @@ readinessProbe:
   failureThreshold: 2
 {{- end }}
 
+{{/* Takes (list $ COMPONENT SUFFIX VALUES) for another name than that of the component. */}}
 {{- define "checkback.disruptionBudget" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,5 +1,4 @@
 {{- define "checkback.brokerConf" -}}
-brokerName={{ .Values.broker.name }}
 enableControllerMode={{ eq .Values.mode "group" }}
 bindAddress=0.0.0.0
 grpcServerPort=8081
@@ -33,27 +32,22 @@ metadata:
   annotations: {{ toJson . }}
 ---
 {{ end -}}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "checkback.metadata" (list . "broker") | nindent 2 }}
-  annotations:
-    checkback/mode: {{ .Values.mode }}
-    checkback/broker-name: {{ quote .Values.broker.name }}
-data:
-  broker.conf: |
-    {{- include "checkback.brokerConf" . | nindent 4 }}
----
+{{- /* All groups share this Service, so a new group needs no new certificate. checks.yaml reads its annotations. */ -}}
 apiVersion: v1
 kind: Service
 metadata:
   {{- include "checkback.metadata" (list . "broker") | nindent 2 }}
+  annotations:
+    checkback/mode: {{ .Values.mode }}
+    checkback/name-prefix: {{ quote .Values.broker.namePrefix }}
+    checkback/groups: {{ quote .Values.groups }}
+    checkback/removed-groups: {{ toJson .Values.removedGroups | quote }}
 spec:
   {{- include "checkback.headlessServiceSpec" $component | nindent 2 }}
   ports:
     - {name: remoting, port: 10911}
 ---
-{{- /* Every replica forwards gRPC calls to the master, and a route names the address that the client has dialled. */}}
+{{- /* Every replica forwards gRPC calls to their owner, and a route names the address that the client has dialled. */}}
 apiVersion: v1
 kind: Service
 {{- with .Values.grpc.service }}
@@ -75,25 +69,39 @@ spec:
       nodePort: {{ . }}
       {{- end }}
 {{- end }}
+{{- range $letter, $name := include "checkback.brokerNames" . | fromYaml }}
+{{- if has $name $.Values.removedGroups }}{{ continue }}{{ end }}
+{{- $suffix := printf "broker-%s" $letter }}
+{{- $values := set (deepCopy $.Values.broker) "brokerName" $name }}
+{{- $component := list $ "broker" $values }}
+{{- $conf := printf "brokerName=%s\n%s" $name (include "checkback.brokerConf" $) }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "checkback.metadata" (list $ "broker" $suffix) | nindent 2 }}
+data:
+  broker.conf: |
+    {{- $conf | nindent 4 }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "checkback.metadata" (list . "broker") | nindent 2 }}
+  {{- include "checkback.metadata" (list $ "broker" $suffix) | nindent 2 }}
 spec:
-  replicas: {{ eq .Values.mode "group" | ternary .Values.broker.replicas 1 }}
+  replicas: {{ eq $.Values.mode "group" | ternary $.Values.broker.replicas 1 }}
   {{- include "checkback.statefulSetSpec" $component | nindent 2 }}
   template:
     metadata:
       labels:
         {{- include "checkback.labels" $component | nindent 8 }}
-      {{- $checksum := dict "checksum/config" (include "checkback.brokerConf" . | sha256sum) }}
-      annotations: {{ merge $checksum .Values.broker.podAnnotations | toJson }}
+      {{- $checksum := dict "checksum/config" (sha256sum $conf) }}
+      annotations: {{ merge $checksum $.Values.broker.podAnnotations | toJson }}
     spec:
       {{- include "checkback.podSpec" $component | nindent 6 }}
       {{- include "checkback.antiAffinity" $component | nindent 6 }}
       {{- if $tier.serviceAccountAnnotations }}
-      serviceAccountName: {{ .Release.Name }}-broker
+      serviceAccountName: {{ $.Release.Name }}-broker
       {{- end }}
       {{- /* A former master relays for up to 35 s. */}}
       terminationGracePeriodSeconds: 45
@@ -115,17 +123,17 @@ spec:
             - broker
             - --config=/etc/checkback/config/broker.conf
             {{- /* A replica is known by its address, and another pod may get its IP address. */}}
-            - --set=brokerIP1=$(POD_NAME).{{ include "checkback.host" (list . "broker") }}
-            {{- include "checkback.securityFlags" . | nindent 12 }}
+            - --set=brokerIP1=$(POD_NAME).{{ include "checkback.host" (list $ "broker") }}
+            {{- include "checkback.securityFlags" $ | nindent 12 }}
           ports:
             - {name: remoting, containerPort: 10911}
             - {name: replication, containerPort: 10912}
             - {name: grpc, containerPort: 8081}
             - {name: metrics, containerPort: 5557}
           {{- include "checkback.probes" $component | nindent 10 }}
-      {{- include "checkback.nodeVolumes" . | nindent 6 }}
+      {{- include "checkback.nodeVolumes" $ | nindent 6 }}
         - name: config
-          configMap: {name: {{ .Release.Name }}-broker}
+          configMap: {name: {{ $.Release.Name }}-{{ $suffix }}}
         {{- with $tier.encryptionKeySecret }}
         - name: tier-keys
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
@@ -134,7 +142,8 @@ spec:
         - name: tier-ca
           secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca-certificates.crt}]}
         {{- end }}
-{{- if eq .Values.mode "group" }}
+{{- if eq $.Values.mode "group" }}
 ---
-{{ include "checkback.disruptionBudget" $component }}
+{{ include "checkback.disruptionBudget" (list $ "broker" $suffix $values) }}
+{{- end }}
 {{- end }}

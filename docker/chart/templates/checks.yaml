@@ -8,12 +8,32 @@
 {{- if and .Values.tier.endpoint (not .Values.tier.bucket) }}
 {{- fail "tier.endpoint needs tier.bucket" }}
 {{- end }}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-broker" .Release.Name) }}
+{{- if and (eq .Values.mode "single") (gt (int .Values.groups) 1) }}
+{{- fail "several groups need mode=group" }}
+{{- end }}
+{{- $names := include "checkback.brokerNames" . | fromYaml | values | sortAlpha }}
+{{- range .Values.removedGroups }}
+{{- if not (has . $names) }}
+{{- fail (printf "removedGroups has %s, but the broker names are %s" . (join ", " $names)) }}
+{{- end }}
+{{- end }}
+{{- if eq (len .Values.removedGroups) (len $names) }}
+{{- fail "removedGroups must leave at least one group" }}
+{{- end }}
+{{- with lookup "v1" "Service" .Release.Namespace (printf "%s-broker" .Release.Name) }}
 {{- $installed := .metadata.annotations }}
 {{- if ne (get $installed "checkback/mode") $.Values.mode }}
 {{- fail (printf "an upgrade cannot change mode: set it to %s" (get $installed "checkback/mode")) }}
 {{- end }}
-{{- if ne (get $installed "checkback/broker-name") $.Values.broker.name }}
-{{- fail (printf "an upgrade cannot change broker.name: set it to %s" (get $installed "checkback/broker-name")) }}
+{{- if ne (get $installed "checkback/name-prefix") $.Values.broker.namePrefix }}
+{{- fail (printf "an upgrade cannot change broker.namePrefix: set it to %s" (get $installed "checkback/name-prefix")) }}
+{{- end }}
+{{- if lt (int $.Values.groups) (get $installed "checkback/groups" | int) }}
+{{- fail (printf "an upgrade cannot lower groups: set it to %s, drain a group, and add it to removedGroups" (get $installed "checkback/groups")) }}
+{{- end }}
+{{- range get $installed "checkback/removed-groups" | fromJsonArray }}
+{{- if not (has . $.Values.removedGroups) }}
+{{- fail (printf "a removed broker name cannot be used again: keep %s in removedGroups, and raise groups" .) }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -37,6 +37,7 @@ pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCod
         redis_url: None,
         name_server: None,
         nodes: BrokerNodeCount::One,
+        brokers: 1,
         broker_settings: String::new(),
         program_directory: None,
         database: DatabaseKind::default(),

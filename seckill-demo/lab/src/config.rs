@@ -1,5 +1,6 @@
 //! Command line and environment of the binary.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
@@ -42,6 +43,12 @@ pub struct SoakArgs {
     /// How long there is load. Fractions such as 0.5 are allowed.
     #[arg(long, default_value = "30", value_parser = soak::command::minutes)]
     pub minutes: f64,
+    /// End the load early, when standard input is closed.
+    #[arg(long)]
+    pub until_eof: bool,
+    /// Use the brokers of this name server, which the soak does not kill. They must have no messages of another shop.
+    #[arg(long, value_name = "IP:PORT")]
+    pub name_server: Option<SocketAddr>,
     /// Decides what buyers do and what is killed when. Default: a random one, which is printed.
     #[arg(long)]
     pub seed: Option<u64>,

@@ -1,5 +1,6 @@
 //! What a fault switch works with: the shop and its buyers, the supervisor, the broker's tools, and the tables behind the services.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
@@ -82,8 +83,8 @@ impl FaultContext {
     }
 
     /// The groups that read about payments.
-    pub(super) async fn consumer_groups(&self) -> Result<Vec<String>> {
-        let mut groups = Vec::new();
+    pub(super) async fn consumer_groups(&self) -> Result<BTreeSet<String>> {
+        let mut groups = BTreeSet::new();
         for broker in self.admin.masters().await? {
             groups.extend(self.admin.groups_of(&broker, ORDER_PAID).await?);
         }

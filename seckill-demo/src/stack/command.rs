@@ -27,6 +27,7 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
         redis_url: args.redis_url.clone(),
         name_server: args.name_server,
         nodes: args.nodes,
+        brokers: args.brokers,
         broker_settings: args.broker_settings.join("\n"),
         program_directory: None,
         database: DatabaseKind::Sqlite,

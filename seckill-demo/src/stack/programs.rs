@@ -173,6 +173,17 @@ impl ProcessSpecFactory {
         ]))
     }
 
+    /// A further broker name, with the settings and the name server of [`Self::broker`].
+    pub(super) fn other_broker(&self, name: &'static str, port: u16) -> ProcessSpec {
+        let [conf, store] = ["broker.conf", name].map(|file| self.file(file).display().to_string());
+        self.mq(name).args(["broker", "-c", &conf, "--store", &store, "--set", &format!("brokerName={name}")]).args([
+            "--port",
+            &port.to_string(),
+            "-n",
+            &self.at.name_server.to_string(),
+        ])
+    }
+
     pub(super) fn console(&self, port: u16) -> ProcessSpec {
         let console =
             self.mq("console").args(["console", "-n", &self.at.name_server.to_string(), "--port", &port.to_string()]);

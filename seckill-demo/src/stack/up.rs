@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
+use mq_admin::Admin;
+use mq_client::ClientOptions;
 use rustix::process::Signal;
 use shop_platform::clock::Clock;
 use shop_platform::events;
@@ -21,12 +23,17 @@ use super::database::{self, DatabaseKind};
 use super::group::{REPLICA_PORTS, ReplicaGroup};
 use super::ports::PortAllocator;
 use super::process::{LogSink, Process, ProcessSpec, was_killed};
-use super::programs::{NAME_SERVER_PORT, ProcessSpecFactory, StackAddresses, loopback};
+use super::programs::{
+    BROKER_PORT, BROKER_PORT_OFFSETS, NAME_SERVER_PORT, ProcessSpecFactory, StackAddresses, loopback,
+};
 use super::ready::ReadinessProbe;
 use super::shell_commands::ExampleCommandContext;
+use super::shop::until;
 use super::topics;
 
 const BROKER_SETTINGS: &str = "brokerName=broker-a\nmappedFileSizeCommitLog=67108864\n";
+/// The broker names after the first. Each is also the name of its part and of its store.
+const OTHER_BROKERS: [&str; 4] = ["broker-b", "broker-c", "broker-d", "broker-e"];
 /// How often the parts are checked for a restart.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of outages that are kept for each part.
@@ -42,6 +49,8 @@ pub struct StackOptions {
     /// A running name server. Without one, the stack starts its own, with a broker.
     pub name_server: Option<SocketAddr>,
     pub nodes: BrokerNodeCount,
+    /// The number of broker names. More than one need the stack's own broker, with one node.
+    pub brokers: usize,
     /// More lines for the `broker.conf` of the stack's own broker.
     pub broker_settings: String,
     /// The directory with `mq` and the services. `None`: they are beside the running program.
@@ -141,6 +150,9 @@ impl ShopProcessStack {
         let StackOptions {
             redis_url, name_server, nodes, database, time_to_pay, packet_seconds, is_exposed, log, ..
         } = options;
+        let other_brokers = options.brokers.checked_sub(1).and_then(|count| OTHER_BROKERS.get(..count));
+        let other_brokers =
+            other_brokers.with_context(|| format!("the shop runs 1 to {} brokers", OTHER_BROKERS.len() + 1))?;
         let settings = format!("{BROKER_SETTINGS}{}", options.broker_settings);
         let mut ports =
             PortAllocator::reserving([NAME_SERVER_PORT].into_iter().chain(REPLICA_PORTS).chain(8080..=8091));
@@ -192,6 +204,9 @@ impl ShopProcessStack {
         if let Some(group) = &stack.group {
             group.all_in_sync().await?;
         }
+        if !other_brokers.is_empty() {
+            Box::pin(stack.add_brokers(other_brokers)).await?;
+        }
         topics::create(at.name_server, &events::TOPICS).await?;
         // Somebody else's brokers may be Apache's, which have no rates.
         if name_server.is_none() {
@@ -199,6 +214,21 @@ impl ShopProcessStack {
         }
         stack.add_services(packet_seconds).await?;
         Ok(stack)
+    }
+
+    /// Starts further broker names, and waits until all are registered, so that each gets the topics.
+    async fn add_brokers(&mut self, names: &[&'static str]) -> Result<()> {
+        let mut parts = Vec::new();
+        for (number, name) in (1_u16..).zip(names) {
+            let port = self.ports.pick(name, BROKER_PORT + 10 * number, &BROKER_PORT_OFFSETS)?;
+            parts.push((self.programs.other_broker(name, port), ReadinessProbe::Tcp(loopback(port))));
+        }
+        self.add(parts).await?;
+        let admin = Admin::new(ClientOptions::new(self.at.name_server.to_string()))?;
+        let are_registered = || async { (admin.masters().await.ok()?.len() > names.len()).then_some(()) };
+        let result = until("all brokers to register", are_registered).await;
+        admin.client().close();
+        result
     }
 
     /// Starts the services and nginx, and fills the catalogue.

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_shop_does_what_each_fault_switch_expects() {
-    let shop = RunningShop::start("1").await;
+    let shop = RunningShop::start("--nodes=1").await;
     let sales = shop.sale_ids().await;
     let shop = shop.restart().await;
     assert_eq!(shop.sale_ids().await, sales, "a restart adds no sales");
@@ -32,7 +32,7 @@ async fn the_shop_does_what_each_fault_switch_expects() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shop_on_three_replicas_survives_the_death_of_its_master_and_of_all_replicas() {
-    let shop = RunningShop::start("3").await;
+    let shop = RunningShop::start("--nodes=3").await;
     assert!(!read(&shop.log).contains("has no group"), "a replica started too early: {}", read(&shop.log));
     let mut seen = shop.survives(Fault::KillMaster);
     let backlogs = shop.get("/demo/backlogs").await;
@@ -46,6 +46,16 @@ async fn a_shop_on_three_replicas_survives_the_death_of_its_master_and_of_all_re
     println!("{seen}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shop_on_two_broker_names_survives_each_fault() {
+    let shop = RunningShop::start("--brokers=2").await;
+    assert!(shop.get("/demo/parts").await.to_string().contains("broker-b"));
+    for fault in Fault::ALL.into_iter().filter(|fault| *fault != Fault::KillMaster) {
+        shop.survives(fault);
+    }
+    shop.process.stop().await.unwrap();
+}
+
 /// `seckill-demo up`, with its files.
 struct RunningShop {
     program: PathBuf,
@@ -57,12 +67,12 @@ struct RunningShop {
 }
 
 impl RunningShop {
-    async fn start(nodes: &str) -> Self {
+    async fn start(flag: &str) -> Self {
         let program = tokio::task::spawn_blocking(|| shop_launcher("seckill-demo")).await.unwrap().unwrap();
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         let data = directory.path().display().to_string();
-        let up = ProcessSpec::new("up", &program).args(["up", "--nodes", nodes, "--data", &data]);
+        let up = ProcessSpec::new("up", &program).args(["up", flag, "--data", &data]);
         let process = up.start(LogSink::file(&log)).unwrap();
         Self { program, process, at: switches(&log, 1).await, log, up, _directory: directory }
     }

@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use mq_admin::{Admin, Master};
 use mq_client::{ClientOptions, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis, property};
 use mq_protocol::body::{TxnSelector, TxnState};
+use mq_protocol::cluster::NameState;
 use mq_protocol::topic;
 use txn_sdk::{CommittedMarker, Database, MarkerList, TransactionId};
 
@@ -43,6 +44,9 @@ pub(crate) struct CompareArguments {
     /// Compare the transactions that began before this time [default: now].
     #[arg(long, value_name = "TIME")]
     until: Option<Timestamp>,
+    /// A removed broker name that was drained before --since, so that it had none of these transactions. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    ignore_removed: Vec<String>,
 }
 
 /// What the brokers have of the transactions in the time span.
@@ -64,7 +68,7 @@ struct UnmarkedHalf {
 }
 
 pub(crate) async fn run<D: Database>(database: D, arguments: &CompareArguments) -> Result<ExitCode> {
-    let CompareArguments { group, nameserver, since, until, .. } = arguments;
+    let CompareArguments { group, nameserver, since, until, ignore_removed, .. } = arguments;
     // Without `--until`, the margin covers the ids from a clock that is ahead.
     let end = until.map_or_else(|| mq_client::now().plus(CLOCK_MARGIN), |until| UnixMillis(until.as_millisecond()));
     let born = UnixMillis(since.as_millisecond())..end;
@@ -72,7 +76,11 @@ pub(crate) async fn run<D: Database>(database: D, arguments: &CompareArguments) 
 
     let (markers, mut horizon) = read_markers(&database, group, &born).await?;
     let admin = Admin::new(ClientOptions::new(nameserver.as_str()))?;
-    let masters = all_masters(&admin).await.context("nothing was compared, because a broker cannot be asked")?;
+    let masters = Box::pin(admin.require_all_masters()).await;
+    let masters = masters.context("nothing was compared, because a broker cannot be asked")?;
+    let mut removed = Box::pin(admin.cluster_view()).await?.names;
+    removed.retain(|name, record| record.state == NameState::Removed && !ignore_removed.contains(name));
+    let removed: Vec<String> = removed.into_keys().collect();
     let mut found = BrokerTransactions::default();
     for master in &masters {
         let read = found.read(&admin, master, group, &born, &markers).await;
@@ -90,7 +98,7 @@ pub(crate) async fn run<D: Database>(database: D, arguments: &CompareArguments) 
 
     print_rows("lost", &lost)?;
     print_rows("phantom", &phantoms)?;
-    ensure_complete(born.start, horizon, &found.expired)?;
+    ensure_complete(born.start, horizon, &found.expired, &removed)?;
     let brokers: Vec<&str> = masters.iter().map(|master| master.name.as_str()).collect();
     writeln!(
         std::io::stderr(),
@@ -123,12 +131,6 @@ fn ensure_within_limit(transactions: usize) -> Result<()> {
         "the time span has more than {MAX_TRANSACTIONS} transactions: split it with --since and --until"
     );
     Ok(())
-}
-
-async fn all_masters(admin: &Admin) -> Result<Vec<Master>> {
-    let without_master = admin.brokers_without_master().await?;
-    ensure!(without_master.is_empty(), "{} has no master", without_master.join(", "));
-    Ok(admin.masters().await?)
 }
 
 impl BrokerTransactions {
@@ -240,7 +242,7 @@ fn print_rows(difference: &str, markers: &[&CommittedMarker]) -> Result<()> {
 }
 
 /// Fails if either side may have deleted something of the time span.
-fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String]) -> Result<()> {
+fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String], removed: &[String]) -> Result<()> {
     if since < horizon {
         bail!(
             "THE LIST IS NOT RELIABLE: markers from before {} may have been deleted. Lost transactions of that time are \
@@ -254,6 +256,12 @@ fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String]) -
         "THE LIST IS NOT RELIABLE: {} may have deleted half messages of the time span. A message that is listed as lost may \
          have been published and have expired since, and phantoms may be missing. Try a later --since",
         expired.join(", ")
+    );
+    ensure!(
+        removed.is_empty(),
+        "THE LIST IS NOT RELIABLE: the transactions of removed broker names ({}) are listed as lost, and their phantoms are \
+         missing. Choose a --since after their drain, and pass --ignore-removed for each",
+        removed.join(", ")
     );
     Ok(())
 }

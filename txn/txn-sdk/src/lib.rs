@@ -105,6 +105,7 @@ mod marker_list;
 pub mod migrations;
 mod outbox;
 mod producer;
+mod running_checks;
 mod schema;
 #[cfg(feature = "simulation")]
 pub mod simulation;

@@ -20,6 +20,7 @@ use crate::{
     decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow},
     future_dated_ids::FutureDatedIds,
     id::{DatabaseId, TransactionId},
+    running_checks::RunningChecks,
     schema,
 };
 
@@ -110,6 +111,8 @@ pub struct MarkerStore<D: Database> {
     database_id: DatabaseId,
     options: MarkerOptions,
     future_dated_ids: Arc<FutureDatedIds>,
+    /// By id, `is_local` and deadline, on which a response depends.
+    running_checks: Arc<RunningChecks<(TransactionId, bool, Duration)>>,
 }
 
 impl<D: Database> MarkerStore<D> {
@@ -130,7 +133,15 @@ impl<D: Database> MarkerStore<D> {
         maintenance_pool.close().await;
         let database_id = registered?;
         let pool = TransactionPool::new(database).await?;
-        Ok(Self { pool, checks, group: group.to_owned(), database_id, options, future_dated_ids: Arc::default() })
+        Ok(Self {
+            pool,
+            checks,
+            group: group.to_owned(),
+            database_id,
+            options,
+            future_dated_ids: Arc::default(),
+            running_checks: Arc::new(RunningChecks::new()),
+        })
     }
 
     /// Returns the SDK's own pool, which has the options of the one that was passed to [`MarkerStore::open`].
@@ -232,6 +243,18 @@ impl<D: Database> MarkerStore<D> {
     /// again.
     pub async fn verdict(&self, id: TransactionId, owner: MarkerGroupAndTopic<'_>) -> Verdict {
         self.check(id, owner, true).await.verdict()
+    }
+
+    /// Runs [`Self::check`], or waits for the response of an equal check that still runs.
+    pub(crate) async fn shared_check(
+        &self,
+        id: TransactionId,
+        owner: MarkerGroupAndTopic<'_>,
+        is_local: bool,
+    ) -> CheckResponse {
+        self.running_checks
+            .share((id, is_local, self.options.deadline), Box::pin(self.check(id, owner, is_local)))
+            .await
     }
 
     /// Responds to a checkback about a transaction that may belong to another database. `is_local` says whether it does

@@ -262,6 +262,7 @@ fn is_in_effect(command: &GroupCommand, state: &GroupState) -> bool {
         GroupCommand::Register(_)
         | GroupCommand::Elect { .. }
         | GroupCommand::Change { .. }
+        | GroupCommand::ChangeCatalog(_)
         | GroupCommand::Delete { .. } => false,
     }
 }

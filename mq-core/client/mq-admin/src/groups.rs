@@ -83,14 +83,14 @@ impl Admin {
     /// Creates the group on every broker, or changes it there.
     pub async fn put_group(&self, settings: &SubscriptionGroupConfig) -> Result<(), ClientError> {
         let command = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
-        self.send_to_all(&command.with_body(mq_protocol::body::to_json(settings))).await
+        self.define(&command.with_body(mq_protocol::body::to_json(settings))).await
     }
 
     /// Creates or changes several groups. Each broker does this for all of them, or for none.
     pub async fn put_groups(&self, groups: Vec<SubscriptionGroupConfig>) -> Result<(), ClientError> {
         let list = SubscriptionGroupList { group_config_list: groups };
         let command = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST);
-        self.send_to_all(&command.with_body(mq_protocol::body::to_json(&list))).await
+        self.define(&command.with_body(mq_protocol::body::to_json(&list))).await
     }
 
     /// Returns the settings of a group on each broker.
@@ -102,13 +102,13 @@ impl Admin {
     /// Sets whether a group pulls or pops a topic, for clients that leave this to the brokers.
     pub async fn set_request_mode(&self, mode: &RequestModeSetting) -> Result<(), ClientError> {
         let command = Command::request(request::SET_MESSAGE_REQUEST_MODE);
-        self.send_to_all(&command.with_body(mq_protocol::body::to_json(mode))).await
+        self.define(&command.with_body(mq_protocol::body::to_json(mode))).await
     }
 
     /// Deletes the group and its offsets on every broker.
     pub async fn delete_group(&self, group: &str) -> Result<(), ClientError> {
         let header = DeleteSubscriptionGroup { group_name: group.into(), clean_offset: Some(true) };
-        self.send_to_all(&Command::request_with(request::DELETE_SUBSCRIPTIONGROUP, &header)).await
+        self.define(&Command::request_with(request::DELETE_SUBSCRIPTIONGROUP, &header)).await
     }
 
     /// Returns the progress of a group, in one topic or in all that it consumes.
@@ -242,7 +242,7 @@ impl Admin {
             topic: topic.map(Into::into),
             offline: Some(true),
         };
-        self.send_to_all(&Command::request_with(request::CLONE_GROUP_OFFSET, &header)).await
+        self.send_to(self.masters().await?, &Command::request_with(request::CLONE_GROUP_OFFSET, &header)).await
     }
 
     /// Returns the offsets to which a reset would move a group. Changes nothing.

@@ -5,8 +5,12 @@
 //! how they are shown.
 
 mod brokers;
+mod catalog;
+mod cluster;
 mod controller;
 mod dead_letters;
+mod definitions;
+mod drain;
 pub mod explain;
 mod groups;
 mod history;
@@ -94,11 +98,12 @@ impl Admin {
         Ok(masters)
     }
 
-    /// Returns the broker names that have only slaves. Whatever is gathered from [`Admin::masters`] lacks their share.
+    /// Returns the broker names that have only slaves, or that only the other brokers still know. Removed names are left out.
+    /// Whatever is gathered from [`Admin::masters`] lacks their share.
     pub async fn brokers_without_master(&self) -> Result<Vec<String>, ClientError> {
-        let brokers = self.clusters().await?.broker_addr_table.into_values();
-        let without_master = brokers.filter(|broker| !broker.broker_addrs.contains_key(&MASTER_ID));
-        Ok(without_master.map(|broker| broker.broker_name).collect())
+        let view = Box::pin(self.cluster_view()).await?;
+        let without_master = view.members().filter(|record| !view.masters.contains_key(&record.name));
+        Ok(without_master.map(|record| record.name.clone()).collect())
     }
 
     /// Returns the master with this name or address, or all masters.
@@ -160,10 +165,6 @@ impl Admin {
             responses.push((address.clone(), self.0.call_name_server(address, command.clone()).await?));
         }
         Ok(responses)
-    }
-
-    async fn send_to_all(&self, command: &Command) -> Result<(), ClientError> {
-        self.send_to(self.masters().await?, command).await
     }
 
     /// Sends a command to each of these masters, also if an earlier one fails.

@@ -8,11 +8,11 @@ use mq_protocol::body::{SubscriptionGroupConfig, to_json};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::ids::UnixMillis;
-use mq_protocol::throttle::{GroupThrottle, PAUSED, Pause, RATE, SHARE};
+use mq_protocol::throttle::{GroupThrottle, PAUSED, Pause, RATE, SHARE, SHARES};
 use mq_protocol::topic;
 
 use crate::groups::none_if;
-use crate::{Admin, BrokerResult, BrokerResults, GroupProgress, Master, QueueProgress};
+use crate::{Admin, GroupProgress, Master, QueueProgress};
 
 /// The rate and the pause of a group on all broker names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct GroupRateStatus {
     pub has_stale_shares: bool,
 }
 
-/// The number of queues that a group reads, by the name of each master.
+/// The number of queues that a group reads, by broker name.
 type QueueCounts = BTreeMap<String, u32>;
 
 impl Admin {
@@ -49,7 +49,27 @@ impl Admin {
             )));
         };
         let queues = self.queue_counts(group, &self.progress(group, None).await?).await?;
-        self.change_attributes(group, |broker| vec![set(RATE, rate), set(SHARE, share(rate, &queues, broker))]).await
+        let shares: Vec<String> =
+            queues.keys().map(|broker| format!("{broker}:{}", share(rate, &queues, broker))).collect();
+        let changes = |broker: &str| {
+            let mut changes = vec![set(RATE, rate), set(SHARE, share(rate, &queues, broker))];
+            if shares.len() > 1 {
+                changes.push(set(SHARES, shares.join(";")));
+            }
+            changes
+        };
+        self.change_attributes(group, changes).await
+    }
+
+    /// Divides the rate of every group again, after a broker name was added or removed. Fails if a broker name was not
+    /// changed.
+    pub async fn divide_rates(&self) -> Result<(), ClientError> {
+        for (group, config) in self.groups().await? {
+            if let Some(rate) = GroupThrottle::from_group(&config, mq_client::now()).rate {
+                self.set_group_rate(&group, rate.per_second.into()).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes a group's rate. Fails if the group does not exist, or if a broker name was not changed.
@@ -92,16 +112,18 @@ impl Admin {
             status.backlog += backlog;
             status.drain_time = status.drain_time.max(throttle.drain_time(backlog, now));
         }
-        for master in self.masters().await? {
+        let masters = self.masters().await?;
+        for master in &masters {
             if throttles.get(&master.name).and_then(|throttle| throttle.pause) < status.pause {
-                status.brokers_without_pause.push(master.name);
+                status.brokers_without_pause.push(master.name.clone());
             }
         }
         if let Some(rate) = status.rate {
             let queues = self.queue_counts(group, &progress).await?;
             status.has_stale_shares = queues.iter().any(|(broker, count)| {
                 let stored = throttles.get(broker).and_then(|throttle| throttle.rate);
-                *count > 0 && stored.is_none_or(|stored| stored.share != share(rate, &queues, broker))
+                let is_present = masters.iter().any(|master| master.name == *broker);
+                is_present && *count > 0 && stored.is_none_or(|stored| stored.share != share(rate, &queues, broker))
             });
         }
         Ok(status)
@@ -130,11 +152,24 @@ impl Admin {
         }
         // A heartbeat creates the retry topic even on a broker that has no messages for the group.
         topics.retain(|name| !topic::is_retry(name));
-        let mut counts: QueueCounts = self.masters().await?.into_iter().map(|master| (master.name, 0)).collect();
+        let view = Box::pin(self.cluster_view()).await?;
+        let owners: Vec<&String> = view.names.values().filter(|it| !it.state.has_moved()).map(|it| &it.name).collect();
+        let mut counts = QueueCounts::new();
+        for &name in &owners {
+            if view.masters.contains_key(name) {
+                counts.insert(name.clone(), 0);
+            }
+        }
         for name in &topics {
             for (master, config) in none_if(response::TOPIC_NOT_EXIST, self.topic_configs(name).await)? {
-                *counts.entry(master.name).or_default() += config.read_queue_nums;
+                counts.entry(master.name).and_modify(|count| *count += config.read_queue_nums);
             }
+        }
+        // A name that is away gets its share from the catalog later. Without one it would deliver on top of the rate.
+        let present = u32::try_from(counts.len()).unwrap_or(u32::MAX);
+        let average = counts.values().sum::<u32>().div_ceil(present.max(1));
+        for name in owners {
+            counts.entry(name.clone()).or_insert(average);
         }
         Ok(counts)
     }
@@ -147,8 +182,7 @@ impl Admin {
         changes: impl Fn(&str) -> Vec<(String, String)>,
     ) -> Result<(), ClientError> {
         let configs = self.existing_group(group).await?;
-        let mut results = Vec::new();
-        for master in self.masters().await? {
+        let command_for = |master: &Master| {
             let own = configs.iter().find(|(known, _)| known.name == master.name);
             let mut config = own.unwrap_or(&configs[0]).1.clone();
             let attributes = std::mem::take(&mut config.attributes);
@@ -156,15 +190,9 @@ impl Admin {
                 config.attributes.extend(attributes.iter().map(|(key, value)| set(key, value)));
             }
             config.attributes.extend(changes(&master.name));
-            let command = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(to_json(&config));
-            let result = self.call(&master, command).await.map(drop);
-            results.push(BrokerResult { broker: master.name, result });
-        }
-        for broker in self.brokers_without_master().await? {
-            let error = ClientError::Invalid(format!("{broker} has no master; repeat the command when it has one"));
-            results.push(BrokerResult { broker, result: Err(error) });
-        }
-        BrokerResults(results).all().map(drop)
+            Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(to_json(&config))
+        };
+        self.define_with(self.plan_change().await?, command_for).await
     }
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use mq_client::ClientError;
 use mq_protocol::ByteString;
-use mq_protocol::body::{MessageQueue, TopicConfig, TopicConfigList, TopicList, TopicRoute, TopicStats, perm, to_json};
+use mq_protocol::body::{
+    MessageQueue, TopicConfig, TopicConfigList, TopicKind, TopicList, TopicRoute, TopicStats, perm, to_json,
+};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{CreateTopic, DeleteTopicInNamesrv, GetTopicConfig, TopicName};
@@ -77,6 +79,11 @@ impl TopicSettings {
     }
 }
 
+/// Returns true if the topic's type promises an order for each message group or lite topic.
+pub(crate) fn has_ordered_keys(config: &TopicConfig) -> bool {
+    config.attributes.get(TopicKind::ATTRIBUTE).is_some_and(|kind| kind == "FIFO" || kind == "LITE")
+}
+
 impl Admin {
     /// Returns every topic that a name server knows.
     pub async fn topics(&self) -> Result<Vec<String>, ClientError> {
@@ -138,8 +145,18 @@ impl Admin {
     /// Creates the topic on the master of every broker, or changes it there.
     pub async fn create_topic(&self, name: &str, settings: TopicSettings) -> Result<(), ClientError> {
         topic::check_topic(name).map_err(|error| ClientError::Invalid(error.to_string()))?;
+        let plan = self.plan_change().await?;
         self.extend_topic(name, &settings).await?;
-        self.send_to_all(&settings.command(name)).await
+        let command = settings.command(name);
+        self.define_with(plan, |_| command.clone()).await?;
+        // The first keyed send would pin the topic too, but only while every name runs.
+        if self.masters().await?.len() > 1 {
+            let configs = self.topic_configs(name).await?;
+            if configs.iter().any(|(_, config)| has_ordered_keys(config)) {
+                self.pin_topic(name).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Gives a topic's attributes to the brokers that lack the topic, because [`TopicSettings`] only has their changes.
@@ -164,7 +181,7 @@ impl Admin {
     /// Creates or changes several topics. Each broker does this for all of them, or for none.
     pub async fn put_topics(&self, topics: Vec<TopicConfig>) -> Result<(), ClientError> {
         let list = TopicConfigList { topic_config_list: topics };
-        self.send_to_all(&Command::request(request::UPDATE_AND_CREATE_TOPIC_LIST).with_body(to_json(&list))).await
+        self.define(&Command::request(request::UPDATE_AND_CREATE_TOPIC_LIST).with_body(to_json(&list))).await
     }
 
     /// Returns the settings of a topic on each broker that has it. Fails if none has.
@@ -187,17 +204,23 @@ impl Admin {
 
     /// Changes what clients may do with a topic, on every broker that has it. Its other settings stay.
     pub async fn set_topic_perm(&self, name: &str, perm: u32) -> Result<(), ClientError> {
-        for (master, config) in self.topic_configs(name).await? {
-            let settings = TopicSettings { perm, ..TopicSettings::from_config(&config) };
-            self.call(&master, settings.command(name)).await?;
+        let configs = self.topic_configs(name).await?;
+        let command = |config: &TopicConfig| TopicSettings { perm, ..TopicSettings::from_config(config) }.command(name);
+        let first = &configs[0].1;
+        if configs.len() == self.masters().await?.len() && configs.iter().all(|(_, config)| config == first) {
+            return self.define(&command(first)).await;
+        }
+        // One definition cannot keep the differences between the names.
+        self.require_all_masters().await?;
+        for (master, config) in &configs {
+            self.call(master, command(config)).await?;
         }
         Ok(())
     }
 
     /// Deletes a topic on every broker, then at every name server. Its messages are lost for every group.
     pub async fn delete_topic(&self, name: &str) -> Result<(), ClientError> {
-        self.send_to_all(&Command::request_with(request::DELETE_TOPIC_IN_BROKER, &TopicName { topic: name.into() }))
-            .await?;
+        self.define(&Command::request_with(request::DELETE_TOPIC_IN_BROKER, &TopicName { topic: name.into() })).await?;
         let header = DeleteTopicInNamesrv { topic: name.into(), cluster_name: None };
         let command = Command::request_with(request::DELETE_TOPIC_IN_NAMESRV, &header);
         self.call_name_servers(&command).await.map(drop)

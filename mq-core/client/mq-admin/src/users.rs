@@ -1,4 +1,4 @@
-//! Users and access lists. Each broker name has a table of its own, so a request goes to the master of each.
+//! Users and access lists. A read goes to the master of each broker name, and `catalog.rs` says where a change goes.
 
 use bytes::Bytes;
 use mq_client::ClientError;
@@ -23,6 +23,8 @@ pub struct UserAdmin {
     admin: Admin,
     /// Each broker name with the address of its master, if it has one. It is never empty.
     masters: Vec<(String, Option<ByteString>)>,
+    /// False if the caller has chosen one broker.
+    is_for_all_names: bool,
 }
 
 /// What one broker name responded.
@@ -96,13 +98,17 @@ impl Admin {
         if masters.is_empty() {
             return Err(no_broker());
         }
-        Ok(UserAdmin { admin: self.clone(), masters })
+        Ok(UserAdmin { admin: self.clone(), masters, is_for_all_names: broker.is_none() })
     }
 
     /// Manages the users of the broker at this address, without asking a name server. Results name it by the address.
     #[must_use]
     pub fn users_at(&self, address: &str) -> UserAdmin {
-        UserAdmin { admin: self.clone(), masters: vec![(address.to_owned(), Some(address.into()))] }
+        UserAdmin {
+            admin: self.clone(),
+            masters: vec![(address.to_owned(), Some(address.into()))],
+            is_for_all_names: false,
+        }
     }
 }
 
@@ -128,22 +134,23 @@ impl UserAdmin {
 
     /// Adds the users of a table that do not exist yet. Only Checkback's brokers support this.
     pub async fn import_users(&self, table_json: &[u8]) -> BrokerResults<ImportedUsers> {
-        self.read(Command::request(request::IMPORT_USERS).with_body(Bytes::copy_from_slice(table_json))).await
+        self.write(Command::request(request::IMPORT_USERS).with_body(Bytes::copy_from_slice(table_json))).await
     }
 
     pub async fn user(&self, name: &str) -> BrokerResults<Option<UserInfo>> {
-        self.read(user_command(request::AUTH_GET_USER, name)).await
+        self.call_each(user_command(request::AUTH_GET_USER, name)).await
     }
 
     /// Lists the users whose names contain `filter`.
     pub async fn list_users(&self, filter: Option<&str>) -> BrokerResults<Vec<UserInfo>> {
-        self.read(Command::request_with(request::AUTH_LIST_USER, &ListUsers { filter: filter.map(Into::into) })).await
+        self.call_each(Command::request_with(request::AUTH_LIST_USER, &ListUsers { filter: filter.map(Into::into) }))
+            .await
     }
 
     /// Lists the users whose names contain `filter`, with quotas and access lists. Only Checkback's brokers support this.
     pub async fn list_user_details(&self, filter: Option<&str>) -> BrokerResults<Vec<UserDetails>> {
         let header = ListUsers { filter: filter.map(Into::into) };
-        self.read(Command::request_with(request::LIST_USER_DETAILS, &header)).await
+        self.call_each(Command::request_with(request::LIST_USER_DETAILS, &header)).await
     }
 
     /// Adds entries to a user's access list. An entry replaces one with the same policy type and resource.
@@ -173,7 +180,7 @@ impl UserAdmin {
 
     /// Returns the access list of `subject`, which is `User:NAME`.
     pub async fn acl(&self, subject: &str) -> BrokerResults<Option<AclInfo>> {
-        self.read(acl_command(request::AUTH_GET_ACL, subject)).await
+        self.call_each(acl_command(request::AUTH_GET_ACL, subject)).await
     }
 
     /// Lists the access lists whose subjects and resources contain these texts.
@@ -186,43 +193,52 @@ impl UserAdmin {
             subject_filter: subject_filter.map(Into::into),
             resource_filter: resource_filter.map(Into::into),
         };
-        self.read(Command::request_with(request::AUTH_LIST_ACL, &header)).await
+        self.call_each(Command::request_with(request::AUTH_LIST_ACL, &header)).await
     }
 
     /// Says whether a user may do something, and which entry decides. Only Checkback's brokers support this.
     pub async fn explain_access(&self, query: &ExplainAccess) -> BrokerResults<AccessExplanation> {
-        self.read(Command::request_with(request::EXPLAIN_ACCESS, query)).await
+        self.call_each(Command::request_with(request::EXPLAIN_ACCESS, query)).await
     }
 
     /// Returns the broker names that report that their authentication is disabled.
     pub async fn open_brokers(&self) -> Vec<String> {
         let is_open = |info: &KvTable| info.table.get("authenticationMode").is_some_and(|mode| mode == "disabled");
-        let BrokerResults(rows) = self.read::<KvTable>(Command::request(request::GET_BROKER_RUNTIME_INFO)).await;
+        let BrokerResults(rows) = self.call_each::<KvTable>(Command::request(request::GET_BROKER_RUNTIME_INFO)).await;
         rows.into_iter().filter(|row| row.result.as_ref().is_ok_and(is_open)).map(|row| row.broker).collect()
     }
 
-    async fn write(&self, command: Command) -> BrokerResults<()> {
-        self.call_each(&command, |_, _| Ok(())).await
+    async fn write<T: DeserializeOwned + Default + Clone>(&self, command: Command) -> BrokerResults<T> {
+        if !self.is_for_all_names {
+            return self.call_each(command).await;
+        }
+        let plan = match self.admin.plan_change().await {
+            Ok(plan) => plan,
+            Err(error) => {
+                let unchanged = self
+                    .masters
+                    .iter()
+                    .map(|(broker, _)| BrokerResult { broker: broker.clone(), result: Err(error.clone()) });
+                return BrokerResults(unchanged.collect());
+            }
+        };
+        let masters =
+            plan.recipients.iter().map(|master| (master.name.clone(), Some(master.address.clone()))).collect();
+        let recipients = Self { admin: self.admin.clone(), masters, is_for_all_names: false };
+        let results = recipients.call_each(command).await;
+        self.admin.await_followers(plan, results).await
     }
 
-    /// A broker that finds nothing responds without a body.
-    async fn read<T: DeserializeOwned + Default>(&self, command: Command) -> BrokerResults<T> {
+    /// A broker that finds or returns nothing responds without a body.
+    async fn call_each<T: DeserializeOwned + Default>(&self, command: Command) -> BrokerResults<T> {
         let code = command.code;
         let decode = move |address: &ByteString, response: &Command| {
             if response.body.is_empty() { Ok(T::default()) } else { from_json(address, code, response) }
         };
-        self.call_each(&command, decode).await
-    }
-
-    async fn call_each<T>(
-        &self,
-        command: &Command,
-        decode: impl Fn(&ByteString, &Command) -> Result<T, ClientError>,
-    ) -> BrokerResults<T> {
         let mut results = Vec::new();
         for (broker, address) in &self.masters {
             let result = match address {
-                Some(address) => self.call(address, command).await.and_then(|response| decode(address, &response)),
+                Some(address) => self.call(address, &command).await.and_then(|response| decode(address, &response)),
                 None => Err(ClientError::Invalid(format!("{broker} has no master; try again when it has one"))),
             };
             results.push(BrokerResult { broker: broker.clone(), result });

@@ -2,6 +2,7 @@
 //!
 //! Producers and consumers make one for themselves, or share one. Knows nothing of how messages are sent or consumed.
 
+mod cluster;
 mod failover;
 mod inbound;
 
@@ -42,7 +43,7 @@ use crate::trace::{Tracer, WeakTracer};
 
 pub(crate) use failover::{FailoverRetryPolicy, RequestOptions, remaining_hold, retry_backoff};
 
-/// How often the client looks for topics that do not exist yet.
+/// How often the client looks for topics and broker names that do not exist yet.
 const MISSING_ROUTE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the client tries to reconnect to a lost broker before it reads the routes again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -118,6 +119,7 @@ pub(crate) struct ClientInner {
     pub(crate) options: ClientOptions,
     pub(crate) security: SecurityOptions,
     pub(crate) routes: RouteCache,
+    pub(crate) cluster: cluster::ClusterState,
     keys: UniqueKeyGenerator,
     pool: ConnectionPool,
     /// Requests that wait for replies.
@@ -193,6 +195,7 @@ impl Client {
             ClientInner {
                 id: format!("{ip}@{instance}").into(),
                 routes: RouteCache::new(names),
+                cluster: cluster::ClusterState::default(),
                 keys: UniqueKeyGenerator::new(ip),
                 pool: ConnectionPool::new(inbound, options.connect_timeout, security.clone()),
                 security,
@@ -479,15 +482,12 @@ impl ClientInner {
         }
     }
 
-    /// Looks again for topics that did not exist, and sends a heartbeat to their brokers.
+    /// Looks again for topics and broker names that did not exist.
     async fn refresh_missing_routes(&self) {
-        let before = self.routes.addresses(true);
         for topic in self.routes.missing() {
             let _ = self.routes.for_sending(&topic).await;
         }
-        if self.routes.addresses(true) != before {
-            self.heartbeat_all().await;
-        }
+        self.refresh_producer_routes().await;
     }
 
     /// Closes the connections to brokers that no route names any more.
@@ -545,7 +545,7 @@ async fn run_heartbeats(client: Weak<ClientInner>, closed: CancellationToken, pe
     }
 }
 
-/// Refreshes the routes until the client is closed or dropped.
+/// Refreshes the routes, and sends a heartbeat to new brokers, until the client is closed or dropped.
 async fn run_route_refresh(client: Weak<ClientInner>, closed: CancellationToken, period: Duration) {
     let mut all = timer(period);
     let mut missing = timer(MISSING_ROUTE_INTERVAL);
@@ -556,11 +556,15 @@ async fn run_route_refresh(client: Weak<ClientInner>, closed: CancellationToken,
             _ = missing.tick() => false,
         };
         let Some(client) = client.upgrade() else { return };
+        let before = client.routes.addresses(true);
         if refresh_all {
             client.routes.refresh_all().await;
             client.close_unrouted();
         } else {
             client.refresh_missing_routes().await;
+        }
+        if !client.routes.addresses(true).is_subset(&before) {
+            client.heartbeat_all().await;
         }
     }
 }

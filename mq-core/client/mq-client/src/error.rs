@@ -198,8 +198,8 @@ pub enum RouteError {
     },
     /// The broker name that has the queue of an order key is away, or not writable.
     #[error(
-        "the order key's queue is on broker {broker}, which takes no messages of topic {topic} now: bring it back, or, once \
-         its half messages are decided and its messages consumed, delete the rows of checkback_order with that home"
+        "the order key's queue is on broker {broker}, which takes no messages of topic {topic} now: bring it back, or give \
+         its keys to another one with `mq admin broker remove --accept-loss`"
     )]
     NoHome {
         /// The topic.

@@ -30,7 +30,8 @@ const MAX_ORDER_QUEUES: u32 = 65_536;
 pub(crate) struct Route {
     topic: ByteString,
     /// The queues that take messages, sorted by broker name and queue id. Their brokers have a master. With a static
-    /// order these are its queues, even if their brokers are away, because an ordered message must go to its queue.
+    /// order these are its queues as it lists them, even if their brokers are away, because an ordered message must go
+    /// to its queue.
     pub(crate) writable: Vec<Arc<MessageQueue>>,
     /// The queues that can be read, in the order that the allocation needs.
     pub(crate) readable: Vec<Arc<MessageQueue>>,
@@ -65,12 +66,12 @@ impl Route {
                 readable.extend((0..data.read_queue_nums).map(|id| queue(name, id)));
             }
         }
+        writable.sort();
         if let Some(order) = source.order_topic_conf.as_deref().map(static_order).filter(|_| !seeded)
             && !order.is_empty()
         {
             writable = order.iter().flat_map(|(broker, queues)| (0..*queues).map(|id| queue(broker, id))).collect();
         }
-        writable.sort();
         readable.sort();
         let next_index = AtomicUsize::new(fastrand::usize(..usize::MAX / 2));
         Self { topic: topic.into(), writable, readable, brokers, next_index, source }
@@ -121,6 +122,17 @@ impl Route {
             .then(|| Arc::new(Self::new(&self.topic, TopicRoute { broker_datas, ..self.source.clone() }, seeded)))
     }
 
+    /// Returns the queues for a send that has to go to this broker. A broker that is being drained registers them as
+    /// read-only, and still takes such sends.
+    pub(crate) fn queues_at(&self, broker: &str) -> Vec<Arc<MessageQueue>> {
+        let is_there = |queue: &&Arc<MessageQueue>| queue.broker_name == broker;
+        let mut queues: Vec<_> = self.writable.iter().filter(is_there).cloned().collect();
+        if queues.is_empty() && self.master(broker).is_some() {
+            queues.extend(self.readable.iter().filter(is_there).cloned());
+        }
+        queues
+    }
+
     /// Says whether a send that fails on this broker can go to another one.
     pub(crate) fn has_other_writable(&self, broker: &str) -> bool {
         self.writable.iter().any(|queue| queue.broker_name != broker)
@@ -128,7 +140,8 @@ impl Route {
 }
 
 /// Reads an operator's static order, `broker:queues;broker:queues`. It skips parts that do not have this form.
-fn static_order(text: &str) -> BTreeMap<&str, u32> {
+/// A name occurs twice once it has inherited the positions of a drained one.
+fn static_order(text: &str) -> Vec<(&str, u32)> {
     let read = |part| {
         let (broker, queues) = str::split_once(part, ':')?;
         Some((broker.trim(), queues.trim().parse::<u32>().ok()?.min(MAX_ORDER_QUEUES)))
@@ -210,6 +223,15 @@ impl RouteCache {
         }
     }
 
+    /// Refreshes a known route, unless it would lose a broker name. A name server that has just started knows only some.
+    pub(crate) async fn refresh_unless_smaller(&self, topic: &ByteString) {
+        let Some(known) = self.known(topic) else { return };
+        let Ok((source, epochs)) = self.names.route(topic).await else { return };
+        if known.brokers.keys().all(|name| source.broker_datas.iter().any(|it| it.broker_name == *name)) {
+            self.with_newest_masters(source, &epochs, |source| self.insert(topic, source));
+        }
+    }
+
     fn insert(&self, topic: &ByteString, source: TopicRoute) -> Arc<Route> {
         let mut known = self.known.write();
         if let Some(same) = known.get(topic).filter(|route| route.source == source) {
@@ -284,6 +306,13 @@ impl RouteCache {
     fn all(&self) -> Vec<Arc<Route>> {
         let known = self.known.read();
         known.values().chain(self.seeded.read().values().map(|(route, _)| route)).cloned().collect()
+    }
+
+    /// Returns the masters of all routes, by broker name.
+    pub(crate) fn named_masters(&self) -> BTreeMap<String, ByteString> {
+        let routes = self.all();
+        let masters = routes.iter().flat_map(|route| route.named_masters());
+        masters.map(|(name, address)| (name.to_owned(), address.clone())).collect()
     }
 
     pub(crate) fn lack_a_master(&self) -> bool {
@@ -434,6 +463,7 @@ mod tests {
         };
         for (order, writable) in [
             ("a:2;b:1", "a0 a1 b0"),
+            ("b:1;a:1;b:2", "b0 a0 b0 b1"),
             ("gone:2", "gone0 gone1"),
             (" b : 1 ;", "b0"),
             ("b:1;a:x;c", "b0"),
@@ -444,6 +474,6 @@ mod tests {
             assert_eq!(names(order, false), writable, "{order:?}");
         }
         assert_eq!(names("b:1", true), "a0 a1 a2 a3", "a topic that does not exist yet has no order");
-        assert_eq!(static_order("a:4000000000")["a"], MAX_ORDER_QUEUES);
+        assert_eq!(static_order("a:4000000000"), [("a", MAX_ORDER_QUEUES)]);
     }
 }

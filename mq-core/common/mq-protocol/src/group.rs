@@ -20,6 +20,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::CatalogCommand;
 use crate::command::Command;
 use crate::ids::{DirectoryToken, Epoch, GroupVersion, Incarnation, LogOffset, QueueId, QueueOffset, ReplicaId};
 
@@ -167,6 +168,8 @@ pub enum GroupCommand {
     Delete {
         version: GroupVersion,
     },
+    /// The master changes the catalog of its cluster. The group and its version stay as they are.
+    ChangeCatalog(CatalogCommand),
 }
 
 /// An operator's change of the name servers that are the controller. Each value is a `host:port`.
@@ -233,6 +236,8 @@ pub struct HeartbeatResponse {
     pub is_leader: bool,
     /// The address of the leader, if this name server knows that another one leads.
     pub other_leader: Option<String>,
+    /// The version of the cluster's catalog. `None`: the cluster has needed none, because it has only this group.
+    pub catalog_version: Option<u64>,
 }
 
 /// All groups of a controller, by broker name.

@@ -6,10 +6,13 @@
 pub mod address;
 pub mod batch;
 pub mod body;
+pub mod catalog;
+pub mod cluster;
 pub mod codes;
 mod coercion;
 pub mod command;
 pub mod compression;
+pub mod drain;
 pub mod ext;
 pub mod fingerprint;
 pub mod frame;

@@ -1,5 +1,6 @@
 //! The attributes of a consumer group that limit its rate or pause it. Only Checkback's brokers have them.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
@@ -10,6 +11,8 @@ use crate::ids::UnixMillis;
 pub const RATE: &str = "consume.rate";
 /// The part of [`RATE`] that one broker name delivers, in messages a second. It defaults to the whole rate.
 pub const SHARE: &str = "consume.rate.share";
+/// The [`SHARE`] of every broker name, as in `a:150;b:50`. It lets one definition of a group serve the whole cluster.
+pub const SHARES: &str = "consume.rate.shares";
 /// `true`, or the end of the pause in Unix milliseconds.
 pub const PAUSED: &str = "consume.paused";
 
@@ -53,6 +56,7 @@ impl GroupThrottle {
         let (is_valid, expected) = match key {
             RATE => (parse_rate(value).is_some(), "a whole number above 0 (`mq admin group pause` stops a group)"),
             SHARE => (parse_share(value).is_some(), "a number above 0"),
+            SHARES => (parse_shares(value).is_some(), "a list such as broker-a:150;broker-b:50"),
             PAUSED => (parse_pause(value).is_some(), "true or a time in milliseconds since 1970"),
             _ => return None,
         };
@@ -78,6 +82,23 @@ impl GroupThrottle {
     }
 }
 
+/// Sets a group's [`SHARE`] from its [`SHARES`], if it has them. A broker name that is not listed gets the average.
+pub fn select_share(group: &mut SubscriptionGroupConfig, broker: &str) {
+    let Some(shares) = group.attributes.get(SHARES).map(String::as_str).and_then(parse_shares) else { return };
+    let average = shares.values().sum::<f64>() / shares.len() as f64;
+    let share = shares.get(broker).copied().unwrap_or(average);
+    group.attributes.insert(SHARE.to_owned(), share.to_string());
+}
+
+fn parse_shares(text: &str) -> Option<BTreeMap<String, f64>> {
+    let mut shares = BTreeMap::new();
+    for part in text.split(';') {
+        let (broker, share) = part.rsplit_once(':')?;
+        shares.insert(broker.to_owned(), parse_share(share)?);
+    }
+    Some(shares)
+}
+
 fn parse_rate(text: &str) -> Option<u32> {
     text.parse().ok().map(NonZeroU32::get)
 }
@@ -93,6 +114,16 @@ fn parse_pause(text: &str) -> Option<Pause> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn broker_name_gets_its_listed_share_or_the_average() {
+        let attributes = [(SHARES.to_owned(), "a:150;b:50".to_owned())].into();
+        let mut group = SubscriptionGroupConfig { attributes, ..SubscriptionGroupConfig::default() };
+        for (broker, share) in [("a", "150"), ("b", "50"), ("c", "100")] {
+            select_share(&mut group, broker);
+            assert_eq!(group.attributes[SHARE], share);
+        }
+    }
 
     #[test]
     fn drain_time_is_the_backlog_at_the_share_plus_the_rest_of_the_pause() {

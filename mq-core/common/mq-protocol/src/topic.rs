@@ -99,6 +99,12 @@ pub fn is_named_after(name: &str, cluster: &str, broker: &str) -> bool {
     name == broker || name.strip_prefix(cluster).is_some_and(|rest| rest.is_empty() || rest == REPLY_SUFFIX)
 }
 
+/// Returns true for a topic that this broker creates for itself, or for a group.
+#[must_use]
+pub fn is_internal(name: &str, cluster: &str, broker: &str) -> bool {
+    is_system(name) || is_retry(name) || is_dead_letter(name) || is_named_after(name, cluster, broker)
+}
+
 #[must_use]
 pub fn is_retry(name: &str) -> bool {
     name.starts_with(RETRY_PREFIX)
@@ -107,6 +113,12 @@ pub fn is_retry(name: &str) -> bool {
 #[must_use]
 pub fn is_dead_letter(name: &str) -> bool {
     name.starts_with(DLQ_PREFIX)
+}
+
+/// Returns true for the topics of messages that a consumer has failed to process.
+#[must_use]
+pub fn is_retry_or_dead_letter(name: &str) -> bool {
+    is_retry(name) || is_dead_letter(name)
 }
 
 /// Returns true if the group belongs to brokers and tools, not to a user.

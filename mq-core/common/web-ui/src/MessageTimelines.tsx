@@ -19,7 +19,7 @@ const STAGES = {
   retry: ["warn", ["Retry", "重试"]],
   inbox: ["good", ["Effect", "已生效"]],
   deadLetter: ["bad", ["Dead letter", "死信"]],
-  archive: ["warn", ["Archive", "归档"]],
+  search: ["warn", ["Search", "查找"]],
   crash: ["bad", ["Crash", "崩溃"]],
   restart: ["bad", ["Restart", "重启"]],
 } satisfies Record<string, [Tone, Text]>;
@@ -82,7 +82,7 @@ function MessageTimeline<R extends Remedy>({
   const steps = all.timeline.filter(isOwn).map((step, key) => ({ ...step, key }));
   const missing = all.missing.filter(isOwn).map((step, key) => ({ ...step, key }));
   const topic = all.topics[message];
-  const isIncomplete = missing.some(({ stage }) => stage === "archive");
+  const isIncomplete = missing.some(({ stage }) => stage === "search");
   const untitled = isIncomplete ? t("Incomplete", "结果不完整") : t("No message", "没有消息");
   // A timeline that lacked a step stays open, so that the visitor sees the step arrive.
   const [isOpen, setOpen] = useState(beginsOpen(topic));

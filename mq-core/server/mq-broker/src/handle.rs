@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use mq_auth::AuthenticationMode;
 use mq_net::Readiness;
+use mq_protocol::cluster::ClusterView;
 use mq_protocol::ids::Epoch;
 use mq_replica::group::{Member, Membership};
 use tokio::sync::watch;
@@ -28,6 +29,7 @@ pub struct NodeHandle {
     /// `None` outside a replica group.
     member: Option<Arc<Member>>,
     state: watch::Sender<NodeServingState>,
+    cluster: watch::Sender<Arc<ClusterView>>,
     /// Has a token for each open connection in plain text.
     pub(crate) plain_connections: TaskTracker,
 }
@@ -94,6 +96,7 @@ impl NodeHandle {
             config: Arc::new(config),
             member,
             state: watch::Sender::default(),
+            cluster: watch::Sender::default(),
             plain_connections: TaskTracker::new(),
         }
     }
@@ -201,11 +204,18 @@ impl NodeHandle {
         RoleWatcher { state: self.state.subscribe(), membership: self.member().map(|member| member.membership()) }
     }
 
+    /// Returns this node's view of its cluster, in any role. It is empty until the store has been opened.
+    #[must_use]
+    pub fn watch_cluster(&self) -> watch::Receiver<Arc<ClusterView>> {
+        self.cluster.subscribe()
+    }
+
     /// Publishes the broker that has opened the store, or `None` before the store closes. It does not serve clients
     /// yet.
     pub(crate) fn set_broker(&self, broker: Option<Arc<Broker>>) {
         if let Some(broker) = &broker {
             broker.access.plain_connections.get_or_init(|| self.plain_connections.clone());
+            broker.metadata.cluster.publish_to(&self.cluster);
         }
         let last_max_idle = Some(self.max_idle());
         self.state.send_replace(NodeServingState { broker, permits: None, last_max_idle });

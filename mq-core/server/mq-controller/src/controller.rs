@@ -136,7 +136,15 @@ impl Controller {
         let leading = self.node.require_leading();
         let is_leader = leading.is_ok();
         let other_leader = if let Err(ControllerError::NotLeader(address)) = leading { Some(address) } else { None };
-        HeartbeatResponse { state, candidates: observed.candidates(), full: observed.full(), is_leader, other_leader }
+        let catalog_version = self.node.state().catalog_version(&heartbeat.group);
+        HeartbeatResponse {
+            state,
+            candidates: observed.candidates(),
+            full: observed.full(),
+            is_leader,
+            other_leader,
+            catalog_version,
+        }
     }
 
     fn observe(&self, name: &str) -> Option<(GroupState, GroupLiveness)> {
@@ -149,6 +157,10 @@ impl Controller {
     /// Decides the command of a replica or an operator.
     pub(crate) async fn decide(&self, mut proposal: GroupProposal) -> Result<ProposalResult, ControllerError> {
         self.node.require_leading()?;
+        // This command is not logged, because it may have signing keys.
+        if matches!(proposal.command, GroupCommand::ChangeCatalog(_)) {
+            return self.node.propose(proposal).await;
+        }
         if let GroupCommand::Bootstrap { replicas } = proposal.command {
             return self.bootstrap(proposal, replicas).await;
         }

@@ -56,6 +56,8 @@ pub(crate) enum ControllerError {
     NotForgotten(String),
     #[error("the controller has no setting that can be changed while it runs; see `mq namesrv --help`")]
     FixedSettings,
+    #[error("the catalog's users are for nodes only: connect with TLS and a node certificate")]
+    UsersNeedNode,
 }
 
 impl ControllerError {
@@ -80,7 +82,7 @@ impl ControllerError {
             Self::NoGroup(_) => response::CONTROLLER_BROKER_METADATA_NOT_EXIST,
             Self::NotElected(_) | Self::StillHandingOver(_) => response::CONTROLLER_ELECT_MASTER_FAILED,
             Self::NotForgotten(_) => response::CONTROLLER_INVALID_CLEAN_BROKER_METADATA,
-            Self::FixedSettings => response::NO_PERMISSION,
+            Self::FixedSettings | Self::UsersNeedNode => response::NO_PERMISSION,
         }
     }
 }

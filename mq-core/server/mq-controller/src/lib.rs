@@ -1,11 +1,12 @@
 //! The controller decides which replica of a broker name is the master. The name servers agree on it through openraft.
 //! No message passes through it, and it knows no routes.
 //!
-//! [`state`], [`liveness`], [`failover`] and `bootstrap` are pure and hold the rules. `node`, `members`,
+//! [`state`], [`liveness`], [`failover`], `catalog` and `bootstrap` are pure and hold the rules. `node`, `members`,
 //! `membership_change`, `raft_store` and `raft_net` run openraft. `controller` joins the two, and `requests` and `tools`
 //! translate the protocol.
 
 mod bootstrap;
+mod catalog;
 mod config;
 mod controller;
 mod error;

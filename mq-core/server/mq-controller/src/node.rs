@@ -33,6 +33,8 @@ const MAX_UNDECIDED: u64 = 64;
 /// The log is purged after this many entries. A peer that lags by more than `KEPT_ENTRIES` then gets the whole state.
 const SNAPSHOT_ENTRIES: u64 = 32;
 const KEPT_ENTRIES: u64 = 8;
+/// So many of the largest commands fit into one frame.
+const MAX_ENTRIES_PER_APPEND: u64 = 8;
 /// A leader sends this many heartbeats within one peer timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 5;
 
@@ -261,6 +263,7 @@ fn raft_config(peer_timeout: Duration, rank: u64) -> io::Result<Config> {
         election_timeout_min: timeout_ms + 1,
         election_timeout_max: timeout_ms + 2,
         install_snapshot_timeout: 5_000,
+        max_payload_entries: MAX_ENTRIES_PER_APPEND,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
         max_in_snapshot_log_to_keep: KEPT_ENTRIES,
         replication_lag_threshold: SNAPSHOT_ENTRIES,

@@ -206,7 +206,8 @@ fn create(path: &Path) -> io::Result<RaftStoreContents> {
 }
 
 fn write(path: &Path, contents: &RaftStoreContents) -> io::Result<()> {
-    mq_files::replace(path, &serde_json::to_vec(contents)?)
+    // The catalog has signing keys.
+    mq_files::replace_private(path, &serde_json::to_vec(contents)?)
 }
 
 impl RaftLogReader<RaftTypes> for RaftStore {

@@ -7,16 +7,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mq_protocol::body::to_json;
+use mq_protocol::catalog::{CatalogAccess, CatalogQuery, Definition, MAX_CATALOG_COMMAND_BYTES};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
-use mq_protocol::group;
+use mq_protocol::group::{self, GroupCommand, GroupProposal};
 
 use crate::controller::Controller;
 use crate::error::ControllerError;
 use crate::liveness::ConnectionId;
 use crate::tools;
 
-/// A command enters the log even if it is rejected there. The largest valid one has about 1.5 KiB.
+/// A command enters the log even if it is rejected there. The largest valid one about a group has about 1.5 KiB.
 const MAX_COMMAND_BYTES: usize = 8 << 10;
 
 pub enum ReadyOrDeferredResponse {
@@ -34,6 +35,7 @@ pub fn is_for_controller(code: i32) -> bool {
         request::REPLICA_HEARTBEAT
             | request::GROUP_COMMAND
             | request::GET_GROUPS
+            | request::GET_CATALOG
             | request::CHANGE_CONTROLLER_MEMBERS
             | request::RAFT_APPEND
             | request::RAFT_VOTE
@@ -50,7 +52,18 @@ pub fn is_for_controller(code: i32) -> bool {
 }
 
 impl Controller {
-    pub fn handle(self: &Arc<Self>, connection: ConnectionId, command: &Command) -> ReadyOrDeferredResponse {
+    /// Returns a user as every broker name of the cluster should have it, as far as this name server knows.
+    #[must_use]
+    pub fn catalog_user(&self, cluster: &str, name: &str) -> Option<Definition> {
+        self.node.state().catalog(cluster)?.written_user(name).cloned()
+    }
+
+    pub fn handle(
+        self: &Arc<Self>,
+        connection: ConnectionId,
+        command: &Command,
+        access: CatalogAccess,
+    ) -> ReadyOrDeferredResponse {
         if command.code == request::REPLICA_HEARTBEAT {
             let heartbeat_response =
                 group::decode(&command.body).map(|heartbeat| self.heartbeat(&heartbeat, connection));
@@ -60,18 +73,29 @@ impl Controller {
         let controller = Arc::clone(self);
         let command = command.clone();
         ReadyOrDeferredResponse::Later(Box::pin(async move {
-            dispatch(&controller, &command).await.unwrap_or_else(|rejection| reject(&command, &rejection))
+            dispatch(&controller, &command, access).await.unwrap_or_else(|rejection| reject(&command, &rejection))
         }))
     }
 }
 
-async fn dispatch(controller: &Controller, command: &Command) -> Result<Command, ControllerError> {
+async fn dispatch(
+    controller: &Controller,
+    command: &Command,
+    access: CatalogAccess,
+) -> Result<Command, ControllerError> {
+    let is_trusted = access != CatalogAccess::Denied;
     match command.code {
         request::GROUP_COMMAND => {
-            if command.body.len() > MAX_COMMAND_BYTES {
-                return Err(ControllerError::TooLarge { bytes: command.body.len(), limit: MAX_COMMAND_BYTES });
+            Ok(ok(command, to_json(&controller.decide(proposal(&command.body, is_trusted)?).await?)))
+        }
+        request::GET_CATALOG => {
+            let query: CatalogQuery = group::decode(&command.body)?;
+            let mut changes = controller.node.confirmed_state().await?.catalog_changes(&query);
+            changes.is_public = access == CatalogAccess::Public;
+            if !is_trusted && changes.entries.iter().any(|entry| entry.definition.is_user()) {
+                return Err(ControllerError::UsersNeedNode);
             }
-            Ok(ok(command, to_json(&controller.decide(group::decode(&command.body)?).await?)))
+            Ok(ok(command, to_json(&changes)))
         }
         request::GET_GROUPS => Ok(ok(command, to_json(&controller.groups().await?))),
         request::CHANGE_CONTROLLER_MEMBERS => {
@@ -85,8 +109,25 @@ async fn dispatch(controller: &Controller, command: &Command) -> Result<Command,
         request::GET_CONTROLLER_CONFIG => Ok(tools::settings(controller, command)),
         request::UPDATE_CONTROLLER_CONFIG => Err(ControllerError::FixedSettings),
         request::CLEAN_BROKER_DATA => tools::forget(controller, command).await,
+        // Permissive mode admits strangers, who could add a user through raft.
+        _ if !is_trusted && controller.node.state().has_users() => Err(ControllerError::UsersNeedNode),
         _ => Ok(ok(command, controller.node.serve_peer(command).await?)),
     }
+}
+
+fn proposal(body: &[u8], is_trusted: bool) -> Result<GroupProposal, ControllerError> {
+    let proposal = group::decode::<GroupProposal>(body);
+    let mut limit = MAX_COMMAND_BYTES;
+    if let Ok(GroupProposal { command: GroupCommand::ChangeCatalog(change), .. }) = &proposal {
+        if !is_trusted && change.definitions().iter().any(Definition::is_user) {
+            return Err(ControllerError::UsersNeedNode);
+        }
+        limit = MAX_CATALOG_COMMAND_BYTES;
+    }
+    if body.len() > limit {
+        return Err(ControllerError::TooLarge { bytes: body.len(), limit });
+    }
+    Ok(proposal?)
 }
 
 fn ok(command: &Command, body: Bytes) -> Command {

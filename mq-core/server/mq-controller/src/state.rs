@@ -4,9 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use mq_protocol::catalog::{CatalogChanges, CatalogCommand, CatalogQuery};
 use mq_protocol::group::{GroupCommand, GroupProposal, GroupState, ProposalResult, Replica, ReplicaRegistration};
 use mq_protocol::ids::{Epoch, GroupVersion, Incarnation, ReplicaId};
 use serde::{Deserialize, Serialize};
+
+use crate::catalog::{Catalog, CatalogError, CatalogUsage};
 
 /// Each command writes the whole state to the disk, and the state has to fit into one frame.
 pub const MAX_GROUPS: usize = 256;
@@ -77,6 +80,8 @@ enum CommandError {
     BelowMin { size: usize, min: usize },
     #[error("min has to be at least 1")]
     ZeroMin,
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
 }
 
 /// All groups, by broker name.
@@ -88,6 +93,9 @@ pub struct ControllerState {
     /// of a deleted group with its name, and rejects late commands for that group.
     deleted_epoch: Epoch,
     deleted_version: GroupVersion,
+    /// By cluster name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    catalogs: BTreeMap<String, Catalog>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,9 +114,14 @@ struct GroupRecord {
 impl ControllerState {
     /// Takes the command whole and raises the group's version, or rejects it and changes nothing.
     pub fn apply(&mut self, proposal: &GroupProposal) -> ProposalResult {
+        if let GroupCommand::ChangeCatalog(command) = &proposal.command {
+            let rejection = self.change_catalog(&proposal.group, command).err();
+            return ProposalResult { state: None, rejection: rejection.map(|rejection| rejection.to_string()) };
+        }
         let rejection = match self.group_after(proposal) {
             Ok(group) if matches!(proposal.command, GroupCommand::Delete { .. }) => {
                 self.groups.remove(&proposal.group);
+                self.leave_catalog(&proposal.group);
                 self.deleted_epoch = self.deleted_epoch.max(group.state.epoch);
                 self.deleted_version = self.deleted_version.max(group.state.version);
                 None
@@ -137,6 +150,50 @@ impl ControllerState {
     /// Lists each group as its broker name, its cluster name and its state.
     pub fn groups(&self) -> impl Iterator<Item = (&str, &str, &GroupState)> {
         self.groups.iter().map(|(name, group)| (name.as_str(), group.cluster.as_str(), &group.state))
+    }
+
+    /// Returns the version of the catalog that a group follows. A cluster has a catalog from its second group on.
+    pub(crate) fn catalog_version(&self, group: &str) -> Option<u64> {
+        let cluster = &self.groups.get(group)?.cluster;
+        match self.catalogs.get(cluster) {
+            Some(catalog) => Some(catalog.version),
+            None if self.names_in(cluster).count() > 1 => Some(0),
+            None => None,
+        }
+    }
+
+    pub(crate) fn catalog_changes(&self, query: &CatalogQuery) -> CatalogChanges {
+        let empty = Catalog::default();
+        self.catalogs.get(&query.cluster).unwrap_or(&empty).changes(query.after, self.names_in(&query.cluster))
+    }
+
+    pub(crate) fn catalog(&self, cluster: &str) -> Option<&Catalog> {
+        self.catalogs.get(cluster)
+    }
+
+    pub(crate) fn has_users(&self) -> bool {
+        self.catalogs.values().any(Catalog::has_users)
+    }
+
+    /// A bootstrapped group is in no cluster until its first replica has registered.
+    fn names_in<'s>(&'s self, cluster: &'s str) -> impl Iterator<Item = &'s str> {
+        self.groups().filter(move |(_, own, _)| *own == cluster && !own.is_empty()).map(|(name, _, _)| name)
+    }
+
+    fn change_catalog(&mut self, group: &str, command: &CatalogCommand) -> Result<(), CommandError> {
+        let cluster = self.groups.get(group).ok_or_else(|| self.no_group())?.cluster.clone();
+        let catalog = self.catalogs.get(&cluster).cloned().unwrap_or_default();
+        let catalog = catalog.after(group, command, CatalogUsage::of(self.catalogs.values()))?;
+        self.catalogs.insert(cluster, catalog);
+        Ok(())
+    }
+
+    /// A catalog is deleted with the last group of its cluster.
+    fn leave_catalog(&mut self, deleted_group: &str) {
+        self.catalogs.retain(|cluster, catalog| {
+            catalog.seeded.remove(deleted_group);
+            self.groups.values().any(|group| group.cluster == *cluster)
+        });
     }
 
     fn group_after(&self, proposal: &GroupProposal) -> Result<GroupRecord, CommandError> {
@@ -226,6 +283,7 @@ impl GroupRecord {
             GroupCommand::AcceptLoss { version, to } => self.accept_loss(*version, *to),
             GroupCommand::Bootstrap { .. } => Err(CommandError::AlreadyBootstrapped),
             GroupCommand::Delete { version } => self.require_version(*version),
+            GroupCommand::ChangeCatalog(_) => Ok(()),
         }
     }
 

@@ -18,6 +18,24 @@ const SMALL_CLIENT_LIMIT: usize = (4 << 20) - 5;
 /// Room for an ordinary receipt handle, so that its text does not grow word by word.
 const HANDLE_BYTES: usize = 96;
 
+/// The messages of a receive's response.
+pub(crate) enum ReceivedMessages {
+    Local(Delivery),
+    /// Another name counts these as delivered.
+    Routed(std::vec::IntoIter<v2::Message>),
+}
+
+impl Iterator for ReceivedMessages {
+    type Item = v2::Message;
+
+    fn next(&mut self) -> Option<v2::Message> {
+        match self {
+            Self::Local(delivery) => delivery.next(),
+            Self::Routed(messages) => messages.next(),
+        }
+    }
+}
+
 /// Yields the messages of a batch. Dropping it before its end returns all of them to their group, because a client
 /// discards a stream that breaks off.
 pub(crate) struct Delivery {

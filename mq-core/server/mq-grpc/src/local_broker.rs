@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mq_broker::limits::DRAIN_TIMEOUT;
 use mq_broker::{Service, ServicePermit};
+use mq_protocol::cluster::ClusterView;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -59,6 +60,18 @@ impl LocalBroker {
         for session in broker.sessions.all() {
             broker.service.disconnect(session.connection());
         }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.service.config().broker_name
+    }
+
+    pub(crate) fn view(&self) -> Arc<ClusterView> {
+        self.service.known_cluster()
+    }
+
+    pub(crate) fn has_other_names(&self) -> bool {
+        self.view().names.len() > 1
     }
 
     /// Returns the caller's session, and notes that the client is alive. A new client gets a new session.

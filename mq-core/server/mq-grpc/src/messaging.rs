@@ -1,10 +1,11 @@
 //! Implements tonic's `MessagingService` on the local broker. It finds the caller's session, calls a function of
-//! `calls/`, puts a rejection into the response, and measures the time.
+//! `calls/` or `routing/`, puts a rejection into the response, and measures the time.
 
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream};
+use http::HeaderMap;
 use mq_auth::Principal;
 use mq_broker::CallLabels;
 use mq_grpc_api::v2::messaging_service_server::{MessagingService, MessagingServiceServer};
@@ -19,8 +20,10 @@ use crate::authentication::Signature;
 use crate::call::{self, Call, Caller};
 use crate::calls;
 use crate::calls::route::OwnAddresses;
+use crate::delivery::ReceivedMessages;
 use crate::local_broker::LocalBroker;
 use crate::rejection::Rejection;
+use crate::routing::{self, ClusterCall, NOTIFY_KEY, ROUTED_KEY, UnaryRequest, broadcast, handles};
 use crate::server::ServerState;
 use crate::telemetry;
 use crate::transport::{MAX_MESSAGE_BYTES, Peer};
@@ -60,6 +63,68 @@ impl MessagingHandler {
         OwnAddresses { local: self.peer.dialled_address(), replicas: self.server.node.replica_addresses() }
     }
 
+    /// Returns the headers with which a call is routed. `None`: only this broker serves it.
+    fn routed_headers(&self, metadata: &MetadataMap) -> Option<HeaderMap> {
+        if !self.broker().has_other_names() || metadata.contains_key(ROUTED_KEY) {
+            return None;
+        }
+        Some(routing::routed_headers(metadata.as_ref()))
+    }
+
+    fn cluster_call(&self, call: Call, headers: HeaderMap) -> ClusterCall {
+        ClusterCall::new(call, self.server.clone(), self.peer.clone(), headers)
+    }
+
+    /// Serves a call that `route` passes to its owner if the cluster has several names.
+    async fn routable<Q: UnaryRequest, F: Future<Output = Result<Q::Response, Rejection>>>(
+        &self,
+        name: &'static str,
+        request: Request<Q>,
+        route: impl FnOnce(ClusterCall, Q) -> F,
+    ) -> Reply<Q::Response> {
+        let Some(headers) = self.routed_headers(request.metadata()) else {
+            return self.unary(name, request, |call, request| request.serve(call)).await;
+        };
+        self.unary(name, request, |call, request| Box::pin(route(self.cluster_call(call, headers), request))).await
+    }
+
+    fn start_receive(
+        &self,
+        request: Request<v2::ReceiveMessageRequest>,
+    ) -> Result<ReplyStream<v2::ReceiveMessageResponse>, Rejection> {
+        let (metadata, _, mut request) = request.into_parts();
+        let call = self.call(&metadata)?;
+        let assigned = request.message_queue.as_mut().and_then(|queue| queue.broker.take()).unwrap_or_default();
+        let request = calls::receive::read_request(&call, request, call::starts_at_first(&metadata))?;
+        if let Some(headers) = self.routed_headers(&metadata) {
+            let cluster = self.cluster_call(call, headers);
+            return Ok(self.receive_stream(routing::receive::receive_message(cluster, request, &assigned.name)));
+        }
+        if metadata.contains_key(NOTIFY_KEY) {
+            return Ok(self.receive_stream(async move { calls::receive::await_message(&call, request).await }));
+        }
+        let peer = Arc::downgrade(&self.peer);
+        Ok(self.receive_stream(async move { calls::receive::receive_message(&call, request, &peer).await }))
+    }
+
+    /// The response begins at once and its body waits, so that tonic's futures and the request's headers are freed.
+    fn receive_stream(
+        &self,
+        receiving: impl Future<Output = Result<ReceivedMessages, Rejection>> + Send + 'static,
+    ) -> ReplyStream<v2::ReceiveMessageResponse> {
+        let started = Instant::now();
+        let broker = self.broker().clone();
+        let open_call = broker.tasks.token();
+        let responses = receiving.map(move |outcome| {
+            let code = outcome.as_ref().map_or_else(|rejection| rejection.code, |_| Code::Ok);
+            let labels = CallLabels { request: "receive_message", response: code.as_str_name(), is_long_polling: true };
+            broker.service.record_call(labels, started.elapsed());
+            drop(open_call);
+            stream::iter(calls::receive::responses(outcome, broker.service.now()).map(Ok))
+        });
+        Box::pin(responses.flatten_stream())
+    }
+
     /// `name` labels the call's metrics.
     async fn unary<Q, R: StatusResponse, F: Future<Output = Result<R, Rejection>>>(
         &self,
@@ -79,7 +144,8 @@ impl MessagingHandler {
             }
             Err(rejection) => R::rejected(rejection),
         };
-        let labels = CallLabels { request: name, response: response.code().as_str_name(), is_long_polling: false };
+        let code = response.status().map_or(Code::Unspecified, v2::Status::code);
+        let labels = CallLabels { request: name, response: code.as_str_name(), is_long_polling: false };
         self.broker().service.record_call(labels, started.elapsed());
         Ok(Response::new(response))
     }
@@ -92,8 +158,19 @@ impl MessagingService for MessagingHandler {
     type TelemetryStream = ReplyStream<v2::TelemetryCommand>;
 
     async fn query_route(&self, request: Request<v2::QueryRouteRequest>) -> Reply<v2::QueryRouteResponse> {
+        if request.metadata().contains_key(ROUTED_KEY) {
+            return self.unary("query_route", request, |call, request| request.serve(call)).await;
+        }
         let own = self.own_addresses();
-        let handle = |call, request| async move { calls::route::query_route(&call, request, &own).await };
+        let headers = self.routed_headers(request.metadata());
+        let handle = |call: Call, request: v2::QueryRouteRequest| async move {
+            let announcement = v2::QueryRouteRequest { topic: request.topic.clone(), endpoints: None };
+            let response = calls::route::query_route(&call, request, &own).await?;
+            if let Some(headers) = headers {
+                Box::pin(broadcast::announce(self.cluster_call(call, headers), announcement)).await?;
+            }
+            Ok::<_, Rejection>(response)
+        };
         self.unary("query_route", request, handle).await
     }
 
@@ -107,37 +184,33 @@ impl MessagingService for MessagingHandler {
     }
 
     async fn heartbeat(&self, request: Request<v2::HeartbeatRequest>) -> Reply<v2::HeartbeatResponse> {
-        let handle = |call, request| async move { calls::client::heartbeat(&call, request).await };
-        self.unary("heartbeat", request, handle).await
+        self.routable("heartbeat", request, broadcast::announce).await
     }
 
     async fn notify_client_termination(
         &self,
         request: Request<v2::NotifyClientTerminationRequest>,
     ) -> Reply<v2::NotifyClientTerminationResponse> {
-        let handle = |call, _| async move { Ok(calls::client::notify_client_termination(&call)) };
-        self.unary("notify_client_termination", request, handle).await
+        self.routable("notify_client_termination", request, broadcast::announce).await
     }
 
     async fn telemetry(&self, request: Request<Streaming<v2::TelemetryCommand>>) -> Reply<Self::TelemetryStream> {
         let caller = Caller::new(request.metadata(), self.peer.clone()).map_err(Rejection::into_grpc_status)?;
         let signature = Signature::from_headers(request.metadata().as_ref());
-        Ok(Response::new(telemetry::open(self.server.clone(), caller, signature, request.into_inner())))
+        let is_routed = request.metadata().contains_key(ROUTED_KEY);
+        Ok(Response::new(telemetry::open(self.server.clone(), caller, signature, is_routed, request.into_inner())))
     }
 
     async fn send_message(&self, request: Request<v2::SendMessageRequest>) -> Reply<v2::SendMessageResponse> {
-        let handle = |call, request| async move { calls::send::send_message(&call, request).await };
-        self.unary("send_message", request, handle).await
+        self.routable("send_message", request, routing::send::send_message).await
     }
 
     async fn end_transaction(&self, request: Request<v2::EndTransactionRequest>) -> Reply<v2::EndTransactionResponse> {
-        let handle = |call, request| async move { calls::transaction::end_transaction(&call, request).await };
-        self.unary("end_transaction", request, handle).await
+        self.routable("end_transaction", request, handles::end_transaction).await
     }
 
     async fn recall_message(&self, request: Request<v2::RecallMessageRequest>) -> Reply<v2::RecallMessageResponse> {
-        let handle = |call, request| async move { calls::send::recall_message(&call, request).await };
-        self.unary("recall_message", request, handle).await
+        self.routable("recall_message", request, handles::recall_message).await
     }
 
     async fn pull_message(&self, _: Request<v2::PullMessageRequest>) -> Reply<Self::PullMessageStream> {
@@ -149,49 +222,27 @@ impl MessagingService for MessagingHandler {
     }
 
     async fn receive_message(&self, request: Request<v2::ReceiveMessageRequest>) -> Reply<Self::ReceiveMessageStream> {
-        let started = Instant::now();
-        let broker = self.broker().clone();
-        let open_call = broker.tasks.token();
-        let peer = Arc::downgrade(&self.peer);
-        let call = self.call(request.metadata());
-        let from_first = call::starts_at_first(request.metadata());
-        let read =
-            call.and_then(|call| Ok((calls::receive::read_request(&call, request.into_inner(), from_first)?, call)));
-        // The response begins at once and its body waits, so that tonic's futures and the request's headers are freed.
-        let responses = async move {
-            let outcome = match read {
-                Ok((request, call)) => calls::receive::receive_message(&call, request, &peer).await,
-                Err(rejection) => Err(rejection),
-            };
-            let code = outcome.as_ref().map_or_else(|rejection| rejection.code, |_| Code::Ok);
-            let labels = CallLabels { request: "receive_message", response: code.as_str_name(), is_long_polling: true };
-            broker.service.record_call(labels, started.elapsed());
-            drop(open_call);
-            stream::iter(calls::receive::responses(outcome, broker.service.now()).map(Ok))
-        };
-        Ok(Response::new(Box::pin(responses.flatten_stream())))
+        let rejected = |rejection| self.receive_stream(std::future::ready(Err(rejection)));
+        Ok(Response::new(self.start_receive(request).unwrap_or_else(rejected)))
     }
 
     async fn ack_message(&self, request: Request<v2::AckMessageRequest>) -> Reply<v2::AckMessageResponse> {
-        let handle = |call, request| async move { calls::settle::ack_message(&call, request).await };
-        self.unary("ack_message", request, handle).await
+        self.routable("ack_message", request, handles::ack_message).await
     }
 
     async fn change_invisible_duration(
         &self,
         request: Request<v2::ChangeInvisibleDurationRequest>,
     ) -> Reply<v2::ChangeInvisibleDurationResponse> {
-        let handle = |call, request| async move { calls::settle::change_invisible_duration(&call, request).await };
-        self.unary("change_invisible_duration", request, handle).await
+        self.routable("change_invisible_duration", request, handles::change_invisible_duration).await
     }
 
     async fn forward_message_to_dead_letter_queue(
         &self,
         request: Request<v2::ForwardMessageToDeadLetterQueueRequest>,
     ) -> Reply<v2::ForwardMessageToDeadLetterQueueResponse> {
-        let handle =
-            |call, request| async move { calls::settle::forward_message_to_dead_letter_queue(&call, request).await };
-        self.unary("forward_message_to_dead_letter_queue", request, handle).await
+        self.routable("forward_message_to_dead_letter_queue", request, handles::forward_message_to_dead_letter_queue)
+            .await
     }
 
     async fn get_offset(&self, _: Request<v2::GetOffsetRequest>) -> Reply<v2::GetOffsetResponse> {
@@ -206,8 +257,7 @@ impl MessagingService for MessagingHandler {
         &self,
         request: Request<v2::SyncLiteSubscriptionRequest>,
     ) -> Reply<v2::SyncLiteSubscriptionResponse> {
-        let handle = |call, request| async move { calls::lite::sync_lite_subscription(&call, request).await };
-        self.unary("sync_lite_subscription", request, handle).await
+        self.routable("sync_lite_subscription", request, broadcast::sync_lite_subscription).await
     }
 }
 
@@ -221,10 +271,10 @@ fn no_pull_consumers() -> Status {
 }
 
 /// The response of a unary call.
-trait StatusResponse {
+pub(crate) trait StatusResponse {
     fn rejected(rejection: Rejection) -> Self;
 
-    fn code(&self) -> Code;
+    fn status(&self) -> Option<&v2::Status>;
 }
 
 macro_rules! status_responses {
@@ -235,8 +285,8 @@ macro_rules! status_responses {
                 Self { status: Some(rejection.into_status()), ..Self::default() }
             }
 
-            fn code(&self) -> Code {
-                self.status.as_ref().map_or(Code::Unspecified, v2::Status::code)
+            fn status(&self) -> Option<&v2::Status> {
+                self.status.as_ref()
             }
         }
     )+};

@@ -26,6 +26,15 @@ impl Rejection {
         Self { code, message: message.into() }
     }
 
+    /// Fails unless the status of another broker's response is OK.
+    pub(crate) fn check(status: Option<&v2::Status>) -> Result<(), Self> {
+        match status {
+            Some(status) if status.code() == Code::Ok => Ok(()),
+            Some(status) => Err(Self::new(status.code(), status.message.as_str())),
+            None => Err(Self::new(Code::InternalServerError, "another broker has responded without a status; retry")),
+        }
+    }
+
     /// Gives a client of Rust's official library, 5.0.0, the general code of the class in place of a newer one.
     pub(crate) fn for_language(self, language: Language) -> Self {
         let code = match self.code {
@@ -98,7 +107,9 @@ fn code_of(kind: ErrorKind) -> Code {
         ErrorKind::TransactionNotFound => Code::InvalidTransactionId,
         ErrorKind::MessageNotFound => Code::InvalidReceiptHandle,
         ErrorKind::PollTimeout => Code::MessageNotFound,
-        ErrorKind::TooManyPolls | ErrorKind::Busy | ErrorKind::QuotaExceeded => Code::TooManyRequests,
+        ErrorKind::TooManyPolls | ErrorKind::Busy | ErrorKind::QuotaExceeded | ErrorKind::Moving => {
+            Code::TooManyRequests
+        }
         ErrorKind::ClientTimeout => Code::ProxyTimeout,
         ErrorKind::SyncTimeout => Code::MasterPersistenceTimeout,
         ErrorKind::InDoubt | ErrorKind::UnderReplicated => Code::SlavePersistenceTimeout,

@@ -18,7 +18,7 @@ use tonic_health::server::HealthService;
 use tower_service::Service;
 
 use crate::authentication::authenticate_call;
-use crate::forwarding::{self, AUTHENTICATE_METHOD, REPLICA_SERVICE};
+use crate::forwarding::{self, AUTHENTICATE_METHOD, ORIGIN_PATH, REPLICA_SERVICE};
 use crate::local_broker::LocalBroker;
 use crate::messaging::{self, MessagingHandler};
 use crate::server::ServerState;
@@ -38,7 +38,9 @@ pub(crate) fn responder(server: Arc<ServerState>) -> Responder {
     Box::new(move |request, peer| match request.uri().path().split('/').nth(1) {
         Some(messaging_service_server::SERVICE_NAME) => Box::pin(route_messaging(server.clone(), request, peer)),
         Some(REPLICA_SERVICE) if messaging::method(request.uri()) == AUTHENTICATE_METHOD => confirmation(request, peer),
-        Some(REPLICA_SERVICE) => Box::pin(forwarding::accept_origin(server.clone(), request, peer)),
+        Some(REPLICA_SERVICE) if request.uri().path() == ORIGIN_PATH => {
+            Box::pin(forwarding::accept_origin(server.clone(), request, peer))
+        }
         Some("grpc.health.v1.Health") => health(request, peer),
         Some("grpc.reflection.v1.ServerReflection") => reflection(request, peer),
         Some("grpc.reflection.v1alpha.ServerReflection") => alpha_reflection(request, peer),

@@ -1,5 +1,6 @@
 //! The gRPC server of a node. It owns no port: the node hands it the connections that begin with HTTP/2 or TLS.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use mq_auth::AuthenticationMode;
 use mq_broker::{NodeHandle, RequestTarget, Security, ServicePermit};
 use mq_grpc_api::v2::messaging_service_server::SERVICE_NAME;
 use mq_net::{Http2Handler, NodeTls};
+use mq_protocol::cluster::ClusterView;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -15,6 +17,7 @@ use tonic_health::server::HealthReporter;
 
 use crate::local_broker::{CurrentBroker, LocalBroker};
 use crate::router;
+use crate::routing::SuspectedMasters;
 use crate::transport::{Responder, Transport};
 
 /// A node that stops may issue revoked permits for a moment. The pause prevents a busy loop.
@@ -32,6 +35,7 @@ pub(crate) struct ServerState {
     pub(crate) node: NodeHandle,
     pub(crate) broker: CurrentBroker,
     pub(crate) health: HealthReporter,
+    pub(crate) suspects: SuspectedMasters,
     /// Cancelled when the server stops.
     pub(crate) closing: CancellationToken,
 }
@@ -43,7 +47,13 @@ impl GrpcServer {
         let security = node.config().security.clone();
         let closing = CancellationToken::new();
         let health = HealthReporter::new();
-        let state = Arc::new(ServerState { node, broker: CurrentBroker::default(), health, closing: closing.clone() });
+        let state = Arc::new(ServerState {
+            node,
+            broker: CurrentBroker::default(),
+            health,
+            suspects: SuspectedMasters::default(),
+            closing: closing.clone(),
+        });
         Self { handler: Transport::handler(router::responder(state.clone()), security, closing), state }
     }
 
@@ -74,6 +84,16 @@ impl GrpcServer {
 }
 
 impl ServerState {
+    pub(crate) fn view(&self) -> Arc<ClusterView> {
+        self.node.watch_cluster().borrow().clone()
+    }
+
+    /// Returns the address of the master of each other member, by name.
+    pub(crate) fn other_masters(&self, view: &ClusterView) -> BTreeMap<String, String> {
+        let others = view.members().filter(|record| record.name != self.node.config().broker_name);
+        others.filter_map(|record| Some((record.name.clone(), view.masters.get(&record.name)?.clone()))).collect()
+    }
+
     async fn serve(&self, permit: ServicePermit) {
         if permit.revoked().is_cancelled() {
             drop(permit);

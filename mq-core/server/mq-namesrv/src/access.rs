@@ -10,6 +10,7 @@ use mq_auth::{
     MAX_FAILURES_PER_CONNECTION, Principal, Resource, UserTable,
 };
 use mq_net::LogThrottle;
+use mq_protocol::catalog::{CatalogAccess, Definition, DefinitionKind};
 use mq_protocol::codes::response;
 use mq_protocol::command::Command;
 use mq_protocol::ids::UnixMillis;
@@ -17,6 +18,7 @@ use mq_protocol::topic;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
+use crate::controller::Controller;
 use crate::request_class::RequestClass;
 use crate::users::{ClusterUsers, UserTables};
 
@@ -173,12 +175,26 @@ impl AccessControl {
         (self.mode == AuthenticationMode::Permissive).then(|| self.unauthenticated.load(Ordering::Relaxed))
     }
 
+    /// Permissive mode admits strangers, but does not trust them with users.
+    pub(crate) fn catalog_access(&self, caller: &Caller) -> CatalogAccess {
+        match (self.mode, &caller.principal) {
+            (AuthenticationMode::Disabled, _) => CatalogAccess::Public,
+            (_, Principal::Node) => CatalogAccess::Node,
+            _ => CatalogAccess::Denied,
+        }
+    }
+
     /// Authenticates a request, and checks what its class needs. `None`: the request is admitted, but not served.
-    pub(crate) fn admit(&self, caller: &mut Caller, command: &Command) -> Result<Option<Rights>, AccessError> {
+    pub(crate) fn admit(
+        &self,
+        caller: &mut Caller,
+        command: &Command,
+        controller: Option<&Controller>,
+    ) -> Result<Option<Rights>, AccessError> {
         if self.mode == AuthenticationMode::Disabled || caller.principal == Principal::Node {
             return Ok(RequestClass::of(command).map(|_| Rights::All));
         }
-        let user = match self.authenticate(caller, command) {
+        let user = match self.authenticate(caller, command, controller) {
             Ok(user) => user,
             // Brokers send their tables only once they connect with TLS, which is later in a migration.
             Err(AccessError::Authentication(AuthenticationError::Unsigned) | AccessError::NoUsers)
@@ -217,12 +233,22 @@ impl AccessControl {
         Ok(class.map(|_| Rights::All))
     }
 
-    fn authenticate(&self, caller: &mut Caller, command: &Command) -> Result<UserRights, AccessError> {
+    fn authenticate(
+        &self,
+        caller: &mut Caller,
+        command: &Command,
+        controller: Option<&Controller>,
+    ) -> Result<UserRights, AccessError> {
         let request = AuthenticationRequest::remoting(command)?;
         let name = request.user_name();
-        let all = self.users.lock().distinct();
+        let mut all = self.users.lock().distinct();
         if all.is_empty() {
             return Err(AccessError::NoUsers);
+        }
+        if all.len() > 1
+            && let Some(controller) = controller
+        {
+            all = without_stale_tables(&all, name, controller);
         }
         let tables = match &caller.principal {
             Principal::User(bound) if **bound == *name => verify(&all, &request)?,
@@ -245,6 +271,21 @@ impl AccessControl {
             warn!(peer = %address, %principal, request = command.code, cause, suppressed, "a request is rejected: {error}");
         }
     }
+}
+
+/// Leaves out the tables that lack the catalog's last change of a user, once another table of their cluster has it.
+/// Otherwise a broker name without a master would keep revoked rights valid here.
+fn without_stale_tables(all: &[ClusterUsers], name: &str, controller: &Controller) -> Arc<[ClusterUsers]> {
+    let is_current = |users: &ClusterUsers| {
+        let held = match users.table.get(name) {
+            Some(user) => Definition::new(DefinitionKind::User, name, user),
+            None => Definition::deletion(DefinitionKind::User, name),
+        };
+        controller.catalog_user(&users.cluster, name) == Some(held)
+    };
+    let (current, mut others): (Vec<_>, Vec<_>) = all.iter().cloned().partition(is_current);
+    others.retain(|other| current.iter().all(|users| users.cluster != other.cluster));
+    current.into_iter().chain(others).collect()
 }
 
 /// Returns the tables that authenticate the request. Every table is tried, so that the time does not tell whether the

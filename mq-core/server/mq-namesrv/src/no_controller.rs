@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use mq_net::{Connector, Readiness};
+use mq_protocol::catalog::{CatalogAccess, Definition};
 use mq_protocol::command::Command;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +39,11 @@ impl Controller {
         match *self {}
     }
 
-    pub(crate) fn handle(&self, _: ConnectionId, _: &Command) -> ReadyOrDeferredResponse {
+    pub(crate) fn handle(&self, _: ConnectionId, _: &Command, _: CatalogAccess) -> ReadyOrDeferredResponse {
+        match *self {}
+    }
+
+    pub(crate) fn catalog_user(&self, _: &str, _: &str) -> Option<Definition> {
         match *self {}
     }
 

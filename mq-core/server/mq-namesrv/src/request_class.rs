@@ -55,6 +55,7 @@ impl RequestClass {
             | request::QUERY_DATA_VERSION
             | request::BROKER_HEARTBEAT
             | request::REPLICA_HEARTBEAT
+            | request::GET_CATALOG
             | request::RAFT_APPEND
             | request::RAFT_VOTE
             | request::RAFT_SNAPSHOT
@@ -69,7 +70,10 @@ impl RequestClass {
         // The controller rejects a body that cannot be decoded.
         let Ok(proposal) = group::decode::<GroupProposal>(body) else { return Self::ClusterUpdate };
         match proposal.command {
-            GroupCommand::Register(_) | GroupCommand::Elect { .. } | GroupCommand::Change { .. } => Self::Nodes,
+            GroupCommand::Register(_)
+            | GroupCommand::Elect { .. }
+            | GroupCommand::Change { .. }
+            | GroupCommand::ChangeCatalog(_) => Self::Nodes,
             GroupCommand::Transfer { .. }
             | GroupCommand::SetMin { .. }
             | GroupCommand::Forget { .. }

@@ -153,12 +153,18 @@ fn admit_and_serve(
     peer: &mut ClientConnectionState,
     command: &Command,
 ) -> Result<ReadyOrDeferredResponse, NamesrvRequestError> {
-    let rights =
-        state.access.admit(&mut peer.caller, command)?.ok_or(NamesrvRequestError::Unsupported(command.code))?;
+    let rights = state
+        .access
+        .admit(&mut peer.caller, command, state.controller.as_deref())?
+        .ok_or(NamesrvRequestError::Unsupported(command.code))?;
     match command.code {
         code if crate::controller::is_for_controller(code) => {
             let controller = state.controller.as_ref().ok_or(NamesrvRequestError::NoController)?;
-            Ok(controller.handle(crate::controller::ConnectionId(peer.connection.0), command))
+            Ok(controller.handle(
+                crate::controller::ConnectionId(peer.connection.0),
+                command,
+                state.access.catalog_access(&peer.caller),
+            ))
         }
         request::WIPE_WRITE_PERM_OF_BROKER | request::ADD_WRITE_PERM_OF_BROKER => set_writable(state, command),
         _ => dispatch(state, peer, &rights, command).map(ReadyOrDeferredResponse::Now),

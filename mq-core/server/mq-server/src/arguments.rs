@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValuesParser, RangedU64ValueParser, TypedValueParser};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::aot::Shell;
 use mq_broker::Host;
@@ -17,6 +17,7 @@ use crate::cluster::ClusterDirectoryCommand;
 use crate::console::{ConsoleArguments, UpConsoleOptions};
 use crate::doctor::DoctorOptions;
 use crate::environment;
+use crate::nodes::MAX_BROKERS;
 use crate::probe::ProbeOptions;
 use crate::security::{HELP_HEADING, ServerSecurityFlags};
 use crate::store::StoreCommand;
@@ -68,7 +69,7 @@ pub(crate) enum Command {
     Namesrv(NamesrvOptions),
     /// Starts a broker.
     Broker(BrokerOptions),
-    /// Starts a name server and a broker in one process, or a replica group with --nodes 3.
+    /// Starts a name server and a broker in one process, or replica groups with --nodes 3 or --brokers 2.
     Up(UpOptions),
     /// Shows and changes the state of running brokers: topics, groups, offsets, messages, transactions, settings.
     Admin(AdminOptions),
@@ -153,6 +154,9 @@ pub(crate) struct UpOptions {
     /// replicas' by 10.
     #[arg(long, default_value = "1", value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|count| count.parse::<usize>()))]
     pub(crate) nodes: usize,
+    /// Start this many broker names as one cluster: broker-a, broker-b and so on. Each is a replica group of --nodes child processes.
+    #[arg(long, default_value_t = 1, value_parser = RangedU64ValueParser::<usize>::new().range(1..=MAX_BROKERS as u64))]
+    pub(crate) brokers: usize,
     #[command(flatten)]
     pub(crate) console: UpConsoleOptions,
     #[command(flatten)]

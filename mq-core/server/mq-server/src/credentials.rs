@@ -85,7 +85,8 @@ pub(crate) fn with_credentials_hint(error: anyhow::Error) -> anyhow::Error {
     if error.chain().any(|cause| cause.to_string().contains(&unsigned)) {
         error.context(
             "this cluster needs credentials: set MQ_ACCESS_KEY, MQ_SECRET_KEY_FILE and MQ_CA_FILE, \
-             or give a node certificate with --tls-cert, --tls-key and --tls-ca",
+             or give a node certificate with --tls-cert, --tls-key and --tls-ca. \
+             On a broker's machine, `mq user add NAME --super --store DIRECTORY` creates an administrator",
         )
     } else {
         error

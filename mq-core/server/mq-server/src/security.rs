@@ -79,9 +79,10 @@ pub(crate) fn up_exposure(options: &UpOptions, config: &BrokerConfig, has_users:
         paths.iter().filter_map(|(flag, path)| Some(format!(" {flag} {}", path.as_ref()?.display()))).collect();
     let flags = flags.concat();
     let nodes = if options.nodes == 1 { String::new() } else { format!(" --nodes {}", options.nodes) };
+    let brokers = if options.brokers == 1 { String::new() } else { format!(" --brokers {}", options.brokers) };
     let advice = format!(
         "These two commands start it with authentication and TLS:\n\n    mq user add admin --super{flags}\n    \
-         mq up --bind {}{nodes}{flags}\n",
+         mq up --bind {}{nodes}{brokers}{flags}\n",
         config.bind_address
     );
     options.security.exposure_with(&config.security_settings, has_users, &advice)

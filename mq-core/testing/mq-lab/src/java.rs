@@ -16,3 +16,10 @@ pub fn client(home: &Path) -> Command {
     java.args(["-XX:TieredStopAtLevel=1", "-Xmx256m"]);
     java
 }
+
+/// Returns the environment variable with which the client uses TLS, and verifies certificates with this CA.
+#[must_use]
+pub fn tls_variable(ca: &Path) -> (&'static str, String) {
+    let tls = "-Dtls.enable=true -Dtls.test.mode.enable=false -Dtls.client.authServer=true";
+    ("JDK_JAVA_OPTIONS", format!("{tls} \"-Dtls.client.trustCertPath={}\"", ca.display()))
+}

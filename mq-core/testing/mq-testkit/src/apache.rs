@@ -98,7 +98,7 @@ impl ApacheBroker {
     /// Starts it again on the same port and store.
     pub fn restart(&mut self) -> Result<()> {
         let mut command = match self.proxy {
-            Some(proxy) => proxy_command(&self.options, proxy, &self.configuration())?,
+            Some(proxy) => proxy_command(&self.options, proxy, Some(&self.configuration()))?,
             None => java(&self.options, "org.apache.rocketmq.broker.BrokerStartup", &self.configuration())?,
         };
         let port = self.proxy.map_or(self.broker, |proxy| proxy.remoting);
@@ -153,6 +153,29 @@ impl ApacheBroker {
     }
 }
 
+/// Apache's proxy as a process of its own (its cluster mode).
+pub struct ApacheProxy {
+    pub grpc: SocketAddr,
+    child: LoggedChild,
+}
+
+impl ApacheProxy {
+    /// Returns when its ports accept connections. A broker has to be registered at the name server of the options.
+    pub fn start(options: &ApacheOptions) -> Result<Self> {
+        let [grpc, remoting] = free_ports()?.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let mut command = proxy_command(options, ProxyAddresses { grpc, remoting }, None)?;
+        let mut child = LoggedChild::new("Apache's proxy", options.directory.join("proxy.log"));
+        child.start(&mut command, START_TIMEOUT, |_| Ok(TcpStream::connect(remoting).is_ok()))?;
+        Ok(Self { grpc, child })
+    }
+
+    /// The process id of the JVM, for measurements.
+    #[must_use]
+    pub fn process_id(&self) -> Option<u32> {
+        self.child.id()
+    }
+}
+
 /// Returns the command for a JVM that keeps its logs and its temporary files in `directory`. Apache's programs unpack
 /// native libraries and generate certificates at each start, and a JVM that is killed does not delete them.
 #[must_use]
@@ -169,8 +192,8 @@ pub fn java(options: &ApacheOptions, main_class: &str, configuration: &str) -> R
     Ok(command)
 }
 
-/// Returns the command for the proxy with a broker in its process, and writes the configuration files of both.
-fn proxy_command(options: &ApacheOptions, at: ProxyAddresses, broker_configuration: &str) -> Result<Command> {
+/// Returns the command for the proxy, and writes its configuration files. With a broker's configuration, it runs that broker.
+fn proxy_command(options: &ApacheOptions, at: ProxyAddresses, broker_configuration: Option<&str>) -> Result<Command> {
     let name_server = options.name_server.context("Apache's proxy needs a name server")?;
     // By default, a stop waits 30 s for open calls, and as long again for transactions.
     let proxy_configuration = format!(
@@ -180,8 +203,10 @@ fn proxy_command(options: &ApacheOptions, at: ProxyAddresses, broker_configurati
         at.remoting.port()
     );
     let mut command = server_jvm(options, "apache-proxy", "org.apache.rocketmq.proxy.ProxyStartup")?;
-    command.args(["-pm", "local"]);
-    command.arg("-bc").arg(write_file(options, "broker.conf", broker_configuration)?);
+    match broker_configuration {
+        Some(text) => command.args(["-pm", "local", "-bc"]).arg(write_file(options, "broker.conf", text)?),
+        None => command.args(["-pm", "cluster"]),
+    };
     command.arg("-pc").arg(write_file(options, "proxy.json", &proxy_configuration)?);
     Ok(command)
 }

@@ -12,11 +12,13 @@ pub mod cluster;
 pub mod database;
 pub mod database_proxy;
 pub mod mutation;
+pub mod names;
 pub mod pgbouncer;
 pub mod process;
 pub mod redis;
 pub mod replica;
 pub mod s3;
+pub mod scaling;
 pub mod security;
 
 pub use s3::S3Server;

@@ -18,6 +18,14 @@ pub use mq_test_support::workspace;
 /// The programs of the tests have crash points and open every database.
 pub(crate) const TEST_FEATURES: &str = "mq-testkit/faults,order-service/mysql,order-service/postgres";
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Small files, so that a replica takes megabytes and a short load fills several files of the log.
+pub const SMALL_FILES: &str = "\
+mappedFileSizeCommitLog=1048576
+mappedFileSizeConsumeQueue=60000
+mappedFileSizeTimerLog=1048576
+maxHashSlotNum=1000
+maxIndexNum=100000
+";
 
 /// Picks free ports of loopback. Other tests and shops leave them alone before their servers listen, and while those restart.
 pub fn free_ports<const N: usize>() -> Result<[u16; N]> {

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use mq_client::SecurityOptions;
 use mq_net::{CertificateAuthority, DEFAULT_NODE_NAME};
 
 use crate::process::{MqProcess, mq_binary};
@@ -128,4 +129,10 @@ impl TestSecurity {
         fs::write(&path, Self::secret(user))?;
         Ok(path.display().to_string())
     }
+}
+
+/// Returns the options of a client that has this environment.
+pub fn security_options(environment: &[(&str, String)]) -> Result<SecurityOptions> {
+    let lookup = |name: &str| environment.iter().find(|(key, _)| *key == name).map(|(_, value)| value.clone());
+    Ok(SecurityOptions::from_variables(lookup)?)
 }

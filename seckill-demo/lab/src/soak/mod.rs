@@ -11,6 +11,7 @@ mod kills;
 mod quiescence;
 pub mod snapshot;
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -34,26 +35,31 @@ pub struct SoakReport {
     pub results: Vec<InvariantResult>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct SoakOptions {
     /// How long there is load.
     pub time: Duration,
+    /// Cancelling it ends the load early.
+    pub stop_load: CancellationToken,
     /// The limit for a shop that does not settle after the load.
     pub settle_timeout: Duration,
     /// Decides what buyers do and what is killed when.
     pub seed: u64,
     pub database: DatabaseKind,
+    /// A running name server. Without one, the soak starts a broker, and kills it too.
+    pub name_server: Option<SocketAddr>,
 }
 
 /// Runs the shop in `data` under load, and checks its tables.
 pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken) -> Result<SoakReport> {
-    let SoakOptions { time, settle_timeout, seed, database } = options;
+    let SoakOptions { time, stop_load, settle_timeout, seed, database, name_server } = options;
     let log = LogSink::file(&data.join("log"));
     let parts = StackOptions {
         is_exposed: false,
         redis_url: None,
-        name_server: None,
+        name_server,
         nodes: BrokerNodeCount::One,
+        brokers: 1,
         broker_settings: String::new(),
         program_directory: None,
         database,
@@ -66,9 +72,8 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
     let at = stack.at;
     let (programs, redis) = (stack.programs.clone(), stack.redis_url.clone());
     let soaking = async {
-        let stop_load = CancellationToken::new();
         let timer = async {
-            tokio::time::sleep(time).await;
+            stop_load.run_until_cancelled(tokio::time::sleep(time)).await;
             stop_load.cancel();
         };
         let ((), receipts, (), kills) = tokio::join!(

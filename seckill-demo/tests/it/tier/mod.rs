@@ -252,6 +252,7 @@ async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
         redis_url: None,
         name_server: None,
         nodes: BrokerNodeCount::Three,
+        brokers: 1,
         broker_settings: S3Server::configuration_at(bucket.address) + "tieredStoreGroupCommitTimeout=1000\n",
         program_directory: Some(bin.clone()),
         database: DatabaseKind::Sqlite,

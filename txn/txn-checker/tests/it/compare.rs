@@ -5,7 +5,10 @@ use std::process::Output;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use mq_client::{Producer, TransactionCheck, property};
+use mq_admin::Admin;
+use mq_client::{ClientOptions, Producer, RawClient, TransactionCheck, property};
+use mq_protocol::codes::request;
+use mq_test_support::eventually;
 use mq_testkit::cluster::{Cluster, ClusterOptions, create_topics};
 use sqlx::SqlitePool;
 use tempfile::TempDir;
@@ -133,4 +136,28 @@ async fn comparison_fails_without_all_the_facts() {
 
     cluster.stop_broker().await.unwrap();
     database.compare(&cluster, GROUP).await.expect(1, &[], "nothing was compared");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_of_a_stopped_broker_name_are_not_called_lost() {
+    let first = cluster().await;
+    let second = Cluster::start_with(ClusterOptions::default(), None, |config| {
+        config.broker_name = "second".into();
+        config.name_servers.push(first.name_servers());
+    });
+    let mut second = second.await.unwrap();
+    let database = ServiceDatabase::new().await;
+    database.commit(&first, paid("published")).await;
+    let admin = Admin::new(ClientOptions::new(first.name_servers())).unwrap();
+    let master = admin.masters().await.unwrap().into_iter().find(|master| master.name != "second").unwrap();
+    let client = RawClient::new(admin.client().clone());
+    eventually("the first broker knows the second", async || {
+        let command = mq_protocol::command::Command::request(request::GET_CLUSTER_VIEW);
+        let view = client.call_broker(&master.address, command, client.request_timeout()).await.unwrap();
+        String::from_utf8_lossy(&view.body).contains("second")
+    })
+    .await;
+    second.stop_broker().await.unwrap();
+    eventually("the name is missed", async || admin.brokers_without_master().await.unwrap() == ["second"]).await;
+    database.compare(&first, GROUP).await.expect(1, &[], "second has no master");
 }

@@ -148,7 +148,7 @@ impl<S> TxnProducerBuilder<S> {
     ///
     /// It also limits how long a transaction holds its locks for a broker that does not respond. Once the brokers have been
     /// silent for this long, a commit waits at most 250 ms for them, until one responds again. While an earlier half message
-    /// is still unacknowledged, it may not wait at all.
+    /// is still unacknowledged, it may not wait at all. While a drain moves an order key, its commit waits up to 15 s.
     pub fn send_timeout(mut self, send_timeout: Duration) -> Self {
         self.send_timeout = send_timeout;
         self

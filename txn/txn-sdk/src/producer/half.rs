@@ -123,12 +123,17 @@ impl ProducerState {
         }
     }
 
-    /// Returns the writable queues of the messages' topics. Fails if a topic has none.
-    pub(super) async fn writable_queues(&self, messages: &[Message]) -> Result<Vec<MessageQueue>, TxnError> {
+    /// Returns the queues of the messages' topics that new order keys may get. `broker` has the other keys of the set.
+    /// Fails if a topic has none.
+    pub(super) async fn home_queues(
+        &self,
+        messages: &[Message],
+        broker: Option<&str>,
+    ) -> Result<Vec<MessageQueue>, TxnError> {
         let topics: BTreeSet<_> = messages.iter().map(Message::topic).collect();
         let mut all = Vec::new();
         for topic in topics {
-            let found = timeout(self.send_timeout, Box::pin(self.producer.queues(topic))).await;
+            let found = timeout(self.send_timeout, Box::pin(self.producer.home_queues(topic, broker))).await;
             let rejected =
                 |error: RouteError| to_txn_error(SendError::new(topic.into(), ByteString::new(), 0, error.into()));
             let queues = found.map_err(|_| TxnError::HalfTimeout(self.send_timeout))?.map_err(rejected)?;

@@ -77,14 +77,14 @@ impl<D: Database> Checker for MarkerStore<D> {
         let theirs = other_database(&request.message, &ours);
         let owner = MarkerGroupAndTopic { group, topic: &request.message.topic };
         let response = if !follows_contract(&request.message) {
-            self.check(id, owner, theirs.is_none()).await
+            self.shared_check(id, owner, theirs.is_none()).await
         } else if theirs.is_some() {
             // "Unknown" would use up the checks. This way the message is published once the right checker runs.
             CheckResponse::Unavailable
         } else {
             // The SQL contract writes the marker before the send, so a tombstone waits for the transaction and needs no deadline.
             let without_deadline = self.with_options(|options| options.deadline = Duration::ZERO);
-            without_deadline.check(id, owner, true).await
+            without_deadline.shared_check(id, owner, true).await
         };
         if let Some(theirs) = theirs.filter(|_| response.verdict() == Verdict::Unknown) {
             tracing::error!(

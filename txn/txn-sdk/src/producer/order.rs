@@ -42,6 +42,26 @@ fn broker_of(home: &str) -> &str {
     home.rsplit_once(':').map_or(home, |(broker, _)| broker)
 }
 
+/// Where the keys of a set are before it is linked.
+#[derive(Default)]
+struct SetHomes<'h> {
+    /// The broker name of the first key that has a home.
+    broker: Option<&'h str>,
+    has_new_key: bool,
+    spans_names: bool,
+}
+
+fn homes_of<'h>(messages: &[Message], last_messages: &'h BTreeMap<OrderKey, LastMessage>) -> SetHomes<'h> {
+    let mut homes = SetHomes::default();
+    for key in messages.iter().filter_map(key_of) {
+        match last_messages.get(&key).map(|last| broker_of(&last.home)) {
+            Some(broker) => homes.spans_names |= *homes.broker.get_or_insert(broker) != broker,
+            None => homes.has_new_key = true,
+        }
+    }
+    homes
+}
+
 /// Locks the keys of the ordered publications, and starts to send their half messages. Publications of one key follow each
 /// other as they do in the slice.
 pub(super) async fn lock_and_send<D: Database>(
@@ -64,8 +84,20 @@ pub(super) async fn lock_and_send<D: Database>(
         if messages.is_empty() {
             continue;
         }
-        let has_new_key = messages.iter().filter_map(key_of).any(|key| !last_messages.contains_key(&key));
-        let queues = if has_new_key { Box::pin(shared.writable_queues(&messages)).await? } else { Vec::new() };
+        let SetHomes { broker, has_new_key, spans_names } = homes_of(&messages, &last_messages);
+        if spans_names {
+            // One name may have inherited the keys of the other.
+            let refreshing = Box::pin(shared.producer.refresh_successors(messages[0].topic()));
+            let _ = clock::timeout(shared.send_timeout, refreshing).await;
+        }
+        let queues = if has_new_key { Box::pin(shared.home_queues(&messages, broker)).await? } else { Vec::new() };
+        for last in last_messages.values_mut() {
+            if let Some((broker, queue)) = last.home.rsplit_once(':')
+                && let Some(successor) = shared.producer.successor_of(broker)
+            {
+                last.home = format!("{successor}:{queue}");
+            }
+        }
         let set = link(messages, &last_messages, &queues)?;
         for link in &set.links {
             last_messages.insert(link.key.clone(), LastMessage { id: publication.id(), home: link.home.clone() });

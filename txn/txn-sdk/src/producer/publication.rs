@@ -171,7 +171,12 @@ impl Publication {
     /// same id, if it may. A half message that reaches the broker nevertheless is rolled back.
     pub(super) async fn prepare(&mut self, limit: Duration) -> Result<(), TxnError> {
         let PublicationStage::Sending { half, fallback } = &mut self.stage else { return Ok(()) };
-        let sent = match timeout(limit, half).await {
+        let mut joined = timeout(limit, &mut *half).await;
+        // A drain must fail no transaction. The client limits this wait.
+        if joined.is_err() && self.shared.producer.is_waiting_for_move() {
+            joined = Ok(half.await);
+        }
+        let sent = match joined {
             Ok(Ok(sent)) => sent,
             // The runtime has cancelled the task.
             Ok(Err(_)) => Err(TxnError::ShuttingDown),

@@ -12,7 +12,7 @@ pub type StepFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Receives a producer's requests. It may leave them without a response.
 pub trait SimulatedBroker: Send + Sync + 'static {
-    /// Stands in for [`mq_client::Producer::queues`], from which a new order key gets its home.
+    /// Stands in for [`mq_client::Producer::home_queues`], from which a new order key gets its home.
     fn queues(&self, topic: &str) -> Vec<MessageQueue>;
     /// Stands in for [`mq_client::Producer::send_half`].
     fn send_half(&self, message: Message) -> StepFuture<Result<HalfReceipt, SendError>>;
@@ -36,11 +36,28 @@ impl Producer {
         }
     }
 
-    pub(crate) async fn queues(&self, topic: &str) -> Result<Vec<MessageQueue>, RouteError> {
+    pub(crate) async fn home_queues(&self, topic: &str, broker: Option<&str>) -> Result<Vec<MessageQueue>, RouteError> {
         match self {
-            Self::Client(client) => client.queues(topic).await,
+            Self::Client(client) => client.home_queues(topic, broker).await,
             Self::Simulated { broker, .. } => Ok(broker.queues(topic)),
         }
+    }
+
+    pub(crate) fn successor_of(&self, broker: &str) -> Option<String> {
+        match self {
+            Self::Client(client) => client.successor_of(broker),
+            Self::Simulated { .. } => None,
+        }
+    }
+
+    pub(crate) async fn refresh_successors(&self, topic: &str) {
+        if let Self::Client(client) = self {
+            client.refresh_successors(topic).await;
+        }
+    }
+
+    pub(crate) fn is_waiting_for_move(&self) -> bool {
+        matches!(self, Self::Client(client) if client.is_waiting_for_move())
     }
 
     pub(crate) async fn send_half(&self, message: Message) -> Result<HalfReceipt, SendError> {

@@ -225,6 +225,20 @@ async fn keys_keep_their_home_when_a_dead_broker_joins_the_route() {
 }
 
 #[tokio::test]
+async fn a_key_of_a_drained_name_forms_a_set_with_keys_of_its_successor() {
+    for other in ["here", "new"] {
+        let (broker, file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
+        pay(&txn, ["here", "moved"].map(|key| ordered("first", key))).await.unwrap();
+        file.run("UPDATE checkback_order SET home = CAST('drained:3' AS BLOB) WHERE order_key = CAST('moved' AS BLOB)")
+            .await;
+        pay(&txn, [other, "moved"].map(|key| ordered("second", key))).await.unwrap();
+        let halves = broker.half_messages();
+        let homes: BTreeSet<_> = halves[2..].iter().map(|half| half.property(ORDER_HOME)).collect();
+        assert_eq!(homes, BTreeSet::from([Some("scripted:0"), Some("scripted:3")]), "{other}");
+    }
+}
+
+#[tokio::test]
 async fn what_cannot_be_ordered_is_rejected_with_its_remedy() {
     let (broker, file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
     pay(&txn, ["here", "gone", "damaged"].map(|key| ordered("first", key))).await.unwrap();
@@ -237,7 +251,7 @@ async fn what_cannot_be_ordered_is_rejected_with_its_remedy() {
         (vec![ordered("x", "k").property(ORDER_AFTER, "forged")], "leave it out"),
         (vec![ordered("x", "k").property(ORDER_HOME, "scripted:0")], "leave it out"),
         (vec![ordered("x", "here"), ordered("x", "gone")], "call publish once for each message"),
-        (vec![ordered("x", "gone")], "delete the rows of checkback_order"),
+        (vec![ordered("x", "gone")], "mq admin broker remove"),
         (vec![ordered("x", "damaged")], "delete its row"),
     ] {
         let Err(CommitError::RolledBack(error)) = pay(&txn, messages).await else { panic!("not rejected: {remedy}") };

@@ -11,7 +11,8 @@ use bytes::BytesMut;
 use mq_net::{FrameTimeouts, FrameWriter, FramedStream};
 use mq_protocol::{
     ByteString,
-    body::{BrokerData, QueueData, TopicRoute},
+    body::{BrokerData, QueueData, TopicRoute, to_json},
+    cluster::{ClusterView, NameRecord, NameState},
     codes::{request, response},
     command::Command,
     header::{CheckTransactionState, EndTransaction, HeartbeatResponse, SendMessage, SendMessageResponse},
@@ -254,6 +255,12 @@ impl FakeBroker {
         let success = command.response(response::SUCCESS);
         match command.code {
             request::GET_ROUTEINFO_BY_TOPIC => Some(success.with_body(self.route())),
+            request::GET_CLUSTER_VIEW => {
+                let mut view = ClusterView::default();
+                let successor = Some("scripted".to_owned());
+                view.merge([NameRecord { state: NameState::Removed, successor, ..NameRecord::active("drained") }]);
+                Some(success.with_body(to_json(&view)))
+            }
             request::HEART_BEAT => {
                 let mut state = self.0.state.lock();
                 state.client = Some(peer.clone());

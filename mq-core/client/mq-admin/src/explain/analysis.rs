@@ -48,8 +48,14 @@ pub(super) fn analyze(facts: &MessageKeyFacts) -> Explanation {
         let why = format!(
             "this explanation is incomplete: it covers only the brokers' disks, because the search of the archive failed: {error}"
         );
-        builder.add_missing("", Stage::Archive, why, "`mq tier status` shows the state of the bucket; then try again");
-    } else if builder.steps.is_empty() {
+        builder.add_missing("", Stage::Search, why, "`mq tier status` shows the state of the bucket; then try again");
+    }
+    if !facts.brokers_without_master.is_empty() {
+        let names = facts.brokers_without_master.join(", ");
+        let why = format!("this explanation is incomplete: no master could be searched for {names}");
+        builder.add_missing("", Stage::Search, why, "`mq admin cluster status`");
+    }
+    if builder.steps.is_empty() && builder.missing.is_empty() {
         builder.nothing_found(facts);
     }
     // The sort must be stable, so that a step without a time of its own stays after the step that led to it.
@@ -142,6 +148,9 @@ impl ExplanationBuilder<'_> {
             until,
             source: StepSource::Log,
         });
+        for (at, broker) in &delayed.moves {
+            self.step(id, *at, Stage::Delayed, StepSource::Log, format!("moved to {broker} by a drain"));
+        }
         if is_published {
             return;
         }
@@ -150,6 +159,10 @@ impl ExplanationBuilder<'_> {
             return self.step(id, at, Stage::Delayed, StepSource::Log, what);
         }
         let overdue = due.map_or(Duration::ZERO, |due| self.now.since(due));
+        if overdue > MAX_DELIVERY_DELAY && !self.facts.brokers_without_master.is_empty() {
+            // It may have moved to a name that was not searched.
+            return;
+        }
         if delayed.is_archived && (due.is_none() || overdue > MAX_DELIVERY_DELAY) {
             let why = format!("it is not in {topic}: the topic's retention has removed it, or the topic was deleted");
             self.add_missing(id, Stage::Visible, why, "");
@@ -175,11 +188,6 @@ impl ExplanationBuilder<'_> {
     }
 
     fn nothing_found(&mut self, facts: &MessageKeyFacts) {
-        if !facts.brokers_without_master.is_empty() {
-            let names = facts.brokers_without_master.join(", ");
-            let why = format!("no message with the key was found, but no master could be searched for {names}");
-            return self.add_missing("", Stage::Half, why, "`mq admin cluster status`");
-        }
         let mut topics = facts.topics.iter().take(MAX_LISTED_TOPICS).cloned().collect::<Vec<_>>().join(", ");
         if facts.topics.len() > MAX_LISTED_TOPICS {
             topics.push_str(&format!(" and {} more", facts.topics.len() - MAX_LISTED_TOPICS));
@@ -187,7 +195,7 @@ impl ExplanationBuilder<'_> {
         let why = format!(
             "no half message and no message of {} has the key. Only a whole key is found, not a shortened one. If the \
              key is whole, its message was never sent, waits in an outbox, lacks this key (KEYS), or has expired. \
-             It may also be in a topic on which your user lacks the permission Get",
+             It may also be on a removed broker name, or in a topic on which your user lacks the permission Get",
             if topics.is_empty() { "any topic" } else { topics.as_str() }
         );
         self.add_missing(

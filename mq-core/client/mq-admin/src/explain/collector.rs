@@ -8,6 +8,7 @@ use mq_protocol::body::{
     ConsumeType, ConsumerConnections, MessageModel, MessageQueue, PoppedMessageQuery, Subscription, TxnDetails,
     TxnSelector, TxnState,
 };
+use mq_protocol::cluster::ClusterView;
 use mq_protocol::codes::response;
 use mq_protocol::header::QueryConsumeQueue;
 use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
@@ -87,6 +88,7 @@ async fn key_facts(collector: &FactCollector<'_>) -> Result<MessageKeyFacts, Cli
         now,
         topics,
         all_topics: wanted.is_none(),
+        has_several_brokers: collector.masters.len() > 1,
         brokers_without_master: admin.brokers_without_master().await?,
         archive_error: None,
         transactions,
@@ -112,6 +114,8 @@ struct FactCollector<'a> {
     key: &'a str,
     wanted: Option<&'a str>,
     masters: Vec<Master>,
+    /// It is empty for a single broker name.
+    cluster: ClusterView,
     /// Where the disk begins, for each broker name that has older records in its archive.
     local_starts: BTreeMap<String, LogOffset>,
     /// The broker names that have removed a part of their log before it was archived.
@@ -144,7 +148,20 @@ impl<'a> FactCollector<'a> {
                 brokers_with_gaps.insert(master.name.clone());
             }
         }
-        Ok(Self { admin, key, wanted, masters, local_starts, brokers_with_gaps, start: SearchStart::default() })
+        let mut cluster = ClusterView::default();
+        if masters.len() > 1 {
+            cluster = Box::pin(admin.cluster_view()).await?;
+        }
+        Ok(Self {
+            admin,
+            key,
+            wanted,
+            masters,
+            cluster,
+            local_starts,
+            brokers_with_gaps,
+            start: SearchStart::default(),
+        })
     }
 
     /// Limits all further searches to the brokers' disks.
@@ -194,10 +211,19 @@ impl<'a> FactCollector<'a> {
                 if message.property(name::TIMER_ROLL_TIMES).is_some() && waiting.iter().any(is_known) {
                     continue;
                 }
+                let broker = &message.queue.broker_name;
+                if let Some(moved) = waiting.iter_mut().find(|one| is_known(one) && self.can_move(&one.broker, broker))
+                {
+                    moved.moves.push((message.store_timestamp, broker.clone()));
+                    moved.is_archived = self.is_archived(&message);
+                    continue;
+                }
                 waiting.push(DelayedMessageFacts {
                     id: message.message_id.to_string(),
                     fingerprint: message.fingerprint(),
                     topic: topic.to_owned(),
+                    broker: broker.clone(),
+                    moves: Vec::new(),
                     stored_at: message.store_timestamp,
                     due: self.due(&message).await?,
                     number: message.reconsume_times + 1,
@@ -209,6 +235,11 @@ impl<'a> FactCollector<'a> {
             }
         }
         Ok(waiting)
+    }
+
+    /// Returns true if a drain links these broker names. Otherwise a copy on each means that the producer has sent twice.
+    fn can_move(&self, from: &str, to: &str) -> bool {
+        from != to && self.cluster.resolve(from) == self.cluster.resolve(to)
     }
 
     /// Returns when a message is due. A timer's message has the time in a property. With a delay level it is the tags
@@ -245,7 +276,7 @@ impl<'a> FactCollector<'a> {
     }
 
     /// Finds the transactions. One may have several half messages, because its client sent it again, or an operator
-    /// resumed it.
+    /// resumed it. Each broker name decides about its own.
     async fn transactions(&self) -> Result<Vec<TransactionFacts>, ClientError> {
         let parked = self.search(topic::CHECK_MAX_TIME, self.key, false).await?;
         let mut half_messages: BTreeMap<_, Vec<ReceivedMessage>> = BTreeMap::new();
@@ -254,7 +285,13 @@ impl<'a> FactCollector<'a> {
                 let group = half.property(name::PRODUCER_GROUP).unwrap_or_default().to_owned();
                 let topic = half.property(name::REAL_TOPIC).map(str::to_owned);
                 half_messages
-                    .entry((group, half.message_id.to_string(), topic, half.fingerprint()))
+                    .entry((
+                        group,
+                        half.message_id.to_string(),
+                        topic,
+                        half.fingerprint(),
+                        half.queue.broker_name.clone(),
+                    ))
                     .or_default()
                     .push(half);
             }
@@ -269,13 +306,13 @@ impl<'a> FactCollector<'a> {
                     .map(|half_messages| (key.clone(), half_messages)),
             );
         }
-        for ((group, id, _, fingerprint), half_messages) in attempts {
+        for ((group, id, _, fingerprint, broker), half_messages) in attempts {
             let (Some(first), Some(last)) = (half_messages.first(), half_messages.last()) else { continue };
             let is_it = |copy: &&ReceivedMessage| {
                 // Apache's copies do not name their half.
                 let named = copy.property(name::PARKED_HALF).and_then(|half| half.parse::<u64>().ok());
-                let is_of_these =
-                    named.is_none_or(|named| half_messages.iter().any(|half| half.queue_offset.0 == named));
+                let is_of_these = copy.queue.broker_name == broker
+                    && named.is_none_or(|named| half_messages.iter().any(|half| half.queue_offset.0 == named));
                 *copy.message_id == *id && copy.fingerprint() == fingerprint && is_of_these
             };
             let is_moved = |half: &&ReceivedMessage| half.property(name::MOVED_FROM).is_some();
@@ -289,7 +326,7 @@ impl<'a> FactCollector<'a> {
             transactions.push(TransactionFacts {
                 producers: self.producers(&group).await?,
                 topic: last.property(name::REAL_TOPIC).unwrap_or_default().to_owned(),
-                broker: last.queue.broker_name.clone(),
+                broker,
                 half: first.queue_offset.0,
                 stored_at: first.store_timestamp,
                 resent: half_messages[1..].iter().map(time_and_offset).collect(),
@@ -361,8 +398,11 @@ impl<'a> FactCollector<'a> {
     /// Derives the outcome from the messages, because an OP record names none and has no key by which to find it.
     async fn archived_outcome(&self, half: &ReceivedMessage) -> Result<ArchivedOutcome, ClientError> {
         let real_topic = half.property(name::REAL_TOPIC).unwrap_or_default();
+        let is_published = |copy: &ReceivedMessage| {
+            copy.queue.broker_name == half.queue.broker_name && copy.store_timestamp >= half.store_timestamp
+        };
         for topic in [real_topic, topic::TIMER, topic::SCHEDULE] {
-            if self.copies(topic, half).await?.iter().any(|copy| copy.store_timestamp >= half.store_timestamp) {
+            if self.copies(topic, half).await?.iter().any(is_published) {
                 return Ok(ArchivedOutcome::Committed);
             }
         }

@@ -16,6 +16,8 @@ pub(super) struct MessageKeyFacts {
     pub(super) topics: Vec<String>,
     /// True if all topics of users were searched.
     pub(super) all_topics: bool,
+    /// True if a command about a half message has to name its broker.
+    pub(super) has_several_brokers: bool,
     /// The broker names that were not searched, because they have no master.
     pub(super) brokers_without_master: Vec<String>,
     /// Why the archive could not be searched. The facts are then those of the brokers' disks.
@@ -180,6 +182,10 @@ pub(super) struct DelayedMessageFacts {
     pub(super) fingerprint: MessageContentHash,
     /// The topic to which it is delivered.
     pub(super) topic: String,
+    /// The broker name that stored it first.
+    pub(super) broker: String,
+    /// When a drain moved it, and to which broker name. Oldest first.
+    pub(super) moves: Vec<(UnixMillis, String)>,
     /// When it began to wait.
     pub(super) stored_at: UnixMillis,
     /// When it is delivered. `None`: its broker does not report it.

@@ -118,8 +118,8 @@ pub enum Stage {
     /// The message's row in the consumer's inbox.
     Inbox,
     DeadLetter,
-    /// The search of the archive. If this step is missing, the explanation covers only the brokers' disks.
-    Archive,
+    /// The search itself. If this step is missing, the explanation leaves out a broker name or the archive.
+    Search,
 }
 
 /// The source of a step.

@@ -2,7 +2,9 @@
 
 #![allow(clippy::disallowed_types, reason = "tests play peers on raw sockets")]
 
+mod catalog;
 mod comparisons;
+mod placements;
 mod replica_groups;
 mod resets;
 mod throttle;

@@ -21,7 +21,7 @@ async fn controller() -> ServerThread {
     start_controller(ControllerConfig::DEFAULT_HEARTBEAT_TIMEOUT, Security::default()).await
 }
 
-fn replica(name: &str, bootstraps: bool, name_server: &str) -> MemoryReplica {
+pub(crate) fn replica(name: &str, bootstraps: bool, name_server: &str) -> MemoryReplica {
     let configuration = format!("brokerName={name}\nnamesrvAddr={name_server}\n");
     MemoryReplica::start(ReplicaOptions { configuration, bootstraps, ..ReplicaOptions::default() }).expect("starts")
 }

@@ -1,10 +1,12 @@
 //! The rate and the pause of a group on two real broker names.
 
 use mq_admin::Admin;
-use mq_client::ClientOptions;
-use mq_protocol::body::SubscriptionGroupConfig;
-use mq_protocol::throttle::SHARE;
-use mq_test_support::{equal, eventually};
+use mq_client::{ClientOptions, RawClient};
+use mq_protocol::body::{SubscriptionGroupConfig, to_json};
+use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_protocol::throttle::{PAUSED, SHARE};
+use mq_test_support::{TIMEOUT, equal, eventually};
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 
 fn admin_of(cluster: &Cluster) -> Admin {
@@ -37,11 +39,14 @@ async fn rate_is_divided_among_the_broker_names() {
 
 #[tokio::test]
 async fn broker_name_that_lacks_the_pause_is_reported() {
-    let (first, second) = two_brokers().await;
+    let (first, _second) = two_brokers().await;
     let admin = admin_of(&first);
     admin.pause_group("g", None).await.unwrap();
     assert!(admin.group_rate("g").await.unwrap().brokers_without_pause.is_empty());
-    admin_of(&second).resume_group("g").await.unwrap();
+    let (second, mut config) = admin.group("g").await.unwrap().remove(1);
+    config.attributes = [(format!("-{PAUSED}"), String::new())].into();
+    let resume = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(to_json(&config));
+    RawClient::new(admin.client().clone()).call_broker(&second.address, resume, TIMEOUT).await.unwrap();
     assert_eq!(admin.group_rate("g").await.unwrap().brokers_without_pause, ["second"]);
     let summaries = admin.group_summaries(&admin.masters().await.unwrap()).await.unwrap();
     assert!(summaries.iter().any(|group| group.name == "g" && group.is_throttled));

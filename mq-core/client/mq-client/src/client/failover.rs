@@ -2,6 +2,7 @@
 //! there. It does nothing for a single broker.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -195,7 +196,7 @@ impl ClientInner {
             .await
     }
 
-    fn is_slow_or_lost(&self, address: &ByteString) -> bool {
+    pub(super) fn is_slow_or_lost(&self, address: &ByteString) -> bool {
         match self.pool.existing(address) {
             Some(connection) => connection.oldest_request_age().is_some_and(|wait| wait >= SLOW_THRESHOLD),
             None => self.reconnecting.lock().contains(address),
@@ -244,7 +245,10 @@ impl ClientInner {
 
     async fn query_name_server(self: Arc<Self>, index: usize) {
         match self.routes.names().cluster_at(index).await {
-            Ok((cluster, epochs)) => self.routes.learn_masters(&cluster, &epochs),
+            Ok((cluster, epochs)) => {
+                self.cluster.lists_several_names.store(cluster.broker_addr_table.len() > 1, Ordering::Relaxed);
+                self.routes.learn_masters(&cluster, &epochs);
+            }
             Err(error) => tracing::debug!(%error, "a name server did not report the masters"),
         }
     }
@@ -278,7 +282,7 @@ impl MasterWatcher {
         }
     }
 
-    /// Runs until the client is closed or dropped. It has no timer while every broker is a single one.
+    /// Runs until the client is closed or dropped. It has no timer while the routes have only one single broker.
     pub(super) async fn run(mut self) {
         let mut is_needed = false;
         loop {
@@ -290,7 +294,8 @@ impl MasterWatcher {
             };
             let Some(client) = self.client.upgrade() else { return };
             self.follow(&client);
-            is_needed = !self.leaders.is_empty() || self.lacked_a_master;
+            let has_several_names = client.check_names();
+            is_needed = has_several_names || !self.leaders.is_empty() || self.lacked_a_master;
             let is_due = is_requested
                 || self.queried_at.elapsed() >= MASTER_QUERY_INTERVAL
                 || self.leaders.values().any(|leader| client.is_slow_or_lost(&leader.address));

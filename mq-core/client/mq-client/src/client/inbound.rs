@@ -128,7 +128,10 @@ impl InboundHandler for ClientInner {
         if self.closed.is_cancelled() {
             return;
         }
-        tracing::info!(%address, "connection lost");
+        // The client itself closes the idle connections that no route names.
+        if self.routes.addresses(true).contains(address) {
+            tracing::info!(%address, "connection lost");
+        }
         self.request_master_refresh();
         if let Some(me) = self.me.upgrade() {
             let address = address.clone();

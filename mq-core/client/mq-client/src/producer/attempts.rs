@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mq_protocol::ByteString;
 use mq_protocol::body::MessageQueue;
+use mq_protocol::cluster::MOVING;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::SendMessageResponse;
@@ -22,6 +23,10 @@ const BUSY_BACKOFF: Duration = Duration::from_millis(20);
 /// During a failover or over a quota, no attempt begins with less time than this. It would time out, and leave in doubt
 /// what is not stored.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(100);
+/// Pause before a send is repeated whose queue moves to another broker name.
+const MOVE_BACKOFF: Duration = Duration::from_millis(50);
+/// A send waits this long for a move. A drain rejects sends for at most 8 s at a time.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Where a send may go.
 #[derive(Clone, Copy)]
@@ -30,9 +35,9 @@ pub(super) enum SendTarget<'t> {
     /// The queue of this key, also for retries.
     Key(&'t str),
     Queue(&'t MessageQueue),
-    /// Any queue of this broker, also for retries.
+    /// Any queue of this broker or its successor, also for retries.
     Broker(&'t str),
-    /// The broker name of an order key's home. That broker takes the queue from the message.
+    /// The broker name of an order key's home. That broker or its successor takes the queue from the message.
     Home(&'t str),
 }
 
@@ -44,6 +49,8 @@ enum AttemptFailure {
     Failover(SendFailure),
     /// The user has exceeded a quota. Attempts go on until the deadline.
     Throttled(SendFailure),
+    /// The broker is being drained, and has stored nothing. Attempts go on until the deadline.
+    Moving(SendFailure),
     Fatal(SendFailure),
 }
 
@@ -93,7 +100,7 @@ impl Producer {
         at_most_once: bool,
     ) -> Result<(SendReceipt, Command), SendError> {
         let began = Instant::now();
-        let deadline = Instant::now() + self.0.options.send_timeout;
+        let mut deadline = began + self.0.options.send_timeout;
         let mut failed_broker: Option<Arc<MessageQueue>> = None;
         let mut may_be_stored = false;
         let mut attempt = 1;
@@ -110,9 +117,18 @@ impl Producer {
             if matches!(failed, AttemptFailure::Failover(_)) {
                 self.inner().request_master_refresh();
             }
+            let is_moving = matches!(failed, AttemptFailure::Moving(_));
+            if is_moving && !matches!(target, SendTarget::Any | SendTarget::Queue(_)) {
+                deadline = deadline.max(self.deadline_of_move(began));
+            }
+            let switches = matches!(failed, AttemptFailure::Failover(_) | AttemptFailure::Moving(_))
+                && matches!(target, SendTarget::Any)
+                && queue.as_ref().is_some_and(|queue| self.has_healthy_alternative(queue));
             let (reason, may_retry, waits) = match failed {
                 AttemptFailure::Retryable(reason) => (reason, true, false),
-                AttemptFailure::Failover(reason) | AttemptFailure::Throttled(reason) => (reason, true, true),
+                AttemptFailure::Failover(reason)
+                | AttemptFailure::Throttled(reason)
+                | AttemptFailure::Moving(reason) => (reason, true, true),
                 AttemptFailure::Fatal(reason) => (reason, false, false),
             };
             let error = outgoing.error(attempt, reason);
@@ -125,15 +141,48 @@ impl Producer {
                 return Err(error);
             }
             tracing::debug!(%error, "sending again");
-            if waits {
+            failed_broker = queue.or(failed_broker);
+            attempt += 1;
+            if switches {
+                continue;
+            }
+            if is_moving {
+                tokio::time::sleep(MOVE_BACKOFF).await;
+                let refreshing = Box::pin(self.inner().refresh_cluster(&outgoing.header.topic));
+                let _ = tokio::time::timeout_at(last_start, refreshing).await;
+            } else if waits {
                 let next = Instant::now() + retry_backoff(began.elapsed());
                 tokio::time::sleep_until(next.min(last_start)).await;
             } else {
                 self.before_retry(&error.reason, &outgoing.header.topic).await;
             }
-            failed_broker = queue.or(failed_broker);
-            attempt += 1;
         }
+    }
+
+    /// Gives a send that waits for a move its whole timeout again, so that a broker which then hangs delays it no longer
+    /// than usual.
+    fn deadline_of_move(&self, began: Instant) -> Instant {
+        let deadline = (Instant::now() + self.0.options.send_timeout).min(began + MOVE_TIMEOUT);
+        let mut moving_until = self.inner().cluster.moving_until.lock();
+        *moving_until = Some(deadline).max(*moving_until);
+        deadline
+    }
+
+    /// Says whether another broker of the queue's topic responds and has not failed lately.
+    fn has_healthy_alternative(&self, failed: &MessageQueue) -> bool {
+        let Some(route) = self.inner().routes.found(&failed.topic) else { return false };
+        let now = Instant::now();
+        route.writable.iter().map(|queue| queue.broker_name.as_str()).any(|broker| {
+            broker != failed.broker_name
+                && self.0.faults.is_available(broker, now)
+                && self.inner().cluster.is_responsive(broker)
+        })
+    }
+
+    /// Says whether a send that any broker may take should go to this one.
+    pub(super) fn is_available(&self, broker: &str, now: Instant) -> bool {
+        let is_avoided = self.0.options.avoid_slow_brokers && !self.0.faults.is_available(broker, now);
+        !is_avoided && self.inner().cluster.is_responsive(broker)
     }
 
     async fn attempt(
@@ -221,6 +270,12 @@ impl Producer {
                 connection.close();
             }
             let error = CallError::from(connection.rejection(outgoing.code, &response));
+            if response.code == response::SERVICE_NOT_AVAILABLE {
+                self.0.faults.record_failure(&queue.broker_name, now);
+                if response.remark.as_ref().is_some_and(|remark| remark.starts_with(MOVING)) {
+                    return Err(AttemptFailure::Moving(error.into()));
+                }
+            }
             return Err(match response.code {
                 response::FLOW_CONTROL => AttemptFailure::Throttled(error.into()),
                 code if is_retryable(code) => self.retryable_failure(queue, error),
@@ -242,7 +297,7 @@ impl Producer {
     ) -> Result<Arc<MessageQueue>, RouteError> {
         let queues = &route.writable;
         let now = Instant::now();
-        let available = |broker: &str| !self.0.options.avoid_slow_brokers || self.0.faults.is_available(broker, now);
+        let available = |broker: &str| self.is_available(broker, now);
         let chosen = match target {
             SendTarget::Any => {
                 queue_selector::round_robin(queues, route.next_index(), failed_broker, available).cloned()
@@ -250,7 +305,7 @@ impl Producer {
             SendTarget::Key(key) => queue_selector::by_hash(queues, key).cloned(),
             SendTarget::Queue(queue) => Some(Arc::new(queue.clone())),
             SendTarget::Broker(broker) | SendTarget::Home(broker) => {
-                let there = queues.iter().filter(|queue| queue.broker_name == broker).cloned().collect::<Vec<_>>();
+                let there = route.queues_at(self.inner().cluster.view.load().resolve(broker));
                 queue_selector::round_robin(&there, route.next_index(), None, |_| true).cloned()
             }
         };

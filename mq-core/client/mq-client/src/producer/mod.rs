@@ -6,6 +6,7 @@ mod builder;
 mod capabilities;
 mod check;
 mod fault;
+mod homes;
 mod outgoing_message;
 mod queue_selector;
 mod recall;
@@ -55,7 +56,8 @@ struct ProducerInner {
 /// The timeouts, retries and limits of a [`Producer`].
 #[derive(Clone, Debug)]
 pub struct ProducerOptions {
-    /// The timeout of one send with all of its retries.
+    /// The timeout of one send with all of its retries. A send that is bound to a key or a broker waits up to 15 s
+    /// while a drain moves its queue.
     pub send_timeout: Duration,
     /// How often a failed send is retried. While a replica group changes its master, only attempts that may have been
     /// stored count, and the others go on until the timeout. So do attempts that exceed a quota of the user.
@@ -64,7 +66,7 @@ pub struct ProducerOptions {
     pub max_message_bytes: usize,
     /// Bodies of this size or more are compressed with zlib. `None`: never.
     pub compress_from_bytes: Option<usize>,
-    /// Avoid brokers for a while that failed or were slow.
+    /// Avoid brokers for a while that failed or were slow. One that does not respond right now is always avoided.
     pub avoid_slow_brokers: bool,
     /// The topic for traces of sends and transactions, usually [`TRACE_TOPIC`](crate::TRACE_TOPIC). `None`: no traces.
     pub trace: Option<ByteString>,

@@ -42,12 +42,11 @@ impl Producer {
     }
 
     /// Stores a half message at the broker with this name, because all messages of one transaction must be at one
-    /// broker.
+    /// broker. After a drain it goes to the successor.
     ///
     /// # Errors
     ///
-    /// Fails as [`Producer::send_half`] does, or with [`RouteError::NoQueue`] if that broker has no writable queue of
-    /// the topic.
+    /// Fails as [`Producer::send_half`] does, or with [`RouteError::NoQueue`] if that broker has no queue of the topic.
     pub async fn send_half_at(&self, message: Message, broker: &str) -> Result<HalfReceipt, SendError> {
         self.half(message, Some(broker)).await
     }
@@ -78,12 +77,8 @@ impl Producer {
             Some((broker, _)) => SendTarget::Home(broker),
             None => broker.map_or(SendTarget::Any, SendTarget::Broker),
         };
-        // Another instance may have chosen the broker from a newer route.
-        if let SendTarget::Home(broker) | SendTarget::Broker(broker) = target
-            && let Some(route) = self.inner().routes.known(&topic)
-            && route.writable.iter().all(|queue| queue.broker_name != broker)
-        {
-            drop(self.inner().routes.refresh(&topic).await);
+        if let SendTarget::Home(broker) | SendTarget::Broker(broker) = target {
+            self.inner().refresh_if_away(&topic, broker).await;
         }
         message.properties.set(name::TRANSACTION_PREPARED, "true");
         message.properties.set(name::PRODUCER_GROUP, self.0.group.clone());

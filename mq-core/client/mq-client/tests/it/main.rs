@@ -6,6 +6,7 @@ mod cluster;
 mod consumers;
 mod failover;
 mod failures;
+mod moves;
 mod operator_requests;
 mod pop_consumer;
 mod producers;

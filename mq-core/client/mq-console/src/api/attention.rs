@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mq_admin::RuntimeStats;
 use mq_protocol::body::{GroupSummary, HalfMessageRow};
+use mq_protocol::cluster::{ClusterView, NameRecord, NameState};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -28,6 +29,9 @@ pub(super) struct AttentionInputs {
     pub(super) threshold: Duration,
     /// Ordered by name.
     pub(super) nodes: Vec<NodeStatus>,
+    /// The broker names of the cluster that have none of these nodes.
+    pub(super) absent_brokers: Vec<String>,
+    pub(super) view: ClusterView,
     /// The groups of users.
     pub(super) groups: Vec<GroupSummary>,
     /// The oldest pending half message of each broker that has one.
@@ -133,6 +137,23 @@ pub(super) fn attention(facts: &AttentionInputs, lines: &CommandLineFactory) -> 
         if !nodes.iter().any(|node| node.row.is_master) {
             items.push(AttentionItem { broker: Some(nodes[0].row.name.clone()), ..cluster(AttentionKind::NoMaster) });
         }
+    }
+    for NameRecord { name, state, successor, .. } in facts.view.names.values() {
+        let successor = successor.as_deref().unwrap_or_default();
+        let detail = match state {
+            NameState::Draining => format!("it is draining to {successor}"),
+            NameState::Moved => format!("its keys have moved to {successor}; remove it once nothing remains"),
+            NameState::Removed if facts.view.masters.contains_key(name) => {
+                "it is removed; stop its processes".to_owned()
+            }
+            NameState::Active | NameState::Removed => continue,
+        };
+        let item =
+            AttentionItem::new(AttentionKind::BrokerWarning, lines.admin("broker drain --status").argument(name).end());
+        items.push(AttentionItem { broker: Some(name.clone()), detail: Some(detail), ..item });
+    }
+    for name in &facts.absent_brokers {
+        items.push(AttentionItem { broker: Some(name.clone()), ..cluster(AttentionKind::NoMaster) });
     }
     items.extend(
         facts
@@ -341,6 +362,17 @@ mod tests {
         let group = GroupSummary { expiring: 1, open_dead_letters: 2, expiring_dead_letters: 1, ..group(0, 5, 60_000) };
         let expected = [Expiring, DeadLettersExpiring, DeadLetters, NoConsumer];
         assert_eq!(kinds(&facts(vec![node(true, |_| ())], vec![group])), expected);
+    }
+
+    #[test]
+    fn a_drained_name_is_listed_until_it_is_removed() {
+        for (state, items) in
+            [(NameState::Active, 0), (NameState::Draining, 1), (NameState::Moved, 1), (NameState::Removed, 0)]
+        {
+            let mut facts = facts(vec![node(true, |_| ())], Vec::new());
+            facts.view.merge([NameRecord { state, ..NameRecord::active("a") }]);
+            assert_eq!(kinds(&facts), vec![BrokerWarning; items], "{state:?}");
+        }
     }
 
     #[test]

@@ -59,14 +59,20 @@ pub(crate) async fn overview(
     Extension(console): Extension<Console>,
     Query(query): Query<OverviewQuery>,
 ) -> ApiResult<Overview> {
-    let ClusterNodes { all, controller_error } = nodes::gather(&console.fast_admin, None).await?;
+    let admin = &console.fast_admin;
+    let (ClusterNodes { all, controller_error }, view) =
+        tokio::try_join!(nodes::gather(admin, None), Box::pin(admin.cluster_view()))?;
+    let mut absent_brokers: Vec<String> = view.members().map(|record| record.name.clone()).collect();
+    absent_brokers.retain(|name| all.iter().all(|node| node.row.name != *name));
     let masters: Vec<NodeStatus> =
         all.iter().filter(|node| node.row.is_master && node.row.is_reachable).cloned().collect();
     let has_master = |node: &NodeStatus| masters.iter().any(|master| master.row.name == node.row.name);
-    let is_complete = !all.is_empty() && all.iter().all(has_master);
+    let is_complete = !all.is_empty() && absent_brokers.is_empty() && all.iter().all(has_master);
     let mut facts = AttentionInputs {
         threshold: Duration::from_secs(query.threshold.unwrap_or(DEFAULT_THRESHOLD_SECONDS)),
         nodes: all,
+        absent_brokers,
+        view,
         errors: controller_error
             .iter()
             .map(|error| format!("the controller has no leader: {}", sentence(error)))

@@ -100,6 +100,20 @@ impl UserTable {
         self.users.is_empty()
     }
 
+    /// Takes users as another node has decided them, where `None` deletes one. Unlike a request, it may remove the last
+    /// Super user. Fails if a user is invalid or the table exceeds its limits.
+    pub fn replace(&mut self, changed: BTreeMap<String, Option<User>>) -> Result<(), UserError> {
+        let mut users = self.users.clone();
+        for (name, user) in changed {
+            match user {
+                Some(user) => users.insert(name, user),
+                None => users.remove(&name),
+            };
+        }
+        *self = Self::new(users)?;
+        Ok(())
+    }
+
     /// Applies `change` to a copy, and keeps the copy if it is valid.
     pub(super) fn edit<T>(&mut self, change: impl FnOnce(&mut Users) -> Result<T, UserError>) -> Result<T, UserError> {
         let has_super_user = |users: &Users| users.values().any(|user| user.is_super() && user.is_enabled());

@@ -3,11 +3,13 @@
 //! Tools send a group's settings only to the brokers that exist at that time. So a master without consumer groups
 //! copies the groups of the other masters of its cluster. For a new topic it also asks them which groups consume it.
 //! These groups start at the topic's first message here, wherever their clients would start.
+//! Without a controller, a new master also copies the users.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_auth::{AuthenticationMode, UserTable};
 use mq_net::{Connector, RpcClient, RpcError};
 use mq_protocol::body::{self, BodyError, ClusterInfo, MASTER_ID, SubscriptionGroupTable};
 use mq_protocol::codes::request;
@@ -15,7 +17,7 @@ use mq_protocol::command::Command;
 use mq_protocol::topic;
 use mq_store::Clock;
 use serde::de::DeserializeOwned;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -23,12 +25,15 @@ use crate::broker::{Broker, Log, MetadataTables};
 use crate::config::BrokerConfig;
 use crate::peers::rpc;
 use crate::tables::assignment::MessageRequestModeMap;
+use crate::tables::audit::AuditEntry;
 use crate::tables::offsets::StoredOffsets;
 use crate::tables::topics::TopicTable;
 
 /// Topics that are created within this interval share one round of requests.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// A new master waits this long for a copy before it serves without it.
+const STARTUP_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
 enum MetadataCopyError {
@@ -66,6 +71,65 @@ pub(crate) fn run(broker: Arc<Broker>, stop: CancellationToken) -> impl Future<O
     }
 }
 
+/// Runs one round for the topics without offsets, so that no consumer starts at their end. [`run`] repeats a failed one.
+pub(crate) async fn copy_groups_once(broker: &Arc<Broker>) {
+    let new_topics = &user_topics(&broker.settings.config, &broker.metadata.topics) - &broker.metadata.offsets.topics();
+    if !new_topics.is_empty() {
+        let scope = MetadataCopyScope { is_new_broker: false, new_topics };
+        let _ = timeout(STARTUP_COPY_TIMEOUT, copy_from_cluster(broker, &scope, &mut HashSet::new())).await;
+    }
+}
+
+/// Gives a new master outside a replica group the users of another master. It is new while it has no topic, and no user
+/// but that of `initAuthenticationUser`.
+pub(crate) async fn copy_users(broker: &Arc<Broker>) {
+    let config = &broker.settings.config;
+    let is_node = config.security.authentication != AuthenticationMode::Disabled
+        && config.security.tls.as_ref().is_some_and(|tls| tls.mode().connects_with_tls());
+    let initial = config.security_settings.initial_user.as_ref().map(|user| user.username.as_str());
+    let has_users = broker.metadata.users.load().users().any(|user| Some(&**user.name()) != initial);
+    if !is_node
+        || has_users
+        || broker.replication.is_slave()
+        || !user_topics(config, &broker.metadata.topics).is_empty()
+    {
+        return;
+    }
+    let copying = async {
+        for master in other_masters(config).await.unwrap_or_default() {
+            match copy_users_from(broker, &master).await {
+                Ok(false) => {}
+                Ok(true) => return,
+                Err(error) => warn!(master, %error, "users were not copied from another broker; a restart tries again"),
+            }
+        }
+    };
+    if timeout(STARTUP_COPY_TIMEOUT, copying).await.is_err() {
+        warn!("no other broker has sent its users in time; a restart tries again");
+    }
+}
+
+/// Returns true if the users have changed. The cluster may have deleted the initial user or changed its secret, so that
+/// one is replaced too.
+async fn copy_users_from(broker: &Arc<Broker>, master: &str) -> Result<bool, MetadataCopyError> {
+    let mut client = rpc::connect(&broker.settings.config.security.connector(), master).await?;
+    if !client.peer_identity().is_node {
+        return Err(table_error("the other broker has no node certificate"));
+    }
+    let response = client.call(Command::request(request::GET_USER_TABLE)).await?;
+    let others = UserTable::from_json(&response.body).map_err(table_error)?;
+    if others.is_empty() || others == *broker.metadata.users.snapshot() {
+        return Ok(false);
+    }
+    let entry = AuditEntry::new("import users", &format!("({})", others.len()));
+    let by = master.to_owned();
+    let replace = move |users: &mut UserTable| {
+        *users = others;
+        Ok(true)
+    };
+    broker.run_blocking(move |broker| broker.change_users(&by, &entry, replace)).await.map_err(table_error)
+}
+
 async fn watch_topics(broker: &Arc<Broker>, mut is_new_broker: bool, mut known: HashSet<String>) {
     let mut changes = broker.metadata.topics.changes();
     let mut failing = HashSet::new();
@@ -88,14 +152,12 @@ async fn watch_topics(broker: &Arc<Broker>, mut is_new_broker: bool, mut known: 
     }
 }
 
-fn user_topics(config: &BrokerConfig, topics: &TopicTable) -> HashSet<String> {
-    let is_internal = |name: &str| {
-        topic::is_system(name)
-            || topic::is_retry(name)
-            || topic::is_dead_letter(name)
-            || topic::is_named_after(name, &config.cluster_name, &config.broker_name)
-    };
-    topics.read_queues().into_keys().filter(|name| !is_internal(name)).collect()
+pub(crate) fn user_topics(config: &BrokerConfig, topics: &TopicTable) -> HashSet<String> {
+    topics
+        .read_queues()
+        .into_keys()
+        .filter(|name| !topic::is_internal(name, &config.cluster_name, &config.broker_name))
+        .collect()
 }
 
 /// Returns false if the copy has to be tried again. `failing` has the masters whose last attempt failed, so that

@@ -2,8 +2,10 @@
 
 pub(crate) mod archive;
 pub(crate) mod checkback;
+pub(crate) mod cluster;
 pub(crate) mod deletions;
 pub(crate) mod disk_space;
+pub(crate) mod drain;
 pub(crate) mod expansion;
 pub(crate) mod follower;
 pub(crate) mod history;

@@ -23,6 +23,7 @@ type RenewalError = Box<dyn std::error::Error>;
 pub(super) enum PinKind {
     Timers,
     SuspendedTimers,
+    UnexportedTimers,
     DelayLevels,
     OpenHalves,
     ParkedHalves,
@@ -38,6 +39,7 @@ impl PinKind {
         match self {
             Self::Timers => "it has timers that are not delivered yet",
             Self::SuspendedTimers => "it has timers that wait for timerWheelEnable=true",
+            Self::UnexportedTimers => "it has timers that have not moved to the successor yet",
             Self::DelayLevels => "it has delayed messages or retries that are not delivered yet",
             Self::OpenHalves => "it has half messages without a verdict (`mq admin txn list`)",
             Self::ParkedHalves => "it has parked half messages (`mq admin txn list --parked`)",
@@ -79,7 +81,13 @@ pub(super) fn find(broker: &Broker) -> Result<Vec<LogPin>, ReadError> {
         (PinKind::Snapshot, broker.replication.role.replica().map(|replica| replica.needed_from(store))),
         (PinKind::Slave, broker.replication.role.uncopied_from()),
     ];
-    for kind in [PinKind::DelayLevels, PinKind::OpenHalves, PinKind::ParkedHalves, PinKind::PopCheckpoints] {
+    for kind in [
+        PinKind::DelayLevels,
+        PinKind::OpenHalves,
+        PinKind::ParkedHalves,
+        PinKind::PopCheckpoints,
+        PinKind::UnexportedTimers,
+    ] {
         found.push((kind, first_of(&queues_of(broker, kind))?));
     }
     let mut pins: Vec<_> = found.into_iter().filter_map(|(kind, at)| Some(LogPin { kind, at: at? })).collect();
@@ -95,6 +103,7 @@ fn queues_of(broker: &Broker, kind: PinKind) -> Vec<QueueTail<'_>> {
     let only =
         |topic: &'static str, from: Option<QueueOffset>| Vec::from_iter(from.map(|from| (topic, QueueId(0), from)));
     match kind {
+        PinKind::UnexportedTimers => only(topic::TIMER, broker.timer_export().map(|export| export.next_record)),
         PinKind::OpenHalves => only(topic::HALF, broker.transactions.first_pending()),
         PinKind::ParkedHalves => only(topic::CHECK_MAX_TIME, broker.transactions.first_waiting_copy()),
         PinKind::DelayLevels => {
@@ -177,7 +186,11 @@ fn can_move(broker: &Broker, kind: PinKind) -> bool {
     match kind {
         PinKind::Timers | PinKind::OpenHalves | PinKind::ParkedHalves | PinKind::PopCheckpoints => true,
         PinKind::DelayLevels => broker.delivery.timers().is_ok(),
-        PinKind::SuspendedTimers | PinKind::PoppedMessages | PinKind::Snapshot | PinKind::Slave => false,
+        PinKind::SuspendedTimers
+        | PinKind::PoppedMessages
+        | PinKind::Snapshot
+        | PinKind::UnexportedTimers
+        | PinKind::Slave => false,
     }
 }
 
@@ -227,7 +240,11 @@ fn move_below(broker: &Broker, kind: PinKind, end: LogOffset) -> Result<LogOffse
         }
         PinKind::ParkedHalves => _ = broker.transactions.renew_parked(end)?,
         PinKind::PopCheckpoints => delivery.pops.renew(end, &broker.metadata.offsets, broker.clock.now())?,
-        PinKind::SuspendedTimers | PinKind::PoppedMessages | PinKind::Snapshot | PinKind::Slave => {}
+        PinKind::SuspendedTimers
+        | PinKind::PoppedMessages
+        | PinKind::Snapshot
+        | PinKind::UnexportedTimers
+        | PinKind::Slave => {}
     }
     Ok(end)
 }

@@ -83,21 +83,24 @@ impl Broker {
         let _ = self.record_snapshot(recorder);
     }
 
-    /// Deletes the messages and offsets of a topic. A master waits until its slaves have the deletion record. If they
-    /// take too long, the messages are deleted later.
+    /// Deletes the messages, offsets and placement of a topic. A master waits until its slaves have the deletion
+    /// record. If they take too long, the messages are deleted later.
     pub(crate) fn forget_topic(&self, topic: &str) -> Result<(), BrokerError> {
         self.metadata.offsets.forget_topic(topic);
         self.metrics.stats.forget_topic(topic);
+        // The messages are deleted even if the placement cannot be.
+        let placement_deleted = self.metadata.cluster.forget_topic(topic);
         let Some(end) = TopicDeletionTracker::append(&self.log.store, topic, self.log.store_host, self.clock.now())?
         else {
-            return Ok(());
+            return placement_deleted;
         };
         if self.replication.slave_timeout().is_none() {
             self.log.store.flush().map_err(AppendError::from)?;
         }
         let limit = self.settings.config.replication.slave_timeout;
         self.log.store.wait_for_high_watermark(end, limit).map_err(|_| BrokerError::replication_timeout(limit))?;
-        Ok(self.log.deletions.apply(&self.log.store)?)
+        self.log.deletions.apply(&self.log.store)?;
+        placement_deleted
     }
 
     fn observe_tables(&self, recorder: &Arc<ControlRecorder>, keeps_observing: bool) {
@@ -109,6 +112,7 @@ impl Broker {
         self.metadata.topics.saved().observe(observer(ReplicatedTableName::Topics), keeps_observing);
         self.metadata.groups.saved().observe(observer(ReplicatedTableName::Groups), keeps_observing);
         self.metadata.request_modes.saved().observe(observer(ReplicatedTableName::RequestModes), keeps_observing);
+        self.metadata.cluster.saved().observe(observer(ReplicatedTableName::Cluster), keeps_observing);
         recorder.table(ReplicatedTableName::QueueLocks, &self.leader_state.queue_locks.owners());
         recorder.table(ReplicatedTableName::OrderlyPops, &self.delivery.pops.orders().file());
         recorder.table(ReplicatedTableName::Resets, &self.metadata.offsets.resets());

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use txn_coordinator::{Coordinator, StoredHalf};
 
+use super::drain_state::DrainState;
 use crate::delivery::schedule::DelayScheduler;
 use crate::delivery::timers;
 use crate::notifier::Notifier;
@@ -29,6 +30,7 @@ pub(crate) struct LeaderState {
     /// Locked like `schedule`. `None`: timers are switched off.
     pub(crate) timers: Option<Mutex<timers::TimerDriver>>,
     pub(crate) queue_locks: QueueLocks,
+    pub(crate) drain: DrainState,
     pub(crate) notifiers: DeliveryThreadNotifiers,
 }
 
@@ -40,6 +42,7 @@ impl LeaderState {
             schedule: Mutex::new(schedule),
             timers: timers.map(Mutex::new),
             queue_locks: QueueLocks::default(),
+            drain: DrainState::default(),
             notifiers: DeliveryThreadNotifiers {
                 revive_topic,
                 schedule: Arc::default(),

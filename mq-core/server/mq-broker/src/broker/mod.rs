@@ -6,6 +6,7 @@ mod archive_files;
 mod config_update;
 mod control_records;
 mod dead_letter;
+pub(crate) mod drain_state;
 mod errors;
 mod group_progress;
 mod leader_state;
@@ -58,6 +59,7 @@ use crate::error::BrokerError;
 use crate::stats::{BrokerMetricInstruments, Stats};
 use crate::tables::assignment::MessageRequestModeTable;
 use crate::tables::audit::AuditLog;
+use crate::tables::cluster::ClusterTable;
 use crate::tables::config_file::ConfigSaveError;
 use crate::tables::groups::GroupTable;
 use crate::tables::offsets::{OffsetTable, parse_lite_key};
@@ -196,7 +198,6 @@ impl Broker {
         if role.master().is_some() {
             clamp_offsets(&offsets, &store);
         }
-        let request_modes = MessageRequestModeTable::open(&config).map_err(on_config)?;
         let transactions = Coordinator::open_lazily(
             store.clone(),
             backend.clone(),
@@ -242,7 +243,8 @@ impl Broker {
                 copied_topics,
                 groups,
                 offsets,
-                request_modes,
+                request_modes: MessageRequestModeTable::open(&config).map_err(on_config)?,
+                cluster: ClusterTable::open(&config).map_err(on_config)?,
                 users,
                 audit: AuditLog::new(&config.store_root),
             },
@@ -262,6 +264,7 @@ impl Broker {
             metrics: Metrics { started_at: now, stats, instruments: Arc::new(BrokerMetricInstruments::new()) },
         });
         broker.subscribe_to_store();
+        broker.apply_drain_state();
         broker.protect_log(&broker.metadata.users.load());
         if leads {
             broker.start_recording();

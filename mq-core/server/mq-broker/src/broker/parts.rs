@@ -32,6 +32,7 @@ use crate::peers::selector::FilterCache;
 use crate::stats::{BrokerMetricInstruments, Stats};
 use crate::tables::assignment::MessageRequestModeTable;
 use crate::tables::audit::AuditLog;
+use crate::tables::cluster::ClusterTable;
 use crate::tables::groups::GroupTable;
 use crate::tables::offsets::OffsetTable;
 use crate::tables::topics::TopicTable;
@@ -45,6 +46,7 @@ pub(crate) struct MetadataTables {
     pub(crate) groups: GroupTable,
     pub(crate) offsets: OffsetTable,
     pub(crate) request_modes: MessageRequestModeTable,
+    pub(crate) cluster: ClusterTable,
     pub(crate) users: Arc<DurableUserTable>,
     pub(crate) audit: AuditLog,
 }

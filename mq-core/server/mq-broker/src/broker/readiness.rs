@@ -14,7 +14,7 @@ const NOT_CONNECTED: &str = "the slave is not connected to a master";
 impl Broker {
     pub(crate) fn readiness(&self) -> Readiness {
         require(!self.peers.held.revoked.is_cancelled(), "the broker is stopping or stepping down")?;
-        let leads = self.replication.leads();
+        let leads = self.replication.is_serving_master();
         match &self.replication.role {
             RoleState::Master(_) => require(leads, "the master waits until its slaves have its log"),
             RoleState::Slave(slave) => {

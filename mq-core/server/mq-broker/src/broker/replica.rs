@@ -1,6 +1,7 @@
 //! The state of a broker as a replica of a group, and the status that it reports.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -34,6 +35,10 @@ pub(crate) struct GroupReplicaState {
     /// Stores the log offset of the last control record whose line was written to the audit file.
     pub(super) audited: OffsetCheckpointFile,
     pub(super) replay: Mutex<ControlRecordReplayer>,
+    /// Held while the master writes to the catalog or applies it.
+    pub(crate) catalog_lock: Mutex<()>,
+    /// True while an elected replica has yet to apply the catalog.
+    pub(crate) awaits_catalog: AtomicBool,
 }
 
 impl GroupReplicaState {
@@ -49,6 +54,8 @@ impl GroupReplicaState {
             committed,
             audited: OffsetCheckpointFile::open(backend, AUDITED)?,
             replay: Mutex::default(),
+            catalog_lock: Mutex::default(),
+            awaits_catalog: AtomicBool::new(false),
             member,
         })
     }
@@ -101,6 +108,11 @@ impl GroupReplicaState {
 }
 
 impl ReplicationState {
+    /// Returns true if this broker leads, and may tell name servers and probes so.
+    pub(crate) fn is_serving_master(&self) -> bool {
+        self.leads() && self.role.replica().is_none_or(|replica| !replica.awaits_catalog.load(Ordering::Acquire))
+    }
+
     /// Returns how long to hold a pull or pop that has found nothing and wants to wait for `wanted`.
     pub(crate) fn limit_hold(&self, wanted: Duration) -> Duration {
         let has_contact =
@@ -110,6 +122,13 @@ impl ReplicationState {
 }
 
 impl Broker {
+    /// Returns true if the controller's catalog defines this broker's users, topics and groups.
+    pub(crate) fn uses_catalog(&self) -> bool {
+        let Some(replica) = self.replication.role.replica() else { return false };
+        let announced = *replica.member.catalog_version().borrow();
+        announced.is_some() || self.metadata.cluster.view().catalog.is_some()
+    }
+
     /// Returns true if this broker is the master. The master of a group first makes sure that it has no successor, so
     /// two replicas never return true for the same moment. That takes a round trip to its in-sync set, and
     /// `slaveTimeout` at most.
@@ -125,7 +144,7 @@ impl Broker {
     pub fn replica_status(&self) -> Option<ReplicaStatus> {
         let GroupReplicaState { member, follower, leader, .. } = self.replication.role.replica()?;
         let role = match member.role() {
-            Role::Lead { .. } if self.replication.leads() => ReplicaRole::Master,
+            Role::Lead { .. } if self.replication.is_serving_master() => ReplicaRole::Master,
             Role::Lead { .. } => ReplicaRole::Elected,
             Role::Follow { .. } if follower.is_connected() => ReplicaRole::Slave,
             Role::Follow { .. } | Role::Wait => ReplicaRole::Waiting,

@@ -2,6 +2,7 @@
 //! the archive gets its tables in the same way.
 
 use std::error::Error;
+use std::sync::atomic::Ordering;
 
 use mq_auth::{AuthenticationMode, UserTable};
 use mq_protocol::body;
@@ -108,8 +109,10 @@ impl Broker {
         self.leader_state.timers.iter().for_each(|driver| driver.lock().lead());
         self.read_rest_of_log().map_err(ControlReplayError::from)?;
         self.start_recording();
+        let uses_catalog = self.uses_catalog();
+        replica.awaits_catalog.store(uses_catalog, Ordering::Release);
         self.replication.set_leading();
-        if let Err(error) = self.create_initial_user() {
+        if !uses_catalog && let Err(error) = self.create_initial_user() {
             error!(%error, "the user of initAuthenticationUser cannot be created");
         }
         Ok(())
@@ -191,6 +194,7 @@ impl Broker {
                 .for_each(|gone| self.metrics.stats.forget_topic(gone)),
             ReplicatedTableName::Groups => _ = self.metadata.groups.copy(parse_table(table)?, now)?,
             ReplicatedTableName::RequestModes => self.metadata.request_modes.copy(parse_table(table)?)?,
+            ReplicatedTableName::Cluster => self.metadata.cluster.copy(parse_table(table)?)?,
             ReplicatedTableName::QueueLocks => self.leader_state.queue_locks.copy(parse_table(table)?),
             ReplicatedTableName::OrderlyPops => self.delivery.pops.orders().copy(parse_table(table)?),
             ReplicatedTableName::Resets => self.metadata.offsets.copy_resets(parse_table(table)?),

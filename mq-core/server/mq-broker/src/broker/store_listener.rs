@@ -14,6 +14,7 @@ use tracing::error;
 
 use super::log::DurabilityState;
 use crate::config::delay_levels::{self, DelayLevels};
+use crate::control::TimerImportRecord;
 use crate::delivery::scheduled_messages;
 use crate::failure::StoreFailure;
 use crate::peers::held_requests::HeldRequests;
@@ -44,7 +45,10 @@ impl DispatchRules for BrokerRecordRules {
     }
 
     fn followers(&self, record: &StoredMessage) -> usize {
-        txn_coordinator::followers(record)
+        match TimerImportRecord::read(&record.message) {
+            Some(import) => import.timers,
+            None => txn_coordinator::followers(record),
+        }
     }
 }
 

@@ -20,20 +20,22 @@ impl Broker {
     ) -> Result<T, BrokerError> {
         self.metadata.users.change(|users| {
             let outcome = edit(users)?;
-            let config = &self.settings.config;
-            if config.users_would_stop_replication(self.authentication_mode(), config.security.tls_mode()) {
-                return Err(BrokerError::new(ErrorKind::PermissionDenied, SecurityError::UsersBeforeTls.to_string()));
-            }
-            if !users.is_empty() && config.tier.is_unencrypted() {
-                return Err(BrokerError::new(
-                    ErrorKind::PermissionDenied,
-                    ConfigError::UsersWithoutTierKey.to_string(),
-                ));
-            }
-            self.protect_log(users);
-            self.audit(by, entry).map_err(|error| BrokerError::not_audited(&error))?;
+            self.admit_users(by, entry, users)?;
             Ok(outcome)
         })
+    }
+
+    /// Checks that this broker can keep the keys of `users` secret, and audits the change that leads to them.
+    pub(crate) fn admit_users(&self, by: &str, entry: &AuditEntry, users: &UserTable) -> Result<(), BrokerError> {
+        let config = &self.settings.config;
+        if config.users_would_stop_replication(self.authentication_mode(), config.security.tls_mode()) {
+            return Err(BrokerError::new(ErrorKind::PermissionDenied, SecurityError::UsersBeforeTls.to_string()));
+        }
+        if !users.is_empty() && config.tier.is_unencrypted() {
+            return Err(BrokerError::new(ErrorKind::PermissionDenied, ConfigError::UsersWithoutTierKey.to_string()));
+        }
+        self.protect_log(users);
+        self.audit(by, entry).map_err(|error| BrokerError::not_audited(&error))
     }
 
     /// Restricts the port for slaves to nodes if there is a user, because control records have the signing keys. Call
@@ -47,16 +49,21 @@ impl Broker {
         }
     }
 
-    /// Creates the user of `initAuthenticationUser` unless there is a Super user, so that a replaced one stays deleted.
-    /// Only a master may call it.
+    /// Creates a missing initial user on this broker name. Only a master may call it.
     pub(super) fn create_initial_user(&self) -> Result<(), BrokerError> {
-        let Some(user) = &self.settings.config.security_settings.initial_user else { return Ok(()) };
+        let Some((user, entry)) = self.missing_initial_user() else { return Ok(()) };
+        self.change_users("initAuthenticationUser", &entry, |users| users.create_user(&user))
+    }
+
+    /// Returns the user of `initAuthenticationUser` unless there is a Super user, so that a replaced one stays deleted.
+    pub(crate) fn missing_initial_user(&self) -> Option<(UserInfo, AuditEntry)> {
+        let user = self.settings.config.security_settings.initial_user.as_ref()?;
         if self.metadata.users.load().users().any(|known| known.is_super() || **known.name() == *user.username) {
-            return Ok(());
+            return None;
         }
         let user = UserInfo { user_type: Some(UserType::Super.to_string()), user_status: None, ..user.clone() };
         let entry = AuditEntry::new("create user", &user.username).with_change(UserType::Super.as_str());
-        self.change_users("initAuthenticationUser", &entry, |users| users.create_user(&user))
+        Some((user, entry))
     }
 
     /// Completes once the name servers that know this broker were offered its present users, or after a timeout.

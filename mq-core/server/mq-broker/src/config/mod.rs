@@ -123,6 +123,10 @@ fields! {
         pub timer_wheel: bool,
         /// The length of a slot: 100, 200, 500 or 1000 ms.
         pub timer_precision: Duration,
+        /// A drained name delivers the timers that are due within this time itself.
+        pub drain_timer_horizon: Duration,
+        /// A drain gives clients this long to read a changed route.
+        pub drain_route_refresh: Duration,
         pub timer_log_file_bytes: u64,
         /// True if producers may recall waiting messages.
         pub recall: bool,

@@ -715,6 +715,10 @@ const DELAY: &[Setting] = &[
     setting("recallMessageEnable", "false", NextStart, &ConfigField(|c| &mut c.recall, BoolCodec))
         .shared(Replicated)
         .help("Producers may recall messages that wait."),
+    setting("drainTimerHorizonMs", "60000", NextStart, &ConfigField(|c| &mut c.drain_timer_horizon, MILLISECONDS))
+        .help("A drained broker delivers the timers that are due within this time, and moves the others."),
+    setting("drainRouteRefreshMs", "35000", NextStart, &ConfigField(|c| &mut c.drain_route_refresh, MILLISECONDS))
+        .help("A drain gives clients this long to read a changed route."),
 ];
 
 const DELAY_LEVELS: FromStrCodec = FromStrCodec("at most 256 times like 1s 5m 2h 1d");

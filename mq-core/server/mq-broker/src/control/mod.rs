@@ -1,16 +1,19 @@
 //! Control records carry what a master knows besides messages through the log, so that every replica of a group, and a
 //! restore from the archive, has it at the same offset. This folder knows the tables as JSON and bytes only.
 //!
-//! A master outside a group writes them only while the tier is on. Deletions of topics are recorded by every master.
+//! A master outside a group writes them only while the tier is on. Every master records deletions of topics and imports
+//! of timers.
 
 mod archive_rules;
 mod deletions;
+mod imports;
 mod record;
 mod recorder;
 mod replay;
 
 pub(crate) use archive_rules::ControlRecordRules;
 pub(crate) use deletions::TopicDeletionTracker;
+pub(crate) use imports::TimerImportRecord;
 pub(crate) use record::{ControlRecord, RECORDS, ReplicatedTableName};
 pub(crate) use recorder::ControlRecorder;
 pub(crate) use replay::{

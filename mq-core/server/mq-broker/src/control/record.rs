@@ -7,6 +7,7 @@
 //! queue 1   flag 1   JSON of Record::Ends again, so that a start finds the last whole snapshot at once
 //! queue 2   flag 1   JSON of Record::Audit; no snapshot has these lines, so a start reads all of them
 //! queue 3   flag 1   JSON of Record::Deleted; every master writes these
+//! queue 4   flag 1   JSON of Record::TimersImported; its timers follow it in the log
 //! ```
 //!
 //! A new kind of record, or a new table, needs a new version of the group's protocol (`mq-replica/src/group/wire.rs`),
@@ -22,10 +23,13 @@ use mq_store::QueueEnd;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::imports::TimerImportRecord;
+
 pub(crate) const RECORDS: QueueId = QueueId(0);
 pub(super) const SNAPSHOTS: QueueId = QueueId(1);
 pub(super) const AUDIT: QueueId = QueueId(2);
 pub(super) const DELETIONS: QueueId = QueueId(3);
+pub(super) const IMPORTS: QueueId = QueueId(4);
 
 const JSON: i32 = 1;
 const OFFSET_CHANGES: i32 = 2;
@@ -48,6 +52,8 @@ pub(crate) enum ReplicatedTableName {
     Deliveries,
     /// The replicated settings that tools have changed, the retention, and the archive's history.
     Settings,
+    /// The broker names, the placements of topics, and the progress of the catalog and of a drain.
+    Cluster,
 }
 
 impl ReplicatedTableName {
@@ -89,6 +95,7 @@ pub(crate) enum ControlRecord {
     QueueEnds(Vec<QueueEnd>),
     /// The topic's messages before this record are deleted. Its queues continue at these ends.
     TopicDeleted(String, Vec<QueueEnd>),
+    TimersImported(TimerImportRecord),
     /// A line of the audit file of this replica.
     Audit(ReplicaId, Value),
     /// A `Table` that is JSON already. It is read as a `Table`.

@@ -175,6 +175,8 @@ fn is_dropped(key: &str, changes: MessagePropertyEdits<'_>) -> bool {
         name::MSG_REGION | name::TRACE_ON | name::CLUSTER | name::POP_CK | PROPERTY_CRC => true,
         // The broker wrote these on the message from which the sender has copied its properties.
         name::FOLLOWERS | name::DELAYED_SINCE_MS | name::DELAYED_LEVEL | name::NEXT_TRY_MS => true,
+        // It identifies a timer in a drain, so a forged one could displace another timer.
+        name::TIMER_FIRST_OFFSET => true,
         name::REAL_TOPIC | name::REAL_QUEUE_ID => changes.real_queue.is_some(),
         name::DELAY => changes.drop_delay,
         name::PRIORITY => changes.drop_priority,

@@ -9,6 +9,7 @@ mod replication;
 use std::borrow::Cow;
 use std::time::Duration;
 
+use mq_protocol::cluster::MOVING;
 use mq_protocol::ids::{LogOffset, QueueOffset};
 
 /// The class of a [`BrokerError`]. It tells a client what to do next.
@@ -57,6 +58,8 @@ pub enum ErrorKind {
     Busy,
     /// This broker cannot serve the request now, and another one may.
     Unavailable,
+    /// The queue of a send moves to another broker name. Nothing was stored.
+    Moving,
     /// The replicas have not confirmed the request, which may still take effect. Clients try again.
     InDoubt,
     /// An operator's action is in the log, and is not confirmed as durable. It must not be repeated blindly.
@@ -88,6 +91,15 @@ impl BrokerError {
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
+    }
+
+    /// Returns the error of a send whose queue moves away from the broker with this name.
+    #[must_use]
+    pub fn moving(name: &str) -> Self {
+        Self::new(
+            ErrorKind::Moving,
+            format!("{MOVING} broker {name} is being drained; refresh the route and send again"),
+        )
     }
 
     pub(crate) fn connection_closed() -> Self {

@@ -1,6 +1,7 @@
 //! One epoch of a replica as the master: it commits the log that it has, serves clients, and steps down in order.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use mq_net::Listener;
 use mq_protocol::ids::Epoch;
@@ -13,10 +14,11 @@ use super::group::TICK_INTERVAL;
 use super::interruption::{LogDamage, RoleTaskFailure};
 use super::tasks::TaskGroup;
 use super::{Node, wait_committed};
-use crate::background::recording;
+use crate::background::{cluster, recording};
 use crate::broker::replica::GroupReplicaState;
 use crate::broker::standby::StandbyError;
 use crate::broker::{Broker, RunError};
+use crate::service::catalog;
 
 /// A master hands over once its disk has been full for this many ticks, while another replica had room.
 const FULL_DISK_TICKS: u32 = 10;
@@ -97,6 +99,17 @@ impl Node {
         let taking_over = broker.run_blocking(|broker| broker.take_over(broker.replication.as_replica()));
         let taken_over = self.resign_after(member, TAKEOVER_TIMEOUT_LAGS, taking_over).await;
         taken_over.map_err(|error| takeover_failure(&error))?;
+        cluster::read_records_at_start(broker).await;
+        let awaits_catalog = &broker.replication.as_replica().awaits_catalog;
+        if awaits_catalog.load(Ordering::Acquire) {
+            tokio::select! {
+                () = Box::pin(catalog::catch_up_before_serving(broker)) => awaits_catalog.store(false, Ordering::Release),
+                reason = &mut reason => {
+                    warn!("the elected replica steps down before it has applied the catalog: {reason}");
+                    return Ok(());
+                }
+            }
+        }
         let tasks = TaskGroup::leader(broker);
         self.handle.issue_permits(CancellationToken::new());
         info!(epoch = %leader.epoch(), "this replica is the master");

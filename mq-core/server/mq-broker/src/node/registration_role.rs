@@ -31,7 +31,7 @@ pub(super) async fn track(
         former.stop().await;
     }
     loop {
-        let registration_role = match replica.leader.get().filter(|_| replication.leads()) {
+        let registration_role = match replica.leader.get().filter(|_| replication.is_serving_master()) {
             Some(leader) => Some(RegistrationRole { broker_id: MASTER_ID, epoch: Some(leader.epoch()) }),
             None => replica.member.id().map(|id| RegistrationRole { broker_id: id.0, epoch: None }),
         };

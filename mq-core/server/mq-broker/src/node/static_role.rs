@@ -12,7 +12,7 @@ use tracing::warn;
 use super::tasks::TaskGroup;
 use super::{Listeners, Node, close, stale_log, wait_committed, wait_for_role_tasks};
 use crate::background::follower::{self, FollowError};
-use crate::background::{archive, recording};
+use crate::background::{archive, cluster, expansion, recording};
 use crate::broker::{Broker, Log, RunError};
 
 impl Node {
@@ -25,6 +25,8 @@ impl Node {
     ) -> Result<(), RunError> {
         let Listeners { clients, slaves, http2 } = listeners;
         let broker = self.handle.broker().expect("a node outside a group has opened its store");
+        cluster::read_records_at_start(&broker).await;
+        shutdown.run_until_cancelled(Box::pin(expansion::copy_users(&broker))).await;
         let shutdown = shutdown.child_token();
         let registration = TaskGroup::registration(&broker, shutdown.child_token());
         let replication = TaskGroup::replication(&broker, slaves);

@@ -9,11 +9,12 @@ use tracing::error;
 
 use crate::background::registration::{self, RegistrationSettings};
 use crate::background::{
-    archive, checkback, deletions, expansion, history, housekeeping, lite, rebalance, recording, retention, revival,
-    topic_retention, transactions,
+    archive, checkback, cluster, deletions, drain, expansion, history, housekeeping, lite, rebalance, recording,
+    retention, revival, topic_retention, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
+use crate::service::{Service, catalog};
 
 /// Tasks that end together, on request or when this is dropped.
 pub(super) struct TaskGroup {
@@ -56,6 +57,7 @@ impl TaskGroup {
             broker.log.flush_on_demand(notifier)
         });
         tasks.task("loading and saving of transactions", transactions::run);
+        tasks.task("discovery of other masters", cluster::watch_masters);
         tasks.task("housekeeping", housekeeping::run);
         tasks.task("history of rates and lag", history::run);
         tasks.task("retention", retention::run);
@@ -77,10 +79,19 @@ impl TaskGroup {
         let mut tasks = Self::until(CancellationToken::new(), broker);
         let notifiers = &broker.leader_state.notifiers;
         tasks.task("checkback", checkback::run);
+        tasks.task("exchange of name records", cluster::exchange_records);
+        tasks.task("pinning of topics", async |broker, stop| {
+            stop.run_until_cancelled(Service::new(broker).pin_requested_topics()).await;
+        });
+        if broker.replication.role.replica().is_some() {
+            tasks.task("following of the catalog", catalog::follow);
+        }
         if broker.replication.leading_recorder().is_some() {
             tasks.task("recording of tables", recording::run);
         }
         tasks.task("copy of groups from other brokers", expansion::run);
+        // It sets the cutoff of exported timers, so it comes before their driver.
+        tasks.task("drain", drain::run);
         tasks.thread("revival of popped messages", &notifiers.revival, revival::run);
         tasks.thread("delivery of delayed messages", &notifiers.schedule, |broker, notifier| {
             broker.leader_state.schedule.lock().run(notifier);

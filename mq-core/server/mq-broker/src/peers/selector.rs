@@ -70,11 +70,16 @@ impl MessageSelector {
 
     /// Returns true if the record matches. One without readable properties does, so that the reader reports it.
     pub(crate) fn matches(&self, record: &[u8]) -> bool {
+        record::properties_in(record).is_none_or(|text| self.matches_properties(text))
+    }
+
+    /// Decides for a message that [may match](Self::may_match).
+    pub(crate) fn matches_properties(&self, text: &str) -> bool {
         let is_wanted = |tag: &str| self.subscription.tags_set.contains(tag);
-        record::properties_in(record).is_none_or(|text| match &self.filter {
+        match &self.filter {
             Some(filter) => filter.matches(|name| properties::find(text, name)),
             None => !self.has_exact_tags || properties::find(text, name::TAGS).is_some_and(is_wanted),
-        })
+        }
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn response_code(kind: ErrorKind) -> i32 {
         ErrorKind::InvalidMessage | ErrorKind::InvalidDeliveryTime | ErrorKind::InvalidLiteTopic => {
             response::MESSAGE_ILLEGAL
         }
-        ErrorKind::Unavailable | ErrorKind::InDoubt => response::SERVICE_NOT_AVAILABLE,
+        ErrorKind::Unavailable | ErrorKind::Moving | ErrorKind::InDoubt => response::SERVICE_NOT_AVAILABLE,
         ErrorKind::Unauthenticated | ErrorKind::PermissionDenied => response::NO_PERMISSION,
         ErrorKind::TopicNotFound => response::TOPIC_NOT_EXIST,
         ErrorKind::NotFound => response::QUERY_NOT_FOUND,

@@ -7,7 +7,9 @@
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 
-use super::handlers::{admin, consume, describe, groups, lite, produce, queries, replica, settle, users};
+use super::handlers::{
+    admin, cluster, consume, describe, drain, groups, lite, produce, queries, replica, settle, users,
+};
 use super::reply::HandlerResult;
 use crate::broker::Requirement;
 use crate::error::{BrokerError, ErrorKind};
@@ -67,6 +69,10 @@ fn find(code: i32) -> Option<RequestTableRow> {
         SEARCH_OFFSET_BY_TIMESTAMP => single(OffsetByTime, queries::offset_by_time),
         QUERY_MESSAGE => single(FindMessages, queries::by_key),
         VIEW_MESSAGE_BY_ID => single(FindMessages, queries::by_position),
+        CHANGE_DRAIN => single(ChangeDrain, drain::change),
+        GET_DRAIN_REPORT => single(DescribeDrain, drain::report),
+        PREPARE_SUCCESSOR => single(Inherit, drain::prepare_successor),
+        IMPORT_TIMERS => single(Inherit, drain::import_timers),
         UPDATE_AND_CREATE_TOPIC => single(PutTopics, admin::put_topic),
         UPDATE_AND_CREATE_TOPIC_LIST => single(PutTopics, admin::put_topics),
         DELETE_TOPIC_IN_BROKER => single(DeleteTopic, admin::delete_topic),
@@ -123,6 +129,11 @@ fn find(code: i32) -> Option<RequestTableRow> {
         GET_SYSTEM_TOPIC_LIST_FROM_BROKER => single(DescribeCluster, describe::system_topics),
         VIEW_BROKER_STATS_DATA => single(DescribeCluster, describe::named_stats),
         GET_BROKER_CONSUME_STATS => single(DescribeCluster, describe::broker_consume_stats),
+        GET_CLUSTER_VIEW => single(List, cluster::view),
+        GET_CLUSTER_TABLE => single(DescribeCluster, cluster::table),
+        PUT_NAME_RECORD => single(PutNameRecord, cluster::put_record),
+        // A request that changes the placement needs the rights of `PutTopics` instead.
+        TOPIC_PLACEMENT => single(DescribeTopic, cluster::placement),
         GET_BROKER_LITE_INFO => single(DescribeCluster, lite::broker),
         GET_PARENT_TOPIC_INFO => single(DescribeTopic, lite::parent),
         GET_LITE_TOPIC_INFO => single(DescribeTopic, lite::topic),

@@ -15,6 +15,7 @@ use txn_coordinator::{ClientId, Coordinator, HalfTransactionFields, StoredHalf};
 
 use super::Service;
 use super::access::charge_send;
+use crate::broker::drain_state::SendPermit;
 use crate::broker::{Broker, Log};
 use crate::error::BrokerError;
 use crate::limits::MAX_REUSED_CAPACITY;
@@ -96,6 +97,8 @@ impl PreparedAppend {
 /// Requests that are appended together. `R` is what the caller needs to respond to one of them.
 pub(crate) struct AppendBatch<R> {
     entries: Vec<AppendBatchEntry<R>>,
+    /// A drain waits until the batch has been appended or dropped.
+    pub(super) permit: Option<SendPermit>,
 }
 
 struct AppendBatchEntry<R> {
@@ -187,13 +190,13 @@ pub(super) fn append_delivery(
 
 impl<R> Default for AppendBatch<R> {
     fn default() -> Self {
-        Self { entries: Vec::new() }
+        Self { entries: Vec::new(), permit: None }
     }
 }
 
 impl<R> AppendBatch<R> {
     pub(super) fn with_capacity(requests: usize) -> Self {
-        Self { entries: Vec::with_capacity(requests) }
+        Self { entries: Vec::with_capacity(requests), permit: None }
     }
 
     /// Adds the broker's own records.
@@ -268,6 +271,7 @@ impl<R> AppendBatch<R> {
                 },
             }
         }
+        self.permit = None;
         if self.entries.capacity() > MAX_REUSED_CAPACITY {
             *self = Self::default();
         }

@@ -9,6 +9,7 @@ use mq_protocol::body::{
 use mq_protocol::topic;
 
 use super::access::list_filter;
+use super::catalog::{self, GroupDefinition};
 use super::completion::ready;
 use super::{Completion, Operation, PendingResult, Service};
 use crate::broker::{MetadataTables, PeerRegistries, Settings, Target};
@@ -46,9 +47,20 @@ impl Service {
 
     /// Sets whether a group pulls or pops a topic.
     pub fn set_request_mode(&self, from: &Connection, mode: RequestModeSetting) -> PendingResult<'_, ()> {
+        let writes_catalog = self.writes_catalog;
         self.begin(from, Operation::ChangeGroup, [Target::Group(&mode.consumer_group)]).run_blocking(move |broker| {
             if topic::is_retry(&mode.topic) {
                 return Err(BrokerError::retry_topics_are_pulled(&mode.topic));
+            }
+            if writes_catalog {
+                catalog::write(broker, || {
+                    broker.metadata.topic(&mode.topic)?;
+                    let config = broker.metadata.group(&mode.consumer_group)?;
+                    let mut group = GroupDefinition::new(broker, (*config).clone());
+                    group.modes.insert(mode.topic.clone(), mode.clone());
+                    Ok(vec![group.encode()])
+                })?;
+                return ready(());
             }
             broker.metadata.topic(&mode.topic)?;
             broker.metadata.group(&mode.consumer_group)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig};
+use mq_protocol::cluster::ClusterView;
 use mq_protocol::ids::UnixMillis;
 use tokio::sync::watch;
 
@@ -43,6 +44,12 @@ impl Service {
     #[must_use]
     pub fn config(&self) -> &BrokerConfig {
         &self.broker.settings.config
+    }
+
+    /// Returns the view by which a front end routes calls. It takes no lock.
+    #[must_use]
+    pub fn known_cluster(&self) -> Arc<ClusterView> {
+        self.broker.metadata.cluster.view()
     }
 
     /// Returns a channel that wakes when an operator has changed the settings of any group.

@@ -95,6 +95,7 @@ pub(super) fn caught_up(broker: &Broker, config: &TopicConfig) -> Result<Arc<Lit
 }
 
 /// Takes messages of the connection's lite topics, or waits for one. Those of each lite topic are in their order.
+/// A request for no messages ends once a lite topic is ready.
 pub(super) fn await_lite_pop(
     broker: &Arc<Broker>,
     from: &Connection,
@@ -118,7 +119,7 @@ fn pop(
     broker.authorize(&from, Operation::Pop.requirement(), [Target::GroupAndTopic(&request.group, &request.topic)])?;
     let (settings, config) = binding(broker, &request.group, &request.topic)?;
     let group = admit_read(broker, &request.group, &request.topic)?.group.ok();
-    let mut permit = match ReadPermit::acquire(broker, group.as_deref(), from.id(), request.max_messages) {
+    let mut permit = match ReadPermit::acquire(broker, group.as_deref(), from.id(), request.max_messages.max(1)) {
         Ok(permit) => permit,
         Err(_) if Instant::now() >= until => return ready(Vec::new()),
         Err(retry_at) => return Ok(pop_after(broker, from, request, until, sleep_until(retry_at))),
@@ -129,13 +130,13 @@ fn pop(
     if let Err(error) = broker.advance_lite_index(&parent, &config) {
         debug!(%error, "the pop goes on with the messages that are indexed");
     }
-    let permitted = LitePopRequest { max_messages: permit.messages(), ..request.clone() };
-    let TakenMessages { messages, offered } = parent.take(context, &from, settings, &permitted);
+    let permitted = LitePopRequest { max_messages: permit.messages().min(request.max_messages), ..request.clone() };
+    let TakenMessages { messages, has_more, offered } = parent.take(context, &from, settings, &permitted);
     let reader = LiteMessageReader::open(&broker.log, messages.iter().map(|(_, message)| message.id.log_offset));
     after_read(broker, reader, move |broker, reader| {
         let messages = read(broker, &parent, &request, messages, reader);
         permit.consume(messages.len());
-        if !messages.is_empty() || Instant::now() >= until {
+        if !messages.is_empty() || (request.max_messages == 0 && has_more) || Instant::now() >= until {
             return ready(messages);
         }
         Ok(pop_after(broker, from, request, until, async move { offered.notified().await }))

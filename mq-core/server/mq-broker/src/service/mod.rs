@@ -7,6 +7,8 @@ mod access;
 mod append;
 mod assignment;
 mod barrier;
+pub(crate) mod catalog;
+mod cluster;
 mod commit;
 mod completion;
 mod front_end;
@@ -75,11 +77,13 @@ use crate::peers::connection::{ClientProtocol, Connection, ConnectionId};
 #[derive(Clone)]
 pub struct Service {
     broker: Arc<Broker>,
+    /// True if changes of topics and groups go to the catalog. Only `cluster_wide` sets it.
+    writes_catalog: bool,
 }
 
 impl Service {
     pub(crate) fn new(broker: Arc<Broker>) -> Self {
-        Self { broker }
+        Self { broker, writes_catalog: false }
     }
 
     /// Returns the connection by which operations know a client at this address. End it with [`Service::disconnect`].

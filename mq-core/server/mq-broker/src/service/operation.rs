@@ -56,6 +56,7 @@ macro_rules! operations {
 operations! {
     //                        permission                 role           barrier     retryable  relayed
     Send:                     Topic[Pub],                InSyncMaster,  None,       false,     true;
+    PlaceKeys:                Topic[Pub],                LeadingMaster, None,       true,      true;
     // A reply to another topic than the cluster's reply topic also needs the permission of a send.
     Reply:                    Authenticated,             InSyncMaster,  None,       false,     true;
     Recall:                   Topic[Pub],                InSyncMaster,  None,       false,     true;
@@ -103,6 +104,7 @@ operations! {
     ChangeGroup:              Group[Update],             Master,        Tables,     false,     true;
     ResetOffsets:             GroupAndTopic[Update],     Master,        Tables,     false,     true;
     CleanTopics:              Cluster[Update],           Master,        Tables,     false,     true;
+    PutNameRecord:            Cluster[Update],           Master,        Tables,     false,     true;
     ChangeReplicatedSettings: Cluster[Update],           Master,        Tables,     false,     false;
     ManageUsers:              SuperUser,                 Master,        Tables,     false,     true;
 
@@ -124,6 +126,11 @@ operations! {
     ForkTierHistory:          SuperUser,                 LeadingMaster, None,       false,     true;
     // Apache's broker does something that this one never needs.
     NoOp:                     Cluster[Update],           Any,           None,       false,     true;
+
+    ChangeDrain:              Cluster[Update],           LeadingMaster, Tables,     false,     true;
+    DescribeDrain:            Cluster[Get],              LeadingMaster, None,       false,     true;
+    // A draining name sends these to its successor.
+    Inherit:                  Node,                      InSyncMaster,  Tables,     false,     true;
 
     DescribeBroker:           Cluster[Get],              Any,           None,       false,     false;
     ChangeSettings:           Cluster[Update],           Any,           None,       false,     false;

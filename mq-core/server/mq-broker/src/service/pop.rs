@@ -93,6 +93,12 @@ impl Service {
         )
     }
 
+    /// Waits like [`Service::receive`], fails like it, and takes nothing. Returns true if a receive may find a message.
+    pub fn await_message(&self, from: &Connection, request: &ReceiveRequest) -> PendingResult<'_, bool> {
+        self.begin(from, Operation::Pop, [Target::GroupAndTopic(&request.group, &request.topic)])
+            .run(|broker| start_waiting(broker, from, request))
+    }
+
     /// Continues a pop or notification that has come back to its session.
     pub(crate) fn resume_poll(&self, from: &Connection, poll: PendingPop) -> PendingResult<'_, PopResult> {
         PendingResult::new(self, resume(&self.broker, from, poll))
@@ -198,6 +204,34 @@ fn start(
         selector: Arc::new(selector(broker, request, mode)?),
     });
     try_poll(broker, from, new_poll(broker, admitted, request.wait, waiter))
+}
+
+fn start_waiting(broker: &Arc<Broker>, from: &Connection, request: &ReceiveRequest) -> CompletionResult<bool> {
+    let ReceiveRequest { group, topic, attempt_id, wait, .. } = request.clone();
+    let config = admit_queue(broker, &group, &topic, None)?;
+    if config.attributes.contains_key(lite::BIND_TOPIC) {
+        let nothing = LitePopRequest { group, topic, max_messages: 0, invisible_time: Duration::ZERO, attempt_id };
+        return await_lite_pop(broker, from, nothing, wait).and_then(|_| Ok(true));
+    }
+    let order = config.consume_message_orderly;
+    let notification = PopRequest { topic, group, queue_id: None, order, attempt_id, pop: None };
+    let selector = Arc::new(selector(broker, request, PopMode::Managed)?);
+    let options = PopOptions { max_messages: 0, invisible_time: 0, from_last: !request.from_first, selector };
+    set_group_start(broker, &notification, &options);
+    let poll = new_poll(broker, notification, wait, PollResumeTarget::Task);
+    try_poll(broker, from, poll)?.and_then(|result| match result.status {
+        PopStatus::Found => Ok(true),
+        PopStatus::Empty => Ok(false),
+        PopStatus::Rejected(error) => Err(error),
+    })
+}
+
+/// Fixes the start of a new group by a pop of no messages. It would otherwise skip what arrives before its first pop.
+fn set_group_start(broker: &Arc<Broker>, request: &PopRequest, options: &PopOptions) {
+    let nothing = PopOptions { max_messages: 0, ..options.clone() };
+    if let Err(error) = pop_scan::take(broker, request, &nothing, PopReadTier::Memory, &mut QueueReader::default()) {
+        tracing::debug!(%error, "the start of a waiting group was not set; its next pop tries again");
+    }
 }
 
 /// Admits a read whose group, topic and queue have to exist. Returns the group's settings.
@@ -380,13 +414,7 @@ fn hold_throttled(
     {
         // A message may have woken only this pop, whose wait may end before it gets a permit.
         broker.peers.held.pops.wake(&poll.request.topic, &poll.request.group, poll.request.queue_id);
-        // A pop of no messages fixes the start of a new group, which would otherwise skip what arrives during a pause.
-        let nothing = PopOptions { max_messages: 0, ..options.clone() };
-        if let Err(error) =
-            pop_scan::take(broker, &poll.request, &nothing, PopReadTier::Memory, &mut QueueReader::default())
-        {
-            tracing::debug!(%error, "the start of a throttled group was not set; its next pop tries again");
-        }
+        set_group_start(broker, &poll.request, options);
     }
     let Some(until) = poll.until.filter(|until| *until > Instant::now()) else {
         return without_messages(&*broker.clock, &poll, PopStatus::Empty);

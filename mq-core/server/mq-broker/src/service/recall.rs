@@ -2,14 +2,16 @@
 
 use std::net::SocketAddr;
 
-use mq_protocol::ByteString;
+use mq_protocol::cluster::NameState;
 use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::properties::Properties;
 use mq_protocol::recall::RecallHandle;
 use mq_protocol::record::Message;
+use mq_protocol::{ByteString, topic};
 
 use super::append::append_delivery;
 use super::{Completion, Operation, PendingResult, Service};
+use crate::background::drain::timers::wait_exported;
 use crate::broker::{Broker, Target};
 use crate::delivery::timers::{self, DeliveryTime};
 use crate::error::BrokerError;
@@ -34,9 +36,35 @@ impl Service {
             // A recall has its content in its properties.
             let bytes = message.properties.len();
             let end = append_delivery(broker, Some(&caller), bytes, &[message], None)?;
-            Ok(Completion::appended(&broker.log, end, handle.unique_key))
+            let recalled = Completion::appended(&broker.log, end, handle.unique_key);
+            // An export that begins after this check finds the recall together with its message.
+            if broker.timer_export().is_none_or(|export| handle.deliver_ms <= export.cutoff.0) {
+                return Ok(recalled);
+            }
+            let queue_end = broker.log.store.queue_end(topic::TIMER, timers::QUEUE);
+            let deliver_ms = handle.deliver_ms;
+            let broker = broker.clone();
+            Ok(Completion::from_future(async move {
+                wait_exported(&broker, queue_end).await?;
+                if broker.clock.now().0 >= deliver_ms {
+                    return Err(BrokerError::not_recallable("its delivery time has passed"));
+                }
+                Ok(recalled)
+            }))
         })
     }
+}
+
+/// A drained name passes recalls on until it is removed. From then on its successor takes them.
+fn has_timers_of(broker: &Broker, name: &str) -> bool {
+    let view = broker.metadata.cluster.view();
+    let successor_of = |name: &&str| {
+        let record = view.names.get(*name)?;
+        if record.state == NameState::Removed { record.successor.as_deref() } else { None }
+    };
+    // The bound ends a cycle, which only wrong records can form.
+    let mut owners = std::iter::successors(Some(name), successor_of).take(view.names.len() + 1);
+    owners.any(|owner| owner == broker.settings.config.broker_name)
 }
 
 fn prepare(broker: &Broker, request: &RecallRequest, peer: SocketAddr) -> Result<(RecallHandle, Message), BrokerError> {
@@ -54,7 +82,7 @@ fn prepare(broker: &Broker, request: &RecallRequest, peer: SocketAddr) -> Result
     if handle.topic != request.topic {
         return Err(BrokerError::not_recallable(format!("the handle is of topic[{}]", handle.topic)));
     }
-    if handle.broker_name != broker.settings.config.broker_name.as_str() {
+    if !has_timers_of(broker, &handle.broker_name) {
         return Err(BrokerError::not_recallable(format!("the message waits at broker {}", handle.broker_name)));
     }
     let now = broker.clock.now();

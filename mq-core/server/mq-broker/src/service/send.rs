@@ -32,6 +32,8 @@ pub struct SendRequest<'a> {
     pub body: &'a Bytes,
     /// True if the body consists of messages in the format of [`mq_protocol::batch`].
     pub is_batch: bool,
+    /// True if the sender gets no response, so that a rejection loses the message.
+    pub is_oneway: bool,
     /// The application's own number, which is only stored.
     pub flag: i32,
     /// The bits of [`mq_protocol::sys_flag`]. Those of transactions are ignored.
@@ -63,6 +65,7 @@ impl<'a> SendRequest<'a> {
             properties,
             body,
             is_batch: false,
+            is_oneway: false,
             flag: 0,
             sys_flag: 0,
             born_timestamp: UnixMillis(0),
@@ -153,7 +156,13 @@ impl Service {
         if waited > limit {
             return Err(BrokerError::disk_busy(waited, limit));
         }
+        let permit = batch.permit.is_none().then(|| broker.leader_state.drain.fence.permit());
+        broker.check_fence(|| sends.iter().all(|send| send.is_oneway || topic::is_retry_or_dead_letter(send.topic)))?;
         batch.push_sends(broker, from, request, sends.iter().map(|send| prepare(broker, from, send)))?;
+        // An empty batch is not appended, so it must not keep the permit of a rejected send.
+        if permit.is_some() {
+            batch.permit = permit;
+        }
         for SendRequest { topic, properties, is_batch, .. } in sends {
             // A consumer that returns a request for a retry names its requester, too. That is another client.
             if let Some(requester) = properties.options.requester

@@ -17,6 +17,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use txn_coordinator::make_half;
 
 use super::append::{AtomicMessageBatch, PreparedAppend, SendWaitKind, writable_topic};
+use super::cluster::{check_lite_owner, check_owner};
 use super::resend::{PoppedDeadLetter, is_resent_dead_letter};
 use super::{Operation, SendProperties, SendRequest};
 use crate::broker::{Broker, Target};
@@ -88,6 +89,7 @@ fn check_message(
     }
     if let Some(name) = options.lite_topic {
         broker.delivery.lite.admit_send(&target.topic, name)?;
+        check_lite_owner(broker, &target.topic, name)?;
     }
     Ok(())
 }
@@ -105,9 +107,7 @@ fn target(broker: &Broker, send: &SendRequest<'_>) -> Result<SendTarget, BrokerE
     let queues = config.read_queue_nums.max(config.write_queue_nums);
     let options = &send.properties.options;
     let queue_id = match options.order_home {
-        Some(home) if options.transactional && !topic::is_retry(send.topic) => {
-            Some(home_queue(home, &broker.settings.config.broker_name, &config)?)
-        }
+        Some(home) if options.transactional && !topic::is_retry(send.topic) => Some(home_queue(broker, home, &config)?),
         _ => send.queue_id,
     };
     if let Some(QueueId(requested)) = queue_id
@@ -125,22 +125,24 @@ fn target(broker: &Broker, send: &SendRequest<'_>) -> Result<SendTarget, BrokerE
     Ok(SendTarget { topic: send.topic.clone(), queue_id, last_queue, dead_letter: false, is_new })
 }
 
-/// Returns the queue that the home of an order key names. It must be on this broker, writable and readable.
-fn home_queue(home: &str, broker_name: &str, config: &TopicConfig) -> Result<QueueId, BrokerError> {
+/// Returns the queue that the home of an order key names. This broker must own it, and it must be writable and
+/// readable.
+fn home_queue(broker: &Broker, home: &str, config: &TopicConfig) -> Result<QueueId, BrokerError> {
     let parsed = home.rsplit_once(':').and_then(|(name, queue)| Some((name, queue.parse::<u32>().ok()?)));
     let Some((name, queue)) = parsed else {
         return Err(BrokerError::invalid_message("the property CHECKBACK_HOME must be BROKER_NAME:QUEUE_ID"));
     };
-    if name != broker_name {
-        return Err(BrokerError::invalid_message(format!(
-            "the home of the order key is on {name:.127}, and this is {broker_name}: send the message there"
-        )));
-    }
+    let broker_name = &broker.settings.config.broker_name;
+    check_owner(broker, name, |owner| {
+        BrokerError::invalid_message(format!(
+            "the home of the order key is on {owner:.127}, and this is {broker_name}: send the message there"
+        ))
+    })?;
     if queue >= config.read_queue_nums.min(config.write_queue_nums) {
         return Err(BrokerError::invalid_message(format!(
             "the home of the order key is queue {queue}, which topic {} no longer has on {broker_name}: restore the \
              queue, or, once its half messages are decided and its messages consumed, delete the rows of checkback_order \
-             with the home {broker_name}:{queue}",
+             with the home {name}:{queue}",
             config.topic_name
         )));
     }

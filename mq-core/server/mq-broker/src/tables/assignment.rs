@@ -149,6 +149,13 @@ impl MessageRequestModeTable {
         self.modes.current().message_request_mode_map.get(topic)?.get(group).cloned()
     }
 
+    /// Returns the modes of a group by topic.
+    pub(crate) fn of_group(&self, group: &str) -> BTreeMap<String, RequestModeSetting> {
+        let modes = self.modes.current();
+        let topics = modes.message_request_mode_map.iter();
+        topics.filter_map(|(topic, groups)| Some((topic.clone(), groups.get(group)?.clone()))).collect()
+    }
+
     /// Sets a mode, which applies once it is on disk.
     pub(crate) fn set(&self, mode: RequestModeSetting) -> Result<(), SetRequestModeError> {
         self.modes.change(|modes| modes.set(mode).map(Some)).map(drop)

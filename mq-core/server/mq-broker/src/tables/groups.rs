@@ -228,27 +228,37 @@ impl GroupTable {
         configs: Vec<SubscriptionGroupConfig>,
         now: UnixMillis,
     ) -> Result<(), SubscriptionGroupError> {
-        for config in &configs {
-            topic::check_group(&config.group_name)?;
-            if config.retry_queue_nums > MAX_QUEUES_PER_TOPIC {
-                let group = config.group_name.clone();
-                let queues = config.retry_queue_nums;
-                return Err(SubscriptionGroupError::RetryQueues { group, queues });
-            }
-        }
         self.groups.change(|groups| {
             let mut changed = Vec::new();
-            for mut config in configs {
+            for config in configs {
                 let known = groups.by_name.get(&config.group_name);
-                let held = known.map(|known| known.attributes.clone()).unwrap_or_default();
-                config.attributes = start::altered(&held, &config.attributes, now)
-                    .map_err(|error| SubscriptionGroupError::Attribute { group: config.group_name.clone(), error })?;
+                let config = requested_config(config, known.map(|known| &**known), now)?;
                 if known.is_none_or(|known| **known != config) {
                     changed.push(config);
                 }
             }
             groups.put(changed, now)
         })?;
+        self.changes.send_replace(());
+        Ok(())
+    }
+
+    /// Returns the settings that [`Self::put`] would store.
+    pub(crate) fn preview(
+        &self,
+        request: &SubscriptionGroupConfig,
+        now: UnixMillis,
+    ) -> Result<SubscriptionGroupConfig, SubscriptionGroupError> {
+        requested_config(request.clone(), self.get(&request.group_name).as_deref(), now)
+    }
+
+    /// Stores settings that a master has computed with [`Self::preview`].
+    pub(crate) fn replace(
+        &self,
+        configs: Vec<SubscriptionGroupConfig>,
+        now: UnixMillis,
+    ) -> Result<(), SubscriptionGroupError> {
+        self.copy_entries(configs.into_iter().map(|config| (config.group_name.clone(), Some(config))).collect(), now)?;
         self.changes.send_replace(());
         Ok(())
     }
@@ -348,6 +358,22 @@ impl GroupTable {
             subscription_group_table: table.collect(),
         }
     }
+}
+
+/// Validates a tool's request, and applies its changes of attributes to those of the `known` group.
+fn requested_config(
+    mut config: SubscriptionGroupConfig,
+    known: Option<&SubscriptionGroupConfig>,
+    now: UnixMillis,
+) -> Result<SubscriptionGroupConfig, SubscriptionGroupError> {
+    topic::check_group(&config.group_name)?;
+    if config.retry_queue_nums > MAX_QUEUES_PER_TOPIC {
+        return Err(SubscriptionGroupError::RetryQueues { group: config.group_name, queues: config.retry_queue_nums });
+    }
+    let held = known.map(|known| known.attributes.clone()).unwrap_or_default();
+    config.attributes = start::altered(&held, &config.attributes, now)
+        .map_err(|error| SubscriptionGroupError::Attribute { group: config.group_name.clone(), error })?;
+    Ok(config)
 }
 
 fn new_group(name: &str) -> SubscriptionGroupConfig {

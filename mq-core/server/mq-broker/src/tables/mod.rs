@@ -3,6 +3,7 @@
 
 pub(crate) mod assignment;
 pub(crate) mod audit;
+pub(crate) mod cluster;
 pub(crate) mod config_file;
 pub(crate) mod durable_table;
 pub(crate) mod groups;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::body::{self, DataVersion, SubscriptionGroupConfig, TopicConfig, TopicConfigTable, TopicKind, perm};
+use mq_protocol::cluster::NameState;
 use mq_protocol::frame::MAX_FRAME_BYTES;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::pop::PopTopicKind;
@@ -192,6 +193,7 @@ fn entry_bytes(config: &TopicConfig) -> usize {
 
 pub(crate) struct TopicTable {
     rules: RwLock<TopicCreationSettings>,
+    name_state: RwLock<NameState>,
     topics: DurableTable<TopicTableContents>,
     changes: watch::Sender<u64>,
 }
@@ -206,6 +208,7 @@ impl TopicTable {
         let bytes = by_name.values().map(|config| entry_bytes(config)).sum();
         Ok(Self {
             rules: RwLock::new(TopicCreationSettings::new(&config.live)),
+            name_state: RwLock::new(NameState::Active),
             topics: DurableTable::new(file, TopicTableContents { version, by_name, bytes }),
             changes: watch::Sender::new(0),
         })
@@ -363,10 +366,6 @@ impl TopicTable {
             // The last request for a topic counts.
             let mut changed = BTreeMap::new();
             for request in requests {
-                topic::check_topic(request.topic)?;
-                if is_system(request.topic) {
-                    return Err(TopicError::System(request.topic.to_owned()));
-                }
                 let held = topics.by_name.get(request.topic);
                 let config = Arc::new(request.apply_to(held.map(|held| &**held))?);
                 changed.insert(request.topic, (held != Some(&config)).then_some(config));
@@ -407,12 +406,7 @@ impl TopicTable {
         cleanup: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
         for name in names {
-            if PopTopicKind::from_topic(name) != PopTopicKind::RetryV2 {
-                topic::check_topic(name).map_err(TopicError::from)?;
-            }
-            if is_system(name) {
-                return Err(TopicError::System((*name).to_owned()).into());
-            }
+            check_deletable(name)?;
         }
         let mut outcome = Ok(());
         let removed = self.topics.change_and(
@@ -492,8 +486,33 @@ impl TopicTable {
 
     pub(crate) fn version(&self) -> TopicTableVersion {
         let contents = Arc::clone(&self.topics.current());
-        TopicTableVersion { contents, denied: perm::READ_WRITE & !self.rules.read().permission }
+        TopicTableVersion {
+            contents,
+            denied: perm::READ_WRITE & !self.rules.read().permission,
+            name_state: *self.name_state.read(),
+        }
     }
+
+    /// Sets the state of this broker name, which limits the permissions in later registrations.
+    pub(crate) fn set_name_state(&self, state: NameState) {
+        *self.name_state.write() = state;
+    }
+
+    /// Causes a registration with a new version, because a name server ignores a table whose version it has.
+    pub(crate) fn register_again(&self, now: UnixMillis) -> Result<(), TopicError> {
+        let changed = self.change(|topics| {
+            topics.version = next_version(topics.version, now);
+            Ok(Some(()))
+        });
+        changed.map(drop)
+    }
+}
+
+pub(crate) fn check_deletable(name: &str) -> Result<(), TopicError> {
+    if PopTopicKind::from_topic(name) != PopTopicKind::RetryV2 {
+        topic::check_topic(name)?;
+    }
+    if is_system(name) { Err(TopicError::System(name.to_owned())) } else { Ok(()) }
 }
 
 fn retry_queues(of_group: u32) -> u32 {

@@ -8,7 +8,7 @@ use crate::harness::{BrokerEnv, PullBuilder, SendBuilder, end};
 use crate::pop::call_ok;
 use crate::topics_and_groups::{create, delete};
 
-fn ordered(id: &'static str) -> SendBuilder {
+pub(crate) fn ordered(id: &'static str) -> SendBuilder {
     SendBuilder::to("T")
         .half(id)
         .body(id)

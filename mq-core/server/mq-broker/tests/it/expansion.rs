@@ -1,15 +1,22 @@
 //! Tests of queues and brokers that are added while groups consume.
 
+use mq_auth::{AuthenticationMode, UserType};
+use mq_broker::{BrokerConfig, edit_user_table};
+use mq_net::TlsMode;
 use mq_protocol::body::{self, RequestMode, RequestModeSetting, SubscriptionGroupConfig};
+use mq_protocol::cluster::ClusterView;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::GroupName;
-use mq_test_support::{equal, eventually};
+use mq_test_support::{TIMEOUT, equal, eventually};
 use mq_testkit::cluster::TestNameServer;
+use mq_testkit::replica::start_controller;
 
 use crate::harness::{BrokerEnv, Client, SendBuilder, TestBroker, commit_offset};
+use crate::node_certificates::NodeCertificates;
 use crate::pop::call_ok;
 use crate::topics_and_groups::{create, group};
+use crate::users::saved_names;
 
 /// Starts a name server that runs until it is dropped. Returns its address.
 pub(crate) async fn name_server() -> (String, TestNameServer) {
@@ -100,4 +107,37 @@ async fn a_group_that_consumes_a_topic_starts_at_the_first_message_of_an_added_q
     }
     assert_eq!(client.offset("g", "T", 2, None).await, Ok(0));
     assert_eq!(client.offset("g", "T", 1, None).await, Err(response::QUERY_NOT_FOUND), "this queue is not new");
+}
+
+#[tokio::test]
+async fn an_added_broker_has_the_users_of_its_cluster_instead_of_a_deleted_initial_user() {
+    let certificates = NodeCertificates::generate();
+    let security = || certificates.security(AuthenticationMode::Enforcing, TlsMode::Enforcing);
+    let name_server = start_controller(TIMEOUT, security()).await;
+    let configure = |config: &mut BrokerConfig, name: &str| {
+        config.apply(r#"initAuthenticationUser={"username":"admin","password":"a long secret"}"#).unwrap();
+        config.broker_name = name.into();
+        config.name_servers = vec![name_server.address()];
+        config.security = security();
+    };
+    let old = BrokerEnv::new();
+    edit_user_table(old.directory.path(), |users| users.add_user("successor", "another secret", UserType::Super))
+        .unwrap();
+    let first = old.start_with(|config| configure(config, "a")).await;
+    first.broker.registered().await;
+    let new = BrokerEnv::new();
+    let second = new.start_with(|config| configure(config, "b")).await;
+    second.broker.registered().await;
+    assert_eq!(saved_names(new.directory.path()), "successor");
+}
+
+#[tokio::test]
+async fn a_store_that_has_left_its_group_reports_no_catalog() {
+    let env = BrokerEnv::new();
+    let directory = env.directory.path().join("config");
+    std::fs::create_dir_all(&directory).unwrap();
+    std::fs::write(directory.join("cluster.json"), r#"{"catalog":{"id":7,"version":1}}"#).unwrap();
+    let broker = env.start().await;
+    let response = broker.connect().await.call(Command::request(request::GET_CLUSTER_VIEW)).await;
+    assert_eq!(body::from_json::<ClusterView>("view", &response.body).unwrap().catalog, None);
 }

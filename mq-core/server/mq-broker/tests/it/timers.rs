@@ -14,7 +14,7 @@ use mq_test_support::{equal, eventually, matching};
 use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, START, SendBuilder, TestBroker, pulled};
 
 /// Returns the messages in queue 0 of `T` from `from` on, once there are `count`.
-async fn delivered(client: &mut Client, from: usize, count: usize) -> Vec<String> {
+pub(crate) async fn delivered(client: &mut Client, from: usize, count: usize) -> Vec<String> {
     let mut bodies = Vec::new();
     while bodies.len() < count {
         let pull = PullBuilder::new("T", 0, (from + bodies.len()) as i64).waiting(ENDLESS_HOLD);
@@ -28,7 +28,7 @@ async fn start_recalling(env: &BrokerEnv) -> TestBroker {
     env.start_with(|config| config.recall = true).await
 }
 
-fn recall(topic: &str, handle: &str) -> Command {
+pub(crate) fn recall(topic: &str, handle: &str) -> Command {
     let header = RecallMessage {
         producer_group: Some("producers".into()),
         topic: topic.into(),

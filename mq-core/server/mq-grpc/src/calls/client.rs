@@ -18,7 +18,10 @@ pub(crate) async fn heartbeat(call: &Call, request: v2::HeartbeatRequest) -> Res
     Ok(v2::HeartbeatResponse { status: Some(status) })
 }
 
-pub(crate) fn notify_client_termination(call: &Call) -> v2::NotifyClientTerminationResponse {
+pub(crate) async fn notify_client_termination(
+    call: &Call,
+    _: v2::NotifyClientTerminationRequest,
+) -> Result<v2::NotifyClientTerminationResponse, Rejection> {
     call.broker.end_session(call.session.clone(), SessionEnd::Terminated);
-    v2::NotifyClientTerminationResponse { status: Some(ok_status()) }
+    Ok(v2::NotifyClientTerminationResponse { status: Some(ok_status()) })
 }

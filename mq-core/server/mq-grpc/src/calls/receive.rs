@@ -16,7 +16,7 @@ use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
 
 use crate::call::Call;
-use crate::delivery::Delivery;
+use crate::delivery::{Delivery, ReceivedMessages};
 use crate::leases::Arrival;
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::{group_name, topic_name};
@@ -38,17 +38,31 @@ pub(crate) async fn receive_message(
     call: &Call,
     request: ReceiveRequest,
     peer: &Weak<Peer>,
-) -> Result<Delivery, Rejection> {
+) -> Result<ReceivedMessages, Rejection> {
     let delivery = receive(call, &request, peer).await;
     if delivery.as_ref().is_err_and(|rejection| rejection.code == Code::TooManyRequests) {
         sleep(THROTTLE_DELAY).await;
     }
-    delivery
+    delivery.map(ReceivedMessages::Local)
+}
+
+/// Succeeds, without messages, once a receive may find one.
+pub(crate) async fn await_message(call: &Call, request: ReceiveRequest) -> Result<ReceivedMessages, Rejection> {
+    let mut found = call.service().await_message(call.connection(), &request).await;
+    if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::GroupNotFound) {
+        Box::pin(join_group(call, &request)).await;
+        found = call.service().await_message(call.connection(), &request).await;
+    }
+    if found? { Ok(ReceivedMessages::Routed(Vec::new().into_iter())) } else { Err(no_message()) }
+}
+
+pub(crate) fn no_message() -> Rejection {
+    Rejection::new(Code::MessageNotFound, "no new message")
 }
 
 /// Returns the stream of a receive in the order of Apache's proxy: the status, the messages, and the time.
 pub(crate) fn responses(
-    outcome: Result<Delivery, Rejection>,
+    outcome: Result<ReceivedMessages, Rejection>,
     now: UnixMillis,
 ) -> impl Iterator<Item = v2::ReceiveMessageResponse> + Send {
     let (status, delivery) = match outcome {
@@ -80,16 +94,20 @@ async fn receive(call: &Call, request: &ReceiveRequest, peer: &Weak<Peer>) -> Re
         let arrival = if reports_loss { Arrival::Presumed(peer.clone()) } else { Arrival::InDoubt };
         call.session.leases.grant(batch.messages(), request.attempt_id.as_ref(), arrival)?;
     }
-    Delivery::new(call.clone(), batch).ok_or_else(|| Rejection::new(Code::MessageNotFound, "no new message"))
+    Delivery::new(call.clone(), batch).ok_or_else(no_message)
+}
+
+async fn join_and_retry(call: &Call, request: &ReceiveRequest) -> Result<ReceivedBatch, BrokerError> {
+    join_group(call, request).await;
+    call.service().receive(call.connection(), request).await
 }
 
 /// A client's first receive may overtake its settings, which create its group.
-async fn join_and_retry(call: &Call, request: &ReceiveRequest) -> Result<ReceivedBatch, BrokerError> {
+async fn join_group(call: &Call, request: &ReceiveRequest) {
     let is_leased = request.invisible_time.is_none();
     let client_type = if is_leased { ClientType::PushConsumer } else { ClientType::SimpleConsumer };
     // If this fails, the receive reports that the group is missing.
     let _ = call.renew_membership(Some((&*request.group, client_type))).await;
-    call.service().receive(call.connection(), request).await
 }
 
 /// The result is small, because it waits outside the transport's limits for requests.

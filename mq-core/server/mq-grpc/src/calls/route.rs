@@ -1,14 +1,16 @@
 //! QueryRoute and QueryAssignment: the queues of a topic, and the address at which a client reaches each broker.
 //!
-//! This broker is named by the address that the client has dialled, so that a port mapping works. Other brokers are
-//! named by their address at the name server, because every port serves gRPC.
+//! Brokers are named by the address that the client has dialled, so that a port mapping or a proxy works. A client that
+//! has dialled a registered address can reach the other masters, too, and gets their addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use mq_broker::{ErrorKind, MasterQueues, Route};
 use mq_grpc_api::v2::{self, AddressScheme, Code, Permission};
 use mq_protocol::body::{QueueData, perm};
+use mq_protocol::cluster::{ClusterView, NameState};
 use mq_protocol::lite;
 use prost::Message as _;
 
@@ -31,13 +33,58 @@ pub(crate) struct OwnAddresses {
 }
 
 impl OwnAddresses {
-    /// Replicas do not register their gRPC ports, so each is taken to have the port at which the call has arrived.
     fn contains(&self, address: &v2::Address) -> bool {
-        let has_local_port = address.port == i32::from(self.local.port());
-        let is_replica = |replica: v2::Address| replica == *address || (has_local_port && replica.host == address.host);
-        (has_local_port && address.host.parse() == Ok(self.local.ip().to_canonical()))
-            || self.replicas.iter().flat_map(|replica| endpoints_of(replica).addresses).any(is_replica)
+        (address.port == i32::from(self.local.port()) && address.host.parse() == Ok(self.local.ip().to_canonical()))
+            || self.replicas.iter().any(|replica| self.is_broker_at(replica, address))
     }
+
+    /// Brokers do not register their gRPC ports, so each is taken to have the port at which the call has arrived.
+    fn is_broker_at(&self, registered: &str, address: &v2::Address) -> bool {
+        let has_local_port = address.port == i32::from(self.local.port());
+        let is_same = |broker: &v2::Address| broker == address || (has_local_port && broker.host == address.host);
+        endpoints_of(registered).addresses.iter().any(is_same)
+    }
+}
+
+/// The endpoints that one client gets for each broker.
+struct ClientEndpoints {
+    own: v2::Endpoints,
+    /// True if the client has dialled a registered address.
+    is_direct: bool,
+    view: Arc<ClusterView>,
+}
+
+impl ClientEndpoints {
+    fn new(dialled: Option<v2::Endpoints>, addresses: &OwnAddresses, view: Arc<ClusterView>) -> Self {
+        let own = own_endpoints(dialled, addresses);
+        let is_dialled = |broker: &String| own.addresses.iter().any(|address| addresses.is_broker_at(broker, address));
+        let is_direct = addresses.replicas.iter().chain(view.masters.values()).any(is_dialled);
+        Self { own, is_direct, view }
+    }
+
+    /// A name that is drained will be stopped, so clients learn to do without its address.
+    fn for_master(&self, master: &MasterQueues) -> v2::Endpoints {
+        let record = self.view.names.get(&master.queues.broker_name);
+        let is_active = record.is_none_or(|record| record.state == NameState::Active);
+        // The route may be older than the view, and Java's client does not start if its route has a dead address.
+        match (&master.address, self.view.masters.get(&master.queues.broker_name)) {
+            (Some(address), _) if master.is_foreign => endpoints_of(address),
+            (Some(_), Some(address)) if self.is_direct && is_active => endpoints_of(address),
+            _ => self.own.clone(),
+        }
+    }
+}
+
+/// Serves a routed QueryRoute, which only tells this name that the client has a topic's route. A producer then gets
+/// the topic's checks, and a refresh that a proxy sends here creates no topic.
+pub(crate) async fn join_topic(
+    call: &Call,
+    request: v2::QueryRouteRequest,
+) -> Result<v2::QueryRouteResponse, Rejection> {
+    let topic = topic_name(request.topic.as_ref())?;
+    call.session.note_route(topic);
+    call.join_if_producer(topic).await;
+    Ok(v2::QueryRouteResponse { status: Some(ok_status()), message_queues: Vec::new() })
 }
 
 pub(crate) async fn query_route(
@@ -48,10 +95,10 @@ pub(crate) async fn query_route(
     check_repeated_size(request.topic.as_ref(), request.endpoints.as_ref())?;
     let route = find_route(call, request.topic.as_ref()).await?;
     call.join_if_producer(topic_name(request.topic.as_ref())?).await;
-    let own = own_endpoints(request.endpoints, own);
+    let endpoints = ClientEndpoints::new(request.endpoints, own, call.broker.view());
     let mut message_queues = Vec::new();
     for master in &route.masters {
-        let template = queue_template(request.topic.as_ref(), &route, master, &own);
+        let template = queue_template(request.topic.as_ref(), &route, master, endpoints.for_master(master));
         let queue = |(id, permission): (i32, Permission)| v2::MessageQueue {
             id,
             permission: permission.into(),
@@ -79,10 +126,10 @@ pub(crate) async fn query_assignment(
         group.is_some_and(|group| group.consume_message_orderly && !group.attributes.contains_key(lite::BIND_TOPIC));
     check_repeated_size(request.topic.as_ref(), request.endpoints.as_ref())?;
     let route = find_route(call, request.topic.as_ref()).await?;
-    let own = own_endpoints(request.endpoints, own);
+    let endpoints = ClientEndpoints::new(request.endpoints, own, call.broker.view());
     let mut assignments = Vec::new();
     for master in route.masters.iter().filter(|master| perm::readable(master.queues.perm)) {
-        let template = queue_template(request.topic.as_ref(), &route, master, &own);
+        let template = queue_template(request.topic.as_ref(), &route, master, endpoints.for_master(master));
         let ids = if is_by_queue { 0..master.queues.read_queue_nums.cast_signed() } else { ALL_QUEUES..0 };
         let assignment = |id| v2::Assignment { message_queue: Some(v2::MessageQueue { id, ..template.clone() }) };
         assignments.extend(ids.map(assignment));
@@ -127,9 +174,8 @@ fn queue_template(
     topic: Option<&v2::Resource>,
     route: &Route,
     master: &MasterQueues,
-    own: &v2::Endpoints,
+    endpoints: v2::Endpoints,
 ) -> v2::MessageQueue {
-    let endpoints = master.address.as_deref().map_or_else(|| own.clone(), endpoints_of);
     let accepted = accepted_types(route.config.as_deref());
     v2::MessageQueue {
         topic: topic.cloned(),

@@ -11,11 +11,13 @@ use mq_broker::{ErrorKind, RecallRequest, SendReceipt};
 use mq_grpc_api::v2::{self, Code, MessageType};
 use mq_protocol::ByteString;
 use mq_protocol::body::TopicConfig;
+use mq_protocol::cluster::{KeyPlacement, MOVING};
 
 use crate::call::Call;
 use crate::message::incoming::{Destination, IncomingMessage};
 use crate::message::message_type::check_accepted;
-use crate::message::transaction_id::TransactionId;
+use crate::message::queue_choice::{has_placement_key, placement_keys};
+use crate::message::transaction_id::{HalfLocation, TransactionId};
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::topic_name;
 
@@ -25,8 +27,10 @@ pub(crate) async fn send_message(
 ) -> Result<v2::SendMessageResponse, Rejection> {
     let service = call.service();
     let topic = find_or_create_topic(call, common_topic(&request.messages)?).await?;
+    let placement = owned_placement(call, &topic.topic_name, &request.messages).await?;
     let destination = Destination {
         topic: &topic,
+        placement: placement.as_deref(),
         default_queue: fastrand::u32(0..topic.write_queue_nums.max(1)),
         max_body_bytes: service.config().max_message_bytes,
         now: service.now(),
@@ -45,7 +49,11 @@ pub(crate) async fn send_message(
         message.body = Bytes::new();
     }
     let receipts = stored.await?;
-    let entries = messages.into_iter().zip(receipts).map(|(message, receipt)| result_entry(message, receipt)).collect();
+    let entries = messages
+        .into_iter()
+        .zip(receipts)
+        .map(|(message, receipt)| result_entry(call.broker.name(), message, receipt))
+        .collect();
     Ok(v2::SendMessageResponse { status: Some(ok_status()), entries })
 }
 
@@ -65,8 +73,40 @@ pub(crate) async fn recall_message(
     Ok(v2::RecallMessageResponse { status: Some(ok_status()), message_id: unique_key.to_string() })
 }
 
+/// Returns the topic's placement if a message needs it. Fails if another name owns one of the keys.
+async fn owned_placement(
+    call: &Call,
+    topic: &str,
+    messages: &[v2::Message],
+) -> Result<Option<Arc<KeyPlacement>>, Rejection> {
+    if !has_placement_key(messages) {
+        return Ok(None);
+    }
+    let placement = find_or_pin_placement(call, topic).await?;
+    let own = call.broker.name();
+    for key in placement_keys(messages) {
+        let (name, _) = placement.queue_of(key);
+        // The service layer rejects the keys that have moved away from this name.
+        if name != own && call.broker.view().resolve(name) != own {
+            let message = format!("{MOVING} the message's key is placed on {name}, and this is {own}; send it again");
+            return Err(Rejection::new(Code::TooManyRequests, message));
+        }
+    }
+    Ok(Some(placement))
+}
+
+/// The client must have been authorized for the topic.
+pub(crate) async fn find_or_pin_placement(call: &Call, topic: &str) -> Result<Arc<KeyPlacement>, Rejection> {
+    if let Some(placement) = call.service().pinned_placement(topic) {
+        return Ok(placement);
+    }
+    // This fails if only other names have the topic. The next step reports a topic that no name has.
+    let _ = find_or_create_topic(call, topic).await;
+    Ok(call.service().key_placement(call.connection(), topic).await?)
+}
+
 /// Returns the topic that all messages of a call must have.
-fn common_topic(messages: &[v2::Message]) -> Result<&str, Rejection> {
+pub(crate) fn common_topic(messages: &[v2::Message]) -> Result<&str, Rejection> {
     let count = messages.len();
     if !(1..=MAX_BATCH_MESSAGES).contains(&count) {
         let message = format!("the call has {count} messages, and must have 1 to {MAX_BATCH_MESSAGES}");
@@ -83,15 +123,21 @@ fn common_topic(messages: &[v2::Message]) -> Result<&str, Rejection> {
 async fn find_or_create_topic(call: &Call, name: &str) -> Result<Arc<TopicConfig>, Rejection> {
     match call.service().topic_for_producer(call.connection(), name) {
         Err(missing) if missing.kind() == ErrorKind::TopicNotFound => {
-            Ok(call.service().route(call.connection(), name).await?.config.ok_or(missing)?)
+            match call.service().route(call.connection(), name).await {
+                // Another name may have the topic, and takes the send also while the name servers are down.
+                Err(error) if error.kind() == ErrorKind::Unavailable && call.broker.has_other_names() => {
+                    Err(missing.into())
+                }
+                route => Ok(route?.config.ok_or(missing)?),
+            }
         }
         found => Ok(found?),
     }
 }
 
-fn result_entry(message: IncomingMessage, receipt: SendReceipt) -> v2::SendResultEntry {
+fn result_entry(broker_name: &str, message: IncomingMessage, receipt: SendReceipt) -> v2::SendResultEntry {
     let position @ (queue_offset, _) = receipt.position();
-    let id = TransactionId { message_id: &message.id, position: Some(position) };
+    let id = TransactionId { message_id: &message.id, location: Some(HalfLocation { broker_name, position }) };
     let transaction_id = if message.message_type == MessageType::Transaction { id.to_string() } else { String::new() };
     v2::SendResultEntry {
         status: Some(ok_status()),

@@ -113,7 +113,7 @@ impl MessageSource {
 }
 
 /// Returns the status of the first entry if all have its code.
-fn common_status(entries: &[v2::AckMessageResultEntry]) -> v2::Status {
+pub(crate) fn common_status(entries: &[v2::AckMessageResultEntry]) -> v2::Status {
     let mut statuses = entries.iter().filter_map(|entry| entry.status.as_ref());
     match statuses.next() {
         Some(first) if statuses.all(|status| status.code == first.code) => first.clone(),

@@ -9,7 +9,7 @@ use mq_protocol::record::StoredMessage;
 
 use crate::call::Call;
 use crate::message::outgoing::{BodyDigest, inflated_body, to_message};
-use crate::message::transaction_id::TransactionId;
+use crate::message::transaction_id::{HalfLocation, TransactionId};
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::topic_name;
 
@@ -28,7 +28,7 @@ pub(crate) async fn end_transaction(
         client_id: Some(call.session.client_id().into()),
         producer_group: topic.clone(),
         topic: Some(topic),
-        position: id.position,
+        position: id.location.map(|half| half.position),
         verdict: match request.resolution() {
             TransactionResolution::Commit => Verdict::Commit,
             TransactionResolution::Rollback => Verdict::Rollback,
@@ -49,13 +49,14 @@ pub(crate) async fn end_transaction(
 /// Returns the command for a check, with the transaction id of the receipt. `None`: the message is damaged.
 pub(crate) fn check_command(
     check: &CheckRequest,
+    broker_name: &str,
     max_body_bytes: usize,
 ) -> Option<v2::RecoverOrphanedTransactionCommand> {
     let half = StoredMessage::decode(&check.body).ok()?;
     let message = to_message(&half, inflated_body(&half.message, max_body_bytes).ok()?, BodyDigest::Md5);
     let id = TransactionId {
         message_id: check.header.transaction_id.as_deref()?,
-        position: Some((half.queue_offset, half.log_offset)),
+        location: Some(HalfLocation { broker_name, position: (half.queue_offset, half.log_offset) }),
     };
     Some(v2::RecoverOrphanedTransactionCommand { message: Some(message), transaction_id: id.to_string() })
 }

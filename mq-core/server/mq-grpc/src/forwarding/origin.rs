@@ -11,7 +11,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response};
-use mq_broker::NodeHandle;
 use mq_grpc_api::Channel;
 use mq_protocol::ids::Epoch;
 use tokio::net::lookup_host;
@@ -27,6 +26,8 @@ use crate::transport::Peer;
 
 /// The service of that call. It has no messages.
 pub(crate) const REPLICA_SERVICE: &str = "checkback.Replica";
+/// Only this exact path is served, because a proxy filters by the normalized path and passes on the original.
+pub(crate) const ORIGIN_PATH: &str = "/checkback.Replica/ForwardFor";
 /// The metadata of that call: the fields of [`Origin`] with spaces between them.
 const ORIGIN_KEY: &str = "x-checkback-origin";
 /// A slow DNS server must not keep a replica from forwarding, so this is well below its timeout for connecting.
@@ -44,9 +45,14 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
+    /// The epochs of another name are unknown. With 0, a replica that has lost its lead still forwards to its master.
+    pub(crate) fn for_other_name(peer: &Peer) -> Self {
+        Self { client: peer.client_address(), dialled: peer.dialled_address(), epoch: Epoch(0) }
+    }
+
     /// Completes once the other replica has responded, which also shows that it is neither frozen nor stopping.
     pub(super) async fn announce(self, channel: &mut Channel) -> io::Result<()> {
-        let request = Request::post(format!("/{REPLICA_SERVICE}/ForwardFor"))
+        let request = Request::post(ORIGIN_PATH)
             .header(CONTENT_TYPE, GRPC_CONTENT_TYPE)
             .header(ORIGIN_KEY, format!("{} {} {}", self.client, self.dialled, self.epoch))
             .body(Body::empty())
@@ -73,8 +79,8 @@ impl Origin {
 
 /// Notes the origin of a connection. Only a node may name one if authentication is enforced, or permissive with users.
 ///
-/// Otherwise a replica may have no certificate, so the addresses also count if the peer is on the host of one.
-/// Another peer is served under its own address then, because it may be a replica behind a NAT.
+/// Otherwise a replica may have no certificate, so the addresses also count if the peer is on the host of one, or of
+/// another name's master. Another peer is served under its own address then, because it may be behind a NAT.
 pub(crate) async fn accept_origin(server: Arc<ServerState>, request: Request<Body>, peer: Arc<Peer>) -> Response<Body> {
     let is_node = peer.admission.is_node;
     if !is_node && server.node.relays_must_be_nodes() {
@@ -86,7 +92,7 @@ pub(crate) async fn accept_origin(server: Arc<ServerState>, request: Request<Bod
         return Status::invalid_argument(format!("{ORIGIN_KEY} needs two addresses and an epoch")).into_http();
     };
     let verified = async {
-        if is_node || is_replica_host(&server.node, peer.address.ip()).await {
+        if is_node || is_broker_host(&server, peer.address.ip()).await {
             return announced;
         }
         debug!(peer = %peer.address, "a peer forwards gRPC calls, but has no address of a replica");
@@ -96,13 +102,15 @@ pub(crate) async fn accept_origin(server: Arc<ServerState>, request: Request<Bod
     Status::ok("").into_http()
 }
 
-async fn is_replica_host(node: &NodeHandle, host: IpAddr) -> bool {
+async fn is_broker_host(server: &ServerState, host: IpAddr) -> bool {
     let is_at_host = |address: String| async move {
         let found = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await;
         let Ok(Ok(mut addresses)) = found else { return false };
         addresses.any(|address| address.ip().to_canonical() == host.to_canonical())
     };
-    let mut lookups: FuturesUnordered<_> = node.replica_addresses().into_iter().map(is_at_host).collect();
+    let mut addresses = server.node.replica_addresses();
+    addresses.extend(server.other_masters(&server.view()).into_values());
+    let mut lookups: FuturesUnordered<_> = addresses.into_iter().map(is_at_host).collect();
     while let Some(is_found) = lookups.next().await {
         if is_found {
             return true;

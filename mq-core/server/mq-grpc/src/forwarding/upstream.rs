@@ -9,8 +9,11 @@ use mq_broker::{RequestTarget, Security};
 use mq_grpc_api::Channel;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
+use tracing::debug;
 
 use super::Origin;
+use crate::server::ServerState;
+use crate::transport::Peer;
 
 /// Covers the handshake and the first call. Another attempt is quicker than TCP's own once a network heals.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +34,7 @@ pub(crate) struct Upstream(Mutex<Option<MasterConnection>>);
 
 impl Upstream {
     /// Returns an open connection to the master of the origin's epoch. Concurrent calls wait for one attempt.
-    pub(super) async fn connection(
+    pub(crate) async fn connection(
         &self,
         security: &Security,
         address: &str,
@@ -46,6 +49,20 @@ impl Upstream {
         // Boxed, so that a call does not carry the memory of a handshake.
         let channel = timeout(CONNECT_TIMEOUT, Box::pin(connect(security, address, origin))).await??;
         Ok(latest.insert(MasterConnection { target, channel }).clone())
+    }
+}
+
+/// Returns the peer's connection to the master of another name. `None`: it cannot be reached.
+pub(crate) async fn connect_to_name(server: &ServerState, peer: &Peer, name: &str, address: &str) -> Option<Channel> {
+    let upstream = peer.name_upstreams.lock().entry(name.to_owned()).or_default().clone();
+    let connecting = upstream.connection(&server.node.config().security, address, Origin::for_other_name(peer));
+    // This limit includes the wait for the attempts of concurrent calls.
+    match timeout(CONNECT_TIMEOUT, connecting).await.ok()? {
+        Ok(connection) => Some(connection.channel),
+        Err(error) => {
+            debug!(broker = name, master = address, %error, "cannot route gRPC calls");
+            None
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use mq_grpc_api::time::{from_proto_duration, to_unix_millis};
 use mq_grpc_api::v2::{self, Code, Encoding, MessageType};
 use mq_protocol::ByteString;
 use mq_protocol::body::TopicConfig;
+use mq_protocol::cluster::KeyPlacement;
 use mq_protocol::compression::{InflateError, inflate_gzip_or_zlib};
 use mq_protocol::ids::{QueueId, UnixMillis};
 use mq_protocol::properties::{self, name};
@@ -49,6 +50,8 @@ impl IncomingMessage {
 /// What the messages of one call have in common.
 pub(crate) struct Destination<'t> {
     pub(crate) topic: &'t TopicConfig,
+    /// `None`: no message has a message group or a lite topic.
+    pub(crate) placement: Option<&'t KeyPlacement>,
     /// The queue for messages that do not choose one. They share it, and so keep their order.
     pub(crate) default_queue: u32,
     pub(crate) max_body_bytes: usize,
@@ -66,7 +69,7 @@ impl Destination<'_> {
             converted.push(IncomingMessage {
                 message_type: valid.message_type,
                 is_for_checker: valid.checker_group.is_some(),
-                queue_id: QueueId(queue_of(&valid, self.topic).unwrap_or(self.default_queue)),
+                queue_id: queue_of(valid.system, self.topic, self.placement).unwrap_or(QueueId(self.default_queue)),
                 born_timestamp: valid.system.born_timestamp.map_or(self.now, |born| UnixMillis(to_unix_millis(born))),
                 properties: encode_properties(&self.topic.topic_name, &valid).into(),
                 body: match valid.system.body_encoding() {
@@ -158,8 +161,15 @@ mod tests {
         let message_type = validate(&messages[0], MAX_BODY_BYTES)?.message_type;
         topic.attributes.insert("message.type".into(), message_type.as_str_name().into());
         let now = UnixMillis(1);
-        Destination { topic: &topic, default_queue: DEFAULT_QUEUE, max_body_bytes: MAX_BODY_BYTES, now }
-            .convert(messages)
+        let placement = KeyPlacement::parse(1, "a:8");
+        Destination {
+            topic: &topic,
+            placement: placement.as_ref(),
+            default_queue: DEFAULT_QUEUE,
+            max_body_bytes: MAX_BODY_BYTES,
+            now,
+        }
+        .convert(messages)
     }
 
     fn compressed(body: Bytes) -> v2::Message {

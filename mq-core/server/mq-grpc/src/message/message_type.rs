@@ -11,7 +11,7 @@ pub(super) fn declared_type(topic: &TopicConfig) -> Option<MessageType> {
 }
 
 /// Returns the types that a topic takes. Clients compare a message with the types in its route before they send it.
-/// A topic that this broker does not have counts as MIXED.
+/// A topic whose configuration is unknown counts as MIXED.
 pub(crate) fn accepted_types(topic: Option<&TopicConfig>) -> &'static [MessageType] {
     use MessageType::{Delay, Fifo, Lite, Normal, Priority, Transaction, Unspecified};
     match topic.and_then(declared_type) {

@@ -3,7 +3,7 @@
 pub(crate) mod incoming;
 pub(crate) mod message_type;
 pub(crate) mod outgoing;
-mod queue_choice;
+pub(crate) mod queue_choice;
 mod reserved;
 pub(crate) mod transaction_id;
 mod validation;

@@ -116,10 +116,13 @@ impl Membership {
         self.topics.get_mut(topic)
     }
 
+    fn is_producer(&self) -> bool {
+        self.settings.as_ref().is_some_and(|known| known.client_type() == ClientType::Producer)
+    }
+
     /// Returns true if the client is a producer, and the topic is new.
     fn add_routed_topic(&mut self, topic: &str) -> bool {
-        let is_producer = self.settings.as_ref().is_some_and(|known| known.client_type() == ClientType::Producer);
-        is_producer && !self.topics.contains_key(topic) && self.add_topic(topic).is_some()
+        self.is_producer() && !self.topics.contains_key(topic) && self.add_topic(topic).is_some()
     }
 
     fn join(&mut self, group: &str, client_type: ClientType) -> &mut ConsumerData {

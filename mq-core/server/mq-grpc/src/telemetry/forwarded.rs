@@ -1,6 +1,7 @@
 //! A telemetry stream on a replica that does not lead. The replica opens a stream of its own to each master, and passes
 //! commands on in both directions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
@@ -16,24 +17,30 @@ use tracing::debug;
 use super::{StreamEnd, TelemetryStream};
 use crate::authentication::Signature;
 use crate::forwarding::{MasterConnection, until_replaced};
+use crate::routing::{ROUTED_KEY, set_flag};
 use crate::server::ServerState;
 use crate::session::ClientSettings;
 
 /// The pause before another stream to the same master, after one has failed.
 const REOPEN_INTERVAL: Duration = Duration::from_millis(200);
 /// The statuses that are about the client, so that another stream would get them, too.
-const FINAL_CODES: [Code; 4] =
+pub(super) const FINAL_CODES: [Code; 4] =
     [Code::InvalidArgument, Code::Unauthenticated, Code::PermissionDenied, Code::ResourceExhausted];
 
-/// The replica's end of its stream to the master.
-struct MasterStream {
+/// This node's end of its stream to a master.
+pub(super) struct MasterStream {
     /// Boxed, because a channel allocates room for 32 items at once.
     outgoing: mpsc::Sender<Box<v2::TelemetryCommand>>,
-    incoming: Streaming<v2::TelemetryCommand>,
+    pub(super) incoming: Streaming<v2::TelemetryCommand>,
 }
 
 impl MasterStream {
-    async fn open(channel: Channel, client_id: &str, signature: Signature) -> Result<Self, Status> {
+    pub(super) async fn open(
+        channel: Channel,
+        client_id: &str,
+        signature: Signature,
+        is_routed: bool,
+    ) -> Result<Self, Status> {
         let (outgoing, mut queued) = mpsc::channel::<Box<v2::TelemetryCommand>>(1);
         let commands = stream::poll_fn(move |context| queued.poll_recv(context).map(|next| next.map(|boxed| *boxed)));
         // A check has a whole message, which the master has limited.
@@ -41,10 +48,20 @@ impl MasterStream {
             MessagingServiceClient::new(channel.with_client_id(client_id)?).max_decoding_message_size(usize::MAX);
         let mut request = Request::new(commands);
         signature.add_to(request.metadata_mut().as_mut());
+        if is_routed {
+            set_flag(request.metadata_mut().as_mut(), ROUTED_KEY);
+        }
         Ok(Self { outgoing, incoming: client.telemetry(request).await?.into_inner() })
     }
 
-    async fn send(&mut self, command: v2::TelemetryCommand) {
+    pub(super) async fn send_settings(&mut self, settings: Option<Arc<ClientSettings>>) {
+        if let Some(settings) = settings {
+            let command = Some(Command::Settings(v2::Settings::clone(&settings)));
+            self.send(v2::TelemetryCommand { status: None, command }).await;
+        }
+    }
+
+    pub(super) async fn send(&mut self, command: v2::TelemetryCommand) {
         // The next read reports a stream that has ended.
         let _ = self.outgoing.send(Box::new(command)).await;
     }
@@ -73,12 +90,10 @@ impl TelemetryStream {
     /// An error is that of the stream to the master.
     async fn forward(&mut self, channel: Channel) -> Result<StreamEnd, Status> {
         let signature = self.current_signature();
-        let mut master = Box::pin(MasterStream::open(channel, &self.caller.key.client_id, signature)).await?;
+        let mut master =
+            Box::pin(MasterStream::open(channel, &self.caller.key.client_id, signature, self.is_routed)).await?;
         self.is_verified = true;
-        if let Some(settings) = self.announced.as_deref().map(|announced| v2::Settings::clone(announced)) {
-            Box::pin(master.send(v2::TelemetryCommand { status: None, command: Some(Command::Settings(settings)) }))
-                .await;
-        }
+        Box::pin(master.send_settings(self.announced.clone())).await;
         loop {
             let passed = tokio::select! {
                 read = self.incoming.message() => match read {

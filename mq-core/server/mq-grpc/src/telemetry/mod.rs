@@ -5,6 +5,7 @@
 
 mod forwarded;
 mod requests;
+mod routed;
 mod settings;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 use tracing::debug;
 
+use self::routed::RoutedStreams;
 use crate::authentication::{Signature, authenticate, until_revoked};
 use crate::call::{Call, Caller};
 use crate::forwarding::{Destination, next_destination};
@@ -38,19 +40,32 @@ pub(crate) fn open(
     server: Arc<ServerState>,
     caller: Caller,
     signature: Signature,
+    is_routed: bool,
     incoming: Streaming<v2::TelemetryCommand>,
 ) -> BoxStream<'static, Result<v2::TelemetryCommand, Status>> {
     let (outgoing, mut commands) = mpsc::channel(1);
-    let stream =
-        TelemetryStream { caller, signature, is_verified: false, incoming, outgoing, announced: None, applied: None };
-    tokio::spawn(mq_process::catch_async(stream.run(server)));
+    let stream = TelemetryStream {
+        server,
+        caller,
+        signature,
+        is_routed,
+        is_verified: false,
+        incoming,
+        outgoing,
+        announced: None,
+        applied: None,
+    };
+    tokio::spawn(mq_process::catch_async(stream.run()));
     stream::poll_fn(move |context| commands.poll_recv(context)).map(|item: Item| *item).boxed()
 }
 
 struct TelemetryStream {
+    server: Arc<ServerState>,
     caller: Caller,
     /// The signature with which the client has opened the stream.
     signature: Signature,
+    /// True if the master of another name has opened the stream for its client.
+    is_routed: bool,
     /// True once a broker has accepted that signature.
     is_verified: bool,
     incoming: Streaming<v2::TelemetryCommand>,
@@ -71,7 +86,8 @@ impl From<Rejection> for StreamEnd {
 }
 
 impl TelemetryStream {
-    async fn run(mut self, server: Arc<ServerState>) {
+    async fn run(mut self) {
+        let server = self.server.clone();
         let closing = server.closing.child_token();
         let end = tokio::select! {
             end = self.follow_brokers(&server) => end,
@@ -160,6 +176,7 @@ impl TelemetryStream {
         if let Some(command) = first {
             Box::pin(self.handle(&call, *command)).await?;
         }
+        let mut routed = RoutedStreams::new(self.server.clone(), &self.caller, self.signature.clone());
         loop {
             let end = registration.state.borrow_and_update().end;
             match end {
@@ -167,15 +184,20 @@ impl TelemetryStream {
                 Some(SessionEnd::Expired) => return Ok(()),
                 None => {}
             }
+            routed.set_settings(self.announced.as_ref());
             let carries_requests = registration.is_newest() && !call.connection().is_closed();
             let step: BoxFuture<'_, Result<(), StreamEnd>> = tokio::select! {
                 read = self.incoming.message() => match read {
-                    Ok(Some(command)) => Box::pin(self.handle(&call, command)),
+                    Ok(Some(command)) => {
+                        routed.pass_reply(&command);
+                        Box::pin(self.handle(&call, command))
+                    }
                     ended => return Err(StreamEnd(ended.err())),
                 },
                 Some(pushes) = call.connection().next_pushes(), if carries_requests => {
                     Box::pin(self.pass_on(&call, pushes))
                 }
+                command = routed.next_command(), if !self.is_routed => Box::pin(self.write(Ok(*command))),
                 Ok(()) = group_changes.changed() => Box::pin(self.push_settings(&call)),
                 _ = registration.state.changed() => continue,
             };

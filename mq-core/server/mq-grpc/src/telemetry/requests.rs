@@ -3,7 +3,7 @@
 //! A command's nonce names the request, so nothing is remembered here.
 
 use bytes::Bytes;
-use mq_broker::{BrokerToClientRequest, ClientResponse, Connection, QueuedPushRequest};
+use mq_broker::{BrokerToClientRequest, ClientResponse, QueuedPushRequest};
 use mq_grpc_api::v2::telemetry_command::Command;
 use mq_grpc_api::v2::{self, Code};
 use mq_protocol::body::{self, ConsumeDirectlyResult, DirectResult};
@@ -17,10 +17,10 @@ use crate::message::outgoing;
 
 /// Returns the command for a request. `None`: the client need not hear of it, and it has its response already.
 pub(super) fn command_for(call: &Call, push: QueuedPushRequest) -> Option<Command> {
-    let nonce = || format!("{}-{}", call.connection().id().0, push.id);
+    let nonce = || format!("{}-{}@{}", call.connection().id().0, push.id, call.broker.name());
     let response = match push.request {
         BrokerToClientRequest::CheckTransaction(check) => {
-            let command = check_command(&check, call.service().config().max_message_bytes);
+            let command = check_command(&check, call.broker.name(), call.service().config().max_message_bytes);
             return command.map(Command::RecoverOrphanedTransactionCommand);
         }
         BrokerToClientRequest::UnsubscribeLite { lite_topic, .. } => {
@@ -61,15 +61,29 @@ pub(super) fn on_response(call: &Call, status: Option<v2::Status>, command: Comm
         Command::VerifyMessageResult(result) => (result.nonce, consume_result(status.unwrap_or_default())),
         _ => return,
     };
-    if let Some(id) = request_id(call.connection(), &nonce) {
+    if let Some(id) = request_id(call, &nonce) {
         call.connection().respond(id, response);
     }
 }
 
-/// `None`: the nonce is from an earlier session of the stream.
-fn request_id(connection: &Connection, nonce: &str) -> Option<i32> {
-    let (session, id) = nonce.split_once('-')?;
-    id.parse().ok().filter(|_| session.parse() == Ok(connection.id().0))
+/// Returns the broker name to whose request a client's command replies.
+pub(super) fn requesting_name(reply: &v2::TelemetryCommand) -> Option<&str> {
+    let nonce = match reply.command.as_ref()? {
+        Command::ThreadStackTrace(trace) => &trace.nonce,
+        Command::VerifyMessageResult(result) => &result.nonce,
+        _ => return None,
+    };
+    Some(nonce.split_once('@')?.1)
+}
+
+/// `None`: the nonce is from another name, or from an earlier session of the stream.
+fn request_id(call: &Call, nonce: &str) -> Option<i32> {
+    let (request, name) = nonce.split_once('@')?;
+    let (session, id) = request.split_once('-')?;
+    if name != call.broker.name() || session.parse() != Ok(call.connection().id().0) {
+        return None;
+    }
+    id.parse().ok()
 }
 
 fn message_of(call: &Call, record: &Bytes) -> Result<v2::Message, String> {

@@ -7,6 +7,7 @@ mod request_body;
 mod request_budget;
 mod response_body;
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -25,6 +26,7 @@ use mq_broker::Security;
 use mq_broker::limits::DRAIN_TIMEOUT;
 use mq_net::{AcceptOptions, AcceptedStream, Http2Handler, Protocol, Stream, TLS_REQUIRED, UnauthenticatedConnections};
 use mq_protocol::ids::Epoch;
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -72,6 +74,8 @@ pub(crate) struct Peer {
     pub(crate) origin: OnceCell<Origin>,
     /// Used while this replica forwards the peer's calls.
     pub(crate) upstream: Upstream,
+    /// The connections to the masters of other broker names, by name.
+    pub(crate) name_upstreams: Mutex<BTreeMap<String, Arc<Upstream>>>,
     session_slots: Arc<Semaphore>,
     settings_bytes: Arc<Semaphore>,
 }
@@ -85,6 +89,7 @@ impl Peer {
             users: KnownUsers::default(),
             origin: OnceCell::new(),
             upstream: Upstream::default(),
+            name_upstreams: Mutex::default(),
             session_slots: Arc::new(Semaphore::new(MAX_SESSIONS_PER_CONNECTION)),
             settings_bytes: Arc::new(Semaphore::new(MAX_SETTINGS_BYTES_PER_CONNECTION)),
         }

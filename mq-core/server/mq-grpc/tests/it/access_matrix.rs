@@ -67,7 +67,7 @@ fn calls() -> Vec<Call> {
         unary!("SendMessage", PUBLISH, send_message, SendMessageRequest { messages: vec![message(TOPIC, "A", |_| {})] }),
         unary!("RecallMessage", PUBLISH, recall_message, RecallMessageRequest { topic: resource(TOPIC) }),
         unary!("EndTransaction", PUBLISH, end_transaction, EndTransactionRequest {
-            topic: resource(TOPIC), message_id: "A".into(), transaction_id: "A.9.0".into()
+            topic: resource(TOPIC), message_id: "A".into(), transaction_id: "A.9.0.broker-a".into()
         }),
         unary!("QueryAssignment", CONSUME, query_assignment, QueryAssignmentRequest { topic: resource(TOPIC), group: resource(GROUP) }),
         unary!("AckMessage", CONSUME, ack_message, AckMessageRequest {

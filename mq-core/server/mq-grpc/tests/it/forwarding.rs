@@ -194,3 +194,13 @@ async fn addresses_from_a_peer_that_is_no_replica_are_ignored() {
     assert_eq!(channel.call(announcement.unwrap()).await.unwrap().headers()["grpc-status"], "0");
     assert_eq!(routed_address(&mut Client::new(channel)).await, cluster.address);
 }
+
+#[tokio::test]
+async fn origin_is_not_accepted_at_a_path_that_passes_the_filter_of_a_proxy() {
+    let cluster = Cluster::start().await;
+    let announcement = http::Request::post("/checkback.Replica/../ForwardFor")
+        .header("x-checkback-origin", "192.0.2.1:1 192.0.2.2:2 1")
+        .body(Body::empty());
+    let response = cluster.channel().await.call(announcement.unwrap()).await.unwrap();
+    assert_eq!(tonic::Status::from_header_map(response.headers()).unwrap().code(), tonic::Code::Unimplemented);
+}

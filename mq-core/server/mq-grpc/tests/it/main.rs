@@ -13,6 +13,7 @@ mod operators;
 mod receive;
 mod replica_group;
 mod routes;
+mod routing;
 mod security;
 mod send;
 mod server;

@@ -1,7 +1,6 @@
 //! Routes and assignments: their queues, the addresses that they name, and the creation of missing topics.
 
 use mq_grpc_api::v2::{self, AddressScheme, ClientType, Code, MessageType};
-use mq_test_support::eventually;
 
 use crate::fixture::{Client, Cluster, code, consumer_settings, producer_settings, resource};
 use crate::send::{message, send_one};
@@ -12,7 +11,7 @@ fn dialled() -> v2::Endpoints {
     v2::Endpoints { scheme: AddressScheme::DomainName.into(), addresses }
 }
 
-async fn route(client: &mut Client, topic: &str) -> v2::QueryRouteResponse {
+pub(crate) async fn route(client: &mut Client, topic: &str) -> v2::QueryRouteResponse {
     let request = v2::QueryRouteRequest { topic: resource(topic), endpoints: Some(dialled()) };
     client.query_route(request).await.unwrap().into_inner()
 }
@@ -88,7 +87,7 @@ async fn rejected_route_says_what_to_change() {
 }
 
 #[tokio::test]
-async fn topic_of_another_broker_is_routed_to_its_address_and_not_created() {
+async fn another_broker_is_named_by_its_address_only_to_a_client_that_has_dialled_a_registered_one() {
     let first = Cluster::start().await;
     first.create_topic("orders", 1, "NORMAL").await;
     let second = Cluster::start_with(|config| {
@@ -96,15 +95,17 @@ async fn topic_of_another_broker_is_routed_to_its_address_and_not_created() {
         config.name_servers = vec![first.name_server.clone()];
     })
     .await;
+    second.await_masters(2).await;
     let mut client = second.client("c").await;
-    let response = eventually("the name server responds", async || {
-        Some(route(&mut client, "orders").await).filter(|response| code(&response.status) == Code::Ok)
-    })
-    .await;
-    let [queue] = &response.message_queues[..] else { panic!("{response:?}") };
-    let broker = queue.broker.as_ref().unwrap();
-    let v2::Address { host, port } = &broker.endpoints.as_ref().unwrap().addresses[0];
-    assert_eq!((broker.name.as_str(), format!("{host}:{port}")), ("broker-a", first.address.clone()));
+    // Without endpoints, the address at which the call has arrived counts as dialled.
+    for (endpoints, expected) in [(None, first.address.as_str()), (Some(dialled()), "mq.example:30081")] {
+        let request = v2::QueryRouteRequest { topic: resource("orders"), endpoints };
+        let response = client.query_route(request).await.unwrap().into_inner();
+        let [queue] = &response.message_queues[..] else { panic!("{response:?}") };
+        let broker = queue.broker.as_ref().unwrap();
+        let v2::Address { host, port } = &broker.endpoints.as_ref().unwrap().addresses[0];
+        assert_eq!((broker.name.as_str(), format!("{host}:{port}").as_str()), ("broker-a", expected));
+    }
 }
 
 #[tokio::test]

@@ -29,6 +29,7 @@ use tower_service::Service;
 use crate::consumer::{GROUP, TOPIC};
 use crate::fixture::{Client, Cluster, code, producer_settings, resource};
 use crate::replica_group::ReplicaGroup;
+use crate::routing::send_half;
 use crate::send::{message, send, send_one, visible};
 
 /// Every user has it.
@@ -379,5 +380,33 @@ async fn receive_moves_exhausted_messages_whatever_the_quota() {
         let received = packer.receive().await.remove(0);
         assert_eq!(received.system.message_id, id);
         packer.fail(&received).await;
+    }
+}
+
+#[tokio::test]
+async fn routed_call_has_the_rights_of_its_user_and_not_those_of_the_node() {
+    let certificate = Certificate::new();
+    let (a, clock) = certificate.start_broker(&users()).await;
+    // A new name copies the users.
+    let b = Box::pin(Cluster::start_on(clock, certificate.security.clone(), |config| {
+        config.broker_name = "broker-b".into();
+        config.name_servers = vec![a.name_server.clone()];
+    }))
+    .await;
+    a.await_masters(2).await;
+    b.await_masters(2).await;
+    a.create_topic(TOPIC, 1, "MIXED").await;
+    let channel = certificate.channel(&a.address).await;
+    let commit = v2::EndTransactionRequest {
+        topic: resource(TOPIC),
+        message_id: "D".into(),
+        transaction_id: send_half(&mut client(&channel, "shop", "p")).await,
+        resolution: TransactionResolution::Commit.into(),
+        ..v2::EndTransactionRequest::default()
+    };
+    assert!(commit.transaction_id.ends_with(".broker-b"), "{commit:?}");
+    for (user, expected) in [("rival", Code::Forbidden), ("shop", Code::Ok)] {
+        let response = client(&channel, user, "p").end_transaction(commit.clone()).await.unwrap().into_inner();
+        assert_eq!(code(&response.status), expected, "{user}");
     }
 }

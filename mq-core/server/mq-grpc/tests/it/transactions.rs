@@ -106,7 +106,7 @@ async fn transaction_id_ends_no_other_half_message() {
         (TOPIC, "A", "A.x.y", Code::InvalidTransactionId),
         (TOPIC, "A", b.as_str(), Code::InvalidTransactionId),
         (TOPIC, "A", a_at_b.as_str(), Code::InvalidTransactionId),
-        (TOPIC, "A", "A.9.0", Code::InvalidTransactionId),
+        (TOPIC, "A", "A.9.0.broker-a", Code::InvalidTransactionId),
         (TOPIC, "C", "C", Code::InvalidTransactionId),
         ("refunds", "A", a.as_str(), Code::InvalidTransactionId),
         ("refunds", "A", "A", Code::InvalidTransactionId),

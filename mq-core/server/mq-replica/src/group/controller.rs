@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use mq_net::{Connector, RpcClient};
 use mq_protocol::body::to_json;
+use mq_protocol::catalog::{CatalogChanges, CatalogQuery};
+use mq_protocol::cluster::CatalogCursor;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::group::{self, GroupCommand, GroupProposal, HEARTBEAT_INTERVAL, HeartbeatResponse, ProposalResult};
@@ -119,16 +121,26 @@ impl Member {
         self.options.name_servers.iter().cloned().chain(self.hints.borrow().unlisted()).collect()
     }
 
-    /// Sends a command to all name servers, and returns the response of the one that leads. An error has what each of
-    /// them said.
-    pub(super) async fn propose(&self, command: GroupCommand) -> Result<ProposalResult, String> {
-        let proposal = to_json(&GroupProposal { group: self.group(), command });
+    /// Has the controller decide a command. An error has what each name server said; the command may still take effect.
+    pub async fn propose(&self, command: GroupCommand) -> Result<ProposalResult, String> {
+        let proposal = GroupProposal { group: self.group(), command };
+        self.call_leader(Command::request(request::GROUP_COMMAND).with_body(to_json(&proposal))).await
+    }
+
+    /// Returns every change of the catalog that was decided before this call. An error has what each name server said.
+    pub async fn read_catalog(&self, after: Option<CatalogCursor>) -> Result<CatalogChanges, String> {
+        let query = CatalogQuery { cluster: self.options.cluster.clone(), after };
+        self.call_leader(Command::request(request::GET_CATALOG).with_body(to_json(&query))).await
+    }
+
+    /// Sends a request to all name servers, and returns the response of the one that leads.
+    async fn call_leader<T: DeserializeOwned + Send + 'static>(&self, request: Command) -> Result<T, String> {
         let mut calls = JoinSet::new();
         for name_server in self.name_servers() {
-            let request = Command::request(request::GROUP_COMMAND).with_body(proposal.clone());
+            let request = request.clone();
             let connector = self.options.connector.clone();
             calls.spawn(async move {
-                call_once::<ProposalResult>(&connector, &name_server, request)
+                call_once::<T>(&connector, &name_server, request)
                     .await
                     .map_err(|error| format!("{name_server}: {error}"))
             });

@@ -46,6 +46,7 @@ pub struct Member {
     pub(super) identity: IdentityFile,
     pub(super) membership: watch::Sender<Membership>,
     pub(super) hints: watch::Sender<LeaderHints>,
+    catalog_version: watch::Sender<Option<u64>>,
     own: Mutex<MemberLocalState>,
 }
 
@@ -76,6 +77,7 @@ impl Member {
             options,
             membership: watch::Sender::new(Membership::new(identity.token, identity.epochs.last())),
             identity: IdentityFile::new(backend, identity),
+            catalog_version: watch::Sender::new(None),
             own: Mutex::new(MemberLocalState { leaves: true, ..MemberLocalState::default() }),
         })
     }
@@ -116,6 +118,12 @@ impl Member {
         own.leaves = leaves;
         drop(own);
         self.membership.send_modify(Membership::resign);
+    }
+
+    /// Returns a channel with the version of the cluster's catalog, as heartbeats report it. `None`: there is no catalog.
+    #[must_use]
+    pub fn catalog_version(&self) -> watch::Receiver<Option<u64>> {
+        self.catalog_version.subscribe()
     }
 
     /// Returns a channel that wakes when the role, the epoch or the group changes.
@@ -240,6 +248,15 @@ impl Member {
     }
 
     pub(super) fn on_heartbeat_response(&self, response: HeartbeatResponse) {
+        // Any name server may report an election, and the elected replica has to know of the catalog by then.
+        if let Some(version) = response.catalog_version {
+            self.catalog_version.send_if_modified(|known| {
+                if known.is_some() && !response.is_leader {
+                    return false;
+                }
+                known.replace(version) != Some(version)
+            });
+        }
         if response.is_leader {
             let mut own = self.own.lock();
             own.candidates = Some(response.candidates);

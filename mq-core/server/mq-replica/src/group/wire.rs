@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::{EpochHistory, LeadershipCheckNumber};
 
 /// The version of these frames and of the control records. A master only accepts slaves with the same one.
-pub(super) const PROTOCOL_VERSION: u32 = 3;
+pub(super) const PROTOCOL_VERSION: u32 = 4;
 pub(super) const GROUP_MAGIC: i64 = -1;
 /// An idle side sends a heartbeat after this time.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);

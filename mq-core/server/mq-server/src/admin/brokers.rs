@@ -6,7 +6,7 @@ use mq_admin::{Admin, CleanupTarget, RuntimeStats};
 use mq_protocol::body::MASTER_ID;
 use serde_json::Value;
 
-use super::{OutputTable, health, parse_key_value, timers};
+use super::{OutputTable, drain, health, parse_key_value, timers};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BrokerSubcommand {
@@ -55,7 +55,28 @@ pub(super) enum BrokerSubcommand {
         #[arg(long)]
         broker: Option<String>,
     },
-    /// Makes a broker reject sends until allow-writes, so that it can be stopped once consumers have read everything.
+    /// Gives a new broker the cluster's topics and groups, and its share of each rate.
+    Add {
+        /// The broker's name.
+        broker: String,
+        /// Create its replica group from this many empty replicas, unless the group exists.
+        #[arg(long)]
+        replicas: Option<usize>,
+    },
+    /// Stops new messages to a broker, moves its keys and timers to another one, and waits until it can be removed.
+    Drain(drain::DrainArguments),
+    /// Removes a drained broker for good. Fails while anything would be lost.
+    Remove {
+        /// The broker's name.
+        broker: String,
+        /// Give up all messages of a broker that has no running replica.
+        #[arg(long, requires = "to")]
+        accept_loss: bool,
+        /// The name that inherits the keys of the lost broker.
+        #[arg(long, value_name = "NAME", requires = "accept_loss")]
+        to: Option<String>,
+    },
+    /// Makes a broker reject sends until allow-writes.
     StopWrites {
         /// The broker's name.
         broker: String,
@@ -122,7 +143,11 @@ pub(super) async fn clusters(admin: &Admin) -> Result<OutputTable> {
 
 impl BrokerSubcommand {
     pub(super) fn is_mutating(&self) -> bool {
-        matches!(self, Self::Set { .. } | Self::Clean { .. } | Self::StopWrites { .. } | Self::AllowWrites { .. })
+        match self {
+            Self::Status { .. } | Self::Health { .. } | Self::Config { .. } | Self::Timers { .. } => false,
+            Self::Drain(arguments) => !arguments.status,
+            _ => true,
+        }
     }
 }
 
@@ -160,6 +185,9 @@ pub(super) async fn broker(admin: &Admin, command: &BrokerSubcommand) -> Result<
             Ok(OutputTable::done(lines.join("\n")))
         }
         BrokerSubcommand::Clean { target, broker } => clean(admin, *target, broker.as_deref()).await,
+        BrokerSubcommand::Add { broker, replicas } => drain::add(admin, broker, *replicas).await,
+        BrokerSubcommand::Drain(arguments) => Box::pin(drain::drain(admin, arguments)).await,
+        BrokerSubcommand::Remove { broker, to, .. } => drain::remove(admin, broker, to.as_deref()).await,
         BrokerSubcommand::StopWrites { broker } => set_writable(admin, broker, false).await,
         BrokerSubcommand::AllowWrites { broker } => set_writable(admin, broker, true).await,
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail};
 use mq_admin::{Admin, DeadLetterStats, RuntimeStats};
 use mq_protocol::body::{BrokerConsumeStats, ConsumeStats};
+use mq_protocol::drain::RemainderKind;
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
@@ -37,6 +38,8 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
         "lag",
         "in flight",
         "popped",
+        "retries",
+        "delayed",
         "timers",
         "timers late s",
         "pending half messages",
@@ -57,12 +60,16 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
             .fold((0, 0), |(lag, in_flight), (_, stats)| (lag + stats.lag(), in_flight + stats.in_flight()));
         let dead: u64 = admin.dead_letters(&master).await?.iter().map(|dead_letters| dead_letters.count).sum();
         let number = |name| Value::from(stats.number(name));
+        let report = admin.drain_report(&master.name).await.ok();
+        let remaining = |kind| Value::from(report.as_ref().map(|report| report.count(kind)));
         let free = stats.text("commitLogDirCapacity").and_then(|text| text.split("Free : ").nth(1));
         table.row([
             master.name.as_str().into(),
             lag.into(),
             in_flight.into(),
             number("popInFlightMessages"),
+            remaining(RemainderKind::Retries),
+            remaining(RemainderKind::Delayed),
             number("timerCongestNum"),
             number("timerReadBehind"),
             number("pendingHalfMessages"),

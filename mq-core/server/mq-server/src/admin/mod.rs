@@ -7,6 +7,7 @@ mod acls;
 mod brokers;
 mod cluster;
 mod dead_letters;
+mod drain;
 mod explain;
 mod group_status;
 mod groups;
@@ -202,6 +203,14 @@ pub(crate) async fn run(options: &AdminOptions) -> Result<()> {
         let result = execute(&admin, &options.command).await;
         let table = result.map_err(|error| options.common.with_hint(error))?;
         table.print(options.common.output)?;
+        if options.command.is_mutating()
+            && matches!(options.command, AdminSubcommand::Topic(_) | AdminSubcommand::Group(_))
+        {
+            // The change has been made, so a failure to read the names is no failure of the command.
+            for name in admin.brokers_without_master().await.unwrap_or_default() {
+                let _ = writeln!(std::io::stderr(), "broker {name} has no master, so it lacks this change for now");
+            }
+        }
         let Some(seconds) = options.watch else { return table.outcome() };
         if let Err(failure) = table.outcome() {
             let _ = writeln!(std::io::stderr(), "error: {failure}");

@@ -188,7 +188,7 @@ fn stage_name(stage: Stage) -> &'static str {
         Stage::Retry => "retry",
         Stage::Inbox => "inbox",
         Stage::DeadLetter => "dead letter",
-        Stage::Archive => "archive",
+        Stage::Search => "search",
     }
 }
 

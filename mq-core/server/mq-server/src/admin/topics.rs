@@ -8,6 +8,7 @@ use clap::Subcommand;
 use mq_admin::{Admin, TopicSettings};
 use mq_client::{AllocationStrategy, MessageQueue};
 use mq_protocol::body::{TopicConfig, TopicKind, TopicListQuery, perm};
+use mq_protocol::cluster::ORDER_NAMESPACE;
 use mq_protocol::header::QueryConsumeQueue;
 use mq_protocol::ids::{QueueId, UnixMillis};
 use serde_json::Value;
@@ -63,11 +64,18 @@ pub(super) enum TopicSubcommand {
     /// Creates or changes the topics of a file on every broker. The file is a JSON list, as for `mqadmin updateTopicList`.
     Import { file: PathBuf },
     /// Shows, sets or deletes a fixed list of queues, which keeps messages in order while brokers come and go.
+    ///
+    /// If keys move, the topic is read-only until it is consumed. After an interruption, run the command again: it
+    /// always leaves the topic writable.
     Order {
         topic: String,
         /// The list, such as `broker-a:4;broker-b:4`. Name servers use it with orderMessageEnable=true.
         #[arg(long, value_name = "BROKER:QUEUES;…")]
         set: Option<String>,
+        /// Spread the keys over all active brokers that have the topic.
+        #[arg(long, conflicts_with_all = ["set", "delete"])]
+        spread: bool,
+        /// Delete the list at the name servers. The keys of gRPC clients keep their queues.
         #[arg(long, conflicts_with = "set")]
         delete: bool,
     },
@@ -104,14 +112,11 @@ pub(super) enum TopicSubcommand {
 /// The number of queues of a new topic without `--queues`.
 const DEFAULT_QUEUES: u32 = 8;
 
-/// The namespace of the name servers' key-value configuration for [`TopicSubcommand::Order`].
-const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
-
 impl TopicSubcommand {
     pub(super) fn is_mutating(&self) -> bool {
         match self {
             Self::Create { .. } | Self::Delete { .. } | Self::Perm { .. } | Self::Import { .. } => true,
-            Self::Order { set, delete, .. } => set.is_some() || *delete,
+            Self::Order { set, spread, delete, .. } => set.is_some() || *spread || *delete,
             _ => false,
         }
     }
@@ -166,8 +171,8 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             admin.put_topics(topics).await?;
             Ok(OutputTable::done(format!("set on every broker: {}", names.join(", "))))
         }
-        TopicSubcommand::Order { topic, set: Some(order), .. } => {
-            admin.put_kv(ORDER_NAMESPACE, topic, order).await?;
+        TopicSubcommand::Order { topic, set, spread, .. } if set.is_some() || *spread => {
+            let order = Box::pin(admin.place_keys(topic, set.as_deref())).await?;
             Ok(OutputTable::done(format!("topic {topic} is ordered: {order}")))
         }
         TopicSubcommand::Order { topic, delete: true, .. } => {
@@ -183,7 +188,10 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             for (name, order) in admin.kv(ORDER_NAMESPACE).await?.into_iter().filter(|(name, _)| name == topic) {
                 table.row([name.into(), order.into()]);
             }
-            Ok(table)
+            match admin.placements(topic).await?.into_values().max_by_key(|placement| placement.version) {
+                Some(placement) => Ok(table.remark(format!("message groups and lite topics are on {placement}"))),
+                None => Ok(table),
+            }
         }
         TopicSubcommand::Allocate { topic, clients } => allocate(admin, topic, clients).await,
         TopicSubcommand::Entries { topic, queue, broker, from, count, group } => {

@@ -66,6 +66,8 @@ enum UserBackend {
         description: String,
         /// The broker names whose authentication is disabled.
         open_brokers: Vec<String>,
+        /// The broker names without a registered master.
+        absent_brokers: Vec<String>,
     },
 }
 
@@ -109,7 +111,7 @@ impl UserTargetOptions {
         } else {
             ensure!(
                 !nodes::is_multi_node_directory(&store),
-                "{} holds a replica group, whose log has its users: start it with `mq up --nodes`, and try again",
+                "{} holds a replica group, whose log has its users: start it with `mq up --nodes` or `--brokers`, and try again",
                 store.display()
             );
             UserBackend::File(store.clone())
@@ -124,7 +126,9 @@ impl UserTargetOptions {
         let users = admin.users(self.broker.as_deref()).await.map_err(|error| with_credentials_hint(error.into()));
         let users = users.with_context(|| format!("cannot find the brokers at {addresses}, so nothing was done"))?;
         let description = format!("in the cluster at {addresses}");
-        let backend = UserBackend::Brokers { open_brokers: users.open_brokers().await, users, description };
+        let absent_brokers = admin.brokers_without_master().await?;
+        let backend =
+            UserBackend::Brokers { open_brokers: users.open_brokers().await, absent_brokers, users, description };
         Ok(UserTarget { backend, credentials_store })
     }
 
@@ -137,12 +141,12 @@ impl UserTargetOptions {
             _ => self.security.resolve(address).await?,
         };
         let admin = Admin::new(ClientOptions::new(address).security(security))?;
-        let users = match endpoint.address {
-            EndpointAddress::Broker(_) => admin.users_at(address),
-            EndpointAddress::NameServers(_) => admin.users(None).await?,
+        let (users, absent_brokers) = match endpoint.address {
+            EndpointAddress::Broker(_) => (admin.users_at(address), Vec::new()),
+            EndpointAddress::NameServers(_) => (admin.users(None).await?, admin.brokers_without_master().await?),
         };
         let description = format!("through the running server on {}", store.display());
-        Ok(UserBackend::Brokers { open_brokers: users.open_brokers().await, users, description })
+        Ok(UserBackend::Brokers { open_brokers: users.open_brokers().await, absent_brokers, users, description })
     }
 }
 
@@ -212,11 +216,16 @@ impl UserTarget {
     }
 
     fn report<T>(&self, done: &str, brokers: &[(String, T)]) {
-        let UserBackend::Brokers { open_brokers, .. } = &self.backend else {
+        let UserBackend::Brokers { open_brokers, absent_brokers, .. } = &self.backend else {
             return note(format_args!("{done} {}", self.description()));
         };
         let names: Vec<&str> = brokers.iter().map(|(name, _)| name.as_str()).collect();
         note(format_args!("{done} {} (broker {})", self.description(), names.join(", ")));
+        for broker in absent_brokers {
+            note(format_args!(
+                "broker {broker} has no registered master and lacks the change until it has one: if clients still reach it, stop it"
+            ));
+        }
         for broker in open_brokers {
             note(format_args!(
                 "broker {broker} was started with authentication disabled and stays open: users and access lists apply \

@@ -42,12 +42,14 @@ pub(super) fn all(facts: &SystemFacts) -> Vec<CheckResult> {
         mixed_group_warnings,
         groups_without_checker,
         throttles,
+        differences,
     }) = &facts.running
     {
         findings.extend(registration_warnings.iter().map(|warning| registration(warning)));
         findings.extend(mixed_group_warnings.iter().map(|warning| mixed_group(warning)));
         findings.extend(groups_without_checker.iter().map(|(group, count)| no_checker(group, *count)));
         findings.extend(throttles.iter().filter_map(|(group, status)| throttle(group, status)));
+        findings.extend(differences.iter().map(|found| difference(found)));
         findings.extend(lag(lags, throttles));
     }
     findings
@@ -245,6 +247,11 @@ fn mixed_group(warning: &str) -> CheckResult {
     CheckResult::warn("consumers", warning, "stop one kind of client, or give it a group of its own")
 }
 
+fn difference(found: &str) -> CheckResult {
+    let fix = "start all names; if an unintended difference remains, repeat the change with `mq admin` or `mq user`";
+    CheckResult::warn("broker names", found, fix)
+}
+
 fn no_checker(group: &str, half_messages: u64) -> CheckResult {
     let found = format!("producer group {group} has {half_messages} half messages and no checker");
     let fix = format!("start `txn-checker --group {group}` with the topics and the database of that group");
@@ -347,6 +354,7 @@ mod tests {
                 mixed_group_warnings: Vec::new(),
                 groups_without_checker: BTreeMap::new(),
                 throttles: BTreeMap::new(),
+                differences: Vec::new(),
             }),
             open_files: Some(1_000_000),
             overcommit: Some(1),

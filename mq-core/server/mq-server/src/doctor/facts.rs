@@ -74,6 +74,8 @@ pub(super) struct ClusterHealthFacts {
     pub(super) groups_without_checker: BTreeMap<String, u64>,
     /// The consumer groups that have a rate or are paused.
     pub(super) throttles: BTreeMap<String, GroupRateStatus>,
+    /// What differs between the broker names.
+    pub(super) differences: Vec<String>,
 }
 
 pub(super) struct SystemFacts {
@@ -258,6 +260,10 @@ async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
         mixed_group_warnings,
         groups_without_checker,
         throttles,
+        differences: admin
+            .differences()
+            .await
+            .unwrap_or_else(|error| vec![format!("the broker names cannot be compared: {error}")]),
     })
 }
 

@@ -1,18 +1,21 @@
 //! The ports, directories and command lines of the nodes on one machine.
 //!
 //! ```text
-//! STORE/nodes.json          the ports; the file also says that the group is bootstrapped
+//! STORE/nodes.json          the ports; the file also says which groups are bootstrapped
 //! STORE/config/tls/         the self-signed certificate that all children share, unless the user gives one
 //! STORE/node1/broker.conf   the user's settings and this node's, written at each start
 //! STORE/node1/store/        the replica
 //! STORE/node1/controller/   the name server's part of the controller
 //! ```
+//!
+//! The nodes are numbered through all groups. Only those of the first group have a name server.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -30,8 +33,11 @@ use crate::servers::dialable;
 pub(super) const PORTS_FILE: &str = "nodes.json";
 /// The largest value of `--nodes`.
 pub(super) const MAX_NODES: usize = 5;
-/// The group's name unless the user gives one. A broker's default is the host's name, which may differ at the next start.
-const BROKER_NAME: &str = "broker-a";
+/// The largest value of `--brokers`.
+pub(crate) const MAX_BROKERS: usize = BROKER_NAMES.len();
+/// The groups' names. The user may rename the first. A broker's default is the host's name, which may differ at the next start.
+const BROKER_NAMES: [&str; 8] =
+    ["broker-a", "broker-b", "broker-c", "broker-d", "broker-e", "broker-f", "broker-g", "broker-h"];
 /// The distance between the ports of two replicas. Each also takes the ports two below and one above its own.
 const REPLICA_DISTANCE: u16 = 10;
 
@@ -60,7 +66,8 @@ pub(super) struct NodeLayout {
     shared_settings: Vec<SharedSetting>,
     /// For each replica, the variables that pin the keys of `--set` and `MQ_CONF_` there, too.
     replica_variables: Vec<Vec<(String, String)>>,
-    pub(super) is_first_use: bool,
+    /// The nodes of the groups that have not run here before.
+    new_nodes: Range<usize>,
     _picker: PortPicker,
 }
 
@@ -77,19 +84,25 @@ impl NodeLayout {
         let is_first_use = saved.is_none();
         let saved = saved.unwrap_or_default();
         let mut picker = PortPicker::new(ip);
-        let mut choose = |first: u16, distance: u16, saved: &[u16]| match first {
-            0 if saved.is_empty() => pick_ports(&mut picker, options.nodes),
-            0 => Ok(reclaim_ports(&mut picker, saved)),
-            _ => port_sequence(first, distance, options.nodes),
+        let mut choose = |first: u16, distance: u16, saved: &[u16], count: usize| match first {
+            0 => pick_ports(&mut picker, saved, count),
+            _ => port_sequence(first, distance, count),
         };
-        let name_servers = choose(options.namesrv_port, 1, &saved.name_servers)?;
-        let replicas = choose(config.listen_port, REPLICA_DISTANCE, &saved.replicas)?;
+        let new_nodes = saved.replicas.len()..options.brokers * options.nodes;
+        let name_servers = choose(options.namesrv_port, 1, &saved.name_servers, options.nodes)?;
+        let replicas = choose(config.listen_port, REPLICA_DISTANCE, &saved.replicas, new_nodes.end)?;
         ensure!(
             is_first_use || (name_servers == saved.name_servers && name_servers.len() == options.nodes),
             "the controller in {} has its name servers on the ports {}: pass --nodes {} and --namesrv-port 0",
             root.display(),
             saved.name_servers.iter().map(u16::to_string).collect::<Vec<_>>().join(", "),
             saved.name_servers.len()
+        );
+        let saved_brokers = saved.replicas.len() / options.nodes;
+        ensure!(
+            options.brokers >= saved_brokers,
+            "{} holds {saved_brokers} broker names: pass --brokers {saved_brokers} or more",
+            root.display()
         );
         let ports = NodePorts { name_servers, replicas };
         let is_insecure = options.security.exposure.insecure;
@@ -109,9 +122,18 @@ impl NodeLayout {
                 value: config.bind_address.to_string(),
             }],
             replica_variables: Vec::new(),
-            is_first_use,
+            new_nodes,
             _picker: picker,
         })
+    }
+
+    /// Returns the first node of each group that has to be bootstrapped.
+    pub(super) fn bootstrap_nodes(&self) -> impl Iterator<Item = usize> {
+        self.new_nodes.clone().step_by(self.group_size())
+    }
+
+    fn group_size(&self) -> usize {
+        self.ports.name_servers.len()
     }
 
     /// Gives all children the resolved modes and one certificate, which makes them nodes to each other.
@@ -148,24 +170,33 @@ impl NodeLayout {
     }
 
     /// Writes each node's `broker.conf`: the user's file, the `pinned` settings, and the lines that make the node a replica.
-    /// Returns the broker name.
+    /// Returns the broker names.
     pub(super) fn write_configurations(
         &mut self,
         user_config: Option<&Path>,
         pinned: &BTreeMap<String, String>,
-    ) -> Result<String> {
+    ) -> Result<Vec<String>> {
         let user_config = user_config.map(fs::read_to_string).transpose()?.unwrap_or_default();
         let user_config = format!("{user_config}\n\n{}", java_properties::print(pinned));
-        let mut named = BrokerConfig { broker_name: BROKER_NAME.into(), ..BrokerConfig::default() };
+        let mut named = BrokerConfig { broker_name: BROKER_NAMES[0].into(), ..BrokerConfig::default() };
         named.apply(&user_config)?;
+        let first_name = named.broker_name;
+        let other_names = &BROKER_NAMES[1..self.ports.replicas.len() / self.group_size()];
+        ensure!(
+            !other_names.contains(&first_name.as_str()),
+            "--brokers gives the name {first_name} to another group: change brokerName"
+        );
+        let mut names = vec![first_name];
+        names.extend(other_names.iter().copied().map(String::from));
         let shared: Vec<String> =
             self.shared_settings.iter().map(|SharedSetting { key, value, .. }| format!("{key}={value}")).collect();
         let shared = shared.join("\n");
-        for (node, port) in (0..).zip(&self.ports.replicas) {
+        for (node, port) in (0_u16..).zip(&self.ports.replicas) {
             let metrics = if self.metrics_port == 0 { 0 } else { self.metrics_port.saturating_add(node) };
             let grpc = self.grpc_port.filter(|_| node == 0).unwrap_or(0);
+            let name = &names[usize::from(node) / self.group_size()];
             let text = format!(
-                "# `mq up --nodes` writes this file at each start.\nbrokerName={BROKER_NAME}\n{user_config}\n\n\
+                "# `mq up` writes this file at each start.\n{user_config}\n\nbrokerName={name}\n\
                  enableControllerMode=true\nlistenPort={port}\nhaListenPort={}\ngrpcServerPort={grpc}\n\
                  metricsPromExporterPort={metrics}\n{shared}\n",
                 port.saturating_add(1)
@@ -179,7 +210,7 @@ impl NodeLayout {
             let written = mq_files::replace_private(&directory.join("broker.conf"), text.as_bytes());
             written.with_context(|| format!("cannot write into {}", directory.display()))?;
         }
-        Ok(named.broker_name)
+        Ok(names)
     }
 
     /// The name servers in the form of `NAMESRV_ADDR`.
@@ -192,11 +223,15 @@ impl NodeLayout {
         self.address(self.grpc_port.unwrap_or(self.ports.replicas[0]))
     }
 
-    pub(super) fn each(&self, server: fn(&Self, usize) -> ChildServerSpec) -> Vec<ChildServerSpec> {
-        (0..self.ports.replicas.len()).map(|node| server(self, node)).collect()
+    pub(super) fn name_server_specs(&self) -> Vec<ChildServerSpec> {
+        (0..self.ports.name_servers.len()).map(|node| self.name_server(node)).collect()
     }
 
-    pub(super) fn name_server(&self, node: usize) -> ChildServerSpec {
+    pub(super) fn replica_specs(&self) -> Vec<ChildServerSpec> {
+        (0..self.ports.replicas.len()).map(|node| self.replica(node)).collect()
+    }
+
+    fn name_server(&self, node: usize) -> ChildServerSpec {
         let port = self.ports.name_servers[node];
         let words = [
             "namesrv",
@@ -222,7 +257,7 @@ impl NodeLayout {
         }
     }
 
-    pub(super) fn replica(&self, node: usize) -> ChildServerSpec {
+    fn replica(&self, node: usize) -> ChildServerSpec {
         let mut arguments = self.arguments(&["broker", "--namesrv", &self.name_servers()]);
         arguments.extend(self.store_arguments(node));
         ChildServerSpec {
@@ -279,16 +314,15 @@ fn port_sequence(first: u16, distance: u16, count: usize) -> Result<Vec<u16>> {
     Ok(ports)
 }
 
-/// Picks ports for the children, who must know each other's before they start.
-fn pick_ports(picker: &mut PortPicker, count: usize) -> Result<Vec<u16>> {
-    let ports: std::io::Result<Vec<u16>> = (0..count).map(|_| picker.pick()).collect();
-    ports.context("cannot choose ports; pass --port and --namesrv-port")
-}
-
-/// Claims the ports of an earlier start again. If one is in use, its server says so.
-fn reclaim_ports(picker: &mut PortPicker, ports: &[u16]) -> Vec<u16> {
-    for port in ports {
+/// Picks ports for the children, who must know each other's before they start. The `saved` ports of an earlier start come first.
+/// If one of those is in use, its server says so.
+fn pick_ports(picker: &mut PortPicker, saved: &[u16], count: usize) -> Result<Vec<u16>> {
+    for port in saved {
         picker.claim(&[*port]);
     }
-    ports.to_vec()
+    let mut ports = saved.to_vec();
+    while ports.len() < count {
+        ports.push(picker.pick().context("cannot choose ports; pass --port and --namesrv-port")?);
+    }
+    Ok(ports)
 }

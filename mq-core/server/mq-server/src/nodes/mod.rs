@@ -1,5 +1,5 @@
-//! `mq up --nodes 3`: a replica group on one machine. Each node is a name server with a controller and a replica, and each of
-//! these is a child process that runs this program.
+//! `mq up --nodes 3` and `mq up --brokers 2`: replica groups on one machine, and name servers with their controller. Each server is
+//! a child process that runs this program.
 
 mod child;
 mod layout;
@@ -20,6 +20,7 @@ use crate::endpoint::{EndpointAddress, NodeFiles, StoreEndpoint};
 use crate::{banner, console, dns, security, servers, settings};
 pub(crate) use child::end_with_parent;
 use child::{ChildServerSpec, ReadyAndStopTokens};
+pub(crate) use layout::MAX_BROKERS;
 use layout::NodeLayout;
 
 /// How often the start checks whether the group is in sync.
@@ -29,7 +30,7 @@ const SLOW_START: Duration = Duration::from_secs(30);
 
 /// Runs `mq up`, with one node or with several.
 pub(crate) async fn up(options: &UpOptions) -> Result<()> {
-    if options.nodes == 1 {
+    if options.nodes == 1 && options.brokers == 1 {
         return servers::up(options).await;
     }
     let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
@@ -46,12 +47,12 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     settings::find_own_address(&mut config);
     config.security = security::resolve_local_group(&config, has_users)?;
     layout.share_security(&config);
-    let group = layout.write_configurations(options.store.config.as_deref(), &settings::pinned(&options.store)?)?;
-    if layout.is_first_use {
-        bootstrap_group(&layout, &config.store_root)?;
+    let groups = layout.write_configurations(options.store.config.as_deref(), &settings::pinned(&options.store)?)?;
+    for node in layout.bootstrap_nodes() {
+        bootstrap_group(&layout, node, &config.store_root)?;
     }
     layout.save()?;
-    // The group has the users now, and a copy would keep old keys.
+    // The groups have the users now, and a copy would keep old keys.
     let _ = std::fs::remove_dir_all(config.config_directory().join("auth"));
     StoreEndpoint::save(&config, EndpointAddress::NameServers(layout.name_servers()));
     banner::print_line(format_args!("name servers {}", layout.name_servers()));
@@ -59,10 +60,12 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     banner::print_line(format_args!("store        {}", config.store_root.display()));
     banner::security(&config.security, Some(&config.trusted_certificate_path()));
     let is_ready = CancellationToken::new();
-    let mut name_servers = Supervisor::start(layout.each(NodeLayout::name_server), &is_ready);
-    let mut replicas = Supervisor::start(layout.each(NodeLayout::replica), &is_ready);
+    let mut name_servers = Supervisor::start(layout.name_server_specs(), &is_ready);
+    let mut replicas = Supervisor::start(layout.replica_specs(), &is_ready);
     let announced = async {
-        wait_until_in_sync(&config, &layout.name_servers(), &group, options.nodes).await?;
+        for group in &groups {
+            wait_until_in_sync(&config, &layout.name_servers(), group, options.nodes).await?;
+        }
         is_ready.cancel();
         // The servers have their ports by now, so the console cannot take one of them.
         let _console = console::start_embedded(options, &config, layout.name_servers());
@@ -85,7 +88,7 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
 pub(crate) fn reject_multi_node_directory(store: &Path) -> Result<()> {
     ensure!(
         !is_multi_node_directory(store),
-        "{} holds a replica group: start it with `mq up --nodes`, or choose another --store",
+        "{} holds a replica group: start it with `mq up --nodes` or `--brokers`, or choose another --store",
         store.display()
     );
     Ok(())
@@ -98,7 +101,7 @@ pub(crate) fn is_multi_node_directory(store: &Path) -> bool {
 /// Returns the stores of the replicas in `root`, or `root` itself if it has no group.
 pub(crate) fn stores(root: &Path) -> Vec<PathBuf> {
     if is_multi_node_directory(root) {
-        (0..layout::MAX_NODES).map(|node| layout::store(root, node)).collect()
+        (0..MAX_BROKERS * layout::MAX_NODES).map(|node| layout::store(root, node)).collect()
     } else {
         vec![root.to_owned()]
     }
@@ -109,14 +112,14 @@ pub(crate) fn has_users(root: &Path) -> Result<bool> {
     stores(root).iter().try_fold(false, |found, store| Ok(!read_user_table(store)?.is_empty() || found))
 }
 
-/// Makes the first node's directory the group's first replica, with the users that `mq user` has put into `root`.
-fn bootstrap_group(layout: &NodeLayout, root: &Path) -> Result<()> {
+/// Makes this node's directory its group's first replica, with the users that `mq user` has put into `root`.
+fn bootstrap_group(layout: &NodeLayout, node: usize, root: &Path) -> Result<()> {
     let mut init = child::own_program()?;
-    let output = init.args(["cluster", "init"]).args(layout.store_arguments(0)).output();
+    let output = init.args(["cluster", "init"]).args(layout.store_arguments(node)).output();
     let output = output.context("cannot run `mq cluster init`")?;
     ensure!(output.status.success(), "`mq cluster init` failed: {}", String::from_utf8_lossy(&output.stderr).trim());
     let users = read_user_table(root)?;
-    edit_user_table(&layout::store(root, 0), |table| table.import(&users))?;
+    edit_user_table(&layout::store(root, node), |table| table.import(&users))?;
     Ok(())
 }
 

@@ -263,8 +263,10 @@ fn manual_operations(cli: &AdminCli, directory: &Path) {
     cli.json("group mode drivers parcels pop --share 1");
     assert!(cli.expect_error("group mode drivers nowhere pop").contains("nowhere"));
 
-    cli.json("topic order parcels --set DefaultCluster:2");
-    assert_eq!(cli.json("topic order parcels"), json!([{"topic": "parcels", "order": "DefaultCluster:2"}]));
+    assert!(cli.expect_error("topic order parcels --set nowhere:2").contains("choose from"));
+    let order = format!("{}:2", entries[0]["broker"].as_str().expect("text"));
+    cli.json(&format!("topic order parcels --set {order}"));
+    assert_eq!(cli.json("topic order parcels"), json!([{"topic": "parcels", "order": order}]));
     cli.json("topic order parcels --delete");
     assert_eq!(cli.json("topic order parcels"), json!([]));
     for what in ["log", "queues", "topics"] {

@@ -1,4 +1,4 @@
-//! `mq up --nodes 3`, and `mq admin cluster` on its replica group.
+//! `mq up --nodes 3` and `mq up --brokers 2`, and `mq admin cluster` on their replica groups.
 
 use std::fs::File;
 use std::net::TcpStream;
@@ -20,7 +20,11 @@ struct LocalCluster {
 
 impl LocalCluster {
     fn up(store: &Path) -> Self {
-        let mq = MqProcess::up(store, &["--nodes", "3", "--console-port", "0"]);
+        Self::up_with(store, "--nodes=3")
+    }
+
+    fn up_with(store: &Path, flag: &str) -> Self {
+        let mq = MqProcess::up(store, &[flag, "--console-port", "0"]);
         let name_server =
             mq.stdout_lines.iter().find_map(|line| line.strip_prefix("name servers ")).unwrap().to_owned();
         Self { mq, cli: AdminCli { name_server } }
@@ -246,4 +250,42 @@ fn status_gives_each_advice_once_when_the_controller_has_no_leader() {
     });
     assert_eq!(remarks.matches("check that most").count(), 1, "{remarks}");
     assert!(remarks.contains("no broker is registered") && remarks.contains("--replica ADDRESS"), "{remarks}");
+}
+
+mod several_names {
+    use super::*;
+
+    #[test]
+    fn a_later_start_can_only_add_names() {
+        let directory = tempfile::tempdir().unwrap();
+        let two = LocalCluster::up_with(directory.path(), "--brokers=2");
+        two.retry_until_success("topic create T");
+        two.retry_until_success("message send T x --key first --broker broker-b");
+        assert!(two.mq.stop().success());
+
+        let three = LocalCluster::up_with(directory.path(), "--brokers=3");
+        three.assert_finds("first");
+        three.cli.wait_until("topic route T", |route| route.as_array().unwrap().len() == 3);
+        assert!(three.mq.stop().success());
+
+        let store = directory.path().to_str().unwrap();
+        let (started, error) =
+            run_mq_for_stderr(&["up", "--store", store, "--port=0", "--namesrv-port=0", "--brokers=2"]);
+        assert!(!started && error.contains("pass --brokers 3"), "{error}");
+    }
+
+    #[test]
+    fn explain_shows_a_moved_timer_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let cluster = LocalCluster::up_with(directory.path(), "--brokers=2");
+        cluster.retry_until_success("topic create T");
+        cluster.retry_until_success("message send T x --key later --broker broker-a --delay 2h");
+        cluster.retry_until_success("broker drain broker-a --no-wait");
+        let explain = || run_mq(&["explain", "-n", &cluster.cli.name_server, "later", "--output", "json"]).1;
+        let output = eventually_blocking("the timer has moved", || {
+            matching(explain(), |output| output.contains("moved to broker-b"))
+        });
+        let explanation: Value = serde_json::from_str(&output).unwrap();
+        assert_eq!(explanation["waiting"].as_array().unwrap().len(), 1, "{explanation}");
+    }
 }

@@ -163,7 +163,7 @@ fn lost_objects_are_reported_by_verify_and_by_explain() {
     let explanation: Value = serde_json::from_str(&output).unwrap();
     assert!(!success && error.contains("incomplete"), "{error}");
     assert_eq!(explanation["missing"].as_array().unwrap().len(), 1, "{explanation}");
-    assert_eq!(explanation["missing"][0]["stage"], "archive");
+    assert_eq!(explanation["missing"][0]["stage"], "search");
 }
 
 #[test]

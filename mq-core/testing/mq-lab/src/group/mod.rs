@@ -30,8 +30,9 @@ use mq_client::SecurityOptions;
 use mq_test_support::BlockingFrameClient;
 use mq_testkit::child::LoggedChild;
 use mq_testkit::cluster::create_topics;
+pub use mq_testkit::process::SMALL_FILES;
 use mq_testkit::process::{START_TIMEOUT, free_ports, is_ready_in, mq_binary};
-use mq_testkit::security::{TestSecurity, UserTarget};
+use mq_testkit::security::{TestSecurity, UserTarget, security_options};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -39,14 +40,6 @@ use self::network::NamespaceNetwork;
 pub use self::observation::succeeded;
 
 pub const BROKER_NAME: &str = "broker-a";
-/// Small files, so that a replica takes megabytes and a short load fills several files of the log.
-pub const SMALL_FILES: &str = "\
-mappedFileSizeCommitLog=1048576
-mappedFileSizeConsumeQueue=60000
-mappedFileSizeTimerLog=1048576
-maxHashSlotNum=1000
-maxIndexNum=100000
-";
 
 /// The normal user of a secured group. It has Pub and Sub on all topics and groups.
 const USER: &str = "client";
@@ -322,11 +315,6 @@ impl ReplicaGroup {
         let host = self.host(node);
         &mut self.processes[host]
     }
-}
-
-fn security_options(environment: &[(&str, String)]) -> Result<SecurityOptions> {
-    let lookup = |name: &str| environment.iter().find(|(key, _)| *key == name).map(|(_, value)| value.clone());
-    Ok(SecurityOptions::from_variables(lookup)?)
 }
 
 /// Connects with the TLS and the credentials of `security`.

@@ -19,6 +19,7 @@ mod ledger;
 mod monitoring;
 mod mqadmin;
 mod mutants;
+mod names;
 mod own_client;
 mod panics;
 mod power;

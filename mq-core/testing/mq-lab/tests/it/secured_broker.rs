@@ -45,12 +45,11 @@ impl SecuredBroker {
 
     /// The credentials of both users, and the options with which a JVM uses TLS and verifies the certificate.
     pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
-        let tls = "-Dtls.enable=true -Dtls.test.mode.enable=false -Dtls.client.authServer=true";
         let mut variables = self.security.user_environment(USER);
         variables.extend([
             ("MQ_ADMIN_ACCESS_KEY", TestSecurity::ADMIN.to_owned()),
             ("MQ_ADMIN_SECRET_KEY", TestSecurity::secret(TestSecurity::ADMIN)),
-            ("JDK_JAVA_OPTIONS", format!("{tls} \"-Dtls.client.trustCertPath={}\"", self.security.ca.display())),
+            mq_lab::java::tls_variable(&self.security.ca),
         ]);
         variables
     }

@@ -8,8 +8,14 @@ const PAGE: &str = include_str!("../../../../../docs/ARCHITECTURE.md");
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/mq-broker/src");
 
 /// The files below `remoting/` that call name servers or other brokers, which they do in frames.
-const CALLERS: [&str; 4] =
-    ["background/expansion.rs", "background/follower/", "background/registration.rs", "peers/routes.rs"];
+const CALLERS: [&str; 6] = [
+    "background/cluster.rs",
+    "background/drain/",
+    "background/expansion.rs",
+    "background/follower/",
+    "background/registration.rs",
+    "peers/routes.rs",
+];
 
 /// The beginnings of the paths whose code may know the archive.
 const ARCHIVE_USERS: [&[&str]; 6] = [

@@ -1,6 +1,7 @@
 //! A short soak of the real processes, and whether the soak catches mutants.
 
 mod mutants;
+mod scaling;
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -117,6 +117,11 @@ impl ExplanationBuilder<'_> {
         events.chain(half.parked.iter().map(|(at, _)| *at)).fold(half.last().0, UnixMillis::max)
     }
 
+    /// Returns the flag that a command about this half message needs, because each broker name has its own numbers.
+    fn broker_flag(&self, half: &TransactionFacts) -> String {
+        if self.facts.has_several_brokers { format!(" --broker {}", half.broker) } else { String::new() }
+    }
+
     fn parked(&mut self, half: &TransactionFacts) {
         let group = &half.group;
         let checks = half.shown.as_ref().and_then(|shown| shown.half.checks);
@@ -147,7 +152,7 @@ impl ExplanationBuilder<'_> {
         let after = checks.filter(|checks| *checks > 0).map(|checks| format!(" after {}", checked(checks, None)));
         let why = format!("parked{}: {why}", after.unwrap_or_default());
         let fix = match half.parked.last() {
-            Some((_, copy)) => format!("{when}: `mq admin txn resume p{copy}`"),
+            Some((_, copy)) => format!("{when}: `mq admin txn resume p{copy}{}`", self.broker_flag(half)),
             None => format!("{when}: `mq admin txn list --parked`, then `mq admin txn resume`"),
         };
         self.add_missing(&half.id, Stage::Verdict, why, fix);
@@ -204,13 +209,14 @@ impl ExplanationBuilder<'_> {
         let is_response = |event: &TxnEvent| event.what.starts_with(TxnEvent::VERDICT) && !is_by_operator(event);
         let response = half.events(|event| is_response(event) && event.at >= stored_at.0).last();
         let is_unknown = response.is_some_and(|event| has_verdict(event, UNKNOWN));
-        let settle = format!("or settle it: `mq admin txn resolve {number} commit|rollback`");
+        let flag = self.broker_flag(half);
+        let settle = format!("or settle it: `mq admin txn resolve {number}{flag} commit|rollback`");
         if let Some(event) = response.filter(|event| is_incomplete(event)) {
             let why = format!("{so_far}: producer group {group} {}{next}", event.what);
             let fix = if half.order_key.is_some() {
-                format!("remove that cause, then `mq admin txn check {number}`")
+                format!("remove that cause, then `mq admin txn check {number}{flag}`")
             } else {
-                format!("send what is missing, or `mq admin txn resolve {number} rollback`")
+                format!("send what is missing, or `mq admin txn resolve {number}{flag} rollback`")
             };
             self.add_missing(id, Stage::Verdict, why, fix);
         } else if half.producers == 0 {
@@ -218,7 +224,7 @@ impl ExplanationBuilder<'_> {
             self.add_missing(id, Stage::Verdict, why, format!("start a client of {group}; {settle}"));
         } else if checks == 0 && !had_uncounted_check(half) {
             let why = format!("{so_far}: the producer has not reported a verdict, and no check was sent yet{next}");
-            let text = format!("check now: `mq admin txn check {number}`");
+            let text = format!("check now: `mq admin txn check {number}{flag}`");
             let remedy = Some(Remedy::Check { broker: half.broker.clone(), half: number });
             self.add_missing(id, Stage::Verdict, why, SuggestedFix { text, remedy });
         } else if is_unknown && status.is_some_and(|status| status.next_check_at.is_some()) {

@@ -182,6 +182,7 @@ async fn copy_tables(
         unless_rejected(tables::copy_topics(broker, master).await)?;
         tables::copy_settings(broker, master).await?;
         unless_rejected(tables::copy_groups(broker, master).await)?;
+        unless_rejected(tables::copy_cluster(broker, master).await)?;
         unless_rejected(progress.advance(broker, master).await)?;
         slave.set_caught_up(progress.has_caught_up(broker.log.store.visible()));
         sleep((began.elapsed() * 10).clamp(COPY_INTERVAL_BOUNDS.0, COPY_INTERVAL_BOUNDS.1)).await;

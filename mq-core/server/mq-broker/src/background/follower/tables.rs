@@ -1,4 +1,4 @@
-//! Copies the master's topics, groups, request modes and shared settings.
+//! Copies the master's topics, groups, request modes, cluster table and shared settings.
 
 use std::sync::Arc;
 
@@ -59,6 +59,15 @@ pub(super) async fn copy_groups(broker: &Arc<Broker>, master: &mut MasterClient)
     .await;
     let modes = master.table(request::GET_ALL_MESSAGE_REQUEST_MODE).await?;
     change_tables(broker, |broker| Ok(broker.metadata.request_modes.copy(modes)?)).await;
+    Ok(())
+}
+
+pub(super) async fn copy_cluster(broker: &Arc<Broker>, master: &mut MasterClient) -> Result<(), FollowError> {
+    // Apache's master has no such table.
+    if let Some(response) = master.find(Command::request(request::GET_CLUSTER_TABLE)).await? {
+        let table = body::from_json("cluster table", &response.body)?;
+        change_tables(broker, move |broker| Ok(broker.metadata.cluster.copy(table)?)).await;
+    }
     Ok(())
 }
 

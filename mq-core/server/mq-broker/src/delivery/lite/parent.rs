@@ -46,6 +46,8 @@ pub(crate) struct LiteParent {
 /// What a pop has taken.
 pub(crate) struct TakenMessages {
     pub(crate) messages: Vec<(LiteName, InFlightMessage)>,
+    /// True if another pop may find a message now.
+    pub(crate) has_more: bool,
     /// Notified when another pop may find a message.
     pub(crate) offered: Arc<Notify>,
 }
@@ -205,7 +207,7 @@ impl LiteParent {
         if index.is_loaded {
             ready.wake();
         }
-        TakenMessages { messages, offered: ready.notify.clone() }
+        TakenMessages { messages, has_more: index.is_loaded && !ready.is_empty(), offered: ready.notify.clone() }
     }
 
     /// Delivers the next messages of one lite topic, unless it is blocked.

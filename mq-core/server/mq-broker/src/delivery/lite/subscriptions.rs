@@ -35,6 +35,10 @@ impl ReadyQueue {
         Some(name)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.order.is_empty()
+    }
+
     /// Wakes a pop if there is a name for it.
     pub(super) fn wake(&self) {
         if !self.order.is_empty() {

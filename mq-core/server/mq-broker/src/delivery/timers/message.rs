@@ -1,5 +1,7 @@
 //! The forms of a timer message: waiting, rolled, delivered, and the message that recalls it.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use mq_protocol::ByteString;
 use mq_protocol::ids::{LogOffset, QueueId, UnixMillis};
@@ -133,6 +135,33 @@ pub(super) fn first_offset(stored: &StoredMessage) -> Option<LogOffset> {
     stored.message.property(name::TIMER_FIRST_OFFSET)?.parse().ok().map(LogOffset)
 }
 
+/// Like [`first_offset`], but also `None` if a roll would lose the offset. So all records of a timer have one result.
+pub(super) fn lasting_first_offset(stored: &StoredMessage) -> Option<LogOffset> {
+    let is_rolled = stored.message.property(name::TIMER_ROLL_TIMES).is_some();
+    if is_rolled || has_room_to_roll(&stored.message) { first_offset(stored) } else { None }
+}
+
+/// The store would reject a message whose properties have grown too large.
+fn has_room_to_roll(message: &Message) -> bool {
+    message.properties.len() + ROLL_PROPERTIES_BYTES <= MAX_PROPERTIES_BYTES
+}
+
+/// Returns a timer of another broker as a new one of this broker, without all that refers to the other log.
+pub(crate) fn imported(message: Message, store_host: SocketAddr, window: &RollWindow) -> Message {
+    let mut properties = message.parsed_properties();
+    for key in [name::TIMER_ROLL_TIMES, name::TIMER_FIRST_OFFSET, name::DELAYED_SINCE_MS] {
+        properties.remove(key);
+    }
+    window.stamp(Message {
+        topic: ByteString::from_static(topic::TIMER),
+        queue_id: QUEUE,
+        store_host,
+        prepared_transaction_offset: LogOffset::ZERO,
+        properties: properties.encode(),
+        ..message
+    })
+}
+
 /// When a copy was made, and when its message began to wait. `None`: it never waited.
 #[derive(Clone, Copy)]
 pub(super) struct TimerCopyTimestamps {
@@ -154,9 +183,9 @@ pub(super) fn delivered(message: &Message, times: TimerCopyTimestamps) -> Option
 pub(super) fn rolled(stored: &StoredMessage, times: TimerCopyTimestamps, window: &RollWindow) -> Message {
     let message = &stored.message;
     let mut properties = message.parsed_properties();
-    // The store would reject a message whose properties have grown too large.
-    let has_room = message.properties.len() + ROLL_PROPERTIES_BYTES <= MAX_PROPERTIES_BYTES;
-    if let Some(first) = first_offset(stored).filter(|_| has_room) {
+    if has_room_to_roll(message)
+        && let Some(first) = first_offset(stored)
+    {
         properties.set(name::TIMER_FIRST_OFFSET, first.0.to_string());
     }
     let rolls: u64 = properties.get(name::TIMER_ROLL_TIMES).and_then(|rolls| rolls.parse().ok()).unwrap_or(0);

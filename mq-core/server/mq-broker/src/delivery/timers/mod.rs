@@ -6,6 +6,7 @@ mod congestion;
 mod copies;
 mod counts;
 mod driver;
+mod export;
 mod message;
 mod plan;
 #[cfg(test)]
@@ -15,7 +16,7 @@ mod window;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use mq_protocol::body::TimerMetrics;
@@ -34,7 +35,8 @@ use crate::delivery::scheduled_messages::first_at;
 use crate::stats::Stats;
 
 pub(crate) use driver::TimerDriver;
-pub(crate) use message::{QUEUE, fits, recall, waiting};
+pub(crate) use export::{ExportedTimer, TimerExportProgress};
+pub(crate) use message::{QUEUE, fits, imported, recall, waiting};
 pub(crate) use plan::{DeliveryTime, TimerAdmissionRules, TimerRejection};
 pub(crate) use window::RollWindow;
 
@@ -64,6 +66,8 @@ pub(crate) struct SharedTimerIndex {
     uncounted_from: AtomicU64,
     /// See [`Self::request_roll`]. Zero: there is no request.
     roll_below: AtomicU64,
+    /// See [`TimerExportProgress::cutoff`]. It is `i64::MAX` unless this name is drained.
+    cutoff: AtomicI64,
 }
 
 /// Settings that may change while the broker runs.
@@ -110,6 +114,7 @@ impl SharedTimerIndex {
             window,
             uncounted_from: progress.log_offset.filter(|_| progress.fired == 0).unwrap_or_default().0.into(),
             roll_below: AtomicU64::new(0),
+            cutoff: AtomicI64::new(i64::MAX),
         };
         Ok((Arc::new(shared), progress, start))
     }

@@ -2,6 +2,7 @@
 
 use mq_auth::{ACCESS_KEY_FIELD, SIGNATURE_FIELD};
 use mq_protocol::body::{SubscriptionGroupList, TopicConfigList, from_json};
+use mq_protocol::catalog::CLUSTER_WIDE;
 use mq_protocol::codes::response;
 use mq_protocol::command::Command;
 use mq_protocol::ext::ExtFields;
@@ -16,31 +17,40 @@ use crate::service::{Completion, ManualLogCleanupReport, Operation, Service};
 /// Names the body of a request about transactions in an error.
 pub(super) const TXN_BODY: &str = "transaction request";
 
+/// A change applies to this broker name unless the request says otherwise, because mqadmin addresses single brokers.
+fn scoped(service: &Service, request: &Command) -> Service {
+    if request.ext.get(CLUSTER_WIDE).is_some_and(|value| &**value == "true") {
+        service.cluster_wide()
+    } else {
+        service.clone()
+    }
+}
+
 pub(crate) fn put_topic(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.put_topic(from, request.header()?).and_then(empty)
+    scoped(service, request).put_topic(from, request.header()?).and_then(empty)
 }
 
 pub(crate) fn put_topics(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     let list: TopicConfigList = from_json("list of topics", &request.body)?;
-    service.put_topics(from, list.topic_config_list).and_then(empty)
+    scoped(service, request).put_topics(from, list.topic_config_list).and_then(empty)
 }
 
 pub(crate) fn delete_topic(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     let TopicName { topic } = request.header()?;
-    service.delete_topic(from, topic).and_then(empty)
+    scoped(service, request).delete_topic(from, topic).and_then(empty)
 }
 
 pub(crate) fn put_group(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.put_groups(from, vec![from_json("subscription group", &request.body)?]).and_then(empty)
+    scoped(service, request).put_groups(from, vec![from_json("subscription group", &request.body)?]).and_then(empty)
 }
 
 pub(crate) fn put_groups(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     let list: SubscriptionGroupList = from_json("list of subscription groups", &request.body)?;
-    service.put_groups(from, list.group_config_list).and_then(empty)
+    scoped(service, request).put_groups(from, list.group_config_list).and_then(empty)
 }
 
 pub(crate) fn delete_group(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.delete_group(from, request.header()?).and_then(empty)
+    scoped(service, request).delete_group(from, request.header()?).and_then(empty)
 }
 
 pub(crate) fn set_readable(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
@@ -51,7 +61,7 @@ pub(crate) fn set_readable(service: &Service, from: &Connection, request: &Comma
 }
 
 pub(crate) fn set_request_mode(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.set_request_mode(from, from_json("request mode", &request.body)?).and_then(empty)
+    scoped(service, request).set_request_mode(from, from_json("request mode", &request.body)?).and_then(empty)
 }
 
 pub(crate) fn reset_offsets(service: &Service, from: &Connection, request: &Command) -> HandlerResult {

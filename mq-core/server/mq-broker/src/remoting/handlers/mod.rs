@@ -1,8 +1,10 @@
 //! A handler decodes a request, makes one call of the service, and encodes its result. `request_table.rs` names them.
 
 pub(super) mod admin;
+pub(super) mod cluster;
 pub(super) mod consume;
 pub(super) mod describe;
+pub(super) mod drain;
 pub(super) mod groups;
 pub(super) mod lite;
 pub(super) mod produce;

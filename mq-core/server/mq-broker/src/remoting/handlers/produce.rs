@@ -90,6 +90,7 @@ fn send_request<'a>(request: &'a Command, header: &'a SendMessage) -> SendReques
         properties: SendProperties::parse(header.properties.as_ref().unwrap_or(&NO_PROPERTIES)),
         body: &request.body,
         is_batch: request.code == request::SEND_BATCH_MESSAGE || header.batch == Some(true),
+        is_oneway: request.is_oneway(),
         flag: header.flag,
         sys_flag: header.sys_flag,
         born_timestamp: header.born_timestamp,

@@ -3,6 +3,7 @@
 
 mod cleanup;
 mod consumers;
+mod drain;
 mod due_messages;
 mod inspection;
 mod lite;
@@ -21,3 +22,4 @@ pub use cleanup::ManualLogCleanupReport;
 pub(crate) use replica::read_closed_log;
 pub use settings::BrokerSettingsSnapshot;
 pub use tables::TablePage;
+pub(super) use tables::{begin_added_queues, delete_group, delete_topic};

@@ -10,6 +10,7 @@ use mq_protocol::body::{
     self, ConsumerConnections, DataVersion, ProducerConnections, SubscriptionGroupConfig, SubscriptionGroupTable,
     TopicConfig, TopicConfigTable,
 };
+use mq_protocol::catalog::{Definition, DefinitionKind};
 use mq_protocol::header::{
     CreateTopic, DeleteSubscriptionGroup, GetAllSubscriptionGroup, GetAllTopicConfig, GroupForbidden,
 };
@@ -22,9 +23,10 @@ use crate::peers::clients::RegisteredClient;
 use crate::peers::connection::Connection;
 use crate::service::access::list_filter;
 use crate::service::barrier::once_routed;
+use crate::service::catalog::{self, GroupDefinition};
 use crate::service::completion::ready;
 use crate::service::{Completion, CompletionResult, Operation, PendingResult, Service};
-use crate::tables::topics::CreateTopicRequest;
+use crate::tables::topics::{CreateTopicRequest, check_deletable};
 
 /// A table with only the rows of one page.
 #[derive(Clone, Debug)]
@@ -38,6 +40,7 @@ impl Service {
     /// Creates or changes a topic. The result waits until clients can find it.
     pub fn put_topic(&self, from: &Connection, header: CreateTopic) -> PendingResult<'_, ()> {
         let caller = from.clone();
+        let writes_catalog = self.writes_catalog;
         self.begin(from, Operation::PutTopics, [Target::Topic(&header.topic)]).run_blocking(move |broker| {
             let wanted = CreateTopicRequest {
                 topic: &header.topic,
@@ -49,28 +52,33 @@ impl Service {
                 order: header.order.unwrap_or(false),
                 attributes: header.attributes.as_deref().unwrap_or_default(),
             };
-            put_topics(broker, &caller, &[wanted])
+            put_topics(broker, &caller, &[wanted], writes_catalog)
         })
     }
 
     /// Creates or changes all of these topics, or none.
     pub fn put_topics(&self, from: &Connection, topics: Vec<TopicConfig>) -> PendingResult<'_, ()> {
         let caller = from.clone();
+        let writes_catalog = self.writes_catalog;
         self.begin(from, Operation::PutTopics, topics.iter().map(|config| Target::Topic(&config.topic_name)))
             .run_blocking(move |broker| {
                 let attributes: Vec<String> = topics.iter().map(attribute_text).collect();
                 let wanted: Vec<_> =
                     topics.iter().zip(&attributes).map(|(config, text)| as_request(config, text)).collect();
-                put_topics(broker, &caller, &wanted)
+                put_topics(broker, &caller, &wanted, writes_catalog)
             })
     }
 
     /// Deletes a topic with its messages and offsets, and the retry topics that pops made for it.
     pub fn delete_topic(&self, from: &Connection, topic: ByteString) -> PendingResult<'_, ()> {
+        let writes_catalog = self.writes_catalog;
         self.begin(from, Operation::DeleteTopic, [Target::Topic(&topic)]).run_blocking(move |broker| {
-            let groups = broker.metadata.offsets.groups_of(&topic);
-            let retries = groups.iter().flat_map(|group| broker.pop_retry_topics(group, &topic));
-            delete_topics(broker, &retries.chain([topic.to_string()]).collect::<Vec<_>>())?;
+            if writes_catalog {
+                check_deletable(&topic)?;
+                catalog::write(broker, || Ok(vec![Definition::deletion(DefinitionKind::Topic, &topic)]))?;
+            } else {
+                delete_topic(broker, &topic)?;
+            }
             ready(())
         })
     }
@@ -106,30 +114,25 @@ impl Service {
 
     /// Creates or changes all of these groups, or none.
     pub fn put_groups(&self, from: &Connection, groups: Vec<SubscriptionGroupConfig>) -> PendingResult<'_, ()> {
+        let writes_catalog = self.writes_catalog;
         self.begin(from, Operation::PutGroups, groups.iter().map(|config| Target::Group(&config.group_name)))
             .run_blocking(move |broker| {
-                broker
-                    .metrics
-                    .instruments
-                    .groups_created
-                    .timed(|| broker.metadata.groups.put(groups, broker.clock.now()))?;
+                broker.metrics.instruments.groups_created.timed(|| put_groups(broker, groups, writes_catalog))?;
                 ready(())
             })
     }
 
     /// Deletes a group. Its retries go with its offsets, or a new group of its name would get all of them again.
+    /// A deletion in the catalog always includes the offsets.
     pub fn delete_group(&self, from: &Connection, header: DeleteSubscriptionGroup) -> PendingResult<'_, ()> {
         let DeleteSubscriptionGroup { group_name, clean_offset } = header;
+        let writes_catalog = self.writes_catalog;
         self.begin(from, Operation::DeleteGroup, [Target::Group(&group_name)]).run_blocking(move |broker| {
-            broker.metadata.groups.delete(&group_name, broker.clock.now())?;
-            broker.metrics.stats.forget_group(&group_name);
-            if clean_offset == Some(true) {
-                broker.delivery.lite.all().iter().for_each(|(_, parent)| parent.forget_group(&group_name));
-                for topic in broker.metadata.offsets.topics_of(&group_name) {
-                    broker.discard_pops(&group_name, &topic)?;
-                }
-                delete_topics(broker, &broker.retry_topics(&group_name))?;
-                broker.metadata.offsets.forget_group(&group_name);
+            if writes_catalog {
+                mq_protocol::topic::check_group(&group_name)?;
+                catalog::write(broker, || Ok(vec![Definition::deletion(DefinitionKind::Group, &group_name)]))?;
+            } else {
+                delete_group(broker, &group_name, clean_offset == Some(true))?;
             }
             ready(())
         })
@@ -230,6 +233,37 @@ impl Service {
     }
 }
 
+fn put_groups(broker: &Broker, groups: Vec<SubscriptionGroupConfig>, writes_catalog: bool) -> Result<(), BrokerError> {
+    let now = broker.clock.now();
+    if !writes_catalog {
+        return Ok(broker.metadata.groups.put(groups, now)?);
+    }
+    let define = |group: &SubscriptionGroupConfig| -> Result<Definition, BrokerError> {
+        Ok(GroupDefinition::new(broker, broker.metadata.groups.preview(group, now)?).encode())
+    };
+    catalog::write(broker, || groups.iter().map(define).collect())
+}
+
+pub(crate) fn delete_group(broker: &Broker, group: &str, with_offsets: bool) -> Result<(), BrokerError> {
+    broker.metadata.groups.delete(group, broker.clock.now())?;
+    broker.metrics.stats.forget_group(group);
+    if with_offsets {
+        broker.delivery.lite.all().iter().for_each(|(_, parent)| parent.forget_group(group));
+        for topic in broker.metadata.offsets.topics_of(group) {
+            broker.discard_pops(group, &topic)?;
+        }
+        delete_topics(broker, &broker.retry_topics(group))?;
+        broker.metadata.offsets.forget_group(group);
+    }
+    Ok(())
+}
+
+pub(crate) fn delete_topic(broker: &Broker, topic: &str) -> Result<(), BrokerError> {
+    let groups = broker.metadata.offsets.groups_of(topic);
+    let retries = groups.iter().flat_map(|group| broker.pop_retry_topics(group, topic));
+    delete_topics(broker, &retries.chain([topic.to_owned()]).collect::<Vec<_>>())
+}
+
 fn delete_topics(broker: &Broker, names: &[String]) -> Result<(), BrokerError> {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     for name in &names {
@@ -242,20 +276,45 @@ fn delete_topics(broker: &Broker, names: &[String]) -> Result<(), BrokerError> {
     broker.metadata.topics.delete(&names, broker.clock.now(), forget_all)
 }
 
-fn put_topics(broker: &Arc<Broker>, from: &Connection, wanted: &[CreateTopicRequest<'_>]) -> CompletionResult<()> {
+fn put_topics(
+    broker: &Arc<Broker>,
+    from: &Connection,
+    wanted: &[CreateTopicRequest<'_>],
+    writes_catalog: bool,
+) -> CompletionResult<()> {
     let new = wanted.iter().filter(|topic| broker.metadata.topics.get(topic.topic).is_none());
     broker.authorize(from, Requirement::Topic(&[Action::Create]), new.map(|topic| Target::Topic(topic.topic)))?;
+    for topic in wanted {
+        broker.metadata.cluster.check_queues(topic.topic, topic.read_queues.min(topic.write_queues))?;
+    }
     if let Some(limit) = broker.max_reserve_time() {
         wanted.iter().try_for_each(|topic| topic.check_reserve_time(limit))?;
     }
+    if writes_catalog {
+        let define = |request: &CreateTopicRequest<'_>| -> Result<Definition, BrokerError> {
+            let config = request.apply_to(broker.metadata.topics.get(request.topic).as_deref())?;
+            Ok(Definition::new(DefinitionKind::Topic, request.topic, &config))
+        };
+        broker
+            .metrics
+            .instruments
+            .topics_created
+            .timed(|| catalog::write(broker, || wanted.iter().map(define).collect()))?;
+        return ready(());
+    }
     let before: Vec<_> = wanted.iter().filter_map(|topic| broker.metadata.topics.get(topic.topic)).collect();
     broker.metrics.instruments.topics_created.timed(|| broker.metadata.topics.put(wanted, broker.clock.now()))?;
+    begin_added_queues(broker, &before);
+    Ok(once_routed(broker, Completion::Ready(())))
+}
+
+/// Starts the groups of changed topics in the queues that these did not have `before`.
+pub(crate) fn begin_added_queues(broker: &Broker, before: &[Arc<TopicConfig>]) {
     for config in before {
         for group in broker.metadata.offsets.groups_of(&config.topic_name) {
             broker.metadata.begin_added_queues(&broker.log, &group, &config.topic_name, config.read_queue_nums);
         }
     }
-    Ok(once_routed(broker, Completion::Ready(())))
 }
 
 /// Returns the attributes in the signed form of a request. A key without a sign, from a table that a tool read, is set.

@@ -11,30 +11,32 @@ use crate::broker::{Broker, Target};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 use crate::service::completion::ready;
-use crate::service::{Completion, Operation, PendingResult, Service};
+use crate::service::{Completion, Operation, PendingResult, Service, catalog};
 use crate::tables::audit::AuditEntry;
 
 impl Service {
     pub fn create_user(&self, from: &Connection, user: UserInfo) -> PendingResult<'_, ()> {
         let entry = AuditEntry::new("create user", &user.username).with_change(describe_user(&user));
-        self.change_users(from, entry, move |users| users.create_user(&user))
+        self.change_users(from, entry, user.username.clone(), move |users| users.create_user(&user))
     }
 
     /// Changes the password, the type or the status. Absent fields stay.
     pub fn update_user(&self, from: &Connection, user: UserInfo) -> PendingResult<'_, ()> {
         let entry = AuditEntry::new("update user", &user.username).with_change(describe_user(&user));
-        self.change_users(from, entry, move |users| users.update_user(&user))
+        self.change_users(from, entry, user.username.clone(), move |users| users.update_user(&user))
     }
 
     /// Rotates the password, or sets quotas.
     pub fn change_user(&self, from: &Connection, change: UserChange) -> PendingResult<'_, ()> {
         let entry = AuditEntry::new("change user", &change.username).with_change(describe_change(&change));
         let now = self.broker.clock.now();
-        self.change_users(from, entry, move |users| users.change_user(&change, now))
+        self.change_users(from, entry, change.username.clone(), move |users| users.change_user(&change, now))
     }
 
     pub fn delete_user(&self, from: &Connection, name: String) -> PendingResult<'_, ()> {
-        self.change_users(from, AuditEntry::new("delete user", &name), move |users| users.delete_user(&name))
+        self.change_users(from, AuditEntry::new("delete user", &name), name.clone(), move |users| {
+            users.delete_user(&name)
+        })
     }
 
     /// Adds the users of a table in its JSON form. Existing users stay as they are.
@@ -44,7 +46,7 @@ impl Service {
             let others = UserTable::from_json(&json)?;
             let names: Vec<&str> = others.users().map(|user| &**user.name()).collect();
             let entry = AuditEntry::new("import users", &format!("({})", names.len())).with_change(names.join(","));
-            let imported = broker.change_users(&by, &entry, |users| users.import(&others))?;
+            let imported = catalog::change_users(broker, &by, &entry, None, |users| users.import(&others))?;
             Ok(once_name_servers_know(broker, imported))
         })
     }
@@ -56,13 +58,13 @@ impl Service {
             format!("{} {} {} {}", entry.decision, entry.actions.join(","), entry.resource, entry.source_ips.join(","))
         });
         let entry = AuditEntry::new("put acl", &acl.subject).with_change(entries.collect::<Vec<_>>().join("; "));
-        self.change_users(from, entry, move |users| users.put_acl(&acl))
+        self.change_users(from, entry, user_of(&acl.subject), move |users| users.put_acl(&acl))
     }
 
     pub fn delete_acl(&self, from: &Connection, header: DeleteAcl) -> PendingResult<'_, ()> {
         let DeleteAcl { subject, policy_type, resource } = header;
         let entry = AuditEntry::new("delete acl", &subject).with_change(resource.as_deref().unwrap_or("all entries"));
-        self.change_users(from, entry, move |users| {
+        self.change_users(from, entry, user_of(&subject), move |users| {
             users.delete_acl(&subject, policy_type.as_deref(), resource.as_deref())
         })
     }
@@ -139,11 +141,12 @@ impl Service {
         &self,
         from: &Connection,
         entry: AuditEntry,
-        edit: impl FnOnce(&mut UserTable) -> Result<(), UserError> + Send + 'static,
+        subject: String,
+        edit: impl Fn(&mut UserTable) -> Result<(), UserError> + Send + 'static,
     ) -> PendingResult<'_, ()> {
         let by = from.audit_name();
         self.run_blocking(from, Operation::ManageUsers, move |broker| {
-            broker.change_users(&by, &entry, edit)?;
+            catalog::change_users(broker, &by, &entry, Some(&subject), edit)?;
             Ok(once_name_servers_know(broker, ()))
         })
     }
@@ -154,6 +157,11 @@ impl Service {
         let is_super = self.broker.metadata.users.load().get(name).is_some_and(User::is_super);
         if is_own && !is_super { Operation::ReadOwnUser } else { Operation::ReadUsers }
     }
+}
+
+/// Returns the name in `User:NAME`. The user table rejects any other form.
+fn user_of(subject: &str) -> String {
+    subject.split_once(':').unwrap_or_default().1.to_owned()
 }
 
 /// Holds a result back, because a new user may ask a name server for a route at once.

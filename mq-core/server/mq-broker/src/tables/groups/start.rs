@@ -10,7 +10,7 @@ use std::str::FromStr;
 use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::lite::LiteGroupSettings;
-use mq_protocol::throttle::{GroupThrottle, PAUSED, RATE, SHARE};
+use mq_protocol::throttle::{GroupThrottle, PAUSED, RATE, SHARE, SHARES};
 
 const CONSUME_FROM: &str = "consume.from";
 
@@ -91,7 +91,7 @@ pub(crate) fn altered(
     let mut altered = held.clone();
     for (signed, value) in changes {
         // A tool has read the group and writes it back. It may have read another broker's share.
-        if held.get(signed) == Some(value) || signed == SHARE {
+        if held.get(signed) == Some(value) || signed == SHARE || signed == SHARES {
             continue;
         }
         let (set, key) = match (signed.strip_prefix('+'), signed.strip_prefix('-')) {
@@ -107,6 +107,7 @@ pub(crate) fn altered(
         if key == RATE {
             // The share belongs to the former rate. A new share sorts after its rate, so it is set later.
             altered.remove(SHARE);
+            altered.remove(SHARES);
         }
         if !set {
             altered.remove(key);

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use mq_protocol::body::{TopicConfig, TopicKind, perm};
-use mq_protocol::lite;
+use mq_protocol::{lite, topic};
 
 use super::TopicError;
 use crate::config::MAX_QUEUES_PER_TOPIC;
@@ -84,7 +84,11 @@ pub(crate) struct CreateTopicRequest<'r> {
 
 impl CreateTopicRequest<'_> {
     /// Returns the topic's new settings, based on its old ones.
-    pub(super) fn apply_to(&self, held: Option<&TopicConfig>) -> Result<TopicConfig, TopicError> {
+    pub(crate) fn apply_to(&self, held: Option<&TopicConfig>) -> Result<TopicConfig, TopicError> {
+        topic::check_topic(self.topic)?;
+        if topic::is_system(self.topic) {
+            return Err(TopicError::System(self.topic.to_owned()));
+        }
         let queues = |field, value: i64| {
             let within = u32::try_from(value).ok().filter(|queues| (1..=MAX_QUEUES_PER_TOPIC).contains(queues));
             within.ok_or_else(|| TopicError::Queues { topic: self.topic.to_owned(), field, value })

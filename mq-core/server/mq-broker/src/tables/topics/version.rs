@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use mq_protocol::body::{DataVersion, TopicConfig, TopicConfigTable};
+use mq_protocol::body::{DataVersion, TopicConfig, TopicConfigTable, perm};
+use mq_protocol::cluster::NameState;
+use mq_protocol::topic::is_retry_or_dead_letter;
 use serde_json::json;
 
 use super::TopicTableContents;
@@ -12,6 +14,7 @@ pub(crate) struct TopicTableVersion {
     pub(super) contents: Arc<TopicTableContents>,
     /// The permissions that the broker lacks.
     pub(super) denied: u32,
+    pub(super) name_state: NameState,
 }
 
 impl TopicTableVersion {
@@ -26,12 +29,24 @@ impl TopicTableVersion {
         topics.changed_since(&former.contents.by_name).iter().filter_map(|name| self.get(name)).collect()
     }
 
+    fn denied_for(&self, topic: &str) -> u32 {
+        match self.name_state {
+            NameState::Removed => perm::READ_WRITE,
+            NameState::Draining | NameState::Moved if !is_retry_or_dead_letter(topic) => self.denied | perm::WRITE,
+            _ => self.denied,
+        }
+    }
+
     /// Returns the topics for a name server that has the version `known`. Their permissions are limited to the
     /// broker's.
     pub(crate) fn registration(&self, known: Option<&Self>) -> TopicConfigTable {
-        let changed = self.changed_since(known.filter(|known| known.denied == self.denied));
+        let changed = self
+            .changed_since(known.filter(|known| known.denied == self.denied && known.name_state == self.name_state));
         let limited = |topic: &TopicConfig| {
-            (topic.topic_name.clone(), TopicConfig { perm: topic.perm & !self.denied, ..topic.clone() })
+            (
+                topic.topic_name.clone(),
+                TopicConfig { perm: topic.perm & !self.denied_for(&topic.topic_name), ..topic.clone() },
+            )
         };
         let data_version = self.contents.version;
         TopicConfigTable {

@@ -41,11 +41,11 @@ async fn handshake(group: &Group, version: u32) -> Value {
 #[tokio::test]
 async fn master_rejects_slave_when_protocol_versions_differ() {
     let group = Group::start("").await;
-    for version in [2, 4] {
+    for version in [3, 5] {
         let response = handshake(&group, version).await;
-        let expected = format!("version 3 of the group's protocol, and the slave version {version}");
+        let expected = format!("version 4 of the group's protocol, and the slave version {version}");
         assert!(response["rejected"].as_str().is_some_and(|reason| reason.contains(&expected)), "{response}");
     }
-    let response = handshake(&group, 3).await;
+    let response = handshake(&group, 4).await;
     assert!(response["otherEpoch"].is_u64(), "the same version passes the check: {response}");
 }

@@ -3,6 +3,7 @@
 //! clients do it.
 
 pub(crate) mod access;
+mod catalog;
 mod directories;
 mod expiry;
 mod faults;

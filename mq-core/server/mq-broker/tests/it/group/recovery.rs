@@ -52,8 +52,7 @@ impl Group {
         }
     }
 
-    /// Deletes the group at the controller, restores the first machine from the bucket, and bootstraps a group from it.
-    pub(crate) async fn restore(&mut self) -> RestoreReport {
+    pub(super) async fn delete_at_controller(&self) {
         eventually("the controller has deleted the group", async || {
             let (_, response) = self.name_servers.query_leader(Command::request(request::GET_GROUPS)).await?;
             let mut groups = group::decode::<ReplicaGroupReports>(&response.body).ok()?;
@@ -62,6 +61,11 @@ impl Group {
             None
         })
         .await;
+    }
+
+    /// Deletes the group at the controller, restores the first machine from the bucket, and bootstraps a group from it.
+    pub(crate) async fn restore(&mut self) -> RestoreReport {
+        self.delete_at_controller().await;
         let ReplicaMachine { config, disk, .. } = &self.machines[0];
         let report = Box::pin(restore_on(Arc::new(disk.clone()), config, RestoreOptions::default())).await.unwrap();
         self.bootstrap().await;

@@ -5,6 +5,7 @@ use mq_protocol::header::OffsetResponse;
 use mq_test_support::{equal, eventually};
 
 use super::*;
+use crate::cluster::{placement_in, placement_request};
 use crate::harness::{SendBuilder, commit_offset, query_offset};
 use crate::retention::HOUR;
 use crate::settings::update;
@@ -29,6 +30,19 @@ async fn locks(client: &mut Client, client_id: &str) -> bool {
     };
     let response = call_ok(client, Command::request(request::LOCK_BATCH_MQ).with_body(to_json(&batch))).await;
     !body::from_json::<LockedQueues>("locks", &response.body).unwrap().locked.is_empty()
+}
+
+#[tokio::test]
+async fn placement_survives_an_immediate_failover() {
+    let mut group = Group::start("").await;
+    let master = group.in_sync(3).await;
+    let mut client = group.connect(master).await;
+    for request in [create("T", 3, 6, ""), placement_request(true)] {
+        call_ok(&mut client, request).await;
+    }
+    group.kill(master).await;
+    let mut client = group.connect(others(master)[0]).await;
+    assert_eq!(placement_in(&call_ok(&mut client, placement_request(false)).await), Some(format!("{NAME}:3")));
 }
 
 #[tokio::test]

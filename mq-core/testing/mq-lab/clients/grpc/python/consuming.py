@@ -109,10 +109,10 @@ def lite_subscribe(on):
     create_lite_group(on, "Shared")
     producer = on.producer()
     received = lite_consumer(on, "room", "hall")
-    numbers = ["0", "1", "2"]
+    numbers = ["0", "1", "2", "3", "4", "5"]
     for number, lite_topic in itertools.product(numbers, ["cellar", "room", "hall"]):
         producer.send(on.message(number, lite_topic=lite_topic))
-    assert_equal(bodies_by("lite_topic", wait_for(received, 6)), {"room": numbers, "hall": numbers})
+    assert_equal(bodies_by("lite_topic", wait_for(received, 12)), {"room": numbers, "hall": numbers})
 
 
 def lite_exclusive(on):

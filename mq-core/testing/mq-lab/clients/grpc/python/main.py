@@ -15,7 +15,8 @@ import sending
 import transactions
 from fixture import Fixture, print_line, read_responses
 
-SCENARIOS = {**sending.SCENARIOS, **consuming.SCENARIOS, **transactions.SCENARIOS}
+USUAL_SCENARIOS = {**sending.SCENARIOS, **consuming.SCENARIOS, **transactions.SCENARIOS}
+SCENARIOS = {**USUAL_SCENARIOS, "names-message-groups": sending.message_groups}
 
 
 def attempt(address, name):
@@ -35,7 +36,7 @@ def main():
     if len(sys.argv) < 2:
         sys.exit(f"usage: main.py HOST:PORT [SCENARIO...]; scenarios: {' '.join(SCENARIOS)}")
     threading.Thread(target=read_responses, daemon=True).start()
-    chosen = sys.argv[2:] or list(SCENARIOS)
+    chosen = sys.argv[2:] or list(USUAL_SCENARIOS)
     with ThreadPoolExecutor(len(chosen)) as pool:
         outcomes = list(pool.map(lambda name: attempt(sys.argv[1], name), chosen))
     # An ordinary exit would wait for the threads of the clients.

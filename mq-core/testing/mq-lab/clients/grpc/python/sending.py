@@ -68,6 +68,13 @@ def large(on):
     assert_equal(bodies(take(on.simple_consumer(), 1)), [body])
 
 
+def message_groups(on):
+    """Only sends. The test compares the queues with those of Java's messages."""
+    producer = on.producer()
+    for number in range(16):
+        producer.send(on.message(f"order{number}", message_group=f"order{number}"))
+
+
 SCENARIOS = {
     "send-normal": normal,
     "send-wrong-type": wrong_type,

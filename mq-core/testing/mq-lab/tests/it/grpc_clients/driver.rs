@@ -9,51 +9,42 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, ensure};
-use mq_client::{ClientOptions, SecurityOptions};
-use mq_testkit::apache::LITE_TOPICS;
-use mq_testkit::process::MqProcess;
-use mq_testkit::security::{TestSecurity, UserTarget};
+use anyhow::{Context, Result, bail};
+use mq_client::ClientOptions;
+use mq_testkit::security::{TestSecurity, security_options};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
+use super::deployment::{Deployment, ServerAddresses, Topology};
 use super::forwarder::Forwarder;
 use super::remoting;
 
-/// The user of a secured run. It has Pub and Sub on all topics and groups, and no other right.
-const USER: &str = "service";
+/// These scenarios expect an order among messages without a key, which only one broker can give. Only broker-b gets their topics.
+const ONE_BROKER_SCENARIOS: [&str; 3] = ["consume-compressed", "consume-filter", "send-priority"];
 
-type SharedBroker = Arc<Mutex<MqProcess>>;
+type SharedDeployment = Arc<Mutex<Deployment>>;
 
 pub(super) struct Driver {
     /// Serves every scenario that has no broker of its own.
-    common_broker: SharedBroker,
-    own_brokers: Mutex<BTreeMap<String, SharedBroker>>,
+    common_broker: SharedDeployment,
+    own_brokers: Mutex<BTreeMap<String, SharedDeployment>>,
     forwarders: Mutex<BTreeMap<String, Forwarder>>,
-    /// `None`: the brokers are open.
-    security: Option<TestSecurity>,
+    topology: Topology,
+    security: TestSecurity,
     runtime: Runtime,
     directory: TempDir,
 }
 
 impl Driver {
-    pub(super) fn start() -> Result<Self> {
-        Self::start_in(TempDir::new()?, None)
-    }
-
-    /// The brokers enforce authentication, and the program connects with TLS as [`USER`].
-    pub(super) fn start_secured() -> Result<Self> {
+    pub(super) fn start(topology: Topology) -> Result<Self> {
         let directory = TempDir::new()?;
         let security = TestSecurity::new(directory.path())?;
-        Self::start_in(directory, Some(security))
-    }
-
-    fn start_in(directory: TempDir, security: Option<TestSecurity>) -> Result<Self> {
         Ok(Self {
-            common_broker: start_broker(directory.path(), &[], security.as_ref())?,
+            common_broker: Arc::new(Mutex::new(Deployment::start(topology, directory.path(), &[], &security)?)),
             own_brokers: Mutex::default(),
             forwarders: Mutex::default(),
+            topology,
             security,
             runtime: Runtime::new()?,
             directory,
@@ -67,29 +58,40 @@ impl Driver {
 
     /// Runs these scenarios, or the program's usual ones, and returns the lines that are not requests.
     pub(super) fn run(&self, mut program: Command, scenarios: &[&str]) -> Result<Vec<String>> {
-        program.arg(self.common_broker.lock().grpc.to_string()).args(scenarios);
-        if let Some(security) = &self.security {
-            program.envs(security.user_environment(USER));
-            program.env("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", &security.ca).env("SSL_CERT_FILE", &security.ca);
-        }
+        program.arg(self.common_broker.lock().addresses.grpc.to_string()).args(scenarios);
+        program.envs(self.topology.environment(&self.security));
         run_program(program, self.home(), &|scenario, request| self.serve(scenario, request))
     }
 
-    fn serve(&self, scenario: &str, request: &[&str]) -> Result<String> {
+    pub(super) fn serve(&self, scenario: &str, request: &[&str]) -> Result<String> {
         let own_broker = self.own_brokers.lock().get(scenario).cloned();
-        let (name_server, remoting_port, grpc) = addresses(own_broker.as_ref().unwrap_or(&self.common_broker));
+        let addresses = own_broker.as_ref().unwrap_or(&self.common_broker).lock().addresses;
+        let ServerAddresses { name_server, remoting: remoting_port, grpc, plain_grpc } = addresses;
+        let has_two_names = matches!(self.topology, Topology::TwoNames | Topology::TwoNamesBehindNginx);
         match *request {
             ["broker", ref settings @ ..] => {
-                let broker = start_broker(&self.home().join(scenario), settings, self.security.as_ref())?;
-                let address = broker.lock().grpc;
-                self.own_brokers.lock().insert(scenario.to_owned(), broker);
+                let deployment =
+                    Deployment::start(self.topology, &self.home().join(scenario), settings, &self.security)?;
+                let address = deployment.addresses.grpc;
+                self.own_brokers.lock().insert(scenario.to_owned(), Arc::new(Mutex::new(deployment)));
                 Ok(address.to_string())
             }
-            ["restart", how @ ("kill" | "stop")] => {
-                let broker = own_broker.context("other scenarios use this broker; ask for `broker` first")?;
-                restart(&broker, how == "kill").map(|()| String::new())
+            ["restart" | "kill" | "start" | "mq", ..] => {
+                let deployment = own_broker.context("other scenarios use this broker; ask for `broker` first")?;
+                operate(&mut deployment.lock(), request)?;
+                Ok(String::new())
             }
+            ["topic", topic, queues, ref attributes @ ..]
+                if has_two_names && ONE_BROKER_SCENARIOS.contains(&scenario) =>
+            {
+                remoting::create_local_topic(remoting_port, topic, queues.parse()?, attributes)?;
+                // A read waits for the route.
+                self.serve(scenario, &["read", topic, "0"])
+            }
+            // Only the name server of `mq up` serves gRPC.
+            ["address", "name-server"] if has_two_names => Ok(grpc.to_string()),
             ["address", "name-server"] => Ok(name_server.to_string()),
+            ["address", "plain-text"] => Ok(plain_grpc.to_string()),
             ["address", "broker"] => Ok(remoting_port.to_string()),
             ["address", "forwarder"] => {
                 let forwarder = self.runtime.block_on(Forwarder::start(grpc))?;
@@ -105,10 +107,9 @@ impl Driver {
     }
 
     fn operator(&self, name_server: SocketAddr) -> Result<ClientOptions> {
-        let variables = self.security.iter().flat_map(|security| security.user_environment(TestSecurity::ADMIN));
-        let variables: BTreeMap<&str, String> = variables.collect();
-        let security = SecurityOptions::from_variables(|name| variables.get(name).cloned())?;
-        Ok(ClientOptions::new(name_server.to_string()).security(security))
+        let is_secured = self.topology == Topology::SecuredBroker;
+        let variables = if is_secured { self.security.user_environment(TestSecurity::ADMIN) } else { Vec::new() };
+        Ok(ClientOptions::new(name_server.to_string()).security(security_options(&variables)?))
     }
 
     fn with_forwarder(&self, scenario: &str, act: fn(&Forwarder)) -> Result<String> {
@@ -130,7 +131,7 @@ impl Driver {
     /// Fails unless every broker still runs, and ends gracefully.
     pub(super) fn stop(&self) -> Result<()> {
         let own_brokers = self.own_brokers.lock();
-        own_brokers.values().chain([&self.common_broker]).try_for_each(|broker| stop(&mut broker.lock()))
+        own_brokers.values().chain([&self.common_broker]).try_for_each(|broker| broker.lock().stop())
     }
 }
 
@@ -173,39 +174,18 @@ fn respond(request: &str, serve: &impl Fn(&str, &[&str]) -> Result<String>, resp
     let _ = writeln!(responses.lock(), "{}", response.replace('\n', " "));
 }
 
-fn start_broker(directory: &Path, settings: &[&str], security: Option<&TestSecurity>) -> Result<SharedBroker> {
-    std::fs::create_dir_all(directory)?;
-    let configuration = format!("{}{LITE_TOPICS}{}", crate::SHORT_TIMES, settings.join("\n"));
-    let mut broker = match security {
-        Some(security) => {
-            let broker = security.mq(directory, &configuration)?;
-            security.add_user(UserTarget::Store(&broker.store()), USER, &["Topic:*", "Group:*"])?;
-            broker
+/// Serves a request that would disturb other scenarios on the same brokers.
+fn operate(deployment: &mut Deployment, request: &[&str]) -> Result<()> {
+    match *request {
+        ["restart", "kill"] => deployment.kill().and_then(|()| deployment.restart()),
+        ["restart", "stop"] => deployment.stop().and_then(|()| deployment.restart()),
+        ["kill", name] => {
+            let cluster = deployment.cluster()?;
+            cluster.kill_name(name)?;
+            cluster.wait_for_views()
         }
-        None => MqProcess::new(directory, &configuration)?,
-    };
-    broker.start()?;
-    Ok(Arc::new(Mutex::new(broker)))
-}
-
-/// The ports of the name server, of remoting and of gRPC.
-fn addresses(broker: &SharedBroker) -> (SocketAddr, SocketAddr, SocketAddr) {
-    let broker = broker.lock();
-    (broker.name_server, broker.broker, broker.grpc)
-}
-
-fn restart(broker: &SharedBroker, kills: bool) -> Result<()> {
-    let mut broker = broker.lock();
-    if kills {
-        broker.kill()?;
-    } else {
-        stop(&mut broker)?;
+        ["start"] => deployment.restart(),
+        ["mq", ref arguments @ ..] => deployment.cluster()?.mq(arguments).map(drop),
+        _ => bail!("clients/grpc/README.md has no such request"),
     }
-    broker.start()
-}
-
-fn stop(broker: &mut MqProcess) -> Result<()> {
-    let status = broker.stop()?;
-    ensure!(status.success(), "the broker ended with {status}:\n{}", broker.log());
-    Ok(())
 }

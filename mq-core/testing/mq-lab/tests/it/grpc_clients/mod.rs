@@ -1,9 +1,11 @@
 //! Runs the programs in `clients/grpc`, which use the official gRPC client of each language, against the real `mq`.
 //! `make test-grpc-clients` builds them.
 
+mod deployment;
 mod driver;
 mod failover;
 mod forwarder;
+mod names;
 mod operations_guide;
 mod quickstarts;
 mod rate;
@@ -16,6 +18,7 @@ use std::process::Command;
 use mq_lab::java;
 use mq_testkit::process::workspace;
 
+use self::deployment::Topology;
 use self::driver::Driver;
 use crate::clients::table::by_language;
 
@@ -66,7 +69,7 @@ fn scenarios_with<'l>(word: &str, lines: &'l [String]) -> Vec<&'l str> {
 
 /// Runs the `chosen` scenarios, or the program's usual ones. None may fail, and each `expected` one needs an outcome.
 /// Returns the lines of the outcomes.
-fn run(
+fn outcomes(
     driver: &Driver,
     client: &str,
     chosen: &[&str],
@@ -82,57 +85,81 @@ fn run(
         driver.logs(&failed),
         lines.join("\n")
     );
-    driver.stop().unwrap();
     let is_outcome = |line: &&String| line.starts_with("PASS ") || line.starts_with("ABSENT ");
     lines.iter().filter(is_outcome).map(|line| format!("{client}: {line}\n")).collect()
 }
 
+/// Returns the [`outcomes`], and then stops the brokers, which must end gracefully.
+fn run(
+    driver: &Driver,
+    client: &str,
+    chosen: &[&str],
+    expected: &[&str],
+    program: impl FnOnce(&Path) -> Command,
+) -> String {
+    let lines = outcomes(driver, client, chosen, expected, program);
+    driver.stop().unwrap();
+    lines
+}
+
 /// Runs the program's usual scenarios and prints its row of the table. The client may lack only `max_absent` of them.
-fn every_scenario_passes(client: &str, max_absent: usize, program: impl FnOnce(&Path) -> Command) {
-    let outcomes = run(&Driver::start().unwrap(), client, &[], &common_scenarios(), program);
+fn every_scenario_passes(topology: Topology, client: &str, max_absent: usize, program: impl FnOnce(&Path) -> Command) {
+    let outcomes = run(&Driver::start(topology).unwrap(), client, &[], &common_scenarios(), program);
     println!("{outcomes}{}", by_language(&COLUMNS, [(client, outcomes.as_str())]));
     assert!(outcomes.matches(": ABSENT ").count() <= max_absent, "{client} lacks more than {max_absent} scenarios");
 }
 
 #[test]
 fn the_newest_java_client_works() {
-    every_scenario_passes("Java 5.2.2, gRPC", 0, |home| jar(NEWEST_JAVA, home));
+    every_scenario_passes(Topology::OneBroker, "Java 5.2.2, gRPC", 0, |home| jar(NEWEST_JAVA, home));
 }
 
 #[test]
 fn the_oldest_java_client_works() {
-    every_scenario_passes("Java 5.0.5, gRPC", 8, |home| jar("grpc-java-oldest/grpc-java.jar", home));
+    every_scenario_passes(Topology::OneBroker, "Java 5.0.5, gRPC", 8, |home| {
+        jar("grpc-java-oldest/grpc-java.jar", home)
+    });
 }
 
 #[test]
 fn the_spring_starter_works() {
     let client = "Spring starter 2.3.1, gRPC";
-    let outcomes = run(&Driver::start().unwrap(), client, &[], &[], |home| jar("grpc-spring/grpc-spring.jar", home));
+    let outcomes = run(&Driver::start(Topology::OneBroker).unwrap(), client, &[], &[], |home| {
+        jar("grpc-spring/grpc-spring.jar", home)
+    });
     println!("{outcomes}{}", by_language(&COLUMNS, [(client, outcomes.as_str())]));
 }
 
 #[test]
 fn the_go_client_works() {
-    every_scenario_passes("Go 5.1.4, gRPC", 0, |_| Command::new(built("grpc-go/scenarios")));
+    every_scenario_passes(Topology::OneBroker, "Go 5.1.4, gRPC", 0, |_| Command::new(built("grpc-go/scenarios")));
 }
 
 #[test]
 fn the_python_client_works() {
-    every_scenario_passes("Python 5.1.2, gRPC", 0, |_| python("python/main.py"));
+    every_scenario_passes(Topology::OneBroker, "Python 5.1.2, gRPC", 0, |_| python("python/main.py"));
 }
 
 #[test]
 fn the_node_client_works() {
-    every_scenario_passes("Node 1.0.8, gRPC", 0, |_| node("node/main.js"));
+    every_scenario_passes(Topology::OneBroker, "Node 1.0.8, gRPC", 0, |_| node("node/main.js"));
 }
 
 #[test]
 fn the_rust_client_works() {
-    every_scenario_passes("Rust 5.0.0, gRPC", 6, |_| Command::new(built("grpc-rust/debug/scenarios")));
+    every_scenario_passes(Topology::OneBroker, "Rust 5.0.0, gRPC", 6, |_| {
+        Command::new(built("grpc-rust/debug/scenarios"))
+    });
 }
 
 #[test]
 fn a_java_consumer_may_be_slow_or_killed_or_fail_17_times() {
     let slow = ["consume-slow-handler", "consume-killed", "consume-retry-17-times"];
-    println!("{}", run(&Driver::start().unwrap(), "Java 5.2.2, gRPC", &slow, &slow, |home| jar(NEWEST_JAVA, home)));
+    println!(
+        "{}",
+        run(&Driver::start(Topology::OneBroker).unwrap(), "Java 5.2.2, gRPC", &slow, &slow, |home| jar(
+            NEWEST_JAVA,
+            home
+        ))
+    );
 }

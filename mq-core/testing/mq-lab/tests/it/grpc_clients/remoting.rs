@@ -9,10 +9,10 @@ use anyhow::{Context, Result, bail, ensure};
 use mq_admin::{Admin, TopicSettings};
 use mq_client::{ClientOptions, Filter, ReceivedMessage};
 use mq_lab::group::succeeded;
-use mq_protocol::body::{SubscriptionGroupConfig, TxnListQuery};
+use mq_protocol::body::{SubscriptionGroupConfig, TxnListQuery, perm};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::header::SendMessage;
+use mq_protocol::header::{CreateTopic, SendMessage};
 use mq_protocol::ids::QueueOffset;
 use mq_protocol::properties::{Properties, name};
 use mq_protocol::{compression, sys_flag};
@@ -34,9 +34,11 @@ pub(super) async fn administer(options: ClientOptions, request: &[&str]) -> Resu
             admin.put_group(&group_config(group, settings)?).await?;
             Ok(String::new())
         }
-        ["read", topic, count] => {
+        [verb @ ("read" | "queues"), topic, count] => {
             let count: usize = count.parse()?;
-            Ok(try_eventually("the topic has its messages", async || read(&admin, topic, count).await).await?)
+            let describe: fn(&ReceivedMessage) -> String = if verb == "read" { body } else { body_with_queue };
+            Ok(try_eventually("the topic has its messages", async || read(&admin, topic, count, describe).await)
+                .await?)
         }
         ["consumers", group] => {
             Ok(try_eventually("the group has a consumer", async || consumers(&admin, group).await).await?)
@@ -50,11 +52,33 @@ pub(super) async fn administer(options: ClientOptions, request: &[&str]) -> Resu
 }
 
 async fn create_topic(admin: &Admin, topic: &str, queues: u32, attributes: &[&str]) -> Result<String> {
-    let signed: Vec<_> = attributes.iter().map(|attribute| format!("+{attribute}")).collect();
-    let settings = TopicSettings { attributes: Some(signed.join(",")), ..TopicSettings::with_queues(queues) };
+    let settings =
+        TopicSettings { attributes: Some(attribute_changes(attributes)), ..TopicSettings::with_queues(queues) };
     admin.create_topic(topic, settings).await?;
     try_eventually("the topic has a route", async || admin.route(topic).await).await?;
     Ok(String::new())
+}
+
+/// Creates a topic on this broker only, as `mqadmin updateTopic -b` does.
+pub(super) fn create_local_topic(broker: SocketAddr, topic: &str, queues: i32, attributes: &[&str]) -> Result<()> {
+    let header = CreateTopic {
+        topic: topic.into(),
+        default_topic: None,
+        read_queue_nums: queues,
+        write_queue_nums: queues,
+        perm: perm::READ_WRITE as i32,
+        topic_filter_type: Some("SINGLE_TAG".into()),
+        topic_sys_flag: None,
+        order: None,
+        attributes: Some(attribute_changes(attributes).into()),
+        force: None,
+    };
+    let command = Command::request_with(request::UPDATE_AND_CREATE_TOPIC, &header);
+    succeeded(BlockingFrameClient::connect(broker)?.call(command, TIMEOUT)?).map(drop)
+}
+
+fn attribute_changes(attributes: &[&str]) -> String {
+    attributes.iter().map(|attribute| format!("+{attribute}")).collect::<Vec<_>>().join(",")
 }
 
 fn group_config(group: &str, settings: &[&str]) -> Result<SubscriptionGroupConfig> {
@@ -74,11 +98,24 @@ fn group_config(group: &str, settings: &[&str]) -> Result<SubscriptionGroupConfi
     Ok(config)
 }
 
-async fn read(admin: &Admin, topic: &str, min_count: usize) -> Result<String> {
+fn body(message: &ReceivedMessage) -> String {
+    String::from_utf8_lossy(&message.body).into_owned()
+}
+
+fn body_with_queue(message: &ReceivedMessage) -> String {
+    format!("{}@{}:{}", body(message), message.queue.broker_name, message.queue.queue_id)
+}
+
+async fn read(
+    admin: &Admin,
+    topic: &str,
+    min_count: usize,
+    describe: fn(&ReceivedMessage) -> String,
+) -> Result<String> {
     let mut bodies = Vec::new();
     for queue in admin.readable_queues(topic).await? {
         let keep = |message: ReceivedMessage| {
-            bodies.push(String::from_utf8_lossy(&message.body).into_owned());
+            bodies.push(describe(&message));
             ControlFlow::Continue(())
         };
         admin.scan(&queue, QueueOffset(0), &Filter::all(), BATCH, keep).await?;

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use super::deployment::Topology;
 use super::driver::Driver;
 use super::{NEWEST_JAVA, built, jar, node, python, run};
 
@@ -21,7 +22,7 @@ const FURTHER: [&str; 4] = ["send-normal", "send-recall", "transaction-restart",
 
 fn passes(client: &str, further: &[&str], program: impl FnOnce(&Path) -> Command) {
     let scenarios = [&BASIC[..], further].concat();
-    println!("{}", run(&Driver::start_secured().unwrap(), client, &scenarios, &scenarios, program));
+    println!("{}", run(&Driver::start(Topology::SecuredBroker).unwrap(), client, &scenarios, &scenarios, program));
 }
 
 #[test]

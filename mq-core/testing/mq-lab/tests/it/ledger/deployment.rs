@@ -5,29 +5,26 @@ use std::path::PathBuf;
 use std::process::Command as ProcessCommand;
 
 use anyhow::{Context, Result, ensure};
-use mq_admin::Admin;
-use mq_client::ClientOptions;
-use mq_lab::group::{GroupNodeId, GroupOptions, ReplicaGroup, SMALL_FILES, succeeded};
+use mq_lab::group::{connect, succeeded};
 use mq_lab::java;
 use mq_protocol::body::{self, ConsumerIds, TxnListQuery, TxnPage};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{GetConsumerList, UnregisterClient};
-use mq_test_support::{BlockingFrameClient, TIMEOUT, workspace};
+use mq_test_support::{TIMEOUT, try_eventually_blocking, workspace};
 use mq_testkit::child::LoggedChild;
-use mq_testkit::cluster::create_topics;
 use mq_testkit::database::DatabaseKind;
-use mq_testkit::process::{MqProcess, START_TIMEOUT, is_ready_in};
+use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::process::{START_TIMEOUT, is_ready_in};
+use mq_testkit::scaling::{self, BROKER_A};
 
-use super::TOPIC;
 use super::database::LedgerDatabase;
 use super::service::{self, CONSUMER_GROUP, OUTAGE, POISONED_ENTRY, ServiceRole};
+use super::{TOPIC, timers};
 use crate::group::clients::QUICK_CHECKS;
 
-/// A [`ReplicaGroup`] creates its topics with this many queues.
 pub(super) const FIRST_QUEUES: u32 = 4;
 const MORE_QUEUES: u32 = 7;
-pub(super) const SECOND_BROKER: &str = "broker-b";
 const WRITERS: usize = 3;
 const SDK_CONSUMERS: usize = 2;
 /// Kills can repeat the one expected dead letter, but not this often.
@@ -40,9 +37,14 @@ pub(super) enum Fault {
     KillWriter,
     KillSdkConsumer,
     KillJavaConsumer,
-    KillMaster,
+    KillMaster(&'static str),
     AddQueues,
-    AddBroker,
+    AddBroker(&'static str),
+    /// Drains and removes a name, while its master and its successor's are killed.
+    RemoveBroker {
+        name: &'static str,
+        successor: &'static str,
+    },
     /// The consumers' database is down for longer than all retries, and the poisoned entry joins the backlog.
     DatabaseOutage,
 }
@@ -58,42 +60,47 @@ pub(super) struct Deployment {
     writers: Vec<ServiceProcess>,
     sdk_consumers: Vec<ServiceProcess>,
     java_consumer: ServiceProcess,
-    second_broker: Option<MqProcess>,
-    group: ReplicaGroup,
+    pub(super) cluster: NamesCluster,
+    /// The broker names that are not removed.
+    pub(super) names: Vec<&'static str>,
     pub(super) database: LedgerDatabase,
     /// It has its own server, so that the writers continue during its outage.
     pub(super) consumer_database: LedgerDatabase,
 }
 
 impl Deployment {
-    pub(super) fn start(kind: DatabaseKind) -> Result<Self> {
+    /// `options` describes one replica group. Faults add the others.
+    pub(super) fn start(kind: DatabaseKind, mut options: NamesOptions) -> Result<Self> {
         let jar = workspace().join(JAR);
         ensure!(jar.is_file(), "{} is not there: `make {JAR}` builds it", jar.display());
-        let configuration = &format!("{SMALL_FILES}{QUICK_CHECKS}");
-        let options = GroupOptions { name_servers: 1, configuration, topics: &[TOPIC], ..GroupOptions::default() };
-        let group = ReplicaGroup::start(tempfile::tempdir()?, &options)?;
-        let directory = group.directory.path();
+        options.settings.extend(QUICK_CHECKS.lines().map(String::from));
+        let cluster = NamesCluster::start(options)?;
+        scaling::put_topic(&cluster, TOPIC, FIRST_QUEUES)?;
+        let directory = cluster.directory();
 
         let mut java = java::client(directory);
-        java.arg("-cp").arg(jar).arg("checkback.OrderlyReader").arg(group.name_servers()).arg(TOPIC);
+        if let Some(security) = cluster.security() {
+            java.envs(security.user_environment(NamesCluster::USER)).envs([java::tls_variable(&security.ca)]);
+        }
+        java.arg("-cp").arg(jar).arg("checkback.OrderlyReader").arg(cluster.name_servers()).arg(TOPIC);
         let java_consumer = ServiceProcess::start(java, directory.join("java.log"))?;
         let database = LedgerDatabase::for_writers(kind)?;
         let consumer_database = LedgerDatabase::for_consumers(kind)?;
         let start = |role: ServiceRole, number: usize| {
             let url = if matches!(role, ServiceRole::Consumer) { consumer_database.url() } else { database.url() };
-            let command = service::command(role, &group.name_servers(), &url)?;
+            let command = service::command(role, &cluster, &url)?;
             ServiceProcess::start(command, directory.join(format!("{role:?}-{number}.log")))
         };
         let sdk_consumers =
             (0..SDK_CONSUMERS).map(|number| start(ServiceRole::Consumer, number)).collect::<Result<Vec<_>>>()?;
         let writers = (0..WRITERS).map(|number| start(ServiceRole::Writer, number)).collect::<Result<Vec<_>>>()?;
-        Ok(Self { writers, sdk_consumers, java_consumer, second_broker: None, group, database, consumer_database })
+        Ok(Self { writers, sdk_consumers, java_consumer, cluster, names: vec![BROKER_A], database, consumer_database })
     }
 
     /// Waits until the writers have committed this many further transactions.
     pub(super) fn wait_for_commits(&self, transactions: usize) -> Result<()> {
         let seq = self.database.last_seq("entries")?;
-        self.group.retry("the writers commit", || {
+        retry("the writers commit", || {
             let committed = self.database.transactions_after(seq)?;
             ensure!(committed >= transactions, "only {committed} of {transactions} transactions are committed");
             Ok(())
@@ -109,25 +116,23 @@ impl Deployment {
             }
             Fault::KillSdkConsumer => self.kill_sdk_consumer(),
             Fault::KillJavaConsumer => {
-                self.wait_for_growth("Java consumes", || Ok(self.java_consumer.log.metadata()?.len()))?;
+                wait_for_growth("Java consumes", || Ok(self.java_consumer.log.metadata()?.len()))?;
                 self.java_consumer.child.kill()?;
                 self.java_consumer.restart()
             }
-            Fault::KillMaster => {
-                let master = GroupNodeId::Replica(self.group.in_sync()?);
-                self.group.kill(master)?;
-                // After an earlier restart, the same replica might lead again.
-                self.group.master()?;
-                self.group.restart(master)
-            }
+            Fault::KillMaster(name) => scaling::fail_over(&mut self.cluster, name),
             Fault::DatabaseOutage => self.interrupt_consumer_database(),
-            Fault::AddQueues => self.extend_topic(),
-            Fault::AddBroker => {
-                let configuration = format!("brokerName={SECOND_BROKER}\n{SMALL_FILES}{QUICK_CHECKS}");
-                let name_server = self.group.address(GroupNodeId::NameServer(0));
-                let broker = MqProcess::new(self.group.directory.path(), &configuration)?.registered_at(name_server);
-                self.second_broker.insert(broker).start()?;
-                self.extend_topic()
+            Fault::AddQueues => scaling::put_topic(&self.cluster, TOPIC, MORE_QUEUES),
+            Fault::AddBroker(name) => {
+                self.names.push(name);
+                scaling::add(&mut self.cluster, name)
+            }
+            Fault::RemoveBroker { name, successor } => {
+                timers::send(&self.cluster)?;
+                timers::wait_for_all(&self.cluster, &self.names)?;
+                self.names.retain(|other| *other != name);
+                scaling::remove_under_kills(&mut self.cluster, name, successor)?;
+                timers::wait_for_all(&self.cluster, &self.names)
             }
         }
     }
@@ -137,11 +142,11 @@ impl Deployment {
         for consumer in &self.sdk_consumers {
             self.wait_for_membership(consumer)?;
         }
-        self.wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
+        wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
         self.consumer_database.server.stop()?;
-        self.group.retry("the poisoned entry is committed", || {
+        retry("the poisoned entry is committed", || {
             while !self.database.has_entry(POISONED_ENTRY)? {
-                mq_bench::block_on(service::write_poisoned_booking(&self.group.name_servers(), &self.database.url()))?;
+                mq_bench::block_on(service::write_poisoned_booking(&self.cluster, &self.database.url()))?;
             }
             Ok(())
         })?;
@@ -153,51 +158,40 @@ impl Deployment {
 
     /// Waits until the SDK's consumers have a dead letter, and returns the entry ids of all. A redelivery can repeat one.
     pub(super) fn wait_for_dead_letters(&self) -> Result<HashSet<i64>> {
-        self.group.retry("the SDK's consumers have a dead letter", || {
-            let letters = mq_bench::block_on(async {
-                let admin = Admin::new(ClientOptions::new(self.group.name_servers()))?;
-                Ok(Box::pin(admin.newest_dead_letters(CONSUMER_GROUP, MAX_DEAD_LETTERS)).await?)
+        retry("the SDK's consumers have a dead letter", || {
+            let letters = self.cluster.with_admin(async |admin| {
+                Box::pin(admin.newest_dead_letters(CONSUMER_GROUP, MAX_DEAD_LETTERS)).await
             })?;
             ensure!(!letters.is_empty(), "the dead-letter topic is empty");
             letters.iter().map(|letter| letter.json::<i64>().context("the body is no entry id")).collect()
         })
     }
 
-    fn extend_topic(&self) -> Result<()> {
-        mq_bench::block_on(create_topics(&self.group.name_servers(), &[TOPIC], MORE_QUEUES))
-    }
-
     /// Kills a consumer and unregisters it, because its queue locks would otherwise last for 60 s.
     fn kill_sdk_consumer(&mut self) -> Result<()> {
         self.sdk_consumers.rotate_left(1);
         let client_id = self.wait_for_membership(&self.sdk_consumers[0])?;
-        self.wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
+        wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
         self.sdk_consumers[0].child.kill()?;
         let consumer_group = Some(CONSUMER_GROUP.into());
         let header = UnregisterClient { client_id: client_id.into(), producer_group: None, consumer_group };
         let unregister = Command::request_with(request::UNREGISTER_CLIENT, &header);
-        self.group.retry("the consumer is unregistered", || self.call_masters(&unregister))?;
+        retry("the consumer is unregistered", || self.call_masters(&unregister))?;
         self.sdk_consumers[0].restart()
     }
 
     /// Returns the consumer's client id.
     fn wait_for_membership(&self, consumer: &ServiceProcess) -> Result<String> {
         let process_id = consumer.child.id().context("the consumer does not run")?;
-        self.group.retry("the consumer is a member of its group", || self.client_id(process_id))
+        retry("the consumer is a member of its group", || self.client_id(process_id))
     }
 
     fn client_id(&self, process_id: u32) -> Result<String> {
         let header = GetConsumerList { consumer_group: CONSUMER_GROUP.into() };
         let list = Command::request_with(request::GET_CONSUMER_LIST_BY_GROUP, &header);
-        let members: ConsumerIds = body::from_json("members", &succeeded(self.group.call_master(list)?)?.body)?;
+        let members: ConsumerIds = body::from_json("members", &self.call_master(self.names[0], list)?.body)?;
         let instance = format!("@{process_id}#");
         members.consumer_id_list.into_iter().find(|id| id.contains(&instance)).context("no member has the process id")
-    }
-
-    /// Waits for progress, because the kill of an idle consumer would prove nothing.
-    fn wait_for_growth<T: Ord>(&self, what: &str, measure: impl Fn() -> Result<T>) -> Result<()> {
-        let before = measure()?;
-        self.group.until(what, || (measure().ok()? > before).then_some(()))
     }
 
     /// Kills all writers, and waits until checkbacks have decided their half messages. Nothing is published after that.
@@ -206,10 +200,10 @@ impl Deployment {
             writer.child.kill()?;
         }
         let checker = &mut self.writers[0];
-        checker.command = service::command(ServiceRole::Checker, &self.group.name_servers(), &self.database.url())?;
+        checker.command = service::command(ServiceRole::Checker, &self.cluster, &self.database.url())?;
         checker.restart()?;
         let list = Command::request(request::TXN_LIST).with_body(body::to_json(&TxnListQuery::default()));
-        self.group.retry("no half message is open", || {
+        retry("no half message is open", || {
             for response in self.call_masters(&list)? {
                 let page: TxnPage = body::from_json("page", &response.body)?;
                 ensure!(page.rows.is_empty(), "these half messages are open: {:?}", page.rows);
@@ -219,11 +213,11 @@ impl Deployment {
     }
 
     fn call_masters(&self, command: &Command) -> Result<Vec<Command>> {
-        let mut responses = vec![self.group.call_master(command.clone())?];
-        if let Some(second) = &self.second_broker {
-            responses.push(BlockingFrameClient::connect(second.broker)?.call(command.clone(), TIMEOUT)?);
-        }
-        responses.into_iter().map(succeeded).collect()
+        self.names.iter().map(|name| self.call_master(name, command.clone())).collect()
+    }
+
+    fn call_master(&self, name: &str, command: Command) -> Result<Command> {
+        succeeded(connect(&self.cluster.operator()?, self.cluster.master(name)?)?.call(command, TIMEOUT)?)
     }
 
     /// Returns what the Java consumer has handled, in that order. It has no inbox, so this skips redeliveries as one would.
@@ -252,10 +246,17 @@ impl Drop for Deployment {
         for process in self.writers.iter().chain(&self.sdk_consumers).chain([&self.java_consumer]) {
             eprintln!("==== {}\n{}", process.log.display(), process.child.log());
         }
-        if let Some(broker) = &self.second_broker {
-            eprintln!("==== {SECOND_BROKER}\n{}", broker.log());
-        }
     }
+}
+
+fn retry<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    Ok(try_eventually_blocking(what, attempt)?)
+}
+
+/// Waits for progress, because the kill of an idle consumer would prove nothing.
+fn wait_for_growth<T: Ord>(what: &str, measure: impl Fn() -> Result<T>) -> Result<()> {
+    let before = measure()?;
+    Ok(try_eventually_blocking(what, || measure().is_ok_and(|now| now > before))?)
 }
 
 struct ServiceProcess {

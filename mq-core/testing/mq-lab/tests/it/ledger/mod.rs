@@ -4,7 +4,9 @@
 mod comparison;
 mod database;
 mod deployment;
+mod scaling;
 mod service;
+mod timers;
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -12,12 +14,14 @@ use std::time::Duration;
 use anyhow::Result;
 use mq_test_support::{matching, try_eventually_blocking};
 use mq_testkit::database::DatabaseKind;
+use mq_testkit::names::NamesOptions;
+use mq_testkit::scaling::{BROKER_A, BROKER_B, REPLICAS};
 
 use comparison::{DifferenceCounts, compare};
 use deployment::Fault::{
     AddBroker, AddQueues, DatabaseOutage, KillJavaConsumer, KillMaster, KillSdkConsumer, KillWriter,
 };
-use deployment::{Deployment, FIRST_QUEUES, Fault, SECOND_BROKER};
+use deployment::{Deployment, FIRST_QUEUES, Fault};
 use service::{POISONED_ENTRY, PublishMethod};
 
 const TOPIC: &str = "ENTRY_BOOKED";
@@ -27,9 +31,17 @@ const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 #[test]
 fn effects_match_rows_after_each_kind_of_fault() {
     // A restart makes the SDK read the new route, which otherwise takes up to 30 s.
-    let faults =
-        [DatabaseOutage, AddQueues, KillWriter, AddBroker, KillWriter, KillSdkConsumer, KillJavaConsumer, KillMaster];
-    run(DatabaseKind::Postgres, 1_200, &faults).unwrap();
+    let faults = [
+        DatabaseOutage,
+        AddQueues,
+        KillWriter,
+        AddBroker(BROKER_B),
+        KillWriter,
+        KillSdkConsumer,
+        KillJavaConsumer,
+        KillMaster(BROKER_A),
+    ];
+    run(DatabaseKind::Postgres, open_group(), 1_200, &faults).unwrap();
 }
 
 mod long {
@@ -40,26 +52,32 @@ mod long {
     /// Returns 50 kills of services, 5 failovers, an outage of the database and both route changes.
     fn faults() -> Vec<Fault> {
         let kills = [KillWriter, KillSdkConsumer, KillWriter].repeat(3);
-        let round = [kills, vec![KillJavaConsumer, KillMaster]].concat();
-        [round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2), vec![AddBroker], round.repeat(2)].concat()
+        let round = [kills, vec![KillJavaConsumer, KillMaster(BROKER_A)]].concat();
+        [round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2), vec![AddBroker(BROKER_B)], round.repeat(2)]
+            .concat()
     }
 
     #[test]
     #[ignore = "it takes minutes; `make test-ledger` runs it"]
     fn effects_match_rows_on_postgres() {
-        run(DatabaseKind::Postgres, TRANSACTIONS, &faults()).unwrap();
+        run(DatabaseKind::Postgres, open_group(), TRANSACTIONS, &faults()).unwrap();
     }
 
     #[test]
     #[ignore = "it takes minutes; `make test-ledger` runs it"]
     fn effects_match_rows_on_mysql() {
-        run(DatabaseKind::MySql, TRANSACTIONS, &faults()).unwrap();
+        run(DatabaseKind::MySql, open_group(), TRANSACTIONS, &faults()).unwrap();
     }
 }
 
+/// Returns the options for one replica group without users, TLS or the tier.
+fn open_group() -> NamesOptions {
+    NamesOptions { names: 1, replicas: REPLICAS, ..NamesOptions::default() }
+}
+
 /// Commits at least `transactions`, with an equal share before, between and after the faults.
-fn run(kind: DatabaseKind, transactions: usize, faults: &[Fault]) -> Result<()> {
-    let mut deployment = Deployment::start(kind)?;
+fn run(kind: DatabaseKind, brokers: NamesOptions, transactions: usize, faults: &[Fault]) -> Result<Deployment> {
+    let mut deployment = Deployment::start(kind, brokers)?;
     let share = transactions.div_ceil(faults.len() + 1);
     // A panic makes the deployment print its logs.
     deployment.wait_for_commits(share).unwrap();
@@ -81,7 +99,8 @@ fn run(kind: DatabaseKind, transactions: usize, faults: &[Fault]) -> Result<()> 
     assert_eq!(deployment.consumer_database.retried_effects()?, 0, "good messages have used up retries on {report}");
     assert!([sdk, java] == [DifferenceCounts::default(); 2], "the effects do not match the rows on {report}");
     println!("{report}");
-    assert_coverage(&deployment)
+    assert_coverage(&deployment)?;
+    Ok(deployment)
 }
 
 /// Returns the differences of the SDK's consumers and of Java's, once nothing is missing or the consumers make no progress.
@@ -117,6 +136,8 @@ fn assert_coverage(deployment: &Deployment) -> Result<()> {
     assert!(deployment.consumer_database.batched_effects()? > 0, "no batch had more than one message");
     let deliveries = deployment.java_deliveries()?;
     assert!(deliveries.iter().any(|delivery| delivery.queue_id >= FIRST_QUEUES), "the added queues got no message");
-    assert!(deliveries.iter().any(|delivery| delivery.broker_name == SECOND_BROKER), "the added broker got no message");
+    for &name in &deployment.names {
+        assert!(deliveries.iter().any(|delivery| delivery.broker_name == name), "{name} got no message");
+    }
     Ok(())
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
+use mq_testkit::names::NamesCluster;
 use rand::{random, random_bool, random_range};
 use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, TransactionTrait};
 use tracing_subscriber::filter::LevelFilter;
-use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
+use txn_sdk::{Consumer, Inbox, Message, Msg, SecurityOptions, Transaction, TxnProducer};
 
 use super::TOPIC;
 
@@ -48,10 +49,13 @@ pub(super) enum ServiceRole {
     Consumer,
 }
 
-pub(super) fn command(role: ServiceRole, name_servers: &str, database_url: &str) -> Result<Command> {
+pub(super) fn command(role: ServiceRole, cluster: &NamesCluster, database_url: &str) -> Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--exact", "ledger::service::child", "--nocapture"]);
-    command.env(OPTIONS_VARIABLE, serde_json::to_string(&(role, name_servers, database_url))?);
+    command.env(OPTIONS_VARIABLE, serde_json::to_string(&(role, cluster.name_servers(), database_url))?);
+    if let Some(security) = cluster.security() {
+        command.envs(security.user_environment(NamesCluster::USER));
+    }
     Ok(command)
 }
 
@@ -88,23 +92,27 @@ async fn insert_effects(tx: &mut Transaction<DatabaseConnection>, entries: Vec<M
     Ok(())
 }
 
-async fn connect_writer(name_servers: &str, database_url: &str) -> Result<(Producer, DatabaseConnection)> {
+async fn connect_writer(
+    name_servers: &str,
+    database_url: &str,
+    user: SecurityOptions,
+) -> Result<(Producer, DatabaseConnection)> {
     let database = Box::pin(Database::connect(database_url)).await?;
     let builder = TxnProducer::builder(name_servers).group("accounts").database(database.clone());
-    let txn = Box::pin(builder.topics([TOPIC]).deadline(DEADLINE).build()).await?;
+    let txn = Box::pin(builder.security(user).topics([TOPIC]).deadline(DEADLINE).build()).await?;
     Ok((txn, database))
 }
 
 async fn produce(name_servers: &str, database_url: &str, concurrency: usize) -> Result<()> {
-    let (txn, database) = connect_writer(name_servers, database_url).await?;
+    let (txn, database) = connect_writer(name_servers, database_url, SecurityOptions::from_env()?).await?;
     println!("{READY}");
     join_all((0..concurrency).map(|_| write_bookings(&txn, &database))).await;
     pending().await
 }
 
 /// Writes the poisoned entry between two others of a hot account. Like every booking, this one may be rolled back.
-pub(super) async fn write_poisoned_booking(name_servers: &str, database_url: &str) -> Result<()> {
-    let (txn, database) = connect_writer(name_servers, database_url).await?;
+pub(super) async fn write_poisoned_booking(cluster: &NamesCluster, database_url: &str) -> Result<()> {
+    let (txn, database) = connect_writer(&cluster.name_servers(), database_url, cluster.user()?).await?;
     let entries = Vec::from([random(), POISONED_ENTRY, random()].map(|id| NewEntry { id, account: 0 }));
     let booking = Booking { id: random(), method: PublishMethod::Begin, entries };
     let written = Box::pin(booking.write(&txn, &database)).await;

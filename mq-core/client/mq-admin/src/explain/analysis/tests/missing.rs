@@ -512,6 +512,22 @@ fn archived_half_message_is_called_rolled_back_only_if_its_topic_is_complete() {
 fn key_is_not_called_unknown_when_the_archive_was_not_searched() {
     let facts = MessageKeyFacts { archive_error: Some("the bucket is down".into()), ..MessageKeyFacts::default() };
     let missing = analyze(&facts).missing;
-    assert_eq!(missing.iter().map(|step| step.stage).collect::<Vec<_>>(), [Stage::Archive]);
+    assert_eq!(missing.iter().map(|step| step.stage).collect::<Vec<_>>(), [Stage::Search]);
     assert!(missing[0].why.contains("incomplete") && missing[0].why.contains("the bucket is down"), "{missing:?}");
+}
+
+#[test]
+fn timer_is_not_called_late_when_a_broker_name_was_not_searched() {
+    let mut facts = MessageKeyFacts { brokers_without_master: vec!["b".into()], ..consumed_transaction() };
+    delayed(&mut facts, Some(NOW - 60_000));
+    assert_eq!(analyze(&facts).missing.iter().map(|step| step.stage).collect::<Vec<_>>(), [Stage::Search]);
+}
+
+#[test]
+fn commands_name_the_broker_of_a_half_message_if_there_are_several() {
+    let mut facts = MessageKeyFacts { has_several_brokers: true, ..consumed_transaction() };
+    open(&mut facts);
+    assert!(analyze(&facts).missing[0].fix.contains("txn resolve 7 --broker a commit|rollback"));
+    parked(&mut facts);
+    assert!(analyze(&facts).missing[0].fix.contains("txn resume p2 --broker a"));
 }

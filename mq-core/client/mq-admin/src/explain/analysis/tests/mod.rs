@@ -126,6 +126,8 @@ fn delayed(facts: &mut MessageKeyFacts, due: Option<i64>) -> &mut DelayedMessage
         id,
         fingerprint: Default::default(),
         topic,
+        broker: "a".into(),
+        moves: Vec::new(),
         stored_at: UnixMillis(11_500),
         due,
         number: 1,

@@ -173,7 +173,7 @@ impl TimerDriver {
     ) -> Result<TimerFireOutcome, TimerDriverError> {
         let Some(stored) = scheduled_at(&self.store, entry.log_offset)? else { return Ok(TimerFireOutcome::Nothing) };
         let waiting = &stored.message;
-        let Some(TimerProperties { real_topic, .. }) =
+        let Some(TimerProperties { real_topic, due, .. }) =
             message::timer_properties(waiting).filter(|_| waiting.topic == topic::TIMER)
         else {
             error!(at = %entry.log_offset, "the record of a timer entry is another message; the entry is dropped");
@@ -186,7 +186,7 @@ impl TimerDriver {
                 copy: message::rolled(&stored, times, &self.timers.window),
             });
         }
-        if self.was_rolled(&stored, times) {
+        if self.was_rolled(&stored, times) || self.timers.is_exported(&stored, due) {
             return Ok(TimerFireOutcome::Discarded { real_topic });
         }
         // A producer may send a message again after it recalled it. If the order is unknown, the recall applies.

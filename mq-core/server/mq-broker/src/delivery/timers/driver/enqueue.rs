@@ -149,7 +149,7 @@ impl TimerDriver {
         }
         let fired_until = self.progress.read_time.min(now_slot);
         if slot < fired_until {
-            return Ok(if at < self.progress.seen || timer.deletes {
+            return Ok(if at < self.progress.seen || timer.deletes || self.timers.is_exported(&stored, timer.due) {
                 TimerEnqueueDecision::Skip
             } else {
                 TimerEnqueueDecision::Late(stored)

@@ -1,5 +1,6 @@
 //! The driver on a store without threads: every step is a call of the test.
 
+mod export;
 mod failover;
 mod faults;
 

@@ -6,6 +6,7 @@ mod cluster;
 mod cold;
 mod inbox;
 mod languages;
+mod names;
 mod rate;
 mod scenarios;
 mod servers;
@@ -49,6 +50,8 @@ enum BenchSubcommand {
     RateConsumer { name_server: String },
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
+    /// Measures several broker names: their CPU time, forwarding, an add, a drain and a dead name, with their goals.
+    Names(names::NamesBenchOptions),
 }
 
 pub(crate) fn run(options: BenchOptions) -> Result<()> {
@@ -64,5 +67,6 @@ pub(crate) fn run(options: BenchOptions) -> Result<()> {
         BenchSubcommand::Rate(options) => rate::measure(&options),
         BenchSubcommand::RateConsumer { name_server } => rate::consume(&name_server),
         BenchSubcommand::Cluster(options) => cluster::compare(&options),
+        BenchSubcommand::Names(options) => names::measure(&options),
     }
 }

@@ -66,17 +66,21 @@ impl Operation {
             Self::Transaction => "bench-txn",
             Self::Latency => "bench-latency",
         })?;
-        let scenario = match self {
+        let scenario = self.scenario(target, run_length);
+        match protocol {
+            Protocol::Remoting => run(&scenario),
+            Protocol::Grpc => run_grpc(&scenario, server.grpc_address()?),
+        }
+    }
+
+    pub(crate) fn scenario(self, target: TargetOptions, run_length: RunLength) -> Scenario {
+        match self {
             Self::Send => send(target, LOAD, 1, run_length),
             Self::BatchSend => send(target, LOAD, 64, run_length),
             Self::Transaction => Scenario::Txn(TxnOptions { target, load: LOAD, rollback: 0.0, run_length }),
             Self::Pull => Scenario::Pull(PullOptions { backlog: backlog(target, &run_length), batch: READ_BATCH }),
             Self::Pop => Scenario::Pop(PopOptions { backlog: backlog(target, &run_length), batch: READ_BATCH }),
             Self::Latency => Scenario::Latency(LatencyOptions { target, rate: 1_000, size: LOAD.size, run_length }),
-        };
-        match protocol {
-            Protocol::Remoting => run(&scenario),
-            Protocol::Grpc => run_grpc(&scenario, server.grpc_address()?),
         }
     }
 }
@@ -114,7 +118,7 @@ pub(crate) fn run(scenario: &Scenario) -> Result<BenchmarkReport> {
     mq_bench::block_on(scenario.run()).inspect(print_rejections)
 }
 
-fn run_grpc(scenario: &Scenario, address: SocketAddr) -> Result<BenchmarkReport> {
+pub(crate) fn run_grpc(scenario: &Scenario, address: SocketAddr) -> Result<BenchmarkReport> {
     mq_bench::block_on(scenario.run_grpc(Some(&address.to_string()))).inspect(print_rejections)
 }
 

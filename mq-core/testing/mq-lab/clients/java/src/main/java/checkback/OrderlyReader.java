@@ -3,6 +3,7 @@ package checkback;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 
 /**
@@ -21,7 +22,7 @@ final class OrderlyReader {
         System.out.println("\nready");
         System.setProperty("rocketmq.client.rebalance.waitInterval", Integer.toString(INTERVAL_MILLIS));
         System.setProperty("rocketmq.client.rebalance.lockInterval", Integer.toString(INTERVAL_MILLIS));
-        var consumer = new DefaultMQPushConsumer("orderly-reader");
+        var consumer = new DefaultMQPushConsumer("orderly-reader", Fixture.USER, new AllocateMessageQueueAveragely());
         // With the same client id, a restarted process owns the queue locks of the killed one.
         consumer.setInstanceName("orderly-reader");
         consumer.setNamesrvAddr(args[0]);

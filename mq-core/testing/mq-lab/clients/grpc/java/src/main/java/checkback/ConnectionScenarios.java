@@ -43,6 +43,7 @@ final class ConnectionScenarios {
     }
 
     private static void withoutTls(Fixture fixture) throws Exception {
+        fixture.dial("address", "plain-text");
         fixture.configuration.enableSsl(false);
         SendScenarios.normal(fixture);
     }

@@ -21,9 +21,10 @@ public final class Main {
         ConnectionScenarios.register(usual);
         SendScenarios.register(usual);
         registerNewer(usual);
-        Map<String, Scenario> slow = new LinkedHashMap<>();
-        SlowScenarios.register(slow);
-        Driver.run(args, usual, slow);
+        Map<String, Scenario> onRequest = new LinkedHashMap<>();
+        SlowScenarios.register(onRequest);
+        NamesScenarios.register(onRequest);
+        Driver.run(args, usual, onRequest);
     }
 
     private static void registerNewer(Map<String, Scenario> all) throws ReflectiveOperationException {

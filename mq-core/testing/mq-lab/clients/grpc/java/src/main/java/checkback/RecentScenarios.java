@@ -25,12 +25,16 @@ final class RecentScenarios {
         fixture.createTopic(1, "DELAY");
         SimpleConsumer consumer = fixture.simpleConsumer();
         Producer producer = fixture.producer();
-        long due = System.currentTimeMillis() + 10_000;
-        var sent = producer.send(fixture.message("recalled").setDeliveryTimestamp(due).build());
-        var recalled = producer.recallMessage(fixture.name, sent.getRecallHandle());
-        equal(recalled.getMessageId().toString(), sent.getMessageId().toString());
+        long due = 0;
+        for (String body : Fixture.numbered("recalled", 16)) {
+            due = System.currentTimeMillis() + 10_000;
+            var sent = producer.send(fixture.message(body).setDeliveryTimestamp(due).build());
+            var recalled = producer.recallMessage(fixture.name, sent.getRecallHandle());
+            equal(recalled.getMessageId().toString(), sent.getMessageId().toString());
+        }
         producer.send(fixture.message("kept").setDeliveryTimestamp(due + 2000).build());
         equal(bodies(receive(consumer, 1)), List.of("kept"));
+        equal(fixture.read(1), "kept");
     }
 
     private static void priority(Fixture fixture) throws Exception {

@@ -1,0 +1,32 @@
+//! The placement of a topic's keys when a broker name is added.
+
+use mq_admin::{Admin, TopicSettings};
+use mq_client::ClientOptions;
+use mq_protocol::body::perm;
+use mq_test_support::{equal, eventually};
+use mq_testkit::cluster::{Cluster, ClusterOptions};
+
+#[tokio::test]
+async fn keys_reach_an_added_name_only_when_they_are_spread() {
+    let first = Cluster::start(ClusterOptions::default()).await.unwrap();
+    let admin = Admin::new(ClientOptions::new(first.name_servers())).unwrap();
+    Box::pin(admin.create_topic("T", TopicSettings::with_queues(2))).await.unwrap();
+    admin.pin_topic("T").await.unwrap();
+    let second = Cluster::start_with(ClusterOptions::default(), None, |config| {
+        config.broker_name = "second".into();
+        config.name_servers.push(first.name_servers());
+    });
+    let _second = second.await.unwrap();
+    eventually("both brokers are registered", async || equal(admin.masters().await.unwrap().len(), 2)).await;
+    Box::pin(admin.create_topic("T", TopicSettings::with_queues(2))).await.unwrap();
+    admin.pin_topic("T").await.unwrap();
+    let segments = async || {
+        let placements = admin.placements("T").await.unwrap();
+        placements.values().map(|placement| placement.segments.len()).collect::<Vec<_>>()
+    };
+    assert_eq!(segments().await, [1, 1]);
+
+    Box::pin(admin.place_keys("T", None)).await.unwrap();
+    assert_eq!(segments().await, [2, 2]);
+    assert!(admin.topic_configs("T").await.unwrap().iter().all(|(_, config)| perm::writable(config.perm)));
+}

@@ -1,0 +1,245 @@
+//! Counts what the removal of this broker name would lose. Everything here may wait for the disk.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+
+use mq_protocol::body::TopicConfig;
+use mq_protocol::cluster::NameState;
+use mq_protocol::drain::{DrainOptions, DrainReport, Remainder, RemainderKind};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
+use mq_protocol::topic;
+
+use super::successor::usable_queues;
+use crate::background::expansion::user_topics;
+use crate::background::unread::{dead_letters, still_subscribed};
+use crate::broker::Broker;
+use crate::delivery::lite::{LiteParent, LiteProgress};
+use crate::error::BrokerError;
+
+/// No group has this name, so its lag consists of all stored messages.
+const NO_GROUP: &str = "";
+const ALL_TOPICS: &str = "";
+/// Limit of the unread messages of one queue that are compared with a filter.
+const MAX_FILTERED_MESSAGES: u64 = 100_000;
+
+pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
+    let drain = &broker.leader_state.drain;
+    let record = broker.metadata.cluster.own();
+    let mut counter = RemainderCounter::new(broker, broker.log.store.end());
+    broker.delivery.pops.catch_up(&broker.metadata.offsets)?;
+    let topics = groups_by_topic(broker, &counter.options);
+    for (topic, groups) in &topics {
+        counter.add_lag(topic, groups)?;
+        groups.iter().for_each(|group| counter.add_in_flight(topic, group));
+    }
+    counter.add_retries_and_delays()?;
+    counter.add_dead_letters();
+    let timers = match broker.delivery.timers() {
+        Ok(timers) => timers.remaining(&broker.log.store, broker.timer_export())?,
+        Err(_) => broker.delivery.first_suspended_timer().is_some().into(),
+    };
+    counter.add(RemainderKind::Timers, ALL_TOPICS, NO_GROUP, timers);
+    let halves = broker.transactions.stats();
+    counter.add(RemainderKind::OpenHalves, ALL_TOPICS, NO_GROUP, halves.pending_half_messages as u64);
+    counter.add(RemainderKind::ParkedHalves, ALL_TOPICS, NO_GROUP, halves.waiting_copies as u64);
+    if record.state != NameState::Removed && !drain.are_orders_moved.load(Relaxed) {
+        let all = user_topics(&broker.settings.config, &broker.metadata.topics);
+        let queues = all.iter().map(|topic| u64::from(usable_queues(broker, topic))).sum();
+        counter.add(RemainderKind::OrderKeys, ALL_TOPICS, NO_GROUP, queues);
+    }
+    if matches!(record.state, NameState::Draining | NameState::Moved) {
+        let seconds = broker.stale_route_time().as_millis().div_ceil(1000) as u64;
+        counter.add(RemainderKind::StaleRoutes, ALL_TOPICS, NO_GROUP, seconds);
+    }
+    Ok(DrainReport { record, remaining: counter.rows, last_error: drain.last_error.lock().clone() })
+}
+
+/// Returns true if no user topic has lag below this offset of the log.
+pub(super) fn is_consumed_below(broker: &Broker, end: LogOffset) -> Result<bool, BrokerError> {
+    let mut counter = RemainderCounter { applies_filters: true, ..RemainderCounter::new(broker, end) };
+    for (topic, groups) in groups_by_topic(broker, &counter.options) {
+        counter.add_lag(&topic, &groups)?;
+        if !counter.rows.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the user topics that are not ignored, each with the groups that consume it.
+pub(super) fn groups_by_topic(broker: &Broker, options: &DrainOptions) -> BTreeMap<String, Vec<String>> {
+    let Broker { settings, metadata, peers, .. } = broker;
+    let names = user_topics(&settings.config, &metadata.topics).into_iter();
+    let mut topics: BTreeMap<String, Vec<String>> =
+        names.filter(|name| !options.ignored_topics.contains(name)).map(|name| (name, Vec::new())).collect();
+    for group in user_groups(broker) {
+        let mut consumed: BTreeSet<String> = peers
+            .clients
+            .consumer(&group, |group| group.subscriptions().map(|subscription| subscription.topic.clone()).collect())
+            .unwrap_or_default();
+        consumed.extend(still_subscribed(&peers.clients, &group, metadata.offsets.topics_of(&group)));
+        consumed.extend(metadata.lite_group(&group).map(|settings| settings.parent));
+        for topic in consumed {
+            if let Some(groups) = topics.get_mut(&topic) {
+                groups.push(group.clone());
+            }
+        }
+    }
+    topics
+}
+
+fn user_groups(broker: &Broker) -> Vec<String> {
+    let names = broker.metadata.groups.names();
+    names.iter().filter(|group| !topic::is_system_group(group)).map(ToString::to_string).collect()
+}
+
+struct RemainderCounter<'b> {
+    broker: &'b Broker,
+    options: DrainOptions,
+    /// Only messages below this offset count as lag.
+    end: LogOffset,
+    /// True if a queue has no lag when its group wants none of the unread messages. They wake no long poll, so the
+    /// group's offset passes them too late for a fence.
+    applies_filters: bool,
+    rows: Vec<Remainder>,
+}
+
+impl<'b> RemainderCounter<'b> {
+    fn new(broker: &'b Broker, end: LogOffset) -> Self {
+        Self { broker, options: broker.drain_options(), end, applies_filters: false, rows: Vec::new() }
+    }
+
+    fn add(&mut self, kind: RemainderKind, topic: &str, group: &str, count: u64) {
+        let is_listed = |names: &[String], name: &str| !name.is_empty() && names.iter().any(|listed| listed == name);
+        if count > 0
+            && !is_listed(&self.options.ignored_groups, group)
+            && !is_listed(&self.options.ignored_topics, topic)
+        {
+            let group = (!group.is_empty()).then(|| group.to_owned());
+            self.rows.push(Remainder { kind, topic: topic.to_owned(), group, count });
+        }
+    }
+
+    fn unread(&self, topic: &str, group: &str) -> Result<u64, BrokerError> {
+        let store = &self.broker.log.store;
+        let mut count = 0;
+        for queue in self.broker.read_queues(topic) {
+            let consumed = self.broker.consumed_offset(group, topic, queue);
+            // The messages before the local ones are in the tier.
+            let first_local = store.queue_bounds(topic, queue).min.max(consumed);
+            let local = store.count_below(topic, queue, first_local, self.end)?;
+            count += first_local.0 - consumed.0;
+            if !self.applies_filters || self.may_want(topic, group, queue, first_local.0..first_local.0 + local)? {
+                count += local;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Returns false if the filter of the group's connected consumers matches none of these messages.
+    fn may_want(&self, topic: &str, group: &str, queue: QueueId, offsets: Range<u64>) -> Result<bool, BrokerError> {
+        let store = &self.broker.log.store;
+        let Some(selector) = self.broker.peers.clients.subscription(group, topic) else { return Ok(true) };
+        if !selector.is_usable() || offsets.end - offsets.start > MAX_FILTERED_MESSAGES {
+            return Ok(true);
+        }
+        for offset in offsets.map(QueueOffset) {
+            let Some(entry) = store.entry(topic, queue, offset)? else { return Ok(true) };
+            if selector.may_match(entry.tags_code) {
+                let Some(stored) = store.read(entry.log_offset)? else { return Ok(true) };
+                if selector.matches_properties(&stored.message.properties) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn add_lag(&mut self, topic: &str, groups: &[String]) -> Result<(), BrokerError> {
+        let broker = self.broker;
+        let mut lite_groups = Vec::new();
+        for group in groups {
+            match broker.lite_binding(group, topic) {
+                Some(settings) => lite_groups.push((group.as_str(), settings.is_wildcard)),
+                None => self.add(RemainderKind::Lag, topic, group, self.unread(topic, group)?),
+            }
+        }
+        // An ordinary group reads all messages of its topic.
+        let has_ordinary_group = lite_groups.len() < groups.len();
+        if has_ordinary_group && lite_groups.is_empty() {
+            return Ok(());
+        }
+        if let Some(parent) = broker.delivery.lite.get(topic)
+            && let Some(config) = broker.metadata.topics.get(topic)
+            && broker.advance_lite_index(&parent, &config)?
+        {
+            let unsubscribed = self.add_lite_lag(&parent, &config, &lite_groups)?;
+            if !has_ordinary_group {
+                self.add(RemainderKind::Lag, topic, NO_GROUP, unsubscribed);
+            }
+        } else {
+            self.add(RemainderKind::Lag, topic, NO_GROUP, self.unread(topic, NO_GROUP)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the number of messages in the lite topics that none of these groups reads.
+    fn add_lite_lag(
+        &mut self,
+        parent: &LiteParent,
+        config: &TopicConfig,
+        groups: &[(&str, bool)],
+    ) -> Result<u64, BrokerError> {
+        let broker = self.broker;
+        let context = broker.lite_context(&config.topic_name);
+        let end = self.end;
+        let lag = |progress: &LiteProgress| {
+            if progress.next.is_some_and(|next| next >= end) { 0 } else { progress.lag() }
+        };
+        let mut subscribed = HashSet::new();
+        for &(group, is_wildcard) in groups {
+            let all = parent.all_progress(context, group, is_wildcard)?;
+            self.add(RemainderKind::Lag, &config.topic_name, group, all.iter().map(lag).sum());
+            subscribed.extend(all.into_iter().map(|progress| progress.name));
+        }
+        let all = parent.all_progress(context, NO_GROUP, true)?;
+        Ok(all.iter().filter(|progress| !subscribed.contains(&progress.name)).map(lag).sum())
+    }
+
+    fn add_in_flight(&mut self, topic: &str, group: &str) {
+        let broker = self.broker;
+        let popped = broker.read_queues(topic).map(|queue| broker.popped_before_offset(group, topic, queue)).sum();
+        self.add(RemainderKind::InFlight, topic, group, popped);
+    }
+
+    fn add_retries_and_delays(&mut self) -> Result<(), BrokerError> {
+        let broker = self.broker;
+        let store = &broker.log.store;
+        let levels = broker.delivery.delivered.waiting(&broker.settings.config.delay_levels);
+        let mut delayed: u64 = 0;
+        for &(queue, next) in &levels {
+            let bounds = store.queue_bounds(topic::SCHEDULE, queue);
+            delayed += bounds.max.0.saturating_sub(next.max(bounds.min).0);
+        }
+        for group in user_groups(broker) {
+            for topic in broker.retry_topics(&group) {
+                let waiting = broker.delivery.delayed_retries.count(store, &levels, &topic).min(delayed);
+                delayed -= waiting;
+                self.add(RemainderKind::Retries, &topic, &group, waiting + self.unread(&topic, &group)?);
+                self.add_in_flight(&topic, &group);
+            }
+        }
+        self.add(RemainderKind::Delayed, ALL_TOPICS, NO_GROUP, delayed);
+        Ok(())
+    }
+
+    fn add_dead_letters(&mut self) {
+        let Broker { log, metadata, .. } = self.broker;
+        for topic in BTreeSet::from_iter(metadata.topics.read_queues().into_keys()) {
+            if let Some(group) = topic.strip_prefix(topic::DLQ_PREFIX) {
+                self.add(RemainderKind::DeadLetters, &topic, group, dead_letters(log, metadata, group).open);
+            }
+        }
+    }
+}

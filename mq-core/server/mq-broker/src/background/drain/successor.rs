@@ -1,0 +1,100 @@
+//! Both sides of `PREPARE_SUCCESSOR`: a draining name states what it needs, and its successor verifies that.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mq_protocol::body;
+use mq_protocol::cluster::NameState;
+use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_protocol::drain::DrainOptions;
+use serde::{Deserialize, Serialize};
+
+use super::{rejection, report};
+use crate::background::cluster::refresh_masters;
+use crate::broker::Broker;
+use crate::error::BrokerError;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SuccessorRequirements {
+    settings: BTreeMap<String, String>,
+    topics: Vec<InheritedTopic>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct InheritedTopic {
+    name: String,
+    queues: u32,
+    groups: Vec<String>,
+}
+
+/// Fails unless the successor can take this name's keys and timers.
+pub(crate) async fn prepare(broker: &Arc<Broker>, successor: &str, options: DrainOptions) -> Result<(), BrokerError> {
+    // The successor may have registered a moment ago.
+    Box::pin(refresh_masters(broker)).await;
+    let view = broker.metadata.cluster.view();
+    for other in view.names.values() {
+        if other.name != broker.settings.config.broker_name
+            && matches!(other.state, NameState::Draining | NameState::Moved)
+        {
+            let name = &other.name;
+            return Err(rejection(format!("one name drains at a time; remove {name} first, or cancel its drain")));
+        }
+    }
+    let body = broker.run_blocking(move |broker| body::to_json(&requirements(broker, &options))).await;
+    call(broker, successor, Command::request(request::PREPARE_SUCCESSOR).with_body(body)).await
+}
+
+pub(super) async fn call(broker: &Arc<Broker>, successor: &str, request: Command) -> Result<(), BrokerError> {
+    match Box::pin(broker.call_name(successor, request)).await {
+        Ok(_) => Ok(()),
+        Err(error) => Err(rejection(format!("the successor {successor} is not ready: {error}"))),
+    }
+}
+
+fn requirements(broker: &Broker, options: &DrainOptions) -> SuccessorRequirements {
+    let inherited =
+        |(name, groups): (String, Vec<String>)| InheritedTopic { queues: usable_queues(broker, &name), name, groups };
+    let topics = report::groups_by_topic(broker, options).into_iter().map(inherited).collect();
+    SuccessorRequirements { settings: timer_settings(broker), topics }
+}
+
+pub(super) fn usable_queues(broker: &Broker, topic: &str) -> u32 {
+    broker.metadata.topics.get(topic).map_or(0, |config| config.read_queue_nums.min(config.write_queue_nums))
+}
+
+/// Returns the settings on which the slots of timers and their recall handles depend.
+fn timer_settings(broker: &Broker) -> BTreeMap<String, String> {
+    let rules = broker.delivery.timer_rules(&broker.settings);
+    BTreeMap::from([
+        ("timerWheelEnable".to_owned(), rules.enabled.to_string()),
+        ("timerPrecisionMs".to_owned(), rules.precision_ms.to_string()),
+        ("timerMaxDelaySec".to_owned(), rules.max_delay.as_secs().to_string()),
+        ("recallMessageEnable".to_owned(), broker.settings.config.recall.to_string()),
+    ])
+}
+
+/// Runs in the successor. Groups without an offset get one, because their clients would start at the end.
+pub(crate) fn accept(broker: &Broker, required: &SuccessorRequirements) -> Result<(), BrokerError> {
+    // A name asks again after it has saved its own drain, so two names cannot move their keys to each other.
+    if broker.metadata.cluster.own().state != NameState::Active {
+        return Err(rejection("it is being drained or is removed; choose another successor".to_owned()));
+    }
+    let settings = timer_settings(broker);
+    for (key, value) in &required.settings {
+        if settings.get(key) != Some(value) {
+            return Err(rejection(format!("its timer settings differ; set {key}={value} there")));
+        }
+    }
+    for InheritedTopic { name, queues, groups } in &required.topics {
+        if usable_queues(broker, name) < *queues {
+            return Err(rejection(format!(
+                "it lacks some of the {queues} queues of topic {name}; run `mq admin broker drain` again to add them"
+            )));
+        }
+        for group in groups.iter().filter(|group| broker.lite_binding(group, name).is_none()) {
+            broker.metadata.begin_added_queues(&broker.log, group, name, 0);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,24 @@
+//! The requests about the broker names of the cluster, and about the placement of a topic's keys.
+
+use mq_protocol::body::from_json;
+use mq_protocol::command::Command;
+
+use crate::peers::connection::Connection;
+use crate::remoting::reply::{HandlerResult, empty, json};
+use crate::service::Service;
+
+pub(crate) fn view(service: &Service, from: &Connection, _: &Command) -> HandlerResult {
+    service.cluster_view(from).and_then(json)
+}
+
+pub(crate) fn table(service: &Service, from: &Connection, _: &Command) -> HandlerResult {
+    service.cluster_table(from).and_then(json)
+}
+
+pub(crate) fn put_record(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.put_name_record(from, from_json("name record", &request.body)?).and_then(empty)
+}
+
+pub(crate) fn placement(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.topic_placement(from, from_json("placement request", &request.body)?).and_then(json)
+}

@@ -1,0 +1,284 @@
+//! What this broker name knows of its cluster, in `config/cluster.json`: the names, the placements of topics, and the
+//! progress of tasks that a new master continues. It calls no other server.
+//!
+//! Every setter waits for the disk. A change is visible here before the replicas have it, so a caller waits for the
+//! log's commit before it tells another name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use mq_protocol::cluster::{CatalogCursor, ClusterView, KeyPlacement, MAX_NAMES, NameRecord, NameState};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::config::BrokerConfig;
+use crate::error::{BrokerError, ErrorKind};
+use crate::tables::config_file::ConfigSaveError;
+use crate::tables::durable_table::{DurableTable, ObservableTable, TableContents, as_json};
+use crate::tables::table_file::TableFile;
+
+/// Limit of the placements, which is that of the topics.
+const MAX_PLACEMENTS: usize = 100_000;
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ClusterFile {
+    /// The broker name that has written the file.
+    name: String,
+    /// The own name is missing until it is drained, so a lone broker writes nothing.
+    names: BTreeMap<String, NameRecord>,
+    placements: BTreeMap<String, Arc<KeyPlacement>>,
+    catalog: Option<CatalogCursor>,
+    progress: BTreeMap<String, Value>,
+}
+
+impl ClusterFile {
+    /// Lets a lone broker keep its keys under another name. The default name is that of the host, which may change.
+    fn with_name(mut self, name: &str) -> Self {
+        if self.name != name && self.names.is_empty() {
+            for (owner, _) in self.placements.values_mut().flat_map(|it| &mut Arc::make_mut(it).segments) {
+                name.clone_into(owner);
+            }
+        }
+        Self { name: name.to_owned(), ..self }
+    }
+
+    /// Returns true if the file has changed.
+    fn merge(&mut self, record: NameRecord) -> bool {
+        let is_new = match self.names.get(&record.name) {
+            Some(known) => record.supersedes(known),
+            None => record != NameRecord::active(&self.name),
+        };
+        if is_new {
+            self.names.insert(record.name.clone(), record);
+        }
+        is_new
+    }
+
+    fn own(&self) -> NameRecord {
+        self.names.get(&self.name).cloned().unwrap_or_else(|| NameRecord::active(&self.name))
+    }
+}
+
+impl TableContents for ClusterFile {
+    fn file_form(&self) -> impl Serialize {
+        self
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct KnownMasters {
+    /// The `host:port` of each master, by name.
+    pub(crate) addresses: BTreeMap<String, String>,
+    /// The names among them that a name server lacks, so that its routes are partial.
+    pub(crate) unregistered: BTreeSet<String>,
+}
+
+pub(crate) struct ClusterTable {
+    name: String,
+    /// A store that has left its group keeps its cursor, but tools must not expect it to follow the catalog.
+    in_group: bool,
+    file: DurableTable<ClusterFile>,
+    /// The lock also orders the publications of the view.
+    masters: Mutex<KnownMasters>,
+    /// Sends read the view here, without a lock.
+    view: ArcSwap<ClusterView>,
+    changes: watch::Sender<Arc<ClusterView>>,
+    /// The node's channel, which outlives this table.
+    node_changes: OnceLock<watch::Sender<Arc<ClusterView>>>,
+    /// Held while a topic is pinned, so that its first sends share one round of requests.
+    pub(crate) pinning: tokio::sync::Mutex<()>,
+    /// The existing topics whose sends need a placement, and cannot wait for it.
+    pub(crate) topics_to_pin: watch::Sender<BTreeSet<String>>,
+}
+
+impl ClusterTable {
+    pub(crate) fn open(config: &BrokerConfig) -> io::Result<Self> {
+        let (file, saved) = TableFile::open::<ClusterFile>(&config.config_directory(), "cluster.json")?;
+        let table = Self {
+            name: config.broker_name.clone(),
+            file: DurableTable::new(file, saved.unwrap_or_default().with_name(&config.broker_name)),
+            in_group: config.replication.in_group,
+            masters: Mutex::default(),
+            view: ArcSwap::default(),
+            changes: watch::Sender::default(),
+            node_changes: OnceLock::new(),
+            pinning: tokio::sync::Mutex::default(),
+            topics_to_pin: watch::Sender::default(),
+        };
+        table.publish();
+        Ok(table)
+    }
+
+    pub(crate) fn saved(&self) -> &dyn ObservableTable {
+        &self.file
+    }
+
+    pub(crate) fn snapshot(&self) -> ClusterFile {
+        ClusterFile::clone(&self.file.current())
+    }
+
+    /// Makes a slave's table that of its master.
+    pub(crate) fn copy(&self, master: ClusterFile) -> Result<(), BrokerError> {
+        let master = master.with_name(&self.name);
+        self.change(|file| {
+            let differs = *file != master;
+            *file = master;
+            Ok(differs)
+        })
+    }
+
+    pub(crate) fn view(&self) -> Arc<ClusterView> {
+        self.view.load_full()
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<Arc<ClusterView>> {
+        self.changes.subscribe()
+    }
+
+    /// Sends this view and every later one to the node's channel.
+    pub(crate) fn publish_to(&self, node: &watch::Sender<Arc<ClusterView>>) {
+        self.node_changes.get_or_init(|| node.clone());
+        self.publish();
+    }
+
+    /// Notes the masters, in memory only.
+    pub(crate) fn set_masters(&self, masters: KnownMasters) {
+        *self.masters.lock() = masters;
+        self.publish();
+    }
+
+    /// Returns true if every name server that responds has a master of this name.
+    pub(crate) fn is_registered(&self, name: &str) -> bool {
+        let masters = self.masters.lock();
+        masters.addresses.contains_key(name) && !masters.unregistered.contains(name)
+    }
+
+    pub(crate) fn own(&self) -> NameRecord {
+        self.file.current().own()
+    }
+
+    /// Changes the record of this name. It fails if keys that have moved would come back.
+    pub(crate) fn set_own(&self, state: NameState, successor: Option<String>) -> Result<(), BrokerError> {
+        self.change(|file| {
+            let own = file.own();
+            if own.state == state && own.successor == successor {
+                return Ok(false);
+            }
+            if own.state.has_moved() && (state < own.state || successor != own.successor) {
+                let reason = format!("the keys of {} have moved, which cannot be undone; add a new name", own.name);
+                return Err(BrokerError::new(ErrorKind::FailedPrecondition, reason));
+            }
+            Ok(file.merge(NameRecord { version: own.version.saturating_add(1), state, successor, ..own }))
+        })
+    }
+
+    /// Saves the records that are newer than the known ones.
+    pub(crate) fn merge(&self, records: Vec<NameRecord>) -> Result<(), BrokerError> {
+        self.change(|file| {
+            let added = records.iter().filter(|record| !file.names.contains_key(&record.name)).count();
+            if file.names.len() + added > MAX_NAMES {
+                let reason = format!("a cluster has at most {MAX_NAMES} broker names; use another brokerClusterName");
+                return Err(BrokerError::new(ErrorKind::FailedPrecondition, reason));
+            }
+            let mut is_changed = false;
+            for record in records {
+                is_changed |= file.merge(record);
+            }
+            Ok(is_changed)
+        })
+    }
+
+    pub(crate) fn set_catalog_cursor(&self, cursor: CatalogCursor) -> Result<(), BrokerError> {
+        self.change(|file| Ok(file.catalog.replace(cursor) != Some(cursor)))
+    }
+
+    /// Returns what a task has saved. Replication drops fields that are null.
+    pub(crate) fn progress<T: DeserializeOwned>(&self, task: &str) -> Option<T> {
+        let saved = self.file.current().progress.get(task)?.clone();
+        serde_json::from_value(saved).ok()
+    }
+
+    pub(crate) fn set_progress<T: Serialize>(&self, task: &str, value: &T) -> Result<(), BrokerError> {
+        let value = as_json(value);
+        self.change(|file| Ok(file.progress.insert(task.to_owned(), value.clone()) != Some(value)))
+    }
+
+    pub(crate) fn placement(&self, topic: &str) -> Option<Arc<KeyPlacement>> {
+        self.file.current().placements.get(topic).cloned()
+    }
+
+    /// Saves a placement, unless the topic has one with this version or a higher one.
+    pub(crate) fn put_placement(&self, topic: &str, placement: KeyPlacement) -> Result<(), BrokerError> {
+        if !placement.is_valid() {
+            let reason = "the placement is invalid; list broker names with their queues, such as a:4;b:4";
+            return Err(BrokerError::new(ErrorKind::InvalidArgument, reason));
+        }
+        self.change(|file| {
+            let known = file.placements.get(topic).map(|known| known.version);
+            if known >= Some(placement.version) {
+                return Ok(false);
+            }
+            if known.is_none() && file.placements.len() >= MAX_PLACEMENTS {
+                let reason = format!("at most {MAX_PLACEMENTS} topics can have ordered keys; delete unused topics");
+                return Err(BrokerError::new(ErrorKind::FailedPrecondition, reason));
+            }
+            file.placements.insert(topic.to_owned(), Arc::new(placement));
+            Ok(true)
+        })
+    }
+
+    pub(crate) fn forget_topic(&self, topic: &str) -> Result<(), BrokerError> {
+        self.change(|file| Ok(file.placements.remove(topic).is_some()))
+    }
+
+    /// Rejects a number of queues that would leave keys of the topic without their queue on this name.
+    pub(crate) fn check_queues(&self, topic: &str, queues: i64) -> Result<(), BrokerError> {
+        let Some(placement) = self.placement(topic) else { return Ok(()) };
+        let view = self.view();
+        let loses_keys = |(name, used): &(String, u32)| view.resolve(name) == self.name && queues < i64::from(*used);
+        // A placement with one segment follows the topic.
+        if placement.segments.len() > 1 && placement.segments.iter().any(loses_keys) {
+            let reason = format!(
+                "the keys of topic {topic} use the queues {placement}; first give them fewer with `mq admin topic order \
+                 {topic} --set`"
+            );
+            return Err(BrokerError::new(ErrorKind::FailedPrecondition, reason));
+        }
+        Ok(())
+    }
+
+    /// `edit` returns true if it has changed the file.
+    fn change(&self, edit: impl FnOnce(&mut ClusterFile) -> Result<bool, BrokerError>) -> Result<(), BrokerError> {
+        self.file.change(|file| edit(file).map(|is_changed| is_changed.then_some(())))?;
+        self.publish();
+        Ok(())
+    }
+
+    fn publish(&self) {
+        let masters = self.masters.lock();
+        let file = self.file.current();
+        let mut view = ClusterView {
+            names: file.names.clone(),
+            masters: masters.addresses.clone(),
+            catalog: file.catalog.filter(|_| self.in_group),
+        };
+        view.merge(masters.addresses.keys().chain([&self.name]).map(|name| NameRecord::active(name)));
+        let view = Arc::new(view);
+        self.view.store(view.clone());
+        for channel in self.node_changes.get().into_iter().chain([&self.changes]) {
+            channel.send_if_modified(|sent| std::mem::replace(sent, view.clone()) != view);
+        }
+    }
+}
+
+impl From<Arc<ConfigSaveError>> for BrokerError {
+    fn from(error: Arc<ConfigSaveError>) -> Self {
+        Self::new(ErrorKind::Unavailable, error.to_string())
+    }
+}

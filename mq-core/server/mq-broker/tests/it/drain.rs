@@ -1,0 +1,388 @@
+//! Tests of the drain of name `a` to name `b`, also with a crash of either master.
+
+use std::time::Duration;
+
+use mq_protocol::body::{self, KvTable};
+use mq_protocol::cluster::{MOVING, NameState, ORDER_NAMESPACE};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::drain::{DrainCommand, DrainOptions, DrainReport, RemainderKind};
+use mq_protocol::header::{KvNamespace, PutKvConfig};
+use mq_protocol::ids::LogOffset;
+use mq_protocol::message_id::parse_offset_id;
+use mq_protocol::record::{self, Message};
+use mq_protocol::{sys_flag, topic};
+use mq_test_support::{TIMEOUT, equal, eventually, matching};
+use mq_testkit::cluster::TestNameServer;
+use tokio::time::{Instant, timeout};
+
+use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, TestBroker, commit_offset, end};
+use crate::lite::{ADD, GROUP, LiteClient};
+use crate::pop::call_ok;
+use crate::retries::back;
+use crate::timers::{delivered, recall};
+use crate::topics_and_groups::{create, group};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// A master with the topic `T`, which the group `g` consumes.
+struct TestMaster {
+    name: &'static str,
+    env: BrokerEnv,
+    broker: TestBroker,
+    client: Client,
+}
+
+impl TestMaster {
+    async fn start(name: &'static str, env: BrokerEnv, name_server: &TestNameServer) -> Self {
+        Box::pin(Self::start_with(name, env, name_server, Duration::ZERO)).await
+    }
+
+    async fn start_with(
+        name: &'static str,
+        env: BrokerEnv,
+        name_server: &TestNameServer,
+        route_refresh: Duration,
+    ) -> Self {
+        let starting = env.start_with(|config| {
+            config.broker_name = name.into();
+            config.name_servers = vec![name_server.address.to_string()];
+            config.recall = true;
+            config.drain_route_refresh = route_refresh;
+        });
+        let broker = starting.await;
+        broker.broker.registered().await;
+        let client = broker.connect().await;
+        Self { name, env, broker, client }
+    }
+
+    async fn crash(self, name_server: &TestNameServer) -> Self {
+        drop(self.client);
+        self.broker.abandon().await;
+        self.env.wait_unlocked().await;
+        Box::pin(Self::start(self.name, self.env, name_server)).await
+    }
+
+    async fn report(&mut self) -> DrainReport {
+        let response = call_ok(&mut self.client, Command::request(request::GET_DRAIN_REPORT)).await;
+        body::from_json("report", &response.body).unwrap()
+    }
+
+    async fn wait_for(&mut self, condition: fn(&DrainReport) -> bool) {
+        eventually("the drain advances", async || matching(self.report().await, condition)).await;
+    }
+
+    async fn consume_all(&mut self) {
+        let end = self.client.max_offset("T", 0).await;
+        call_ok(&mut self.client, commit_offset("g", "T", 0, end.cast_signed())).await;
+    }
+
+    /// Returns false if the fence has rejected the send.
+    async fn try_send(&mut self) -> bool {
+        let reply = self.client.call(SendBuilder::to("T").command()).await;
+        let remark = reply.remark.unwrap_or_default();
+        assert!(reply.code == response::SUCCESS || remark.starts_with(MOVING), "{remark}");
+        reply.code == response::SUCCESS
+    }
+
+    /// The group stays one message behind, so that a fence begins and cannot succeed.
+    async fn drain_until_fenced(&mut self) {
+        assert!(self.try_send().await);
+        call_ok(&mut self.client, drain_to("b")).await;
+        eventually("the fence rejects a send", async || {
+            let last = self.client.max_offset("T", 0).await - 1;
+            call_ok(&mut self.client, commit_offset("g", "T", 0, last.cast_signed())).await;
+            !self.try_send().await
+        })
+        .await;
+    }
+
+    /// Returns the bodies of all timers that are due within an hour. A later timer shows that no other follows.
+    async fn fire_timers(&mut self) -> Vec<String> {
+        self.client.send(SendBuilder::to("T").property("TIMER_DELAY_SEC", "3700").body("last")).await;
+        self.env.clock.advance(2 * HOUR);
+        let mut bodies: Vec<String> = Vec::new();
+        while bodies.pop_if(|body| body == "last").is_none() {
+            let next = delivered(&mut self.client, bodies.len(), 1).await;
+            bodies.extend(next.iter().map(|body| body.trim_end().to_owned()));
+        }
+        bodies
+    }
+}
+
+async fn cluster() -> (TestNameServer, TestMaster, TestMaster) {
+    Box::pin(cluster_with(Duration::ZERO)).await
+}
+
+async fn cluster_with(route_refresh: Duration) -> (TestNameServer, TestMaster, TestMaster) {
+    let name_server = TestNameServer::start().await.unwrap();
+    let mut a = Box::pin(TestMaster::start_with("a", BrokerEnv::new(), &name_server, route_refresh)).await;
+    let mut b = Box::pin(TestMaster::start("b", BrokerEnv::new(), &name_server)).await;
+    for master in [&mut a, &mut b] {
+        for request in [create("T", 1, 6, ""), group("g", 3), commit_offset("g", "T", 0, 0)] {
+            call_ok(&mut master.client, request).await;
+        }
+    }
+    (name_server, a, b)
+}
+
+fn change(command: &DrainCommand) -> Command {
+    Command::request(request::CHANGE_DRAIN).with_body(body::to_json(command))
+}
+
+fn drain_to(successor: &str) -> Command {
+    change(&DrainCommand::Start(DrainOptions { successor: Some(successor.into()), ..DrainOptions::default() }))
+}
+
+fn in_an_hour(body: &str) -> SendBuilder {
+    SendBuilder::to("T").property("TIMER_DELAY_SEC", "3600").body(body.to_owned())
+}
+
+#[tokio::test]
+async fn report_counts_all_that_a_removal_would_lose() {
+    let (_name_server, mut a, _b) = cluster().await;
+    let (_, failed) = parse_offset_id(&a.client.send(SendBuilder::to("T")).await.msg_id).unwrap();
+    for request in [
+        back(failed, "g", 0, None),
+        back(failed, "g", -1, None),
+        create("Unread", 1, 6, ""),
+        SendBuilder::to("Unread").command(),
+        SendBuilder::to("T").property("DELAY", "5").command(),
+        SendBuilder::to("T").half("key").command(),
+        in_an_hour("timer").command(),
+    ] {
+        call_ok(&mut a.client, request).await;
+    }
+    let expected =
+        "lag 2, retries 1, delayed 1, timers 1, open half messages 1, dead letters 1, queues of order keys 2";
+    eventually("all is counted", async || equal(a.report().await.summary(), expected)).await;
+}
+
+#[tokio::test]
+async fn keys_move_once_an_open_transaction_is_consumed() {
+    let (_name_server, mut a, _b) = cluster().await;
+    let half = a.client.send(SendBuilder::to("T").half("key")).await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    call_ok(&mut a.client, end(&half, "producers", sys_flag::TRANSACTION_COMMIT)).await;
+    a.wait_for(|report| report.count(RemainderKind::Lag) == 1).await;
+    assert_eq!(a.report().await.record.state, NameState::Draining);
+    a.consume_all().await;
+    a.wait_for(DrainReport::is_drained).await;
+}
+
+#[tokio::test]
+async fn removal_is_rejected_until_a_dead_letter_is_given_up() {
+    let (_name_server, mut a, _b) = cluster().await;
+    let (_, failed) = parse_offset_id(&a.client.send(SendBuilder::to("T")).await.msg_id).unwrap();
+    a.consume_all().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    call_ok(&mut a.client, back(failed, "g", -1, None)).await;
+    let remark = a.client.call(change(&DrainCommand::Remove)).await.remark.unwrap();
+    assert!(remark.contains("dead letters 1"), "{remark}");
+    let options = DrainOptions { successor: Some("b".into()), ignored_groups: vec!["g".into()], ..Default::default() };
+    call_ok(&mut a.client, change(&DrainCommand::Start(options))).await;
+    call_ok(&mut a.client, change(&DrainCommand::Remove)).await;
+}
+
+#[tokio::test]
+async fn two_names_cannot_drain_to_each_other() {
+    let (_name_server, mut a, mut b) = cluster().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    assert_ne!(b.client.call(drain_to("a")).await.code, response::SUCCESS);
+}
+
+#[tokio::test]
+async fn successor_replaces_a_drained_name_in_static_orders() {
+    let route_refresh = Duration::from_secs(1);
+    let (name_server, mut a, _b) = cluster_with(route_refresh).await;
+    let began = Instant::now();
+    let mut names = Client::connect(name_server.address).await;
+    let put = PutKvConfig { namespace: ORDER_NAMESPACE.into(), key: "T".into(), value: "a:1;b:1".into() };
+    call_ok(&mut names, Command::request_with(request::PUT_KV_CONFIG, &put)).await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    assert!(began.elapsed() >= 2 * route_refresh, "clients read the permissions, and later the list");
+    let list = KvNamespace { namespace: ORDER_NAMESPACE.into() };
+    let reply = call_ok(&mut names, Command::request_with(request::GET_KVLIST_BY_NAMESPACE, &list)).await;
+    let orders: KvTable = body::from_json("table", &reply.body).unwrap();
+    assert_eq!(orders.table["T"], "b:1;b:1");
+}
+
+#[tokio::test]
+async fn sends_are_accepted_while_routes_may_be_stale() {
+    let (_name_server, mut a, _b) = cluster_with(HOUR).await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(|report| (1..HOUR.as_secs()).contains(&report.count(RemainderKind::StaleRoutes))).await;
+    assert!(a.try_send().await);
+}
+
+#[tokio::test]
+async fn moved_name_stores_a_oneway_send() {
+    let (_name_server, mut a, _b) = cluster().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    a.client.post(SendBuilder::to("T").command().oneway()).await;
+    assert!(!a.try_send().await);
+    a.wait_for(|report| report.count(RemainderKind::Lag) == 1).await;
+}
+
+#[tokio::test]
+async fn removed_name_rejects_a_retry() {
+    let (_name_server, mut a, _b) = cluster().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    call_ok(&mut a.client, change(&DrainCommand::Remove)).await;
+    let reply = a.client.call(SendBuilder::to(&topic::retry_topic("g")).command()).await;
+    assert_eq!(reply.code, response::SERVICE_NOT_AVAILABLE);
+}
+
+#[tokio::test]
+async fn keys_do_not_wait_for_messages_that_a_group_filters_out() {
+    let (_name_server, mut a, _b) = cluster().await;
+    a.client.heartbeat("client", &[], &[("g", "T", "wanted")]).await;
+    a.client.send(SendBuilder::to("T").property("TAGS", "other")).await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(|report| report.record.state.has_moved()).await;
+}
+
+#[tokio::test]
+async fn lite_messages_are_lag_until_they_are_acknowledged() {
+    let (_name_server, mut a, _b) = cluster().await;
+    let client = LiteClient::set_up(&a.broker.node, &[]).await;
+    client.subscribe(ADD, &["x"]).await.unwrap();
+    client.send("x1 y1 y2").await;
+    let received = client.wait().await;
+    let lags = |report: DrainReport| {
+        let rows = report.remaining.into_iter().filter(|row| row.kind == RemainderKind::Lag);
+        rows.map(|row| (row.group, row.count)).collect::<Vec<_>>()
+    };
+    assert_eq!(lags(a.report().await), [(Some(GROUP.to_owned()), 1), (None, 2)]);
+    client.ack(&received[0]).await.unwrap();
+    assert_eq!(lags(a.report().await), [(None, 2)]);
+}
+
+#[tokio::test]
+async fn fence_is_lifted_for_a_transaction_that_waits_at_it() {
+    let (_name_server, mut a, _b) = cluster().await;
+    let mut open = a.client.send(SendBuilder::to("T").half("first")).await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    // Each half message is decided only after the next one is stored.
+    eventually("the fence rejects a half message", async || {
+        let reply = a.client.call(SendBuilder::to("T").half(&open.msg_id).command()).await;
+        if reply.code == response::SUCCESS {
+            call_ok(&mut a.client, end(&open, "producers", sys_flag::TRANSACTION_ROLLBACK)).await;
+            open = reply.header().unwrap();
+        }
+        reply.code == response::SERVICE_NOT_AVAILABLE
+    })
+    .await;
+    eventually("the fence is lifted", async || a.try_send().await).await;
+}
+
+#[tokio::test]
+async fn drain_continues_after_either_master_crashes_during_the_fence() {
+    for victim in ["a", "b"] {
+        let (name_server, mut a, mut b) = cluster().await;
+        a.drain_until_fenced().await;
+        if victim == "a" {
+            a = a.crash(&name_server).await;
+            assert!(a.try_send().await, "the fence ends with its master");
+        } else {
+            b = b.crash(&name_server).await;
+        }
+        assert_eq!(a.report().await.record.state, NameState::Draining, "crash of {victim}");
+        a.consume_all().await;
+        a.wait_for(DrainReport::is_drained).await;
+        assert_eq!((a.try_send().await, b.try_send().await), (false, true), "crash of {victim}");
+    }
+}
+
+#[tokio::test]
+async fn moved_name_rejects_sends_after_a_crash() {
+    let (name_server, mut a, _b) = cluster().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    assert!(!a.crash(&name_server).await.try_send().await);
+}
+
+#[tokio::test]
+async fn timers_are_delivered_once_after_either_master_crashes_during_the_export() {
+    for victim in ["a", "b"] {
+        let (name_server, mut a, mut b) = cluster().await;
+        let expected: Vec<String> = (0..30).map(|number: u32| number.to_string()).collect();
+        for body in &expected {
+            // Each timer needs a request of its own.
+            a.client.send(in_an_hour(&(body.clone() + &" ".repeat(130 << 10)))).await;
+        }
+        call_ok(&mut a.client, drain_to("b")).await;
+        let first_import = async { while b.report().await.count(RemainderKind::Timers) == 0 {} };
+        timeout(TIMEOUT, first_import).await.expect("the export begins");
+        if victim == "a" {
+            a = a.crash(&name_server).await;
+        } else {
+            b = b.crash(&name_server).await;
+        }
+        a.wait_for(DrainReport::is_drained).await;
+        assert_eq!(b.fire_timers().await, expected, "crash of {victim}");
+        a.env.clock.advance(2 * HOUR);
+        eventually("the source's timers are due", async || {
+            equal(a.broker.broker.pending_timers().unwrap().into_values().sum::<u64>(), 0_u64)
+        })
+        .await;
+        // The response to this send shows that all earlier appends are visible.
+        a.client.send(SendBuilder::to(&topic::retry_topic("g"))).await;
+        assert_eq!(a.client.max_offset("T", 0).await, 0, "crash of {victim}");
+    }
+}
+
+#[tokio::test]
+async fn successor_finds_the_cursor_of_an_import_in_its_log() {
+    let (name_server, mut a, mut b) = cluster().await;
+    a.client.send(SendBuilder::to("T")).await;
+    let stored = a.client.pull(PullBuilder::new("T", 0, 0)).await.remove(0);
+    let slot = START.plus(HOUR).to_string();
+    let timer = SendBuilder::to("T").property("TIMER_OUT_MS", slot);
+    let properties = timer.property("REAL_TOPIC", "T").property("REAL_QID", "0").properties.encode();
+    let import = |offsets: [u64; 2]| {
+        let mut records: Vec<u8> = Vec::new();
+        for offset in offsets {
+            let start = records.len();
+            let timer =
+                Message { properties: properties.clone(), body: offset.to_string().into(), ..stored.message.clone() };
+            timer.encode(&mut records).unwrap();
+            record::stamp(&mut records[start..], stored.queue_offset, LogOffset(offset), START);
+        }
+        let mut request = Command::request(request::IMPORT_TIMERS).with_body(records);
+        request.ext.push("source", "a");
+        request
+    };
+    call_ok(&mut b.client, import([1, 2])).await;
+    drop(b.client);
+    b.broker.abandon().await;
+    b.env.wait_unlocked().await;
+    // The table lacks the cursor, as it does after a crash right behind the append.
+    std::fs::write(b.env.directory.path().join("config/cluster.json"), "{}").unwrap();
+    let mut b = Box::pin(TestMaster::start("b", b.env, &name_server)).await;
+    call_ok(&mut b.client, import([2, 3])).await;
+    assert_eq!(b.fire_timers().await, ["1", "2", "3"]);
+}
+
+#[tokio::test]
+async fn recall_handles_work_in_every_state_of_a_drain() {
+    let (_name_server, mut a, mut b) = cluster().await;
+    let mut handles = Vec::new();
+    for body in ["active", "moved", "removed", "stays"] {
+        handles.push(a.client.send(in_an_hour(body)).await.recall_handle.unwrap());
+    }
+    call_ok(&mut a.client, recall("T", &handles[0])).await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    let accepts = async |master: &mut TestMaster, request: Command| {
+        matching(master.client.call(request).await, |reply| reply.code == response::SUCCESS)
+    };
+    eventually("the recall is exported", async || accepts(&mut a, recall("T", &handles[1])).await).await;
+    eventually("the name is removed", async || accepts(&mut a, change(&DrainCommand::Remove)).await).await;
+    eventually("the successor takes the handle", async || accepts(&mut b, recall("T", &handles[2])).await).await;
+    assert_eq!(b.fire_timers().await, ["stays"]);
+}

@@ -1,0 +1,144 @@
+//! Routes SendMessage. An ordered message goes only to the owner of its key. Any other goes to the first name that
+//! takes it, and moves on only after a failure that has stored nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use md5::{Digest as _, Md5};
+use mq_broker::ErrorKind;
+use mq_grpc_api::v2::{self, Code, MessageType};
+use mq_protocol::cluster::{KeyPlacement, MOVING, NameState};
+use mq_protocol::properties::name::ORDER_HOME;
+use tokio::time::{Instant, sleep};
+
+use super::{ClusterCall, RoutingError};
+use crate::calls::send::{common_topic, find_or_pin_placement};
+use crate::message::queue_choice::{has_placement_key, placement_key};
+use crate::rejection::{Rejection, ok_status};
+
+/// The pause before another attempt for a key that moves.
+const MOVING_INTERVAL: Duration = Duration::from_millis(50);
+/// No attempt begins with less time than this, so that the client gets a rejection and not a doubt.
+const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(250);
+
+/// The messages of a call that have the same owner.
+#[derive(Default)]
+struct BatchPart {
+    /// The position of each message in the call.
+    indexes: Vec<usize>,
+    request: v2::SendMessageRequest,
+}
+
+/// If one part of a batch fails, the call fails, although earlier parts are stored.
+pub(crate) async fn send_message(
+    mut cluster: ClusterCall,
+    request: v2::SendMessageRequest,
+) -> Result<v2::SendMessageResponse, Rejection> {
+    let call = &cluster.local;
+    let topic = common_topic(&request.messages)?;
+    // A client that may not publish must not be tried at every name.
+    if let Err(error) = call.service().topic_for_producer(call.connection(), topic)
+        && error.kind() != ErrorKind::TopicNotFound
+    {
+        return Err(error.into());
+    }
+    let mut placement = None;
+    if has_placement_key(&request.messages) {
+        match find_or_pin_placement(call, topic).await {
+            // A drained name creates no topic. The name that does also pins it, and checks who owns each key.
+            Err(rejection) if rejection.code == Code::TopicNotFound => {}
+            found => placement = Some(found?),
+        }
+    }
+    let mut entries = vec![v2::SendResultEntry::default(); request.messages.len()];
+    let mut parts: BTreeMap<Option<String>, BatchPart> = BTreeMap::new();
+    for (index, message) in request.messages.into_iter().enumerate() {
+        let owner = pinned_name(&message, placement.as_deref()).map(|name| cluster.view.resolve(name).to_owned());
+        let part = parts.entry(owner).or_default();
+        part.indexes.push(index);
+        part.request.messages.push(message);
+    }
+    for (owner, part) in parts {
+        let response = match owner {
+            Some(owner) => send_ordered(&mut cluster, &owner, &part.request).await?,
+            None => send_unordered(&cluster, &part.request).await?,
+        };
+        for (index, entry) in part.indexes.into_iter().zip(response.entries) {
+            entries[index] = entry;
+        }
+    }
+    Ok(v2::SendMessageResponse { status: Some(ok_status()), entries })
+}
+
+/// Returns the name to which a message's home, message group or lite topic is pinned.
+fn pinned_name<'m>(message: &'m v2::Message, placement: Option<&'m KeyPlacement>) -> Option<&'m str> {
+    if let Some(home) = message.user_properties.get(ORDER_HOME) {
+        return Some(home.rsplit_once(':')?.0);
+    }
+    Some(placement?.queue_of(placement_key(message.system_properties.as_ref()?)?).0)
+}
+
+async fn send_ordered(
+    cluster: &mut ClusterCall,
+    name: &str,
+    request: &v2::SendMessageRequest,
+) -> Result<v2::SendMessageResponse, Rejection> {
+    loop {
+        let outcome = cluster.call(cluster.member_or_own(cluster.view.resolve(name)), request.clone()).await;
+        let may_wait = Instant::now() + MOVING_INTERVAL + MIN_ATTEMPT_TIME < cluster.deadline
+            && !cluster.local.broker.revoked.is_cancelled();
+        match outcome {
+            Err(RoutingError::Rejected(rejection)) if may_wait && is_moving(&rejection) => {}
+            outcome => return Ok(outcome?),
+        }
+        sleep(MOVING_INTERVAL).await;
+        cluster.view = cluster.local.broker.view();
+    }
+}
+
+async fn send_unordered(
+    cluster: &ClusterCall,
+    request: &v2::SendMessageRequest,
+) -> Result<v2::SendMessageResponse, Rejection> {
+    let mut failure: Option<Rejection> = None;
+    for name in candidates(cluster, request) {
+        let rejection = match cluster.call(name, request.clone()).await {
+            Err(error @ RoutingError::Unreachable(_)) => Rejection::from(error),
+            Err(RoutingError::Rejected(rejection))
+                if is_moving(&rejection) || matches!(rejection.code, Code::TopicNotFound | Code::Forbidden) =>
+            {
+                rejection
+            }
+            outcome => return Ok(outcome?),
+        };
+        // The topic is missing only if all names say so.
+        if failure.as_ref().is_none_or(|first| first.code == Code::TopicNotFound) {
+            failure = Some(rejection);
+        }
+    }
+    Err(failure.expect("this broker is a candidate"))
+}
+
+/// Returns all names, the best first. A half message ranks them by a rendezvous hash of its id, so that its repetition
+/// reaches the name that can deduplicate it, whichever address the client calls. Other messages prefer this broker.
+fn candidates<'c>(cluster: &'c ClusterCall, request: &v2::SendMessageRequest) -> Vec<&'c str> {
+    let mut properties = request.messages.iter().filter_map(|message| message.system_properties.as_ref());
+    let half = properties.find(|system| system.message_type() == MessageType::Transaction);
+    let mut names = cluster.names();
+    names.sort_by_cached_key(|&name| {
+        let state = cluster.view.names.get(name).map_or(NameState::Active, |record| record.state);
+        let rank = match half {
+            Some(half) => {
+                u128::from_be_bytes(Md5::new().chain_update(name).chain_update(&half.message_id).finalize().into())
+            }
+            None if name == cluster.own_name() => 0,
+            None => fastrand::u128(1..),
+        };
+        (!cluster.is_reachable(name), state, rank)
+    });
+    names
+}
+
+fn is_moving(rejection: &Rejection) -> bool {
+    rejection.message.starts_with(MOVING)
+}

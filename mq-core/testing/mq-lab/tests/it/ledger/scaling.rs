@@ -1,0 +1,48 @@
+//! The ledger on replica groups with users, TLS and the tier, while one group is added and another is removed.
+
+use std::collections::{HashMap, HashSet};
+
+use mq_testkit::database::DatabaseKind;
+use mq_testkit::scaling::{BROKER_A, BROKER_B, BROKER_C, production_options, wait_for_archive};
+
+use super::deployment::Fault::{
+    AddBroker, AddQueues, DatabaseOutage, KillJavaConsumer, KillMaster, KillSdkConsumer, KillWriter, RemoveBroker,
+};
+use super::run;
+
+const TRANSACTIONS: usize = 4_000;
+
+#[test]
+#[ignore = "it takes minutes; `make test-scaling` runs it"]
+fn effects_match_rows_while_a_group_is_replaced() {
+    let faults = [
+        // The first group starts alone, so it has the hot accounts, and the drain has to move them.
+        AddBroker(BROKER_B),
+        AddQueues,
+        KillMaster(BROKER_A),
+        KillJavaConsumer,
+        AddBroker(BROKER_C),
+        KillMaster(BROKER_B),
+        KillSdkConsumer,
+        KillWriter,
+        RemoveBroker { name: BROKER_A, successor: BROKER_C },
+        // The new writer finds the homes of its keys on a name that it has never seen.
+        KillWriter,
+        KillMaster(BROKER_C),
+        // Its dead letter would have prevented the removal.
+        DatabaseOutage,
+    ];
+    let deployment = run(DatabaseKind::Postgres, production_options(1), TRANSACTIONS, &faults).unwrap();
+
+    let entries = deployment.database.entries().unwrap();
+    let accounts: HashMap<_, _> = entries.iter().map(|entry| (entry.id, entry.account)).collect();
+    let deliveries = deployment.java_deliveries().unwrap();
+    let [source, successor] = [BROKER_A, BROKER_C].map(|name| {
+        let from_name = deliveries.iter().filter(|delivery| delivery.broker_name == name);
+        from_name.map(|delivery| accounts[&delivery.entry_id]).collect::<HashSet<_>>()
+    });
+    assert!(!source.is_disjoint(&successor), "no account has moved to the successor");
+    for name in &deployment.names {
+        wait_for_archive(&deployment.cluster, name).unwrap();
+    }
+}
