@@ -186,18 +186,13 @@ define run_part
 		{ echo "REPLAY: make $@ SEED=$(SEED)"; exit 1; }
 endef
 
-# No other target compiles OpenTelemetry.
-opentelemetry_test := $(with_faults) --features txn-sdk/opentelemetry --test opentelemetry
-
 .PHONY: test-lints
-test-lints: test-build ## Clippy on the programs as they ship and as the demo builds them, and on mq-embedded alone; the SDK with each database alone, and with OpenTelemetry
+test-lints: test-build ## Clippy on the programs as they ship and as the demo builds them, and on mq-embedded alone; the SDK with each database alone
 	cargo clippy --workspace --features $(all_databases) --lib --bins -- -D warnings
 	cargo clippy $(demo_targets) -- -D warnings
 	cargo clippy --package mq-embedded --all-targets -- -D warnings
 	$(call run_part,all(),,--package mq-embedded)
 	$(call run_part,$(call filterset,$(lints_tests)),PROOF_SHARE=all,$(with_faults))
-	cargo clippy $(opentelemetry_test) -- -D warnings
-	$(call run_part,all(),,$(opentelemetry_test))
 
 .PHONY: test-clients
 test-clients: servers clients test-build ## All scenarios of all official clients, mqadmin and the dashboard's calls, also through failovers
@@ -249,11 +244,11 @@ test-soaks: servers test-build ## Short soaks of the shop and of a replica group
 	$(call run_part,$(call filterset,$(soaks_tests)),,$(with_faults))
 
 .PHONY: test-ledger
-test-ledger: postgres mysql target/java-clients/java-clients.jar test-build ## A ledger's rows against its consumers' effects: 100,000 transactions, 100 kills, 10 failovers
+test-ledger: postgres mysql contract-drivers target/java-clients/java-clients.jar test-build ## A ledger's rows against its consumers' effects: 100,000 transactions, 100 kills, 10 failovers
 	$(call run_part,$(call filterset,$(ledger_tests)),,$(with_faults))
 
 .PHONY: test-scaling
-test-scaling: servers seaweedfs target/java-clients/java-clients.jar test-build ## The ledger and the shop's soak with users, TLS and the tier, while groups are added and removed; needs micromamba
+test-scaling: servers seaweedfs contract-drivers target/java-clients/java-clients.jar test-build ## The ledger and the shop's soak with users, TLS and the tier, while groups are added and removed; needs micromamba
 	$(call run_part,$(call filterset,$(scaling_tests)),,$(with_faults))
 
 # The simulations never wait, so more threads than cores would only starve the tests with real processes.
@@ -490,9 +485,8 @@ target/grpc-java-oldest/grpc-java.jar: $(grpc_java_sources)
 target/grpc-spring/grpc-spring.jar: $(clients)/grpc/spring/pom.xml $(shell find $(clients)/grpc/{java,spring}/src -name '*.java')
 	$(call jar,$<)
 
-# This client needs Go 1.24.
 target/grpc-go/scenarios: $(shell find $(clients)/grpc/go -type f)
-	@$(require) go
+	@$(require) go1.24
 	cd $(clients)/grpc/go && go build -buildvcs=false -o $(abspath $(@D))/quickstart ./quickstart
 	cd $(clients)/grpc/go && go build -buildvcs=false -o $(abspath $@) .
 

@@ -40,6 +40,9 @@ image-tools: target/images/debian.tar target/images/demo-servers.tar
 demo-programs: rust pages
 	$(demo_build)
 
+# The packages contain both static programs. `make dist` builds them through `images`.
+images test-packages: BINS += txn-checker
+
 .PHONY: images
 images: pages static-mq build-dist demo-programs image-tools ## All images for podman, without a registry; see docs/how-to/images.md
 	docker/build-images target/static mq
@@ -47,10 +50,11 @@ images: pages static-mq build-dist demo-programs image-tools ## All images for p
 	docker/build-images target/demo demo
 
 .PHONY: dist
-dist: images ## The files of a release, in target/artifacts: tarball, .deb, image archives, dependencies and checksums; as root on Debian
+dist: images $(addprefix dist-library-,spring python go) ## The files of a release, in target/artifacts: tarball, .deb, libraries, image archives, dependencies and checksums; as root on Debian
 	@$(require) jq
 	rm -rf $(artifacts)
 	docker/list-dependencies $(artifacts) --features $(all_databases)
+	install --mode=644 --target-directory=$(artifacts) target/libraries/*/*
 	docker/build-packages target/static $(artifacts) mq txn-checker demo $(shop_images)
 
 # `cargo package --workspace` would include the crates that are never published.
@@ -61,10 +65,11 @@ crates: rust ## Packs and builds the crates for crates.io, in target/package; AR
 		$$(cargo metadata --no-deps --format-version 1 | jq --raw-output '.packages[] | select(.publish != []) | "--package=" + .name')
 
 .PHONY: test-packages
-test-packages: $(if $(MQ),,static-mq) target/images/systemd.tar ## Installs the .deb in a fresh Debian, and runs mq in an empty root, as root; MQ=/path/to/static/mq
+test-packages: $(if $(MQ),,static-mq) target/images/systemd.tar ## Installs the .deb in a fresh Debian, and runs mq in an empty root, as root; MQ=/path/to/static/mq, with txn-checker beside it
 	@$(require) ip jq
 	rm -rf target/test-packages
 	install -D $(or $(MQ),target/static/mq) target/test-packages/programs/mq
+	install $(dir $(or $(MQ),target/static/mq))txn-checker target/test-packages/programs
 	docker/list-dependencies target/test-packages/artifacts --features $(all_databases)
 	docker/build-packages target/test-packages/programs target/test-packages/artifacts
 	docker/test-packages target/test-packages/artifacts target/images/systemd.tar

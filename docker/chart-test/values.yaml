@@ -7,7 +7,7 @@ broker:
   resources: {requests: null}
 tier: {endpoint: "http://10.88.0.1:8333", credentialsSecret: s3, encryptionKeySecret: archive-keys}
 checkers:
-  - {name: load, group: load, topics: [load], databaseSecret: database, user: load}
+  - {name: load, group: load, createTables: true, databaseSecret: database, user: load}
 checkerDefaults:
   repository: local/txn-checker
   resources: {requests: null}

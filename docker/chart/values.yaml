@@ -92,10 +92,12 @@ console:
 # One entry for each service that follows the SQL contract: docs/how-to/checker.md.
 checkers: []
   # - name: orders
-  #   # A service that only consumes has neither.
+  #   # A service that only consumes has none.
   #   group: orders
+  #   # Optional, like the flags --topics, --consumer-groups and --create-tables.
   #   topics: [ORDER_PAID]
   #   consumerGroups: []
+  #   createTables: false
   #   # A Secret with the URL of the service's database under `url`.
   #   databaseSecret: orders-database
   #   # With security, one of security.users that has Pub on the group and on the topics.

@@ -4,9 +4,10 @@ languages := spring go python
 
 include $(wildcard txn/clients/*/build.mk)
 
-.PHONY: contract-services
-contract-services: $(foreach language,$(languages),$(addprefix target/contract-$(language)/,driver example))
+.PHONY: contract-drivers contract-services
+contract-drivers: $(languages:%=target/contract-%/driver)
+contract-services: contract-drivers $(languages:%=target/contract-%/example)
 
 .PHONY: test-languages
-test-languages: postgres mysql apache contract-services $(addprefix test-library-,$(languages)) test-build ## The libraries for Spring, Go and Python: their own tests, and the crash table with real processes
+test-languages: postgres mysql apache contract-services $(addprefix test-library-,$(languages)) test-build ## The libraries for Spring, Go and Python: their own tests, and the table of cases in every framework and in Rust
 	$(call run_part,$(call filterset,$(languages_tests)),,$(with_faults))

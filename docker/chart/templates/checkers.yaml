@@ -48,14 +48,19 @@ spec:
             - --listen=0.0.0.0:5557
             {{- if .group }}
             - {{ printf "--group=%s" .group | quote }}
-            - {{ printf "--topics=%s" (join "," .topics) | quote }}
+            {{- end }}
+            {{- with .topics }}
+            - {{ printf "--topics=%s" (join "," .) | quote }}
+            {{- end }}
+            {{- if .createTables }}
+            - --create-tables
             {{- end }}
             {{- with .consumerGroups }}
             - {{ printf "--consumer-groups=%s" (join "," .) | quote }}
             {{- end }}
           ports:
             - {name: metrics, containerPort: 5557}
-          {{- /* Not /readyz: it needs the user and the topics, and Helm applies users only after all pods are ready. */}}
+          {{- /* Not /readyz: it needs the user and the tables, and Helm applies users only after all pods are ready. */}}
           readinessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5

@@ -46,28 +46,34 @@ func (t sqlTx) QueryRow(ctx context.Context, query string, args ...any) Row {
 // Abort ignores the error, because database/sql rejects a commit also after a failed rollback.
 func (t sqlTx) Abort(context.Context) { _ = t.tx.Rollback() }
 
-type sqlDB struct {
-	db      *sql.DB
-	dialect Dialect
+// NewSQLAdapter adapts a library on top of database/sql, such as GORM. wrap converts a transaction to the library's type.
+func NewSQLAdapter[T any](db *sql.DB, dialect Dialect, wrap func(context.Context, *sql.Tx) T) DBAdapter[T] {
+	return sqlDB[T]{db, dialect, wrap}
 }
 
-func (d sqlDB) Transact(ctx context.Context, body func(*sql.Tx, TxAdapter) error) error {
+type sqlDB[T any] struct {
+	db      *sql.DB
+	dialect Dialect
+	wrap    func(context.Context, *sql.Tx) T
+}
+
+func (d sqlDB[T]) Transact(ctx context.Context, body func(T, TxAdapter) error) error {
 	if d.dialect != MySQL {
-		return transact(ctx, d.db.BeginTx, body)
+		return d.transact(ctx, d.db.BeginTx, body)
 	}
 	// A deadlock ends MySQL's transaction. With autocommit on, each later statement of body would commit at once.
-	return withoutAutocommit(ctx, d.db, func(conn *sql.Conn) error { return transact(ctx, conn.BeginTx, body) })
+	return withoutAutocommit(ctx, d.db, func(conn *sql.Conn) error { return d.transact(ctx, conn.BeginTx, body) })
 }
 
 type beginFunc func(context.Context, *sql.TxOptions) (*sql.Tx, error)
 
-func transact(ctx context.Context, begin beginFunc, body func(*sql.Tx, TxAdapter) error) error {
+func (d sqlDB[T]) transact(ctx context.Context, begin beginFunc, body func(T, TxAdapter) error) error {
 	tx, err := begin(ctx, nil)
 	if err != nil {
 		return err
 	}
 	defer tx.Rollback()
-	if err := body(tx, sqlTx{tx}); err != nil {
+	if err := body(d.wrap(ctx, tx), sqlTx{tx}); err != nil {
 		return err
 	}
 	return tx.Commit()
@@ -102,6 +108,6 @@ func withoutAutocommit(ctx context.Context, db *sql.DB, body func(*sql.Conn) err
 	return nil
 }
 
-func (d sqlDB) QueryRow(ctx context.Context, query string, args ...any) Row {
+func (d sqlDB[T]) QueryRow(ctx context.Context, query string, args ...any) Row {
 	return d.db.QueryRowContext(ctx, query, args...)
 }

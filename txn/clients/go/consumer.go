@@ -8,17 +8,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"sync"
 	"time"
 
-	rmq "github.com/apache/rocketmq-clients/golang/v5"
-	protocol "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
-	"google.golang.org/grpc/metadata"
+	"checkback.example/checkback/internal/wire"
+	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
-	defaultWorkers           = 4
+	defaultConcurrency       = 4
 	defaultInvisibleDuration = 30 * time.Second
 	// longPollDuration is the longest time for which the broker holds a receive.
 	longPollDuration = 20 * time.Second
@@ -26,81 +24,89 @@ const (
 	receiveBackoff = time.Second
 	// outageBackoff is the pause between two tries while the database is unavailable.
 	outageBackoff = time.Second
+	// orderedRetryDelay is the time after which an ordered consumer gets a failed message again.
+	orderedRetryDelay = time.Second
+	// heartbeatInterval keeps the consumer in the broker's list of the group's members.
+	heartbeatInterval = 10 * time.Second
 	// renewalMargin keeps a message invisible beyond a pause and a handler's timeout, so that it can still be renewed.
 	renewalMargin = 5 * time.Second
+	// maxInvisibleDuration keeps a receive within the broker's limit.
+	maxInvisibleDuration = 12*time.Hour - renewalMargin
 )
 
-// ConsumerConfig describes a [Consumer]. Broker and Topic are required. The group is that of the inbox.
+// ConsumerConfig describes a [Consumer]. Topic is required. The group is that of the inbox.
 type ConsumerConfig struct {
 	Broker Broker
 	Topic  string
 	// Tags selects messages, as in "paid || refunded". The default is all messages.
 	Tags string
-	// Workers is the number of messages that are handled at once. The default is 4.
-	Workers int
+	// Concurrency is the most handlers that run at once. The default is 4.
+	Concurrency int
+	// Ordered handles the messages of each queue one after another. A failed message comes again every second without
+	// limit, and its queue waits. All consumers of a group must agree on this setting.
+	Ordered bool
 	// InvisibleDuration is the timeout of a handler, and the time after which the broker delivers a failed message
 	// again. The default is 30 seconds.
 	InvisibleDuration time.Duration
 	// Logger gets failed receives, handlers and acknowledgements. The default is [slog.Default].
 	Logger *slog.Logger
 	// AfterDelivery optionally gets the last result of [Inbox.Handle] in each delivery, for example for metrics.
-	// Workers call it concurrently.
+	// It is called concurrently.
 	AfterDelivery func(delivery Delivery, duplicate bool, err error)
 }
 
 // Consumer feeds an [Inbox] from one topic.
 type Consumer[T any] struct {
-	client rmq.SimpleConsumer
-	inbox  *Inbox[T]
-	config ConsumerConfig
+	transport *transport
+	group     *wire.Resource
+	inbox     *Inbox[T]
+	config    ConsumerConfig
 }
 
 // NewConsumer connects to the broker. ctx limits only this call. A new group starts at the oldest message.
 func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerConfig) (*Consumer[T], error) {
 	config.Tags = cmp.Or(config.Tags, "*")
-	config.Workers = cmp.Or(config.Workers, defaultWorkers)
+	config.Concurrency = cmp.Or(config.Concurrency, defaultConcurrency)
 	config.InvisibleDuration = cmp.Or(config.InvisibleDuration, defaultInvisibleDuration)
 	config.Logger = cmp.Or(config.Logger, slog.Default()).With("group", inbox.config.Group, "topic", config.Topic)
-	if _, err := inbox.dialect.statements(); err != nil {
-		return nil, fmt.Errorf("checkback: start the consumer: %w", err)
-	}
-	client, err := config.connect(ctx, inbox.config.Group)
-	if err != nil {
-		return nil, fmt.Errorf("checkback: start the consumer: %w", err)
-	}
+	consumer := &Consumer[T]{group: &wire.Resource{Name: inbox.config.Group}, inbox: inbox, config: config}
 	// fmt cannot mask a secret in an unexported field, so the consumer keeps none.
-	config.Broker = Broker{}
-	return &Consumer[T]{client: client, inbox: inbox, config: config}, nil
+	consumer.config.Broker = Broker{}
+	if err := consumer.connect(ctx, config.Broker); err != nil {
+		return nil, fmt.Errorf("checkback: start the consumer: %w", err)
+	}
+	return consumer, nil
 }
 
-func (c ConsumerConfig) connect(ctx context.Context, group string) (rmq.SimpleConsumer, error) {
-	if group == "" || c.Topic == "" {
-		return nil, errors.New("Topic and the inbox's Group are required")
-	}
-	if c.Workers < 0 || c.InvisibleDuration < 0 {
-		return nil, errors.New("Workers and InvisibleDuration must not be negative")
-	}
-	clientConfig, err := c.Broker.clientConfig()
+func (c *Consumer[T]) connect(ctx context.Context, broker Broker) error {
+	_, err := c.inbox.dialect.statements()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	clientConfig.ConsumerGroup = group
-	client, err := rmq.NewSimpleConsumer(clientConfig,
-		rmq.WithSimpleSubscriptionExpressions(map[string]*rmq.FilterExpression{c.Topic: rmq.NewFilterExpression(c.Tags)}),
-		rmq.WithSimpleAwaitDuration(longPollDuration),
-		rmq.WithSimpleReceiveRateLimit(c.Workers))
+	if c.group.Name == "" || c.config.Topic == "" {
+		return errors.New("Topic and the inbox's Group are required")
+	}
+	if c.config.Concurrency < 0 || c.config.InvisibleDuration < time.Second || c.config.InvisibleDuration > maxInvisibleDuration {
+		return fmt.Errorf("Concurrency must not be negative, and InvisibleDuration must be from 1s to %s", maxInvisibleDuration)
+	}
+	if c.transport, err = newTransport(broker); err != nil {
+		return err
+	}
+	if _, err = c.transport.queryRoute(ctx, c.config.Topic); err == nil {
+		err = c.heartbeat(ctx)
+	}
 	if err != nil {
-		return nil, err
+		return errors.Join(err, c.transport.conn.Close())
 	}
-	return client, start(ctx, client)
+	return nil
 }
 
 // Run handles messages until ctx is cancelled, and then waits for the running handlers. It logs failures and retries.
-// A message whose handler keeps failing becomes a dead letter after the group's retries. While the database is
-// unavailable, the workers wait, and their messages use up no retries.
+// A message whose handler keeps failing becomes a dead letter after the group's retries, unless the consumer is ordered.
+// While the database is unavailable, the workers wait, and their messages use up no retries.
 func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
 	var workers sync.WaitGroup
-	for range c.config.Workers {
+	for range c.config.Concurrency {
 		workers.Add(1)
 		go func() {
 			defer workers.Done()
@@ -111,58 +117,83 @@ func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
 			}
 		}()
 	}
+	for sleep(ctx, heartbeatInterval) {
+		if err := c.heartbeat(ctx); err != nil && ctx.Err() == nil {
+			c.config.Logger.Warn("checkback: heartbeat failed", "error", err)
+		}
+	}
 	workers.Wait()
 }
 
 // Close stops the consumer. Call it after [Consumer.Run] has returned.
 func (c *Consumer[T]) Close() error {
-	return c.client.GracefulStop()
+	// If this fails, the membership expires by itself.
+	request := &wire.NotifyClientTerminationRequest{Group: c.group}
+	_ = c.transport.call(context.Background(), "NotifyClientTermination", requestTimeout, request, &wire.NotifyClientTerminationResponse{})
+	return c.transport.conn.Close()
+}
+
+func (c *Consumer[T]) heartbeat(ctx context.Context) error {
+	request := &wire.HeartbeatRequest{Group: c.group, ClientType: wire.ClientType_SIMPLE_CONSUMER}
+	return c.transport.call(ctx, "Heartbeat", longRequestTimeout, request, &wire.HeartbeatResponse{})
 }
 
 // receive takes one message at most, because the invisible time of a second one would pass while it waits.
-func (c *Consumer[T]) receive(ctx context.Context) []*rmq.MessageView {
+func (c *Consumer[T]) receive(ctx context.Context) []*wire.Message {
 	// Without this, the broker would start a new group at the end of each queue.
-	ctx = metadata.AppendToOutgoingContext(ctx, "x-checkback-consume-from", "first")
-	messages, err := c.client.Receive(ctx, 1, c.config.InvisibleDuration+renewalMargin)
-	status, _ := rmq.AsErrRpcStatus(err)
-	isIdle := status != nil && status.Code == int32(protocol.Code_MESSAGE_NOT_FOUND)
-	if err != nil && !isIdle && ctx.Err() == nil {
+	headers := []string{"x-checkback-consume-from", "first"}
+	if c.config.Ordered {
+		headers = append(headers, "x-checkback-consume-order", "true")
+	}
+	messages, err := c.transport.receive(ctx, &wire.ReceiveMessageRequest{
+		Group:              c.group,
+		MessageQueue:       &wire.MessageQueue{Topic: &wire.Resource{Name: c.config.Topic}, Id: -1},
+		FilterExpression:   &wire.FilterExpression{Type: wire.FilterType_TAG, Expression: c.config.Tags},
+		BatchSize:          1,
+		InvisibleDuration:  durationpb.New(c.config.InvisibleDuration + renewalMargin),
+		LongPollingTimeout: durationpb.New(longPollDuration),
+	}, headers...)
+	if err != nil && ctx.Err() == nil {
 		c.config.Logger.Warn("checkback: receive failed", "error", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(receiveBackoff):
-		}
+		sleep(ctx, receiveBackoff)
 	}
 	return messages
 }
 
-func (c *Consumer[T]) deliver(ctx context.Context, message *rmq.MessageView, handler Handler[T]) {
-	delivery := NewDelivery(message)
+func (c *Consumer[T]) deliver(ctx context.Context, message *wire.Message, handler Handler[T]) {
 	duplicate, err := c.handleWhenAvailable(ctx, message, handler)
-	if err != nil && !errors.Is(err, ErrDatabaseUnavailable) {
+	if err != nil && !errors.Is(err, ErrDatabaseUnavailable) && !c.config.Ordered {
 		// The connection may have died in the handler or the commit. Only another try tells that from a bad message.
 		c.config.Logger.Warn("checkback: message failed and is tried again at once", "error", err)
 		c.hide(message, c.config.InvisibleDuration+renewalMargin, false)
 		duplicate, err = c.handleWhenAvailable(ctx, message, handler)
 	}
-	if err == nil {
-		if err := c.client.Ack(context.WithoutCancel(ctx), message); err != nil {
-			c.config.Logger.Warn("checkback: acknowledgement failed", "id", delivery.ID, "error", err)
-		}
-	} else if !errors.Is(err, ErrDatabaseUnavailable) {
-		c.config.Logger.Error("checkback: message was not handled", "attempt", delivery.Attempt, "error", err)
-		c.hide(message, c.config.InvisibleDuration, false)
-	}
+	// This comes before the acknowledgement, so that an ordered consumer reports in order.
 	if c.config.AfterDelivery != nil {
-		c.config.AfterDelivery(delivery, duplicate, err)
+		c.config.AfterDelivery(newDelivery(message), duplicate, err)
+	}
+	system := message.GetSystemProperties()
+	switch {
+	case err == nil:
+		c.acknowledge(message)
+	case errors.Is(err, ErrDatabaseUnavailable):
+		// The consumer stops, so another member may have the message soon.
+		c.hide(message, outageBackoff, true)
+	case c.config.Ordered:
+		c.config.Logger.Error("checkback: message was not handled, and its queue waits",
+			"queue", system.GetQueueId(), "offset", system.GetQueueOffset(), "error", err)
+		c.hide(message, orderedRetryDelay, true)
+	default:
+		c.config.Logger.Error("checkback: message was not handled", "attempt", system.GetDeliveryAttempt(), "error", err)
+		c.hide(message, c.config.InvisibleDuration, false)
 	}
 }
 
 // handleWhenAvailable returns [ErrDatabaseUnavailable] only after ctx is cancelled. The message is suspended then.
-func (c *Consumer[T]) handleWhenAvailable(ctx context.Context, message *rmq.MessageView, handler Handler[T]) (bool, error) {
+func (c *Consumer[T]) handleWhenAvailable(ctx context.Context, message *wire.Message, handler Handler[T]) (bool, error) {
 	for isFirst := true; ; isFirst = false {
 		handlerCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.config.InvisibleDuration)
-		duplicate, err := c.inbox.Handle(handlerCtx, NewDelivery(message), handler)
+		duplicate, err := c.inbox.Handle(handlerCtx, newDelivery(message), handler)
 		cancel()
 		if !errors.Is(err, ErrDatabaseUnavailable) {
 			return duplicate, err
@@ -171,35 +202,46 @@ func (c *Consumer[T]) handleWhenAvailable(ctx context.Context, message *rmq.Mess
 		if isFirst {
 			c.config.Logger.Warn("checkback: message waits for the database", "error", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, outageBackoff) {
 			return false, err
-		case <-time.After(outageBackoff):
 		}
 	}
 }
 
 // hide makes the message invisible for duration from now. With suspend, the end of that time uses up no attempt.
-func (c *Consumer[T]) hide(message *rmq.MessageView, duration time.Duration, suspend bool) {
-	handle := message.ReceiptHandle
-	if suspend {
-		message.ReceiptHandle = suspendPrefix + handle
+func (c *Consumer[T]) hide(message *wire.Message, duration time.Duration, suspend bool) {
+	system := message.GetSystemProperties()
+	request := &wire.ChangeInvisibleDurationRequest{
+		Group:             c.group,
+		Topic:             message.Topic,
+		MessageId:         system.GetMessageId(),
+		ReceiptHandle:     system.GetReceiptHandle(),
+		InvisibleDuration: durationpb.New(duration),
+		Suspend:           &suspend,
 	}
-	if c.client.ChangeInvisibleDuration(message, duration) != nil {
-		// The client logs the error. It also erases the handle, which may still be valid.
-		message.ReceiptHandle = handle
+	var response wire.ChangeInvisibleDurationResponse
+	if err := c.transport.call(context.Background(), "ChangeInvisibleDuration", requestTimeout, request, &response); err != nil {
+		c.config.Logger.Warn("checkback: invisible duration was not changed", "id", request.MessageId, "error", err)
+		return
+	}
+	system.ReceiptHandle = &response.ReceiptHandle
+}
+
+func (c *Consumer[T]) acknowledge(message *wire.Message) {
+	system := message.GetSystemProperties()
+	entry := &wire.AckMessageEntry{MessageId: system.GetMessageId(), ReceiptHandle: system.GetReceiptHandle()}
+	request := &wire.AckMessageRequest{Group: c.group, Topic: message.Topic, Entries: []*wire.AckMessageEntry{entry}}
+	if err := c.transport.call(context.Background(), "AckMessage", requestTimeout, request, &wire.AckMessageResponse{}); err != nil {
+		c.config.Logger.Warn("checkback: acknowledgement failed", "id", entry.MessageId, "error", err)
 	}
 }
 
-// NewDelivery converts a message of RocketMQ's client, so that a consumer of your own can call [Inbox.Handle].
-func NewDelivery(view *rmq.MessageView) Delivery {
-	message := Message{Topic: view.GetTopic(), Body: view.GetBody(), Keys: view.GetKeys(), Properties: maps.Clone(view.GetProperties())}
-	if tag := view.GetTag(); tag != nil {
-		message.Tag = *tag
+// sleep returns false if ctx is cancelled first.
+func sleep(ctx context.Context, duration time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(duration):
+		return true
 	}
-	delivery := Delivery{Message: message, ID: view.GetMessageId(), Attempt: int(view.GetDeliveryAttempt())}
-	if born := view.GetBornTimestamp(); born != nil {
-		delivery.Born = *born
-	}
-	return delivery
 }

@@ -18,12 +18,17 @@ const (
 )
 
 type statements struct {
-	selectDatabaseID string
-	insertMarker     string
-	insertInbox      string
-	selectInbox      string
-	raiseInboxBorn   string
-	selectHorizon    string
+	selectDatabaseID     string
+	insertMarker         string
+	insertInbox          string
+	selectInbox          string
+	raiseInboxBorn       string
+	selectHorizon        string
+	insertRecordedMarker string
+	lockOrder            string
+	updateOrder          string
+	// selectOrder is empty if lockOrder returns the row.
+	selectOrder string
 }
 
 // postgresDurable also turns synchronous_commit on for the transaction.
@@ -33,6 +38,7 @@ const postgresDurable = `current_setting('fsync') = 'on' AND set_config('synchro
 const (
 	selectDatabaseID = `SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = `
 	intoMarker       = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) `
+	intoOrder        = `INTO checkback_order (producer_group, topic, order_key, updated_hour) `
 	intoInbox        = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) `
 	selectInbox      = `SELECT born_ms FROM checkback_inbox WHERE `
 	selectHorizon    = `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
@@ -48,7 +54,12 @@ var dialects = map[Dialect]*statements{
 		selectInbox: selectInbox + `consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key = $4`,
 		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, $1)
 			WHERE consumer_group = $2 AND topic = $3 AND tag = $4 AND message_key = $5`,
-		selectHorizon: selectHorizon + `consumer_group = $1 AND topic = $2 AND horizon_ms > $3 AND allow_until_ms <= $4`,
+		selectHorizon:        selectHorizon + `consumer_group = $1 AND topic = $2 AND horizon_ms > $3 AND allow_until_ms <= $4`,
+		insertRecordedMarker: `INSERT ` + intoMarker + `VALUES ($1, $2, $3, 1, 0, $4, $5)`,
+		lockOrder: `INSERT ` + intoOrder + `VALUES ($1, $2, $3, $4)
+			ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home RETURNING last_tx_id, home`,
+		updateOrder: `UPDATE checkback_order SET last_tx_id = $1, home = $2, updated_hour = $3
+			WHERE producer_group = $4 AND topic = $5 AND order_key = $6`,
 	},
 	MySQL: {
 		selectDatabaseID: selectDatabaseID + `?`,
@@ -58,7 +69,12 @@ var dialects = map[Dialect]*statements{
 		selectInbox: selectInbox + `consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
 		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)
 			WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
-		selectHorizon: selectHorizon + `consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?`,
+		selectHorizon:        selectHorizon + `consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?`,
+		insertRecordedMarker: `INSERT ` + intoMarker + `VALUES (?, ?, ?, 1, 0, ?, ?)`,
+		lockOrder:            `INSERT ` + intoOrder + `VALUES (?, ?, ?, ?) ON DUPLICATE KEY UPDATE home = home`,
+		updateOrder: `UPDATE checkback_order SET last_tx_id = ?, home = ?, updated_hour = ?
+			WHERE producer_group = ? AND topic = ? AND order_key = ?`,
+		selectOrder: `SELECT last_tx_id, home FROM checkback_order WHERE producer_group = ? AND topic = ? AND order_key = ? FOR UPDATE`,
 	},
 }
 

@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"go.opentelemetry.io/otel/propagation"
 )
 
 // The widths of the inbox's columns. A longer value is rejected, because cutting could make two values equal.
@@ -58,11 +60,12 @@ func (d Delivery) Fingerprint() uint32 {
 }
 
 // Handler makes the changes for a message in tx. It must not end tx. An error or a panic rolls the changes back.
+// ctx has the message's OpenTelemetry trace.
 type Handler[T any] func(ctx context.Context, tx T, delivery Delivery) error
 
 // InboxConfig describes an [Inbox].
 type InboxConfig struct {
-	// Group is the consumer group. Name it in the checker's --consumer-groups, so that old rows are deleted.
+	// Group is the consumer group. The checker of this database deletes its old rows.
 	Group string
 	// Key optionally returns a business key. Then only the first message with that key has an effect, in each topic and
 	// tag, until the checker deletes its row after seven days. By default two deliveries are the same message if they
@@ -79,7 +82,8 @@ type Inbox[T any] struct {
 
 // NewInbox returns an inbox in db. It does not connect yet.
 func NewInbox(db *sql.DB, dialect Dialect, config InboxConfig) *Inbox[*sql.Tx] {
-	return NewInboxWith[*sql.Tx](sqlDB{db, dialect}, dialect, config)
+	adapter := NewSQLAdapter(db, dialect, func(_ context.Context, tx *sql.Tx) *sql.Tx { return tx })
+	return NewInboxWith(adapter, dialect, config)
 }
 
 // NewInboxWith is [NewInbox] for the adapter of another database library.
@@ -91,6 +95,7 @@ func NewInboxWith[T any](db DBAdapter[T], dialect Dialect, config InboxConfig) *
 // the message's effect is committed, so the caller may acknowledge the message. A panic is returned as an error.
 // After [ErrDatabaseUnavailable], wait and call it again.
 func (i *Inbox[T]) Handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
+	ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier(delivery.Properties))
 	duplicate, err = i.handle(ctx, delivery, handler)
 	if err != nil {
 		return false, fmt.Errorf("checkback: handle message %s of %q: %w", delivery.ID, delivery.Topic, err)
@@ -124,7 +129,7 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 		row := append(primaryKey[:], []byte(delivery.ID), int64(fingerprint), born.UnixMilli(), now.UnixMilli())
 		inserted, err := adapter.Exec(ctx, statements.insertInbox, row...)
 		if isMissingTable(err) {
-			return fmt.Errorf("%w: start `txn-checker --consumer-groups %s` on this database (%w)", ErrNoChecker, i.config.Group, err)
+			return fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)
 		}
 		if err != nil {
 			return fmt.Errorf("insert the inbox row: %w", err)

@@ -12,91 +12,78 @@ import (
 	"fmt"
 	"strings"
 	"sync/atomic"
+	"time"
 
-	rmq "github.com/apache/rocketmq-clients/golang/v5"
+	"checkback.example/checkback/internal/wire"
 	"github.com/google/uuid"
 )
 
 var (
-	// ErrNoTransaction means that Publish got a nil transaction.
-	ErrNoTransaction = errors.New("a message can only be published in a database transaction")
-	// ErrNoChecker means that txn-checker has never run for this group on this database.
-	ErrNoChecker = errors.New("no checker has prepared this database")
+	// ErrNoTransaction means that Publish got no transaction.
+	ErrNoTransaction = errors.New("a message can only be published in a database transaction: begin one and pass it")
+	// ErrNoChecker means that this database lacks the migration, or that txn-checker has never run on it for this group.
+	ErrNoChecker = errors.New("this database is not prepared")
 	// ErrOtherDatabase means that the transaction is not in the database of the publisher's first message.
 	ErrOtherDatabase = errors.New("this publisher has published in another database: give each database its own publisher and group")
 	// ErrNotDurable means that PostgreSQL runs with fsync off, so it could lose a commit whose message was delivered.
 	ErrNotDurable = errors.New("the database is not durable: set fsync = on")
 )
 
-// Message is what a service publishes. Topic and Body must not be empty.
-type Message struct {
-	Topic string
-	Body  []byte
-	// Tag lets consumers filter a topic.
-	Tag string
-	// Keys let `mq explain` and the console find the message. A key must not contain a space.
-	Keys       []string
-	Properties map[string]string
-}
+const migrationAdvice = "apply the migration that `txn-checker schema` prints"
 
 // maxMarkerKeyBytes is the size of the marker's column message_keys. Only people read it, so longer keys are cut.
 const maxMarkerKeyBytes = 255
 
-// PublisherConfig describes a [Publisher]. All fields are required.
+// PublisherConfig describes a [Publisher]. Dialect and Group are required.
 type PublisherConfig struct {
 	Broker  Broker
 	Dialect Dialect
 	// Group is the --group of the txn-checker that runs on the service's database.
 	Group string
-	// Topics are the topics whose routes are fetched at the start. Use the checker's --topics.
-	Topics []string
 }
 
-// Publisher publishes messages in the transactions of one database. It is safe for concurrent use. Create it once:
-// RocketMQ's client keeps some goroutines and connections after it is closed.
+// Publisher publishes messages in the transactions of one database. It is safe for concurrent use.
 type Publisher struct {
-	producer   rmq.Producer
 	statements *statements
 	group      string
 	databaseID atomic.Pointer[[]byte]
+	routes     routeCache
+	// A publisher has either transport or record.
+	transport *transport
+	record    func(markerID []byte, message Message)
 }
 
-// NewPublisher connects to the broker. ctx limits only this call.
-func NewPublisher(ctx context.Context, config PublisherConfig) (*Publisher, error) {
-	publisher, err := newPublisher(ctx, config)
-	if err != nil {
-		return nil, fmt.Errorf("checkback: start the publisher: %w", err)
-	}
-	return publisher, nil
-}
-
-func newPublisher(ctx context.Context, config PublisherConfig) (*Publisher, error) {
+// NewPublisher fails only for an invalid configuration. The first message connects to the broker.
+func NewPublisher(config PublisherConfig) (*Publisher, error) {
 	statements, err := config.Dialect.statements()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("checkback: create the publisher: %w", err)
 	}
-	// Without a topic, the client's Start never returns.
-	if config.Group == "" || len(config.Topics) == 0 {
-		return nil, errors.New("Group and Topics are required")
+	if config.Group == "" {
+		return nil, errors.New("checkback: create the publisher: Group is required")
 	}
-	clientConfig, err := config.Broker.clientConfig()
+	transport, err := newTransport(config.Broker)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("checkback: create the publisher: %w", err)
 	}
-	// The producer has no transaction checker, because the client ends a transaction even for the result UNKNOWN.
-	producer, err := rmq.NewProducer(clientConfig, rmq.WithTopics(config.Topics...))
-	if err != nil {
-		return nil, err
-	}
-	if err := start(ctx, producer); err != nil {
-		return nil, err
-	}
-	return &Publisher{producer: producer, statements: statements, group: config.Group}, nil
+	return &Publisher{statements: statements, group: config.Group, transport: transport}, nil
 }
 
-// Close stops the publisher. The checker still settles the messages that it has published.
+// NewRecordingPublisher is for package checkbacktest. Its publisher writes markers, and calls record instead of a broker.
+func NewRecordingPublisher(dialect Dialect, record func(markerID []byte, message Message)) (*Publisher, error) {
+	statements, err := dialect.statements()
+	if err != nil {
+		return nil, err
+	}
+	return &Publisher{statements: statements, group: "checkbacktest", record: record}, nil
+}
+
+// Close closes the connection. The checker still settles the messages that were published.
 func (p *Publisher) Close() error {
-	return p.producer.GracefulStop()
+	if p.transport == nil {
+		return nil
+	}
+	return p.transport.conn.Close()
 }
 
 // Publish makes message a part of tx: consumers get it if and only if tx commits. A transaction may publish several
@@ -133,6 +120,13 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 	if err := message.validate(); err != nil {
 		return err
 	}
+	id, err := uuid.NewV7()
+	if err != nil {
+		return err
+	}
+	if p.record != nil {
+		return p.publishToRecorder(ctx, tx, id, message)
+	}
 	if p.databaseID.Load() == nil {
 		first, err := p.readDatabaseID(ctx, tx)
 		if err != nil {
@@ -140,18 +134,65 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 		}
 		p.databaseID.CompareAndSwap(nil, &first)
 	}
-	databaseID := *p.databaseID.Load()
-	id, err := uuid.NewV7()
+	half := message.toHalfMessage(ctx, id)
+	half.UserProperties["CHECKBACK_TX_ID"] = id.String()
+	half.UserProperties["CHECKBACK_DATABASE"] = hex.EncodeToString(*p.databaseID.Load())
+	half.UserProperties["CHECKBACK_CHECKER_GROUP"] = p.group
+	timeout := requestTimeout
+	// The marker comes first, so that the checker's tombstone waits for this transaction.
+	if message.OrderKey == "" {
+		err = p.insertMarker(ctx, tx, id, message)
+	} else {
+		timeout = longRequestTimeout
+		err = p.insertOrderedMarker(ctx, tx, id, message, half.UserProperties)
+	}
 	if err != nil {
 		return err
 	}
-	createdMs := int64(binary.BigEndian.Uint64(id[:8]) >> 16)
-	keys := []byte(strings.Join(message.Keys, " "))
-	if len(keys) > maxMarkerKeyBytes {
-		keys = keys[:maxMarkerKeyBytes]
+	if err := p.send(ctx, half, timeout); err != nil {
+		p.routes.remove(message.Topic)
+		return fmt.Errorf("send the half message: %w", err)
 	}
-	// The marker comes first, so that the checker's tombstone waits for this transaction.
-	inserted, err := tx.Exec(ctx, p.statements.insertMarker, id[:], p.group, message.Topic, createdMs, keys, databaseID)
+	return nil
+}
+
+func (p *Publisher) send(ctx context.Context, half *wire.Message, timeout time.Duration) error {
+	var response wire.SendMessageResponse
+	request := &wire.SendMessageRequest{Messages: []*wire.Message{half}}
+	if err := p.transport.call(ctx, "SendMessage", timeout, request, &response); err != nil {
+		return err
+	}
+	if len(response.Entries) != 1 {
+		return fmt.Errorf("the broker responded with %d results for one message", len(response.Entries))
+	}
+	return requireOK(response.Entries[0].GetStatus())
+}
+
+func (p *Publisher) publishToRecorder(ctx context.Context, tx TxAdapter, id uuid.UUID, message Message) error {
+	_, err := tx.Exec(ctx, p.statements.insertRecordedMarker, p.markerValues(id, message)...)
+	if isMissingTable(err) {
+		return fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)
+	}
+	if err != nil {
+		return fmt.Errorf("insert the marker: %w", err)
+	}
+	p.record(id[:], message)
+	return nil
+}
+
+func (p *Publisher) markerValues(id uuid.UUID, message Message) []any {
+	keys := []byte(strings.Join(message.Keys, " "))
+	return []any{id[:], p.group, message.Topic, unixMillis(id), keys[:min(len(keys), maxMarkerKeyBytes)]}
+}
+
+// unixMillis returns the time of a version 7 UUID.
+func unixMillis(id uuid.UUID) int64 {
+	return int64(binary.BigEndian.Uint64(id[:8]) >> 16)
+}
+
+func (p *Publisher) insertMarker(ctx context.Context, tx TxAdapter, id uuid.UUID, message Message) error {
+	databaseID := *p.databaseID.Load()
+	inserted, err := tx.Exec(ctx, p.statements.insertMarker, append(p.markerValues(id, message), databaseID)...)
 	if isMissingTable(err) {
 		return fmt.Errorf("%w (%w)", ErrOtherDatabase, err)
 	}
@@ -168,15 +209,6 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 		}
 		return ErrNotDurable
 	}
-
-	half := message.toClientMessage()
-	half.AddProperty("CHECKBACK_TX_ID", id.String())
-	half.AddProperty("CHECKBACK_DATABASE", hex.EncodeToString(databaseID))
-	half.AddProperty("CHECKBACK_CHECKER_GROUP", p.group)
-	// The client's transaction is never ended. The producer keeps no reference to it, so it is garbage after the send.
-	if _, err := p.producer.SendWithTransaction(ctx, half, p.producer.BeginTransaction()); err != nil {
-		return fmt.Errorf("send the half message: %w", err)
-	}
 	return nil
 }
 
@@ -185,35 +217,10 @@ func (p *Publisher) readDatabaseID(ctx context.Context, tx TxAdapter) ([]byte, e
 	var id []byte
 	err := tx.QueryRow(ctx, p.statements.selectDatabaseID, []byte(p.group)).Scan(&id)
 	if errors.Is(err, sql.ErrNoRows) || isMissingTable(err) {
-		return nil, fmt.Errorf("%w: start `txn-checker --group %s` on this database (%w)", ErrNoChecker, p.group, err)
+		return nil, fmt.Errorf("%w: %s, and start `txn-checker --group %s` on it (%w)", ErrNoChecker, migrationAdvice, p.group, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the database's id: %w", err)
 	}
 	return id, nil
-}
-
-func (m Message) validate() error {
-	if len(m.Body) == 0 {
-		return errors.New("the body is empty")
-	}
-	for _, key := range m.Keys {
-		// The broker stores all keys in one property, separated by spaces.
-		if strings.Contains(key, " ") {
-			return fmt.Errorf("the key %q must not contain a space", key)
-		}
-	}
-	return nil
-}
-
-func (m Message) toClientMessage() *rmq.Message {
-	message := &rmq.Message{Topic: m.Topic, Body: m.Body}
-	message.SetKeys(m.Keys...)
-	if m.Tag != "" {
-		message.SetTag(m.Tag)
-	}
-	for name, value := range m.Properties {
-		message.AddProperty(name, value)
-	}
-	return message
 }

@@ -3,7 +3,7 @@
 python_library := txn/clients/python
 python_driver := mq-core/testing/mq-lab/clients/contract/python
 python_output := target/contract-python
-# The official client writes its log below HOME.
+# One test imports the official client, which writes its log below HOME.
 python_environment := HOME="$(abspath $(python_output))" PYTHONPATH="$(abspath $(python_library)/src)" \
 	PYTHONPYCACHEPREFIX="$(abspath $(python_output)/bytecode)"
 
@@ -22,11 +22,28 @@ $(python_output)/driver $(python_output)/example:
 		'$(abspath $(python_output))/venv/bin/python' '$(abspath $(filter %.py,$^))' >$@
 	chmod +x $@
 
-.PHONY: test-library-python
-test-library-python: $(python_output)/venv/installed $(python_output)/lint/installed
+python_descriptors := $(python_library)/src/checkback/_rocketmq.binpb
+python_protoc := $(python_output)/venv/bin/python -m grpc_tools.protoc --include_imports \
+	--proto_path=mq-core/common/mq-grpc-api/proto apache/rocketmq/v2/service.proto
+
+.PHONY: generate-python dist-library-python test-library-python
+generate-python: $(python_output)/venv/installed
+	$(python_protoc) --descriptor_set_out=$(python_descriptors)
+
+dist-library-python: $(python_output)/lint/installed
+	rm -rf target/libraries/python
+	cd $(python_library) && "$(abspath $(python_output))/lint/bin/hatchling" build --target wheel \
+		--directory "$(abspath target/libraries/python)"
+
+test-library-python: $(python_output)/venv/installed dist-library-python
+	$(python_protoc) --descriptor_set_out=$(python_output)/fresh.binpb
+	@cmp $(python_output)/fresh.binpb $(python_descriptors) || { echo 'run: make generate-python'; exit 1; }
 	$(python_output)/lint/bin/ruff format --no-cache --check --config $(python_library)/pyproject.toml \
 		$(python_library) $(python_driver)
 	$(python_output)/lint/bin/ruff check --no-cache $(python_library)
+	$(python_output)/lint/bin/ruff check --no-cache --isolated --select B,F $(python_driver)
 	$(python_output)/lint/bin/mypy --config-file $(python_library)/pyproject.toml --cache-dir $(python_output)/mypy \
 		--python-executable $(python_output)/venv/bin/python $(python_library)/src $(python_library)/example
-	$(python_environment) $(python_output)/venv/bin/python -m unittest discover --start-directory $(python_library)/tests
+	@# The tests import the wheel, so that they notice a file that it lacks.
+	$(python_environment) PYTHONPATH="$$(echo target/libraries/python/*.whl)" \
+		$(python_output)/venv/bin/python -m unittest discover --start-directory $(python_library)/tests

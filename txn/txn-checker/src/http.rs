@@ -43,7 +43,7 @@ async fn ready<D: Database>(State(checker): State<CheckerSlot<D>>) -> (StatusCod
 }
 
 fn readiness<D: Database>(checker: Option<&TxnChecker<D>>) -> Readiness {
-    let checker = checker.ok_or("the checker is starting, or waits for its database or its permissions")?;
+    let checker = checker.ok_or("the checker is starting, or waits for its database, its tables or its permissions")?;
     if checker.database_error().is_some() {
         return Err("the database is not usable; the checker's log has the error");
     }

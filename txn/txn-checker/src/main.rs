@@ -1,21 +1,23 @@
-//! The program `txn-checker`: reads the command line, and runs a [`TxnChecker`] until a signal, or one comparison.
+//! The program `txn-checker`: reads the command line, and runs a [`TxnChecker`] until a signal, or one subcommand.
 
 mod compare;
 mod http;
 
+use std::io::Write;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use clap::{Parser, Subcommand};
+use clap::builder::BoolishValueParser;
+use clap::{Parser, Subcommand, ValueEnum};
 use mq_net::{Listener, Probe, SignalPolicy};
 use mq_process::log::LogOptions;
 use prometheus::Registry;
 use sqlx::pool::PoolOptions;
 use sqlx::{ConnectOptions, Connection, MySql, Pool, Postgres, Sqlite};
-use txn_sdk::{CheckerOptions, Database, TxnChecker};
+use txn_sdk::{CheckerOptions, Database, TxnChecker, migrations};
 
 use crate::compare::CompareArguments;
 
@@ -33,15 +35,17 @@ struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     /// The producer group that the services name. A service that only consumes has none.
-    #[arg(long, env = "CHECKBACK_GROUP", requires = "topics")]
-    #[arg(required_unless_present_any = ["consumer_groups", "probe"])]
+    #[arg(long, env = "CHECKBACK_GROUP")]
     group: Option<String>,
-    /// All topics that the group sends to, separated by commas.
+    /// Be ready only when registered at all brokers of these topics, separated by commas. Other topics are checked, too.
     #[arg(long, env = "CHECKBACK_TOPICS", value_delimiter = ',', requires = "group")]
     topics: Vec<String>,
-    /// The consumer groups whose old inbox rows are deleted, separated by commas.
+    /// Delete the old inbox rows of only these consumer groups, separated by commas [default: all groups].
     #[arg(long, env = "CHECKBACK_CONSUMER_GROUPS", value_delimiter = ',', value_name = "GROUPS")]
     consumer_groups: Vec<String>,
+    /// Create or migrate the checkback_* tables, instead of waiting for the service's migrations.
+    #[arg(long, env = "CHECKBACK_CREATE_TABLES", value_parser = BoolishValueParser::new())]
+    create_tables: bool,
     /// The URL of the services' database, with the scheme postgres, mysql or sqlite. Pass a password in the variable, because
     /// other users can read a command line.
     #[arg(long, env = "CHECKBACK_DATABASE", hide_env_values = true, value_name = "URL")]
@@ -68,6 +72,18 @@ enum Command {
     /// The exit status is 0 if both sides agree, 3 if they differ, and 1 if the list may be incomplete or wrong. It reads half
     /// messages, so it needs a Super user or a node's certificate.
     Compare(CompareArguments),
+    /// Prints the SQL that creates the checkback_* tables. Redirect it into the next file of your migration tool.
+    Schema {
+        /// The kind of database. MariaDB takes mysql.
+        #[arg(value_enum)]
+        engine: Engine,
+        /// The number of the migration. Each one needs those before it.
+        #[arg(long, default_value_t = 1, value_name = "NUMBER")]
+        version: usize,
+        /// Begin with the annotation that goose needs.
+        #[arg(long)]
+        goose: bool,
+    },
 }
 
 fn main() -> ExitCode {
@@ -92,17 +108,35 @@ async fn run(mut arguments: Arguments) -> Result<ExitCode> {
             Engine::MySql => Box::pin(compare::run(pool::<MySql>(&arguments.database)?, &arguments)).await,
             Engine::Sqlite => Box::pin(compare::run(pool::<Sqlite>(&arguments.database)?, &arguments)).await,
         },
+        Some(Command::Schema { engine, version, goose }) => {
+            print_schema(engine, version, goose).map(|()| ExitCode::SUCCESS)
+        }
         None => check(arguments).await.map(|()| ExitCode::SUCCESS),
     }
 }
 
+fn print_schema(engine: Engine, version: usize, goose: bool) -> Result<()> {
+    let Some(migration) = version.checked_sub(1).and_then(|index| migrations::ALL.get(index)) else {
+        bail!("there is no migration {version}: the first is 1, and the latest is {}", migrations::ALL.len());
+    };
+    let sql = match engine {
+        Engine::Postgres => migration.postgres,
+        Engine::MySql => migration.mysql,
+        Engine::Sqlite => migration.sqlite,
+    };
+    let annotation = if goose { "-- +goose Up\n" } else { "" };
+    Ok(write!(std::io::stdout(), "{annotation}{sql}")?)
+}
+
 async fn check(arguments: Arguments) -> Result<()> {
-    let Arguments { group, topics, consumer_groups, database, nameserver, listen, probe, .. } = arguments;
+    let Arguments { group, topics, consumer_groups, create_tables, database, nameserver, listen, probe, .. } =
+        arguments;
     if probe && let Some(address) = listen {
         let response = Probe::Ready.send(&address.to_string()).await;
         return response.with_context(|| format!("no checker responds at {address}"))?.map_err(anyhow::Error::msg);
     }
-    let options = CheckerOptions { name_servers: nameserver, security: None, group, topics, consumer_groups };
+    let options =
+        CheckerOptions { name_servers: nameserver, security: None, group, topics, consumer_groups, create_tables };
     let url = database.unwrap_or_default();
     match engine(&url)? {
         Engine::Postgres => Box::pin(serve(pool::<Postgres>(&url)?, options, listen)).await,
@@ -111,8 +145,10 @@ async fn check(arguments: Arguments) -> Result<()> {
     }
 }
 
+#[derive(Clone, Copy, ValueEnum)]
 enum Engine {
     Postgres,
+    #[value(name = "mysql")]
     MySql,
     Sqlite,
 }

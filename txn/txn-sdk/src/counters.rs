@@ -42,12 +42,23 @@ pub(crate) struct TxnCounters {
     pub(crate) inbox_stuck_keys: AtomicU64,
 }
 
+/// The successful reads of a watcher. Each looks for a batch of markers.
+#[derive(Debug, Default)]
+pub(crate) struct MarkerReadCounters {
+    pub(crate) count: Counter,
+    pub(crate) micros: Counter,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
     pub(crate) fn add_one(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.add(1);
+    }
+
+    pub(crate) fn add(&self, amount: u64) {
+        self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
     pub(crate) fn get(&self) -> u64 {
@@ -95,11 +106,13 @@ impl TxnCounters {
         samples
     }
 
-    pub(crate) fn checker_samples(&self, watched: u64) -> Vec<MetricSample> {
+    pub(crate) fn checker_samples(&self, watched: u64, reads: &MarkerReadCounters) -> Vec<MetricSample> {
         let other_database = self.check_other_database.get();
         let mut samples = vec![
             MetricSample::new("txn_checker_watched", "Transactions whose markers the checker waits for.", watched),
             MetricSample::new("txn_checker_other_database_total", "Checkbacks for another database.", other_database),
+            MetricSample::new("txn_checker_reads_total", "Reads of a batch of markers.", reads.count.get()),
+            MetricSample::new("txn_checker_read_microseconds_total", "Time of marker reads.", reads.micros.get()),
             self.end_lost_sample(),
         ];
         samples.extend(self.check_samples());

@@ -14,8 +14,8 @@ use crate::{
     cleanup::RowCleaner,
     clock,
     database::{
-        self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerInsert, SdkPoolSize,
-        SdkWrite, SqlCommitError, SqlTransactionPurpose, SqlValue, TransactionPool, UserTransaction,
+        self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerInsert, RowColumns,
+        SdkPoolSize, SdkWrite, SqlCommitError, SqlTransactionPurpose, SqlValue, TransactionPool, UserTransaction,
     },
     decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow},
     future_dated_ids::FutureDatedIds,
@@ -26,6 +26,8 @@ use crate::{
 
 /// Connections that only checks use. A service whose pool is exhausted must still be able to respond.
 const CHECK_CONNECTIONS: u32 = 3;
+/// As many checks as one broker sends at once.
+const IDS_PER_SCRIPT: usize = 2048;
 /// How often one checkback is tried if other transactions are faster.
 const CHECK_ATTEMPTS: u32 = 5;
 /// Timeout of one checkback. It includes opening a connection on a busy machine. The broker does not wait for the
@@ -216,8 +218,42 @@ impl<D: Database> MarkerStore<D> {
         &self,
         ids: &[TransactionId],
     ) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
-        let dialect = self.checks.dialect();
         let replication = self.pool.replication().start_check_on(&self.checks, MAX_STATUS_AGE).await?;
+        let mut found = match Box::pin(self.states_by_script(ids)).await? {
+            Some(found) => found,
+            None => self.states_in_transaction(ids).await?,
+        };
+        if !found.is_empty() {
+            self.make_visible_rows_durable().await?;
+            replication.confirm().await?;
+        }
+        found.sort_unstable();
+        Ok(found)
+    }
+
+    /// Reads in one round trip, because each one waits for a processor on a busy machine. `None`: the database or its library
+    /// cannot do that.
+    async fn states_by_script(
+        &self,
+        ids: &[TransactionId],
+    ) -> Result<Option<Vec<(TransactionId, i64)>>, DatabaseError> {
+        let Some(script) = self.checks.dialect().marker_states_script else { return Ok(None) };
+        let mut found = Vec::new();
+        for batch in ids.chunks(IDS_PER_SCRIPT) {
+            let sql = script(batch, self.options.lock_timeout);
+            let Some(rows) = self.checks.script_rows::<2, 1>(sql).await? else { return Ok(None) };
+            for RowColumns { bytes: [id, database], numbers: [state] } in rows {
+                if state != MarkerRow::COMMITTED.state && DatabaseId::from_slice(&database) != Some(self.database_id) {
+                    return Err(DatabaseError::DatabaseChanged);
+                }
+                found.extend(TransactionId::try_from(id.as_slice()).map(|id| (id, state)));
+            }
+        }
+        Ok(Some(found))
+    }
+
+    async fn states_in_transaction(&self, ids: &[TransactionId]) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
+        let dialect = self.checks.dialect();
         let mut found = Vec::new();
         let mut tx = self.checks.begin(SqlTransactionPurpose::Read).await?;
         for batch in ids.chunks(IDS_PER_QUERY) {
@@ -231,11 +267,6 @@ impl<D: Database> MarkerStore<D> {
             self.require_same_database(&mut tx).await?;
         }
         D::rollback(tx).await?;
-        if !found.is_empty() {
-            self.make_visible_rows_durable().await?;
-            replication.confirm().await?;
-        }
-        found.sort_unstable();
         Ok(found)
     }
 

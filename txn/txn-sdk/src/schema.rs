@@ -66,7 +66,7 @@ async fn migrate<D: Database>(maintenance_pool: &MaintenancePool<D>) -> Result<(
     database::commit::<D>(tx).await
 }
 
-async fn is_current<D: Database>(maintenance_pool: &MaintenancePool<D>) -> Result<bool, DatabaseError> {
+pub(crate) async fn is_current<D: Database>(maintenance_pool: &MaintenancePool<D>) -> Result<bool, DatabaseError> {
     let mut tx = maintenance_pool.begin(SqlTransactionPurpose::Read).await?;
     let pending = pending_migrations::<D>(&mut tx).await?;
     D::rollback(tx).await?;

@@ -1,5 +1,5 @@
 //! The feature `opentelemetry`, and its recipe in docs/how-to/rust/monitor.md. This is a program of its own, because it sets the
-//! global subscriber, and because only `make test-lints` compiles OpenTelemetry.
+//! global subscriber.
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use mq_protocol::ByteString;
 use mq_protocol::body::{
     BrokerConsumeStats, ConsumeStats, ConsumeTimeSpans, ConsumerConnections, ConsumerRunningInfoBody, LiteGroupInfo,
     MessageQueue, PoppedMessageQuery, PoppedMessageState, ProducerConnections, ProducerTable, RequestModeSetting,
-    SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable,
+    StuckKey, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -227,6 +227,31 @@ impl Admin {
         message: &PoppedMessageQuery,
     ) -> Result<PoppedMessageState, ClientError> {
         self.read(broker, Command::request(request::IS_POPPED).with_body(mq_protocol::body::to_json(message))).await
+    }
+
+    /// Returns the messages that orderly pops deliver again and again. Brokers know neither their keys nor their errors.
+    pub async fn stuck_pops(&self, group: &str) -> Result<Vec<StuckKey>, ClientError> {
+        let queues = self.progress(group, None).await?.queues;
+        let mut stuck = Vec::new();
+        for master in self.masters().await? {
+            for row in &queues {
+                if row.queue.broker_name != master.name || row.committed >= row.end {
+                    continue;
+                }
+                let MessageQueue { topic, queue_id, .. } = row.queue.clone();
+                let next = PoppedMessageQuery { group: group.to_owned(), topic, queue_id, offset: row.committed.0 };
+                let Some(redeliveries) = self.popped(&master, &next).await?.redeliveries else { continue };
+                stuck.push(StuckKey {
+                    key: String::new(),
+                    queue: row.queue.clone(),
+                    offset: row.committed,
+                    attempts: redeliveries.count,
+                    since: redeliveries.since,
+                    error: "see the logs of the consumers".to_owned(),
+                });
+            }
+        }
+        Ok(stuck)
     }
 
     /// Returns every producer that is connected to a broker, by group.

@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use crate::consumer::InboxLookupFn;
 use crate::error::{CallError, ClientError, RequestError, RouteError};
 use crate::message::ReceivedMessage;
-use crate::name_servers::NameServers;
+use crate::name_servers::{ALL_BROKERS, NameServers};
 use crate::producer::{CheckDispatcher, PendingReplies};
 use crate::random_id;
 use crate::remoting::{BackoffWaitPolicy, Connection, ConnectionPool, InboundHandler};
@@ -147,6 +147,13 @@ pub(crate) struct RegisteredProducer {
     /// The tracer, which belongs to the producer. The reference is weak, because a strong one would keep this client
     /// alive.
     pub(crate) tracer: Option<WeakTracer>,
+}
+
+impl RegisteredProducer {
+    /// A dedicated checker is asked about every topic of its group, so it registers at all brokers.
+    fn is_dedicated_checker(&self) -> bool {
+        self.checks.as_ref().is_some_and(|checks| checks.role == CheckerRole::Dedicated)
+    }
 }
 
 /// A consumer, as its client sees it.
@@ -297,7 +304,12 @@ impl ClientInner {
         group: ByteString,
         producer: RegisteredProducer,
     ) -> Result<(), ClientError> {
-        for topic in &producer.topics {
+        let is_dedicated_checker = producer.is_dedicated_checker();
+        let mut routes = producer.topics.clone();
+        if is_dedicated_checker {
+            routes.push(ALL_BROKERS.into());
+        }
+        for topic in &routes {
             match self.routes.for_sending(topic).await {
                 Ok(_) => {}
                 Err(error @ RouteError::Denied { .. }) => return Err(error.into()),
@@ -308,7 +320,10 @@ impl ClientInner {
             self.routes.want(topic.clone());
         }
         self.producers.lock().insert(group.clone(), producer);
-        if let Some(denial) = self.heartbeat_new_group().await {
+        // The name servers may also list the brokers of another cluster, which has other users.
+        if let Some(denial) = self.heartbeat_new_group().await
+            && !(is_dedicated_checker && self.is_registered(&group))
+        {
             self.producers.lock().remove(&group);
             self.heartbeat_all().await;
             return Err(denial.into());
@@ -324,16 +339,25 @@ impl ClientInner {
         self.producers.lock().get(group).and_then(|producer| producer.checks.clone())
     }
 
-    /// Says whether every broker of the group's topics knows this client on its present connection.
+    /// Says whether every broker of the group's topics knows this client on its present connection. A dedicated checker
+    /// without topics needs any one broker.
     pub(crate) fn is_registered(&self, group: &str) -> bool {
-        let topics = self.producers.lock().get(group).filter(|it| !it.is_paused).map(|it| it.topics.clone());
-        let topics = topics.unwrap_or_default();
+        let (topics, is_dedicated_checker) = match self.producers.lock().get(group) {
+            Some(producer) if !producer.is_paused => (producer.topics.clone(), producer.is_dedicated_checker()),
+            _ => return false,
+        };
+        if is_dedicated_checker && topics.is_empty() {
+            return self.routes.addresses(false).iter().any(|master| self.is_known_at(master));
+        }
         let routes: Option<Vec<_>> = topics.iter().map(|topic| self.routes.found(topic)).collect();
         let masters: Vec<_> = routes.iter().flatten().flat_map(|route| route.masters()).collect();
-        let capabilities = self.capabilities.lock();
-        !masters.is_empty()
-            && masters.iter().all(|it| capabilities.contains_key(*it) && self.pool.existing(it).is_some())
-            && masters.iter().all(|it| self.heartbeat_denial(it).is_none())
+        !masters.is_empty() && masters.into_iter().all(|master| self.is_known_at(master))
+    }
+
+    fn is_known_at(&self, address: &ByteString) -> bool {
+        self.capabilities.lock().contains_key(address)
+            && self.pool.existing(address).is_some()
+            && self.heartbeat_denial(address).is_none()
     }
 
     /// Says whether the broker responded to a heartbeat without this capability, as Apache's brokers do.
@@ -488,6 +512,7 @@ impl ClientInner {
             let _ = self.routes.for_sending(&topic).await;
         }
         self.refresh_producer_routes().await;
+        self.routes.refresh_unless_smaller(&ALL_BROKERS.into()).await;
     }
 
     /// Closes the connections to brokers that no route names any more.

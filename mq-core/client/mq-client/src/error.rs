@@ -188,6 +188,12 @@ pub enum RouteError {
         /// The error of the last attempt.
         last: Box<CallError>,
     },
+    /// The name servers list no broker.
+    #[error("no broker is registered at the name servers ({names})")]
+    EmptyCluster {
+        /// The addresses of the name servers, separated by `;`.
+        names: String,
+    },
     /// The topic exists, but none of its brokers has a master with the needed permission.
     #[error("no broker of topic {topic} can be {used} now; check `brokerPermission` and `mq admin topic route`")]
     NoQueue {

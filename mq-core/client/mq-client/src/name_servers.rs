@@ -14,12 +14,16 @@ use mq_protocol::command::Command;
 use mq_protocol::group::MasterEpochs;
 use mq_protocol::header::GetRouteInfo;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
 use crate::error::{CallError, ClientError, RouteError};
 use crate::remoting::{BackoffWaitPolicy, Connection, ConnectionPool, InboundHandler, json_body};
 use crate::security::SecurityOptions;
 
+/// The name of a route that has all brokers and no queues. It is cached and follows failovers like the route of a topic.
+/// No topic can have this name.
+pub(crate) const ALL_BROKERS: &str = "(any)";
 /// For this time, a name server that did not respond is asked only after all others.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
 /// A name server that takes longer than this is skipped, and gets its whole timeout only if no other one helps.
@@ -63,10 +67,26 @@ impl NameServers {
     }
 
     pub(crate) async fn route(&self, topic: &ByteString) -> Result<(TopicRoute, MasterEpochs), RouteError> {
+        if **topic == *ALL_BROKERS {
+            let command = Command::request(request::GET_BROKER_CLUSTER_INFO);
+            let (cluster, epochs) = self.query::<ClusterInfo>(topic, &command).await?;
+            if cluster.broker_addr_table.is_empty() {
+                return Err(RouteError::EmptyCluster { names: self.addresses.join(";") });
+            }
+            let broker_datas = cluster.broker_addr_table.into_values().collect();
+            return Ok((TopicRoute { broker_datas, ..TopicRoute::default() }, epochs));
+        }
         let header = GetRouteInfo { topic: topic.clone(), accept_standard_json_only: Some(true) };
-        let command = Command::request_with(request::GET_ROUTEINFO_BY_TOPIC, &header);
+        self.query(topic, &Command::request_with(request::GET_ROUTEINFO_BY_TOPIC, &header)).await
+    }
+
+    async fn query<T: DeserializeOwned>(
+        &self,
+        topic: &ByteString,
+        command: &Command,
+    ) -> Result<(T, MasterEpochs), RouteError> {
         let names = || self.addresses.join(";");
-        match self.call(&command).await {
+        match self.call(command).await {
             Ok(response) => match json_body("route", self.first(), command.code, &response) {
                 Ok(route) => Ok((route, MasterEpochs::from_response(&response))),
                 Err(last) => {

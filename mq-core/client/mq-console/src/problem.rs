@@ -88,7 +88,7 @@ impl ProblemKind {
         match error {
             RouteError::NoTopic { .. } => Self::NotFound,
             RouteError::Denied { cause, .. } => Self::from_call_error(cause),
-            RouteError::NoNameServer { .. } => Self::Unreachable,
+            RouteError::NoNameServer { .. } | RouteError::EmptyCluster { .. } => Self::Unreachable,
             _ => Self::Rejected,
         }
     }

@@ -31,6 +31,10 @@ pub mod metadata {
     pub const LANGUAGE: &str = "x-mq-language";
     /// Checkback's own key. With the value `first`, a receive starts a new group at the oldest message.
     pub const CONSUME_FROM: &str = "x-checkback-consume-from";
+    /// Checkback's own key. With the value `true`, a receive is orderly even if its group is not.
+    pub const CONSUME_ORDER: &str = "x-checkback-consume-order";
+    /// A header of Checkback's responses, with the value `1`. Apache's proxy lacks it, and ignores Checkback's properties.
+    pub const CHECKBACK_BROKER: &str = "x-checkback-broker";
     /// The time that the client waits for the call: at most eight digits and a unit.
     pub const TIMEOUT: &str = "grpc-timeout";
 }

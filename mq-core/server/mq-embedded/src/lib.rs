@@ -18,6 +18,7 @@
 #![deny(missing_docs)]
 
 mod cluster;
+mod published;
 pub mod server;
 mod test_broker;
 

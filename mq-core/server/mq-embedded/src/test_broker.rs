@@ -4,11 +4,13 @@
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, Result};
+use mq_client::ReceivedMessage;
 use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{Cluster, ClusterOptions, FAST};
+use crate::published;
 
 /// At five checks a second, the default of 15 would park a half message long before the SDK's deadline of a minute.
 const MAX_CHECKS: u32 = 10_000;
@@ -40,6 +42,16 @@ impl TestBroker {
     #[must_use]
     pub fn name_servers(&self) -> String {
         self.name_servers.clone()
+    }
+
+    /// Waits until no half message is open, and returns the messages of a topic in the order of their publication. It
+    /// includes those that still wait for their delay. An unknown topic has none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a half message of any topic is still open after 90 seconds.
+    pub async fn published(&self, topic: &str) -> Result<Vec<ReceivedMessage>> {
+        Box::pin(published::read(&self.name_servers, topic)).await
     }
 }
 

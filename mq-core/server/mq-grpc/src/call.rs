@@ -72,11 +72,6 @@ pub(crate) fn deadline(metadata: &MetadataMap) -> Option<Instant> {
     Instant::now().checked_add(parse_timeout(metadata.get(metadata::TIMEOUT)?.to_str().ok()?)?)
 }
 
-/// Says whether a receive asks that a new group starts at the oldest message. The protocol has no field for that.
-pub(crate) fn starts_at_first(metadata: &MetadataMap) -> bool {
-    metadata.get(metadata::CONSUME_FROM).is_some_and(|value| value.as_encoded_bytes() == b"first")
-}
-
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u64 = digits.parse().ok().filter(|_| digits.len() <= MAX_TIMEOUT_DIGITS)?;

@@ -95,7 +95,7 @@ impl MessagingHandler {
         let (metadata, _, mut request) = request.into_parts();
         let call = self.call(&metadata)?;
         let assigned = request.message_queue.as_mut().and_then(|queue| queue.broker.take()).unwrap_or_default();
-        let request = calls::receive::read_request(&call, request, call::starts_at_first(&metadata))?;
+        let request = calls::receive::read_request(&call, request, &metadata)?;
         if let Some(headers) = self.routed_headers(&metadata) {
             let cluster = self.cluster_call(call, headers);
             return Ok(self.receive_stream(routing::receive::receive_message(cluster, request, &assigned.name)));

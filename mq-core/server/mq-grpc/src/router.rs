@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use http_body_util::Full;
 use mq_broker::RequestTarget;
+use mq_grpc_api::metadata;
 use mq_grpc_api::v2::messaging_service_server;
 use tokio::time::timeout;
 use tonic::Status;
@@ -36,7 +37,9 @@ pub(crate) fn responder(server: Arc<ServerState>) -> Responder {
     let [reflection, alpha_reflection, confirmation] =
         [reflection, alpha_reflection, confirmation].map(|responder| authenticated(server.clone(), responder));
     Box::new(move |request, peer| match request.uri().path().split('/').nth(1) {
-        Some(messaging_service_server::SERVICE_NAME) => Box::pin(route_messaging(server.clone(), request, peer)),
+        Some(messaging_service_server::SERVICE_NAME) => {
+            Box::pin(route_messaging(server.clone(), request, peer).map(with_broker_header))
+        }
         Some(REPLICA_SERVICE) if messaging::method(request.uri()) == AUTHENTICATE_METHOD => confirmation(request, peer),
         Some(REPLICA_SERVICE) if request.uri().path() == ORIGIN_PATH => {
             Box::pin(forwarding::accept_origin(server.clone(), request, peer))
@@ -77,6 +80,11 @@ async fn route_messaging(server: Arc<ServerState>, mut request: Request<Body>, p
         Err(status) => return status.into_http(),
     };
     MessagingHandler { server, broker, peer, principal }.serve(request).await
+}
+
+fn with_broker_header(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().insert(metadata::CHECKBACK_BROKER, HeaderValue::from_static("1"));
+    response
 }
 
 /// Serves any user with `responder`.

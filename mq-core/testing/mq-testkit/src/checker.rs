@@ -33,6 +33,24 @@ impl CheckerProcess {
         Ok(Self { listen, command, child })
     }
 
+    /// Adds variables, such as those for the user and TLS.
+    #[must_use]
+    pub fn with_environment(mut self, variables: &[(&str, String)]) -> Self {
+        self.command.envs(variables.iter().cloned());
+        self
+    }
+
+    /// Starts it without waiting.
+    pub fn spawn(&mut self) -> Result<()> {
+        self.child.start(&mut self.command, START_TIMEOUT, |_| Ok(true))
+    }
+
+    /// Returns true if its readiness probe succeeds.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        is_ready(self.listen).unwrap_or(false)
+    }
+
     /// Starts it and waits until its readiness probe succeeds. If it ends instead, the error contains its output.
     pub fn start(&mut self) -> Result<()> {
         let listen = self.listen;

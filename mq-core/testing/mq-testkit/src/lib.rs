@@ -20,5 +20,6 @@ pub mod replica;
 pub mod s3;
 pub mod scaling;
 pub mod security;
+pub mod service;
 
 pub use s3::S3Server;

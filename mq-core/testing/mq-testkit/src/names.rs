@@ -113,6 +113,13 @@ impl NamesCluster {
         self.processes_of(NAME_SERVER).map(|process| process.address.to_string()).collect::<Vec<_>>().join(";")
     }
 
+    /// The addresses of all brokers, including dead ones, separated by semicolons.
+    #[must_use]
+    pub fn brokers(&self) -> String {
+        let brokers = self.processes.iter().filter(|process| process.name != NAME_SERVER);
+        brokers.map(|process| process.address.to_string()).collect::<Vec<_>>().join(";")
+    }
+
     /// The address of the first name server.
     #[must_use]
     pub fn name_server(&self) -> SocketAddr {
@@ -121,7 +128,13 @@ impl NamesCluster {
 
     /// Returns how a client connects: with TLS and as [`Self::USER`], if the cluster is secured.
     pub fn user(&self) -> Result<SecurityOptions> {
-        security_options(&self.security().map(|security| security.user_environment(Self::USER)).unwrap_or_default())
+        security_options(&self.user_environment())
+    }
+
+    /// The variables with which a process connects as [`Self::user`] does.
+    #[must_use]
+    pub fn user_environment(&self) -> Vec<(&'static str, String)> {
+        self.security().map(|security| security.user_environment(Self::USER)).unwrap_or_default()
     }
 
     /// Returns how an operator connects: as a node, which has all rights, if the cluster is secured.

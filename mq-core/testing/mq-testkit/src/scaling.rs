@@ -92,8 +92,8 @@ pub fn wait_for_messages(cluster: &NamesCluster, name: &str, topic: &str, messag
     })
 }
 
-/// Retries, because the other names may not know a new master yet.
-fn start_drain(cluster: &NamesCluster, name: &str, successor: &str) -> Result<()> {
+/// Starts a drain without waiting for its end. It retries, because the other names may not know a new master yet.
+pub fn start_drain(cluster: &NamesCluster, name: &str, successor: &str) -> Result<()> {
     let arguments = ["admin", "broker", "drain", name, "--to", successor, "--no-wait"];
     poll("the drain starts", || cluster.mq(&arguments).map(drop))
 }

@@ -4,8 +4,6 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"database/sql"
 	"encoding/json"
 	"flag"
@@ -93,14 +91,8 @@ func run(ctx context.Context) error {
 		return err
 	}
 
-	if err := trustCA(os.Getenv("MQ_CA_FILE")); err != nil {
-		return err
-	}
-	secret := checkback.Secret(os.Getenv("MQ_SECRET_KEY"))
-	broker := checkback.Broker{Address: *brokerAddress, AccessKey: os.Getenv("MQ_ACCESS_KEY"), SecretKey: secret}
-	publisher, err := checkback.NewPublisher(ctx, checkback.PublisherConfig{
-		Broker: broker, Dialect: dialect, Group: *group, Topics: []string{pointsAddedTopic},
-	})
+	broker := checkback.Broker{Address: *brokerAddress}
+	publisher, err := checkback.NewPublisher(checkback.PublisherConfig{Broker: broker, Dialect: dialect, Group: *group})
 	if err != nil {
 		return err
 	}
@@ -114,21 +106,5 @@ func run(ctx context.Context) error {
 	defer consumer.Close()
 	fmt.Println("ready")
 	consumer.Run(ctx, loyalty{publisher, dialect}.addPoints)
-	return nil
-}
-
-func trustCA(file string) error {
-	if file == "" {
-		return nil
-	}
-	certificates, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(certificates) {
-		return fmt.Errorf("%s has no certificate", file)
-	}
-	checkback.SetTLSConfig(&tls.Config{RootCAs: roots})
 	return nil
 }

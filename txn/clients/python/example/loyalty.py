@@ -38,7 +38,7 @@ def main() -> None:
     engine = create_engine(url.set(drivername=DRIVERS.get(url.drivername, url.drivername)), pool_pre_ping=True)
     Base.metadata.create_all(engine)
     broker = Broker(arguments.broker)
-    publisher = Publisher(broker, arguments.group)
+    publisher = Publisher(arguments.group, broker)
 
     def add_points(session: Session, message: Message) -> None:
         paid = json.loads(message.body)
@@ -50,7 +50,7 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stop.set())
     inbox = Inbox(sessionmaker(engine).begin, arguments.consumer_group)
-    with publisher, Consumer(broker, inbox, {"ORDER_PAID": add_points}):
+    with publisher, Consumer(inbox, {"ORDER_PAID": add_points}, broker=broker):
         print("ready", flush=True)
         stop.wait()
 

@@ -1,23 +1,40 @@
 """Tests that need no server. The checker's crash table tests the package with PostgreSQL, MySQL and a broker."""
 
-import os
+import asyncio
+import socket
+import sqlite3
+import ssl
 import subprocess
 import sys
 import tempfile
 import unittest
 import uuid
 from contextlib import suppress
+from datetime import timedelta
 
 import django.conf
 import django.db
 from django.db.transaction import atomic
 from sqlalchemy import create_engine, text
 from sqlalchemy.exc import OperationalError, PendingRollbackError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from checkback import Broker, CheckbackError, Message, NoTransactionError, Publisher, SendError, SetupError
+from checkback import (
+    AsyncPublisher,
+    Broker,
+    CheckbackError,
+    Consumer,
+    Inbox,
+    Message,
+    NoTransactionError,
+    Publisher,
+    SetupError,
+)
 from checkback._inbox import inbox_row
+from checkback._message import new_message
 from checkback._publisher import new_transaction_id
+from checkback._sql import migration
 
 INSERT = text("INSERT INTO orders VALUES (1)")
 
@@ -32,7 +49,7 @@ class PublishTest(unittest.TestCase):
         self.addCleanup(self.engine.dispose)
         with self.engine.begin() as connection:
             connection.execute(text("CREATE TABLE orders (id INTEGER)"))
-        self.publisher = Publisher(Broker("127.0.0.1:1"), "orders")
+        self.publisher = Publisher("orders", Broker("127.0.0.1:1"))
         self.addCleanup(self.publisher.close)
 
     def publish(self, connection, **options):
@@ -61,7 +78,7 @@ class PublishTest(unittest.TestCase):
             DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": self.engine.url.database}}
         )
         django.setup()
-        with atomic():
+        with self.assertRaises(django.db.Error), atomic():
             django.db.connection.cursor().execute(INSERT.text)
             self.assertRaisesRegex(SetupError, "psycopg 3", self.publish, django.db.connection)
         self.assertEqual(self.count_orders(), 0)
@@ -97,39 +114,139 @@ class PublishTest(unittest.TestCase):
             session.commit()
         self.assertEqual(self.count_orders(), 1)
 
-    def test_reserved_property_is_rejected(self):
-        with self.assertRaisesRegex(SendError, "reserved"), self.engine.begin() as connection:
-            self.publish(connection, properties={"CHECKBACK_TX_ID": "7"})
+    def test_only_the_next_transaction_commits_after_the_wrong_publisher(self):
+        for owner in (Session(self.engine), self.engine.connect()):
+            with owner:
+                owner.execute(INSERT)
+                with self.assertRaisesRegex(TypeError, "use Publisher"):
+                    asyncio.run(AsyncPublisher("orders").publish(owner, "ORDER_PAID", "{}"))
+                self.assertRaises(CheckbackError, owner.commit)
+                owner.rollback()
+                owner.execute(INSERT)
+                owner.commit()
+        self.assertEqual(self.count_orders(), 2)
 
-    def test_key_with_a_space_is_rejected(self):
-        with self.assertRaisesRegex(SendError, "must not contain a space"), self.engine.begin() as connection:
-            self.publish(connection, keys="order 7")
+    def test_connection_of_another_driver_cannot_commit(self):
+        for argument in (lambda connection: connection, sqlite3.Connection.cursor):
+            connection = sqlite3.connect(self.engine.url.database)
+            connection.execute(INSERT.text)
+            self.assertRaises(TypeError, self.publish, argument(connection))
+            self.assertRaises(sqlite3.ProgrammingError, connection.commit)
 
     def test_unknown_connection_type_is_rejected(self):
         self.assertRaisesRegex(TypeError, "got Engine", self.publish, self.engine)
 
-    def test_publisher_is_rejected_after_a_fork(self):
-        child = os.fork()
-        if child == 0:
-            try:
-                Publisher(Broker("127.0.0.1:1"), "orders")
-            except CheckbackError:
-                os._exit(0)
-            finally:
-                os._exit(1)
-        self.assertEqual(os.waitpid(child, 0)[1], 0)
+
+class CancellationTest(unittest.IsolatedAsyncioTestCase):
+    async def test_cancelled_publish_prevents_the_commit(self):
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            silent.setblocking(False)
+            session = AsyncSession(
+                create_async_engine(f"postgresql+asyncpg://shop@127.0.0.1:{silent.getsockname()[1]}")
+            )
+            publishing = asyncio.create_task(AsyncPublisher("orders").publish(session, "ORDER_PAID", "{}"))
+            accepted, _ = await asyncio.get_running_loop().sock_accept(silent)
+            with accepted, self.assertRaises(asyncio.CancelledError):
+                publishing.cancel()
+                await publishing
+        with self.assertRaisesRegex(CheckbackError, "cannot commit"):
+            await session.commit()
 
 
-class ImportTest(unittest.TestCase):
-    def test_import_keeps_existing_log_handlers(self):
-        # The record stays in the buffer, so it appears only if the handler is open and is flushed at the exit.
-        program = """
-import logging, logging.handlers, sys
-logging.root.addHandler(logging.handlers.MemoryHandler(10, target=logging.StreamHandler(sys.stdout)))
+class BrokerTest(unittest.TestCase):
+    def test_invalid_settings_are_rejected(self):
+        unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        unverified.check_hostname = False
+        for settings, cause in [
+            ({"address": "mq"}, "host:port"),
+            ({"address": "mq:1,mq:2"}, "host:port"),
+            ({"address": "mq:65536"}, "host:port"),
+            ({"access_key": "shop"}, "set both"),
+            ({"address": "[::1]:1;mq:1", "access_key": "shop", "secret_key": "secret"}, "need TLS"),
+            ({"tls": unverified}, "must verify"),
+            ({"tls": True}, "must verify"),
+            ({"request_timeout_s": 0}, "positive"),
+        ]:
+            with self.subTest(settings):
+                self.assertRaisesRegex(ValueError, cause, Broker, **settings)
+
+    def test_only_a_request_that_has_not_left_goes_to_the_next_address(self):
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            address = f"127.0.0.1:{silent.getsockname()[1]}"
+            broker = Broker(f"127.0.0.1:1;{address};127.0.0.1:2", request_timeout_s=1)
+            with self.assertRaisesRegex(CheckbackError, f":1: ConnectionRefused.*; {address}: Timeout[^;]*$"):
+                Consumer(Inbox(Session, "points"), {"ORDER_PAID": print}, broker=broker)
+
+
+class ProcessTest(unittest.TestCase):
+    def run_program(self, program):
+        return subprocess.check_output([sys.executable, "-c", program], text=True)
+
+    def test_import_changes_nothing_global(self):
+        self.run_program("""
+import logging, sys, threading
+def state():
+    return threading.enumerate(), logging.root.handlers[:], logging.root.level, sys.stdout
+before = state()
 import checkback
-logging.warning("after the import")
+publisher = checkback.Publisher("orders")
+assert state() == before
+assert not {"django", "grpc", "psycopg", "rocketmq", "sqlalchemy"} & set(sys.modules)
+""")
+
+    def test_official_client_can_be_imported_too(self):
+        self.run_program("import checkback, rocketmq")
+
+    def test_opentelemetry_is_optional(self):
+        self.run_program("""
+import sys
+sys.modules["opentelemetry"] = None
+from checkback._message import new_message
+new_message("ORDER_PAID", "{}")
+""")
+
+    def test_forked_child_never_frees_the_transport_of_its_parent(self):
+        program = """
+import gc, os
+from checkback._transport import Broker, Transport
+class ReportingTransport(Transport):
+    def __del__(self, write=os.write):
+        write(1, b"freed")
+transport = ReportingTransport(Broker())
+if os.fork():
+    os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
+assert not transport.is_running()
+transport.close()
+del transport
+gc.collect()
 """
-        self.assertEqual(subprocess.check_output([sys.executable, "-c", program], text=True), "after the import\n")
+        self.assertEqual(self.run_program(program), "")
+
+
+class MessageTest(unittest.TestCase):
+    def test_invalid_message_is_rejected(self):
+        for arguments, cause in [
+            ({"topic": "no topic"}, "a topic has"),
+            ({"body": ""}, "empty"),
+            ({"body": 7}, "got int"),
+            ({"body": [float("nan")]}, "JSON"),
+            ({"tag": "a|b"}, "must not contain"),
+            ({"keys": "order 7"}, "must not contain a space"),
+            ({"keys": 7}, "non-blank str"),
+            ({"properties": {"CHECKBACK_TX_ID": "7"}}, "reserved"),
+            ({"properties": {"note": "two\nlines"}}, "control"),
+            ({"delay": 30}, "timedelta"),
+            ({"delay": timedelta(microseconds=-1)}, "negative"),
+            ({"delay": timedelta(seconds=1), "order_key": "a"}, "both a delay"),
+            ({"order_key": ""}, "non-blank"),
+            ({"order_key": "é" * 65}, "128 bytes"),
+        ]:
+            with self.subTest(arguments), self.assertRaisesRegex((TypeError, ValueError), cause):
+                new_message(**{"topic": "ORDER_PAID", "body": "{}", **arguments})
+
+    def test_body_is_encoded_by_its_type(self):
+        for body, encoded in [(b"\xff", b"\xff"), ("é", b"\xc3\xa9"), ({"a": 1}, b'{"a":1}'), ([], b"[]")]:
+            self.assertEqual(new_message("ORDER_PAID", body).body, encoded)
 
 
 class FormatTest(unittest.TestCase):
@@ -150,6 +267,10 @@ class FormatTest(unittest.TestCase):
         message = Message("01AB", "ORDER_PAID", b"{}")
         self.assertEqual(len(inbox_row("points", message, lambda _: "é" * 512)["key"]), 1024)
         self.assertRaisesRegex(CheckbackError, "1026 bytes", inbox_row, "points", message, lambda _: "é" * 513)
+
+    def test_package_has_the_migration_of_each_database(self):
+        for dialect in ("postgres", "mysql"):
+            self.assertEqual({statement.split()[0] for statement in migration(dialect, 1)}, {"CREATE", "INSERT"})
 
     def test_broker_does_not_print_its_secret(self):
         self.assertNotIn("hunter2", repr(Broker("127.0.0.1:8081", "alice", "hunter2")))

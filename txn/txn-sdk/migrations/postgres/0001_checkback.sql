@@ -54,6 +54,12 @@ CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
     PRIMARY KEY (consumer_group, topic)
 );
 
+-- How long the checker keeps the inbox rows of a consumer group. A group without a row has seven days.
+CREATE TABLE IF NOT EXISTS checkback_inbox_group (
+    consumer_group BYTEA  NOT NULL PRIMARY KEY,
+    retention_ms   BIGINT NOT NULL
+);
+
 -- One row for each message that waits for a broker.
 CREATE TABLE IF NOT EXISTS checkback_outbox (
     tx_id          BYTEA  NOT NULL PRIMARY KEY,

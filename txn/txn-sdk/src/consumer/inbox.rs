@@ -10,6 +10,7 @@ use tokio::sync::OnceCell;
 use super::{
     horizon::InboxCleaner,
     identity::{DedupeKey, InboxLookupKeys, InboxMatch},
+    retention,
 };
 use crate::{
     database::{
@@ -19,8 +20,10 @@ use crate::{
     schema,
 };
 
+pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(super) const DEFAULT_DELETE_DELAY: Duration = Duration::from_secs(60);
 /// How long the clean-up waits for a lock.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long [`InboxReader::lookup`] waits for a lock.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -105,8 +108,8 @@ impl<D: Database> Inbox<D> {
             is_set_up: Arc::default(),
             transaction_pool: Arc::default(),
             key: DedupeKey::default(),
-            retention: Duration::from_secs(7 * 24 * 3600),
-            delete_delay: Duration::from_secs(60),
+            retention: DEFAULT_RETENTION,
+            delete_delay: DEFAULT_DELETE_DELAY,
             producer: None,
             describe: None,
         }
@@ -172,6 +175,22 @@ impl<D: Database> Inbox<D> {
     pub async fn prepare(&self) -> Result<(), DatabaseError> {
         self.is_set_up.get_or_try_init(|| self.database.set_up()).await?;
         schema::prepare(&self.database).await
+    }
+
+    /// Says whether all migrations have run. It runs none.
+    pub(crate) async fn is_migrated(&self) -> Result<bool, DatabaseError> {
+        self.is_set_up.get_or_try_init(|| self.database.set_up()).await?;
+        let pool = MaintenancePool::new(&self.database, 1, schema::LOCK_TIMEOUT)?;
+        let is_current = schema::is_current(&pool).await;
+        pool.close().await;
+        is_current
+    }
+
+    pub(super) async fn store_retention(&self, group: &str) -> Result<(), DatabaseError> {
+        let pool = MaintenancePool::new(&self.database, 1, schema::LOCK_TIMEOUT)?;
+        let stored = retention::store(&pool, group, self.retention).await;
+        pool.close().await;
+        stored
     }
 
     pub(crate) fn database(&self) -> &D {

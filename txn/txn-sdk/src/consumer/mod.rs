@@ -7,6 +7,7 @@ mod handlers;
 mod horizon;
 mod identity;
 mod inbox;
+mod retention;
 mod run;
 mod suspects;
 
@@ -25,6 +26,7 @@ use crate::{
 pub use handlers::{BatchHandler, HandlerError, Handlers, Msg, NoHandler, TopicHandler};
 pub use identity::DedupeKey;
 pub use inbox::{Inbox, InboxError, InboxReader};
+pub(crate) use retention::AllGroupsCleaner;
 pub use run::ConsumeError;
 use suspects::SuspectMessages;
 
@@ -238,13 +240,15 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
         ConsumerCounters(self.counters.clone())
     }
 
-    /// Creates or migrates the inbox table. [`Consumer::run_until`] does it too.
+    /// Creates or migrates the tables, and stores the group's [retention](Inbox::retention) for a checker on this database.
+    /// [`Consumer::run_until`] does it too.
     ///
     /// # Errors
     ///
     /// Fails as [`Inbox::prepare`] does.
     pub async fn prepare(&self) -> Result<(), DatabaseError> {
-        self.inbox.prepare().await
+        self.inbox.prepare().await?;
+        Box::pin(self.inbox.store_retention(&self.group)).await
     }
 
     /// Deletes old inbox rows in small batches, and returns their number. Their messages are [rejected](InboxError::TooOld)

@@ -50,10 +50,15 @@ pub struct Dialect {
     pub(crate) select_marker: &'static str,
     /// `(tx_id, … IDS_PER_QUERY times) -> tx_id, state` of the rows that exist
     pub(crate) select_marker_states: &'static str,
+    /// `-> tx_id, the database's id, state` of the rows that exist: a whole transaction for one round trip.
+    pub(crate) marker_states_script: Option<MarkerStatesScript>,
     /// `(group, state, mode, last tx_id to skip, first tx_id not to look at, rows) -> tx_id, topic, message_keys`, oldest first
     pub(crate) list_markers: &'static str,
     /// Finds a transaction that has ended without the driver's knowledge, so that each statement commits by itself.
     pub(crate) transaction_probe: TransactionProbe,
+    /// Makes a statement after which COMMIT fails and ROLLBACK works. Closing the connection would fail both, and sqlx and
+    /// sea-orm would then return the error of their rollback instead of the caller's.
+    pub(crate) prevent_commit: Option<fn() -> String>,
     /// `(group, topic, order_key, updated_hour) -> last_tx_id, home`: locks the key's row. A new row has empty values.
     pub(crate) lock_order: &'static str,
     /// `(group, topic, order_key) -> last_tx_id, home`, for databases where `lock_order` cannot return the row
@@ -75,6 +80,12 @@ pub struct Dialect {
     pub(crate) next_inbox_horizons: &'static str,
     /// `(group, topic, horizon_ms)`
     pub(crate) raise_inbox_horizon: &'static str,
+    /// `(group) -> group`: the next one that has inbox rows. Unlike DISTINCT, it reads one entry of an index.
+    pub(crate) next_inbox_group: &'static str,
+    /// `(group) -> retention_ms`; no row: the default
+    pub(crate) select_inbox_retention: &'static str,
+    /// `(group, retention_ms)`
+    pub(crate) set_inbox_retention: &'static str,
     /// For databases that show a commit before it is on disk: a write whose own durable commit puts all earlier commits on
     /// disk. It changes no row if its commit would not be durable.
     pub(crate) barrier: Option<&'static str>,
@@ -136,6 +147,9 @@ pub struct Dialect {
     /// Says whether a statement gave up its wait for a lock.
     pub(crate) is_lock_timeout: fn(&dyn DatabaseError) -> bool,
 }
+
+/// Takes at least one id, and the lock timeout.
+type MarkerStatesScript = fn(&[TransactionId], Duration) -> String;
 
 /// The number of placeholders in [`Dialect::select_marker_states`].
 pub(crate) const IDS_PER_QUERY: usize = 16;
@@ -394,7 +408,7 @@ impl SqlWriter {
         format!("producer_group = {group} AND topic = {topic} AND order_key = {key}")
     }
 
-    fn literal(&self, bytes: &[u8]) -> String {
+    pub(super) fn literal(&self, bytes: &[u8]) -> String {
         (self.bytes)(&hex::encode(bytes))
     }
 

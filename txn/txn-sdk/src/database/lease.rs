@@ -34,17 +34,8 @@ pub struct ConnectionLease<DB: SqlxDriver> {
 
 impl<DB: SqlxDriver> ConnectionLease<DB> {
     pub(super) async fn begin(pool: &Pool<DB>, begin: &'static str) -> Result<Self, sqlx::Error> {
-        loop {
-            let connection = pool.acquire().await?;
-            // A commit or rollback failed on this connection. The driver would begin a savepoint in the old transaction,
-            // and might report a commit that never reached the disk.
-            if DB::TransactionManager::get_transaction_depth(&connection) > 0 {
-                drop(connection.detach());
-                continue;
-            }
-            let lease = Self { connection: Some(connection), in_transaction: false, since: Instant::now() };
-            return lease.start(begin).await;
-        }
+        let lease = Self { connection: Some(acquire(pool).await?), in_transaction: false, since: Instant::now() };
+        lease.start(begin).await
     }
 
     async fn start(mut self, begin: &'static str) -> Result<Self, sqlx::Error> {
@@ -134,6 +125,19 @@ impl<DB: SqlxDriver> Drop for ConnectionLease<DB> {
             // Without a runtime the connection cannot go back to its pool, so it is closed.
             Err(_) => drop(connection.detach()),
         }
+    }
+}
+
+/// Returns a connection that is in no transaction.
+pub(super) async fn acquire<DB: SqlxDriver>(pool: &Pool<DB>) -> Result<PoolConnection<DB>, sqlx::Error> {
+    loop {
+        let connection = pool.acquire().await?;
+        if DB::TransactionManager::get_transaction_depth(&connection) == 0 {
+            return Ok(connection);
+        }
+        // A commit or rollback failed on this connection. The driver would begin a savepoint in the old transaction,
+        // and might report a commit that never reached the disk.
+        drop(connection.detach());
     }
 }
 

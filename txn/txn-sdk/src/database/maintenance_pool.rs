@@ -53,6 +53,14 @@ impl<D: Database> MaintenancePool<D> {
         Ok(rows)
     }
 
+    /// Runs [`Database::script_rows`]. The script has to set its own lock timeout.
+    pub(crate) async fn script_rows<const B: usize, const N: usize>(
+        &self,
+        sql: String,
+    ) -> Result<Option<Vec<RowColumns<B, N>>>, DatabaseError> {
+        self.database.script_rows::<B, N>(sql).await
+    }
+
     pub(crate) async fn close(&self) {
         self.database.close().await;
     }

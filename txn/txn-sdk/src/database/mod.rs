@@ -128,6 +128,15 @@ pub trait Database: sealed::Sealed + Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<RowColumns<B, N>>, DatabaseError>> + Send {
         async move { Self::rows_in(&mut Self::handle(tx), sql, values).await }
     }
+    /// Runs statements without values in one message, outside of a transaction, and returns their rows. `None`: the library
+    /// cannot do that.
+    #[doc(hidden)]
+    fn script_rows<const B: usize, const N: usize>(
+        &self,
+        _sql: String,
+    ) -> impl Future<Output = Result<Option<Vec<RowColumns<B, N>>>, DatabaseError>> + Send {
+        std::future::ready(Ok(None))
+    }
     /// Begins a transaction for the user's work on a connection that an earlier one has left, and runs `first` with it.
     #[doc(hidden)]
     fn begin_with_sql(

@@ -70,6 +70,7 @@ pub(super) static MYSQL: Dialect = Dialect {
         FROM (SELECT 1) AS asked JOIN checkback_cleaned c ON c.producer_group = ?
         LEFT JOIN checkback_marker m ON m.tx_id = ?",
     select_marker_states: SELECT_MARKER_STATES,
+    marker_states_script: None,
     list_markers: "
         SELECT tx_id, CAST(topic AS BINARY), message_keys FROM checkback_marker
         WHERE CAST(producer_group AS BINARY) = ? AND state = ? AND mode = ? AND tx_id > ? AND tx_id < ?
@@ -79,6 +80,7 @@ pub(super) static MYSQL: Dialect = Dialect {
         is_expected: |error| classify_error(error) == SqlErrorClass::Ended,
         fails_inside: false,
     },
+    prevent_commit: None,
     lock_order: "
         INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?, ?, ?, ?)
         ON DUPLICATE KEY UPDATE home = home",
@@ -109,6 +111,12 @@ pub(super) static MYSQL: Dialect = Dialect {
     raise_inbox_horizon: "
         INSERT INTO checkback_inbox_horizon (consumer_group, topic, horizon_ms) VALUES (?, ?, ?)
         ON DUPLICATE KEY UPDATE horizon_ms = GREATEST(horizon_ms, VALUES(horizon_ms))",
+    next_inbox_group: "
+        SELECT consumer_group FROM checkback_inbox WHERE consumer_group > ? ORDER BY consumer_group LIMIT 1",
+    select_inbox_retention: "SELECT retention_ms FROM checkback_inbox_group WHERE consumer_group = ?",
+    set_inbox_retention: "
+        INSERT INTO checkback_inbox_group (consumer_group, retention_ms) VALUES (?, ?)
+        ON DUPLICATE KEY UPDATE retention_ms = VALUES(retention_ms)",
     barrier: Some(concat!("UPDATE checkback_schema SET barrier = barrier + 1 WHERE ", durable!())),
     // Semi-synchronous replication shows no positions. While it is on, the replica has acknowledged every commit that the
     // server has not counted in `no_tx`. So that count is part of the epoch. Each server runs only its own kind of comment.

@@ -5,6 +5,11 @@
 //! runs before the COMMIT and fails. The guard is a cursor, because that is the cheapest thing that ends with its
 //! transaction: a savepoint would take a second transaction id, and a setting a query with its plan.
 
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
 use sqlx::{
     error::DatabaseError,
     postgres::{PgDatabaseError, PgSeverity},
@@ -14,6 +19,7 @@ use super::{
     Dialect, InboxBatchSql, InboxBatchStatements, SqlErrorClass, SqlTransactionPurpose,
     dialect::{DurabilityEnforcement, DurabilitySetting, SAVEPOINT_PROBE, SqlWriter, TransactionProbe},
 };
+use crate::id::TransactionId;
 
 /// An expression that is true, and makes this transaction's commit wait for the disk, whatever the session's setting is.
 macro_rules! durable {
@@ -61,6 +67,7 @@ pub(crate) static POSTGRES: Dialect = Dialect {
     select_marker_states: "
         SELECT tx_id, state FROM checkback_marker
         WHERE tx_id IN ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)",
+    marker_states_script: Some(marker_states_script),
     list_markers: "
         SELECT tx_id, convert_to(topic, 'UTF8'), message_keys FROM checkback_marker
         WHERE convert_to(producer_group, 'UTF8') = $1 AND state = $2 AND mode = $3 AND tx_id > $4 AND tx_id < $5
@@ -70,6 +77,7 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         is_expected: |error| error.code().is_some_and(|code| code == "25P01"),
         fails_inside: false,
     },
+    prevent_commit: Some(prevent_commit),
     lock_order: "
         INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES ($1, $2, $3, $4)
         ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home
@@ -100,6 +108,12 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         INSERT INTO checkback_inbox_horizon (consumer_group, topic, horizon_ms) VALUES ($1, $2, $3)
         ON CONFLICT (consumer_group, topic)
         DO UPDATE SET horizon_ms = greatest(checkback_inbox_horizon.horizon_ms, excluded.horizon_ms)",
+    next_inbox_group: "
+        SELECT consumer_group FROM checkback_inbox WHERE consumer_group > $1 ORDER BY consumer_group LIMIT 1",
+    select_inbox_retention: "SELECT retention_ms FROM checkback_inbox_group WHERE consumer_group = $1",
+    set_inbox_retention: "
+        INSERT INTO checkback_inbox_group (consumer_group, retention_ms) VALUES ($1, $2)
+        ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = $2",
     barrier: None,
     // `synchronous_standby_names` is `[FIRST | ANY] n (names)`, or only names, which means n = 1.
     replication: Some(
@@ -167,6 +181,30 @@ pub(crate) static POSTGRES: Dialect = Dialect {
     is_conflict,
     is_lock_timeout: |error| error.code().is_some_and(|code| code == "55P03"),
 };
+
+/// COMMIT runs the query of a cursor WITH HOLD, which fails with the unknown setting's name. A statement that fails at once
+/// would not do, because COMMIT then rolls back and reports success. For that reason, too, each cursor has a name of its own.
+fn prevent_commit() -> String {
+    static CURSORS: AtomicU64 = AtomicU64::new(0);
+    format!(
+        "DECLARE checkback_failed_{} CURSOR WITH HOLD FOR
+        SELECT current_setting('a publish has failed, so this transaction cannot commit')",
+        CURSORS.fetch_add(1, Ordering::Relaxed)
+    )
+}
+
+/// The statements of one message share a transaction, which ends with the message. The query is not prepared, so it keeps no
+/// plan from a time when the table was empty. Its rows come as text, in which sqlx reads only hexadecimal bytes.
+fn marker_states_script(ids: &[TransactionId], lock_timeout: Duration) -> String {
+    let writer = sql_writer(DurabilityEnforcement::Check);
+    let ids: Vec<_> = ids.iter().map(|id| writer.literal(id.as_bytes())).collect();
+    format!(
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {}; SET LOCAL bytea_output = 'hex';
+        SELECT tx_id, coalesce((SELECT id FROM checkback_database), ''), state FROM checkback_marker WHERE tx_id IN ({})",
+        lock_timeout.as_millis(),
+        ids.join(", ")
+    )
+}
 
 /// Bytes are not written as `'\x…'`, because its meaning depends on `standard_conforming_strings`.
 fn sql_writer(durability: DurabilityEnforcement) -> SqlWriter {

@@ -48,6 +48,7 @@ pub(super) static SQLITE: Dialect = Dialect {
         FROM checkback_cleaned c LEFT JOIN checkback_marker m ON m.tx_id = ?2
         WHERE c.producer_group = ?1",
     select_marker_states: SELECT_MARKER_STATES,
+    marker_states_script: None,
     list_markers: "
         SELECT tx_id, CAST(topic AS BLOB), message_keys FROM checkback_marker
         WHERE CAST(producer_group AS BLOB) = ?1 AND state = ?2 AND mode = ?3 AND tx_id > ?4 AND tx_id < ?5
@@ -57,6 +58,7 @@ pub(super) static SQLITE: Dialect = Dialect {
         is_expected: |error| error.message().contains("within a transaction"),
         fails_inside: true,
     },
+    prevent_commit: None,
     lock_order: "
         INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?1, ?2, ?3, ?4)
         ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET pending_tx_id = NULL,
@@ -86,6 +88,12 @@ pub(super) static SQLITE: Dialect = Dialect {
     raise_inbox_horizon: "
         INSERT INTO checkback_inbox_horizon (consumer_group, topic, horizon_ms) VALUES (?1, ?2, ?3)
         ON CONFLICT (consumer_group, topic) DO UPDATE SET horizon_ms = max(horizon_ms, ?3)",
+    next_inbox_group: "
+        SELECT consumer_group FROM checkback_inbox WHERE consumer_group > ?1 ORDER BY consumer_group LIMIT 1",
+    select_inbox_retention: "SELECT retention_ms FROM checkback_inbox_group WHERE consumer_group = ?1",
+    set_inbox_retention: "
+        INSERT INTO checkback_inbox_group (consumer_group, retention_ms) VALUES (?1, ?2)
+        ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = ?2",
     barrier: None,
     replication: None,
     init_database_id: "INSERT INTO checkback_database (one, id) VALUES (1, ?1) ON CONFLICT (one) DO NOTHING",

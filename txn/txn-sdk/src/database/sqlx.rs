@@ -24,7 +24,7 @@ use super::sqlite::{self, SQLITE};
 use super::{
     Database, DatabaseError, Dialect, NumberColumns, RowColumns, SdkPoolSize, SqlCommitError, SqlTransactionPurpose,
     SqlValue, fits_one_message,
-    lease::{ConnectionLease, SqlxDriver},
+    lease::{self, ConnectionLease, SqlxDriver},
 };
 #[cfg(feature = "postgres")]
 use super::{pooler, postgres::POSTGRES};
@@ -153,6 +153,18 @@ macro_rules! database {
                         .map(|row| RowColumns::read(|column| row.try_get(column), |column| row.try_get(column)));
                     Ok(read.collect::<Result<_, sqlx::Error>>()?)
                 })
+            }
+
+            async fn script_rows<const B: usize, const N: usize>(
+                &self,
+                sql: String,
+            ) -> Result<Option<Vec<RowColumns<B, N>>>, DatabaseError> {
+                let mut pooled = lease::acquire(self).await?;
+                let connection: &mut $connection = &mut pooled;
+                let rows = connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))).await?;
+                let read =
+                    rows.iter().map(|row| RowColumns::read(|column| row.try_get(column), |column| row.try_get(column)));
+                Ok(Some(read.collect::<Result<_, sqlx::Error>>()?))
             }
 
             async fn run_sql(tx: &mut Self::Tx, sql: &str) -> Result<(), DatabaseError> {

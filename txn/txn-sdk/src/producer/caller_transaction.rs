@@ -10,7 +10,7 @@ use super::{
     publication::{MessageSet, Publication, PublishReceipt},
 };
 use crate::{
-    database::{self, Database, DatabaseError, DurabilityEnforcement, SqlCommitError},
+    database::{self, Database, DatabaseError, Dialect, DurabilityEnforcement, SqlCommitError},
     failpoints::reach,
     marker::MarkerInsertError,
 };
@@ -34,7 +34,8 @@ impl<D: Database> TxnProducer<D> {
     ///
     /// # Errors
     ///
-    /// After an error, roll the transaction back: a failed insert may have written the marker nevertheless.
+    /// After an error, roll the transaction back: a failed insert may have written the marker nevertheless. On PostgreSQL
+    /// it cannot commit any more, unless you roll back to an earlier savepoint. The other databases do not enforce that.
     /// * The errors of [`Transaction::publish`](crate::Transaction::publish).
     /// * [`TxnError::HalfRejected`], [`TxnError::HalfUnknown`], [`TxnError::HalfTimeout`]: no broker stored the half
     ///   message, and it cannot wait in an outbox.
@@ -48,15 +49,31 @@ impl<D: Database> TxnProducer<D> {
         messages: impl Into<MessageSet>,
     ) -> Result<PublishReceipt, TxnError> {
         let dialect = self.database().dialect().map_err(TxnError::Database)?;
+        let published = self.send_and_mark(&mut tx, dialect, messages.into()).await;
+        if published.is_err()
+            && let Some(prevent_commit) = dialect.prevent_commit
+        {
+            // If this fails, the transaction is aborted or has ended, so it cannot commit either.
+            let _ = D::run_sql_in(&mut tx, prevent_commit()).await;
+        }
+        published
+    }
+
+    async fn send_and_mark(
+        &self,
+        tx: &mut D::Handle<'_>,
+        dialect: &'static Dialect,
+        messages: MessageSet,
+    ) -> Result<PublishReceipt, TxnError> {
         let mut watch = self.shared.watched.reserve();
-        let mut publication = Publication::start(&self.shared, messages.into())?;
-        let linked = order::lock_and_send::<D>(&mut tx, dialect, &self.shared, slice::from_mut(&mut publication)).await;
+        let mut publication = Publication::start(&self.shared, messages)?;
+        let linked = order::lock_and_send::<D>(tx, dialect, &self.shared, slice::from_mut(&mut publication)).await;
         linked.inspect_err(|_| publication.reject())?;
         // The half message comes first, so that a marker never commits without it, whatever the caller does with an error.
         publication.prepare(publication.wait_limit()).await?;
         // Nothing may wait between this probe and the insert. sea-orm shares a transaction between futures, so a concurrent
         // statement could roll it back meanwhile, and the marker would commit by itself.
-        if !database::is_in_transaction::<D>(&mut tx, dialect).await.map_err(TxnError::Database)? {
+        if !database::is_in_transaction::<D>(tx, dialect).await.map_err(TxnError::Database)? {
             publication.reject();
             return Err(TxnError::NoTransaction);
         }
@@ -66,7 +83,7 @@ impl<D: Database> TxnProducer<D> {
         let receipt = guard.receipt();
         let is_half = guard.is_half();
         watch.guard = Some(guard);
-        let inserted = D::run_sql_in(&mut tx, sql).await;
+        let inserted = D::run_sql_in(tx, sql).await;
         if inserted.is_err() && !is_half {
             // The marker may be there without the outbox row, and must not publish the message then.
             watch.guard = None;

@@ -24,9 +24,9 @@ use super::{
     watcher::{MarkerWatcher, VerdictWaiter, WatchList},
 };
 use crate::{
-    consumer::Inbox,
+    consumer::{AllGroupsCleaner, Inbox},
     counters::{MetricSample, TxnCounters},
-    database::{Database, DatabaseError, MaintenancePool, SqlTransactionPurpose, with_timeout},
+    database::{Database, DatabaseError, Dialect, MaintenancePool, SqlTransactionPurpose, with_timeout},
     id::{TRANSACTION_ID_PROPERTY, TransactionId},
     marker::{MarkerOptions, MarkerStore},
     schema,
@@ -65,10 +65,13 @@ pub struct CheckerOptions {
     pub security: Option<SecurityOptions>,
     /// The producer group whose checkbacks get responses. `None`: the service only consumes.
     pub group: Option<String>,
-    /// All topics that the group sends to. They need not exist yet.
+    /// The topics whose brokers must know the checker before it [is registered](TxnChecker::is_registered). It responds for
+    /// all other topics, too.
     pub topics: Vec<String>,
-    /// The consumer groups whose old inbox rows are deleted.
+    /// The consumer groups whose old inbox rows are deleted. Empty: all groups in the inbox.
     pub consumer_groups: Vec<String>,
+    /// Creates or migrates the tables. Otherwise the checker waits for the service's own migrations.
+    pub create_tables: bool,
 }
 
 /// Responds to the checkbacks of a producer group whose services follow the SQL contract, and deletes their old marker and
@@ -83,22 +86,21 @@ pub struct TxnChecker<D: Database> {
 }
 
 impl<D: Database> TxnChecker<D> {
-    /// Creates or migrates the tables, and registers the group and its topics for checkbacks. It waits without a limit for a
-    /// database that is unavailable, and for a user or a permission that is missing, because a deployment may create those
-    /// later. Afterwards the checker is unregistered while it has a [`TxnChecker::database_error`], so that brokers ask others.
+    /// Registers the group at all brokers for checkbacks. It waits without a limit for a database that is unavailable, and
+    /// for tables, a user or a permission that are missing, because a deployment may create those later.
+    /// Afterwards the checker is unregistered while it has a [`TxnChecker::database_error`], so that brokers ask others.
     ///
     /// # Errors
     ///
     /// An unreachable broker is not an error: see [`TxnChecker::is_registered`].
-    /// * [`BuildError::MissingGroupOrTopics`]: there is a group without topics, a topic without a group, or nothing to do.
+    /// * [`BuildError::MissingGroupOrTopics`]: there is a topic without a group.
     /// * [`BuildError::Database`]: [`MarkerStore::open`] failed for another reason than an outage.
     /// * [`BuildError::Client`]: the group, a topic or a name server's address is invalid.
     pub async fn start(database: D, options: CheckerOptions) -> Result<Self, BuildError> {
-        let has_group = options.group.is_some();
-        if has_group == options.topics.is_empty() || (!has_group && options.consumer_groups.is_empty()) {
+        if options.group.is_none() && !options.topics.is_empty() {
             return Err(BuildError::MissingGroupOrTopics);
         }
-        let markers = open_when_available(&database, options.group.as_deref()).await?;
+        let markers = open_when_available(&database, &options).await?;
         let pool = MaintenancePool::new(&database, 1, MarkerOptions::default().lock_timeout)?;
         let stopped = CancellationToken::new();
         let mut checker = Self {
@@ -108,11 +110,8 @@ impl<D: Database> TxnChecker<D> {
             _stop_on_drop: stopped.clone().drop_guard(),
             stopped,
         };
-        let inbox = Inbox::new(database);
-        for group in &options.consumer_groups {
-            let cleanup = inbox.cleaner(group)?.run_until(checker.stopped.clone());
-            tokio::spawn(mq_process::essential("the inbox cleanup task", cleanup));
-        }
+        let cleaner = AllGroupsCleaner::new(&database, options.consumer_groups.clone())?;
+        tokio::spawn(mq_process::essential("the inbox cleanup task", cleaner.run_until(checker.stopped.clone())));
         if let Some(markers) = markers {
             Box::pin(checker.register(markers, options)).await?;
         }
@@ -155,7 +154,8 @@ impl<D: Database> TxnChecker<D> {
         Ok(())
     }
 
-    /// Says whether the brokers of all topics can ask this checker. True for a checker without a producer group.
+    /// Says whether at least one broker, and all brokers of [`CheckerOptions::topics`], can ask this checker.
+    /// True for a checker without a producer group.
     #[must_use]
     pub fn is_registered(&self) -> bool {
         self.group.as_ref().is_none_or(|(producer, _)| producer.is_registered())
@@ -171,7 +171,7 @@ impl<D: Database> TxnChecker<D> {
         self.database_error.lock().clone()
     }
 
-    /// Returns `txn_check_total`, `txn_checker_watched`, `txn_checker_other_database_total` and `txn_end_lost_total`. A checker
+    /// Returns `txn_check_total`, the metrics `txn_checker_*` and `txn_end_lost_total`. A checker
     /// without a producer group has no counters.
     #[must_use]
     pub fn counters(&self) -> Vec<MetricSample> {
@@ -277,24 +277,42 @@ impl<D: Database> DatabaseProbe<D> {
     }
 }
 
-/// Prepares the tables, and opens the markers if there is a producer group.
+/// Waits for the database and its tables, and opens the markers if there is a producer group.
 async fn open_when_available<D: Database>(
     database: &D,
-    group: Option<&str>,
+    options: &CheckerOptions,
 ) -> Result<Option<MarkerStore<D>>, DatabaseError> {
     let dialect = database.dialect()?;
+    let inbox = Inbox::new(database.clone());
+    let mut is_advice_logged = false;
+    while !options.create_tables && !retry_outages(dialect, || inbox.is_migrated()).await? {
+        if !std::mem::replace(&mut is_advice_logged, true) {
+            tracing::warn!(
+                "the checkback_* tables are missing or too old, and the checker waits for them: run the service's migrations \
+                 with the SQL of `txn-checker schema {}`, or start the checker with --create-tables",
+                dialect.migration_directory
+            );
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+    match options.group.as_deref() {
+        Some(group) => retry_outages(dialect, || MarkerStore::open(database.clone(), group, MarkerOptions::default()))
+            .await
+            .map(Some),
+        None => retry_outages(dialect, || inbox.prepare()).await.map(|()| None),
+    }
+}
+
+async fn retry_outages<T, F>(dialect: &Dialect, attempt: impl Fn() -> F) -> Result<T, DatabaseError>
+where
+    F: Future<Output = Result<T, DatabaseError>>,
+{
     loop {
-        let opening = async {
-            match group {
-                Some(group) => MarkerStore::open(database.clone(), group, MarkerOptions::default()).await.map(Some),
-                None => Inbox::new(database.clone()).prepare().await.map(|()| None),
-            }
-        };
-        match with_timeout(Box::pin(opening)).await {
+        match with_timeout(Box::pin(attempt())).await {
             Err(error) if error.is_outage(dialect) => {
                 tracing::warn!(%error, "the database is unavailable; the checker waits for it");
             }
-            opened => return opened,
+            result => return result,
         }
         sleep(PROBE_INTERVAL).await;
     }
@@ -314,6 +332,8 @@ struct HeldCheck {
 impl VerdictWaiter for HeldCheck {
     const MAX_WATCHED: usize = 10_000;
     const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
+    /// So a transaction joins every look during its first 100 ms.
+    const LOOKAHEAD: Duration = Duration::from_millis(25);
     const CONCURRENT_FENCES: u8 = 4;
 
     fn topic(&self) -> &str {
@@ -421,7 +441,7 @@ impl<D: Database> CheckResponder<D> {
     }
 
     fn samples(&self) -> Vec<MetricSample> {
-        self.counters.checker_samples(self.watched.count() as u64)
+        self.counters.checker_samples(self.watched.count() as u64, &self.watched.reads)
     }
 }
 

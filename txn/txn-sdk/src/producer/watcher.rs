@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::half::UncommittedMessageGuard;
 use crate::{
     clock,
+    counters::MarkerReadCounters,
     database::{Database, DatabaseError, with_timeout},
     decision::{self, MarkerRow},
     failpoints::reach,
@@ -34,7 +35,7 @@ use crate::{
 /// The longest time between two looks for one marker. Below it, the time is a quarter of the marker's age.
 const MAX_LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// Each row that a look finds adds this much to the pause after it. So under load more markers share one query.
-const PAUSE_PER_ROW: Duration = Duration::from_micros(250);
+const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 /// The age from which a missing marker gets a tombstone, and the shortest time between two attempts for one marker.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two attempts for one marker. Each attempt waits for the lock of an open transaction.
@@ -50,8 +51,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) trait VerdictWaiter: Send + 'static {
     /// Transactions that are watched at most. Checkbacks settle further ones.
     const MAX_WATCHED: usize;
-    /// The shortest and the longest pause between two queries.
+    /// The shortest and the longest time between the starts of two looks under load.
     const PAUSES: (Duration, Duration);
+    /// A look also takes the transactions that are due within this time.
+    const LOOKAHEAD: Duration = Duration::ZERO;
     /// Tombstones that are inserted at the same time.
     const CONCURRENT_FENCES: u8;
 
@@ -90,6 +93,7 @@ impl VerdictWaiter for UncommittedMessageGuard {
 pub(crate) struct WatchList<W = UncommittedMessageGuard> {
     state: Mutex<WatchListState<W>>,
     inserted: Notify,
+    pub(super) reads: MarkerReadCounters,
 }
 
 struct WatchListState<W> {
@@ -111,7 +115,7 @@ struct WatchedTransaction<W> {
 impl<W> Default for WatchList<W> {
     fn default() -> Self {
         let state = WatchListState { watched: BTreeMap::new(), looks: BTreeSet::new(), reserved: 0, is_closed: false };
-        Self { state: Mutex::new(state), inserted: Notify::new() }
+        Self { state: Mutex::new(state), inserted: Notify::new(), reads: MarkerReadCounters::default() }
     }
 }
 
@@ -196,12 +200,14 @@ impl<W: VerdictWaiter> WatchList<W> {
         let mut due = Vec::new();
         let mut state = self.state.lock();
         let WatchListState { watched, looks, .. } = &mut *state;
-        while let Some((_, id)) = looks.first().copied().filter(|(next_look, _)| *next_look <= now) {
+        while let Some((_, id)) = looks.first().copied().filter(|(next_look, _)| *next_look <= now + W::LOOKAHEAD) {
             looks.pop_first();
+            due.push(id);
+        }
+        for &id in &due {
             let watched = watched.get_mut(&id).expect("only watched transactions have a look");
             watched.next_look = now + ((now - watched.since) / 4).clamp(W::PAUSES.0, MAX_LOOK_INTERVAL);
             looks.insert((watched.next_look, id));
-            due.push(id);
         }
         due
     }
@@ -276,8 +282,8 @@ impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
 
     async fn look_repeatedly(&self) {
         let mut pause = W::PAUSES.0;
+        let mut pause_start = Instant::now();
         loop {
-            let mut pause_start = Instant::now();
             let inserted = self.list.inserted.notified();
             match self.list.next_look() {
                 Some(next_look) => drop(timeout_at(next_look, inserted).await),
@@ -288,6 +294,7 @@ impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
             }
             // A transaction needs a moment to commit, and more markers gather for one query.
             sleep_until(pause_start + pause).await;
+            pause_start = Instant::now();
             match self.look().await {
                 Ok(rows) => pause = (PAUSE_PER_ROW * rows).clamp(W::PAUSES.0, W::PAUSES.1),
                 Err(error) => {
@@ -311,6 +318,7 @@ impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
         if due.is_empty() {
             return Ok(0);
         }
+        let began = Instant::now();
         let mut rows = 0;
         for (id, state) in with_timeout(self.markers.confirmed_states(&due)).await? {
             let Some(waiter) = self.list.remove(id) else { continue };
@@ -318,6 +326,8 @@ impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
             waiter.settle(decision::verdict_for(MarkerRow { state, ..MarkerRow::COMMITTED })).await;
             rows += 1;
         }
+        self.list.reads.count.add_one();
+        self.list.reads.micros.add(began.elapsed().as_micros() as u64);
         Ok(rows)
     }
 

@@ -259,9 +259,11 @@ async fn a_half_message_that_is_not_acknowledged_gets_no_marker<D: CallerDatabas
     broker.on_send(SendBehavior::StoreAndRespond(response::FLUSH_DISK_TIMEOUT));
     let error = tx.publish(&txn, message("not-flushed")).await.unwrap_err();
     assert!(matches!(error, TxnError::HalfUnknown(_)), "{error:?}");
-    // The caller ignores both errors.
-    tx.end(TransactionEnd::Commit).await.unwrap();
-    assert_eq!((file.orders().await, file.count(MARKERS).await), (1, 0));
+    // The caller ignores both errors. Only PostgreSQL can prevent its commit.
+    let committed = tx.end(TransactionEnd::Commit).await;
+    let is_prevented = matches!(engine, DatabaseEngine::Postgres);
+    assert_eq!(committed.is_err_and(|error| error.contains("a publish has failed")), is_prevented);
+    assert_eq!((file.orders().await == 0, file.count(MARKERS).await), (is_prevented, 0));
     assert_eq!(broker.settle(0).await, Verdict::Rollback);
 }
 
@@ -357,8 +359,10 @@ async fn shutdown_leaves_an_open_transaction_to_a_checkback<D: CallerDatabase>(e
     let mut tx = begin_order(&pool).await;
     tx.publish(&txn, message("open")).await.unwrap();
     txn.shutdown().await;
+    tx.run("SAVEPOINT late").await.unwrap();
     let error = tx.publish(&txn, message("late")).await.unwrap_err();
     assert!(matches!(error, TxnError::ShuttingDown), "{error:?}");
+    tx.run("ROLLBACK TO SAVEPOINT late").await.unwrap();
     tx.end(TransactionEnd::Commit).await.unwrap();
     assert!(broker.last().ends.is_empty());
 

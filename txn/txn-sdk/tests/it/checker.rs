@@ -43,7 +43,7 @@ impl Service {
         let options = CheckerOptions {
             name_servers: self.cluster.name_servers(),
             group: Some(GROUP.to_owned()),
-            topics: vec![TOPIC.to_owned()],
+            create_tables: true,
             ..CheckerOptions::default()
         };
         let checker = Box::pin(TxnChecker::start(database, options)).await.unwrap();
@@ -108,6 +108,21 @@ async fn committed_transaction_is_published_after_one_check() {
     let checker = service.checker().await;
     service.expect_published(service.commit_one().await).await;
     checker.shutdown().await;
+}
+
+#[tokio::test]
+async fn checker_finds_a_broker_name_that_starts_later() {
+    let mut service = Service::with_one_check().await;
+    let _checker = service.checker().await;
+    let starting = Cluster::start_with(ClusterOptions::default(), None, |config| {
+        config.broker_name = "broker-b".into();
+        config.name_servers.push(service.cluster.name_servers());
+    });
+    let second = Box::pin(starting).await.unwrap();
+    // The name server of `second` knows only `broker-b`.
+    service.sender = Producer::builder(second.name_servers()).group("orders-sender").build().await.unwrap();
+    eventually("broker-b has a route", async || service.sender.queues(TOPIC).await.is_ok()).await;
+    service.expect_published(service.commit_one().await).await;
 }
 
 #[tokio::test]
@@ -196,7 +211,7 @@ async fn checker_is_unregistered_while_its_database_has_another_id() {
 #[tokio::test]
 async fn checker_for_consumers_creates_the_tables() {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
-    let options = CheckerOptions { consumer_groups: vec!["points".to_owned()], ..CheckerOptions::default() };
+    let options = CheckerOptions { create_tables: true, ..CheckerOptions::default() };
     let checker = Box::pin(TxnChecker::start(place.open::<SqlitePool>().await, options)).await.unwrap();
     assert_eq!(place.count("SELECT count(*) FROM checkback_inbox").await, 0);
     assert!(checker.is_registered());
@@ -206,7 +221,7 @@ async fn checker_for_consumers_creates_the_tables() {
 #[tokio::test]
 async fn checker_for_consumers_reports_a_missing_table() {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
-    let options = CheckerOptions { consumer_groups: vec!["points".to_owned()], ..CheckerOptions::default() };
+    let options = CheckerOptions { create_tables: true, ..CheckerOptions::default() };
     let checker = Box::pin(TxnChecker::start(place.open::<SqlitePool>().await, options)).await.unwrap();
     place.run("DROP TABLE checkback_marker").await;
     let error: String = eventually("a probe fails", async || checker.database_error()).await;
@@ -214,9 +229,9 @@ async fn checker_for_consumers_reports_a_missing_table() {
 }
 
 #[tokio::test]
-async fn checker_with_a_group_needs_topics() {
+async fn checker_with_topics_needs_a_group() {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
-    let options = CheckerOptions { group: Some(GROUP.to_owned()), ..CheckerOptions::default() };
+    let options = CheckerOptions { topics: vec![TOPIC.to_owned()], ..CheckerOptions::default() };
     let started = Box::pin(TxnChecker::start(place.open::<SqlitePool>().await, options)).await;
     assert!(matches!(started, Err(BuildError::MissingGroupOrTopics)));
 }

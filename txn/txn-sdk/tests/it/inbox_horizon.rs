@@ -5,7 +5,7 @@ use std::time::Duration;
 use mq_client::{Message, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 use mq_test_support::eventually;
-use txn_sdk::{Consumer, DedupeKey, DeliveryResult, Inbox, Msg};
+use txn_sdk::{CheckerOptions, Consumer, DedupeKey, DeliveryResult, Inbox, Msg, TxnChecker};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
@@ -20,6 +20,7 @@ on_all_databases!(
     row_stays_for_a_younger_message_with_its_business_key,
     clock_of_a_sender_cannot_push_the_horizon_ahead,
     row_stays_for_running_deliveries_after_the_horizon_is_raised,
+    checker_cleans_each_group_by_its_own_retention,
 );
 on_database_servers!(cleanup_does_not_wait_for_an_open_handler);
 
@@ -160,4 +161,28 @@ async fn cleanup_does_not_wait_for_an_open_handler<D: TestDatabase>(engine: Data
     assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1200);
     handler.commit().await.unwrap();
     assert_eq!(file.count("SELECT count(*) FROM checkback_inbox").await, 2);
+}
+
+async fn checker_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine: DatabaseEngine) {
+    // The checker visits `a` before `b`. Either its retention or the list of groups protects `a`.
+    for (days_of_a, consumer_groups) in [(90, Vec::new()), (7, vec!["b".to_owned()])] {
+        let file = ScratchDatabase::with_orders(engine).await;
+        let database = file.open::<D>().await;
+        for age_days in [25, 5] {
+            for (group, days) in [("a", 2), ("a", days_of_a), ("b", 7)] {
+                let inbox = Inbox::new(database.clone()).retention(Duration::from_secs(days * 24 * 3600));
+                let consumer = Consumer::builder("no broker").group(group).inbox(inbox);
+                let consumer = consumer.on("PAID", async |tx, _: Msg<u8>| D::run(tx, INSERT_ORDER).await);
+                consumer.prepare().await.unwrap();
+                assert_eq!(consumer.deliver(paid(30)).await, DeliveryResult::Done);
+            }
+            age_rows(&file, age_days).await;
+        }
+        let options = CheckerOptions { consumer_groups, ..CheckerOptions::default() };
+        let checker = Box::pin(TxnChecker::start(database, options)).await.unwrap();
+        let horizons = "SELECT consumer_group FROM checkback_inbox_horizon ORDER BY consumer_group";
+        eventually("a horizon is raised", async || !file.rows(horizons).await.is_empty()).await;
+        assert_eq!(file.rows(horizons).await[0].try_get_by_index::<Vec<u8>>(0).unwrap(), b"b");
+        checker.shutdown().await;
+    }
 }

@@ -1,4 +1,4 @@
-//! How often the watcher looks for the marker of a caller's transaction. The test sets the clock and starts each look.
+//! How the watcher looks for the marker of a caller's transaction. The test sets the clock and starts each look.
 
 use std::{
     future::{pending, ready},
@@ -8,9 +8,9 @@ use std::{
 
 use mq_client::{ClientError, HalfReceipt, MessageQueue, SendError, SendReceipt};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
-use sqlx::SqlitePool;
+use sqlx::{PgPool, SqlitePool};
 use txn_sdk::{
-    MarkerOptions, Message, TxnProducer, Verdict,
+    DatabaseError, MarkerOptions, Message, TxnProducer, Verdict,
     simulation::{SimulatedBroker, SimulatedTime, StepFuture, set_time},
 };
 
@@ -75,4 +75,27 @@ async fn the_watcher_looks_less_often_for_an_older_marker() {
         assert_eq!(commits_found_at(age_ms + interval_ms - 1).await, 0, "at an age of {age_ms} ms");
         assert_eq!(commits_found_at(age_ms + interval_ms).await, 1, "at an age of {age_ms} ms");
     }
+}
+
+#[tokio::test]
+async fn the_watcher_trusts_a_tombstone_only_in_its_own_postgres_database() {
+    set_uptime(0);
+    let shop = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+    let pool = shop.open::<PgPool>().await;
+    let broker = Arc::new(AcknowledgingBroker);
+    let options = MarkerOptions::default();
+    let building = TxnProducer::simulated(broker, "order-service", &["ORDER_PAID"], pool.clone(), options, None);
+    let txn = Box::pin(building).await.unwrap();
+    let tasks = txn.background_tasks().unwrap();
+    let mut tx = pool.begin().await.unwrap();
+    txn.publish(&mut tx, message()).await.unwrap();
+    tx.commit().await.unwrap();
+    shop.run("UPDATE checkback_marker SET state = 2").await;
+    let toggle_id = "UPDATE checkback_database SET id = set_byte(id, 0, 255 - get_byte(id, 0))";
+    shop.run(toggle_id).await;
+    assert!(matches!(tasks.run_watcher().await, Err(DatabaseError::DatabaseChanged)));
+    shop.run(toggle_id).await;
+    set_uptime(1000);
+    tasks.run_watcher().await.unwrap();
+    assert_eq!(sample(&txn.counters(), "txn_outcome_total", Some("rolled_back")), 1);
 }

@@ -86,3 +86,35 @@ async fn registry_shows_the_present_counters_of_producer_and_consumer() -> Resul
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn published_omits_a_rollback() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let db = database(&directory).await?;
+    let broker = TestBroker::start().await?;
+    let txn = Box::pin(TxnProducer::connect(&broker.name_servers(), &db, "orders", ["ORDER_PAID"])).await?;
+
+    pay(&txn, 7).await?;
+    let mut tx = db.begin().await?;
+    txn.publish(&mut tx, Message::json("ORDER_PAID", &8)).await?;
+    tx.rollback().await?;
+
+    let published = broker.published("ORDER_PAID").await?;
+    assert_eq!(published.len(), 1);
+    assert_eq!(published[0].json::<i64>()?, 7);
+    Ok(())
+}
+
+#[tokio::test]
+async fn published_includes_a_message_that_waits_for_its_delay() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let db = database(&directory).await?;
+    let broker = TestBroker::start().await?;
+    let txn = Box::pin(TxnProducer::connect(&broker.name_servers(), &db, "orders", ["ORDER_PAID"])).await?;
+    let mut tx = db.begin().await?;
+    txn.publish(&mut tx, Message::json("ORDER_PAID", &7).delay_from_commit(Duration::from_secs(1800))).await?;
+    tx.commit().await?;
+    assert_eq!(broker.published("ORDER_PAID").await?.len(), 1);
+    assert!(broker.published("OTHER").await?.is_empty());
+    Ok(())
+}

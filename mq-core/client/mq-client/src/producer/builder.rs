@@ -97,7 +97,8 @@ impl ProducerBuilder {
 
     /// Tells Checkback brokers whether this producer reads markers. Only then do they ask it about half messages
     /// that name its group in `CHECKBACK_CHECKER_GROUP`. Apache's brokers ignore this. The role has no effect
-    /// without a [`checker`](Self::checker). [`CheckerRole::Dedicated`] needs the permission Pub on the group.
+    /// without a [`checker`](Self::checker). [`CheckerRole::Dedicated`] needs the permission Pub on the group. It
+    /// registers at all brokers, so it needs no topics.
     #[must_use]
     pub fn checker_role(mut self, role: CheckerRole) -> Self {
         self.checker_role = role;

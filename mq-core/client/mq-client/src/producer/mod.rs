@@ -198,7 +198,8 @@ impl Producer {
         Ok(route.writable.iter().map(|queue| (**queue).clone()).collect())
     }
 
-    /// Says whether all brokers of the builder's topics can ask this client about half messages now.
+    /// Says whether all brokers of the builder's topics can ask this client about half messages now. A dedicated checker
+    /// without topics needs any one broker.
     #[must_use]
     pub fn is_registered(&self) -> bool {
         self.inner().is_registered(&self.0.group)

@@ -237,6 +237,17 @@ pub struct PoppedMessageState {
     /// When the message becomes visible again unless it is acknowledged, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<i64>,
+    /// `None` unless orderly pops have delivered it more than once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub redeliveries: Option<Redeliveries>,
+}
+
+/// The deliveries of a message after its first one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Redeliveries {
+    pub count: u64,
+    /// The time of the second delivery.
+    pub since: UnixMillis,
 }
 
 /// SET_MESSAGE_REQUEST_MODE (401).

@@ -3,10 +3,12 @@
 //! The coordinator decides when to ask. This module chooses the client, and reports whether a live connection accepted
 //! the check.
 
-use std::sync::Arc;
+use std::cell::Cell;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use mq_auth::Action;
+use mq_net::LogThrottle;
 use mq_protocol::body::CheckerRole;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -94,11 +96,16 @@ fn send_check(broker: &Broker, check: &DueCheck) -> (CheckSendResult, Option<Cli
     let sender = check.prefer_client.as_deref();
     let others_first = check.attempt > SENDER_ONLY_CHECKS && !check.attempt.is_multiple_of(2);
     let priority = if others_first { CheckbackSenderPriority::Last } else { CheckbackSenderPriority::First };
+    let is_withheld = Cell::new(false);
     // A checker's permission may have been withdrawn since its heartbeat.
     let is_permitted = |client: &Connection, role: CheckerRole| {
-        broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic))
+        let is_allowed = broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic))
             && (role != CheckerRole::Dedicated
-                || broker.allows(client, Requirement::DEDICATED_CHECKER, Target::Group(&check.producer_group)))
+                || broker.allows(client, Requirement::DEDICATED_CHECKER, Target::Group(&check.producer_group)));
+        if !is_allowed {
+            is_withheld.set(true);
+        }
+        is_allowed
     };
     let clients = &broker.peers.clients;
     let candidates = if check.is_for_checker {
@@ -128,6 +135,16 @@ fn send_check(broker: &Broker, check: &DueCheck) -> (CheckSendResult, Option<Cli
     }
     if throttled {
         return (CheckSendResult::Throttled, None);
+    }
+    static THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
+    if check.is_for_checker
+        && is_withheld.get()
+        && let Some(suppressed) = THROTTLE.count()
+    {
+        warn!(
+            group = %check.producer_group, topic = %check.topic, suppressed,
+            "a half message waits, because the user of its checker lacks Pub on the topic or the group: use `mq acl allow`"
+        );
     }
     debug!(group = %check.producer_group, half = %check.half, "no connected client of the producer group may publish to the topic");
     (CheckSendResult::NoProducer, None)

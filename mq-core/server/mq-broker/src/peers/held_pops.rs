@@ -26,6 +26,8 @@ pub(crate) struct PopRequest {
     /// `None`: any queue.
     pub(crate) queue_id: Option<QueueId>,
     pub(crate) order: bool,
+    /// Apache's orderly pops read no retry topic.
+    pub(crate) reads_retries: bool,
     pub(crate) attempt_id: Option<ByteString>,
     /// `None`: a notification, which only checks whether a message is available.
     pub(crate) pop: Option<PopOptions>,
@@ -44,7 +46,15 @@ pub(crate) struct PopOptions {
 impl PopRequest {
     /// Makes a request that takes no messages and ignores their order.
     pub(crate) fn new(group: &str, topic: &str, queue_id: Option<QueueId>) -> Self {
-        Self { topic: topic.into(), group: group.into(), queue_id, order: false, attempt_id: None, pop: None }
+        Self {
+            topic: topic.into(),
+            group: group.into(),
+            queue_id,
+            order: false,
+            reads_retries: true,
+            attempt_id: None,
+            pop: None,
+        }
     }
 
     fn wants(&self, tags_code: i64) -> bool {
@@ -190,6 +200,13 @@ impl HeldPops {
             for (queue_id, pops) in [(None, true), (queue_id, true), (None, false), (queue_id, false)] {
                 wake(table, &PopLongPollKey { topic: topic.clone(), group: group.clone(), queue_id, pops }, |_| true);
             }
+            if mq_protocol::topic::is_retry(topic) {
+                let reads_retries = |key: &&PopLongPollKey| key.group == *group && key.topic != *topic;
+                let keys: Vec<PopLongPollKey> = table.watching(topic).iter().filter(reads_retries).cloned().collect();
+                for key in keys {
+                    wake(table, &key, |_| true);
+                }
+            }
         });
     }
 
@@ -251,6 +268,8 @@ mod tests {
         assert_eq!(hold(&polls, &other, "g0"), None, "the others are not concerned");
         polls.wake(&"T".into(), &"g0".into(), None);
         assert_eq!((hold(&polls, &greedy, "g0"), other.take_posted().len()), (None, 1), "a woken poll makes room");
+        polls.wake(&PopTopicKind::RetryV2.topic("T", "g1").into(), &"g1".into(), Some(QueueId(0)));
+        assert_eq!(hold(&polls, &greedy, "g1"), None, "a group's retry topic wakes a poll of its topic");
         greedy.close();
         polls.forget(greedy.id());
         assert_eq!(hold(&polls, &greedy, "g0"), None, "the connection is closed");

@@ -54,14 +54,16 @@ pub struct ReceiveRequest {
     pub attempt_id: Option<ByteString>,
     /// A new group starts at the oldest message instead of the end, unless its `consume.from` decides that.
     pub from_first: bool,
+    /// A queue delivers nothing while one of its messages is in flight.
+    pub is_orderly: bool,
 }
 
 /// Who decides how a pop reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PopMode {
     /// The client chooses the queue and the order, and compares the tags again, as remoting clients do.
-    Direct { queue_id: Option<QueueId>, is_orderly: bool, waiter: PollResumeTarget },
-    /// The group's settings say whether the pop is orderly or reads lite topics. A task awaits it.
+    Direct { queue_id: Option<QueueId>, waiter: PollResumeTarget },
+    /// The group's settings may make the pop orderly, or make it read lite topics. A task awaits it.
     Managed,
 }
 
@@ -153,9 +155,11 @@ impl Service {
             broker.delivery.pops.catch_up(&broker.metadata.offsets)?;
             let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id: QueueId(queue_id) };
             let held = broker.delivery.pops.held(&group_queue, QueueOffset(offset));
+            let redeliveries = broker.delivery.pops.orders().redeliveries(&group_queue, QueueOffset(offset));
             ready(PoppedMessageState {
                 popped_at: held.map(|(popped_at, _)| popped_at.0),
                 until: held.and_then(|(_, until)| until).map(|until| until.0),
+                redeliveries,
             })
         })
     }
@@ -167,9 +171,9 @@ fn start(
     request: &ReceiveRequest,
     mode: PopMode,
 ) -> CompletionResult<PopResult> {
-    let (queue_id, is_orderly, waiter) = match mode {
-        PopMode::Direct { queue_id, is_orderly, waiter } => (queue_id, Some(is_orderly), waiter),
-        PopMode::Managed => (None, None, PollResumeTarget::Task),
+    let (queue_id, waiter) = match mode {
+        PopMode::Direct { queue_id, waiter } => (queue_id, waiter),
+        PopMode::Managed => (None, PollResumeTarget::Task),
     };
     let config = admit_queue(broker, &request.group, &request.topic, queue_id)?;
     let consume_timeout = (MINUTE * config.consume_timeout_minute).clamp(MINUTE, MAX_INVISIBLE);
@@ -180,7 +184,9 @@ fn start(
         topic: request.topic.clone(),
         group: request.group.clone(),
         queue_id,
-        order: is_orderly.unwrap_or(config.consume_message_orderly),
+        order: request.is_orderly || (mode == PopMode::Managed && config.consume_message_orderly),
+        // A group whose settings are not orderly may have retries, and dead letters that an operator has sent again.
+        reads_retries: if mode == PopMode::Managed { !config.consume_message_orderly } else { !request.is_orderly },
         attempt_id: request.attempt_id.clone(),
         pop: None,
     };
@@ -213,8 +219,9 @@ fn start_waiting(broker: &Arc<Broker>, from: &Connection, request: &ReceiveReque
         let nothing = LitePopRequest { group, topic, max_messages: 0, invisible_time: Duration::ZERO, attempt_id };
         return await_lite_pop(broker, from, nothing, wait).and_then(|_| Ok(true));
     }
-    let order = config.consume_message_orderly;
-    let notification = PopRequest { topic, group, queue_id: None, order, attempt_id, pop: None };
+    let order = request.is_orderly || config.consume_message_orderly;
+    let reads_retries = !config.consume_message_orderly;
+    let notification = PopRequest { topic, group, queue_id: None, order, reads_retries, attempt_id, pop: None };
     let selector = Arc::new(selector(broker, request, PopMode::Managed)?);
     let options = PopOptions { max_messages: 0, invisible_time: 0, from_last: !request.from_first, selector };
     set_group_start(broker, &notification, &options);

@@ -39,7 +39,7 @@ pub(crate) struct PopResult {
     /// The number of messages that remain in the queues that were read.
     pub(crate) rest: u64,
     /// How often the messages of each queue were delivered before. It is empty unless the pop is orderly.
-    pub(crate) delivery_counts: BTreeMap<QueueId, DeliveryCounts>,
+    pub(crate) delivery_counts: BTreeMap<(PopTopicKind, QueueId), DeliveryCounts>,
     /// The messages of lite topics. They are decoded already, so they have no shares and slices.
     pub(super) lite_messages: Vec<ReceivedMessage>,
     /// The log offset that must be durable before the client gets the messages.
@@ -76,8 +76,8 @@ impl PopResult {
     }
 }
 
-/// Takes messages up to the limit in the options. An orderly pop reads only its topic. Any other also reads the retry
-/// topics: usually after the topic, sometimes before it, so that neither starves the other.
+/// Takes messages up to the limit in the options. It usually reads the retry topics after the topic, and sometimes
+/// before it, so that neither starves the other.
 pub(super) fn take(
     broker: &Arc<Broker>,
     request: &PopRequest,
@@ -221,7 +221,7 @@ fn group_queues(
         (None, None) => Vec::new(),
     };
     let marks: &[PopTopicKind] = match &pops.config {
-        _ if request.order => &[],
+        _ if !request.reads_retries => &[],
         config if config.retry_topic_v2 && !config.read_retry_topic_v1 => &[PopTopicKind::RetryV2],
         // An earlier start or master may have written the other kind.
         _ => &[PopTopicKind::RetryV2, PopTopicKind::RetryV1],
@@ -444,6 +444,10 @@ impl QueueScan<'_> {
         }
         let offsets: Vec<QueueOffset> = pulled.slices.iter().flat_map(|slice| queue_offsets(slice)).collect();
         if self.request.order {
+            // Operators look for a failing message at the group's offset, so that passes what the filter has left out.
+            if let Some(first) = offsets.first().filter(|first| **first > start) {
+                self.broker.delivery.pops.skip_to(self.group_queue, *first, &self.broker.metadata.offsets);
+            }
             self.note_order(&offsets, popped);
         } else {
             popped.waits_for = Some(self.record(start, &offsets, pulled.next, popped)?);
@@ -499,7 +503,7 @@ impl QueueScan<'_> {
             popped.pop_time,
             invisible_time,
         );
-        popped.delivery_counts.insert(self.group_queue.queue_id, counts);
+        popped.delivery_counts.insert((self.mark, self.group_queue.queue_id), counts);
         // The revival thread must learn of the new expiry time.
         self.broker.leader_state.notifiers.revival.notify();
     }

@@ -31,7 +31,8 @@ pub struct ReceivedBatch {
 
 impl Service {
     /// Pops from all queues of a topic, or from the connection's lite topics, in the order that the group's settings
-    /// ask for. Messages that have used up their attempts become dead letters instead. The batch may be empty.
+    /// ask for. Messages that have used up their attempts become dead letters instead, unless the request itself asks
+    /// for order. The batch may be empty.
     pub fn receive<'s>(
         &'s self,
         from: &Connection,
@@ -40,12 +41,13 @@ impl Service {
         let batch = ReceivedBatch { service: self.clone(), from: from.clone(), messages: Vec::new() };
         let group = request.group.clone();
         let topic = request.topic.clone();
+        let limits_attempts = !request.is_orderly;
         // The batch is filled together with the pop, so it also covers the wait for the disk.
         let outcome =
             self.pop(from, request, PopMode::Managed).and_then(move |popped| batch.fill(&group, &topic, popped));
         async move {
             let mut batch = self.complete(outcome).await?;
-            while let Some(at) = batch.first_exhausted() {
+            while limits_attempts && let Some(at) = batch.first_exhausted() {
                 // Boxed, so that a waiting receive does not keep the memory of this rare case.
                 let moved = Box::pin(self.move_to_dead_letters(&batch.from, None, &batch.messages[at].receipt)).await;
                 match moved {
@@ -107,12 +109,9 @@ impl ReceivedBatch {
                 lite_topic: None,
             };
             // Outside the retry topic, the count in the record is that of another group, as in a dead letter.
-            let failed_attempts = match share.mark {
-                PopTopicKind::Normal => {
-                    popped.delivery_counts.get(&share.queue_id).map_or(0, |counts| counts.get(offset))
-                }
-                _ => stored.message.reconsume_times,
-            };
+            let retries = if share.mark == PopTopicKind::Normal { 0 } else { stored.message.reconsume_times };
+            let counts = popped.delivery_counts.get(&(share.mark, share.queue_id));
+            let failed_attempts = retries.saturating_add(counts.map_or(0, |counts| counts.get(offset)));
             let receipt = PopReceipt::new(group.clone(), topic.clone(), handle);
             self.messages.push(ReceivedMessage { stored, receipt, failed_attempts });
         }

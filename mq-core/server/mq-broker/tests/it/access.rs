@@ -251,24 +251,27 @@ async fn dedicated_checker_needs_pub_on_its_group() {
 }
 
 #[tokio::test]
-async fn dedicated_checker_gets_no_check_after_it_has_lost_pub_on_its_group() {
-    let env = BrokerEnv::new();
-    edit_user_table(env.directory.path(), |users| {
-        users.add_user("checker", PASSWORD, UserType::Normal)?;
-        users.allow("checker", "Topic:alice-orders", &[Pub])?;
-        users.allow("checker", "Group:orders", &[Pub])
-    })
-    .unwrap();
-    let (broker, mut alice, _) = start_enforcing(&env).await;
-    let mut checker = UserClient::connect(&broker, "checker").await;
-    checker.call_ok(dedicated_checker_heartbeat("orders")).await;
-    alice.send(half_for_checker("alice-orders", "first")).await;
-    checker.client.request(request::CHECK_TRANSACTION_STATE).await;
+async fn dedicated_checker_gets_no_check_after_it_has_lost_pub_on_its_group_or_the_topic() {
+    for resource in ["Group:orders", "Topic:alice-orders"] {
+        let env = BrokerEnv::new();
+        edit_user_table(env.directory.path(), |users| {
+            users.add_user("checker", PASSWORD, UserType::Normal)?;
+            users.allow("checker", "Topic:alice-orders", &[Pub])?;
+            users.allow("checker", "Group:orders", &[Pub])
+        })
+        .unwrap();
+        let (broker, mut alice, _) = start_enforcing(&env).await;
+        let mut checker = UserClient::connect(&broker, "checker").await;
+        checker.call_ok(dedicated_checker_heartbeat("orders")).await;
+        alice.send(half_for_checker("alice-orders", "first")).await;
+        checker.client.request(request::CHECK_TRANSACTION_STATE).await;
 
-    let withdrawal = command(request::AUTH_DELETE_ACL, &[("subject", "User:checker"), ("resource", "Group:orders")]);
-    UserClient::connect(&broker, "admin").await.call_ok(withdrawal).await;
-    alice.send(half_for_checker("alice-orders", "second")).await;
-    eventually("nobody is asked", async || metric(&broker, "checkback_nobody_to_ask") > 0).await;
+        let withdrawal = command(request::AUTH_DELETE_ACL, &[("subject", "User:checker"), ("resource", resource)]);
+        UserClient::connect(&broker, "admin").await.call_ok(withdrawal).await;
+        alice.send(half_for_checker("alice-orders", "second")).await;
+        eventually("nobody is asked", async || metric(&broker, "checkback_nobody_to_ask") > 0).await;
+        assert!(broker.metrics().contains("checkback_halves_without_checker{"), "{resource}");
+    }
 }
 
 #[tokio::test]

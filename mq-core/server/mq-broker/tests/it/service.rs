@@ -50,6 +50,7 @@ fn receive_request(wait: Duration) -> ReceiveRequest {
         wait,
         attempt_id: None,
         from_first: false,
+        is_orderly: false,
     }
 }
 

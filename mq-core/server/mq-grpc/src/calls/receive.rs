@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mq_broker::limits::{MAX_HOLD, MAX_INVISIBLE};
 use mq_broker::{BrokerError, ErrorKind, ReceiveRequest, ReceivedBatch, check_filter_size};
+use mq_grpc_api::metadata;
 use mq_grpc_api::time::{ProtoDuration, from_proto_duration, from_unix_millis};
 use mq_grpc_api::v2::receive_message_response::Content;
 use mq_grpc_api::v2::{self, ClientType, Code, FilterType};
@@ -14,6 +15,7 @@ use mq_protocol::ByteString;
 use mq_protocol::body::Subscription;
 use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
+use tonic::metadata::MetadataMap;
 
 use crate::call::Call;
 use crate::delivery::{Delivery, ReceivedMessages};
@@ -114,7 +116,7 @@ async fn join_group(call: &Call, request: &ReceiveRequest) {
 pub(crate) fn read_request(
     call: &Call,
     request: v2::ReceiveMessageRequest,
-    from_first: bool,
+    headers: &MetadataMap,
 ) -> Result<ReceiveRequest, Rejection> {
     let time_left = call.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     let topic = topic_name(request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref()))?.into();
@@ -128,6 +130,8 @@ pub(crate) fn read_request(
     let filter = request.filter_expression.unwrap_or_default();
     check_filter_size(&filter.expression)?;
     let filter_type = if filter.r#type() == FilterType::Sql { Subscription::SQL92 } else { Subscription::TAG };
+    let has_header =
+        |key: &str, value: &str| headers.get(key).is_some_and(|it| it.as_encoded_bytes() == value.as_bytes());
     Ok(ReceiveRequest {
         group,
         topic,
@@ -137,7 +141,8 @@ pub(crate) fn read_request(
         invisible_time: invisible_time.transpose()?,
         wait: wait(request.long_polling_timeout, time_left)?,
         attempt_id: attempt_id.map(Into::into),
-        from_first,
+        from_first: has_header(metadata::CONSUME_FROM, "first"),
+        is_orderly: has_header(metadata::CONSUME_ORDER, "true"),
     })
 }
 

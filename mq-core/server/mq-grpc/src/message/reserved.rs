@@ -31,6 +31,7 @@ pub(crate) fn is_contract_property(key: &str) -> bool {
         name::CHECKER_GROUP
             | name::SDK_TRANSACTION
             | name::SDK_DATABASE
+            | name::DELAY_FROM_COMMIT_MS
             | name::ORDER_KEY
             | name::ORDER_AFTER
             | name::ORDER_HOME

@@ -38,7 +38,7 @@ impl Cluster {
             long_polling_timeout: Some(to_proto_duration(Duration::ZERO)),
             ..v2::ReceiveMessageRequest::default()
         };
-        Consumer { client: self.client(client_id).await, request }
+        Consumer { client: self.client(client_id).await, request, asks_for_order: false }
     }
 
     /// Returns a consumer of the dead letters of [`GROUP`].
@@ -83,6 +83,7 @@ pub(crate) struct Consumer {
     pub(crate) client: Client,
     /// The request of each receive. The other calls take its group and topic.
     pub(crate) request: v2::ReceiveMessageRequest,
+    pub(crate) asks_for_order: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -110,7 +111,11 @@ impl Consumer {
 
     /// Makes one receive, and asserts the shape of its stream.
     pub(crate) async fn try_receive(&mut self) -> Result<Vec<ReceivedMessage>, Code> {
-        let mut stream = self.client.receive_message(self.request.clone()).await.unwrap().into_inner();
+        let mut request = tonic::Request::new(self.request.clone());
+        if self.asks_for_order {
+            request.metadata_mut().insert("x-checkback-consume-order", "true".parse().unwrap());
+        }
+        let mut stream = self.client.receive_message(request).await.unwrap().into_inner();
         let mut next = async || stream.message().await.unwrap().and_then(|response| response.content);
         let Some(Content::Status(status)) = next().await else { panic!("the status comes first") };
         let mut messages = Vec::new();

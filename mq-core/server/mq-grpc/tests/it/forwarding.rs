@@ -31,7 +31,9 @@ async fn routed_address(client: &mut Client) -> String {
 }
 
 async fn heartbeat(client: &mut Client) -> Code {
-    code(&client.heartbeat(v2::HeartbeatRequest::default()).await.unwrap().into_inner().status)
+    let response = client.heartbeat(v2::HeartbeatRequest::default()).await.unwrap();
+    assert!(response.metadata().contains_key("x-checkback-broker"));
+    code(&response.into_inner().status)
 }
 
 /// Returns the messages that are there now.
@@ -45,7 +47,9 @@ async fn receive(client: &mut Client, topic: &str) -> Vec<v2::Message> {
         long_polling_timeout: Some(to_proto_duration(Duration::ZERO)),
         ..v2::ReceiveMessageRequest::default()
     };
-    let mut responses = client.receive_message(request).await.unwrap().into_inner();
+    let response = client.receive_message(request).await.unwrap();
+    assert!(response.metadata().contains_key("x-checkback-broker"));
+    let mut responses = response.into_inner();
     let mut messages = Vec::new();
     while let Some(response) = responses.message().await.unwrap() {
         match response.content.unwrap() {

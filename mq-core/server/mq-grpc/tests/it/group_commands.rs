@@ -316,6 +316,7 @@ impl Member {
             wait: Duration::ZERO,
             attempt_id: None,
             from_first: false,
+            is_orderly: false,
         };
         let mut batch = self.service.receive(&self.connection, &request).await.unwrap();
         let messages = batch.messages().to_vec();

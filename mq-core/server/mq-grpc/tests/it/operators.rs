@@ -1,8 +1,11 @@
 //! Tests of what operators see of gRPC clients and do for them, through the admin client of `mq admin` and the console.
 
+use std::time::Duration;
+
 use mq_admin::explain::Explanation;
 use mq_admin::{Admin, DeadLetterSummary, QueueProgress};
 use mq_grpc_api::v2::{self, ClientType, Code, MessageType, TransactionResolution};
+use mq_protocol::ids::QueueOffset;
 use mq_test_support::{equal, eventually, matching};
 
 use crate::consumer::{Consumer, GROUP, TOPIC, summary};
@@ -137,6 +140,32 @@ async fn resent_dead_letter_reaches_its_group() {
 }
 
 #[tokio::test]
+async fn failing_message_blocks_a_receive_that_asks_for_order_until_it_is_skipped() {
+    let cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|group| group.retry_max_times = 0).await;
+    consumer.asks_for_order = true;
+    consumer.request.batch_size = 1;
+    consumer.request.filter_expression =
+        Some(v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "paid".into() });
+    consumer.assert_nothing_to_receive().await;
+    for (body, tag) in [("first", "paid"), ("filtered", "created"), ("stuck", "paid"), ("next", "paid")] {
+        cluster.produce_with(body, 0, &[("TAGS", tag)]).await;
+    }
+    let first = consumer.receive().await.remove(0);
+    assert_eq!(consumer.ack(&first.handle).await, Code::Ok);
+    // This counts as an attempt, like a crash of the consumer.
+    let stuck = consumer.receive().await.remove(0);
+    consumer.fail(&stuck).await;
+    assert_eq!(summary(&consumer.receive().await), "stuck#2");
+
+    let admin = cluster.admin();
+    let queue = admin.progress(GROUP, Some(TOPIC)).await.unwrap().queues.remove(0).queue;
+    let skip = admin.plan_skip(GROUP, queue, QueueOffset(stuck.system.queue_offset().cast_unsigned())).await.unwrap();
+    admin.reset_queue(GROUP, &skip.queue, skip.to).await.unwrap();
+    assert_eq!(summary(&consumer.receive().await), "next#1");
+}
+
+#[tokio::test]
 async fn resend_to_an_orderly_group_fails_because_the_group_would_not_get_it() {
     let cluster = Cluster::start().await;
     let (mut consumer, _stream) = start_consumer(&cluster, true).await;
@@ -150,6 +179,52 @@ async fn resend_to_an_orderly_group_fails_because_the_group_would_not_get_it() {
         matching(error, |error| error.contains("consumes in order"))
     })
     .await;
+}
+
+#[tokio::test]
+async fn resent_dead_letter_is_retried_by_a_consumer_that_asks_for_order() {
+    let cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|_| {}).await;
+    consumer.asks_for_order = true;
+    send_order(&cluster, MessageType::Normal).await;
+    let failed = consumer.receive().await.remove(0);
+    assert_eq!(consumer.forward(&failed.handle).await, Code::Ok);
+    let admin = cluster.admin();
+    eventually("the resend succeeds", async || admin.resend(GROUP, KEY).await).await;
+    let resent = consumer.receive().await.remove(0);
+
+    consumer.fail(&resent).await;
+    let again = consumer.receive().await;
+    assert_eq!(summary(&again), format!("{ID}#2"));
+    assert_eq!(admin.stuck_pops(GROUP).await.unwrap().len(), 1);
+    assert_eq!(consumer.ack(&again[0].handle).await, Code::Ok);
+    wait_for_lag(&admin, 0, 0).await;
+}
+
+#[tokio::test]
+async fn returned_orderly_message_is_listed_as_stuck_until_it_is_skipped() {
+    let cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|_| {}).await;
+    consumer.asks_for_order = true;
+    consumer.request.batch_size = 1;
+    consumer.request.filter_expression =
+        Some(v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "paid".into() });
+    consumer.assert_nothing_to_receive().await;
+    for (body, tag) in [("filtered", "other"), ("bad", "paid"), ("good", "paid")] {
+        cluster.produce_with(body, 0, &[("TAGS", tag)]).await;
+    }
+    let admin = cluster.admin();
+    for expected in [vec![], vec![(1, 1)], vec![(1, 2)]] {
+        let received = consumer.receive().await.remove(0);
+        let stuck = admin.stuck_pops(GROUP).await.unwrap();
+        assert_eq!(stuck.iter().map(|it| (it.offset.0, it.attempts)).collect::<Vec<_>>(), expected);
+        consumer.change(&received.handle, Duration::ZERO, true).await.unwrap();
+    }
+    let stuck = admin.stuck_pops(GROUP).await.unwrap().remove(0);
+    let skip = admin.plan_skip(GROUP, stuck.queue, stuck.offset).await.unwrap();
+    admin.reset_queue(GROUP, &skip.queue, skip.to).await.unwrap();
+    assert_eq!(summary(&consumer.receive().await), "good#1");
+    assert!(admin.stuck_pops(GROUP).await.unwrap().is_empty());
 }
 
 #[tokio::test]

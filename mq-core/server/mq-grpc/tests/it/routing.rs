@@ -133,6 +133,31 @@ async fn simple_consumer_gets_a_message_of_either_name_in_one_receive() {
     }
 }
 
+/// The libraries for Go and Python make these calls, without a telemetry stream.
+#[tokio::test]
+async fn receive_that_asks_for_order_repeats_a_suspended_message_before_its_successor() {
+    let (a, b) = start("MIXED").await;
+    let mut consumer = a.consumer("c", GROUP, TOPIC).await;
+    consumer.asks_for_order = true;
+    consumer.request.batch_size = 1;
+    let heartbeat = v2::HeartbeatRequest { group: resource(GROUP), client_type: v2::ClientType::SimpleConsumer.into() };
+    assert_eq!(code(&consumer.client.heartbeat(heartbeat).await.unwrap().into_inner().status), Code::Ok);
+    for name in [&a, &b] {
+        name.produce(&["first", "second"]).await;
+        let failed = consumer.receive().await;
+        consumer.assert_nothing_to_receive().await;
+        consumer.change(&failed[0].handle, Duration::ZERO, true).await.unwrap();
+        for expected in ["first#1", "second#1"] {
+            let received = consumer.receive().await;
+            assert_eq!(summary(&received), expected);
+            assert_eq!(consumer.ack(&received[0].handle).await, Code::Ok);
+        }
+    }
+    let termination = v2::NotifyClientTerminationRequest { group: resource(GROUP) };
+    let response = consumer.client.notify_client_termination(termination).await.unwrap();
+    assert_eq!(code(&response.into_inner().status), Code::Ok);
+}
+
 #[tokio::test]
 async fn push_consumer_receives_from_the_name_of_its_assignment() {
     let (a, b) = start("MIXED").await;

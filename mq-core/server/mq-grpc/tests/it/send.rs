@@ -21,7 +21,9 @@ pub(crate) fn message(topic: &str, id: &str, change: impl FnOnce(&mut v2::System
 }
 
 pub(crate) async fn send(client: &mut Client, messages: Vec<v2::Message>) -> v2::SendMessageResponse {
-    client.send_message(v2::SendMessageRequest { messages }).await.unwrap().into_inner()
+    let response = client.send_message(v2::SendMessageRequest { messages }).await.unwrap();
+    assert_eq!(response.metadata().get("x-checkback-broker").unwrap().as_encoded_bytes(), b"1");
+    response.into_inner()
 }
 
 /// Sends a message that has to be accepted.

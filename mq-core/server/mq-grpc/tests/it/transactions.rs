@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_client::{CheckResponse, CheckerRole, Producer, TransactionCheck, Verdict};
+use mq_grpc_api::time::to_unix_millis;
 use mq_grpc_api::v2::TransactionResolution::{Commit, Rollback, Unspecified};
 use mq_grpc_api::v2::telemetry_command::Command;
 use mq_grpc_api::v2::{self, Code, MessageType, TransactionResolution};
@@ -10,7 +12,7 @@ use mq_protocol::body::{TxnDetails, TxnEvent, TxnSelector, TxnState};
 use mq_store::ManualClock;
 use mq_test_support::{eventually, matching};
 
-use crate::fixture::{Client, Cluster, Telemetry, code, producer_settings, resource};
+use crate::fixture::{Client, Cluster, START, Telemetry, code, producer_settings, resource};
 use crate::send::{message, send, send_one, visible};
 
 const TOPIC: &str = "payments";
@@ -240,4 +242,32 @@ async fn half_message_for_a_checker_may_be_ordered() {
     let order = [("CHECKBACK_ORDER_KEY", "k"), ("CHECKBACK_AFTER", "0"), ("CHECKBACK_HOME", "broker-a:0")];
     half.user_properties.extend(order.map(|(name, value)| (name.to_owned(), value.to_owned())));
     assert_eq!(code(&send(&mut client, vec![half]).await.status), Code::Ok);
+}
+
+#[tokio::test]
+async fn delay_of_a_half_message_for_a_checker_counts_from_its_commit() {
+    let (cluster, clock) = start(15).await;
+    cluster.create_group("billing", |_| {}).await;
+    let mut consumer = cluster.consumer("c", "billing", TOPIC).await;
+    let mut half = message_for_checker("orders", MessageType::Transaction);
+    half.user_properties.insert("CHECKBACK_DELAY_MS".into(), "20000".into());
+    send_one(&mut cluster.client("p").await, half).await;
+    clock.advance(Duration::from_secs(30));
+    let checker = Producer::builder(&cluster.name_server).group("orders").checker_role(CheckerRole::Dedicated);
+    let checker =
+        checker.topics([TOPIC]).checker(|_: TransactionCheck| async { CheckResponse::Verdict(Verdict::Commit) });
+    let _checker = checker.build().await.unwrap();
+    let admin = cluster.admin();
+    let master = admin.masters().await.unwrap().remove(0);
+    let first = TxnSelector { half: Some(0), ..TxnSelector::default() };
+    eventually("the commit", async || {
+        admin.transaction(&master, &first).await.unwrap().unwrap().half.state == TxnState::Committed
+    })
+    .await;
+    consumer.assert_nothing_to_receive().await;
+    clock.advance(Duration::from_secs(22));
+    let received = consumer.receive().await.remove(0);
+    assert_eq!(received.system.message_id, "A");
+    // The time is the beginning of the timer's slot.
+    assert!(to_unix_millis(received.system.delivery_timestamp.unwrap()) >= START.0 + 49_000, "{received:?}");
 }

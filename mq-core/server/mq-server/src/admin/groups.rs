@@ -91,7 +91,7 @@ pub(super) enum GroupSubcommand {
         #[arg(long)]
         client: Option<String>,
     },
-    /// Lists the keys on which the group's ordered Rust consumers fail, with the last error.
+    /// Lists the messages on which the group's ordered Rust or gRPC consumers fail.
     Stuck { group: String },
     /// Shows the group's settings on each broker.
     Show { group: String },

@@ -53,19 +53,26 @@ pub(super) async fn table(admin: &Admin, group: &str, wanted: Option<&str>) -> R
 pub(super) async fn stuck_keys(admin: &Admin, group: &str) -> Result<OutputTable> {
     let columns = ["key", "topic", "broker", "queue", "offset", "attempts", "since", "client", "error"];
     let mut table = OutputTable::new(&columns).times(&["since"]).prose(&["error"]).optional(&["client"]);
-    let members = admin.members(group).await?;
+    let mut members = admin.members(group).await?;
     if members.is_empty() {
         return Ok(table.remark(groups::offline_remark(admin, group).await?));
     }
+    // gRPC consumers report nothing, but their brokers see which messages they return.
+    let connections = admin.consumers(group).await?.into_iter().flat_map(|(_, consumers)| consumers.connection_set);
+    let grpc_clients: Vec<_> = connections.filter(|it| it.grpc_version.is_some()).map(|it| it.client_id).collect();
+    members.retain(|client, _| !grpc_clients.contains(client));
+    let mut reports = Vec::new();
+    if !grpc_clients.is_empty() {
+        reports.push((Value::Null, admin.stuck_pops(group).await?));
+    }
     let mut failures = Vec::new();
     for (client, master) in members {
-        let keys = match admin.running_info(&master, group, &client).await {
-            Ok(info) => info.stuck_keys,
-            Err(error) => {
-                failures.push(format!("{client} did not report its keys: {error}"));
-                continue;
-            }
-        };
+        match admin.running_info(&master, group, &client).await {
+            Ok(info) => reports.push((client.as_str().into(), info.stuck_keys)),
+            Err(error) => failures.push(format!("{client} did not report its keys: {error}")),
+        }
+    }
+    for (client, keys) in reports {
         if !keys.is_empty() {
             table = table.remark(format!(
                 "fix the handler or its data, or use `mq admin offset skip-one`; each consumer reports at most \
@@ -81,7 +88,7 @@ pub(super) async fn stuck_keys(admin: &Admin, group: &str) -> Result<OutputTable
                 stuck.offset.0.into(),
                 stuck.attempts.into(),
                 timestamp::format(stuck.since),
-                client.as_str().into(),
+                client.clone(),
                 stuck.error.into(),
             ]);
         }

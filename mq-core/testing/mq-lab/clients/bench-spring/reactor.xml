@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Builds the service with the starter of this checkout, and installs neither. -->
+<!-- Builds the service with make's copy of the starter, and installs neither. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>
@@ -8,7 +8,7 @@
   <packaging>pom</packaging>
 
   <modules>
-    <module>../../../../../txn/clients/spring</module>
+    <module>../../../../../target/spring-starter</module>
     <module>pom.xml</module>
   </modules>
 </project>

@@ -95,7 +95,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             TESTKIT,
         ],
     ),
-    (EMBEDDED, &["mq-auth", "mq-net", "mq-store", "mq-namesrv", "mq-broker"]),
+    (EMBEDDED, &["mq-protocol", "mq-auth", "mq-net", "mq-store", "mq-namesrv", "mq-broker", "mq-client"]),
     (SUPPORT, &["mq-protocol", "mq-net"]),
     (
         TESTKIT,

@@ -1,13 +1,16 @@
 """Publishes a message if and only if a database transaction commits, and handles each received message once."""
 
-from . import _client_import  # noqa: F401  # It must run before any other module imports the official client.
 from ._broker import Broker
-from ._consumer import Consumer
+from ._consumer import AsyncConsumer, Consumer
 from ._errors import CheckbackError, DatabaseUnavailableError, NoTransactionError, SendError, SetupError, TooOldError
-from ._inbox import Inbox, Message
-from ._publisher import Publisher
+from ._inbox import AsyncInbox, Inbox
+from ._message import Message, OutgoingMessage
+from ._publisher import AsyncPublisher, Publisher
 
 __all__ = [
+    "AsyncConsumer",
+    "AsyncInbox",
+    "AsyncPublisher",
     "Broker",
     "CheckbackError",
     "Consumer",
@@ -15,6 +18,7 @@ __all__ = [
     "Inbox",
     "Message",
     "NoTransactionError",
+    "OutgoingMessage",
     "Publisher",
     "SendError",
     "SetupError",

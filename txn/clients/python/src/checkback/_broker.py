@@ -1,44 +1,65 @@
 """The settings for connections to a broker."""
 
+import ipaddress
 import os
+import re
+import ssl
 from dataclasses import dataclass, field
 
-import rocketmq
 
-from ._errors import CheckbackError
-
-# The official client reports a refused connection or wrong credentials only in this file.
-CLIENT_LOG = "~/logs/rocketmq_python/rocketmq_client.log"
-
-_client_pid: int | None = None
+def _default_tls() -> ssl.SSLContext | None:
+    path = os.environ.get("MQ_CA_FILE")
+    if not path:
+        return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        context.load_verify_locations(path)
+    except OSError as error:
+        raise ValueError(f"cannot read PEM certificates from {path} (MQ_CA_FILE): {error}") from error
+    return context
 
 
 @dataclass(frozen=True)
 class Broker:
-    """A broker's gRPC address (`host:port`), with a user's credentials.
+    """Brokers' gRPC addresses (`host:port`, separated by `;`), with a user's credentials.
 
-    With `tls`, the client trusts the public roots, or the file that GRPC_DEFAULT_SSL_ROOTS_FILE_PATH names.
+    The defaults come from CHECKBACK_BROKER, MQ_ACCESS_KEY, MQ_SECRET_KEY and MQ_CA_FILE. `tls` is switched to HTTP/2,
+    so do not share it with an HTTP client. Raises ValueError for settings that are invalid or insecure.
     """
 
-    address: str
-    access_key: str = ""
-    secret_key: str = field(default="", repr=False)
-    tls: bool = False
-    request_timeout_s: int = 3
+    address: str = field(default_factory=lambda: os.environ.get("CHECKBACK_BROKER") or "127.0.0.1:8081")
+    access_key: str = field(default_factory=lambda: os.environ.get("MQ_ACCESS_KEY", ""))
+    secret_key: str = field(default_factory=lambda: os.environ.get("MQ_SECRET_KEY", ""), repr=False)
+    tls: ssl.SSLContext | None = field(default_factory=_default_tls)
+    request_timeout_s: float = 3
+
+    def __post_init__(self) -> None:
+        addresses = parse_addresses(self.address)
+        if self.request_timeout_s <= 0:
+            raise ValueError("request_timeout_s must be positive")
+        if bool(self.access_key) != bool(self.secret_key):
+            raise ValueError("set both access_key (MQ_ACCESS_KEY) and secret_key (MQ_SECRET_KEY), or neither")
+        if self.tls is not None:
+            # A context cannot check host names without verifying the certificate.
+            if not isinstance(self.tls, ssl.SSLContext) or not self.tls.check_hostname:
+                raise ValueError("tls must verify the broker: pass ssl.create_default_context(cafile=...)")
+            self.tls.set_alpn_protocols(["h2"])
+        elif self.access_key and not all(_is_loopback(host) for host, _ in addresses):
+            raise ValueError(f"credentials for {self.address} need TLS: set tls or MQ_CA_FILE")
 
 
-def client_configuration(broker: Broker) -> rocketmq.ClientConfiguration:
-    require_same_process()
-    credentials = rocketmq.Credentials(broker.access_key, broker.secret_key)
+def parse_addresses(text: str) -> list[tuple[str, int]]:
+    addresses = []
+    for address in text.split(";"):
+        parts = re.fullmatch(r"([\w.-]+|\[[\w:.%]+\]):(\d+)", address.strip())
+        if not parts or not 0 < int(parts[2]) < 65536:
+            raise ValueError(f"invalid broker address {address!r}: expected host:port")
+        addresses.append((parts[1].strip("[]"), int(parts[2])))
+    return addresses
+
+
+def _is_loopback(host: str) -> bool:
     try:
-        return rocketmq.ClientConfiguration(broker.address, credentials, request_timeout=broker.request_timeout_s)
-    except Exception as error:
-        raise ValueError(f"invalid broker address {broker.address!r}: expected host:port") from error
-
-
-def require_same_process() -> None:
-    """All official clients of a process share one IO thread. A fork loses it, and requests would wait forever."""
-    global _client_pid
-    _client_pid = _client_pid or os.getpid()
-    if _client_pid != os.getpid():
-        raise CheckbackError("the gRPC client does not survive a fork: create publishers and consumers after the fork")
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

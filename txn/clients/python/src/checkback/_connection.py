@@ -1,49 +1,67 @@
 """Recognises the caller's database library. All libraries are optional, so this module imports them lazily."""
 
 import sys
-from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, TypeAlias
+from contextlib import nullcontext, suppress
+from typing import Any
 
 from ._sql import Transaction
 
-if TYPE_CHECKING:
-    import psycopg
-    import sqlalchemy.orm
 
-Connection: TypeAlias = (
-    "psycopg.Connection[Any] | sqlalchemy.Connection | sqlalchemy.orm.Session | sqlalchemy.orm.scoped_session[Any]"
-)
-
-
-def current_transaction(connection: Any) -> Transaction:
+def current_transaction(connection: object, is_async: bool) -> Transaction:
+    """Rejects a connection that the calling API cannot use, and keeps its transaction from committing."""
     if "django.db" in sys.modules:
-        from . import _django
+        from ._django import reject_driver_connection
 
-        _django.reject_driver_connection(connection)
-        is_proxy = _is_instance(connection, "django.utils.connection", "ConnectionProxy")
-        if is_proxy or _is_instance(connection, "django.db.backends.base.base", "BaseDatabaseWrapper"):
-            connection = _django.driver_connection(connection)
-    if _is_instance(connection, "psycopg", "Connection"):
+        reject_driver_connection(connection)
+    transaction = _find_transaction(connection)
+    name = type(connection).__name__
+    if transaction is None:
+        # Cursors and transaction objects name their owner.
+        for owner in (connection, getattr(connection, "session", None), getattr(connection, "connection", None)):
+            with suppress(Exception):
+                _prevent_commit(owner)
+        raise TypeError(f"pass a connection of psycopg 3 or Django, or a SQLAlchemy session or connection; got {name}")
+    if transaction.is_async != is_async:
+        transaction.prevent_commit()
+        if transaction.is_async:
+            raise TypeError(f"{name} is asynchronous: use AsyncPublisher, AsyncInbox or `apublished`, with `await`")
+        raise TypeError(f"{name} is synchronous: use Publisher, Inbox or `published`")
+    return transaction
+
+
+def transaction_block(connection: Any) -> Any:
+    """Begins a transaction on psycopg, whose pools hand out idle connections. SQLAlchemy's `begin` has done so."""
+    return connection.transaction() if _is_instance(connection, "psycopg", "BaseConnection") else nullcontext()
+
+
+def _find_transaction(connection: Any) -> Transaction | None:
+    if _is_instance(connection, "psycopg", "BaseConnection"):
         from ._psycopg import PsycopgTransaction
 
         return PsycopgTransaction(connection)
+    is_proxy = _is_instance(connection, "django.utils.connection", "ConnectionProxy")
+    if is_proxy or _is_instance(connection, "django.db.backends.base.base", "BaseDatabaseWrapper"):
+        from ._django import DjangoTransaction
+
+        return DjangoTransaction(connection)
+    is_async = _is_instance(
+        connection, "sqlalchemy.ext.asyncio", "AsyncSession", "async_scoped_session", "AsyncConnection"
+    )
     is_session = _is_instance(connection, "sqlalchemy.orm", "Session", "scoped_session")
-    if is_session or _is_instance(connection, "sqlalchemy", "Connection"):
+    if is_async or is_session or _is_instance(connection, "sqlalchemy", "Connection"):
         from ._sqlalchemy import SqlAlchemyTransaction
 
-        return SqlAlchemyTransaction(connection)
-    raise TypeError(
-        "expected a connection of psycopg 3 or Django, or a SQLAlchemy Session or Connection, "
-        f"got {type(connection).__name__}; asyncio connections are not supported"
-    )
+        # Calling a scoped session returns the current session.
+        return SqlAlchemyTransaction(connection() if callable(connection) else connection, is_async)
+    return None
 
 
-def transaction_block(connection: Any) -> AbstractContextManager[object]:
-    """Begins a transaction on psycopg, whose pools hand out idle connections. SQLAlchemy's `begin` has done so."""
-    block: AbstractContextManager[object] = (
-        connection.transaction() if _is_instance(connection, "psycopg", "Connection") else nullcontext()
-    )
-    return block
+def _prevent_commit(owner: Any) -> None:
+    if transaction := _find_transaction(owner):
+        transaction.prevent_commit()
+    elif hasattr(owner, "cursor"):
+        # This is the connection of another driver. asyncpg's `close` would need an `await`.
+        getattr(owner, "terminate", owner.close)()
 
 
 def _is_instance(value: object, module: str, *classes: str) -> bool:

@@ -1,4 +1,4 @@
-"""Finds the psycopg connection on which Django runs its transaction."""
+"""Runs the contract's statements on a connection of Django."""
 
 from typing import Any
 
@@ -6,18 +6,47 @@ from django.conf import settings
 from django.db import connections
 
 from ._errors import NoTransactionError, SetupError
+from ._sql import Dialect, Parameters, Transaction, to_pyformat
 
 
-def driver_connection(connection: Any) -> Any:
-    if connection.get_autocommit():
-        raise NoTransactionError(
-            "the connection is in autocommit mode: put your statements and the publish in one "
-            f"`with django.db.transaction.atomic(using={connection.alias!r}):`"
-        )
+class DjangoTransaction(Transaction):
+    is_async = False
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+
+    async def join(self) -> Dialect:
+        if self._connection.get_autocommit():
+            raise NoTransactionError(
+                "the connection is in autocommit mode: put your statements and the publish in one "
+                f"`with django.db.transaction.atomic(using={self._connection.alias!r}):`"
+            )
+        require_psycopg(self._connection)
+        return "postgres"
+
+    async def write(self, statement: str, parameters: Parameters) -> bool:
+        with self._connection.cursor() as cursor:
+            cursor.execute(to_pyformat(statement), parameters)
+            return bool(cursor.rowcount == 1)
+
+    async def select(self, statement: str, parameters: Parameters) -> Any:
+        with self._connection.cursor() as cursor:
+            cursor.execute(to_pyformat(statement), parameters)
+            return cursor.fetchone()
+
+    def prevent_commit(self) -> None:
+        if self._connection.connection is None or self._connection.autocommit:
+            return
+        if hasattr(self._connection.connection, "pgconn"):
+            # After Django's own `close()`, `atomic()` would end without an error.
+            self._connection.connection.pgconn.finish()
+        else:
+            self._connection.connection.close()
+
+
+def require_psycopg(connection: Any) -> None:
     if connection.Database.__name__ != "psycopg":
-        connection.close()
         raise SetupError(f"with Django, use PostgreSQL and psycopg 3 instead of {connection.Database.__name__}")
-    return connection.connection
 
 
 def reject_driver_connection(candidate: Any) -> None:

@@ -2,16 +2,19 @@
 
 import time
 import zlib
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, asynccontextmanager
+from inspect import isawaitable
+from typing import Any, Generic, TypeVar
 
-from . import _sql
-from ._connection import Connection, current_transaction, transaction_block
+from . import _sql, _trace
+from ._connection import current_transaction, transaction_block
+from ._coroutines import resolve, run_sync
 from ._errors import CheckbackError, DatabaseUnavailableError, TooOldError
+from ._message import Message
 
-ConnectionT = TypeVar("ConnectionT", bound=Connection)
+ConnectionT = TypeVar("ConnectionT")
+BusinessKey = Callable[[Message], str]
 
 # The widths of the columns on MySQL. A value that was cut could make two messages equal.
 _MAX_BYTES = {"group": 255, "topic": 255, "tag": 1024, "key": 1024, "id": 1024}
@@ -19,24 +22,72 @@ _MAX_BYTES = {"group": 255, "topic": 255, "tag": 1024, "key": 1024, "id": 1024}
 _RECENT_MS = 3_600_000
 
 
-@dataclass(frozen=True)
-class Message:
-    """A received message. Its `id` and `topic` are the same in every delivery.
+class BaseInbox:
+    _is_async: bool
 
-    `born_ms` is when it was sent. Without that time, the inbox cannot reject a message that it has forgotten.
-    """
+    def __init__(self, begin: Callable[[], Any], group: str, key: BusinessKey | None) -> None:
+        self.group = group
+        self._begin = begin
+        self._key = key
 
-    id: str
-    topic: str
-    body: bytes
-    tag: str | None = None
-    keys: frozenset[str] = frozenset()
-    properties: Mapping[str, str] = field(default_factory=dict)
-    delivery_attempt: int = 1
-    born_ms: int = 0
+    async def _handle(self, message: Message, handler: Callable[[Any, Message], object]) -> bool:
+        row = inbox_row(self.group, message, self._key)
+        is_new = False
+        is_committed = False
+        try:
+            async with self._transaction() as (connection, transaction):
+                is_new = await transaction.write(_sql.INSERT_INBOX[await transaction.join()], row)
+                if is_new:
+                    await _require_remembered(transaction, row, message)
+                    with _trace.use_context(message.properties):
+                        await self._finish_handler(handler(connection, message))
+                    # After a deadlock that the handler caught, MySQL would commit the later statements without the row.
+                    await _require_row(transaction, row, message, "the handler's transaction was rolled back")
+            is_committed = True
+            await self._read_back(row, message, is_new)
+        except Exception as error:
+            # Only the handler and its commit can fail because of the message.
+            if (is_new and not is_committed) or isinstance(error, CheckbackError | TypeError):
+                raise
+            if _sql.is_missing_table(error):
+                raise DatabaseUnavailableError(f"checkback_inbox is missing: {_sql.MIGRATION_ADVICE}") from error
+            raise DatabaseUnavailableError(f"the database is unavailable: {error}") from error
+        return is_new
+
+    async def _finish_handler(self, result: object) -> None:
+        # In both mismatches, nothing has awaited the handler's statements.
+        if isawaitable(result) != self._is_async:
+            raise TypeError("use an `async def` handler with AsyncInbox, and a plain function otherwise")
+        await resolve(result)
+
+    async def _read_back(self, row: _sql.Parameters, message: Message, is_new: bool) -> None:
+        # A commit can return normally although the database rolled back, so only the row proves the effect.
+        async with self._transaction() as (_, transaction):
+            cause = "the transaction did not commit" if is_new else "the database is not durable (set fsync = on)"
+            row_born_ms = await _require_row(transaction, row, message, cause)
+        if row_born_ms < message.born_ms:
+            # The row must stay until the horizon has passed this younger copy, too.
+            async with self._transaction() as (_, transaction):
+                await transaction.write(_sql.RAISE_INBOX_BORN, row)
+                await _require_row(transaction, row, message, "its row has just been deleted")
+
+    @asynccontextmanager
+    async def _transaction(self) -> AsyncIterator[tuple[Any, _sql.Transaction]]:
+        async with AsyncExitStack() as stack:
+            connection = await self._enter(stack, self._begin())
+            transaction = current_transaction(connection, self._is_async)
+            await self._enter(stack, transaction_block(connection))
+            yield connection, transaction
+
+    async def _enter(self, stack: AsyncExitStack, block: Any) -> Any:
+        if self._is_async and isinstance(block, AbstractAsyncContextManager):
+            return await stack.enter_async_context(block)
+        if not self._is_async and isinstance(block, AbstractContextManager):
+            return stack.enter_context(block)
+        raise TypeError("`begin` must return a context manager: for `with` in Inbox, for `async with` in AsyncInbox")
 
 
-class Inbox(Generic[ConnectionT]):
+class Inbox(BaseInbox, Generic[ConnectionT]):
     """The messages that a consumer group has handled in one database.
 
     `begin` returns a context manager that yields a connection and commits at its end: `engine.begin`,
@@ -45,64 +96,41 @@ class Inbox(Generic[ConnectionT]):
     the key is the message's id and checksum.
     """
 
+    _is_async = False
+
     def __init__(
-        self,
-        begin: Callable[[], AbstractContextManager[ConnectionT]],
-        group: str,
-        *,
-        key: Callable[[Message], str] | None = None,
+        self, begin: Callable[[], AbstractContextManager[ConnectionT]], group: str, *, key: BusinessKey | None = None
     ) -> None:
-        self.group = group
-        self._begin = begin
-        self._key = key
+        super().__init__(begin, group, key)
 
     def handle(self, message: Message, handler: Callable[[ConnectionT, Message], object]) -> bool:
         """Runs the handler in a transaction, or returns False for a duplicate. Acknowledge unless this raises.
 
         After `DatabaseUnavailableError`, wait and call it again.
         """
-        row = inbox_row(self.group, message, self._key)
-        is_new = False
-        is_committed = False
-        try:
-            with self._begin() as connection, transaction_block(connection):
-                is_new = self._insert(current_transaction(connection), row)
-                if is_new:
-                    _require_remembered(connection, row, message)
-                    _require_synchronous(handler(connection, message))
-                    # After a deadlock that the handler caught, MySQL would commit the later statements without the row.
-                    _require_row(connection, row, message, "the handler's transaction was rolled back")
-            is_committed = True
-            self._read_back(row, message, is_new)
-        except Exception as error:
-            # Only the handler and its commit can fail because of the message.
-            if (is_new and not is_committed) or isinstance(error, CheckbackError | TypeError):
-                raise
-            raise DatabaseUnavailableError(f"the database is unavailable: {error}") from error
-        return is_new
-
-    def _read_back(self, row: _sql.Parameters, message: Message, is_new: bool) -> None:
-        # A commit can return normally although the database rolled back, so only the row proves the effect.
-        with self._begin() as connection, transaction_block(connection):
-            cause = "the transaction did not commit" if is_new else "the database is not durable (set fsync = on)"
-            row_born_ms = _require_row(connection, row, message, cause)
-        if row_born_ms < message.born_ms:
-            # The row must stay until the horizon has passed this younger copy, too.
-            with self._begin() as connection, transaction_block(connection):
-                current_transaction(connection).insert(_sql.RAISE_INBOX_BORN, row)
-                _require_row(connection, row, message, "its row has just been deleted")
-
-    def _insert(self, transaction: _sql.Transaction, row: _sql.Parameters) -> bool:
-        try:
-            return transaction.insert(_sql.INSERT_INBOX[transaction.dialect()], row)
-        except Exception as error:
-            if _sql.is_missing_table(error):
-                advice = f"start `txn-checker --consumer-groups {self.group}` on this database"
-                raise DatabaseUnavailableError(f"the table checkback_inbox is missing: {advice}") from error
-            raise
+        return run_sync(self._handle(message, handler))
 
 
-def inbox_row(group: str, message: Message, business_key: Callable[[Message], str] | None) -> _sql.Parameters:
+class AsyncInbox(BaseInbox, Generic[ConnectionT]):
+    """An `Inbox` for asyncio. `begin` is, for example, `async_sessionmaker(engine).begin` or `pool.connection`."""
+
+    _is_async = True
+
+    def __init__(
+        self,
+        begin: Callable[[], AbstractAsyncContextManager[ConnectionT]],
+        group: str,
+        *,
+        key: BusinessKey | None = None,
+    ) -> None:
+        super().__init__(begin, group, key)
+
+    async def handle(self, message: Message, handler: Callable[[ConnectionT, Message], Awaitable[object]]) -> bool:
+        """Works like `Inbox.handle`, and awaits the handler."""
+        return await self._handle(message, handler)
+
+
+def inbox_row(group: str, message: Message, business_key: BusinessKey | None) -> _sql.Parameters:
     fingerprint = _fingerprint(message)
     key = business_key(message) if business_key else f"{message.id}#{fingerprint:08x}"
     if not key or not message.id:
@@ -122,27 +150,22 @@ def _fingerprint(message: Message) -> int:
     return zlib.crc32(b"".join(checksum.to_bytes(4, "big") for checksum in checksums), zlib.crc32(message.body))
 
 
-def _require_remembered(connection: Connection, row: _sql.Parameters, message: Message) -> None:
+async def _require_remembered(transaction: _sql.Transaction, row: _sql.Parameters, message: Message) -> None:
     """Runs after the insert: a cleaner that made room for it has raised the horizon before."""
     if abs(int(row["created_ms"]) - int(row["born_ms"])) < _RECENT_MS:
         return
-    horizon_ms = current_transaction(connection).select(_sql.SELECT_HORIZON, row)
-    if horizon_ms is not None:
+    horizon = await transaction.select(_sql.SELECT_HORIZON, row)
+    if horizon is not None:
         raise TooOldError(
             f"message {message.id} of {message.topic} is older than the inbox's horizon (born_ms {message.born_ms}, "
-            f"horizon_ms {horizon_ms}), so it may have had its effect: "
+            f"horizon_ms {horizon[0]}), so it may have had its effect: "
             "to handle it anyway, set allow_until_ms in checkback_inbox_horizon"
         )
 
 
-def _require_synchronous(result: object) -> None:
-    if hasattr(result, "__await__"):
-        raise TypeError("the handler returned an awaitable, so it has not run: asyncio handlers are not supported")
-
-
-def _require_row(connection: Connection, row: _sql.Parameters, message: Message, cause: str) -> int:
+async def _require_row(transaction: _sql.Transaction, row: _sql.Parameters, message: Message, cause: str) -> int:
     """Returns the row's `born_ms`."""
-    born_ms = current_transaction(connection).select(_sql.SELECT_INBOX, row)
-    if born_ms is None:
+    found = await transaction.select(_sql.SELECT_INBOX, row)
+    if found is None:
         raise CheckbackError(f"message {message.id} of {message.topic} is not in the inbox: {cause}")
-    return int(born_ms)
+    return int(found[0])

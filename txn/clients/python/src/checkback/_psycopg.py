@@ -1,49 +1,56 @@
-"""Runs the contract's statements on a connection of psycopg 3."""
+"""Runs the contract's statements on a synchronous or asynchronous connection of psycopg 3."""
 
-import re
 from typing import Any
 
 import psycopg
 from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
+from ._coroutines import resolve
 from ._errors import NoTransactionError, SetupError
-from ._sql import Dialect, Parameters
+from ._sql import Dialect, Parameters, Transaction, to_pyformat
 
 
-class PsycopgTransaction:
-    def __init__(self, connection: psycopg.Connection[Any]) -> None:
-        is_pipelined = connection.pgconn.pipeline_status != PipelineStatus.OFF
-        is_idle = connection.info.transaction_status == TransactionStatus.IDLE
-        # Without autocommit, the first statement begins the transaction.
-        if connection.autocommit and is_idle and not is_pipelined:
+class PsycopgTransaction(Transaction):
+    def __init__(self, connection: Any) -> None:
+        self.is_async = isinstance(connection, psycopg.AsyncConnection)
+        self._connection = connection
+
+    async def join(self) -> Dialect:
+        if self._connection.pgconn.pipeline_status != PipelineStatus.OFF:
+            raise SetupError("the marker must be written before the send: publish outside of `pipeline()`")
+        if self._commits_each_statement():
+            block = "async with" if self.is_async else "with"
             raise NoTransactionError(
                 "the connection is in autocommit mode: "
-                "put your statements and the publish in one `with connection.transaction():`"
+                f"put your statements and the publish in one `{block} connection.transaction():`"
             )
-        self._connection = connection
-        self._is_pipelined = is_pipelined
+        return "postgres"
 
-    def dialect(self) -> Dialect:
-        return "postgresql"
+    async def write(self, statement: str, parameters: Parameters) -> bool:
+        cursor = await self._execute(statement, parameters)
+        return bool(cursor.rowcount == 1)
 
-    def insert(self, statement: str, parameters: Parameters) -> bool:
-        with self._execute(statement, parameters) as cursor:
-            return cursor.rowcount == 1
+    async def select(self, statement: str, parameters: Parameters) -> Any:
+        cursor = await self._execute(statement, parameters)
+        return await resolve(cursor.fetchone())
 
-    def select(self, statement: str, parameters: Parameters) -> Any:
-        with self._execute(statement, parameters) as cursor:
-            row = cursor.fetchone()
-            return row[0] if row else None
-
-    def abort(self) -> None:
+    def prevent_commit(self) -> None:
         # A failing statement is not enough: a rollback to a savepoint would make the transaction usable again.
         # `close()` is not enough either: with psycopg_pool's `close_returns`, the connection stays usable.
-        self._connection.pgconn.finish()
+        if not self._commits_each_statement():
+            self._connection.pgconn.finish()
 
-    def _execute(self, statement: str, parameters: Parameters) -> psycopg.Cursor[tuple[Any, ...]]:
-        if self._is_pipelined:
-            raise SetupError("pipeline mode is not supported, because the marker must be written before the send")
+    def _commits_each_statement(self) -> bool:
+        # Without autocommit, the first statement begins the transaction.
+        return bool(
+            self._connection.autocommit
+            and self._connection.pgconn.transaction_status == TransactionStatus.IDLE
+            and self._connection.pgconn.pipeline_status == PipelineStatus.OFF
+        )
+
+    async def _execute(self, statement: str, parameters: Parameters) -> Any:
         # The connection's own cursor and row factories may use other placeholders and row types.
-        cursor = psycopg.Cursor(self._connection, row_factory=tuple_row)
-        return cursor.execute(re.sub(r":(\w+)", r"%(\1)s", statement).encode(), parameters)
+        cursor_type: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
+        cursor = cursor_type(self._connection, row_factory=tuple_row)
+        return await resolve(cursor.execute(to_pyformat(statement), parameters))

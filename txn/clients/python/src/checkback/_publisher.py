@@ -1,62 +1,233 @@
 """Writes a marker and sends a half message. It never sends a verdict: txn-checker reads that from the marker."""
 
+import asyncio
+import os
 import secrets
+import threading
 import time
-from collections.abc import Iterable, Mapping
+import weakref
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, nullcontext
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-import rocketmq
-
 from . import _sql
-from ._broker import CLIENT_LOG, Broker, client_configuration, require_same_process
-from ._connection import Connection, current_transaction
+from ._broker import Broker
+from ._connection import current_transaction
+from ._coroutines import run_sync
 from ._errors import SendError, SetupError
+from ._message import Body, OutgoingMessage, PublishOptions, new_message
+from ._transport import Transport
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 _MAX_MARKER_KEY_BYTES = 255
 _OTHER_DATABASE = "this publisher has published in another database: give each database its own Publisher and group"
-_RESERVED_PREFIX = "CHECKBACK_"
+# The broker holds an ordered send while its queue moves to another broker name.
+_ORDERED_SEND_TIMEOUT_S = 15
+_ROUTE_LIFETIME_S = 30
+_WRITE_PERMISSIONS = (3, 4)  # WRITE and READ_WRITE
 
 
-class Publisher:
-    """Publishes for one database, whose checker runs as `txn-checker --group GROUP`. Threads can share it."""
+class BasePublisher:
+    _is_async: bool
+    _transport: Transport | None = None
 
-    def __init__(self, broker: Broker, group: str) -> None:
-        self._address = broker.address
+    def __init__(self, group: str, broker: Broker | None = None) -> None:
+        if not isinstance(group, str) or not group:
+            raise ValueError(f"the group must be the name in `txn-checker --group`, got {group!r}")
         self._group = group
+        self._broker = broker or Broker()
         self._database_id: bytes | None = None
-        # Without a checker, the official producer answers no checks. It connects at the first send.
-        self._producer = rocketmq.Producer(client_configuration(broker), tls_enable=broker.tls)
-        self._producer.startup()
+        self._recorded: list[tuple[UUID, OutgoingMessage]] | None = None
+        self._homes_by_topic: dict[str, list[str]] = {}
+        self._homes_expire_at = 0.0
+        # A child could inherit a lock that is held.
+        self._locks_by_pid: dict[int, threading.Lock] = {}
 
-    def publish(
+    async def _publish(
         self,
-        connection: Connection,
+        connection: object,
         topic: str,
-        body: bytes | str,
-        *,
-        tag: str | None = None,
-        keys: str | Iterable[str] = (),
-        properties: Mapping[str, str] | None = None,
+        body: Body,
+        options: PublishOptions,
+        lock: AbstractAsyncContextManager[None],
     ) -> str:
-        """Publishes a message if and only if the connection's transaction commits. Returns the message id.
-
-        Raises NoTransactionError in autocommit mode. Any failure in a transaction closes the database connection,
-        so the transaction cannot commit even if the caller catches the error.
-        """
-        transaction = current_transaction(connection)
+        transaction = current_transaction(connection, self._is_async)
         try:
-            require_same_process()
-            message = _new_message(topic, body, tag, keys, properties or {})
-            self._write_marker(transaction, message)
-            return self._send_half(message)
-        except BaseException:
-            transaction.abort()
+            async with lock:
+                dialect = await transaction.join()
+                try:
+                    message = new_message(topic, body, **options)
+                except (TypeError, ValueError) as error:
+                    raise SendError(f"invalid message for topic {topic!r}: {error}") from error
+                if self._recorded is None:
+                    tx_id = await self._write_and_send(transaction, dialect, message)
+                else:
+                    tx_id = new_transaction_id(_now_ms())
+                    self._recorded.append((tx_id, message))
+                    await transaction.write(_sql.INSERT_RECORDED_MARKER, self._marker(tx_id, message))
+                return tx_id.hex.upper()
+        except BaseException as error:
+            await transaction.abort()
+            if isinstance(error, Exception) and _sql.is_missing_table(error):
+                advice = f"{_sql.MIGRATION_ADVICE}, and start `txn-checker --group {self._group}` on this database"
+                cause = _OTHER_DATABASE if self._database_id else advice
+                raise SetupError(f"the checkback tables are missing: {cause}") from error
             raise
 
+    async def _write_and_send(
+        self, transaction: _sql.Transaction, dialect: _sql.Dialect, message: OutgoingMessage
+    ) -> UUID:
+        # The marker and the message must name the same database, even if another thread sets the attribute meanwhile.
+        database_id = self._database_id or await self._read_database_id(transaction)
+        if database_id is None:
+            advice = f"start `txn-checker --group {self._group}` on this database"
+            raise SetupError(f"the group {self._group} is not registered: {advice}")
+        self._database_id = database_id
+        properties = await self._lock_order(transaction, dialect, message) if message.order_key else {}
+        # The id's time is the marker's age, which must not include the wait for the order row.
+        tx_id = new_transaction_id(_now_ms())
+        marker = {**self._marker(tx_id, message), "database": database_id}
+        if not await transaction.write(_sql.INSERT_MARKER[dialect], marker):
+            if await self._read_database_id(transaction) != database_id:
+                raise SetupError(_OTHER_DATABASE)
+            raise SetupError("the database is not durable: set fsync = on")
+        if message.order_key:
+            row = {**self._order_row(message), "id": tx_id.bytes, "home": properties["CHECKBACK_HOME"].encode()}
+            await transaction.write(_sql.UPDATE_ORDER, row)
+        if message.delay:
+            rounded_up_ms = -(-message.delay // timedelta(milliseconds=1))
+            properties["CHECKBACK_DELAY_MS"] = str(rounded_up_ms)
+        properties["CHECKBACK_TX_ID"] = str(tx_id)
+        properties["CHECKBACK_DATABASE"] = database_id.hex()
+        properties["CHECKBACK_CHECKER_GROUP"] = self._group
+        await self._send_half(tx_id, message, properties)
+        return tx_id
+
+    async def _read_database_id(self, transaction: _sql.Transaction) -> bytes | None:
+        row = await transaction.select(_sql.SELECT_DATABASE_ID, {"group": self._group.encode()})
+        return bytes(row[0]) if row else None
+
+    def _marker(self, tx_id: UUID, message: OutgoingMessage) -> _sql.Parameters:
+        return {
+            "id": tx_id.bytes,
+            "group": self._group,
+            "topic": message.topic,
+            "created_ms": tx_id.int >> 80,
+            "keys": " ".join(message.keys).encode()[:_MAX_MARKER_KEY_BYTES],
+        }
+
+    def _order_row(self, message: OutgoingMessage) -> _sql.Parameters:
+        assert message.order_key
+        return {
+            "group": self._group.encode(),
+            "topic": message.topic.encode(),
+            "key": message.order_key.encode(),
+            "hour": _now_ms() // 3_600_000,
+        }
+
+    async def _lock_order(
+        self, transaction: _sql.Transaction, dialect: _sql.Dialect, message: OutgoingMessage
+    ) -> dict[str, str]:
+        """Returns the properties that place the message after the last one of its key."""
+        if dialect == "mysql":
+            await transaction.write(_sql.INSERT_MYSQL_ORDER, self._order_row(message))
+        row = await transaction.select(_sql.LOCK_ORDER[dialect], self._order_row(message))
+        assert row and message.order_key, "the transaction has inserted or locked the key's row"
+        last_tx_id, home = map(bytes, row)
+        properties = {"CHECKBACK_ORDER_KEY": message.order_key}
+        if last_tx_id:
+            return properties | {"CHECKBACK_HOME": home.decode(), "CHECKBACK_AFTER": str(UUID(bytes=last_tx_id))}
+        return properties | {"CHECKBACK_HOME": await self._choose_home(message.topic)}
+
+    async def _choose_home(self, topic: str) -> str:
+        if time.monotonic() > self._homes_expire_at:
+            self._homes_by_topic = {}
+            self._homes_expire_at = time.monotonic() + _ROUTE_LIFETIME_S
+        homes = self._homes_by_topic.get(topic)
+        if not homes:
+            queues = await self._request(topic, lambda transport: transport.query_route(topic))
+            # A route numbers read-only queues first, but the writable ones are those with the lowest ids.
+            counts = Counter(queue.broker.name for queue in queues if queue.permission in _WRITE_PERMISSIONS)
+            homes = [f"{name}:{queue_id}" for name, count in counts.items() for queue_id in range(count)]
+            self._homes_by_topic[topic] = homes
+        if not homes:
+            raise SendError(f"topic {topic} has no writable queue: check its permissions")
+        return secrets.choice(homes)
+
+    async def _send_half(self, tx_id: UUID, message: OutgoingMessage, properties: dict[str, str]) -> None:
+        seconds, nanos = divmod(time.time_ns(), 10**9)
+        half = {
+            "topic": {"name": message.topic},
+            "body": message.body,
+            "user_properties": {**message.properties, **properties},
+            "system_properties": {
+                "message_id": tx_id.hex.upper(),
+                "message_type": "TRANSACTION",
+                "body_encoding": "IDENTITY",
+                "born_timestamp": {"seconds": seconds, "nanos": nanos},
+                "tag": message.tag,
+                "keys": message.keys,
+            },
+        }
+        timeout_s = _ORDERED_SEND_TIMEOUT_S if message.order_key else 0
+        await self._request(
+            message.topic, lambda transport: transport.call("SendMessage", min_timeout_s=timeout_s, messages=[half])
+        )
+
+    async def _request(self, topic: str, call: Callable[[Transport], Coroutine[Any, Any, Any]]) -> Any:
+        with self._transport_lock():
+            if self._transport is None or not self._transport.is_running():
+                self._transport = Transport(self._broker)
+            response = self._transport.submit(call(self._transport))
+        try:
+            return await asyncio.wrap_future(response) if self._is_async else response.result()
+        except Exception as error:
+            self._homes_by_topic.pop(topic, None)
+            raise SendError(f"cannot send to topic {topic} at {self._broker.address}: {error}") from error
+
+    def _close(self) -> None:
+        with self._transport_lock():
+            transport = self._transport
+            self._transport = None
+        if transport:
+            transport.close()
+
+    def __del__(self) -> None:
+        if self._transport:
+            self._transport.close(wait=False)
+
+    def _transport_lock(self) -> threading.Lock:
+        return self._locks_by_pid.setdefault(os.getpid(), threading.Lock())
+
+
+class Publisher(BasePublisher):
+    """Publishes for one database, whose checker runs as `txn-checker --group GROUP`.
+
+    It connects at the first publish. Threads and forked processes can share it.
+    """
+
+    _is_async = False
+
+    def publish(self, connection: object, topic: str, body: Body, **options: "Unpack[PublishOptions]") -> str:
+        """Publishes a message if and only if the connection's transaction commits. Returns the message id.
+
+        `connection` belongs to psycopg 3 or Django, or is a SQLAlchemy Session or Connection. A dict or list is sent as
+        JSON. The options are `tag`, `keys`, `properties`, and either `delay` (a timedelta, from the commit) or
+        `order_key` (messages of one key arrive in commit order).
+
+        Raises NoTransactionError, SetupError, SendError, or TypeError for another kind of connection. After any
+        failure the transaction cannot commit, even if the caller catches the error.
+        """
+        return run_sync(self._publish(connection, topic, body, options, nullcontext()))
+
     def close(self) -> None:
-        """Disconnects. Messages of open transactions are still published if those commit."""
-        if self._producer.is_running:
-            self._producer.shutdown()
+        """Disconnects until the next publish. Messages of open transactions are still published if those commit."""
+        self._close()
 
     def __enter__(self) -> "Publisher":
         return self
@@ -64,56 +235,35 @@ class Publisher:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def _write_marker(self, transaction: _sql.Transaction, message: rocketmq.Message) -> None:
-        insert_marker = _sql.INSERT_MARKER[transaction.dialect()]
-        # The marker and the message must name the same database, even if another thread sets the attribute meanwhile.
-        database_id = self._database_id = self._database_id or self._read_database_id(transaction)
-        now_ms = time.time_ns() // 1_000_000
-        transaction_id = new_transaction_id(now_ms)
-        marker = {
-            "id": transaction_id.bytes,
-            "database": database_id,
-            "group": self._group,
-            "topic": message.topic,
-            "created_ms": now_ms,
-            "keys": " ".join(sorted(message.keys)).encode()[:_MAX_MARKER_KEY_BYTES],
-        }
-        try:
-            is_inserted = transaction.insert(insert_marker, marker)
-        except Exception as error:
-            if _sql.is_missing_table(error):
-                raise SetupError(_OTHER_DATABASE) from error
-            raise
-        if not is_inserted:
-            actual_id = transaction.select(_sql.SELECT_DATABASE_ID, {"group": self._group.encode()})
-            if actual_id is None or bytes(actual_id) != database_id:
-                raise SetupError(_OTHER_DATABASE)
-            raise SetupError("the database is not durable: set fsync = on")
-        message.add_property("CHECKBACK_TX_ID", str(transaction_id))
-        message.add_property("CHECKBACK_DATABASE", database_id.hex())
-        message.add_property("CHECKBACK_CHECKER_GROUP", self._group)
 
-    def _read_database_id(self, transaction: _sql.Transaction) -> bytes:
-        advice = f"start `txn-checker --group {self._group}` on this database"
-        try:
-            database_id = transaction.select(_sql.SELECT_DATABASE_ID, {"group": self._group.encode()})
-        except Exception as error:
-            if _sql.is_missing_table(error):
-                raise SetupError(f"the checkback tables are missing: {advice}") from error
-            raise
-        if database_id is None:
-            raise SetupError(f"the group {self._group} is not registered: {advice}")
-        return bytes(database_id)
+class AsyncPublisher(BasePublisher):
+    """A `Publisher` for asyncio. It is not bound to an event loop, so a module can create it on import."""
 
-    def _send_half(self, message: rocketmq.Message) -> str:
-        try:
-            # `begin_transaction` would demand a checker. The producer keeps no reference to a transaction,
-            # so one that never ends does not leak.
-            return str(self._producer.send(message, rocketmq.Transaction(self._producer)).message_id)
-        except Exception as error:
-            raise SendError(
-                f"cannot send to topic {message.topic} at {self._address}: {error} (details are in {CLIENT_LOG})"
-            ) from error
+    _is_async = True
+
+    def __init__(self, group: str, broker: Broker | None = None) -> None:
+        super().__init__(group, broker)
+        self._connection_locks = weakref.WeakValueDictionary[int, asyncio.Lock]()
+
+    async def publish(self, connection: object, topic: str, body: Body, **options: "Unpack[PublishOptions]") -> str:
+        """Works like `Publisher.publish`, on an AsyncSession or on the AsyncConnection of SQLAlchemy or psycopg.
+
+        Await it before the commit. Without `await` nothing runs, and the rows commit without their message.
+        A cancellation counts as a failure.
+        """
+        # Under `gather`, two messages of one key would both follow the same predecessor.
+        lock = self._connection_locks.setdefault(id(connection), asyncio.Lock())
+        return await self._publish(connection, topic, body, options, lock)
+
+    async def close(self) -> None:
+        """Works like `Publisher.close`."""
+        await asyncio.to_thread(self._close)
+
+    async def __aenter__(self) -> "AsyncPublisher":
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
 
 
 def new_transaction_id(now_ms: int) -> UUID:
@@ -121,25 +271,5 @@ def new_transaction_id(now_ms: int) -> UUID:
     return UUID(int=now_ms << 80 | 7 << 76 | secrets.randbits(12) << 64 | 0b10 << 62 | secrets.randbits(62))
 
 
-def _new_message(
-    topic: str, body: bytes | str, tag: str | None, keys: str | Iterable[str], properties: Mapping[str, str]
-) -> rocketmq.Message:
-    message = rocketmq.Message()
-    try:
-        message.topic = topic
-        message.body = body.encode() if isinstance(body, str) else body
-        if tag is not None:
-            message.tag = tag
-        for key in [keys] if isinstance(keys, str) else keys:
-            # The broker stores all keys in one property, separated by spaces.
-            if " " in key:
-                raise ValueError(f"the key {key!r} must not contain a space")
-            # This setter adds one key to those that the message has.
-            message.keys = key
-        for name, value in properties.items():
-            if name.startswith(_RESERVED_PREFIX):
-                raise ValueError(f"the property {name} is reserved")
-            message.add_property(name, value)
-    except Exception as error:
-        raise SendError(f"invalid message for topic {topic!r}: {error}") from error
-    return message
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

@@ -3,12 +3,12 @@
 
 use mq_test_support::{equal, eventually, matching};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
+use mq_testkit::service::{ServiceProcess, Variant};
 
 use super::crash_table::{BOTH, Outcomes, assert_settles};
 use super::database::ServiceDatabase;
 use super::deployment::{Deployment, FREQUENT_CHECKS, TOPIC};
 use super::in_each_language;
-use super::service::{ServiceProcess, Variant};
 
 in_each_language!(error_names_its_cause_without_a_wrong_verdict);
 
@@ -18,7 +18,7 @@ async fn error_names_its_cause_without_a_wrong_verdict(variant: Variant, kind: D
     let database = ServiceDatabase::create_at(kind, |name| server.url(name)).await;
     let other_database = ServiceDatabase::create_at(kind, |name| server.url(name)).await;
     let deployment = Deployment::start(database, FREQUENT_CHECKS).await;
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
 
     assert_fails(&mut service, "missing-table", "txn-checker").await;
     // It creates the tables.

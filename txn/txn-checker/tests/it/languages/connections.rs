@@ -1,11 +1,11 @@
 //! Connections that a library could misjudge: one whose transaction begins lazily, and one to another database.
 
 use mq_testkit::database::DatabaseKind;
+use mq_testkit::service::{PYTHON_DJANGO, Variant};
 
 use super::crash_table::{BOTH, Outcomes, assert_settles};
 use super::database::ServiceDatabase;
 use super::deployment::{Deployment, FREQUENT_CHECKS};
-use super::service::{PYTHON_DJANGO, ServiceProcess, Variant};
 
 macro_rules! with_each_connection {
     ($claim:ident) => {
@@ -14,6 +14,9 @@ macro_rules! with_each_connection {
             spring_on_mysql(SPRING_JDBC_ROUTING, MySql),
             go_on_postgres(GO_PGX, Postgres),
             go_on_mysql(GO_SQL, MySql),
+            go_gorm_on_postgres(GO_GORM_PREPARED, Postgres),
+            python_psycopg_async_on_postgres(PYTHON_PSYCOPG_ASYNC, Postgres),
+            python_sqlalchemy_async_on_postgres(PYTHON_SQLALCHEMY_ASYNC, Postgres),
             python_psycopg_on_postgres(PYTHON_PSYCOPG, Postgres),
             python_django_on_postgres(PYTHON_DJANGO, Postgres),
             python_sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
@@ -26,7 +29,7 @@ with_each_connection!(rows_match_messages_when_publish_is_the_first_statement);
 async fn rows_match_messages_when_publish_is_the_first_statement(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, FREQUENT_CHECKS).await;
     let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
     for (case, expected) in [("first-send-fails", "error"), ("first-exception", "error"), ("first-commit", "done")] {
         let response = service.run(case, case).await;
         assert!(response.starts_with(expected), "{case}: {response}");
@@ -39,7 +42,7 @@ async fn rows_match_messages_when_publish_is_the_first_statement(variant: Varian
 async fn nothing_commits_when_publish_gets_the_psycopg_connection_of_django() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, FREQUENT_CHECKS).await;
     let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, PYTHON_DJANGO).await;
+    let mut service = deployment.driver(PYTHON_DJANGO).await;
     service.run("first-psycopg-caught", "caught").await;
     let response = service.run("first-psycopg-block-exception", "block").await;
     assert_settles(&deployment, &Outcomes::new()).await;
@@ -57,7 +60,7 @@ async fn transaction_of_another_database_is_rejected(variant: Variant, kind: Dat
     other_checker.start().unwrap();
     other_checker.kill().unwrap();
     let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
 
     assert_eq!(service.run("commit", "before").await, "done");
     let response = service.run("other-database", &other.name).await;

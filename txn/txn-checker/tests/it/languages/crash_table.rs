@@ -8,10 +8,10 @@ use anyhow::{Result, ensure};
 use mq_test_support::eventually;
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::database_proxy::ConnectionCutPoint;
+use mq_testkit::service::{RUST, SPRING_CONTROL, ServiceProcess, Variant};
 
 use self::CaseTermination::{Done, Error, Killed, LostCommitResponse, Resumed, Unspecified};
 use super::deployment::{Deployment, TOPIC};
-use super::service::ServiceProcess;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CaseTermination {
@@ -42,9 +42,10 @@ pub(super) const NEITHER: Outcome = Outcome { rows: 0, messages: 0 };
 /// The name of a case, the driver's command, how the case ends, and the outcome for each of its keys.
 ///
 /// The names of cases that run while the proxy is armed must not contain the word "commit".
-const CASES: [(&str, &str, CaseTermination, Outcome); 15] = [
+const CASES: [(&str, &str, CaseTermination, Outcome); 18] = [
     ("commit", "commit", Done, BOTH),
     ("twice", "twice", Done, BOTH),
+    ("nested", "nested", Done, BOTH),
     ("open-during-checks", "stop-before-commit", Resumed, BOTH),
     ("lost-response", "stop-before-commit", LostCommitResponse, BOTH),
     ("killed-after-commit", "stop-after-commit", Killed, BOTH),
@@ -56,9 +57,27 @@ const CASES: [(&str, &str, CaseTermination, Outcome); 15] = [
     ("flush-fails", "flush-fails", Error, NEITHER),
     ("swallowed-error", "swallowed-error", Unspecified, NEITHER),
     ("savepoint", "savepoint", Unspecified, NEITHER),
+    ("nested-rollback", "nested-rollback", Error, NEITHER),
+    ("nested-send-fails", "nested-send-fails", Unspecified, NEITHER),
     ("send-fails", "send-fails", Unspecified, NEITHER),
     ("no-transaction", "no-transaction", Error, NEITHER),
 ];
+
+/// The commands of this table and of [`super::features`] that a variant leaves out.
+const INAPPLICABLE: [(Variant, &[&str]); 4] = [
+    // The SDK sends before it writes the marker. Its own tests have a crash point between the two.
+    (RUST, &["stop-after-half"]),
+    // With sea-orm, `publish` compiles only with a transaction.
+    (RUST, &["no-transaction", "misuse"]),
+    // A rollback to a savepoint also undoes a failed `publish` of the SDK, so the outer transaction may commit.
+    (RUST, &["nested-send-fails"]),
+    // The control has no protection in nested transactions, which `savepoint` shows already.
+    (SPRING_CONTROL, &["nested", "nested-rollback", "nested-send-fails"]),
+];
+
+pub(super) fn applies(variant: Variant, command: &str) -> bool {
+    !INAPPLICABLE.iter().any(|(other, commands)| *other == variant && commands.contains(&command))
+}
 
 pub(super) type Outcomes = BTreeMap<String, Outcome>;
 
@@ -76,7 +95,12 @@ struct Case {
 
 impl TableRound {
     /// Returns when each case has ended or stopped.
-    pub(super) async fn begin(name: &str, deployment: &Deployment, service: &mut ServiceProcess) -> Self {
+    pub(super) async fn begin(
+        name: &str,
+        variant: Variant,
+        deployment: &Deployment,
+        service: &mut ServiceProcess,
+    ) -> Self {
         let cases = CASES.map(|(case, command, ending, outcome)| Case {
             key: format!("{name}-{case}"),
             command,
@@ -84,11 +108,16 @@ impl TableRound {
             outcome,
         });
         let mut cases = Vec::from(cases);
-        // On MySQL a failed statement leaves the transaction intact.
-        cases.retain(|case| case.command != "swallowed-error" || deployment.database.kind == DatabaseKind::Postgres);
+        cases.retain(|case| applies(variant, case.command));
+        if deployment.database.kind != DatabaseKind::Postgres {
+            // On MySQL a failed statement leaves the transaction intact, and so does a failed `publish` of the Rust SDK.
+            cases.retain(|case| case.command != "swallowed-error" && (variant, case.command) != (RUST, "send-fails"));
+        }
         // One at a time, so that a service that has just started does not exceed its send timeout.
         for case in &cases {
             let response = service.run(case.command, &case.key).await;
+            let is_unknown = response.contains("unknown case") || response.contains("unknown command");
+            assert!(!is_unknown, "the driver lacks a case: {response}");
             let is_expected = match case.ending {
                 Done => response == "done",
                 Error => response.starts_with("error"),
@@ -107,11 +136,11 @@ impl TableRound {
 
     /// Resumes the cases that do not wait for the kill.
     pub(super) async fn finish(&self, deployment: &Deployment, service: &mut ServiceProcess) {
-        assert_eq!(service.resume(self.open_key()).await, "done", "{}", self.open_key());
+        assert_eq!(service.run("resume", self.open_key()).await, "done", "{}", self.open_key());
         let proxy = &deployment.database.proxy;
         for case in self.cases.iter().filter(|case| case.ending == LostCommitResponse) {
             proxy.arm(ConnectionCutPoint::AfterCommit);
-            let response = service.resume(&case.key).await;
+            let response = service.run("resume", &case.key).await;
             assert!(!proxy.is_armed(), "{}: the proxy saw no COMMIT", case.key);
             assert!(response.starts_with("error"), "{}: the service did not notice the cut: {response}", case.key);
         }
@@ -121,7 +150,12 @@ impl TableRound {
     pub(super) fn expected(&self) -> Outcomes {
         let mut expected = Outcomes::new();
         for case in self.cases.iter().filter(|case| case.outcome != NEITHER) {
-            let suffixes: &[&str] = if case.command == "twice" { &["-1", "-2"] } else { &[""] };
+            let suffixes: &[&str] = match case.command {
+                "twice" => &["-1", "-2"],
+                // The second order's savepoint is rolled back.
+                "nested" => &["-1", "-3"],
+                _ => &[""],
+            };
             expected.extend(suffixes.iter().map(|suffix| (format!("{}{suffix}", case.key), case.outcome)));
         }
         expected

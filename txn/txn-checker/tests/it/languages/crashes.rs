@@ -1,5 +1,5 @@
-//! Runs the crash table: in every variant, under faults of checkers and brokers, on Apache's broker, and beside a Rust
-//! service. The killed service stays down in every test.
+//! Runs the crash table: in every variant together with the features, under faults of checkers and brokers, on Apache's broker,
+//! and beside a Rust service. The killed service stays down in every test.
 
 use anyhow::ensure;
 use mq_client::Message;
@@ -8,6 +8,7 @@ use mq_protocol::topic;
 use mq_test_support::{equal, eventually};
 use mq_testkit::apache::{ApacheCluster, LOW_IDLE_CPU};
 use mq_testkit::database::DatabaseKind;
+use mq_testkit::service::{RUST, SPRING_CONTROL, SPRING_JDBC, Variant};
 use sqlx::PgPool;
 use tokio::task::block_in_place;
 use txn_sdk::TxnProducer;
@@ -15,23 +16,27 @@ use txn_sdk::TxnProducer;
 use super::crash_table::{BOTH, Outcome, Outcomes, TableRound, assert_settles, observe, violations};
 use super::database::ServiceDatabase;
 use super::deployment::{Deployment, FREQUENT_CHECKS, GROUP, TOPIC};
-use super::service::{SPRING_CONTROL, SPRING_JDBC, ServiceProcess, Variant};
+use super::features::FeatureRound;
 use super::{in_each_language, in_each_variant};
 
 /// Lines of a broker.conf for half messages whose checks count while their transaction is open.
 const UNLIMITED_CHECKS: &str = "transactionCheckInterval=1000\ntransactionCheckMax=1000\n";
 
-in_each_variant!(rows_match_messages);
+in_each_variant!(every_case_has_its_outcome: rust_on_postgres(RUST, Postgres), rust_on_mysql(RUST, MySql));
 
-async fn rows_match_messages(variant: Variant, kind: DatabaseKind) {
-    let deployment = Deployment::start(ServiceDatabase::create(kind).await, FREQUENT_CHECKS).await;
-    let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
-    let round = TableRound::begin("order", &deployment, &mut service).await;
+async fn every_case_has_its_outcome(variant: Variant, kind: DatabaseKind) {
+    // The checker rolls back a killed Rust service's transactions only after a minute, and its checks count until then.
+    let checks = if variant == RUST { UNLIMITED_CHECKS } else { FREQUENT_CHECKS };
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, checks).await;
+    let mut checker = deployment.start_checker();
+    let mut service = deployment.driver(variant).await;
+    let mut expected = FeatureRound::new(&deployment, &mut service).run(variant, &mut checker).await;
+    let round = TableRound::begin("order", variant, &deployment, &mut service).await;
     deployment.wait_for_many_checks(round.open_key()).await;
     round.finish(&deployment, &mut service).await;
     service.kill();
-    assert_settles(&deployment, &round.expected()).await;
+    expected.extend(round.expected());
+    assert_settles(&deployment, &expected).await;
 }
 
 in_each_language!(rows_match_messages_when_checkers_and_master_are_killed);
@@ -47,17 +52,17 @@ async fn rows_match_messages_when_checkers_and_master_are_killed(variant: Varian
     let deployment = Deployment::at(ServiceDatabase::create(kind).await, name_server, follower).await;
     let mut checker = deployment.start_checker();
     let mut second_checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
 
-    let two_checkers = TableRound::begin("two-checkers", &deployment, &mut service).await;
+    let two_checkers = TableRound::begin("two-checkers", variant, &deployment, &mut service).await;
     two_checkers.finish(&deployment, &mut service).await;
     wait_for_messages(&deployment, &two_checkers).await;
 
-    let killed_master = TableRound::begin("killed-master", &deployment, &mut service).await;
+    let killed_master = TableRound::begin("killed-master", variant, &deployment, &mut service).await;
     // The checkers die while they wait for open transactions, and the next round begins without one.
     checker.kill().unwrap();
     second_checker.kill().unwrap();
-    let no_checker = TableRound::begin("no-checker", &deployment, &mut service).await;
+    let no_checker = TableRound::begin("no-checker", variant, &deployment, &mut service).await;
     checker.start().unwrap();
 
     let master = GroupNodeId::Replica(group.in_sync().unwrap());
@@ -86,8 +91,8 @@ async fn wait_for_messages(deployment: &Deployment, round: &TableRound) {
 async fn spring_control_that_trusts_after_completion_fails_the_table() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, UNLIMITED_CHECKS).await;
     let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, SPRING_CONTROL).await;
-    let round = TableRound::begin("order", &deployment, &mut service).await;
+    let mut service = deployment.driver(SPRING_CONTROL).await;
+    let round = TableRound::begin("order", SPRING_CONTROL, &deployment, &mut service).await;
     round.finish(&deployment, &mut service).await;
     service.kill();
 
@@ -113,8 +118,13 @@ async fn spring_passes_the_table_on_apaches_broker() {
     let database = ServiceDatabase::create(DatabaseKind::Postgres).await;
     let deployment = Deployment::at(database, apache.name_server, apache.broker().broker).await;
     let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, SPRING_JDBC).await;
-    let round = TableRound::begin("order", &deployment, &mut service).await;
+    let mut service = deployment.driver(SPRING_JDBC).await;
+    // Apache's broker would ignore these options.
+    for (command, key) in [("publish delay=1", "delayed"), ("publish order=account", "ordered")] {
+        let response = service.run(command, key).await;
+        assert!(response.starts_with("error"), "{key}: {response}");
+    }
+    let round = TableRound::begin("order", SPRING_JDBC, &deployment, &mut service).await;
     round.finish(&deployment, &mut service).await;
     service.kill();
 
@@ -137,9 +147,9 @@ async fn spring_shares_database_group_and_topic_with_a_rust_service() {
     let pool = PgPool::connect(&deployment.database.url).await.unwrap();
     let rust = TxnProducer::connect(&deployment.name_server, &pool, GROUP, [TOPIC]).await.unwrap();
     rust.registered().await;
-    let mut service = ServiceProcess::driver(&deployment, SPRING_JDBC).await;
+    let mut service = deployment.driver(SPRING_JDBC).await;
 
-    let round = TableRound::begin("spring", &deployment, &mut service).await;
+    let round = TableRound::begin("spring", SPRING_JDBC, &deployment, &mut service).await;
     for (key, commits) in [("rust-commit", true), ("rust-rollback", false)] {
         let mut transaction = rust.begin_with(Message::new(TOPIC, key).key(key)).await.unwrap();
         sqlx::query("INSERT INTO orders VALUES ($1)").bind(key).execute(&mut *transaction).await.unwrap();

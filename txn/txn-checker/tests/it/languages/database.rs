@@ -69,6 +69,10 @@ impl ServiceDatabase {
         }
     }
 
+    pub(super) async fn effects(&self) -> Vec<String> {
+        self.texts("SELECT order_key FROM effects ORDER BY order_key").await
+    }
+
     pub(super) async fn orders(&self) -> Vec<String> {
         self.texts("SELECT order_key FROM orders ORDER BY order_key").await
     }

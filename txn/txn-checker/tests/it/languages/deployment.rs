@@ -11,16 +11,21 @@ use mq_protocol::body::{HalfMessageRow, SubscriptionGroupConfig, TxnListQuery};
 use mq_test_support::{TIMEOUT, eventually};
 use mq_testkit::checker::CheckerProcess;
 use mq_testkit::cluster::create_topics;
+use mq_testkit::names::NamesCluster;
 use mq_testkit::process::MqProcess;
+use mq_testkit::scaling::put_topic;
+use mq_testkit::service::{RUST, ServiceOptions, ServiceProcess, Variant};
 use tempfile::TempDir;
 
 use super::database::ServiceDatabase;
+use super::rust_driver;
 
 pub(super) const GROUP: &str = "orders";
 pub(super) const CONSUMER_GROUP: &str = "loyalty";
 pub(super) const TOPIC: &str = shop_platform::events::ORDER_PAID;
 /// The examples publish to this topic.
 pub(super) const POINTS_TOPIC: &str = "LOYALTY_POINTS_ADDED";
+const QUEUES: u32 = 4;
 
 /// Lines of a broker.conf for tests that wait for repeated checks.
 pub(super) const FREQUENT_CHECKS: &str = "transactionCheckInterval=1000\ntransactionCheckMax=3\n";
@@ -29,8 +34,10 @@ const MANY_CHECKS: usize = 4;
 
 pub(super) struct Deployment {
     pub(super) name_server: String,
-    /// The address for gRPC clients.
-    pub(super) broker: SocketAddr,
+    /// The addresses for gRPC clients.
+    pub(super) brokers: String,
+    /// The user and TLS of services and checkers.
+    pub(super) environment: Vec<(&'static str, String)>,
     pub(super) admin: Admin,
     pub(super) database: ServiceDatabase,
     /// `None` if the test owns the brokers.
@@ -47,7 +54,15 @@ impl Deployment {
         mq.start().unwrap();
         let name_server = mq.name_server.to_string();
         let admin = Admin::new(ClientOptions::new(&name_server)).unwrap();
-        let deployment = Self { name_server, broker: mq.grpc, admin, database, mq: Some(mq), directory };
+        let deployment = Self {
+            name_server,
+            brokers: mq.grpc.to_string(),
+            environment: Vec::new(),
+            admin,
+            database,
+            mq: Some(mq),
+            directory,
+        };
         deployment.create_topics().await;
         deployment.create_consumer_group().await;
         deployment
@@ -58,13 +73,31 @@ impl Deployment {
         let name_server = name_server.to_string();
         let admin = Admin::new(ClientOptions::new(&name_server)).unwrap();
         let directory = tempfile::tempdir().unwrap();
-        let deployment = Self { name_server, broker, admin, database, mq: None, directory };
+        let deployment = Self {
+            name_server,
+            brokers: broker.to_string(),
+            environment: Vec::new(),
+            admin,
+            database,
+            mq: None,
+            directory,
+        };
         deployment.create_topics().await;
         deployment
     }
 
+    /// Uses a running cluster, which may have users and TLS. It creates no consumer group.
+    pub(super) fn in_cluster(database: ServiceDatabase, cluster: &NamesCluster) -> Self {
+        put_topic(cluster, TOPIC, QUEUES).unwrap();
+        let name_server = cluster.name_servers();
+        let admin = Admin::new(ClientOptions::new(&name_server).security(cluster.operator().unwrap())).unwrap();
+        let environment = cluster.user_environment();
+        let directory = tempfile::tempdir().unwrap();
+        Self { name_server, brokers: cluster.brokers(), environment, admin, database, mq: None, directory }
+    }
+
     async fn create_topics(&self) {
-        create_topics(&self.name_server, &[TOPIC, POINTS_TOPIC], 4).await.unwrap();
+        create_topics(&self.name_server, &[TOPIC, POINTS_TOPIC], QUEUES).await.unwrap();
         for topic in [TOPIC, POINTS_TOPIC] {
             eventually("the topic has a route", async || self.admin.route(topic).await).await;
         }
@@ -75,17 +108,31 @@ impl Deployment {
         eventually("the consumer group is created", async || self.admin.put_group(&group).await).await;
     }
 
-    /// Prepares a checker of the group, and does not start it.
+    pub(super) async fn driver(&self, variant: Variant) -> ServiceProcess {
+        let command = if variant == RUST { rust_driver::command(self) } else { variant.driver(&self.options(), TOPIC) };
+        ServiceProcess::start(command).await
+    }
+
+    /// Starts the example of the variant's language.
+    pub(super) async fn example(&self, variant: Variant) -> ServiceProcess {
+        ServiceProcess::start(variant.example(&self.options(), CONSUMER_GROUP)).await
+    }
+
+    fn options(&self) -> ServiceOptions<'_> {
+        let Self { database, brokers, name_server, environment, .. } = self;
+        ServiceOptions { database: &database.proxy.url, group: GROUP, brokers, name_servers: name_server, environment }
+    }
+
+    /// Prepares a checker that creates its tables, and does not start it.
     pub(super) fn checker_of(&self, database: &ServiceDatabase) -> CheckerProcess {
-        let topics = format!("{TOPIC},{POINTS_TOPIC}");
-        let arguments = [
-            ["--group", GROUP],
-            ["--topics", &topics],
-            ["--consumer-groups", CONSUMER_GROUP],
-            ["--database", &database.url],
-            ["--nameserver", &self.name_server],
-        ];
-        CheckerProcess::new(self.directory.path(), arguments.as_flattened()).unwrap()
+        self.checker_with(database, &["--create-tables"])
+    }
+
+    /// Prepares a checker of the group. It is given neither topics nor consumer groups.
+    pub(super) fn checker_with(&self, database: &ServiceDatabase, flags: &[&str]) -> CheckerProcess {
+        let mut arguments = vec!["--group", GROUP, "--database", &database.url, "--nameserver", &self.name_server];
+        arguments.extend_from_slice(flags);
+        CheckerProcess::new(self.directory.path(), &arguments).unwrap().with_environment(&self.environment)
     }
 
     pub(super) fn start_checker(&self) -> CheckerProcess {
@@ -94,9 +141,10 @@ impl Deployment {
         checker
     }
 
+    /// Sends every message of a topic to the same queue.
     pub(super) async fn send(&self, message: Message) {
         let producer = Producer::builder(&self.name_server).send_timeout(TIMEOUT).build().await.unwrap();
-        producer.send(message).await.unwrap();
+        producer.send_by_hash(message, "one queue").await.unwrap();
         producer.close().await;
     }
 

@@ -2,11 +2,11 @@
 
 use mq_test_support::eventually;
 use mq_testkit::database::DatabaseKind;
+use mq_testkit::service::Variant;
 use shop_platform::events::{self, OrderItem, OrderPaid};
 
 use super::database::ServiceDatabase;
 use super::deployment::{Deployment, POINTS_TOPIC};
-use super::service::{ServiceProcess, Variant};
 use super::test_rows;
 
 const ORDER: &str = "order-7";
@@ -20,7 +20,7 @@ test_rows!(example_publishes_points_for_the_shops_order_paid:
 async fn example_publishes_points_for_the_shops_order_paid(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _checker = deployment.start_checker();
-    let _example = ServiceProcess::example(&deployment, variant).await;
+    let _example = deployment.example(variant).await;
     let paid = OrderPaid {
         order_id: ORDER.into(),
         user_id: "alice".into(),

@@ -3,11 +3,11 @@
 use mq_test_support::{eventually, matching};
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::process::mq_binary;
+use mq_testkit::service::Variant;
 use tokio::process::Command;
 
 use super::database::ServiceDatabase;
 use super::deployment::{Deployment, TOPIC};
-use super::service::{ServiceProcess, Variant};
 use super::test_rows;
 
 test_rows!(explain_shows_check_and_verdict_after_the_service_died:
@@ -19,7 +19,7 @@ test_rows!(explain_shows_check_and_verdict_after_the_service_died:
 async fn explain_shows_check_and_verdict_after_the_service_died(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("stop-after-commit", "order-1").await, "stopped");
     assert_eq!(service.run("stop-before-commit", "order-2").await, "stopped");
     service.kill();

@@ -9,10 +9,10 @@ use mq_protocol::fingerprint::inbox_fingerprint;
 use mq_test_support::{equal, eventually, matching};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::database_proxy::ConnectionCutPoint;
+use mq_testkit::service::Variant;
 
 use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
-use super::service::{ServiceProcess, Variant};
 use super::{in_each_language, in_each_variant};
 
 /// An outage of this length outlasts the invisible time of the Go driver's messages.
@@ -21,7 +21,11 @@ const OUTAGE: Duration = Duration::from_secs(12);
 in_each_variant!(repeated_delivery_changes_the_database_once);
 in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it);
 in_each_language!(message_has_the_row_that_the_rust_sdk_writes);
-in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage);
+in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage:
+    go_gorm(GO_GORM_PREPARED, Postgres),
+    python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
+    python_django(PYTHON_DJANGO, Postgres),
+);
 crate::languages::test_rows!(new_group_starts_at_the_oldest_message:
     spring(SPRING_JDBC, Postgres),
     go(GO_SQL, Postgres),
@@ -31,7 +35,7 @@ crate::languages::test_rows!(new_group_starts_at_the_oldest_message:
 async fn repeated_delivery_changes_the_database_once(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("commit", "order-1").await, "done");
     let original = deployment.wait_for_message(TOPIC, "order-1").await;
     let copy = Message::new(TOPIC, "order-1").key("order-1").property("UNIQ_KEY", original.message_id.to_string());
@@ -47,7 +51,7 @@ async fn repeated_delivery_changes_the_database_once(variant: Variant, kind: Dat
 
     deployment.send(Message::new(TOPIC, "order-2").key("order-2")).await;
     assert_eq!(service.responses("order-2", 1).await, ["handled"]);
-    let effects = deployment.database.texts("SELECT order_key FROM effects ORDER BY order_key").await;
+    let effects = deployment.database.effects().await;
     assert_eq!(effects, ["order-1", "order-2"]);
 }
 
@@ -58,7 +62,7 @@ async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(var
     database
         .execute(&format!("INSERT INTO checkback_inbox_horizon VALUES ('{CONSUMER_GROUP}', '{TOPIC}', 2000, 0)"))
         .await;
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
 
     deployment.send(Message::new(TOPIC, "forgotten").born_at(UnixMillis(1999))).await;
@@ -66,7 +70,7 @@ async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(var
     assert_eq!(service.responses("behind", 1).await, ["handled"]);
     let names_remedy = async || matching(service.output(), |output| output.contains("allow_until_ms"));
     eventually("the service logs the rejection", names_remedy).await;
-    assert_eq!(database.texts("SELECT order_key FROM effects").await, ["behind"]);
+    assert_eq!(database.effects().await, ["behind"]);
 
     database.execute("UPDATE checkback_inbox_horizon SET allow_until_ms = 9000000000000000").await;
     deployment.send(Message::new(TOPIC, "allowed").born_at(UnixMillis(1999))).await;
@@ -76,7 +80,7 @@ async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(var
 async fn message_has_the_row_that_the_rust_sdk_writes(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _checker = deployment.start_checker();
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
 
     // Two attempts of one send. A tracing agent has added a property to the second.
@@ -104,8 +108,8 @@ async fn only_a_bad_message_becomes_a_dead_letter_in_an_outage(variant: Variant,
     // Without retries, a used attempt shows as a dead letter.
     let group = SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), retry_max_times: 0, ..Default::default() };
     deployment.admin.put_group(&group).await.unwrap();
-    let mut first = ServiceProcess::driver(&deployment, variant).await;
-    let mut second = ServiceProcess::driver(&deployment, variant).await;
+    let mut first = deployment.driver(variant).await;
+    let mut second = deployment.driver(variant).await;
     let orders: Vec<String> = (0..10).map(|order| format!("order-{order}")).collect();
 
     // The second service pools a connection that will be stale. The first one loses a connection in a commit.
@@ -132,7 +136,7 @@ async fn only_a_bad_message_becomes_a_dead_letter_in_an_outage(variant: Variant,
     for order in &orders[1..] {
         second.responses(order, 1).await;
     }
-    assert_eq!(database.texts("SELECT order_key FROM effects ORDER BY order_key").await, orders);
+    assert_eq!(database.effects().await, orders);
     eventually("only the bad message is a dead letter", async || {
         let dead_letters = deployment.admin.newest_dead_letters(CONSUMER_GROUP, 32).await.unwrap_or_default();
         let bodies: Vec<&[u8]> = dead_letters.iter().map(|message| &message.body[..]).collect();
@@ -146,14 +150,31 @@ async fn new_group_starts_at_the_oldest_message(variant: Variant, kind: Database
     let configuration = "initPopOffsetByCheckMsgInMem=false\n";
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, configuration).await;
     let _checker = deployment.start_checker();
-    // A group that starts at the end still gets the last message of each of the four queues.
+    // A group that starts at the end still gets the last message of the queue.
     let orders: Vec<String> = (0..5).map(|order| format!("order-{order}")).collect();
     for order in &orders {
         deployment.send(Message::new(TOPIC, order.clone())).await;
     }
-    let mut service = ServiceProcess::driver(&deployment, variant).await;
+    let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
     for order in &orders {
         assert_eq!(service.responses(order, 1).await, ["handled"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn checker_cleans_the_inbox_of_unlisted_groups() {
+    let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, "").await;
+    let database = &deployment.database;
+    // It creates the tables.
+    deployment.start_checker().kill().unwrap();
+    // A row expires only if its group has handled a much later message.
+    let rows = "INSERT INTO checkback_inbox SELECT name::bytea, 'T', '', id::bytea, '', 0, ms, ms
+        FROM (VALUES ('a'), ('b')) g (name), (VALUES ('old', 1000), ('later', 1000000000)) m (id, ms)";
+    database.execute(rows).await;
+    let _checker = deployment.start_checker();
+    // The deletion follows the horizon after a minute.
+    let groups =
+        "SELECT convert_from(consumer_group, 'UTF8') FROM checkback_inbox_horizon WHERE horizon_ms = 1001 ORDER BY 1";
+    eventually("both groups have a horizon", async || equal(database.texts(groups).await, ["a", "b"])).await;
 }

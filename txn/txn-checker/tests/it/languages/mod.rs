@@ -1,4 +1,4 @@
-//! The libraries for Spring, Go and Python with real processes: a broker, checkers, a database, and a service of each
+//! The libraries for Spring, Go, Python and Rust with real processes: a broker, checkers, a database, and a service of each
 //! language. `make test-languages` builds the services and runs these tests.
 
 mod bad_input;
@@ -9,16 +9,19 @@ mod database;
 mod deployment;
 mod examples;
 mod explain;
+mod features;
 mod inbox;
-mod service;
+mod rust_driver;
+mod scaling;
+mod tls;
+mod tools;
 
 /// Makes a module `$claim` with one test for each row, which calls the function `$claim` with the row's arguments.
 macro_rules! test_rows {
     ($claim:ident: $($row:ident($($argument:expr),+)),+ $(,)?) => {
         mod $claim {
             use mq_testkit::database::DatabaseKind::*;
-
-            use crate::languages::service::*;
+            use mq_testkit::service::*;
 
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $row() {
@@ -28,9 +31,9 @@ macro_rules! test_rows {
     };
 }
 
-/// Runs `$claim` in each language on both databases.
+/// Runs `$claim` in Spring, Go and Python on both databases.
 macro_rules! in_each_language {
-    ($claim:ident) => {
+    ($claim:ident $(: $($further_rows:tt)+)?) => {
         crate::languages::test_rows!($claim:
             spring_on_postgres(SPRING_JPA, Postgres),
             spring_on_mysql(SPRING_JDBC, MySql),
@@ -38,25 +41,42 @@ macro_rules! in_each_language {
             go_on_mysql(GO_SQL, MySql),
             python_on_postgres(PYTHON_PSYCOPG, Postgres),
             python_on_mysql(PYTHON_SQLALCHEMY, MySql),
+            $($($further_rows)+)?
         );
     };
 }
 
-/// Runs `$claim` with each database library of each language, on each database that it supports.
+/// Runs `$claim` with each database library of Spring, Go and Python, on each database that it supports.
 macro_rules! in_each_variant {
-    ($claim:ident) => {
+    ($claim:ident $(: $($further_rows:tt)+)?) => {
         crate::languages::test_rows!($claim:
             spring_jdbc_on_postgres(SPRING_JDBC, Postgres),
             spring_jdbc_on_mysql(SPRING_JDBC, MySql),
             spring_jpa_on_postgres(SPRING_JPA, Postgres),
             spring_jpa_on_mysql(SPRING_JPA, MySql),
+            spring_mybatis_on_postgres(SPRING_MYBATIS, Postgres),
+            spring_mybatis_on_mysql(SPRING_MYBATIS, MySql),
+            spring_jooq_on_postgres(SPRING_JOOQ, Postgres),
+            spring_jooq_on_mysql(SPRING_JOOQ, MySql),
+            spring_3_jdbc_on_postgres(SPRING_3_JDBC, Postgres),
+            spring_3_jpa_on_postgres(SPRING_3_JPA, Postgres),
+            spring_3_mybatis_on_postgres(SPRING_3_MYBATIS, Postgres),
+            spring_3_jooq_on_postgres(SPRING_3_JOOQ, Postgres),
             go_sql_on_postgres(GO_SQL, Postgres),
             go_sql_on_mysql(GO_SQL, MySql),
             go_pgx_on_postgres(GO_PGX, Postgres),
+            go_gorm_on_postgres(GO_GORM, Postgres),
+            go_gorm_on_mysql(GO_GORM, MySql),
+            go_gorm_prepared_on_postgres(GO_GORM_PREPARED, Postgres),
+            go_gorm_prepared_on_mysql(GO_GORM_PREPARED, MySql),
             python_psycopg_on_postgres(PYTHON_PSYCOPG, Postgres),
+            python_psycopg_async_on_postgres(PYTHON_PSYCOPG_ASYNC, Postgres),
             python_django_on_postgres(PYTHON_DJANGO, Postgres),
+            python_django_requests_on_postgres(PYTHON_DJANGO_REQUESTS, Postgres),
             python_sqlalchemy_on_postgres(PYTHON_SQLALCHEMY, Postgres),
             python_sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
+            python_sqlalchemy_async_on_postgres(PYTHON_SQLALCHEMY_ASYNC, Postgres),
+            $($($further_rows)+)?
         );
     };
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytestring::ByteString;
+use mq_protocol::body::Redeliveries;
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_store::CLOCK_TOLERANCE;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,9 @@ pub(crate) struct OrderInfo {
     /// Our own field: the queue offsets whose next delivery does not count as another attempt.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     suspended: BTreeSet<u64>,
+    /// Our own field, about the first message. Unlike `consumed`, it includes suspended deliveries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redeliveries: Option<Redeliveries>,
 }
 
 impl OrderInfo {
@@ -88,6 +92,10 @@ impl OrderInfo {
         let all = UnixMillis(self.pop_time.0.saturating_add(self.invisible_time.unwrap_or(0)));
         let until = self.visible_at.get(&offset.0).copied().unwrap_or(all);
         self.open().any(|open| open == offset).then_some((self.pop_time, Some(until)))
+    }
+
+    fn redeliveries(&self, offset: QueueOffset) -> Option<Redeliveries> {
+        self.redeliveries.filter(|_| self.offsets.first() == Some(&offset.0))
     }
 
     fn next_offset(&self) -> Option<QueueOffset> {
@@ -225,6 +233,11 @@ impl OrderlyPops {
         };
         if let Some(before) = before {
             let again = attempt_id.is_some() && before.attempt_id.as_deref() == attempt_id;
+            info.redeliveries = before.redeliveries(QueueOffset(first));
+            if !again && before.held(QueueOffset(first)).is_some() {
+                let redeliveries = info.redeliveries.get_or_insert(Redeliveries { count: 0, since: pop_time });
+                redeliveries.count = redeliveries.count.saturating_add(1);
+            }
             info.consumed = if again { before.consumed } else { counted(&before, offsets) };
         }
         let attempts = DeliveryCounts {
@@ -322,6 +335,11 @@ impl OrderlyPops {
             open.extend(self.expiries.pop_first().map(|(_, group_queue)| group_queue));
         }
         open
+    }
+
+    /// Returns how often the first message of a queue's last pop has come again.
+    pub(crate) fn redeliveries(&self, group_queue: &GroupQueue, offset: QueueOffset) -> Option<Redeliveries> {
+        self.table.get(group_queue)?.redeliveries(offset)
     }
 
     /// Returns the number of unacknowledged messages.

@@ -102,12 +102,10 @@ pub(crate) fn pop(service: &Service, from: &Connection, request: &Command) -> Ha
         wait,
         attempt_id: header.attempt_id.as_deref().map(ByteString::from),
         from_first: header.init_mode == PopMessage::INIT_AT_FIRST,
-    };
-    let mode = PopMode::Direct {
-        queue_id: PopMessage::queue(header.queue_id),
         is_orderly: header.order.unwrap_or(false),
-        waiter: RequestHead::new(request).waiter(),
     };
+    let mode =
+        PopMode::Direct { queue_id: PopMessage::queue(header.queue_id), waiter: RequestHead::new(request).waiter() };
     service.pop(from, &pop, mode).and_then(encode_pop)
 }
 
@@ -115,6 +113,7 @@ pub(crate) fn notification(service: &Service, from: &Connection, request: &Comma
     let header: Notification = request.header()?;
     let poll = PopRequest {
         order: header.order.unwrap_or(false),
+        reads_retries: header.order != Some(true),
         attempt_id: header.attempt_id.as_deref().map(ByteString::from),
         ..PopRequest::new(&header.consumer_group, &header.topic, PopMessage::queue(header.queue_id))
     };
@@ -209,7 +208,7 @@ pub(crate) fn encode_pop(popped: PopResult) -> ResponseResult {
 fn order_count_info(popped: &PopResult) -> String {
     let mut parts = Vec::new();
     for PoppedQueueOffsets { mark, queue_id, .. } in &popped.shares {
-        let Some(counts) = popped.delivery_counts.get(queue_id) else { continue };
+        let Some(counts) = popped.delivery_counts.get(&(*mark, *queue_id)) else { continue };
         parts.extend(counts.by_offset.iter().map(|(offset, times)| format!("{mark} qo{queue_id}%{offset} {times}")));
         parts.push(format!("{mark} {queue_id} {}", counts.min));
     }

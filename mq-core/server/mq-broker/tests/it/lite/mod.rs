@@ -108,6 +108,7 @@ impl LiteClient {
             wait,
             attempt_id: attempt_id.map(Into::into),
             from_first: false,
+            is_orderly: false,
         };
         self.service.receive(&self.connection, &request).await
     }

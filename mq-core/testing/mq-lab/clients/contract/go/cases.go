@@ -1,104 +1,264 @@
-// The cases of the crash table, for both variants.
+// The commands, for all variants.
 
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"net/url"
+	"os"
+	"strings"
+	"time"
 
 	"checkback.example/checkback"
+	"checkback.example/checkback/checkbacktest"
+	"github.com/pressly/goose/v3"
+	"go.opentelemetry.io/otel/propagation"
 )
 
-func runCase(ctx context.Context, db database, name, key string) error {
-	switch name {
+var (
+	errBusiness = errors.New("the business logic failed")
+	// Only the broker rejects this message, so its marker is written.
+	rejectedMessage = checkback.Message{Topic: "no such topic!", Body: []byte("rejected")}
+)
+
+type command struct {
+	ctx       context.Context
+	db        database
+	publisher *checkback.Publisher
+	name      string
+	key       string
+	arguments []string
+}
+
+// option returns the value of the argument NAME=VALUE, or "".
+func (c command) option(name string) string {
+	for _, argument := range c.arguments {
+		if value, ok := strings.CutPrefix(argument, name+"="); ok {
+			return value
+		}
+	}
+	return ""
+}
+
+func (c command) run() error {
+	switch c.name {
 	case "consume":
-		return db.consume(ctx, key)
+		return c.db.consume(c)
 	case "close-consumer":
 		return closeConsumer()
+	case "migrate":
+		return errors.Join(c.migrate(), c.migrate())
+	case "book":
+		return c.transact(c.db, c.arguments[1] == "rollback", c.book)
 	case "no-transaction":
-		return db.publishWithoutTransaction(ctx, message(*topic, key))
+		return c.db.publishWithoutTransaction(c)
 	case "other-database":
 		other, err := url.Parse(*databaseURL)
 		if err != nil {
 			return err
 		}
-		other.Path = "/" + key
-		if db, err = db.withURL(ctx, other.String()); err != nil {
+		other.Path = "/" + c.key
+		if c.db, err = open(other.String()); err != nil {
 			return err
 		}
 	}
-	tx, err := db.begin(ctx)
-	if err != nil {
-		return err
+	err := c.db.transact(c.ctx, c.runBody)
+	if err == nil && c.name == "stop-after-commit" {
+		stop(c.key)
 	}
-	defer tx.rollback(ctx)
-	if err := runBody(ctx, tx, name, key); err != nil {
-		return err
-	}
-	if err := tx.commit(ctx); err != nil {
-		return err
-	}
-	if name == "stop-after-commit" {
-		stop(key)
-	}
-	return nil
+	return err
 }
 
 // runBody does what a case does before its commit.
-func runBody(ctx context.Context, tx transaction, name, key string) error {
-	switch name {
+func (c command) runBody(tx transaction) error {
+	switch c.name {
 	case "twice":
-		return errors.Join(placeOrder(ctx, tx, key+"-1"), placeOrder(ctx, tx, key+"-2"))
+		return errors.Join(c.part("1").order(tx), c.part("2").order(tx))
 	case "stop-after-marker":
-		return placeOrder(context.WithValue(ctx, stopBeforeSend{}, true), tx, key)
+		c.ctx = context.WithValue(c.ctx, stopBeforeSend{}, c.key)
+		return c.order(tx)
 	case "first-commit":
-		return errors.Join(tx.publish(ctx, message(*topic, key)), tx.insertOrder(ctx, key))
+		return errors.Join(c.publish(tx, message(c.key)), c.insert(tx))
 	case "first-exception":
-		return errors.Join(runBody(ctx, tx, "first-commit", key), errors.New("the business logic failed"))
+		return errors.Join(c.publish(tx, message(c.key)), c.insert(tx), errBusiness)
 	case "first-send-fails":
-		_ = tx.publish(ctx, message("no such topic!", key))
-		return tx.insertOrder(ctx, key)
+		_ = c.publish(tx, rejectedMessage)
+		return c.insert(tx)
 	case "savepoint":
-		return tx.withUndoneSavepoint(ctx, func(nested transaction) error { return placeOrder(ctx, nested, key) })
+		return c.transact(tx, true, c.order)
+	case "nested":
+		return c.nested(tx)
+	case "nested-rollback":
+		return errors.Join(tx.transact(c.ctx, c.order), errBusiness)
 	case "send-fails":
-		if err := tx.insertOrder(ctx, key); err != nil {
-			return err
-		}
-		// The savepoint makes the case harder: returning to it must not save the order.
-		_ = tx.withUndoneSavepoint(ctx, func(nested transaction) error { return nested.publish(ctx, message("no such topic!", key)) })
-		return nil
+		err := c.insert(tx)
+		_ = c.publish(tx, rejectedMessage)
+		return err
+	case "nested-send-fails":
+		err := c.insert(tx)
+		_ = tx.transact(c.ctx, func(nested transaction) error { return c.publish(nested, rejectedMessage) })
+		return err
+	case "publish":
+		return c.orderWithOptions(tx)
 	}
 
-	if err := placeOrder(ctx, tx, key); err != nil {
+	if err := c.order(tx); err != nil {
 		return err
 	}
-	switch name {
+	switch c.name {
 	case "commit", "other-database", "stop-after-commit":
 	case "stop-after-half", "stop-before-commit":
-		stop(key)
+		stop(c.key)
 	case "exception":
-		return errors.New("the business logic failed")
+		return errBusiness
 	case "rollback-only":
-		return tx.rollback(ctx)
+		return tx.rollback(c.ctx)
 	case "flush-fails":
-		return tx.insertOrder(ctx, key)
+		return c.insert(tx)
 	case "swallowed-error":
-		_ = tx.insertOrder(ctx, key)
+		_ = c.insert(tx)
 	default:
-		return fmt.Errorf("unknown case %q", name)
+		return fmt.Errorf("unknown case %q", c.name)
 	}
 	return nil
 }
 
-func placeOrder(ctx context.Context, tx transaction, key string) error {
-	if err := tx.insertOrder(ctx, key); err != nil {
-		return err
-	}
-	return tx.publish(ctx, message(*topic, key))
+func (c command) nested(tx transaction) error {
+	return errors.Join(c.part("1").order(tx), c.transact(tx, true, c.part("2").order), tx.transact(c.ctx, c.part("3").order))
 }
 
-func message(topic, key string) checkback.Message {
-	return checkback.Message{Topic: topic, Keys: []string{key}, Body: []byte(key)}
+func (c command) orderWithOptions(tx transaction) error {
+	delay, err := time.ParseDuration(cmp.Or(c.option("delay"), "0") + "ms")
+	if err != nil {
+		return err
+	}
+	event := message(c.key)
+	event.Delay = delay
+	event.OrderKey = c.option("order")
+	c.ctx = propagation.TraceContext{}.Extract(c.ctx, propagation.MapCarrier{"traceparent": c.option("trace")})
+	if err := errors.Join(c.insert(tx), c.publish(tx, event)); err != nil {
+		return err
+	}
+	switch c.option("end") {
+	case "stop":
+		stop(c.key)
+	case "rollback":
+		return errBusiness
+	}
+	return nil
+}
+
+// book takes the arguments METHOD END ID:ACCOUNT[:undo]...
+func (c command) book(tx transaction) error {
+	for _, argument := range c.arguments[2:] {
+		entry, undo := strings.CutSuffix(argument, ":undo")
+		id, account, _ := strings.Cut(entry, ":")
+		event := message(id)
+		event.OrderKey = "account-" + account
+		update := "UPDATE accounts SET version = version + 1 WHERE id = " + account
+		insert := fmt.Sprintf(`INSERT INTO entries (id, account, version, booking_id, method)
+			SELECT %s, %s, version, %s, '%s' FROM accounts WHERE id = %s`, id, account, c.key, c.arguments[0], account)
+		err := c.transact(tx, undo, func(nested transaction) error {
+			for _, statement := range []string{update, insert} {
+				if err := nested.exec(c.ctx, statement); err != nil {
+					return err
+				}
+			}
+			return c.publish(nested, event)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c command) migrate() error {
+	provider, err := goose.NewProvider(goose.Dialect(c.db.dialect), c.db.sqlDB, os.DirFS(c.arguments[0]))
+	if err != nil {
+		return err
+	}
+	_, err = provider.Up(c.ctx)
+	return err
+}
+
+// fatalLogger ends the process where a test would fail.
+type fatalLogger struct{ *log.Logger }
+
+func (fatalLogger) Helper() {}
+
+func (c command) record() (string, error) {
+	publisher, recorder := checkbacktest.NewPublisher(fatalLogger{log.Default()}, c.db.sqlDB, c.db.dialect)
+	c.publisher = publisher
+	err := errors.Join(c.db.transact(c.ctx, c.nested), c.transact(c.db, true, c.part("4").order))
+	var bodies []string
+	for _, published := range recorder.Published() {
+		bodies = append(bodies, string(published.Body))
+	}
+	return "published " + strings.Join(bodies, ","), err
+}
+
+// mistake is a connection that the library cannot protect.
+type mistake struct {
+	// attempt returns the error of the publish.
+	attempt func(command) error
+	advice  string
+	follow  func(command) error
+}
+
+func (c command) misuse() (string, error) {
+	mistakes := []mistake{{c.db.publishWithoutTransaction, "begin one and pass it", command.commitOrder}}
+	if db, ok := c.db.pool.(gormSession); ok {
+		mistakes = append(mistakes, db.mistakes()...)
+	}
+	for index, row := range mistakes {
+		if err := row.attempt(c.part("bad")); err == nil || !strings.Contains(err.Error(), row.advice) {
+			return "", fmt.Errorf("got %v, want the advice %q", err, row.advice)
+		}
+		if err := row.follow(c.part(fmt.Sprint(index + 1))); err != nil {
+			return "", err
+		}
+	}
+	return fmt.Sprint("followed ", len(mistakes)), nil
+}
+
+// transact runs body in a transaction of parent. With undo it makes the framework roll back, which is no error.
+func (c command) transact(parent transactor, undo bool, body func(transaction) error) error {
+	if !undo {
+		return parent.transact(c.ctx, body)
+	}
+	err := parent.transact(c.ctx, func(tx transaction) error { return cmp.Or(body(tx), errBusiness) })
+	if errors.Is(err, errBusiness) {
+		return nil
+	}
+	return err
+}
+
+// part returns the command for the key KEY-suffix.
+func (c command) part(suffix string) command {
+	c.key += "-" + suffix
+	return c
+}
+
+func (c command) commitOrder() error { return c.db.transact(c.ctx, c.order) }
+
+func (c command) order(tx transaction) error {
+	if err := c.insert(tx); err != nil {
+		return err
+	}
+	return c.publish(tx, message(c.key))
+}
+
+func (c command) insert(tx transaction) error { return tx.insert(c.ctx, "orders", c.key) }
+
+func (c command) publish(tx transaction, message checkback.Message) error {
+	return tx.publish(c.ctx, c.publisher, message)
+}
+
+func message(key string) checkback.Message {
+	return checkback.Message{Topic: *topic, Keys: []string{key}, Body: []byte(key)}
 }

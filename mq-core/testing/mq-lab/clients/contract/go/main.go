@@ -1,5 +1,5 @@
-// The Go driver of txn-checker's crash table. It reads lines `CASE KEY`, runs each in its own goroutine, and prints
-// `KEY done`, `KEY error ...` or `KEY stopped`.
+// The Go driver of txn-checker's crash table. It reads lines `COMMAND KEY ARGUMENT...`, runs each in its own goroutine,
+// and prints `KEY done`, `KEY error ...` or `KEY stopped`.
 package main
 
 import (
@@ -11,55 +11,66 @@ import (
 	"os"
 	"strings"
 	"sync"
-	"time"
 
 	"checkback.example/checkback"
-	rmq "github.com/apache/rocketmq-clients/golang/v5"
+	"google.golang.org/grpc"
 )
 
 var (
 	databaseURL   = flag.String("database", "", "the database's URL")
-	brokerAddress = flag.String("broker", "", "the broker's address")
+	brokerAddress = flag.String("broker", "", "the broker's addresses")
 	group         = flag.String("group", "", "the checker's group")
 	topic         = flag.String("topic", "", "the topic of all messages")
-	variant       = flag.String("variant", "sql", "sql or pgx")
+	variant       = flag.String("variant", "sql", "sql, pgx, gorm or gorm-prepared")
 	_             = flag.String("nameserver", "", "not used")
 )
 
 // resumes has a channel for each stopped key.
 var resumes sync.Map
 
-// closeConsumer stops the consumer that was started last.
-var closeConsumer func() error
-
 func main() {
 	flag.Parse()
-	newProducer := rmq.NewProducer
-	rmq.NewProducer = func(config *rmq.Config, options ...rmq.ProducerOption) (rmq.Producer, error) {
-		producer, err := newProducer(config, options...)
-		return hookedProducer{producer}, err
+	db, err := open(*databaseURL)
+	if err != nil {
+		log.Fatal(err)
 	}
-	db, err := open(context.Background())
+	broker := checkback.Broker{Address: *brokerAddress, DialOptions: []grpc.DialOption{grpc.WithUnaryInterceptor(interceptSend)}}
+	publisher, err := checkback.NewPublisher(checkback.PublisherConfig{Broker: broker, Dialect: db.dialect, Group: *group})
 	if err != nil {
 		log.Fatal(err)
 	}
 	fmt.Println("ready")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		name, key, _ := strings.Cut(lines.Text(), " ")
-		if name == "resume" {
-			if resume, ok := resumes.LoadAndDelete(key); ok {
+		words := strings.Fields(lines.Text())
+		c := command{ctx: context.Background(), db: db, publisher: publisher, name: words[0], key: words[1], arguments: words[2:]}
+		switch c.name {
+		case "resume":
+			if resume, ok := resumes.LoadAndDelete(c.key); ok {
 				close(resume.(chan struct{}))
 			}
-			continue
+		case "allow":
+			allowed.Store(c.key, true)
+		default:
+			go c.respond()
 		}
-		go func() {
-			if err := runCase(context.Background(), db, name, key); err != nil {
-				fmt.Println(key, "error", strings.Join(strings.Fields(err.Error()), " "))
-			} else {
-				fmt.Println(key, "done")
-			}
-		}()
 	}
+}
+
+func (c command) respond() {
+	response := "done"
+	var err error
+	switch c.name {
+	case "record":
+		response, err = c.record()
+	case "misuse":
+		response, err = c.misuse()
+	default:
+		err = c.run()
+	}
+	if err != nil {
+		response = "error " + strings.Join(strings.Fields(err.Error()), " ")
+	}
+	fmt.Println(c.key, response)
 }
 
 func stop(key string) {
@@ -69,50 +80,16 @@ func stop(key string) {
 	<-resume
 }
 
-// stopBeforeSend marks the context of a send that stops between the marker and the half message.
+// stopBeforeSend marks the context of a send that stops between the marker and the half message. Its value is the key.
 type stopBeforeSend struct{}
 
-type hookedProducer struct{ rmq.Producer }
-
-func (p hookedProducer) SendWithTransaction(ctx context.Context, message *rmq.Message, tx rmq.Transaction) ([]*rmq.SendReceipt, error) {
-	if ctx.Value(stopBeforeSend{}) != nil {
-		stop(string(message.Body))
+func interceptSend(
+	ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption,
+) error {
+	if key, ok := ctx.Value(stopBeforeSend{}).(string); ok {
+		stop(key)
+		// The stop may have outlasted the send's timeout.
+		ctx = context.WithoutCancel(ctx)
 	}
-	return p.Producer.SendWithTransaction(ctx, message, tx)
-}
-
-func newPublisher(ctx context.Context, dialect checkback.Dialect) (*checkback.Publisher, error) {
-	return checkback.NewPublisher(ctx, checkback.PublisherConfig{
-		Broker: checkback.Broker{Address: *brokerAddress}, Dialect: dialect, Group: *group, Topics: []string{*topic},
-	})
-}
-
-func startConsumer[T any](ctx context.Context, inbox *checkback.Inbox[T], handler checkback.Handler[T]) error {
-	consumer, err := checkback.NewConsumer(ctx, inbox, checkback.ConsumerConfig{
-		Broker: checkback.Broker{Address: *brokerAddress},
-		Topic:  *topic,
-		// The outage in the tests must outlast this.
-		InvisibleDuration: 5 * time.Second,
-		AfterDelivery: func(delivery checkback.Delivery, duplicate bool, err error) {
-			if duplicate {
-				fmt.Println(string(delivery.Body), "duplicate")
-			} else if err == nil {
-				fmt.Println(string(delivery.Body), "handled")
-			}
-		},
-	})
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	closed := make(chan error)
-	go func() {
-		consumer.Run(ctx, handler)
-		closed <- consumer.Close()
-	}()
-	closeConsumer = func() error {
-		cancel()
-		return <-closed
-	}
-	return nil
+	return invoke(ctx, method, request, reply, conn, options...)
 }

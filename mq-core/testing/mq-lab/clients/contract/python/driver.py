@@ -1,280 +1,260 @@
-"""Runs the cases of the checker's crash table with the Python package. It reads `CASE KEY` lines from stdin."""
+"""Runs the checker's table of cases with the Python package. It reads `COMMAND KEY [WORD...]` lines from stdin."""
 
 import argparse
+import asyncio
 import os
-import sys
 import threading
-from contextlib import closing, contextmanager, suppress
+from contextlib import nullcontext, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from pkgutil import resolve_name
 from urllib.parse import urlsplit
 
-import django.db.transaction
-import psycopg
-import rocketmq
-from checkback import Broker, CheckbackError, Consumer, Inbox, Publisher
-from django.conf import settings
-from sqlalchemy import String, create_engine, make_url, text
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
+from checkback import AsyncPublisher, Publisher, SendError
+from checkback._coroutines import resolve, run_sync
+from checkback._publisher import BasePublisher
+from checkback.testing import record
+from database import Database, enter
+from opentelemetry import context, propagate
+from protocol import PlannedError, read_commands, report, report_deliveries, stop
 
-POOL_SIZE = 32
+# Each variant imports only its own framework, as a service does.
+VARIANTS = {
+    "psycopg": "psycopg_database:PsycopgDatabase",
+    "psycopg-async": "psycopg_database:AsyncPsycopgDatabase",
+    "sqlalchemy": "sqlalchemy_database:SqlAlchemyDatabase",
+    "sqlalchemy-async": "sqlalchemy_database:AsyncSqlAlchemyDatabase",
+    "django": "django_database:DjangoDatabase",
+    "django-requests": "django_database:DjangoRequestsDatabase",
+}
+INVALID_TOPIC = "no such topic!"
 
-output_lock = threading.Lock()
-# The case and the key of the calling thread.
-current = threading.local()
-resume_events = {}
-
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Order(Base):
-    __tablename__ = "orders"
-
-    order_key: Mapped[str] = mapped_column(String(100), primary_key=True)
+current_case = ContextVar("case")
+consumers = []
 
 
-class PsycopgDatabase:
-    def __init__(self, url):
-        self.url = url
+@dataclass
+class Case:
+    flags: argparse.Namespace
+    database: Database
+    publisher: object
+    command: str
+    key: str
+    words: list[str]
 
-    def autocommit(self):
-        return psycopg.connect(self.url, sslmode="disable", autocommit=True)
+    @property
+    def options(self):
+        return dict(word.split("=", 1) for word in self.words)
 
-    def begin_lazily(self):
-        return psycopg.connect(self.url, sslmode="disable")
-
-    @contextmanager
-    def begin(self):
-        # These cases follow the advice of the error for autocommit mode.
-        connect = self.autocommit if getattr(current, "case", None) in ("twice", "exception") else self.begin_lazily
-        with connect() as connection, connection.transaction():
-            yield connection
-
-    def insert_order(self, connection, key):
-        connection.execute("INSERT INTO orders VALUES (%s)", [key])
-
-    def insert_effect(self, connection, key):
-        connection.execute("INSERT INTO effects VALUES (%s)", [key])
-
-    def execute(self, connection, statement):
-        connection.execute(statement)
-
-    def savepoint(self, connection):
-        return connection.transaction()
-
-    def roll_back(self, connection):
-        raise psycopg.Rollback
-
-
-class SqlAlchemyDatabase:
-    def __init__(self, url):
-        url = make_url(url)
-        if url.drivername.startswith("postgres"):
-            url = url.set(drivername="postgresql+psycopg")
-            options = {"sslmode": "disable"}
-        else:
-            # PyMySQL does not know sqlx's query parameters.
-            options = {"ssl_disabled": True, "unix_socket": url.query.get("socket")}
-            url = url.set(drivername="mysql+pymysql", query={})
-        self.engine = create_engine(url, pool_size=POOL_SIZE, pool_pre_ping=True, connect_args=options)
-        self.autocommit = sessionmaker(self.engine.execution_options(isolation_level="AUTOCOMMIT"))
-        self.begin = sessionmaker(self.engine).begin
-
-    @contextmanager
-    def begin_lazily(self):
-        with Session(self.engine) as session:
-            yield session
-            session.commit()
-
-    def insert_order(self, session, key):
-        session.add(Order(order_key=key))
-
-    def insert_effect(self, session, key):
-        session.execute(text("INSERT INTO effects VALUES (:key)"), {"key": key})
-
-    def execute(self, session, statement):
-        session.execute(text(statement))
-
-    def savepoint(self, session):
-        return session.begin_nested()
-
-    def roll_back(self, session):
-        session.rollback()
-
-
-class DjangoDatabase:
-    def __init__(self, url):
-        options = psycopg.conninfo.conninfo_to_dict(url, sslmode="disable")
-        database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
-        if settings.configured:
-            self.alias = database["NAME"]
-            settings.DATABASES[self.alias] = settings.DATABASES["default"] | database
-        else:
-            self.alias = "default"
-            settings.configure(DATABASES={self.alias: database})
-            django.setup()
-
-    def autocommit(self):
-        return closing(django.db.connection if self.alias == "default" else django.db.connections[self.alias])
-
-    @contextmanager
-    def begin(self):
-        with self.autocommit() as connection, django.db.transaction.atomic(self.alias):
-            yield connection
-
-    begin_lazily = begin
-
-    def insert_order(self, connection, key):
-        connection.cursor().execute("INSERT INTO orders VALUES (%s)", [key])
-
-    def insert_effect(self, connection, key):
-        connection.cursor().execute("INSERT INTO effects VALUES (%s)", [key])
-
-    def execute(self, connection, statement):
-        connection.cursor().execute(statement)
-
-    def savepoint(self, connection):
-        return django.db.transaction.atomic(self.alias)
-
-    def roll_back(self, connection):
-        connection.set_rollback(True)
-
-
-class PlannedError(Exception):
-    pass
-
-
-class ReportingInbox(Inbox):
-    def handle(self, message, handler):
-        is_new = super().handle(message, handler)
-        report(message.body.decode(), "handled" if is_new else "duplicate")
-        return is_new
-
-
-def report(key, outcome):
-    with output_lock:
-        print(key, outcome, flush=True)
-
-
-def stop_in(case):
-    if current.case == case:
-        resumed = resume_events[current.key] = threading.Event()
-        report(current.key, "stopped")
-        resumed.wait()
-
-
-def add_stops_to_the_official_producer():
-    send = rocketmq.Producer.send
-
-    def send_with_stops(*arguments):
-        stop_in("stop-after-marker")
-        receipt = send(*arguments)
-        stop_in("stop-after-half")
-        return receipt
-
-    rocketmq.Producer.send = send_with_stops
-
-
-class Driver:
-    def __init__(self, arguments):
-        self.database = VARIANTS[arguments.variant](arguments.database)
-        self.url = urlsplit(arguments.database)
-        self.broker = Broker(arguments.broker)
-        self.publisher = Publisher(self.broker, arguments.group)
-        self.topic = arguments.topic
-        self.consumers = []
-
-    def run(self, case, key):
-        current.case = case
-        current.key = key
+    async def run(self):
+        current_case.set(self)
         try:
-            if case == "consume":
-                self.consume(key)
-            elif case == "close-consumer":
-                self.consumers.pop().close()
-            elif case == "no-transaction":
-                with self.database.autocommit() as connection:
-                    self.publisher.publish(connection, self.topic, key, keys=key)
-            elif case == "other-database":
-                other = type(self.database)(self.url._replace(path=key).geturl())
-                with other.begin() as connection:
-                    self.order(connection, key)
-            elif case.startswith("first-"):
-                with self.database.begin_lazily() as connection:
-                    self.publish_first(connection, case, key)
-                    self.database.insert_order(connection, key)
-                    if case.endswith("-exception"):
-                        raise PlannedError("after the row")
-            else:
-                with self.database.begin() as connection:
-                    self.run_statements(connection, case, key)
-                stop_in("stop-after-commit")
-        except Exception as error:
-            report(key, " ".join(f"error {type(error).__name__}: {error}".split()))
-        else:
-            report(key, "done")
+            report(self.key, await self.dispatch() or "done")
+        except (Exception, SystemExit) as error:
+            report(self.key, f"error {type(error).__name__}: {error}")
 
-    def run_statements(self, connection, case, key):
-        match case:
+    async def dispatch(self):
+        database = self.database
+        match self.command:
+            case "consume":
+                concurrency = int(self.options.get("concurrency", 4))
+                ordered = self.options.get("ordered") == "true"
+                consumers.append(
+                    await database.consume(self.key, self.flags.topic, concurrency=concurrency, ordered=ordered)
+                )
+            case "close-consumer":
+                await resolve(consumers.pop().close())
+            case "no-transaction":
+                async with enter(database.autocommit()) as connection:
+                    await self.publish(connection, self.key)
+            case "other-database":
+                other = type(database)(urlsplit(self.flags.database)._replace(path=self.key).geturl())
+                async with enter(other.begin()) as connection:
+                    await replace(self, database=other).order(connection, self.key)
+            case "migrate":
+                database.migrate(*self.words)
+            case "gunicorn" | "celery":
+                database.run_forking_server(self.command, self.key)
+            case "record":
+                return await self.record()
+            case "misuse":
+                return await self.misuse()
+            case "book":
+                with suppress(PlannedError):
+                    await database.transaction(self.book)
+            case command if command.startswith("first-"):
+                async with enter(database.begin_lazily()) as connection:
+                    await self.publish_first(connection)
+                    await database.insert_order(connection, self.key)
+                    if command.endswith("-exception"):
+                        raise PlannedError("after the row")
+            case _:
+                await database.transaction(self.run_statements)
+                await self.stop_in("stop-after-commit")
+
+    async def run_statements(self, connection):
+        database = self.database
+        key = self.key
+        match self.command:
             case "commit" | "stop-after-marker" | "stop-after-half" | "stop-before-commit" | "stop-after-commit":
-                self.order(connection, key)
-                stop_in("stop-before-commit")
+                await self.order(connection, key)
+                await self.stop_in("stop-before-commit")
+            case "publish":
+                await self.order_with_options(connection, **self.options)
             case "twice":
-                self.order(connection, f"{key}-1")
-                self.order(connection, f"{key}-2")
+                await self.order(connection, f"{key}-1")
+                await self.order(connection, f"{key}-2")
             case "exception":
-                self.order(connection, key)
+                await self.order(connection, key)
                 raise PlannedError("after publish")
             case "rollback-only":
-                self.order(connection, key)
-                self.database.roll_back(connection)
+                await self.order(connection, key)
+                await resolve(database.roll_back(connection))
             case "flush-fails":
-                self.order(connection, key)
-                self.database.insert_order(connection, key)
+                await self.order(connection, key)
+                await database.insert_order(connection, key)
             case "swallowed-error":
-                self.order(connection, key)
+                await self.order(connection, key)
                 with suppress(Exception):
-                    self.database.execute(connection, "SELECT * FROM no_such_table")
+                    await database.execute(connection, "SELECT * FROM no_such_table")
             case "savepoint":
-                with suppress(PlannedError), self.database.savepoint(connection):
-                    self.order(connection, key)
-                    raise PlannedError("in the savepoint")
+                await self.in_savepoint(connection, self.order, key, undo=True)
+            case "nested":
+                await self.order(connection, f"{key}-1")
+                await self.in_savepoint(connection, self.order, f"{key}-2", undo=True)
+                await self.in_savepoint(connection, self.order, f"{key}-3")
+            case "nested-rollback":
+                await self.in_savepoint(connection, self.order, key)
+                raise PlannedError("after the savepoint")
             case "send-fails":
-                self.database.insert_order(connection, key)
-                with suppress(CheckbackError):
-                    self.publisher.publish(connection, "no such topic!", key, keys=key)
+                await database.insert_order(connection, key)
+                with suppress(SendError):
+                    await self.publish(connection, key, INVALID_TOPIC)
+            case "nested-send-fails":
+                await database.insert_order(connection, key)
+                with suppress(Exception):
+                    await self.in_savepoint(connection, self.publish, key, INVALID_TOPIC)
             case _:
-                raise ValueError(f"unknown case {case}")
+                raise ValueError(f"unknown command {self.command}")
 
-    def publish_first(self, connection, case, key):
-        match case:
+    async def publish_first(self, connection):
+        match self.command:
             case "first-commit" | "first-exception":
-                self.publisher.publish(connection, self.topic, key, keys=key)
+                await self.publish(connection, self.key)
             case "first-send-fails":
                 with suppress(Exception):
-                    self.publisher.publish(connection, "no such topic!", key, keys=key)
+                    await self.publish(connection, self.key, INVALID_TOPIC)
             case "first-psycopg-caught":
                 with suppress(Exception):
-                    self.publisher.publish(connection.connection, self.topic, key, keys=key)
+                    await self.publish(connection.connection, self.key)
             case "first-psycopg-block-exception":
                 with connection.connection.transaction():
-                    self.publisher.publish(connection.connection, self.topic, key, keys=key)
+                    await self.publish(connection.connection, self.key)
             case _:
-                raise ValueError(f"unknown case {case}")
+                raise ValueError(f"unknown command {self.command}")
 
-    def order(self, connection, key):
-        self.database.insert_order(connection, key)
-        self.publisher.publish(connection, self.topic, key, keys=key)
+    async def order_with_options(self, connection, delay=0, order=None, trace=None, end=None):
+        if trace:
+            # The context ends with this case's thread or task.
+            context.attach(propagate.extract({"traceparent": trace}))
+        await self.order(connection, self.key, delay=timedelta(milliseconds=int(delay)), order_key=order)
+        if end == "stop":
+            await stop(self.key, self.database.is_async)
+        elif end == "rollback":
+            raise PlannedError("after publish")
 
-    def consume(self, group):
-        def add_effect(connection, message):
-            self.database.insert_effect(connection, message.body.decode())
+    async def record(self):
+        publisher = self.database.publisher(self.flags.group)
+        # Django has only the app's publisher.
+        with record(publisher if isinstance(publisher, BasePublisher) else None) as recorder:
+            await replace(self, publisher=publisher, command="nested").dispatch()
+            with suppress(PlannedError):
+                await replace(self, publisher=publisher, command="exception", key=f"{self.key}-4").dispatch()
+            return "published " + ",".join(message.body.decode() for message in await self.database.published(recorder))
 
-        inbox = ReportingInbox(self.database.begin, group)
-        self.consumers.append(Consumer(self.broker, inbox, {self.topic: add_effect}))
+    async def misuse(self):
+        database = self.database
+        wrong_type, right_type = (Publisher, AsyncPublisher) if database.is_async else (AsyncPublisher, Publisher)
+        with_wrong_publisher = replace(self, publisher=wrong_type(self.flags.group))
+        async with enter(database.autocommit()) as connection:
+            rejections = [(await self.rejection(connection), database.autocommit_advice)]
+        rejections.append(
+            (await with_wrong_publisher.commit_after_rejection(nullcontext), f"use {right_type.__name__}")
+        )
+        for open_argument, advice in database.wrong_arguments():
+            rejections.append((await self.commit_after_rejection(open_argument), advice))
+        # Each advice leads to the variant's usual transaction.
+        for number, (error, advice) in enumerate(rejections, 1):
+            assert advice in error, f"expected {advice!r} in {error!r}"
+            await replace(self, command="commit", key=f"{self.key}-{number}").dispatch()
+        return f"followed {len(rejections)}"
+
+    async def commit_after_rejection(self, open_argument):
+        errors = []
+
+        async def statements(connection):
+            await self.database.insert_order(connection, f"{self.key}-bad")
+            with suppress(Exception):
+                async with enter(open_argument(connection)) as argument:
+                    errors.append(await self.rejection(argument))
+
+        with suppress(Exception):
+            await self.database.transaction(statements)
+        return errors[0]
+
+    async def rejection(self, argument):
+        try:
+            await self.publish(argument, f"{self.key}-bad")
+        except Exception as error:
+            return str(error)
+        return "no error"
+
+    async def book(self, connection):
+        method, end, *entries = self.words
+        for entry in entries:
+            entry_id, account, *undo = entry.split(":")
+            await self.in_savepoint(connection, self.add_entry, method, entry_id, account, undo=bool(undo))
+        if end == "rollback":
+            raise PlannedError("after the entries")
+
+    async def add_entry(self, connection, method, entry_id, account):
+        await self.database.execute(connection, f"UPDATE accounts SET version = version + 1 WHERE id = {account}")
+        await self.database.execute(
+            connection,
+            "INSERT INTO entries (id, account, version, booking_id, method) "
+            f"SELECT {entry_id}, {account}, version, {self.key}, '{method}' FROM accounts WHERE id = {account}",
+        )
+        await self.publish(connection, entry_id, order_key=f"account-{account}")
+
+    async def in_savepoint(self, connection, statements, *arguments, undo=False):
+        with suppress(PlannedError):
+            async with enter(self.database.savepoint(connection)):
+                await statements(connection, *arguments)
+                if undo:
+                    raise PlannedError("in the savepoint")
+
+    async def order(self, connection, key, **options):
+        await self.database.insert_order(connection, key)
+        await self.publish(connection, key, **options)
+
+    async def publish(self, connection, key, topic=None, **options):
+        await resolve(self.publisher.publish(connection, topic or self.flags.topic, key, keys=key, **options))
+
+    async def stop_in(self, command):
+        if self.command == command:
+            await stop(self.key, self.database.is_async)
 
 
-VARIANTS = {"psycopg": PsycopgDatabase, "sqlalchemy": SqlAlchemyDatabase, "django": DjangoDatabase}
+def add_stops_around_the_send():
+    send = BasePublisher._send_half
+
+    async def send_with_stops(*arguments):
+        await current_case.get().stop_in("stop-after-marker")
+        await send(*arguments)
+        await current_case.get().stop_in("stop-after-half")
+
+    BasePublisher._send_half = send_with_stops
 
 
 def main():
@@ -283,17 +263,30 @@ def main():
         parser.add_argument(flag, required=True)
     parser.add_argument("--nameserver", help="unused: a gRPC client needs only --broker")
     parser.add_argument("--variant", choices=VARIANTS, required=True)
-    add_stops_to_the_official_producer()
-    driver = Driver(parser.parse_args())
-    print("ready", flush=True)
-    for line in sys.stdin:
-        case, key = line.split()
-        if case == "resume":
-            resume_events.pop(key).set()
+    flags = parser.parse_args()
+    os.environ.update(
+        CHECKBACK_BROKER=flags.broker, SHOP_DATABASE=flags.database, SHOP_GROUP=flags.group, SHOP_TOPIC=flags.topic
+    )
+    add_stops_around_the_send()
+    report_deliveries()
+    database = resolve_name(VARIANTS[flags.variant])(flags.database)
+    publisher = database.publisher(flags.group)
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+
+    def start(command, key, words):
+        case = Case(flags, database, publisher, command, key, words)
+        if command in ("resume", "allow"):
+            for consumer in consumers:
+                if hasattr(consumer, "forward"):
+                    consumer.forward(command, key)
+        elif database.is_async:
+            asyncio.run_coroutine_threadsafe(case.run(), loop)
         else:
-            threading.Thread(target=driver.run, args=(case, key)).start()
-    # A normal exit would wait for stopped threads.
-    os._exit(0)
+            threading.Thread(target=run_sync, args=[case.run()]).start()
+
+    print("ready", flush=True)
+    read_commands(start)
 
 
 if __name__ == "__main__":

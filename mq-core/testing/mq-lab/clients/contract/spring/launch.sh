@@ -5,6 +5,9 @@ set -euo pipefail
 
 decode() { printf '%b' "${1//%/\\x}"; }
 
+export CHECKBACK_ACCESSKEY=${MQ_ACCESS_KEY:-} CHECKBACK_SECRETKEY=${MQ_SECRET_KEY:-} CHECKBACK_TLSCAFILE=${MQ_CA_FILE:-}
+
+build=$0-build
 properties=()
 while (($#)); do
     value=${2:?$1 needs a value}
@@ -24,7 +27,10 @@ while (($#)); do
     --group) properties+=("--checkback.group=$value") ;;
     --consumer-group) properties+=("--loyalty.consumer-group=$value") ;;
     --topic) properties+=("--driver.topic=$value") ;;
-    --variant) properties+=("--spring.profiles.active=$value") ;;
+    --variant)
+        properties+=("--spring.profiles.active=$value")
+        if [[ $value == *,boot3* ]]; then build=$0-boot3-build; fi
+        ;;
     --broker) ;; # Only gRPC clients need it.
     *) echo "unknown flag $1" >&2; exit 2 ;;
     esac
@@ -33,5 +39,5 @@ done
 
 # These processes are short-lived, so the JVM's options favour a fast start. The tests read stdout, so logs go to stderr.
 exec java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -Xmx256m \
-    -Drocketmq.log.root="$0-build/logs" -Drocketmq.log.level=WARN -jar "$0-build/application.jar" \
+    -Drocketmq.log.root="$build/logs" -Drocketmq.log.level=WARN -jar "$build/application.jar" \
     --spring.main.banner-mode=off --logging.config="file:$(dirname "$0")/logback.xml" "${properties[@]}"

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Builds the driver and the example against the starter of this checkout, without installing it. -->
+<!-- Builds the driver and the example against make's copy of the starter, without installing it. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>
@@ -8,8 +8,8 @@
   <packaging>pom</packaging>
 
   <modules>
-    <module>../../../../../../txn/clients/spring</module>
-    <module>../../../../../../txn/clients/spring/example</module>
+    <module>../../../../../../target/spring-starter</module>
+    <module>../../../../../../target/spring-starter/example</module>
     <module>pom.xml</module>
   </modules>
 </project>

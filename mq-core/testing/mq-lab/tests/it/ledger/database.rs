@@ -2,17 +2,20 @@
 
 use anyhow::Result;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
+use mq_testkit::database_proxy::CuttingProxy;
 use sea_orm::{ConnectionTrait, Database, DatabaseConnection, Statement, TryGetableMany};
 use tokio::runtime::Runtime;
 
 use super::comparison::Entry;
-use super::service::{ACCOUNTS, POISONED_ENTRY, PublishMethod};
+use super::service::{ACCOUNTS, HOT_ACCOUNTS, POISONED_ENTRY, PublishMethod};
 
 const NAME: &str = "ledger";
 
 /// Its calls block the thread.
 pub(super) struct LedgerDatabase {
     connection: DatabaseConnection,
+    /// The drivers need TCP. Nothing is cut.
+    pub(super) proxy: CuttingProxy,
     runtime: Runtime,
     pub(super) server: DatabaseServer,
 }
@@ -49,7 +52,8 @@ impl LedgerDatabase {
         runtime.block_on(admin.execute_unprepared(&format!("CREATE DATABASE {NAME}")))?;
         let connection = runtime.block_on(Database::connect(server.url(Some(NAME))))?;
         runtime.block_on(connection.execute_unprepared(schema))?;
-        Ok(Self { connection, runtime, server })
+        let proxy = runtime.block_on(CuttingProxy::start(&server.url(Some(NAME))))?;
+        Ok(Self { connection, proxy, runtime, server })
     }
 
     pub(super) fn url(&self) -> String {
@@ -76,6 +80,11 @@ impl LedgerDatabase {
 
     pub(super) fn entries_by(&self, method: PublishMethod) -> Result<usize> {
         self.number(&format!("SELECT COUNT(*) FROM entries WHERE method = '{method:?}'"))
+    }
+
+    pub(super) fn hot_entries_after(&self, seq: usize, method: &str) -> Result<usize> {
+        let condition = format!("seq > {seq} AND method = '{method}' AND account < {HOT_ACCOUNTS}");
+        self.number(&format!("SELECT COUNT(*) FROM entries WHERE {condition}"))
     }
 
     pub(super) fn has_entry(&self, id: i64) -> Result<bool> {

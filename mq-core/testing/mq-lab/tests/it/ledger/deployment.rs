@@ -12,14 +12,17 @@ use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{GetConsumerList, UnregisterClient};
 use mq_test_support::{TIMEOUT, try_eventually_blocking, workspace};
+use mq_testkit::checker::CheckerProcess;
 use mq_testkit::child::LoggedChild;
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::names::{NamesCluster, NamesOptions};
 use mq_testkit::process::{START_TIMEOUT, is_ready_in};
 use mq_testkit::scaling::{self, BROKER_A};
+use mq_testkit::service::{ServiceOptions, Variant};
 
 use super::database::LedgerDatabase;
-use super::service::{self, CONSUMER_GROUP, OUTAGE, POISONED_ENTRY, ServiceRole};
+use super::drivers::{self, DriverWriter};
+use super::service::{self, CONSUMER_GROUP, OUTAGE, POISONED_ENTRY, PRODUCER_GROUP, ServiceRole};
 use super::{TOPIC, timers};
 use crate::group::clients::QUICK_CHECKS;
 
@@ -35,6 +38,10 @@ const JAR: &str = "target/java-clients/java-clients.jar";
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     KillWriter,
+    /// Starts writers in Java, Go and Python, and their checker.
+    AddDrivers,
+    /// The new process gets the addresses of all present brokers.
+    KillDriver,
     KillSdkConsumer,
     KillJavaConsumer,
     KillMaster(&'static str),
@@ -58,6 +65,8 @@ pub(super) struct JavaDelivery {
 /// Dropping it kills all processes. If the thread panics, it prints their logs.
 pub(super) struct Deployment {
     writers: Vec<ServiceProcess>,
+    drivers: Vec<DriverWriter>,
+    checker: CheckerProcess,
     sdk_consumers: Vec<ServiceProcess>,
     java_consumer: ServiceProcess,
     pub(super) cluster: NamesCluster,
@@ -94,7 +103,21 @@ impl Deployment {
         let sdk_consumers =
             (0..SDK_CONSUMERS).map(|number| start(ServiceRole::Consumer, number)).collect::<Result<Vec<_>>>()?;
         let writers = (0..WRITERS).map(|number| start(ServiceRole::Writer, number)).collect::<Result<Vec<_>>>()?;
-        Ok(Self { writers, sdk_consumers, java_consumer, cluster, names: vec![BROKER_A], database, consumer_database })
+        let url = database.url();
+        let name_servers = cluster.name_servers();
+        let arguments = ["--group", PRODUCER_GROUP, "--database", &url, "--nameserver", &name_servers];
+        let checker = CheckerProcess::new(directory, &arguments)?.with_environment(&cluster.user_environment());
+        Ok(Self {
+            writers,
+            drivers: Vec::new(),
+            checker,
+            sdk_consumers,
+            java_consumer,
+            cluster,
+            names: vec![BROKER_A],
+            database,
+            consumer_database,
+        })
     }
 
     /// Waits until the writers have committed this many further transactions.
@@ -113,6 +136,14 @@ impl Deployment {
                 self.writers.rotate_left(1);
                 self.writers[0].child.kill()?;
                 self.writers[0].restart()
+            }
+            Fault::AddDrivers => {
+                self.checker.start()?;
+                drivers::VARIANTS.into_iter().try_for_each(|variant| self.start_driver(variant))
+            }
+            Fault::KillDriver => {
+                let variant = self.kill_oldest_driver()?;
+                self.start_driver(variant)
             }
             Fault::KillSdkConsumer => self.kill_sdk_consumer(),
             Fault::KillJavaConsumer => {
@@ -135,6 +166,28 @@ impl Deployment {
                 timers::wait_for_all(&self.cluster, &self.names)
             }
         }
+    }
+
+    fn start_driver(&mut self, variant: Variant) -> Result<()> {
+        let options = ServiceOptions {
+            database: &self.database.proxy.url,
+            group: PRODUCER_GROUP,
+            brokers: &self.cluster.brokers(),
+            name_servers: &self.cluster.name_servers(),
+            environment: &self.cluster.user_environment(),
+        };
+        self.drivers.push(DriverWriter::start(variant, variant.driver(&options, TOPIC))?);
+        Ok(())
+    }
+
+    /// Writers ignore errors, so the driver first has to show that it has recovered from all faults so far.
+    fn kill_oldest_driver(&mut self) -> Result<Variant> {
+        let variant = self.drivers[0].variant;
+        let seq = self.database.last_seq("entries")?;
+        let hot_entries = || self.database.hot_entries_after(seq, variant.language);
+        wait_for_growth(&format!("{variant:?} commits on a hot account"), hot_entries)?;
+        self.drivers.remove(0).kill()?;
+        Ok(variant)
     }
 
     fn interrupt_consumer_database(&self) -> Result<()> {
@@ -196,6 +249,9 @@ impl Deployment {
 
     /// Kills all writers, and waits until checkbacks have decided their half messages. Nothing is published after that.
     pub(super) fn stop_writing(&mut self) -> Result<()> {
+        while !self.drivers.is_empty() {
+            self.kill_oldest_driver()?;
+        }
         for writer in &mut self.writers {
             writer.child.kill()?;
         }

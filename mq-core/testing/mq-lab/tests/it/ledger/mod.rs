@@ -4,6 +4,7 @@
 mod comparison;
 mod database;
 mod deployment;
+mod drivers;
 mod scaling;
 mod service;
 mod timers;
@@ -19,7 +20,8 @@ use mq_testkit::scaling::{BROKER_A, BROKER_B, REPLICAS};
 
 use comparison::{DifferenceCounts, compare};
 use deployment::Fault::{
-    AddBroker, AddQueues, DatabaseOutage, KillJavaConsumer, KillMaster, KillSdkConsumer, KillWriter,
+    AddBroker, AddDrivers, AddQueues, DatabaseOutage, KillDriver, KillJavaConsumer, KillMaster, KillSdkConsumer,
+    KillWriter,
 };
 use deployment::{Deployment, FIRST_QUEUES, Fault};
 use service::{POISONED_ENTRY, PublishMethod};
@@ -51,10 +53,10 @@ mod long {
 
     /// Returns 50 kills of services, 5 failovers, an outage of the database and both route changes.
     fn faults() -> Vec<Fault> {
-        let kills = [KillWriter, KillSdkConsumer, KillWriter].repeat(3);
+        let kills = [KillWriter, KillSdkConsumer, KillDriver].repeat(3);
         let round = [kills, vec![KillJavaConsumer, KillMaster(BROKER_A)]].concat();
-        [round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2), vec![AddBroker(BROKER_B)], round.repeat(2)]
-            .concat()
+        let one_name = [vec![AddDrivers], round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2)].concat();
+        [one_name, vec![AddBroker(BROKER_B)], round.repeat(2)].concat()
     }
 
     #[test]

@@ -6,7 +6,8 @@ use mq_testkit::database::DatabaseKind;
 use mq_testkit::scaling::{BROKER_A, BROKER_B, BROKER_C, production_options, wait_for_archive};
 
 use super::deployment::Fault::{
-    AddBroker, AddQueues, DatabaseOutage, KillJavaConsumer, KillMaster, KillSdkConsumer, KillWriter, RemoveBroker,
+    AddBroker, AddDrivers, AddQueues, DatabaseOutage, KillDriver, KillJavaConsumer, KillMaster, KillSdkConsumer,
+    KillWriter, RemoveBroker,
 };
 use super::run;
 
@@ -18,6 +19,7 @@ fn effects_match_rows_while_a_group_is_replaced() {
     let faults = [
         // The first group starts alone, so it has the hot accounts, and the drain has to move them.
         AddBroker(BROKER_B),
+        AddDrivers,
         AddQueues,
         KillMaster(BROKER_A),
         KillJavaConsumer,
@@ -26,8 +28,11 @@ fn effects_match_rows_while_a_group_is_replaced() {
         KillSdkConsumer,
         KillWriter,
         RemoveBroker { name: BROKER_A, successor: BROKER_C },
-        // The new writer finds the homes of its keys on a name that it has never seen.
+        // The new writers find the homes of their keys on a name that they have never seen.
         KillWriter,
+        KillDriver,
+        KillDriver,
+        KillDriver,
         KillMaster(BROKER_C),
         // Its dead letter would have prevented the removal.
         DatabaseOutage,

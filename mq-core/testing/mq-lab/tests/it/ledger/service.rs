@@ -15,16 +15,17 @@ use txn_sdk::{Consumer, Inbox, Message, Msg, SecurityOptions, Transaction, TxnPr
 
 use super::TOPIC;
 
+pub(super) const PRODUCER_GROUP: &str = "accounts";
 pub(super) const CONSUMER_GROUP: &str = "statements";
 /// Some accounts must still be unused after the last route change, because only new keys use new queues.
 pub(super) const ACCOUNTS: u32 = 20_000;
-const HOT_ACCOUNTS: u32 = 2;
+pub(super) const HOT_ACCOUNTS: u32 = 2;
 const HOT_SHARE: f64 = 0.3;
-const ROLLBACK_SHARE: f64 = 0.1;
+pub(super) const ROLLBACK_SHARE: f64 = 0.1;
 const TRANSACTIONS_PER_WRITER: usize = 3;
 /// The half messages of a killed writer stay open for this long.
 const DEADLINE: Duration = Duration::from_secs(2);
-const ERROR_BACKOFF: Duration = Duration::from_millis(20);
+pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 /// The consumers' database rejects the effect of the entry with this id.
 pub(super) const POISONED_ENTRY: i64 = 0;
 /// No handler of the SDK's default concurrency waits for a connection while the database is up.
@@ -53,9 +54,7 @@ pub(super) fn command(role: ServiceRole, cluster: &NamesCluster, database_url: &
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--exact", "ledger::service::child", "--nocapture"]);
     command.env(OPTIONS_VARIABLE, serde_json::to_string(&(role, cluster.name_servers(), database_url))?);
-    if let Some(security) = cluster.security() {
-        command.envs(security.user_environment(NamesCluster::USER));
-    }
+    command.envs(cluster.user_environment());
     Ok(command)
 }
 
@@ -98,7 +97,7 @@ async fn connect_writer(
     user: SecurityOptions,
 ) -> Result<(Producer, DatabaseConnection)> {
     let database = Box::pin(Database::connect(database_url)).await?;
-    let builder = TxnProducer::builder(name_servers).group("accounts").database(database.clone());
+    let builder = TxnProducer::builder(name_servers).group(PRODUCER_GROUP).database(database.clone());
     let txn = Box::pin(builder.security(user).topics([TOPIC]).deadline(DEADLINE).build()).await?;
     Ok((txn, database))
 }
@@ -148,6 +147,10 @@ impl PublishMethod {
         [Self::Begin, Self::BeginWith, Self::Transfer, Self::TransferAsSet, Self::OwnTransaction, Self::Savepoints];
 }
 
+pub(super) fn random_account() -> u32 {
+    random_range(0..if random_bool(HOT_SHARE) { HOT_ACCOUNTS } else { ACCOUNTS })
+}
+
 struct NewEntry {
     id: i64,
     account: u32,
@@ -168,11 +171,10 @@ struct Booking {
 
 impl Booking {
     fn random(method: PublishMethod) -> Self {
-        let pick = || random_range(0..if random_bool(HOT_SHARE) { HOT_ACCOUNTS } else { ACCOUNTS });
         let mut accounts: Vec<u32> = match method {
-            PublishMethod::Begin | PublishMethod::BeginWith | PublishMethod::OwnTransaction => vec![pick()],
-            PublishMethod::Transfer | PublishMethod::TransferAsSet => vec![pick(), pick()],
-            PublishMethod::Savepoints => vec![pick(); 3],
+            PublishMethod::Begin | PublishMethod::BeginWith | PublishMethod::OwnTransaction => vec![random_account()],
+            PublishMethod::Transfer | PublishMethod::TransferAsSet => vec![random_account(), random_account()],
+            PublishMethod::Savepoints => vec![random_account(); 3],
         };
         // Opposite orders of row locks would deadlock.
         accounts.sort_unstable();

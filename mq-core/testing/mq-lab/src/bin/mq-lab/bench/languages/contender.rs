@@ -10,12 +10,12 @@ use mq_bench::usage;
 use mq_testkit::checker::CheckerProcess;
 use sqlx::PgPool;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::LanguagesBenchOptions;
 use super::run::ObservedRun;
 use super::service::{Load, SpringService};
 use crate::bench::servers::directory;
-use crate::bench::txn::TOPIC;
 use crate::bench::txn::case::DatabaseEngine;
 use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase};
 
@@ -67,6 +67,12 @@ impl OrderTable {
     }
 }
 
+/// The checker's totals since its start.
+struct MarkerReads {
+    count: f64,
+    micros: f64,
+}
+
 pub(super) struct Contender {
     service: SpringService,
     checker: Option<CheckerProcess>,
@@ -80,7 +86,7 @@ impl Contender {
         let broker = DeployedBroker::checkback(directory.path()).await?;
         let database = orders.database.url.as_str();
         let name_servers = broker.name_servers.as_str();
-        let arguments = ["--group", GROUP, "--topics", TOPIC, "--database", database, "--nameserver", name_servers];
+        let arguments = ["--group", GROUP, "--create-tables", "--database", database, "--nameserver", name_servers];
         let mut checker = CheckerProcess::new(directory.path(), &arguments)?;
         checker.start()?;
         Self::start(directory, broker, Some(checker), orders, options).await
@@ -119,6 +125,7 @@ impl Contender {
 
     pub(super) async fn run(&mut self, table: &mut OrderTable, load: Load) -> Result<ObservedRun> {
         let first_id = table.next_first_id();
+        let reads_before = self.marker_reads().await?;
         self.service.start_load(first_id, load).await?;
         let begin = self.service.read_event("begin").await?;
         let before = self.cpu_by_process(table).await?;
@@ -136,7 +143,27 @@ impl Contender {
         let arrivals = self.broker.reader.take_arrivals(&rows).await?;
         table.check_messages(&arrivals).await?;
         let cpu = std::array::from_fn(|index| cpu_between(&before[index], &after[index]));
-        Ok(ObservedRun { window: begin..end, orders, arrivals, cpu })
+        let reads = reads_before.zip(self.marker_reads().await?);
+        let marker_read_ms =
+            reads.map(|(before, after)| (after.micros - before.micros) / (after.count - before.count) / 1000.0);
+        Ok(ObservedRun { window: begin..end, orders, arrivals, cpu, marker_read_ms })
+    }
+
+    #[allow(clippy::disallowed_types, reason = "measurements use raw sockets, and are not shipped")]
+    async fn marker_reads(&self) -> Result<Option<MarkerReads>> {
+        let Some(checker) = &self.checker else { return Ok(None) };
+        let mut stream = tokio::net::TcpStream::connect(checker.listen).await?;
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await?;
+        let value = |name: &str| {
+            let found = text.lines().find_map(|line| line.strip_prefix(name)?.rsplit_once(' ')?.1.parse::<f64>().ok());
+            found.with_context(|| format!("the checker has no metric {name}"))
+        };
+        Ok(Some(MarkerReads {
+            count: value("txn_checker_reads_total")?,
+            micros: value("txn_checker_read_microseconds_total")?,
+        }))
     }
 
     /// Returns the CPU time by process id, in the order of `PROCESSES`.

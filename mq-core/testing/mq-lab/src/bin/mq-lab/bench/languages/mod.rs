@@ -13,7 +13,9 @@ use mq_bench::goals::{Goal, Measurement, print_and_check};
 use mq_bench::statistics::{SamplesByMetric, alternating_order};
 
 use self::contender::{Contender, OrderTable};
-use self::run::{COMMITS, DELIVERY_P50, DELIVERY_P99, PROCESSES, THROUGHPUT, TRANSACTION_P50};
+use self::run::{
+    COMMIT_P50, COMMITS, DELIVERY_P50, DELIVERY_P99, MARKER_READ_MEAN, PROCESSES, THROUGHPUT, TRANSACTION_P50,
+};
 use self::service::Load;
 
 /// Lines of Apache's broker.conf.
@@ -71,7 +73,8 @@ async fn measure(options: &LanguagesBenchOptions) -> Result<Vec<Measurement>> {
     let samples = take_turns([&mut ours, &mut apache], &mut orders, 0, options).await?;
     let row = |metric: &str| paired_row(&format!("{} at once", options.workers), metric, &samples);
     let mut rows = vec![row(THROUGHPUT).with_goal(Goal::RatioAtLeast(1.5))];
-    rows.extend([COMMITS, DELIVERY_P50].map(row));
+    rows.push(row(DELIVERY_P50).with_goal(Goal::RatioAtMost(0.5)));
+    rows.extend([COMMITS, COMMIT_P50, MARKER_READ_MEAN].map(row));
     rows.extend(PROCESSES.map(|process| row(&run::cpu_metric(process))));
 
     let samples = take_turns([&mut ours, &mut apache], &mut orders, options.rate, options).await?;

@@ -13,6 +13,9 @@ pub(super) const COMMITS: &str = "commits/s";
 pub(super) const DELIVERY_P50: &str = "commit to consumer, p50 ms";
 pub(super) const DELIVERY_P99: &str = "commit to consumer, p99 ms";
 pub(super) const TRANSACTION_P50: &str = "transaction, p50 ms";
+/// It is a part of the time from commit to consumer.
+pub(super) const COMMIT_P50: &str = "COMMIT, p50 ms";
+pub(super) const MARKER_READ_MEAN: &str = "the checker's read of markers, mean ms";
 /// The consumer runs in the benchmark's own process.
 pub(super) const PROCESSES: [&str; 5] = ["service", "broker", "checker", "database", "consumer"];
 
@@ -29,6 +32,8 @@ pub(super) struct ObservedRun {
     pub(super) arrivals: HashMap<u64, u64>,
     /// The CPU time in the window, in the order of [`PROCESSES`].
     pub(super) cpu: [Duration; 5],
+    /// `None` without a checker.
+    pub(super) marker_read_ms: Option<f64>,
 }
 
 impl ObservedRun {
@@ -41,13 +46,16 @@ impl ObservedRun {
         let completed = arrived.min(committed.len()) as f64;
         let deliveries_ms = || committed.iter().map(|order| order.delivery_ms(self.arrivals[&order.id]));
         let transactions_micros = committed.iter().filter_map(|order| order.transaction_micros);
+        let commits_micros = committed.iter().filter_map(|order| order.commit_micros);
         let mut metrics = vec![
             (THROUGHPUT.to_owned(), completed / seconds),
             (COMMITS.to_owned(), committed.len() as f64 / seconds),
             (DELIVERY_P50.to_owned(), median(deliveries_ms())),
             (DELIVERY_P99.to_owned(), percentile(deliveries_ms(), 99.0)),
             (TRANSACTION_P50.to_owned(), median(transactions_micros.map(|micros| micros as f64 / 1000.0))),
+            (COMMIT_P50.to_owned(), median(commits_micros.map(|micros| micros as f64 / 1000.0))),
         ];
+        metrics.extend(self.marker_read_ms.map(|mean| (MARKER_READ_MEAN.to_owned(), mean)));
         for (process, cpu) in PROCESSES.into_iter().zip(self.cpu) {
             // The reference has no checker, and a ratio to zero means nothing.
             if !cpu.is_zero() {

@@ -38,6 +38,8 @@ pub(crate) struct CommittedOrder {
     pub(crate) commit_unix_micros: u64,
     /// From the call of `begin` until `commit` returned. Not every service reports it.
     pub(crate) transaction_micros: Option<u64>,
+    /// The duration of `commit` alone. Only the Spring service reports it.
+    pub(crate) commit_micros: Option<u64>,
 }
 
 impl CommittedOrder {
@@ -48,6 +50,7 @@ impl CommittedOrder {
             id: numbers.next()??,
             commit_unix_micros: numbers.next()??,
             transaction_micros: numbers.next().flatten(),
+            commit_micros: numbers.next().flatten(),
         })
     }
 

@@ -56,7 +56,7 @@ pub(crate) async fn run(options: &TxnServiceBenchOptions) -> Result<()> {
         _ => Box::pin(run_on::<SqlitePool>(options)).await?,
     };
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
-    for CommittedOrder { id, commit_unix_micros, transaction_micros } in orders {
+    for CommittedOrder { id, commit_unix_micros, transaction_micros, .. } in orders {
         writeln!(out, "{id} {commit_unix_micros} {}", transaction_micros.unwrap_or_default())?;
     }
     out.flush().context("nobody listens")
@@ -141,7 +141,7 @@ impl<D: OrderDatabase> OrderService<D> {
             let began = Instant::now();
             let commit_unix_micros = Box::pin(self.place(id)).await.with_context(|| format!("order {id} failed"))?;
             let transaction_micros = Some(began.elapsed().as_micros() as u64);
-            orders.push(CommittedOrder { id, commit_unix_micros, transaction_micros });
+            orders.push(CommittedOrder { id, commit_unix_micros, transaction_micros, commit_micros: None });
         }
         Ok(orders)
     }

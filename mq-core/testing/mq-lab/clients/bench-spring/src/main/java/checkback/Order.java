@@ -11,6 +11,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 final class Order implements TransactionSynchronization {
     final long id;
     private long commitUnixMicros;
+    private long commitMicros;
 
     Order(long id) {
         this.id = id;
@@ -29,6 +30,15 @@ final class Order implements TransactionSynchronization {
     @Override
     public void beforeCompletion() {
         commitUnixMicros = unixMicros();
+    }
+
+    @Override
+    public void afterCommit() {
+        commitMicros = unixMicros() - commitUnixMicros;
+    }
+
+    long commitMicros() {
+        return commitMicros;
     }
 
     long commitUnixMicros() {

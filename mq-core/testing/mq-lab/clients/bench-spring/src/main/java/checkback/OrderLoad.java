@@ -19,7 +19,7 @@ import org.springframework.boot.autoconfigure.SpringBootApplication;
  *
  * <ul>
  *   <li>{@code load FIRST_ID RATE WARMUP_SECONDS SECONDS} prints {@code begin TIME} and {@code end TIME}, then {@code ID
- *       COMMIT_TIME TRANSACTION_MICROS} for each commit, and {@code done}. A rate of 0 is full load.
+ *       COMMIT_TIME TRANSACTION_MICROS COMMIT_MICROS} for each commit, and {@code done}. A rate of 0 is full load.
  * </ul>
  */
 @SpringBootApplication(proxyBeanMethods = false)
@@ -70,7 +70,8 @@ public final class OrderLoad {
         var lines = new StringBuilder();
         for (var worker : running) {
             for (long[] commit : worker.get()) {
-                lines.append(commit[0]).append(' ').append(commit[1]).append(' ').append(commit[2]).append('\n');
+                lines.append(commit[0]).append(' ').append(commit[1]).append(' ').append(commit[2]);
+                lines.append(' ').append(commit[3]).append('\n');
             }
         }
         OUT.println(lines.append("done"));
@@ -83,7 +84,7 @@ public final class OrderLoad {
             long began = System.nanoTime();
             try {
                 service.pay(order);
-                commits.add(new long[] {id, order.commitUnixMicros(), (System.nanoTime() - began) / 1000});
+                commits.add(new long[] {id, order.commitUnixMicros(), (System.nanoTime() - began) / 1000, order.commitMicros()});
             } catch (Exception error) {
                 // A busy broker may reject a send. The benchmark notices if the order has a row all the same.
                 System.err.println("order " + id + ": " + error);

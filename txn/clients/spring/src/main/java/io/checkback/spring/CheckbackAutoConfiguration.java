@@ -1,6 +1,6 @@
 package io.checkback.spring;
 
-import com.fasterxml.jackson.databind.ObjectMapper;
+import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
@@ -9,6 +9,7 @@ import org.springframework.boot.context.properties.EnableConfigurationProperties
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Lazy;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.util.ClassUtils;
 
 /** Creates the starter's beans for the primary transaction manager. An application's own beans replace them. */
 @AutoConfiguration
@@ -16,8 +17,21 @@ import org.springframework.transaction.PlatformTransactionManager;
 public class CheckbackAutoConfiguration {
     @Bean
     @ConditionalOnMissingBean
-    RocketMqClients checkbackClients(CheckbackProperties properties) {
-        return new RocketMqClients(properties);
+    PayloadCodec checkbackPayloadCodec(BeanFactory beans) {
+        return JsonCodecs.find(beans);
+    }
+
+    @Bean
+    @ConditionalOnMissingBean
+    TracePropagation checkbackTracePropagation(BeanFactory beans) {
+        boolean hasMicrometer = ClassUtils.isPresent("io.micrometer.tracing.Tracer", getClass().getClassLoader());
+        return hasMicrometer ? MicrometerPropagation.find(beans) : TracePropagation.NONE;
+    }
+
+    @Bean
+    @ConditionalOnMissingBean
+    RocketMqClients checkbackClients(CheckbackProperties properties, TracePropagation tracing) {
+        return new RocketMqClients(properties, tracing);
     }
 
     // The bean recognises only transactions that begin after its creation, so it is never lazy.
@@ -26,8 +40,8 @@ public class CheckbackAutoConfiguration {
     @ConditionalOnMissingBean
     @ConditionalOnProperty("checkback.group")
     Checkback checkback(CheckbackProperties properties, PlatformTransactionManager transactions,
-            RocketMqClients clients, ObjectMapper json) {
-        return new Checkback(properties.group(), transactions, clients.producer(), json);
+            RocketMqClients clients, PayloadCodec codec) {
+        return new Checkback(properties.group(), transactions, clients, codec);
     }
 
     @Bean
@@ -37,8 +51,9 @@ public class CheckbackAutoConfiguration {
     }
 
     @Bean
+    @ConditionalOnMissingBean(CheckbackRecorder.class)
     InboxConsumers checkbackInboxConsumers(
-            ConfigurableListableBeanFactory beans, RocketMqClients clients, Inbox inbox, ObjectMapper json) {
-        return new InboxConsumers(beans, clients, inbox, json);
+            ConfigurableListableBeanFactory beans, RocketMqClients clients, Inbox inbox, PayloadCodec codec) {
+        return new InboxConsumers(beans, clients, inbox, codec);
     }
 }

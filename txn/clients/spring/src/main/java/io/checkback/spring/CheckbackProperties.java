@@ -12,7 +12,7 @@ import org.springframework.boot.context.properties.bind.DefaultValue;
  * @param accessKey Name of the broker's user.
  * @param secretKey Password of the broker's user.
  * @param tlsCaFile PEM file of the CA that signed the servers' certificates. Setting it turns TLS on.
- * @param sendTimeout How long a publish waits for the broker, retries included.
+ * @param sendTimeout How long a publish waits for the broker, retries included. With an order key it limits each attempt.
  */
 @ConfigurationProperties("checkback")
 public record CheckbackProperties(

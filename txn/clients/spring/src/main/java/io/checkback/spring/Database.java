@@ -15,6 +15,7 @@ import org.springframework.util.ClassUtils;
 
 /** The database behind a transaction manager. It connects only when it is used. */
 final class Database {
+    static final String MIGRATION_ADVICE = "apply the migration that `txn-checker schema` prints";
     private static final boolean HAS_JPA =
             ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", Database.class.getClassLoader());
 
@@ -33,13 +34,17 @@ final class Database {
 
     /** Returns a template whose statements run in the current transaction, and rejects them if they would not. */
     JdbcTemplate inTransaction() {
+        requireTransactionalConnection();
+        return jdbc;
+    }
+
+    void requireTransactionalConnection() {
         if (!TransactionSynchronizationManager.hasResource(dataSource)) {
             throw new CheckbackException("the transaction does not expose its JDBC connection: configure a JpaDialect");
         }
         if (Boolean.TRUE.equals(jdbc.execute(Connection::getAutoCommit))) {
             throw new CheckbackException("the transaction's connection is in autocommit mode: turn autocommit off");
         }
-        return jdbc;
     }
 
     /** Returns true until JPA has ended the current transaction. That includes the flush with which its commit begins. */

@@ -125,8 +125,8 @@ public class Inbox {
         } catch (DuplicateKeyException taken) {
             return false;
         } catch (BadSqlGrammarException cause) {
-            throw new DatabaseUnavailableException("checkback_inbox is missing or not writable: start `txn-checker"
-                    + " --consumer-groups " + row.group() + "` on this database", cause);
+            throw new DatabaseUnavailableException(
+                    "checkback_inbox is missing or not writable: " + Database.MIGRATION_ADVICE, cause);
         }
     }
 }

@@ -2,13 +2,13 @@ package io.checkback.spring;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.ObjectMapper;
-import java.io.IOException;
 import java.lang.reflect.Method;
+import java.lang.reflect.Type;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.Function;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.common.message.MessageExt;
@@ -26,19 +26,25 @@ import org.springframework.util.ReflectionUtils;
 
 /** Finds the methods with {@link InboxListener}, and runs one push consumer for each of their groups. */
 final class InboxConsumers implements SmartLifecycle {
+    /** The parameter types that need no codec. */
+    private static final Map<Type, Function<MessageExt, Object>> RAW_ARGUMENTS = Map.of(
+            MessageExt.class, message -> message,
+            byte[].class, message -> message.getBody(),
+            String.class, message -> new String(message.getBody(), UTF_8));
+
     private final ConfigurableListableBeanFactory beans;
     private final RocketMqClients clients;
     private final Inbox inbox;
-    private final ObjectMapper json;
+    private final PayloadCodec codec;
     private final List<DefaultMQPushConsumer> consumers = new ArrayList<>();
 
-    private record Subscription(Object bean, Method method, String tags) {}
+    private record Subscription(Object bean, Method method, String tags, ConsumerOptions options) {}
 
-    InboxConsumers(ConfigurableListableBeanFactory beans, RocketMqClients clients, Inbox inbox, ObjectMapper json) {
+    InboxConsumers(ConfigurableListableBeanFactory beans, RocketMqClients clients, Inbox inbox, PayloadCodec codec) {
         this.beans = beans;
         this.clients = clients;
         this.inbox = inbox;
-        this.json = json;
+        this.codec = codec;
     }
 
     @Override
@@ -70,16 +76,29 @@ final class InboxConsumers implements SmartLifecycle {
         for (var name : beans.getBeanNamesForType(Object.class)) {
             listenersOf(name).forEach((method, listener) -> {
                 rules.check(AutoProxyUtils.determineTargetClass(beans, name), method);
-                var bean = beans.getBean(name);
-                var invocable = AopUtils.selectInvocableMethod(method, bean.getClass());
-                ReflectionUtils.makeAccessible(invocable);
-                var subscription = new Subscription(bean, invocable, beans.resolveEmbeddedValue(listener.tags()));
+                var subscription = subscription(beans.getBean(name), method, listener);
                 var topics = groups.computeIfAbsent(beans.resolveEmbeddedValue(listener.group()), it -> new HashMap<>());
+                Assert.state(topics.values().stream().allMatch(other -> other.options().equals(subscription.options())),
+                        "the listeners of a group must agree on ordered and concurrency: " + method);
                 Assert.state(topics.put(beans.resolveEmbeddedValue(listener.topic()), subscription) == null,
                         "another @InboxListener has the same group and topic as " + method);
             });
         }
         return groups;
+    }
+
+    private Subscription subscription(Object bean, Method method, InboxListener listener) {
+        if (codec instanceof JsonCodecs.Missing) {
+            // Otherwise every message would become a dead letter.
+            Assert.state(RAW_ARGUMENTS.containsKey(method.getParameterTypes()[0]),
+                    "no JSON mapper reads the parameter of " + method + ": " + JsonCodecs.ADVICE);
+        }
+        var invocable = AopUtils.selectInvocableMethod(method, bean.getClass());
+        ReflectionUtils.makeAccessible(invocable);
+        var concurrency = beans.resolveEmbeddedValue(listener.concurrency());
+        Assert.state(concurrency.matches("\\d{1,9}"), "the concurrency of " + method + " is no number: " + concurrency);
+        var options = new ConsumerOptions(listener.ordered(), Integer.parseInt(concurrency));
+        return new Subscription(bean, invocable, beans.resolveEmbeddedValue(listener.tags()), options);
     }
 
     private Map<Method, InboxListener> listenersOf(String beanName) {
@@ -92,7 +111,8 @@ final class InboxConsumers implements SmartLifecycle {
     }
 
     private void startConsumer(String group, Map<String, Subscription> topics) throws MQClientException {
-        var consumer = clients.consumer(group, message -> deliver(group, topics.get(message.getTopic()), message));
+        var options = topics.values().iterator().next().options();
+        var consumer = clients.consumer(group, options, message -> deliver(group, topics.get(message.getTopic()), message));
         consumers.add(consumer);
         for (var topic : topics.entrySet()) {
             consumer.subscribe(topic.getKey(), topic.getValue().tags());
@@ -102,25 +122,18 @@ final class InboxConsumers implements SmartLifecycle {
 
     private void deliver(String group, Subscription subscription, MessageExt message) {
         Assert.state(subscription != null, "the group has no @InboxListener for this topic");
-        try {
-            var argument = decode(message, subscription.method());
-            inbox.handle(group, message,
-                    () -> ReflectionUtils.invokeMethod(subscription.method(), subscription.bean(), argument));
-        } catch (IOException cause) {
-            throw new CheckbackException("cannot read the body as the parameter of " + subscription.method(), cause);
-        }
+        var method = subscription.method();
+        var argument = decode(message, method);
+        inbox.handle(group, message, () -> ReflectionUtils.invokeMethod(method, subscription.bean(), argument));
     }
 
-    private Object decode(MessageExt message, Method method) throws IOException {
+    private Object decode(MessageExt message, Method method) {
         var type = method.getGenericParameterTypes()[0];
-        if (type == MessageExt.class) {
-            return message;
+        var raw = RAW_ARGUMENTS.get(type);
+        try {
+            return raw == null ? codec.decode(message.getBody(), type) : raw.apply(message);
+        } catch (RuntimeException cause) {
+            throw new CheckbackException("cannot read the body as the parameter of " + method, cause);
         }
-        if (type == byte[].class) {
-            return message.getBody();
-        }
-        return type == String.class
-                ? new String(message.getBody(), UTF_8)
-                : json.readValue(message.getBody(), json.constructType(type));
     }
 }

@@ -13,7 +13,8 @@ import java.lang.annotation.Target;
  * transaction.
  *
  * <p>The method returns void and has one parameter: a {@code byte[]}, a {@code String}, the official client's
- * {@code MessageExt}, or a type that is read from JSON. All attributes may contain {@code ${placeholders}}.
+ * {@code MessageExt}, or a type that the {@link PayloadCodec} reads. Text attributes may contain
+ * {@code ${placeholders}}. The listeners of a group must agree on {@link #ordered} and {@link #concurrency}.
  */
 @Documented
 @Retention(RetentionPolicy.RUNTIME)
@@ -26,4 +27,13 @@ public @interface InboxListener {
 
     /** The tags to consume, such as {@code "gift || sale"}. */
     String tags() default "*";
+
+    /**
+     * Handles the messages of each queue one at a time, in their order. A failed message is retried every second without
+     * limit, and its queue waits.
+     */
+    boolean ordered() default false;
+
+    /** The most listeners of the group that run at once in this process. Each holds a database connection. */
+    String concurrency() default "" + ConsumerOptions.DEFAULT_CONCURRENCY;
 }

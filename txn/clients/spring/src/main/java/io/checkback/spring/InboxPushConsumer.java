@@ -7,7 +7,9 @@ import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
+import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.common.message.MessageAccessor;
 import org.apache.rocketmq.common.message.MessageExt;
@@ -15,27 +17,56 @@ import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.remoting.RPCHook;
 
 /** A push consumer whose listener calls an {@link Inbox}. It waits while the database is unavailable. */
-final class InboxPushConsumer extends DefaultMQPushConsumer {
+class InboxPushConsumer extends DefaultMQPushConsumer {
     private static final Log LOG = LogFactory.getLog(InboxPushConsumer.class);
     /** The pause between two tries while the database is unavailable. */
     private static final long OUTAGE_BACKOFF_MS = 1_000;
+    /** An ordered message is retried every second, and its failure is logged once a minute. */
+    private static final int RETRIES_PER_LOG = 60;
 
     private final Consumer<MessageExt> listener;
     private final CountDownLatch stopping = new CountDownLatch(1);
 
-    InboxPushConsumer(String group, RPCHook credentials, Consumer<MessageExt> listener) {
+    InboxPushConsumer(String group, RPCHook credentials, ConsumerOptions options, Consumer<MessageExt> listener) {
         super(group, credentials, new AllocateMessageQueueAveragely());
         this.listener = listener;
-        registerMessageListener((MessageListenerConcurrently) (messages, context) ->
-                messages.stream().allMatch(message -> deliver(message, context.getMessageQueue()))
-                        ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS
-                        : ConsumeConcurrentlyStatus.RECONSUME_LATER);
+        setConsumeThreadMin(options.concurrency());
+        setConsumeThreadMax(options.concurrency());
+        if (options.ordered()) {
+            registerMessageListener((MessageListenerOrderly) (messages, context) ->
+                    messages.stream().allMatch(this::deliverInOrder)
+                            ? ConsumeOrderlyStatus.SUCCESS
+                            : ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT);
+        } else {
+            registerMessageListener((MessageListenerConcurrently) (messages, context) ->
+                    messages.stream().allMatch(message -> deliver(message, context.getMessageQueue()))
+                            ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS
+                            : ConsumeConcurrentlyStatus.RECONSUME_LATER);
+        }
     }
 
     @Override
     public void shutdown() {
         stopping.countDown();
         super.shutdown();
+    }
+
+    /** Returns true if the queue may advance. Retries have no limit, so an outage is like any other failure. */
+    private boolean deliverInOrder(MessageExt message) {
+        // During a shutdown the client would continue with all messages that it has prefetched.
+        if (stopping.getCount() == 0) {
+            return false;
+        }
+        try {
+            listener.accept(message);
+            return true;
+        } catch (RuntimeException failure) {
+            if (message.getReconsumeTimes() % RETRIES_PER_LOG == 0) {
+                LOG.warn(describe(message) + " failed and is retried every second; its queue waits."
+                        + " Fix the cause, or run `mq admin offset skip-one`", failure);
+            }
+            return false;
+        }
     }
 
     /** Returns true if the message may be acknowledged. The official client would log failures only to its own file. */

@@ -12,6 +12,11 @@ record TransactionId(UUID uuid) {
         return new TransactionId(new UUID(high, random.getLeastSignificantBits()));
     }
 
+    static TransactionId of(byte[] bytes) {
+        var buffer = ByteBuffer.wrap(bytes);
+        return new TransactionId(new UUID(buffer.getLong(), buffer.getLong()));
+    }
+
     long unixMillis() {
         return uuid.getMostSignificantBits() >>> 16;
     }

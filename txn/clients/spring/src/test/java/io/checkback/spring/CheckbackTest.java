@@ -4,11 +4,13 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.fasterxml.jackson.databind.ObjectMapper;
+import java.time.Duration;
+import java.util.Map;
 import java.util.UUID;
-import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.h2.jdbcx.JdbcDataSource;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -17,12 +19,14 @@ import org.springframework.transaction.support.TransactionTemplate;
 
 /** What publish rejects before it writes or sends. The crash table tests the rest with real databases and a broker. */
 class CheckbackTest {
+    static final RocketMqClients CLIENTS = new RocketMqClients(
+            new CheckbackProperties("127.0.0.1:1", null, null, null, null, Duration.ofSeconds(3)), TracePropagation.NONE);
+
     private final JdbcTransactionManager manager = newDatabase();
     private final JdbcTemplate jdbc = new JdbcTemplate(manager.getDataSource());
     private final TransactionTemplate own = new TransactionTemplate(manager);
     private final TransactionTemplate foreign = new TransactionTemplate(newDatabase());
-    private final Checkback checkback =
-            new Checkback("orders", manager, new DefaultMQProducer("sender"), new ObjectMapper());
+    private final Checkback checkback = new Checkback("orders", manager, CLIENTS, new JsonCodecs.Missing());
 
     @Test
     void publishFailsOutsideOfATransaction() {
@@ -64,7 +68,7 @@ class CheckbackTest {
         jdbc.execute("CREATE TABLE orders (id INT)");
         assertRolledBack(own, () -> {
             jdbc.update("INSERT INTO orders VALUES (1)");
-            assertRejected("start `txn-checker --group orders` on this database");
+            assertRejected("the migration that `txn-checker schema` prints");
         });
         assertEquals(0, jdbc.queryForObject("SELECT count(*) FROM orders", Integer.class));
     }
@@ -83,11 +87,26 @@ class CheckbackTest {
     }
 
     @Test
-    void optionsCannotOverrideTheContractsProperties() {
-        assertRolledBack(own, () -> {
-            assertRejected("is reserved", PublishOptions.NONE.withProperty("CHECKBACK_TX_ID", "1"));
-            assertRejected("U+0001", PublishOptions.NONE.withTag("a\u0002PGROUP\u0001other"));
-        });
+    void invalidOptionsRollBackTheTransaction() {
+        var reasons = Map.of(
+                PublishOptions.NONE.withProperty("CHECKBACK_ANYTHING", "1"), "is reserved",
+                PublishOptions.NONE.withTag("a\u0002b"), "U+0001",
+                PublishOptions.orderKey("a\u0001b"), "U+0001",
+                PublishOptions.key("a b"), "space",
+                PublishOptions.delay(Duration.ofNanos(-1)), "zero or positive",
+                PublishOptions.delay(null), "zero or positive",
+                PublishOptions.orderKey("a").withDelay(Duration.ofNanos(1)), "cannot have a delay",
+                PublishOptions.orderKey(null), "1 to 128 bytes",
+                PublishOptions.orderKey("é".repeat(64) + "a"), "1 to 128 bytes");
+        reasons.forEach((options, reason) -> assertRolledBack(own, () -> assertRejected(reason, options)));
+    }
+
+    @ParameterizedTest
+    @CsvSource({"0,", "1,1", "1000000,1", "1000001,2"})
+    void delayIsRoundedUpToMilliseconds(long nanos, String property) {
+        var options = PublishOptions.delay(Duration.ofNanos(nanos));
+        var message = Messages.create("PAID", new byte[1], options, TracePropagation.NONE);
+        assertEquals(property, message.getProperty("CHECKBACK_DELAY_MS"));
     }
 
     @Test
@@ -115,7 +134,7 @@ class CheckbackTest {
         TransactionSynchronizationManager.registerSynchronization(synchronization);
     }
 
-    private static JdbcTransactionManager newDatabase() {
+    static JdbcTransactionManager newDatabase() {
         var dataSource = new JdbcDataSource();
         dataSource.setURL("jdbc:h2:mem:" + UUID.randomUUID() + ";DB_CLOSE_DELAY=-1");
         return new JdbcTransactionManager(dataSource);

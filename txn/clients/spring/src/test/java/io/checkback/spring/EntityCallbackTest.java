@@ -4,14 +4,12 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.fasterxml.jackson.databind.ObjectMapper;
 import com.zaxxer.hikari.HikariDataSource;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.Id;
 import jakarta.persistence.PostPersist;
 import java.util.UUID;
-import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -58,7 +56,7 @@ class EntityCallbackTest {
         var manager = new JpaTransactionManager(factory.getObject());
         entities = SharedEntityManagerCreator.createSharedEntityManager(factory.getObject());
         transaction = new TransactionTemplate(manager);
-        checkback = new Checkback("orders", manager, new DefaultMQProducer("sender"), new ObjectMapper());
+        checkback = new Checkback("orders", manager, CheckbackTest.CLIENTS, new JsonCodecs.Missing());
     }
 
     @AfterEach

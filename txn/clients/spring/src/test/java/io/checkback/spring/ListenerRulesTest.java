@@ -53,6 +53,32 @@ class ListenerRulesTest {
     @Qualifier("billing")
     static class QualifiedClass extends DefaultManager {}
 
+    static class OtherOrder extends Plain {
+        @InboxListener(topic = "SHIPPED", group = "receipts", ordered = true)
+        public void onShipped(String body) {}
+    }
+
+    static class OtherConcurrency extends Plain {
+        @InboxListener(topic = "SHIPPED", group = "receipts", concurrency = "8")
+        public void onShipped(String body) {}
+    }
+
+    static class JsonParameter {
+        @InboxListener(topic = "PAID", group = "receipts")
+        public void on(Integer amount) {}
+    }
+
+    @Test
+    void listenersOfAGroupThatDisagreeAreRejected() {
+        assertRejected(OtherOrder.class, orders, "must agree");
+        assertRejected(OtherConcurrency.class, orders, "must agree");
+    }
+
+    @Test
+    void jsonListenerWithoutAMapperIsRejected() {
+        assertRejected(JsonParameter.class, orders, "add spring-boot-starter-json");
+    }
+
     @Test
     void asynchronousListenerIsRejected() {
         assertRejected(AsyncMethod.class, orders, "remove @Async");
@@ -83,7 +109,7 @@ class ListenerRulesTest {
     }
 
     private void assertRejected(Class<?> type, JdbcTransactionManager inbox, String reason) {
-        var consumers = new InboxConsumers(beans(type), null, new Inbox(inbox), null);
+        var consumers = new InboxConsumers(beans(type), null, new Inbox(inbox), new JsonCodecs.Missing());
         var failure = assertThrows(IllegalStateException.class, consumers::start);
         assertTrue(failure.getMessage().contains(reason), failure.getMessage());
     }

@@ -3,48 +3,23 @@ package checkback;
 import io.checkback.spring.Checkback;
 import io.checkback.spring.CheckbackException;
 import io.checkback.spring.PublishOptions;
-import jakarta.persistence.EntityManager;
-import java.sql.Connection;
-import org.springframework.beans.factory.annotation.Value;
+import java.time.Duration;
+import java.util.List;
 import org.springframework.dao.DataAccessException;
-import org.springframework.jdbc.core.JdbcTemplate;
-import org.springframework.orm.jpa.JpaTransactionManager;
-import org.springframework.orm.jpa.SharedEntityManagerCreator;
-import org.springframework.stereotype.Component;
-import org.springframework.transaction.PlatformTransactionManager;
-import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
-import org.springframework.transaction.support.TransactionTemplate;
 
-/** The publishing cases of the crash table, with JDBC or JPA. */
-@Component
-class Cases {
-    private final Checkback checkback;
-    private final PlatformTransactionManager transactions;
-    private final JdbcTemplate jdbc;
-    /** Null in the variant {@code jdbc}. */
-    private final EntityManager entities;
-    private final String topic;
-
-    Cases(Checkback checkback, PlatformTransactionManager transactions, JdbcTemplate jdbc,
-            @Value("${driver.topic}") String topic) {
-        this.checkback = checkback;
-        this.transactions = transactions;
-        this.jdbc = jdbc;
-        this.entities = transactions instanceof JpaTransactionManager jpa
-                ? SharedEntityManagerCreator.createSharedEntityManager(jpa.getEntityManagerFactory())
-                : null;
-        this.topic = topic;
-    }
+/** The publishing cases, which are the same for all frameworks. */
+record Cases(Checkback checkback, Orders orders, String topic) {
+    private static final class SavepointRollback extends RuntimeException {}
 
     void run(String name, String key) {
         if (name.equals("no-transaction")) {
             publish(key);
             return;
         }
-        new TransactionTemplate(transactions).executeWithoutResult(status -> {
+        orders.transaction().executeWithoutResult(status -> {
             TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
                 @Override
                 public void beforeCompletion() {
@@ -67,7 +42,7 @@ class Cases {
             case "other-database" -> insertAndPublish(key);
             case "first-commit" -> {
                 publish(key);
-                insert(key);
+                orders.insert(key);
             }
             case "first-exception" -> {
                 runInTransaction("first-commit", key, status);
@@ -75,7 +50,7 @@ class Cases {
             }
             case "first-send-fails" -> {
                 swallow(CheckbackException.class, () -> checkback.publish("no such topic!", key));
-                insert(key);
+                orders.insert(key);
             }
             case "twice" -> {
                 insertAndPublish(key + "-1");
@@ -91,68 +66,94 @@ class Cases {
             }
             case "flush-fails" -> {
                 insertAndPublish(key);
-                flush();
-                insert(key);
+                orders.flush();
+                orders.insert(key);
             }
             case "swallowed-error" -> {
                 insertAndPublish(key);
-                flush();
-                swallow(DataAccessException.class, () -> jdbc.update("INSERT INTO orders VALUES (?)", key));
+                orders.flush();
+                swallow(DataAccessException.class, () -> orders.insertAtOnce(key));
             }
             case "savepoint" -> rollBackToSavepoint(() -> insertAndPublish(key));
             case "send-fails" -> {
-                insert(key);
+                orders.insert(key);
                 swallow(CheckbackException.class, () -> checkback.publish("no such topic!", key));
             }
+            case "nested" -> {
+                insertAndPublish(key + "-1");
+                rollBackToSavepoint(() -> insertAndPublish(key + "-2"));
+                orders.nested(() -> insertAndPublish(key + "-3"));
+            }
+            case "nested-rollback" -> {
+                orders.nested(() -> insertAndPublish(key));
+                throw new IllegalStateException("the business logic failed");
+            }
+            case "nested-send-fails" -> {
+                orders.insert(key);
+                swallow(CheckbackException.class, () -> orders.nested(() -> checkback.publish("no such topic!", key)));
+            }
+            case "publish" -> publishWithOptions(Run.CURRENT.get());
+            case "book" -> book(Long.parseLong(key), Run.CURRENT.get().arguments(), status);
             default -> throw new IllegalArgumentException("unknown case " + name);
         }
     }
 
-    private void rollBackToSavepoint(Runnable work) {
-        if (entities == null) {
-            var nested = new TransactionTemplate(transactions);
-            nested.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED);
-            nested.executeWithoutResult(status -> {
-                work.run();
-                status.setRollbackOnly();
-            });
-            return;
+    private void publishWithOptions(Run run) {
+        var delay = Duration.ofMillis(Long.parseLong(run.option("delay").orElse("0")));
+        var options = run.option("order").map(key -> PublishOptions.orderKey(key)).orElse(PublishOptions.NONE);
+        orders.insert(run.key());
+        try (var scope = run.option("trace").map(Tracing::makeCurrent).orElse(null)) {
+            checkback.publish(topic, run.key(), options.withKey(run.key()).withDelay(delay));
         }
-        jdbc.execute((Connection connection) -> {
-            var savepoint = connection.setSavepoint();
-            work.run();
-            flush();
-            connection.rollback(savepoint);
-            return null;
-        });
+        var end = run.option("end").orElse("commit");
+        if (end.equals("stop")) {
+            Run.stop(run.key());
+        } else if (end.equals("rollback")) {
+            throw new IllegalStateException("the business logic failed");
+        }
     }
 
-    private void insertAndPublish(String key) {
-        insert(key);
+    /** Writes a booking of the ledger test. The arguments are {@code METHOD END ID:ACCOUNT[:undo]...}. */
+    private void book(long booking, List<String> arguments, TransactionStatus status) {
+        for (var entry : arguments.subList(2, arguments.size())) {
+            var fields = entry.split(":");
+            long id = Long.parseLong(fields[0]);
+            long account = Long.parseLong(fields[1]);
+            Runnable write = () -> {
+                orders.jdbc.update("UPDATE accounts SET version = version + 1 WHERE id = ?", account);
+                orders.jdbc.update("INSERT INTO entries (id, account, version, booking_id, method)"
+                        + " SELECT ?, id, version, ?, ? FROM accounts WHERE id = ?", id, booking, arguments.get(0), account);
+                checkback.publish(topic, fields[0], PublishOptions.orderKey("account-" + account));
+            };
+            if (entry.endsWith(":undo")) {
+                rollBackToSavepoint(write);
+            } else {
+                orders.nested(write);
+            }
+        }
+        if (arguments.get(1).equals("rollback")) {
+            status.setRollbackOnly();
+        }
+    }
+
+    private void rollBackToSavepoint(Runnable work) {
+        swallow(SavepointRollback.class, () -> orders.nested(() -> {
+            work.run();
+            orders.flush();
+            throw new SavepointRollback();
+        }));
+    }
+
+    void insertAndPublish(String key) {
+        orders.insert(key);
         publish(key);
     }
 
-    private void insert(String key) {
-        if (entities == null) {
-            jdbc.update("INSERT INTO orders (order_key) VALUES (?)", key);
-        } else {
-            entities.persist(new Order(key));
-        }
-    }
-
-    private void publish(String key) {
+    void publish(String key) {
         checkback.publish(topic, key, PublishOptions.key(key));
     }
 
-    /** Writes and forgets the entities, so that only the database can detect a duplicate. */
-    private void flush() {
-        if (entities != null) {
-            entities.flush();
-            entities.clear();
-        }
-    }
-
-    private static void swallow(Class<? extends RuntimeException> expected, Runnable work) {
+    static void swallow(Class<? extends RuntimeException> expected, Runnable work) {
         try {
             work.run();
         } catch (RuntimeException failure) {

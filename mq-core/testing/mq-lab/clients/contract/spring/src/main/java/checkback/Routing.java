@@ -1,7 +1,7 @@
 package checkback;
 
 import javax.sql.DataSource;
-import org.springframework.boot.autoconfigure.jdbc.DataSourceProperties;
+import org.springframework.beans.factory.annotation.Value;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Profile;
@@ -14,21 +14,21 @@ import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 @Profile("routing")
 class Routing {
     @Bean
-    DataSource dataSource(DataSourceProperties properties) {
+    DataSource dataSource(@Value("${spring.datasource.url}") String url,
+            @Value("${spring.datasource.username}") String user, @Value("${spring.datasource.password:}") String password) {
         return new LazyConnectionDataSourceProxy(new AbstractRoutingDataSource() {
             @Override
             protected String determineCurrentLookupKey() {
                 var run = Run.CURRENT.get();
                 if (run == null || !run.name().equals("other-database")) {
-                    return properties.getUrl();
+                    return url;
                 }
-                return properties.getUrl().replaceFirst("(//[^/]+)/[^?]+", "$1/" + run.key());
+                return url.replaceFirst("(//[^/]+)/[^?]+", "$1/" + run.key());
             }
 
             @Override
             protected DataSource determineTargetDataSource() {
-                return new DriverManagerDataSource(
-                        determineCurrentLookupKey(), properties.getUsername(), properties.getPassword());
+                return new DriverManagerDataSource(determineCurrentLookupKey(), user, password);
             }
         });
     }

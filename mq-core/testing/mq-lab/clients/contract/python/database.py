@@ -1,0 +1,52 @@
+"""What the driver needs from a framework. For a synchronous one, the coroutines run in a thread and never suspend."""
+
+from contextlib import asynccontextmanager
+
+from checkback import AsyncConsumer, AsyncInbox, AsyncPublisher, Consumer, Inbox, Publisher
+from checkback._coroutines import resolve, run_sync
+from protocol import obey_test_property
+
+# A failed message comes again within a test's patience, and the outage test needs renewals.
+INVISIBLE_S = 5
+
+
+@asynccontextmanager
+async def enter(block):
+    if hasattr(block, "__aenter__"):
+        async with block as value:
+            yield value
+    else:
+        with block as value:
+            yield value
+
+
+class Database:
+    is_async = False
+
+    def publisher(self, group):
+        return AsyncPublisher(group) if self.is_async else Publisher(group)
+
+    async def transaction(self, statements):
+        async with enter(self.begin()) as connection:
+            await statements(connection)
+
+    async def insert_order(self, connection, key):
+        await self.execute(connection, f"INSERT INTO orders VALUES ('{key}')")
+
+    async def consume(self, group, topic, **options):
+        async def add_effect(connection, message):
+            await obey_test_property(message, self.is_async)
+            await self.execute(connection, f"INSERT INTO effects VALUES ('{message.body.decode()}')")
+
+        if self.is_async:
+            consumer = AsyncConsumer(
+                AsyncInbox(self.begin, group), {topic: add_effect}, invisible_s=INVISIBLE_S, **options
+            )
+            await consumer.start()
+            return consumer
+        handlers = {topic: lambda *arguments: run_sync(add_effect(*arguments))}
+        return Consumer(Inbox(self.begin, group), handlers, invisible_s=INVISIBLE_S, **options)
+
+    async def published(self, recorder):
+        async with enter(self.begin()) as connection:
+            return await resolve((recorder.apublished if self.is_async else recorder.published)(connection))

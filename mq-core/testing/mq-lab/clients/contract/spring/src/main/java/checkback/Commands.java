@@ -1,0 +1,114 @@
+package checkback;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.stream.Collectors.joining;
+
+import io.checkback.spring.Checkback;
+import io.checkback.spring.CheckbackProperties;
+import io.checkback.spring.CheckbackRecorder;
+import io.checkback.spring.ConsumerOptions;
+import io.checkback.spring.Inbox;
+import io.checkback.spring.PayloadCodec;
+import io.checkback.spring.RocketMqClients;
+import io.opentelemetry.api.trace.Span;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.exception.MQClientException;
+import org.flywaydb.core.Flyway;
+import org.springframework.context.ApplicationContext;
+import org.springframework.transaction.PlatformTransactionManager;
+
+/** Executes the harness's commands with the beans of the application. */
+final class Commands {
+    private final ApplicationContext context;
+    private final Orders orders;
+    private final Cases cases;
+    private final Cases recordedCases;
+    private final CheckbackRecorder recorder = new CheckbackRecorder();
+    /** The bodies whose handlers no longer fail. */
+    private final Set<String> allowed = ConcurrentHashMap.newKeySet();
+    private volatile DefaultMQPushConsumer consumer;
+
+    Commands(ApplicationContext context) {
+        this.context = context;
+        var topic = context.getEnvironment().getRequiredProperty("driver.topic");
+        orders = Orders.of(context);
+        cases = new Cases(context.getBean(Checkback.class), orders, topic);
+        recordedCases = new Cases(newCheckback(orders.transactions), orders, topic);
+        recorder.attach(recordedCases.checkback());
+    }
+
+    /** Returns the response, without the key. */
+    String execute(Run run) throws MQClientException {
+        switch (run.name()) {
+            case "record" -> {
+                return "published " + recordCases(run.key());
+            }
+            case "misuse" -> {
+                return "followed " + new Misuse(cases, run.key()).followAllAdvice(this::newCheckback);
+            }
+            case "consume" -> consume(run);
+            case "close-consumer" -> consumer.shutdown();
+            case "migrate" -> migrate(run.arguments().get(0));
+            default -> cases.run(run.name(), run.key());
+        }
+        return "done";
+    }
+
+    void allow(String body) {
+        allowed.add(body);
+    }
+
+    private Checkback newCheckback(PlatformTransactionManager transactions) {
+        return new Checkback(context.getBean(CheckbackProperties.class).group(), transactions,
+                context.getBean(RocketMqClients.class), context.getBean(PayloadCodec.class));
+    }
+
+    private String recordCases(String key) {
+        recorder.clear();
+        recordedCases.run("nested", key);
+        Cases.swallow(IllegalStateException.class, () -> recordedCases.run("exception", key + "-4"));
+        return recorder.published().stream().map(message -> message.payload().toString()).collect(joining(","));
+    }
+
+    private void migrate(String directory) {
+        var flyway = Flyway.configure()
+                .dataSource(orders.jdbc.getDataSource())
+                .locations("filesystem:" + directory)
+                .baselineOnMigrate(true)
+                .load();
+        flyway.migrate();
+        flyway.migrate();
+    }
+
+    private void consume(Run run) throws MQClientException {
+        var inbox = context.getBean(Inbox.class);
+        var options = new ConsumerOptions(
+                run.arguments().contains("ordered=true"),
+                run.option("concurrency").map(Integer::parseInt).orElse(ConsumerOptions.DEFAULT.concurrency()));
+        consumer = context.getBean(RocketMqClients.class).consumer(run.key(), options, message -> {
+            var body = new String(message.getBody(), UTF_8);
+            boolean isNew = inbox.handle(run.key(), message, () -> handle(body, message.getUserProperty("test")));
+            System.out.println(body + (isNew ? " handled" : " duplicate"));
+        });
+        if (!options.ordered()) {
+            // This client ignores the group's limit. Without retries, a used attempt shows as a dead letter.
+            consumer.setMaxReconsumeTimes(0);
+        }
+        consumer.subscribe(cases.topic(), "*");
+        consumer.start();
+    }
+
+    private void handle(String body, String test) {
+        if ("stop".equals(test)) {
+            Run.stop(body);
+        } else if ("trace".equals(test)) {
+            System.out.println(body + " trace " + Span.current().getSpanContext().getTraceId());
+        } else if ("fail".equals(test) && !allowed.contains(body)) {
+            System.out.println(body + " failed");
+            throw new IllegalStateException("the handler failed");
+        }
+        orders.jdbc.update("INSERT INTO effects VALUES (?)", body);
+    }
+}

@@ -1,0 +1,86 @@
+// Package checkbackgorm lets package checkback publish and consume in the transactions of GORM.
+package checkbackgorm
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+
+	"checkback.example/checkback"
+	"gorm.io/gorm"
+)
+
+var errDryRun = errors.New("a DryRun session writes no rows: use a session without DryRun")
+
+// Publish makes message a part of tx: consumers get it if and only if the outermost transaction commits with it. tx comes
+// from Transaction or Begin, or is the argument of a hook. Publish uses its context.
+//
+// If Publish fails, it has rolled the outermost transaction back, also if tx is nested. It returns
+// [checkback.ErrNoTransaction] if tx is no transaction.
+func Publish(publisher *checkback.Publisher, tx *gorm.DB, message checkback.Message) error {
+	sqlTx, err := unwrapOrRollBack(tx)
+	if err != nil {
+		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, err)
+	}
+	return publisher.Publish(tx.Statement.Context, sqlTx, message)
+}
+
+func unwrapOrRollBack(tx *gorm.DB) (*sql.Tx, error) {
+	if tx == nil {
+		return nil, checkback.ErrNoTransaction
+	}
+	connection := unwrap(tx.Statement.ConnPool)
+	committer, isTransaction := connection.(gorm.TxCommitter)
+	sqlTx, isKnown := connection.(*sql.Tx)
+	var err error
+	switch {
+	case !isTransaction:
+		return nil, fmt.Errorf("%w, such as the tx of db.Transaction, or that of a hook without SkipDefaultTransaction", checkback.ErrNoTransaction)
+	case isKnown && sqlTx == nil:
+		// Begin has failed.
+		return nil, errors.Join(checkback.ErrNoTransaction, tx.Error)
+	case !isKnown:
+		err = fmt.Errorf("the wrapper %T may run statements outside its transaction: pass its *sql.Tx to Publisher.Publish", connection)
+	case tx.DryRun:
+		err = errDryRun
+	case tx.Error != nil:
+		err = fmt.Errorf("tx carries an earlier error: %w", tx.Error)
+	default:
+		return sqlTx, nil
+	}
+	return nil, errors.Join(err, committer.Rollback())
+}
+
+// unwrap removes the wrappers of PrepareStmt. Their QueryRowContext loses the error of a failed preparation.
+func unwrap(connection gorm.ConnPool) gorm.ConnPool {
+	switch wrapper := connection.(type) {
+	case *gorm.PreparedStmtTX:
+		return unwrap(wrapper.Tx)
+	case *gorm.PreparedStmtDB:
+		return unwrap(wrapper.ConnPool)
+	}
+	return connection
+}
+
+// NewInbox returns an inbox whose handlers get a transaction of db. It does not connect yet. It fails unless db is a
+// connection pool of GORM's driver for PostgreSQL or MySQL.
+func NewInbox(db *gorm.DB, config checkback.InboxConfig) (*checkback.Inbox[*gorm.DB], error) {
+	pool, isPool := unwrap(db.Statement.ConnPool).(*sql.DB)
+	dialect := checkback.Dialect(db.Dialector.Name())
+	switch {
+	case !isPool:
+		return nil, fmt.Errorf("checkback: an inbox needs a *sql.DB, but db has a %T: pass the result of gorm.Open", db.Statement.ConnPool)
+	case dialect != checkback.PostgreSQL && dialect != checkback.MySQL:
+		return nil, fmt.Errorf("checkback: an inbox needs GORM's driver postgres or mysql, but db has %s", dialect)
+	case db.DryRun:
+		return nil, fmt.Errorf("checkback: create the inbox: %w", errDryRun)
+	}
+	adapter := checkback.NewSQLAdapter(pool, dialect, func(ctx context.Context, sqlTx *sql.Tx) *gorm.DB {
+		// A session with a context has its own Statement, so db is not changed.
+		tx := db.Session(&gorm.Session{NewDB: true, Context: ctx})
+		tx.Statement.ConnPool = sqlTx
+		return tx.Session(&gorm.Session{NewDB: true, PrepareStmt: db.PrepareStmt})
+	})
+	return checkback.NewInboxWith(adapter, dialect, config), nil
+}

@@ -1,0 +1,206 @@
+// gRPC calls to one of the configured brokers, which routes them to the others. It knows no database.
+
+package checkback
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/sha1"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"checkback.example/checkback/internal/wire"
+	"github.com/google/uuid"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/attributes"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
+)
+
+const version = "0.1.0"
+
+const (
+	servicePath    = "/apache.rocketmq.v2.MessagingService/"
+	requestTimeout = 3 * time.Second
+	// longRequestTimeout is for calls that may create a topic or a group, or wait for an order key that moves.
+	longRequestTimeout = 15 * time.Second
+	// maxResponseBytes is above gRPC's default of 4 MiB, which a body alone may take.
+	maxResponseBytes = 16 << 20
+)
+
+type transport struct {
+	conn      *grpc.ClientConn
+	address   string
+	clientID  string
+	addresses *addressList
+	// authorization is nil without credentials. It is a closure, because fmt cannot mask a secret in an unexported field.
+	authorization func(dateTime string) string
+}
+
+// newTransport does not connect. The first call does.
+func newTransport(broker Broker) (*transport, error) {
+	if err := broker.applyDefaults(); err != nil {
+		return nil, err
+	}
+	addresses, err := broker.validate()
+	if err != nil {
+		return nil, err
+	}
+	list := &addressList{all: addresses, resolver: manual.NewBuilderWithScheme("checkback")}
+	list.resolver.InitialState(resolver.State{Addresses: addresses})
+	conn, err := grpc.NewClient("checkback:///broker", dialOptions(broker, list.resolver)...)
+	if err != nil {
+		return nil, err
+	}
+	// The host's name only helps an operator to recognise the client.
+	host, _ := os.Hostname()
+	t := &transport{conn: conn, address: broker.Address, addresses: list, clientID: url.PathEscape(host) + "@" + uuid.NewString()}
+	if broker.AccessKey != "" {
+		t.authorization = func(dateTime string) string {
+			mac := hmac.New(sha1.New, []byte(broker.SecretKey))
+			mac.Write([]byte(dateTime))
+			return fmt.Sprintf("MQv2-HMAC-SHA1 Credential=%s, SignedHeaders=x-mq-date-time, Signature=%X", broker.AccessKey, mac.Sum(nil))
+		}
+	}
+	return t, nil
+}
+
+// addressList gives gRPC the brokers' addresses, of which it uses the first that accepts a connection.
+type addressList struct {
+	all       []resolver.Address
+	resolver  *manual.Resolver
+	rotations atomic.Int64
+}
+
+// rotate connects again, starting at the next address, unless the count of rotations has changed. Open calls finish.
+func (l *addressList) rotate(rotations int64) {
+	if len(l.all) == 1 || !l.rotations.CompareAndSwap(rotations, rotations+1) {
+		return
+	}
+	first := (rotations + 1) % int64(len(l.all))
+	rotated := slices.Concat(l.all[first:], l.all[:first])
+	for index := range rotated {
+		// gRPC would keep its connection if the list still had an equal address.
+		rotated[index].Attributes = attributes.New("rotation", rotations)
+	}
+	l.resolver.UpdateState(resolver.State{Addresses: rotated})
+}
+
+func dialOptions(broker Broker, addresses resolver.Builder) []grpc.DialOption {
+	security := insecure.NewCredentials()
+	if broker.TLS != nil {
+		security = credentials.NewTLS(broker.TLS)
+	}
+	// By default, the pause between two connection attempts grows to two minutes.
+	reconnect := backoff.DefaultConfig
+	reconnect.BaseDelay = 100 * time.Millisecond
+	reconnect.MaxDelay = time.Second
+	return append([]grpc.DialOption{
+		grpc.WithResolvers(addresses),
+		grpc.WithNoProxy(),
+		grpc.WithTransportCredentials(security),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: requestTimeout}),
+		// Without pings, the connection to a host that has vanished would stay in use for minutes.
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		grpc.WithDefaultCallOptions(grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(maxResponseBytes)),
+	}, broker.DialOptions...)
+}
+
+// callContext replaces the outgoing metadata of ctx, which is meant for other servers. headers has names and values.
+func (t *transport) callContext(ctx context.Context, timeout time.Duration, headers ...string) (context.Context, context.CancelFunc) {
+	dateTime := time.Now().UTC().Format("20060102T150405Z")
+	all := metadata.Pairs(headers...)
+	all.Set("x-mq-client-id", t.clientID)
+	all.Set("x-mq-language", "GOLANG")
+	all.Set("x-mq-client-version", version)
+	all.Set("x-mq-date-time", dateTime)
+	if t.authorization != nil {
+		all.Set("authorization", t.authorization(dateTime))
+	}
+	return context.WithTimeout(metadata.NewOutgoingContext(ctx, all), timeout)
+}
+
+type statusResponse interface{ GetStatus() *wire.Status }
+
+// call makes one unary call. It fails unless Checkback's broker responds with OK.
+func (t *transport) call(ctx context.Context, method string, timeout time.Duration, request any, response statusResponse) error {
+	callCtx, cancel := t.callContext(ctx, timeout)
+	defer cancel()
+	var header metadata.MD
+	var reached peer.Peer
+	rotations := t.addresses.rotations.Load()
+	err := t.conn.Invoke(callCtx, servicePath+method, request, response, grpc.Header(&header), grpc.Peer(&reached))
+	// A broker that is cut off from its master still responds to pings, so gRPC alone would never leave it.
+	hasFailed := err != nil || response.GetStatus().GetCode() >= wire.Code_INTERNAL_ERROR
+	if hasFailed && reached.Addr != nil && ctx.Err() != context.Canceled {
+		t.addresses.rotate(rotations)
+	}
+	if err != nil {
+		// gRPC's error does not match the context's.
+		return fmt.Errorf("%s at %s: %w", method, t.address, errors.Join(err, ctx.Err()))
+	}
+	if err := requireOK(response.GetStatus()); err != nil {
+		return err
+	}
+	if len(header.Get("x-checkback-broker")) == 0 {
+		return fmt.Errorf("%s is not Checkback's broker, or a proxy removes the response header x-checkback-broker", t.address)
+	}
+	return nil
+}
+
+// receive returns no message and no error if the poll ends empty.
+func (t *transport) receive(ctx context.Context, request *wire.ReceiveMessageRequest, headers ...string) ([]*wire.Message, error) {
+	ctx, cancel := t.callContext(ctx, request.LongPollingTimeout.AsDuration()+requestTimeout, headers...)
+	defer cancel()
+	stream, err := t.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, servicePath+"ReceiveMessage")
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(stream.SendMsg(request), stream.CloseSend()); err != nil {
+		return nil, err
+	}
+	var messages []*wire.Message
+	var status *wire.Status
+	for {
+		var response wire.ReceiveMessageResponse
+		switch err := stream.RecvMsg(&response); {
+		case err == io.EOF && status.GetCode() == wire.Code_MESSAGE_NOT_FOUND:
+			return nil, nil
+		case err == io.EOF:
+			return messages, requireOK(status)
+		case err != nil:
+			// The broker takes the messages of a broken stream back.
+			return nil, err
+		case response.GetStatus() != nil:
+			status = response.GetStatus()
+		case response.GetMessage() != nil:
+			messages = append(messages, response.GetMessage())
+		}
+	}
+}
+
+// queryRoute also creates the topic, if the broker allows that.
+func (t *transport) queryRoute(ctx context.Context, topic string) ([]*wire.MessageQueue, error) {
+	var response wire.QueryRouteResponse
+	err := t.call(ctx, "QueryRoute", longRequestTimeout, &wire.QueryRouteRequest{Topic: &wire.Resource{Name: topic}}, &response)
+	return response.MessageQueues, err
+}
+
+func requireOK(status *wire.Status) error {
+	if status.GetCode() != wire.Code_OK {
+		return fmt.Errorf("the broker responded with %s: %s", status.GetCode(), status.GetMessage())
+	}
+	return nil
+}

@@ -1,0 +1,166 @@
+"""Makes gRPC calls on an event loop of its own, and fails over between addresses. Knows no database."""
+
+import asyncio
+import contextvars
+import hmac
+import os
+import threading
+import time
+import uuid
+from collections.abc import Coroutine, Mapping
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from importlib.resources import files
+from itertools import cycle
+from typing import Any, TypeVar
+
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message_factory import GetMessages
+from grpclib.client import Channel, UnaryStreamMethod
+from grpclib.encoding.proto import ProtoCodec
+
+from ._broker import Broker, parse_addresses
+from ._errors import CheckbackError
+
+T = TypeVar("T")
+
+_VERSION = "0.1.0"
+_PACKAGE = "apache.rocketmq.v2"
+_OK = 20000
+_MESSAGE_NOT_FOUND = 40401
+_FIRST_SERVER_ERROR = 50000
+_DESCRIPTORS = FileDescriptorSet.FromString((files("checkback") / "_rocketmq.binpb").read_bytes())
+# The official client registers the same names in the default pool.
+_MESSAGE_TYPES = GetMessages(_DESCRIPTORS.file, DescriptorPool())
+
+
+class _Channel(Channel):
+    def __init__(self, broker: Broker, host: str, port: int) -> None:
+        super().__init__(host, port, ssl=broker.tls, codec=ProtoCodec())
+        self.host = host
+        self.port = port
+        self.open_calls = 0
+
+
+class Transport:
+    """One client of the broker, in one process. Its coroutines must run through `submit`."""
+
+    def __init__(self, broker: Broker, consumer_group: str | None = None) -> None:
+        self._broker = broker
+        self._addresses = parse_addresses(broker.address)
+        self._consumer_group = consumer_group
+        self._next_addresses = cycle(self._addresses)
+        self._channel: _Channel | None = None
+        self._pid = os.getpid()
+        self._client_id = f"checkback@{self._pid}@{uuid.uuid4().hex}"
+        self._loop = asyncio.SelectorEventLoop()
+        self._stopping = asyncio.Event()
+        # A forked child never unwinds this thread's stack, so it never frees `self`, not even at its exit.
+        # Finalizers would otherwise write to the parent's sockets, and remove them from the parent's epoll set.
+        self._thread = threading.Thread(target=self._run, name="checkback-transport", daemon=True)
+        self._thread.start()
+
+    def is_running(self) -> bool:
+        """Returns False after `close` has finished, and in a forked child."""
+        return self._pid == os.getpid() and self._thread.is_alive()
+
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        # An empty context keeps the caller's trace out of long-lived tasks.
+        return contextvars.Context().run(asyncio.run_coroutine_threadsafe, coroutine, self._loop)
+
+    def close(self, *, wait: bool = True) -> None:
+        """Cancels open calls, and disconnects."""
+        if self.is_running():
+            with suppress(RuntimeError):  # Another thread has just closed the loop.
+                self._loop.call_soon_threadsafe(self._stopping.set)
+            if wait:
+                self._thread.join()
+
+    async def call(
+        self, method: str, *, min_timeout_s: float = 0, headers: Mapping[str, str] | None = None, **fields: Any
+    ) -> list[Any]:
+        """Sends a request with these fields at most once. Returns the responses, or raises CheckbackError."""
+        request = _MESSAGE_TYPES[f"{_PACKAGE}.{method}Request"](**fields)
+        response_type = _MESSAGE_TYPES[f"{_PACKAGE}.{method}Response"]
+        timeout_s = max(self._broker.request_timeout_s, min_timeout_s)
+        failures = []
+        for _ in self._addresses:
+            channel = self._channel = self._channel or _Channel(self._broker, *next(self._next_addresses))
+            # On the wire, a unary response is a stream of one message.
+            stub = UnaryStreamMethod(channel, f"/{_PACKAGE}.MessagingService/{method}", type(request), response_type)
+            may_have_left = False
+            channel.open_calls += 1
+            try:
+                async with stub.open(timeout=timeout_s, metadata={**self._headers(), **(headers or {})}) as stream:
+                    await asyncio.wait_for(stream.send_request(), self._broker.request_timeout_s)
+                    may_have_left = True
+                    await stream.send_message(request, end=True)
+                    responses = [response async for response in stream]
+            except Exception as error:
+                failures.append(f"{channel.host}:{channel.port}: {error!r}")
+                # A timeout counts too, because it is the only sign of a host that has vanished.
+                if self._channel is channel:
+                    self._channel = None
+                if may_have_left:
+                    break
+            else:
+                # This broker may be cut off from its master, so the next call tries another one.
+                if responses and responses[0].status.code >= _FIRST_SERVER_ERROR and self._channel is channel:
+                    self._channel = None
+                _require_success(method, responses, stream.initial_metadata or {})
+                return responses
+            finally:
+                channel.open_calls -= 1
+                if channel is not self._channel and channel.open_calls == 0:
+                    channel.close()
+        raise CheckbackError(f"{method} failed ({'; '.join(failures)}): check the broker, its address and TLS")
+
+    async def query_route(self, topic: str) -> Any:
+        """Returns the topic's queues. The broker creates a missing topic, if its settings allow that."""
+        responses = await self.call("QueryRoute", topic={"name": topic})
+        return responses[0].message_queues
+
+    def _headers(self) -> dict[str, str]:
+        now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        headers = {
+            "x-mq-client-id": self._client_id,
+            "x-mq-language": "PYTHON",
+            "x-mq-client-version": _VERSION,
+            "x-mq-date-time": now,
+        }
+        if user := self._broker.access_key:
+            signature = hmac.digest(self._broker.secret_key.encode(), now.encode(), "sha1").hex().upper()
+            headers["authorization"] = (
+                f"MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, Signature={signature}"
+            )
+        return headers
+
+    def _run(self) -> None:
+        with closing(self._loop):
+            self._loop.run_until_complete(self._stopping.wait())
+            self._loop.run_until_complete(self._disconnect())
+
+    async def _disconnect(self) -> None:
+        # grpclib can replace a cancellation with a connection's error, so one round may not end a task.
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks, timeout=0.1)
+        if self._channel:
+            group = {"name": self._consumer_group} if self._consumer_group else None
+            with suppress(CheckbackError):
+                await self.call("NotifyClientTermination", group=group)
+        if self._channel:
+            self._channel.close()
+
+
+def _require_success(method: str, responses: list[Any], headers: Mapping[str, object]) -> None:
+    if not responses or (method == "SendMessage" and responses[0].status.code == _OK and not responses[0].entries):
+        raise CheckbackError("the broker sent no result")
+    accepted = (_OK, _MESSAGE_NOT_FOUND) if method == "ReceiveMessage" else (_OK,)
+    for part in [*getattr(responses[0], "entries", ()), responses[0]]:
+        if part.status.code not in accepted:
+            raise CheckbackError(f"{part.status.message} (status {part.status.code})")
+    if "x-checkback-broker" not in headers:
+        raise CheckbackError("the server is not a Checkback broker: Apache RocketMQ's proxy is not supported")

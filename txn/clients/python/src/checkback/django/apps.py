@@ -1,0 +1,14 @@
+"""Names the app, whose label would otherwise be `django`."""
+
+from django.apps import AppConfig
+
+from . import _connection
+
+
+class CheckbackConfig(AppConfig):
+    name = "checkback.django"
+    label = "checkback"
+
+    def ready(self) -> None:
+        # A wrong key or alias in the setting fails at the start. This opens no connection.
+        _connection()

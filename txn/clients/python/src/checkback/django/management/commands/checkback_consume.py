@@ -1,0 +1,66 @@
+"""Runs a consumer for the handlers in the apps' `handlers.py`."""
+
+import signal
+from argparse import ArgumentParser
+from collections.abc import Iterator
+from contextlib import contextmanager
+from queue import SimpleQueue
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError
+from django.db import connections, transaction
+from django.utils.module_loading import autodiscover_modules
+
+from checkback import CheckbackError, Consumer, Inbox
+from checkback._django import require_psycopg
+from checkback.django import _connection, _handlers_by_group, _settings
+
+
+class Command(BaseCommand):
+    help = "Runs the handlers of a consumer group until SIGTERM or SIGINT."
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        parser.add_argument("group")
+        parser.add_argument("--concurrency", type=int, default=4, help="the most handlers that run at once")
+        parser.add_argument("--ordered", action="store_true", help="handle each queue's messages in order")
+        parser.add_argument("--invisible-s", type=float, default=30, help="seconds until a failed message comes again")
+
+    def handle(self, group: str, **options: Any) -> None:
+        autodiscover_modules("handlers")
+        handlers = _handlers_by_group.get(group)
+        if not handlers:
+            raise CommandError(f"no installed app's handlers.py has `@checkback.django.handler(..., group={group!r})`")
+        # Unlike an Event, this queue is safe in a signal handler.
+        signals: SimpleQueue[int] = SimpleQueue()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda received, _: signals.put(received))
+        try:
+            require_psycopg(_connection())
+            consumer = Consumer(
+                Inbox(_begin, group),
+                dict.fromkeys(handlers, lambda _, message: handlers[message.topic](message)),
+                broker=_settings()["BROKER"],
+                concurrency=options["concurrency"],
+                ordered=options["ordered"],
+                invisible_s=options["invisible_s"],
+            )
+        except (CheckbackError, ValueError) as error:
+            raise CommandError(error) from error
+        with consumer:
+            self.stdout.write(f"consuming {', '.join(handlers)} as group {group}")
+            self.stdout.flush()
+            signals.get()
+
+
+@contextmanager
+def _begin() -> Iterator[Any]:
+    """A thread keeps its connections until an error. Django's default CONN_MAX_AGE would connect twice a message."""
+    connection = _connection()
+    try:
+        with transaction.atomic(connection.alias):
+            yield connection
+    except BaseException:
+        connections.close_all()
+        raise
+    if getattr(connection, "pool", None):
+        connection.close()

@@ -1,0 +1,1 @@
+../../../../../../txn-sdk/migrations/postgres/0001_checkback.sql

@@ -1,0 +1,61 @@
+package io.checkback.spring;
+
+import java.util.List;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+
+/**
+ * Tells a test what its transactions published. It needs Checkback's tables, but no broker and no checker. Each publish
+ * still inserts its marker, so the database decides about rollbacks and savepoints. This class is thread-safe.
+ *
+ * @see AutoConfigureCheckbackRecorder
+ */
+public final class CheckbackRecorder implements BeanPostProcessor {
+    private static final String INSERT_MARKER = "INSERT INTO checkback_marker"
+            + " (tx_id, producer_group, topic, state, mode, created_ms, message_keys) VALUES (?, ?, ?, 1, 0, ?, ?)";
+    private static final String SELECT_MARKER = "SELECT 1 FROM checkback_marker WHERE tx_id = ? AND state = 1";
+
+    /** The arguments of one call of {@link Checkback#publish}. */
+    public record PublishedMessage(String topic, Object payload, PublishOptions options) {}
+
+    private record Entry(Database database, TransactionId id, PublishedMessage message) {
+        boolean hasMarker() {
+            return !database.jdbc().queryForList(SELECT_MARKER, Integer.class, (Object) id.bytes()).isEmpty();
+        }
+    }
+
+    private final Queue<Entry> entries = new ConcurrentLinkedQueue<>();
+
+    /**
+     * Returns the messages of committed transactions, in the order of the calls. Inside a transaction, such as that of a
+     * {@code @Transactional} test, it also returns those that this transaction has published and not yet rolled back.
+     */
+    public List<PublishedMessage> published() {
+        return entries.stream().filter(Entry::hasMarker).map(Entry::message).toList();
+    }
+
+    /** Forgets all messages. Tests that share an application context also share its recorder. */
+    public void clear() {
+        entries.clear();
+    }
+
+    /** Makes a {@link Checkback} that is no bean record its messages instead of sending them. */
+    public void attach(Checkback checkback) {
+        checkback.recordTo(this);
+    }
+
+    @Override
+    public Object postProcessBeforeInitialization(Object bean, String name) {
+        if (bean instanceof Checkback checkback) {
+            attach(checkback);
+        }
+        return bean;
+    }
+
+    void add(Database database, String group, TransactionId id, PublishedMessage message) {
+        var keys = message.options().markerKeys();
+        database.jdbc().update(INSERT_MARKER, id.bytes(), group, message.topic(), id.unixMillis(), keys);
+        entries.add(new Entry(database, id, message));
+    }
+}

@@ -1,0 +1,57 @@
+package io.checkback.spring;
+
+import static org.springframework.util.StringUtils.hasText;
+
+import io.micrometer.tracing.Span;
+import io.micrometer.tracing.Tracer;
+import io.micrometer.tracing.propagation.Propagator;
+import java.util.Set;
+import org.apache.rocketmq.common.message.Message;
+import org.springframework.beans.factory.BeanFactory;
+
+/** The only class that needs Micrometer Tracing, which may be absent. */
+record MicrometerPropagation(Tracer tracer, Propagator propagator) implements TracePropagation {
+    /** Baggage stays out: a caller controls its size, and could make the publish fail. */
+    private static final Set<String> FIELDS = Set.of(TRACEPARENT, "tracestate");
+
+    static TracePropagation find(BeanFactory beans) {
+        var tracer = beans.getBeanProvider(Tracer.class).getIfAvailable();
+        var propagator = beans.getBeanProvider(Propagator.class).getIfAvailable();
+        return tracer == null || propagator == null ? NONE : new MicrometerPropagation(tracer, propagator);
+    }
+
+    @Override
+    public void inject(Message message) {
+        var context = tracer.currentTraceContext().context();
+        if (context == null) {
+            return;
+        }
+        propagator.inject(context, message, (carrier, name, value) -> {
+            if (FIELDS.contains(name) && hasText(value)) {
+                message.putUserProperty(name, value);
+            }
+        });
+    }
+
+    @Override
+    public void runInContext(Message message, Runnable handler) {
+        if (message.getProperty(TRACEPARENT) == null) {
+            handler.run();
+            return;
+        }
+        // Micrometer extracts a context only as the parent of a new span.
+        var span = propagator.extract(message, Message::getProperty)
+                .name("process " + message.getTopic())
+                .kind(Span.Kind.CONSUMER)
+                .start();
+        var scope = tracer.withSpan(span);
+        try (scope) {
+            handler.run();
+        } catch (RuntimeException failure) {
+            span.error(failure);
+            throw failure;
+        } finally {
+            span.end();
+        }
+    }
+}

@@ -1,0 +1,20 @@
+package io.checkback.spring;
+
+import org.apache.rocketmq.common.message.Message;
+
+/**
+ * Carries the W3C trace context in the user properties {@code traceparent} and {@code tracestate}. The starter's bean
+ * uses Micrometer Tracing if the application has it.
+ */
+public interface TracePropagation {
+    String TRACEPARENT = "traceparent";
+    TracePropagation NONE = new TracePropagation() {};
+
+    /** Adds the current context, if there is one, to a message that has none. */
+    default void inject(Message message) {}
+
+    /** Runs the handler in the context of the message, if it has one. */
+    default void runInContext(Message message, Runnable handler) {
+        handler.run();
+    }
+}

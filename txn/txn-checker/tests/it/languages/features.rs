@@ -1,0 +1,203 @@
+//! The cases of the table that take several steps: the features that the libraries of all languages have.
+//!
+//! Consumed bodies are numbers, because the Rust SDK reads them as JSON. The property `test` tells a driver's handler what to do.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mq_client::Message;
+use mq_protocol::body::{SubscriptionGroupConfig, TxnActionRequest, TxnVerdict};
+use mq_test_support::{eventually, matching};
+use mq_testkit::checker::CheckerProcess;
+use mq_testkit::process::mq_binary;
+use mq_testkit::service::{PYTHON_DJANGO_REQUESTS, ServiceProcess, Variant};
+use tokio::process::Command;
+
+use super::crash_table::{BOTH, Outcome, Outcomes, applies};
+use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
+
+const TRACE_ID: &str = "5ca1ab1e0000000000000000000000a7";
+const SPAN_ID: &str = "00000000000000b3";
+/// It is longer than the timers' precision and the latency of a verdict.
+const DELAY: Duration = Duration::from_secs(2);
+/// It is the default of no library.
+const CONCURRENCY: usize = 6;
+/// A delivery may run its handler twice, so this many failures take at least three deliveries.
+const FAILURES: usize = 5;
+
+pub(super) struct FeatureRound<'a> {
+    deployment: &'a Deployment,
+    service: &'a mut ServiceProcess,
+    expected: Outcomes,
+}
+
+impl<'a> FeatureRound<'a> {
+    pub(super) fn new(deployment: &'a Deployment, service: &'a mut ServiceProcess) -> Self {
+        Self { deployment, service, expected: Outcomes::new() }
+    }
+
+    /// Runs all cases on an empty topic, and returns the rows and messages that they must leave.
+    pub(super) async fn run(mut self, variant: Variant, checker: &mut CheckerProcess) -> Outcomes {
+        Box::pin(self.failed_message_holds_back_its_successors(variant)).await;
+        Box::pin(self.concurrency_limits_the_handlers()).await;
+        Box::pin(self.handler_continues_the_trace()).await;
+        self.complete("close-consumer", "closed").await;
+        Box::pin(self.message_carries_the_current_trace()).await;
+        Box::pin(self.delay_counts_from_the_commit()).await;
+        Box::pin(self.key_is_published_in_commit_order(checker)).await;
+        self.delay_with_order_is_rejected(variant).await;
+        if applies(variant, "misuse") {
+            self.advice_for_unprotected_connections_works().await;
+        }
+        self.expected
+    }
+
+    async fn failed_message_holds_back_its_successors(&mut self, variant: Variant) {
+        // An ordered consumer ignores the group's limit.
+        let group = SubscriptionGroupConfig { group_name: "ordered".into(), retry_max_times: 0, ..Default::default() };
+        self.deployment.admin.put_group(&group).await.unwrap();
+        for (body, action) in [("101", "fail"), ("102", "trace"), ("103", "trace")] {
+            self.send(body, action).await;
+        }
+        self.complete("consume ordered=true", "ordered").await;
+        assert_eq!(self.service.responses("101", FAILURES).await, ["failed"; FAILURES]);
+        assert!(self.deployment.database.effects().await.is_empty(), "a successor has overtaken the failed message");
+        // The official Java client does not report its failures.
+        if variant.language != "spring" {
+            let mut command = Command::new(mq_binary().unwrap());
+            command.args(["admin", "group", "stuck", "ordered"]).env("NAMESRV_ADDR", &self.deployment.name_server);
+            let stuck = command.output().await.unwrap();
+            assert!(stuck.status.success() && String::from_utf8_lossy(&stuck.stdout).contains(TOPIC), "{stuck:?}");
+        }
+
+        self.service.send("allow", "101");
+        self.wait_for_effect("103").await;
+        assert_eq!(self.deployment.database.effects().await, ["101", "102", "103"]);
+        self.complete("close-consumer", "closed").await;
+    }
+
+    /// It leaves the consumer running.
+    async fn concurrency_limits_the_handlers(&mut self) {
+        let bodies: Vec<String> = (200..=200 + CONCURRENCY).map(|number| number.to_string()).collect();
+        for body in &bodies {
+            self.send(body, "stop").await;
+        }
+        self.complete(&format!("consume concurrency={CONCURRENCY}"), CONSUMER_GROUP).await;
+        eventually("all handlers have stopped", async || {
+            matching(self.started(&bodies), |all| all.len() >= CONCURRENCY)
+        })
+        .await;
+        // A further handler would start in less time than a whole publication takes.
+        self.commit("commit", "299").await;
+        self.deployment.wait_for_message(TOPIC, "299").await;
+        let started = self.started(&bodies);
+        assert_eq!(started.len(), CONCURRENCY, "these handlers run at once: {started:?}");
+
+        for body in started.iter().chain(bodies.iter().filter(|body| !started.contains(body))) {
+            assert_eq!(self.service.responses(body, 1).await, ["stopped"]);
+            self.service.send("resume", body);
+            self.wait_for_effect(body).await;
+        }
+    }
+
+    async fn handler_continues_the_trace(&mut self) {
+        self.send("301", "trace").await;
+        // The ordered consumer has handled the first one.
+        for body in ["102", "301"] {
+            assert_eq!(self.service.responses(body, 1).await, [format!("trace {TRACE_ID}")], "{body}");
+        }
+    }
+
+    async fn message_carries_the_current_trace(&mut self) {
+        self.commit(&format!("publish trace={}", trace_parent()), "traced").await;
+        self.commit("publish", "untraced").await;
+        for (key, is_traced) in [("traced", true), ("untraced", false)] {
+            let message = self.deployment.wait_for_message(TOPIC, key).await;
+            let parent = message.property("traceparent").unwrap_or_default();
+            assert_eq!(parent.contains(TRACE_ID), is_traced, "{key} has the traceparent {parent:?}");
+        }
+    }
+
+    async fn delay_counts_from_the_commit(&mut self) {
+        let command = format!("publish delay={} end=stop", DELAY.as_millis());
+        assert_eq!(self.service.run(&command, "delayed").await, "stopped");
+        // A delay from the send would be over at the commit.
+        tokio::time::sleep(DELAY).await;
+        let resumed = mq_client::now();
+        self.commit("resume", "delayed").await;
+        let published = self.deployment.wait_for_message(TOPIC, "delayed").await.store_timestamp;
+        assert!(published.minus(DELAY) >= resumed, "committed after {resumed:?}, and published at {published:?}");
+    }
+
+    /// Only the last message gets a verdict, so only the links between the messages can publish the others.
+    async fn key_is_published_in_commit_order(&mut self, checker: &mut CheckerProcess) {
+        let chain = ["chain-1", "chain-2", "chain-3", "chain-4"];
+        checker.kill().unwrap();
+        for key in chain {
+            let response = self.service.run("publish order=chain end=rollback", &format!("before-{key}")).await;
+            assert!(response.starts_with("error"), "{response}");
+            self.commit("publish order=chain", key).await;
+        }
+        let open = self.deployment.open_half_messages().await.unwrap();
+        // The Rust SDK gives its own verdicts.
+        if let Some(last) = open.into_iter().find(|half| half.for_checker && half.keys == "chain-4") {
+            let verdict = Some(TxnVerdict::Commit);
+            let action =
+                TxnActionRequest { half: last.half, confirm: last.transaction_id, verdict, ..Default::default() };
+            let admin = &self.deployment.admin;
+            admin.resolve_transaction(&admin.masters().await.unwrap()[0], &action).await.unwrap();
+        }
+        self.deployment.wait_for_message(TOPIC, "chain-4").await;
+
+        let mut messages = self.deployment.messages(TOPIC).await.unwrap();
+        messages.retain(|message| message.body.starts_with(b"chain"));
+        assert_eq!(messages.iter().flat_map(|message| message.keys()).collect::<Vec<_>>(), chain);
+        let queues: BTreeSet<_> = messages.iter().map(|message| message.queue.queue_id).collect();
+        assert_eq!(queues.len(), 1, "one key is in the queues {queues:?}");
+        checker.start().unwrap();
+    }
+
+    async fn delay_with_order_is_rejected(&mut self, variant: Variant) {
+        let response = self.service.run("publish delay=1 order=chain", "both-options").await;
+        // Django turns a view's exception into a status code.
+        let names_cause = response.contains("delay") || variant == PYTHON_DJANGO_REQUESTS;
+        assert!(response.starts_with("error") && names_cause, "{response}");
+    }
+
+    /// The driver tries to commit a row after each rejection, and then places an order as the error advises.
+    async fn advice_for_unprotected_connections_works(&mut self) {
+        let response = self.service.run("misuse", "misuse").await;
+        let count: usize = response.strip_prefix("followed ").map_or(0, |count| count.parse().unwrap());
+        assert!(count > 0, "{response}");
+        self.expected.extend((1..=count).map(|number| (format!("misuse-{number}"), BOTH)));
+    }
+
+    async fn complete(&mut self, command: &str, key: &str) {
+        assert_eq!(self.service.run(command, key).await, "done", "{command} for {key}");
+    }
+
+    async fn commit(&mut self, command: &str, key: &str) {
+        self.complete(command, key).await;
+        self.expected.insert(key.to_owned(), BOTH);
+    }
+
+    /// Sends a message for the handler. All have the same queue and trace.
+    async fn send(&mut self, body: &str, action: &str) {
+        let message = Message::new(TOPIC, body.to_owned()).property("test", action);
+        self.deployment.send(message.property("traceparent", trace_parent())).await;
+        self.expected.insert(body.to_owned(), Outcome { rows: 0, messages: 1 });
+    }
+
+    fn started(&mut self, bodies: &[String]) -> Vec<String> {
+        bodies.iter().filter(|body| !self.service.responses_so_far(body).is_empty()).cloned().collect()
+    }
+
+    async fn wait_for_effect(&self, body: &str) {
+        let exists = async || self.deployment.database.effects().await.iter().any(|effect| effect == body);
+        eventually(format!("{body} has its effect"), exists).await;
+    }
+}
+
+fn trace_parent() -> String {
+    format!("00-{TRACE_ID}-{SPAN_ID}-01")
+}

@@ -1,0 +1,88 @@
+//! Each language on a cluster with users and TLS, while one broker name replaces another.
+
+use mq_test_support::{equal, eventually};
+use mq_testkit::database::DatabaseKind;
+use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::scaling::{self, BROKER_A, BROKER_B};
+use mq_testkit::service::{ServiceProcess, Variant};
+
+use super::database::ServiceDatabase;
+use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
+use super::test_rows;
+
+/// The key moves while clients still have the old route.
+const SHORT_DRAIN: [&str; 2] = ["drainRouteRefreshMs=1000", "drainTimerHorizonMs=1000"];
+
+test_rows!(key_keeps_its_order_when_its_broker_is_replaced:
+    spring(SPRING_JDBC, Postgres),
+    go(GO_GORM, Postgres),
+    python(PYTHON_SQLALCHEMY, Postgres),
+    rust(RUST, Postgres),
+);
+
+async fn key_keeps_its_order_when_its_broker_is_replaced(variant: Variant, kind: DatabaseKind) {
+    let settings = SHORT_DRAIN.map(String::from).into();
+    let options = NamesOptions { names: 1, secure: true, settings, ..NamesOptions::default() };
+    let mut cluster = NamesCluster::start(options).unwrap();
+    let mut deployment = Deployment::in_cluster(ServiceDatabase::create(kind).await, &cluster);
+    deployment.database.execute("ALTER TABLE effects ADD seq BIGSERIAL").await;
+    // It knows no topic, and has to find the second name by itself.
+    let _checker = deployment.start_checker();
+    let mut bodies = Vec::new();
+    let mut first = deployment.driver(variant).await;
+    assert_eq!(publish_next(&deployment, &mut first, &mut bodies).await, BROKER_A);
+    first.kill();
+
+    cluster.start_name(BROKER_B).unwrap();
+    cluster.mq(&["admin", "broker", "add", BROKER_B]).unwrap();
+    cluster.wait_for_views().unwrap();
+    deployment.brokers = cluster.brokers();
+    let mut during = deployment.driver(variant).await;
+    assert_eq!(during.run("consume ordered=true", CONSUMER_GROUP).await, "done");
+    assert_eq!(publish_next(&deployment, &mut during, &mut bodies).await, BROKER_A);
+    scaling::start_drain(&cluster, BROKER_A, BROKER_B).unwrap();
+    let has_moved = async || equal(publish_next(&deployment, &mut during, &mut bodies).await, BROKER_B);
+    Box::pin(eventually("the key has moved", has_moved)).await;
+    scaling::remove(&mut cluster, BROKER_A, BROKER_B).unwrap();
+
+    // This service has never seen the key's first home, and its first address is dead.
+    let mut after = deployment.driver(variant).await;
+    for service in [&mut after, &mut during] {
+        assert_eq!(publish_next(&deployment, service, &mut bodies).await, BROKER_B);
+    }
+    eventually("the effects are in commit order", async || {
+        equal(&deployment.database.texts("SELECT order_key FROM effects ORDER BY seq").await, &bodies)
+    })
+    .await;
+}
+
+test_rows!(home_may_be_newer_than_the_cached_route: spring(SPRING_JDBC, Postgres));
+
+async fn home_may_be_newer_than_the_cached_route(variant: Variant, kind: DatabaseKind) {
+    let mut cluster = NamesCluster::start(NamesOptions { names: 1, ..NamesOptions::default() }).unwrap();
+    let deployment = Deployment::in_cluster(ServiceDatabase::create(kind).await, &cluster);
+    let _checker = deployment.start_checker();
+    let mut bodies = Vec::new();
+    let mut service = deployment.driver(variant).await;
+    assert_eq!(publish_next(&deployment, &mut service, &mut bodies).await, BROKER_A);
+
+    cluster.start_name(BROKER_B).unwrap();
+    cluster.mq(&["admin", "broker", "add", BROKER_B]).unwrap();
+    cluster.wait_for_views().unwrap();
+    eventually("the route has the new name", async || {
+        deployment.admin.readable_queues(TOPIC).await.unwrap().iter().any(|queue| queue.broker_name == BROKER_B)
+    })
+    .await;
+    // Another instance, with a newer route, could have chosen this home.
+    deployment.database.execute(&format!("UPDATE checkback_order SET home = '{BROKER_B}:0'")).await;
+    assert_eq!(publish_next(&deployment, &mut service, &mut bodies).await, BROKER_B);
+}
+
+/// Commits the key's next message, and returns the name of the broker that has published it.
+async fn publish_next(deployment: &Deployment, service: &mut ServiceProcess, bodies: &mut Vec<String>) -> String {
+    let body = bodies.len().to_string();
+    assert_eq!(service.run("publish order=account", &body).await, "done", "message {body}");
+    let message = Box::pin(deployment.wait_for_message(TOPIC, &body)).await;
+    bodies.push(body);
+    message.queue.broker_name.clone()
+}
