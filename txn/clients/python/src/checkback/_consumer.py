@@ -80,7 +80,11 @@ class AsyncConsumer:
         self._subscription = Subscription(
             broker or Broker(), inbox.group, list(handlers), concurrency, ordered, invisible_s
         )
-        self._handle = lambda message: inbox.handle(message, handlers[message.topic])
+
+        async def handle(message: Message) -> bool:
+            return await inbox.handle(message, handlers[message.topic])
+
+        self._handle = handle
 
     async def start(self) -> None:
         """Raises CheckbackError if the broker is unreachable or rejects the consumer."""
