@@ -28,7 +28,7 @@ const MASTER_ID: u64 = 0;
 /// The queues of a topic on all broker names.
 #[derive(Clone, Debug)]
 pub struct Route {
-    /// `None`: only other brokers have the topic, and the one that was asked did not respond.
+    /// `None`: only other brokers have the topic.
     pub config: Option<Arc<TopicConfig>>,
     /// Sorted by broker name, and never empty.
     pub masters: Vec<MasterQueues>,
@@ -52,6 +52,17 @@ impl Service {
     /// Returns what [`Service::route`] would return, and creates nothing.
     pub fn preview_route(&self, from: &Connection, topic: &str) -> PendingResult<'_, Route> {
         self.query_route(from, topic, preview_topic)
+    }
+
+    /// Returns the configuration of a route's topic. If this broker lacks the topic, it asks a name that has it.
+    /// `None`: that name does not respond.
+    pub async fn topic_config_of(&self, route: &Route, topic: &str) -> Option<Arc<TopicConfig>> {
+        if route.config.is_some() {
+            return route.config.clone();
+        }
+        let view = self.broker.metadata.cluster.view();
+        let master = route.masters.iter().find(|master| view.masters.contains_key(&master.queues.broker_name))?;
+        Box::pin(topic_config_at(&self.broker, &master.queues.broker_name, topic)).await.map(Arc::new)
     }
 
     fn query_route(&self, from: &Connection, topic: &str, on_missing: MissingTopicHandler) -> PendingResult<'_, Route> {
@@ -94,7 +105,7 @@ async fn find_route(
     silent.retain(|name| registered.is_err() || !broker.metadata.cluster.is_registered(name));
     complete_route(&mut masters, &silent, &view);
     if !masters.is_empty() {
-        return ready(with_config(&broker, &topic, Route { config, masters }).await);
+        return ready(Route { config, masters });
     }
     broker.replication.check_master()?;
     let may_create = broker.settings.live().auto_create_topic && perm::writable(broker.settings.live().permission);
@@ -104,21 +115,10 @@ async fn find_route(
     let mut masters = queues_at(&broker, if on_missing.is_some() { &others } else { &silent }, &topic).await?;
     complete_route(&mut masters, &[], &view);
     if !masters.is_empty() {
-        return ready(with_config(&broker, &topic, Route { config, masters }).await);
+        return ready(Route { config, masters });
     }
     let on_missing = on_missing.ok_or_else(|| BrokerError::no_such_topic(&topic))?;
     Ok(Completion::blocking(&broker, move |broker| on_missing(broker, &topic)))
-}
-
-/// Reads a missing configuration from another name, because clients reject a message whose type the route lacks.
-async fn with_config(broker: &Broker, topic: &str, mut route: Route) -> Route {
-    let view = broker.metadata.cluster.view();
-    if route.config.is_none()
-        && let Some(master) = route.masters.iter().find(|master| view.masters.contains_key(&master.queues.broker_name))
-    {
-        route.config = Box::pin(topic_config_at(broker, &master.queues.broker_name, topic)).await.map(Arc::new);
-    }
-    route
 }
 
 /// Asks these names for their queues of a topic. Fails if none has any, and one cannot be reached.

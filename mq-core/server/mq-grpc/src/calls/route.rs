@@ -160,13 +160,16 @@ async fn find_route(call: &Call, topic: Option<&v2::Resource>) -> Result<Route, 
     } else {
         call.service().route(call.connection(), topic)
     };
-    route.await.inspect(|_| call.session.note_route(topic)).map_err(|error| match error.kind() {
+    let route = route.await.map_err(|error| match error.kind() {
         ErrorKind::TopicNotFound => Rejection::new(
             Code::TopicNotFound,
             format!("topic[{topic}] does not exist; check its name, or run: mq admin topic create {topic}"),
         ),
         _ => error.into(),
-    })
+    })?;
+    call.session.note_route(topic);
+    // Clients reject a message whose type the route lacks, also if only another name has the topic.
+    Ok(Route { config: call.service().topic_config_of(&route, topic).await, ..route })
 }
 
 /// Returns what all queues of one broker have in common.

@@ -277,6 +277,16 @@ async fn topic_that_the_name_server_lacks_is_not_created_at_a_second_name() {
 }
 
 #[tokio::test]
+async fn send_goes_to_the_only_name_that_has_its_topic() {
+    let (a, b) = start("MIXED").await;
+    for (topic, key) in [("plain", None), ("keyed", Some(KEY_OF_A.to_owned()))] {
+        routed_names(&b, topic).await;
+        send_one(&mut a.client("p").await, message(topic, "A", |system| system.message_group = key)).await;
+        assert_eq!(routed_names(&a, topic).await, ["broker-b"]);
+    }
+}
+
+#[tokio::test]
 async fn refresh_of_a_route_at_another_name_does_not_undo_a_deletion() {
     let (a, b) = start("MIXED").await;
     routed_names(&a, TOPIC).await;
