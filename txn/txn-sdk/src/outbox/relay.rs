@@ -178,7 +178,7 @@ impl<D: Database> Relay<D> {
             PendingOutboxMessage::batch(&self.maintenance_pool, &self.group, topic, clock::now().0, BATCH).await?;
         let is_full = rows.len() as u64 == BATCH.unsigned_abs();
         let half_messages = rows.iter().map(async |row| {
-            shared.try_send_half(TransactionId::generate(), row.message()?, HalfDropAction::Cancel).await
+            Box::pin(shared.try_send_half(TransactionId::generate(), row.message()?, HalfDropAction::Cancel)).await
         });
         let half_messages = join_all(half_messages).await;
         reach("outbox-after-half");
