@@ -13,6 +13,7 @@ pub mod database;
 pub mod database_proxy;
 pub mod mutation;
 pub mod names;
+pub mod nginx;
 pub mod pgbouncer;
 pub mod process;
 pub mod redis;

@@ -30,6 +30,10 @@ _PACKAGE = "apache.rocketmq.v2"
 _OK = 20000
 _MESSAGE_NOT_FOUND = 40401
 _FIRST_SERVER_ERROR = 50000
+# grpclib 0.4.9 fails its open calls at any GOAWAY frame, and nginx sends one after 1,000 requests or an hour.
+# So a connection is replaced before that.
+_MAX_CONNECTION_CALLS = 900
+_MAX_CONNECTION_AGE_S = 600
 _DESCRIPTORS = FileDescriptorSet.FromString((files("checkback") / "_rocketmq.binpb").read_bytes())
 # The official client registers the same names in the default pool.
 _MESSAGE_TYPES = GetMessages(_DESCRIPTORS.file, DescriptorPool())
@@ -41,6 +45,8 @@ class _Channel(Channel):
         self.host = host
         self.port = port
         self.open_calls = 0
+        self.total_calls = 0
+        self.expires_at = time.monotonic() + _MAX_CONNECTION_AGE_S
 
 
 class Transport:
@@ -86,11 +92,12 @@ class Transport:
         timeout_s = max(self._broker.request_timeout_s, min_timeout_s)
         failures = []
         for _ in self._addresses:
-            channel = self._channel = self._channel or _Channel(self._broker, *next(self._next_addresses))
+            channel = self._channel = self._choose_channel()
             # On the wire, a unary response is a stream of one message.
             stub = UnaryStreamMethod(channel, f"/{_PACKAGE}.MessagingService/{method}", type(request), response_type)
             may_have_left = False
             channel.open_calls += 1
+            channel.total_calls += 1
             try:
                 async with stub.open(timeout=timeout_s, metadata={**self._headers(), **(headers or {})}) as stream:
                     await asyncio.wait_for(stream.send_request(), self._broker.request_timeout_s)
@@ -120,6 +127,16 @@ class Transport:
         """Returns the topic's queues. The broker creates a missing topic, if its settings allow that."""
         responses = await self.call("QueryRoute", topic={"name": topic})
         return responses[0].message_queues
+
+    def _choose_channel(self) -> _Channel:
+        channel = self._channel
+        if channel is None:
+            return _Channel(self._broker, *next(self._next_addresses))
+        if channel.total_calls < _MAX_CONNECTION_CALLS and time.monotonic() < channel.expires_at:
+            return channel
+        if channel.open_calls == 0:
+            channel.close()
+        return _Channel(self._broker, channel.host, channel.port)
 
     def _headers(self) -> dict[str, str]:
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())

@@ -11,6 +11,7 @@ mod examples;
 mod explain;
 mod features;
 mod inbox;
+mod load_balancer;
 mod rust_driver;
 mod scaling;
 mod tls;

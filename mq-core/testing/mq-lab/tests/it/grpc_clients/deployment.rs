@@ -1,22 +1,20 @@
 //! The servers of a scenario: `mq up`, or two broker names with or without nginx in front.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
 use mq_testkit::apache::LITE_TOPICS;
 use mq_testkit::child::LoggedChild;
 use mq_testkit::names::{NamesCluster, NamesOptions};
-use mq_testkit::process::{MqProcess, START_TIMEOUT, free_ports};
+use mq_testkit::nginx;
+use mq_testkit::process::{MqProcess, free_ports};
 use mq_testkit::security::{TestSecurity, UserTarget};
 
 /// The user of a secured run. It has Pub and Sub on all topics and groups, and no other right.
 const USER: &str = "service";
 const NAMES: [&str; 2] = ["broker-a", "broker-b"];
-/// Only root's PATH leads to Debian's nginx.
-const DEBIAN_NGINX_PATH: &str = "/usr/sbin/nginx";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topology {
@@ -113,11 +111,7 @@ impl Deployment {
             .replace("PLAIN_ADDRESS", &plain_grpc.to_string())
             .replace("CERTIFICATE_FILE", &security.certificate.to_string_lossy())
             .replace("KEY_FILE", &security.key.to_string_lossy());
-        fs::write(directory.join("nginx.conf"), configuration)?;
-        let mut command = Command::new(if Path::new(DEBIAN_NGINX_PATH).exists() { DEBIAN_NGINX_PATH } else { "nginx" });
-        command.args(["-c", "nginx.conf", "-e", "stderr", "-p"]).arg(directory);
-        let nginx = self.nginx.insert(LoggedChild::new("nginx", directory.join("nginx.log")));
-        nginx.start(&mut command, START_TIMEOUT, |_| Ok(TcpStream::connect(plain_grpc).is_ok()))?;
+        self.nginx = Some(nginx::start(directory, &configuration, plain_grpc)?);
         self.addresses = ServerAddresses { grpc, plain_grpc, ..self.addresses };
         Ok(self)
     }
