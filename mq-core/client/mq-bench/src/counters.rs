@@ -20,6 +20,8 @@ pub(crate) struct LoadCounters {
     /// Connections that have had no response yet.
     awaiting_response: Cell<usize>,
     all_responded: Notify,
+    /// The consumer groups that the load has created for this run only.
+    pub(crate) temporary_groups: RefCell<Vec<String>>,
 }
 
 impl LoadCounters {
@@ -36,6 +38,7 @@ impl LoadCounters {
             reached: Notify::new(),
             awaiting_response: Cell::new(0),
             all_responded: Notify::new(),
+            temporary_groups: RefCell::default(),
         }
     }
 

@@ -55,6 +55,7 @@ pub struct TargetOptions {
     /// Query this name server for the broker (the first that serves the topic) and for its queues.
     #[arg(long, value_name = "ADDRESS")]
     pub namesrv: Option<String>,
+    /// The topic stays for later runs. Its messages block a drain until `mq admin topic delete`.
     #[arg(long, default_value = "mq-bench")]
     pub topic: String,
     /// Queues of the topic, when no name server is given; a new topic gets as many.

@@ -48,6 +48,7 @@ async fn pop_queue(
     let mut round = 0;
     while !counters.is_finished() {
         let group = format!("mq-bench-pop-{run:X}-{queue}-{round}");
+        counters.temporary_groups.borrow_mut().push(group.clone());
         let pop = PopMessage {
             queue_id: i32::try_from(queue)?,
             max_msg_nums: read_options.batch,

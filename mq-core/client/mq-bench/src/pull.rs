@@ -49,7 +49,9 @@ where
         workers.spawn_local(read(run.destination.clone(), queue, read_options, run.counters.clone()));
     }
     let load = format!("{} readers, one for each queue, {batch} messages a {scenario}", run.destination.queues);
-    let report = run.finish(workers, load, latency_of).await?;
+    let report = run.finish(workers, load, latency_of).await;
+    Box::pin(run.destination.delete_groups(run.counters.temporary_groups.take())).await;
+    let report = report?;
     ensure!(report.messages > 0, "topic {} holds nothing; fill it with: mq bench send", run.destination.topic);
     Ok(report)
 }

@@ -5,13 +5,14 @@ use mq_client::SecurityOptions;
 use mq_protocol::body::{self, TopicRoute, perm};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
-use mq_protocol::header::{GetMaxOffset, GetMinOffset, GetRouteInfo};
+use mq_protocol::header::{DeleteSubscriptionGroup, GetMaxOffset, GetMinOffset, GetRouteInfo};
 use mq_protocol::ids::QueueId;
 use mq_protocol::topic::AUTO_CREATE;
 
 use crate::connection::Connection;
 use crate::frames::{RequestTemplate, ResponseFrame};
 use crate::options::TargetOptions;
+use crate::run::DRAIN_TIMEOUT;
 
 #[derive(Clone, Debug)]
 pub(crate) struct TargetTopic {
@@ -72,6 +73,25 @@ impl TargetTopic {
         RequestTemplate::signed(command, self.security.signer())
     }
 
+    /// Deletes groups whose lag would block a drain. A failure only warns, because the measurement is still valid.
+    pub(crate) async fn delete_groups(&self, groups: Vec<String>) {
+        if !groups.is_empty()
+            && let Err(error) = self.try_delete_groups(groups).await
+        {
+            eprintln!("cannot delete the groups of this run: {error:#}; see `mq admin group list`");
+        }
+    }
+
+    async fn try_delete_groups(&self, groups: Vec<String>) -> Result<()> {
+        let mut connection = self.connect().await?;
+        for group in groups {
+            let header = DeleteSubscriptionGroup { group_name: group.into(), clean_offset: Some(true) };
+            let command = Command::request_with(request::DELETE_SUBSCRIPTIONGROUP, &header);
+            tokio::time::timeout(DRAIN_TIMEOUT, execute(&mut connection, command)).await??;
+        }
+        Ok(())
+    }
+
     /// A queue's first offset, and the offset behind its last message.
     pub(crate) async fn bounds(&self, connection: &mut Connection, queue: u32) -> Result<(u64, u64)> {
         let (topic, queue_id) = (self.topic.as_str().into(), QueueId(queue));
@@ -92,6 +112,14 @@ async fn offset(connection: &mut Connection, command: Command) -> Result<u64> {
     })
     .await?;
     Ok(offset)
+}
+
+pub(crate) async fn execute(connection: &mut Connection, command: Command) -> Result<()> {
+    call(connection, command, |frame| {
+        ensure!(frame.code == response::SUCCESS, "{}", frame.error_text());
+        Ok(())
+    })
+    .await
 }
 
 pub(crate) async fn call(

@@ -41,11 +41,14 @@ pub(super) async fn receive(options: &PopOptions, address: Option<&str>) -> Resu
     let consumers = run.destination.queues;
     let batch = u64::try_from(options.batch)?;
     let queue = target.queue().await?;
+    let broker = target.broker.clone();
     let reader = BacklogReader { target, queue, consumers, batch, counters: run.counters.clone() };
     let mut workers = WorkerSet::new();
     workers.spawn_local(reader.read(backlog.seconds.is_some()));
     let load = format!("gRPC, {consumers} consumers, {batch} messages a receive, one acknowledgement a message");
-    let report = run.finish(workers, load, "receive to acknowledged").await?;
+    let report = run.finish(workers, load, "receive to acknowledged").await;
+    Box::pin(broker.delete_groups(run.counters.temporary_groups.take())).await;
+    let report = report?;
     ensure!(report.messages > 0, "topic {} holds nothing; fill it with: mq bench send", report.topic);
     Ok(report)
 }
@@ -57,6 +60,7 @@ impl BacklogReader {
         let mut round = 0;
         loop {
             let group = format!("mq-bench-receive-{run:X}-{round}");
+            self.counters.temporary_groups.borrow_mut().push(group.clone());
             let backlog = self.target.create_group(&group).await?;
             let unrequested = Cell::new(backlog);
             try_join_all((0..self.consumers).map(|_| self.consume(&group, &unrequested))).await?;

@@ -3,21 +3,20 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use mq_client::SecurityOptions;
 use mq_grpc_api::v2;
 use mq_protocol::body::{self, SubscriptionGroupConfig, perm};
-use mq_protocol::codes::{request, response};
+use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{CreateTopic, GetTopicConfig, UpdateConsumerOffset};
 use mq_protocol::ids::QueueId;
 use mq_protocol::topic::AUTO_CREATE;
 
 use super::client::{is_rejection, query_route};
-use crate::connection::Connection;
 use crate::options::{RunLength, TargetOptions};
 use crate::run::BenchmarkRun;
-use crate::target::{TargetTopic, call};
+use crate::target::{TargetTopic, execute};
 
 /// Apache's proxy takes routes from a name server, and remembers for 20 s that a topic had none.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +27,7 @@ pub(super) struct GrpcTarget {
     /// Where gRPC is served.
     pub(super) address: String,
     /// The topic at the broker's remoting address.
-    broker: TargetTopic,
+    pub(super) broker: TargetTopic,
 }
 
 impl GrpcTarget {
@@ -120,12 +119,4 @@ impl GrpcTarget {
 /// Returns the options for a topic of the scenario's own. A topic has one type, so scenarios cannot share one.
 pub(super) fn with_topic_suffix(options: &TargetOptions, suffix: &str) -> TargetOptions {
     TargetOptions { topic: format!("{}-{suffix}", options.topic), ..options.clone() }
-}
-
-async fn execute(connection: &mut Connection, command: Command) -> Result<()> {
-    call(connection, command, |frame| {
-        ensure!(frame.code == response::SUCCESS, "{}", frame.error_text());
-        Ok(())
-    })
-    .await
 }

@@ -105,8 +105,8 @@ async fn wait_until_drained(admin: &Admin, name: &str) -> Result<()> {
     }
 }
 
-fn progress(report: &DrainReport) -> String {
-    let NameRecord { name, state, successor, .. } = &report.record;
+pub(super) fn describe_state(record: &NameRecord) -> String {
+    let NameRecord { name, state, successor, .. } = record;
     let successor = successor.as_deref().unwrap_or_default();
     let state = match state {
         NameState::Active => "is active".to_owned(),
@@ -114,10 +114,15 @@ fn progress(report: &DrainReport) -> String {
         NameState::Moved => format!("has moved its keys to {successor}"),
         NameState::Removed => "is removed".to_owned(),
     };
+    format!("{name} {state}")
+}
+
+fn progress(report: &DrainReport) -> String {
+    let state = describe_state(&report.record);
     let error = report.last_error.as_ref().map(|error| format!("; {error}")).unwrap_or_default();
     let unread = report.remaining.iter().find(|row| row.kind == RemainderKind::Lag && row.group.is_none());
     let advice = unread.map(|row| format!("; no group reads {}: start one, or pass --ignore-topic", row.topic));
-    format!("{name} {state}: {}{}{error}", report.summary(), advice.unwrap_or_default())
+    format!("{state}: {}{}{error}", report.summary(), advice.unwrap_or_default())
 }
 
 fn table(report: &DrainReport) -> Result<OutputTable> {
@@ -135,6 +140,7 @@ pub(super) async fn remove(admin: &Admin, name: &str, successor: Option<&str>) -
         None => Box::pin(admin.remove_broker(name)).await?,
     }
     Ok(OutputTable::done(format!(
-        "{name} is removed. Stop its processes. If it is a replica group, then run `mq admin cluster delete {name}`."
+        "{name} is removed. Stop its processes. If it is a replica group, then run `mq admin cluster delete {name}`.\n\
+         Under `mq up --brokers`, skip both steps: the name keeps running and stores no more messages."
     )))
 }

@@ -6,10 +6,11 @@ use anyhow::Result;
 use mq_admin::{Admin, RuntimeStats};
 use mq_client::{CallError, ClientError};
 use mq_protocol::body::{BrokerData, MASTER_ID, ReplicationStatus};
+use mq_protocol::cluster::NameState;
 use mq_protocol::codes::response;
 use serde_json::Value;
 
-use super::{OutputTable, group_status};
+use super::{OutputTable, drain, group_status};
 
 const COLUMNS: [&str; 11] =
     ["broker", "id", "address", "role", "state", "end", "durable", "committed", "lag bytes", "lag ms", "version"];
@@ -41,7 +42,10 @@ pub(super) async fn status(admin: &Admin, extra_addresses: &[String]) -> Result<
     });
     let (leader, reports) = controller.map(|controller| (controller.leader, controller.groups)).unzip();
     remarks.extend(leader.iter().map(|leader| format!("the controller's leader is {leader}")));
-    let (groups, errors) = group_status::gather(admin, reports.unwrap_or_default(), addresses).await;
+    let ((groups, errors), view) = tokio::join!(
+        group_status::gather(admin, reports.unwrap_or_default(), addresses),
+        Box::pin(admin.cluster_view())
+    );
     remarks.extend(extra_addresses.iter().filter_map(|address| errors.get(address)).map(ToString::to_string));
     brokers.retain(|name, _| !groups.contains_key(name));
     let mut rows = Vec::new();
@@ -51,6 +55,13 @@ pub(super) async fn status(admin: &Admin, extra_addresses: &[String]) -> Result<
     }
     for broker in brokers.values() {
         rows.extend(master_and_slaves(admin, broker, &mut remarks).await);
+    }
+    for (name, record) in view.unwrap_or_default().names {
+        let has_rows = groups.contains_key(&name) || brokers.contains_key(&name);
+        let is_gone = record.state == NameState::Removed && !has_rows;
+        if record.state != NameState::Active && !is_gone {
+            remarks.push(drain::describe_state(&record));
+        }
     }
     if rows.is_empty() {
         remarks.push(NO_BROKER_REMARK.into());

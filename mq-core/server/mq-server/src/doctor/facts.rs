@@ -18,6 +18,7 @@ use rustix::process::{Resource, getrlimit};
 use crate::admin::{ConsumerLag, lags};
 use crate::credentials::ClientSecurityFlags;
 use crate::endpoint::{NodeFiles, StoreEndpoint};
+use crate::nodes;
 use crate::settings::vip_port;
 
 /// Enough for a median and an outlier, and still quick on a slow disk.
@@ -106,15 +107,16 @@ pub(super) struct SystemFacts {
 
 impl SystemFacts {
     pub(super) fn gather(config: &BrokerConfig, namesrv_port: Option<u16>) -> Self {
-        let store_root = config.store_root.clone();
+        // In a directory of several nodes, the first one is checked.
+        let store_root = nodes::stores(&config.store_root).remove(0);
         let directory = nearest_existing_directory(&store_root);
         let disk = disk(&directory);
         let bind = &config.bind_address;
         let name_server = namesrv_port.map(|number| port("name server", bind, number, true));
         let running = match &name_server {
-            Some(PortProbe { address, state: PortState::InUse, .. }) => probe_cluster(&store_root, address),
+            Some(PortProbe { address, state: PortState::InUse, .. }) => probe_cluster(&config.store_root, address),
             Some(_) => None,
-            None => probe_cluster(&store_root, &config.name_servers.join(";")),
+            None => probe_cluster(&config.store_root, &config.name_servers.join(";")),
         };
         let mut ports: Vec<PortProbe> = name_server.into_iter().collect();
         ports.push(port("broker", bind, config.listen_port, true));

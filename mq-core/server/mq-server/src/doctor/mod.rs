@@ -16,7 +16,7 @@ use crate::admin::OutputTable;
 use crate::arguments::{BrokerConfigOptions, NAMESRV_PORT};
 use crate::output::OutputFormat;
 use crate::security::ServerSecurityFlags;
-use crate::settings;
+use crate::{nodes, settings};
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorOptions {
@@ -25,7 +25,7 @@ pub(crate) struct DoctorOptions {
     /// Name servers, `host:port` each, separated by `;`. Overrides namesrvAddr of broker.conf.
     #[arg(short, long, value_name = "ADDRESSES", env = "NAMESRV_ADDR")]
     namesrv: Option<String>,
-    /// The port of a name server on this machine [default: 9876, or none if the settings or --namesrv name the name servers].
+    /// The port of a name server on this machine [default: 9876 or the store's own, or none if the settings or --namesrv name the name servers].
     #[arg(long)]
     namesrv_port: Option<u16>,
     #[arg(long, value_enum, default_value = "table")]
@@ -73,7 +73,10 @@ pub(crate) fn run(options: &DoctorOptions) -> Result<()> {
     let mut config = settings::load_with_name_servers(&options.store, options.namesrv.as_deref())?;
     options.security.apply(&mut config.security_settings);
     settings::find_own_address(&mut config);
-    let namesrv_port = options.namesrv_port.or(config.name_servers.is_empty().then_some(NAMESRV_PORT));
+    let saved = nodes::saved_ports(&config.store_root)?;
+    config.listen_port = options.store.port.or(saved.replicas.first().copied()).unwrap_or(config.listen_port);
+    let default_port = saved.name_servers.first().copied().unwrap_or(NAMESRV_PORT);
+    let namesrv_port = options.namesrv_port.or(config.name_servers.is_empty().then_some(default_port));
     let system = facts::SystemFacts::gather(&config, namesrv_port);
     let mut findings = checks::all(&system);
     findings.extend(security::all(&config));

@@ -43,9 +43,9 @@ const REPLICA_DISTANCE: u16 = 10;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct NodePorts {
-    name_servers: Vec<u16>,
-    replicas: Vec<u16>,
+pub(crate) struct NodePorts {
+    pub(crate) name_servers: Vec<u16>,
+    pub(crate) replicas: Vec<u16>,
 }
 
 /// A value that a replica gets as a setting, and a name server as a flag.
@@ -300,7 +300,7 @@ fn node_directory(root: &Path, node: usize) -> PathBuf {
 }
 
 /// Returns `None` if the directory has no group yet.
-fn read_ports(path: &Path) -> Result<Option<NodePorts>> {
+pub(super) fn read_ports(path: &Path) -> Result<Option<NodePorts>> {
     let ports = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)),

@@ -21,7 +21,7 @@ use crate::{banner, console, dns, security, servers, settings};
 pub(crate) use child::end_with_parent;
 use child::{ChildServerSpec, ReadyAndStopTokens};
 pub(crate) use layout::MAX_BROKERS;
-use layout::NodeLayout;
+use layout::{NodeLayout, NodePorts};
 
 /// How often the start checks whether the group is in sync.
 const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -96,6 +96,12 @@ pub(crate) fn reject_multi_node_directory(store: &Path) -> Result<()> {
 
 pub(crate) fn is_multi_node_directory(store: &Path) -> bool {
     store.join(layout::PORTS_FILE).exists()
+}
+
+/// Returns the ports of the last start in `root`. There are none if it has no group.
+pub(crate) fn saved_ports(root: &Path) -> Result<NodePorts> {
+    let saved = if is_multi_node_directory(root) { layout::read_ports(&root.join(layout::PORTS_FILE))? } else { None };
+    Ok(saved.unwrap_or_default())
 }
 
 /// Returns the stores of the replicas in `root`, or `root` itself if it has no group.

@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
+use crate::admin::AdminCli;
 use crate::process::{MqProcess, run_mq_for_stderr};
 
 /// With these options, a run sends exactly its `--count`.
@@ -24,6 +25,11 @@ fn bench(arguments: &[&str]) -> Value {
 
 fn number(report: &Value, pointer: &str) -> f64 {
     report.pointer(pointer).and_then(Value::as_f64).unwrap_or_else(|| panic!("no {pointer} in {report}"))
+}
+
+fn assert_no_group(mq: &MqProcess, prefix: &str) {
+    let groups = AdminCli { name_server: mq.address("name server ").to_string() }.json("group list").to_string();
+    assert!(!groups.contains(prefix), "{groups}");
 }
 
 #[test]
@@ -62,6 +68,7 @@ fn send_pull_and_pop_report_the_same_count() {
         let popped = bench(&["pop", "--namesrv", &namesrv, "--topic", topic]);
         assert_eq!(number(&popped, "/messages") as u64, count);
     }
+    assert_no_group(&mq, "mq-bench-pop");
 }
 
 #[test]
@@ -96,6 +103,7 @@ fn grpc_receives_as_many_messages_as_it_sent() {
     let sent = bench(&[&["--grpc", "send", "--addr", &addr, "--count", "70"][..], &ONE_AT_A_TIME].concat());
     assert_eq!(number(&sent, "/messages"), 70.0);
     assert_eq!(number(&bench(&["pop", "--grpc", "--addr", &addr]), "/messages"), 70.0);
+    assert_no_group(&mq, "mq-bench-receive");
 }
 
 #[test]

@@ -261,6 +261,9 @@ mod several_names {
         let two = LocalCluster::up_with(directory.path(), "--brokers=2");
         two.retry_until_success("topic create T");
         two.retry_until_success("message send T x --key first --broker broker-b");
+        let (_, findings, _) = run_mq(&["doctor", "--store", directory.path().to_str().unwrap(), "--output", "json"]);
+        let name_server = format!("{} for the name server is in use", two.cli.name_server);
+        assert!(findings.contains("is open in another process") && findings.contains(&name_server), "{findings}");
         assert!(two.mq.stop().success());
 
         let three = LocalCluster::up_with(directory.path(), "--brokers=3");
@@ -275,7 +278,7 @@ mod several_names {
     }
 
     #[test]
-    fn explain_shows_a_moved_timer_once() {
+    fn tools_show_the_outcome_of_a_drain() {
         let directory = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::up_with(directory.path(), "--brokers=2");
         cluster.retry_until_success("topic create T");
@@ -287,5 +290,11 @@ mod several_names {
         });
         let explanation: Value = serde_json::from_str(&output).unwrap();
         assert_eq!(explanation["waiting"].as_array().unwrap().len(), 1, "{explanation}");
+        cluster.cli.wait_until("broker timers", |due| {
+            ["broker-a", "broker-b"].map(|name| due[name]["next"].as_array().map_or(0, Vec::len)) == [0, 1]
+        });
+        eventually_blocking("the status shows the move", || {
+            matching(cluster.cli.run("cluster status").2, |remarks| remarks.contains("broker-a has moved its keys"))
+        });
     }
 }

@@ -88,6 +88,11 @@ impl SharedTimerIndex {
 }
 
 impl TimerExportProgress {
+    /// Returns the slot from which the successor has all timers, or `None` while the export is behind.
+    pub(crate) fn moved_from(self, store: &Store) -> Option<UnixMillis> {
+        (self.next_record >= store.queue_bounds(topic::TIMER, QUEUE).max).then_some(self.local_until)
+    }
+
     /// Returns the next timers, at most `limit`, and the progress once they have moved. It reads the timer topic up to
     /// `end`, which must be visible.
     pub(crate) fn select(

@@ -210,10 +210,22 @@ impl SharedTimerIndex {
 
     /// Returns how many messages are due within each range. Later ones count under `Duration::MAX`.
     pub(crate) fn pending(&self, now: UnixMillis) -> Result<BTreeMap<Duration, u64>, DiskError> {
+        self.pending_before(now, None)
+    }
+
+    /// Returns the counts of [`Self::pending`] without the slots from `end` on.
+    pub(crate) fn pending_before(
+        &self,
+        now: UnixMillis,
+        end: Option<UnixMillis>,
+    ) -> Result<BTreeMap<Duration, u64>, DiskError> {
         let index = self.index.lock();
         let bounds = DUE_WITHIN_SECONDS.map(Duration::from_secs).into_iter().chain([Duration::MAX]);
         let mut pending: BTreeMap<Duration, u64> = bounds.map(|bound| (bound, 0)).collect();
         index.counts(|count| {
+            if end.is_some_and(|end| count.slot >= end) {
+                return;
+            }
             let due = UnixMillis(count.slot.0 + index.precision_ms());
             let ahead = due.since(now);
             let (_, messages) = pending.range_mut(ahead..).next().expect("nothing is later than the last bound");

@@ -14,9 +14,9 @@ use mq_protocol::message_id::offset_id;
 use mq_protocol::properties::name;
 use mq_protocol::topic;
 use mq_store::timer::TimerCheckpoint;
-use mq_store::{Clock, ReadError, Store};
+use mq_store::{ReadError, Store};
 
-use crate::broker::PopAndDelayState;
+use crate::broker::{Broker, PopAndDelayState};
 use crate::config::BrokerConfig;
 use crate::delivery::schedule_progress;
 use crate::delivery::timers::{SharedTimerIndex, UpcomingTimerSlot};
@@ -35,7 +35,7 @@ impl Service {
             let mut due = ScheduledMessageSummary::default();
             add_levels(&broker.settings.config, &broker.log.store, &broker.delivery, &mut due)?;
             if let Ok(timers) = broker.delivery.timers() {
-                add_timers(&broker.settings.config, &broker.log.store, &*broker.clock, timers, &mut due)?;
+                add_timers(broker, timers, &mut due)?;
             }
             due.next.sort_by_key(|message| message.due_at);
             due.next.truncate(MAX_LISTED);
@@ -99,27 +99,35 @@ fn add_levels(
 }
 
 fn add_timers(
-    config: &BrokerConfig,
-    store: &Store,
-    clock: &dyn Clock,
+    broker: &Broker,
     timers: &SharedTimerIndex,
     due: &mut ScheduledMessageSummary,
 ) -> Result<(), BrokerError> {
-    let now = clock.now();
+    let config = &broker.settings.config;
+    let store = &broker.log.store;
+    let now = broker.clock.now();
+    // The timers that a drain has moved stay in the wheel until they are due.
+    let moved_from = broker.timer_export().and_then(|export| export.moved_from(store));
     due.late_seconds = timers.behind(now).late.as_secs();
     let range = |(within, messages): (Duration, u64)| DueTimeBucket {
         within_seconds: (within != Duration::MAX).then_some(within.as_secs()),
         messages,
     };
-    due.ranges = timers.pending(now)?.into_iter().map(range).collect();
+    due.ranges = timers.pending_before(now, moved_from)?.into_iter().map(range).collect();
     let counts = timers.metrics().timing_count.into_iter().filter(|(_, counted)| counted.count > 0);
     due.topics =
         counts.map(|(topic, counted)| TopicTimerCount { topic, messages: counted.count.unsigned_abs() }).collect();
     due.topics.sort_by_key(|topic| Reverse(topic.messages));
     due.topics.truncate(MAX_LISTED);
+    if moved_from.is_some() {
+        // The counts by topic have no times, so the moved timers cannot be subtracted.
+        due.topics.clear();
+    }
+    let is_local =
+        |message: &DueMessage| moved_from.is_none_or(|slot| message.due_at < slot.plus(config.timer_precision).0);
     let unreadable = |error| BrokerError::new(ErrorKind::Internal, format!("the timers cannot be read: {error}"));
     for slot in timers.next_slots(MAX_LISTED as u64).map_err(unreadable)? {
-        due.next.extend(messages_of(config, store, &slot)?);
+        due.next.extend(messages_of(config, store, &slot)?.into_iter().filter(is_local));
     }
     Ok(())
 }
