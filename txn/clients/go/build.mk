@@ -24,7 +24,7 @@ generate-go:
 dist-library-go:
 	rm -rf target/libraries/go target/contract-go/$(go_release)
 	mkdir -p target/libraries/go target/contract-go
-	cp -R $(go_library) target/contract-go/$(go_release)
+	cp -RL $(go_library) target/contract-go/$(go_release)
 	cd target/contract-go/$(go_release) && rm -r build.mk internal/generate
 	tar -C target/contract-go -czf target/libraries/go/$(go_release).tar.gz $(go_release)
 

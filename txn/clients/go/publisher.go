@@ -29,7 +29,7 @@ var (
 	ErrNotDurable = errors.New("the database is not durable: set fsync = on")
 )
 
-const migrationAdvice = "apply the migration that `txn-checker schema` prints"
+const migrationAdvice = "apply the migration that `txn-checker schema` prints, or start txn-checker with `--create-tables`"
 
 // maxMarkerKeyBytes is the size of the marker's column message_keys. Only people read it, so longer keys are cut.
 const maxMarkerKeyBytes = 255
@@ -216,8 +216,11 @@ func (p *Publisher) insertMarker(ctx context.Context, tx TxAdapter, id uuid.UUID
 func (p *Publisher) readDatabaseID(ctx context.Context, tx TxAdapter) ([]byte, error) {
 	var id []byte
 	err := tx.QueryRow(ctx, p.statements.selectDatabaseID, []byte(p.group)).Scan(&id)
-	if errors.Is(err, sql.ErrNoRows) || isMissingTable(err) {
-		return nil, fmt.Errorf("%w: %s, and start `txn-checker --group %s` on it (%w)", ErrNoChecker, migrationAdvice, p.group, err)
+	if isMissingTable(err) {
+		return nil, fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)
+	}
+	if errors.Is(err, sql.ErrNoRows) {
+		return nil, fmt.Errorf("%w: no checker has registered the group: start `txn-checker --group %s --database URL`", ErrNoChecker, p.group)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the database's id: %w", err)

@@ -147,6 +147,9 @@ func (t *transport) call(ctx context.Context, method string, timeout time.Durati
 	if hasFailed && reached.Addr != nil && ctx.Err() != context.Canceled {
 		t.addresses.rotate(rotations)
 	}
+	if err != nil && reached.Addr == nil && ctx.Err() != context.Canceled {
+		err = fmt.Errorf("no broker was reached: start one with `mq up`, or check Broker.Address, CHECKBACK_BROKER and TLS (%w)", err)
+	}
 	if err != nil {
 		// gRPC's error does not match the context's.
 		return fmt.Errorf("%s at %s: %w", method, t.address, errors.Join(err, ctx.Err()))

@@ -36,7 +36,13 @@ pub(crate) struct CompareArguments {
     #[arg(long, env = "CHECKBACK_DATABASE", hide_env_values = true, value_name = "URL")]
     pub(crate) database: String,
     /// The name servers, as host:port;host:port.
-    #[arg(long, env = "CHECKBACK_NAMESERVER", value_name = "ADDRESSES", default_value = "127.0.0.1:9876")]
+    #[arg(
+        long,
+        alias = "namesrv",
+        env = "CHECKBACK_NAMESERVER",
+        value_name = "ADDRESSES",
+        default_value = "127.0.0.1:9876"
+    )]
     nameserver: String,
     /// Compare the transactions that began at this time or later, such as 2026-11-21T12:00:00Z.
     #[arg(long, value_name = "TIME")]

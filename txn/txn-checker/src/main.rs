@@ -52,7 +52,13 @@ struct Arguments {
     #[arg(required_unless_present = "probe")]
     database: Option<String>,
     /// The name servers, as host:port;host:port.
-    #[arg(long, env = "CHECKBACK_NAMESERVER", value_name = "ADDRESSES", default_value = "127.0.0.1:9876")]
+    #[arg(
+        long,
+        alias = "namesrv",
+        env = "CHECKBACK_NAMESERVER",
+        value_name = "ADDRESSES",
+        default_value = "127.0.0.1:9876"
+    )]
     nameserver: String,
     /// Serve /livez, /readyz and /metrics at this address, in plain HTTP and to everybody.
     #[arg(long, env = "CHECKBACK_LISTEN", value_name = "ADDRESS")]
@@ -154,10 +160,11 @@ enum Engine {
 }
 
 fn engine(url: &str) -> Result<Engine> {
-    match url.split_once(':').map(|(scheme, _)| scheme) {
+    // SQLAlchemy's URLs name a driver, as in postgresql+asyncpg://. sqlx ignores the scheme, except for SQLite.
+    match url.split_once([':', '+']).map(|(scheme, _)| scheme) {
         Some("postgres" | "postgresql") => Ok(Engine::Postgres),
         Some("mysql" | "mariadb") => Ok(Engine::MySql),
-        Some("sqlite") => Ok(Engine::Sqlite),
+        Some("sqlite") if url.starts_with("sqlite:") => Ok(Engine::Sqlite),
         _ => bail!("the database URL must begin with postgres://, mysql:// or sqlite://"),
     }
 }

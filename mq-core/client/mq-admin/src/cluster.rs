@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use mq_client::{CallError, ClientError};
 use mq_protocol::body::{perm, to_json};
 use mq_protocol::cluster::{
@@ -53,9 +54,15 @@ impl Admin {
         let mut view = ClusterView::default();
         view.merge(clusters.broker_addr_table.keys().map(|name| NameRecord::active(name)));
         let mut reached = Vec::new();
-        for master in Master::among(&clusters) {
+        let masters = Master::among(&clusters);
+        let mut reads = Vec::new();
+        for master in &masters {
+            reads.push(self.read::<ClusterView>(master, Command::request(request::GET_CLUSTER_VIEW)));
+        }
+        let results = join_all(reads).await;
+        for (master, result) in masters.into_iter().zip(results) {
             view.masters.insert(master.name.clone(), master.address.to_string());
-            match self.read::<ClusterView>(&master, Command::request(request::GET_CLUSTER_VIEW)).await {
+            match result {
                 Ok(other) => view.merge(other.names.into_values()),
                 Err(ClientError::Call(error)) if is_unreachable(&error) => continue,
                 // Apache's brokers have no view. The caller's next request reports a denial.

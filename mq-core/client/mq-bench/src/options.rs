@@ -176,6 +176,9 @@ pub struct PopOptions {
     /// Messages of one pop.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(i32).range(1..=32))]
     pub batch: i32,
+    /// Do not delete the consumer groups of this run at its end.
+    #[arg(long)]
+    pub keep_groups: bool,
 }
 
 #[derive(Debug, Clone, Args)]

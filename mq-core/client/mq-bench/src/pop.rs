@@ -17,6 +17,7 @@ use crate::frames::{BORN, RequestTemplate, ResponseFrame, count_records};
 use crate::options::PopOptions;
 use crate::pull::{BacklogReadOptions, read_backlog};
 use crate::report::BenchmarkReport;
+use crate::run::BenchmarkRun;
 use crate::target::TargetTopic;
 use crate::unix_ms;
 
@@ -33,7 +34,12 @@ struct PopResult {
 }
 
 pub(crate) async fn pop(options: &PopOptions) -> Result<BenchmarkReport> {
-    read_backlog("pop", "pop to acknowledged", &options.backlog, options.batch, pop_queue).await
+    let run = BenchmarkRun::new("pop", &options.backlog.target, &options.backlog.run_length()).await?;
+    let report = read_backlog(&run, "pop to acknowledged", &options.backlog, options.batch, pop_queue).await;
+    if !options.keep_groups {
+        Box::pin(run.destination.delete_groups(run.counters.temporary_groups.take())).await;
+    }
+    report
 }
 
 /// Each lap pops as a new group, because a group gets a message once.

@@ -28,12 +28,13 @@ pub(crate) struct BacklogReadOptions {
 }
 
 pub(crate) async fn pull(options: &PullOptions) -> Result<BenchmarkReport> {
-    read_backlog("pull", "pull", &options.backlog, options.batch, read_queue).await
+    let run = BenchmarkRun::new("pull", &options.backlog.target, &options.backlog.run_length()).await?;
+    read_backlog(&run, "pull", &options.backlog, options.batch, read_queue).await
 }
 
 /// Runs `read` on every queue at once. `pull` and `pop` differ in it only.
 pub(crate) async fn read_backlog<F>(
-    scenario: &'static str,
+    run: &BenchmarkRun,
     latency_of: &'static str,
     backlog: &BacklogOptions,
     batch: i32,
@@ -42,16 +43,13 @@ pub(crate) async fn read_backlog<F>(
 where
     F: Future<Output = Result<()>> + 'static,
 {
-    let run = BenchmarkRun::new(scenario, &backlog.target, &backlog.run_length()).await?;
     let read_options = BacklogReadOptions { batch, repeat: backlog.seconds.is_some() };
     let mut workers = WorkerSet::new();
     for queue in 0..run.destination.queues {
         workers.spawn_local(read(run.destination.clone(), queue, read_options, run.counters.clone()));
     }
-    let load = format!("{} readers, one for each queue, {batch} messages a {scenario}", run.destination.queues);
-    let report = run.finish(workers, load, latency_of).await;
-    Box::pin(run.destination.delete_groups(run.counters.temporary_groups.take())).await;
-    let report = report?;
+    let load = format!("{} readers, one for each queue, {batch} messages a {}", run.destination.queues, run.scenario);
+    let report = run.finish(workers, load, latency_of).await?;
     ensure!(report.messages > 0, "topic {} holds nothing; fill it with: mq bench send", run.destination.topic);
     Ok(report)
 }

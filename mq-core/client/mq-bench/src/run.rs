@@ -22,7 +22,7 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) type WorkerSet = JoinSet<Result<()>>;
 
 pub(crate) struct BenchmarkRun {
-    scenario: &'static str,
+    pub(crate) scenario: &'static str,
     pub(crate) destination: TargetTopic,
     pub(crate) counters: Rc<LoadCounters>,
     pids: Vec<u32>,

@@ -10,7 +10,8 @@ import tempfile
 import unittest
 import uuid
 from contextlib import suppress
-from datetime import timedelta
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
 
 import django.conf
 import django.db
@@ -230,6 +231,7 @@ class MessageTest(unittest.TestCase):
             ({"body": ""}, "empty"),
             ({"body": 7}, "got int"),
             ({"body": [float("nan")]}, "JSON"),
+            ({"body": [{7}]}, "type set"),
             ({"tag": "a|b"}, "must not contain"),
             ({"keys": "order 7"}, "must not contain a space"),
             ({"keys": 7}, "non-blank str"),
@@ -238,6 +240,7 @@ class MessageTest(unittest.TestCase):
             ({"delay": 30}, "timedelta"),
             ({"delay": timedelta(microseconds=-1)}, "negative"),
             ({"delay": timedelta(seconds=1), "order_key": "a"}, "both a delay"),
+            ({"order_key": 7}, "order_key must be"),
             ({"order_key": ""}, "non-blank"),
             ({"order_key": "é" * 65}, "128 bytes"),
         ]:
@@ -247,6 +250,15 @@ class MessageTest(unittest.TestCase):
     def test_body_is_encoded_by_its_type(self):
         for body, encoded in [(b"\xff", b"\xff"), ("é", b"\xc3\xa9"), ({"a": 1}, b'{"a":1}'), ([], b"[]")]:
             self.assertEqual(new_message("ORDER_PAID", body).body, encoded)
+
+    def test_common_column_types_become_json_strings(self):
+        for value, encoded in [
+            (Decimal("19.90"), b'["19.90"]'),
+            (uuid.UUID(int=7), b'["00000000-0000-0000-0000-000000000007"]'),
+            (date(2026, 1, 2), b'["2026-01-02"]'),
+            (datetime(2026, 1, 2, 3, tzinfo=timezone.utc), b'["2026-01-02T03:00:00+00:00"]'),
+        ]:
+            self.assertEqual(new_message("ORDER_PAID", [value]).body, encoded)
 
 
 class FormatTest(unittest.TestCase):
@@ -260,7 +272,7 @@ class FormatTest(unittest.TestCase):
 
     def test_fingerprint_matches_the_example_of_the_contract(self):
         properties = {"x-acme-span": "1"}
-        message = Message("01AB", "ORDER_PAID", b"123456789", keys=frozenset("ba"), properties=properties)
+        message = Message("01AB", "ORDER_PAID", b"123456789", keys=("b", "a"), properties=properties)
         self.assertEqual(inbox_row("points", message, None)["fingerprint"], 0x83C9FA2A)
 
     def test_business_key_is_never_cut(self):

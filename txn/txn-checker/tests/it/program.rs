@@ -83,6 +83,9 @@ async fn log_never_has_the_password() {
     for (scheme, rest, error) in [
         ("postgres", "localhost/shop?host=/no/such/directory", "the database is unavailable"),
         ("mysql", "localhost/shop?socket=/no/such/socket", "the database is unavailable"),
+        ("postgresql+asyncpg", "localhost/shop?host=/no/such/directory", "the database is unavailable"),
+        ("mysql+pymysql", "localhost/shop?socket=/no/such/socket", "the database is unavailable"),
+        ("sqlite+aiosqlite", "localhost/shop", "the database URL must begin with"),
         ("postgres", "localhost:no-port/shop", "the database URL is malformed"),
         ("oracle", "localhost/shop", "the database URL must begin with"),
     ] {

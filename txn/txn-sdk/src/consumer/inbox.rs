@@ -102,6 +102,9 @@ pub struct Inbox<D: Database> {
 impl<D: Database> Inbox<D> {
     /// Makes an inbox in this database. It recognises messages by [`DedupeKey::Message`] and remembers them for seven days.
     /// It does not connect yet.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime, which its pool needs.
     pub fn new(database: D) -> Self {
         Self {
             database: database.with_own_pool(SdkPoolSize::Same),

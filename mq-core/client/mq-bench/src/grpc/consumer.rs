@@ -47,7 +47,9 @@ pub(super) async fn receive(options: &PopOptions, address: Option<&str>) -> Resu
     workers.spawn_local(reader.read(backlog.seconds.is_some()));
     let load = format!("gRPC, {consumers} consumers, {batch} messages a receive, one acknowledgement a message");
     let report = run.finish(workers, load, "receive to acknowledged").await;
-    Box::pin(broker.delete_groups(run.counters.temporary_groups.take())).await;
+    if !options.keep_groups {
+        Box::pin(broker.delete_groups(run.counters.temporary_groups.take())).await;
+    }
     let report = report?;
     ensure!(report.messages > 0, "topic {} holds nothing; fill it with: mq bench send", report.topic);
     Ok(report)

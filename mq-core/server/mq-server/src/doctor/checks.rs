@@ -254,7 +254,7 @@ fn difference(found: &str) -> CheckResult {
 
 fn no_checker(group: &str, half_messages: u64) -> CheckResult {
     let found = format!("producer group {group} has {half_messages} half messages and no checker");
-    let fix = format!("start `txn-checker --group {group}` on the database of that group, with Pub on its topics");
+    let fix = format!("start `txn-checker --group {group} --database URL` with Pub on that group's topics");
     CheckResult::warn("transactions", found, fix)
 }
 

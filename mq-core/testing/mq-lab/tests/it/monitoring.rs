@@ -119,7 +119,7 @@ fn prometheus_has_data_for_every_panel_and_alerts_only_after_a_fault() -> Result
     let options = GroupOptions { configuration: &configuration, topics: &["orders"], ..GroupOptions::default() };
     let mut group = ReplicaGroup::start(tempfile::tempdir()?, &options)?;
     let name_server = group.address(GroupNodeId::NameServer(0)).to_string();
-    for scenario in ["txn --count 20 --connections 1 --in-flight 1 --rollback 0.2", "pop"] {
+    for scenario in ["txn --count 20 --connections 1 --in-flight 1 --rollback 0.2", "pop --keep-groups"] {
         let line = format!("bench {scenario} --namesrv {name_server} --topic orders");
         let arguments: Vec<&str> = line.split(' ').collect();
         group.retry("the load runs", || run(mq_binary()?, &arguments))?;

@@ -53,7 +53,7 @@ def parse_addresses(text: str) -> list[tuple[str, int]]:
     for address in text.split(";"):
         parts = re.fullmatch(r"([\w.-]+|\[[\w:.%]+\]):(\d+)", address.strip())
         if not parts or not 0 < int(parts[2]) < 65536:
-            raise ValueError(f"invalid broker address {address!r}: expected host:port")
+            raise ValueError(f"invalid broker address {address!r}: set address or CHECKBACK_BROKER to host:port")
         addresses.append((parts[1].strip("[]"), int(parts[2])))
     return addresses
 

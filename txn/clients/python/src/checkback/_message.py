@@ -4,8 +4,10 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import date, timedelta
+from decimal import Decimal
 from typing import Any, TypedDict
+from uuid import UUID
 
 from . import _trace
 
@@ -25,7 +27,7 @@ class Message:
     topic: str
     body: bytes
     tag: str | None = None
-    keys: frozenset[str] = frozenset()
+    keys: tuple[str, ...] = ()
     properties: Mapping[str, str] = field(default_factory=dict)
     delivery_attempt: int = 1
     born_ms: int = 0
@@ -66,9 +68,12 @@ def new_message(
     """Raises ValueError or TypeError."""
     keys = tuple(keys) if isinstance(keys, Iterable) and not isinstance(keys, str) else (keys,)
     properties = _trace.with_current_context(properties or {})
-    for text in [*keys, *properties, *properties.values(), *(one for one in (tag, order_key) if one is not None)]:
-        if not isinstance(text, str) or not text.strip() or re.search(r"[\x00-\x1f\x7f-\x9f]", text):
-            raise ValueError(f"a tag, key or property must be a non-blank str without control characters: {text!r}")
+    _require_text("a key", *keys)
+    _require_text("a property", *properties, *properties.values())
+    if tag is not None:
+        _require_text("tag", tag)
+    if order_key is not None:
+        _require_text("order_key", order_key)
     if not re.fullmatch(r"[A-Za-z0-9%|_-]{1,127}", topic):
         raise ValueError("a topic has 1 to 127 letters, digits, %, |, _ and -")
     if tag and "|" in tag:
@@ -89,9 +94,23 @@ def new_message(
     return OutgoingMessage(topic, _encode(body), tag, keys, properties, delay, order_key)
 
 
+def _require_text(name: str, *values: object) -> None:
+    for value in values:
+        if not isinstance(value, str) or not value.strip() or re.search(r"[\x00-\x1f\x7f-\x9f]", value):
+            raise ValueError(f"{name} must be a non-blank str without control characters: {value!r}")
+
+
+def _to_json_string(value: object) -> str:
+    if isinstance(value, date):
+        return value.isoformat()
+    if isinstance(value, Decimal | UUID):
+        return str(value)
+    raise TypeError(f"a JSON body cannot contain a value of type {type(value).__name__}")
+
+
 def _encode(body: Body) -> bytes:
     if isinstance(body, dict | list):
-        body = json.dumps(body, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+        body = json.dumps(body, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_to_json_string)
     if not isinstance(body, bytes | str):
         raise TypeError(f"the body must be bytes, str, dict or list, got {type(body).__name__}")
     if not body:

@@ -74,7 +74,7 @@ class BasePublisher:
         except BaseException as error:
             await transaction.abort()
             if isinstance(error, Exception) and _sql.is_missing_table(error):
-                advice = f"{_sql.MIGRATION_ADVICE}, and start `txn-checker --group {self._group}` on this database"
+                advice = f"{_sql.MIGRATION_ADVICE}, and start `txn-checker --group {self._group} --database URL`"
                 cause = _OTHER_DATABASE if self._database_id else advice
                 raise SetupError(f"the checkback tables are missing: {cause}") from error
             raise
@@ -85,7 +85,9 @@ class BasePublisher:
         # The marker and the message must name the same database, even if another thread sets the attribute meanwhile.
         database_id = self._database_id or await self._read_database_id(transaction)
         if database_id is None:
-            advice = f"start `txn-checker --group {self._group}` on this database"
+            advice = (
+                f"start `txn-checker --group {self._group} --database URL`; in tests, use `checkback.testing.record()`"
+            )
             raise SetupError(f"the group {self._group} is not registered: {advice}")
         self._database_id = database_id
         properties = await self._lock_order(transaction, dialect, message) if message.order_key else {}

@@ -21,6 +21,8 @@ _HEARTBEAT_INTERVAL_S = 10
 _BACKOFF_S = 1
 # The broker rejects a longer time.
 _MAX_INVISIBLE_S = 12 * 3600
+# The broker passes these as user properties, because the checkers of official clients read them.
+_BROKER_PROPERTIES = ("__transactionId__", "TRANSACTION_CHECK_TIMES")
 
 
 @dataclass
@@ -196,8 +198,8 @@ def _to_message(topic: str, received: Any) -> Message:
         topic=topic,
         body=received.body,
         tag=system.tag or None,
-        keys=frozenset(system.keys),
-        properties=dict(received.user_properties),
+        keys=tuple(system.keys),
+        properties={name: value for name, value in received.user_properties.items() if name not in _BROKER_PROPERTIES},
         delivery_attempt=system.delivery_attempt or 1,
         born_ms=system.born_timestamp.seconds * 1000 + system.born_timestamp.nanos // 10**6,
     )

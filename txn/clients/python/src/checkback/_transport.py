@@ -121,7 +121,8 @@ class Transport:
                 channel.open_calls -= 1
                 if channel is not self._channel and channel.open_calls == 0:
                     channel.close()
-        raise CheckbackError(f"{method} failed ({'; '.join(failures)}): check the broker, its address and TLS")
+        advice = "check the broker, its address (CHECKBACK_BROKER) and TLS"
+        raise CheckbackError(f"{method} failed ({'; '.join(failures)}): {advice}")
 
     async def query_route(self, topic: str) -> Any:
         """Returns the topic's queues. The broker creates a missing topic, if its settings allow that."""

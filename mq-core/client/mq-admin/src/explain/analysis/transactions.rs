@@ -168,7 +168,7 @@ impl ExplanationBuilder<'_> {
         let read_log = format!("read the log of the checker of {group}");
         if half.producers == 0 || last.is_some_and(|event| event.what == TxnEvent::NO_PRODUCER) {
             let why = format!("{so_far}: producer group {group} has no checker online that may publish to the topic");
-            self.add_missing(id, Stage::Verdict, why, format!("start `txn-checker --group {group}`"));
+            self.add_missing(id, Stage::Verdict, why, format!("start `txn-checker --group {group} --database URL`"));
         } else if has_failed {
             let why = format!("{so_far}: the checker of {group} responds `unknown`, because it cannot decide");
             self.add_missing(id, Stage::Verdict, why, read_log);

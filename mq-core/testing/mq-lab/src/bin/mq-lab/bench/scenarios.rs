@@ -79,7 +79,12 @@ impl Operation {
             Self::BatchSend => send(target, LOAD, 64, run_length),
             Self::Transaction => Scenario::Txn(TxnOptions { target, load: LOAD, rollback: 0.0, run_length }),
             Self::Pull => Scenario::Pull(PullOptions { backlog: backlog(target, &run_length), batch: READ_BATCH }),
-            Self::Pop => Scenario::Pop(PopOptions { backlog: backlog(target, &run_length), batch: READ_BATCH }),
+            // Deleting the groups would add to the CPU time that some callers measure.
+            Self::Pop => Scenario::Pop(PopOptions {
+                backlog: backlog(target, &run_length),
+                batch: READ_BATCH,
+                keep_groups: true,
+            }),
             Self::Latency => Scenario::Latency(LatencyOptions { target, rate: 1_000, size: LOAD.size, run_length }),
         }
     }

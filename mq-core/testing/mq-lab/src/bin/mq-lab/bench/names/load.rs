@@ -75,8 +75,10 @@ impl TransactionLoad {
         let pool = runtime.block_on(PgPoolOptions::new().max_connections(WORKERS).connect(database_url))?;
         let builder = TxnProducer::builder(cluster.name_servers()).group(PRODUCER_GROUP).topics([TOPIC]);
         let producer = runtime.block_on(builder.database(pool.clone()).build())?;
-        let consumer = Consumer::builder(cluster.name_servers()).group("bench-consumers").inbox(Inbox::new(pool));
-        runtime.spawn(consumer.on_batch(TOPIC, discard).in_order().run_until(pending()));
+        let consumer = Consumer::builder(cluster.name_servers()).group("bench-consumers");
+        let context = runtime.enter();
+        tokio::spawn(consumer.inbox(Inbox::new(pool)).on_batch(TOPIC, discard).in_order().run_until(pending()));
+        drop(context);
         Ok(Self::start(runtime, rate, move |number| publish(producer.clone(), number)))
     }
 

@@ -176,7 +176,7 @@ public class Checkback implements InitializingBean, DisposableBean {
         var ids = selectRegistration();
         if (ids.isEmpty()) {
             throw new CheckbackException("no checker has registered the group " + group
-                    + ": start `txn-checker --group " + group + "` on this database");
+                    + ": start `txn-checker --group " + group + " --database URL` on this database");
         }
         return ids.get(0);
     }

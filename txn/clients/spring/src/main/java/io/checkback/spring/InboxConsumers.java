@@ -54,7 +54,8 @@ final class InboxConsumers implements SmartLifecycle {
                 startConsumer(group, topics);
             } catch (MQClientException | RuntimeException cause) {
                 stop();
-                throw new CheckbackException("cannot start the consumer of group " + group, cause);
+                throw new CheckbackException("cannot start the consumer of group " + group
+                        + " (a test without a broker needs @AutoConfigureCheckbackRecorder)", cause);
             }
         });
     }

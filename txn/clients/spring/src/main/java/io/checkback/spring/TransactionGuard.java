@@ -50,7 +50,8 @@ final class TransactionGuard implements TransactionExecutionListener {
 
     void requireWritableTransaction() {
         if (!isActualTransactionActive()) {
-            throw new CheckbackException("there is no transaction: call publish in a @Transactional method");
+            throw new CheckbackException("there is no transaction: call publish in a @Transactional method,"
+                    + " and call that method from another bean");
         }
         var tags = synchronizations();
         if (!isSynchronizationActive() || (tags.contains(committing) && !database.hasOpenJpaTransaction())) {
