@@ -192,7 +192,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "publication.prepare(publication.wait_limit()).await?;",
         "if MUTANT {
             let sql = (dialect.sql_writer)(DurabilityEnforcement::Check).statements(&publication.writes(true)).join(\"; \");
-            D::run_sql_in(&mut tx, sql).await.map_err(TxnError::Database)?;
+            D::run_sql_in(tx, sql).await.map_err(TxnError::Database)?;
             publication.set_written();
         }
         CODE",
