@@ -103,8 +103,8 @@ spec:
       {{- if $tier.serviceAccountAnnotations }}
       serviceAccountName: {{ $.Release.Name }}-broker
       {{- end }}
-      {{- /* A former master relays for up to 35 s. */}}
-      terminationGracePeriodSeconds: 45
+      {{- /* A former master relays for up to 35 s after the preStop hook. */}}
+      terminationGracePeriodSeconds: 50
       containers:
         - {{- include "checkback.nodeContainer" $component | nindent 10 }}
             - {name: config, mountPath: /etc/checkback/config, readOnly: true}
@@ -131,6 +131,12 @@ spec:
             - {name: grpc, containerPort: 8081}
             - {name: metrics, containerPort: 5557}
           {{- include "checkback.probes" $component | nindent 10 }}
+          {{- if eq $.Values.mode "group" }}
+          {{- /* The Service has to drop this pod first. A gRPC client that reconnects to it fails all calls during its backoff. */}}
+          lifecycle:
+            preStop:
+              sleep: {seconds: 5}
+          {{- end }}
       {{- include "checkback.nodeVolumes" $ | nindent 6 }}
         - name: config
           configMap: {name: {{ $.Release.Name }}-{{ $suffix }}}
