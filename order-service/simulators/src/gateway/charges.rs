@@ -46,7 +46,7 @@ pub struct Model {
     #[sea_orm(indexed)]
     pub acknowledged_ms: Option<i64>,
     pub attempts: i64,
-    /// It has no index, because PostgreSQL would choose that one and read all acknowledged charges to find the due ones.
+    // It has no index, because PostgreSQL would choose that one and read all acknowledged charges to find the due ones.
     pub next_attempt_ms: i64,
 }
 
