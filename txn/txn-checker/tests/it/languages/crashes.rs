@@ -94,6 +94,14 @@ async fn spring_control_that_trusts_after_completion_fails_the_table() {
     let mut service = deployment.driver(SPRING_CONTROL).await;
     let round = TableRound::begin("order", SPRING_CONTROL, &deployment, &mut service).await;
     round.finish(&deployment, &mut service).await;
+    // The control's verdicts are one-way requests, which a kill could discard. The remaining transactions stay undecided:
+    // without the contract's property, the checker waits a minute before it rolls them back.
+    eventually("the control's verdicts have arrived", async || {
+        let open = deployment.open_half_messages().await?;
+        ensure!(open.iter().all(|half| half.keys.contains("killed")), "these half messages are open: {open:#?}");
+        Ok(())
+    })
+    .await;
     service.kill();
 
     let lost = Outcome { rows: 1, messages: 0 };
@@ -101,9 +109,6 @@ async fn spring_control_that_trusts_after_completion_fails_the_table() {
     let known = [("order-lost-response", lost), ("order-swallowed-error", invented), ("order-savepoint", invented)];
     let known: Outcomes = known.into_iter().map(|(key, outcome)| (key.to_owned(), outcome)).collect();
     eventually("the control is wrong in the known cases", async || {
-        // Without the contract's property, the checker waits a minute before it rolls back the killed transactions.
-        let open = deployment.open_half_messages().await?;
-        ensure!(open.iter().all(|half| half.keys.contains("killed")), "these half messages are open: {open:#?}");
         let wrong = violations(&round.expected(), &observe(&deployment).await?);
         equal(&wrong, &known).map_err(anyhow::Error::msg)
     })
