@@ -173,7 +173,7 @@ PARTS := lint test $(addprefix test-,lints clients grpc-clients names languages 
 SEED := $(shell echo $$RANDOM)
 
 .PHONY: test-all
-test-all: ## The gate and all slower tests, in parts of under 40 minutes each; PARTS="test-shop test-rest" chooses some
+test-all: ## The gate and all slower tests, in parts; PARTS="test-shop test-rest" chooses some
 	@failed=; summary=; for part in $(PARTS); do \
 		SECONDS=0; result=passed; $(MAKE) $$part SEED=$(SEED) || { result=FAILED; failed=1; }; \
 		summary+=$$(printf '%-17s %s in %d s' $$part $$result $$SECONDS)$$'\n'; \
