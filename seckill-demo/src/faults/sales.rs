@@ -1,10 +1,10 @@
 //! Faults during a flash sale.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use flash_sale::gate::RedisStockGate;
+use sea_orm::{DatabaseConnection, DatabaseTransaction};
 use serde_json::Value;
 use shop_platform::database;
 use shop_platform::events::SALE_PURCHASE;
@@ -35,6 +35,9 @@ pub(super) async fn in_new_sale<F: Future<Output = Result<String>>>(
 }
 
 pub(super) async fn database_slow(ctx: &FaultContext, sale: SaleDriver) -> Result<String> {
+    let db = database::connect(&database::sqlite_url(&ctx.orders)).await?;
+    // The lock precedes the first purchase, or the purchases could all become orders before the fault begins.
+    let lock = database::begin(&db).await.context("the database cannot be locked")?;
     let buying = async {
         let started = Instant::now();
         let purchases = buy_concurrently(&sale, 0..UNITS).await?;
@@ -44,7 +47,7 @@ pub(super) async fn database_slow(ctx: &FaultContext, sale: SaleDriver) -> Resul
     };
     let (purchases, took, waiting) = tokio::select! {
         bought = buying => bought?,
-        failed = slow_down(&ctx.orders) => return Err(failed),
+        failed = slow_down(&db, lock) => return Err(failed),
     };
     ensure!(waiting > 0, "the last buyer had a response after {took:?}, when all purchases had an order already");
     for (user, purchase) in &purchases {
@@ -82,14 +85,13 @@ pub(super) async fn redis_flushed(ctx: &FaultContext, sale: SaleDriver) -> Resul
 }
 
 /// Holds the write lock of an SQLite file most of the time. Returns only if that fails.
-async fn slow_down(file: &Path) -> anyhow::Error {
-    let locking = async {
-        let db = database::connect(&database::sqlite_url(file)).await?;
+async fn slow_down(db: &DatabaseConnection, mut lock: DatabaseTransaction) -> anyhow::Error {
+    let locking = async move {
         loop {
-            let lock = database::begin(&db).await?;
             tokio::time::sleep(LOCK_DURATION).await;
             lock.rollback().await?;
             tokio::time::sleep(UNLOCK_DURATION).await;
+            lock = database::begin(db).await?;
         }
     };
     let Err(error): Result<std::convert::Infallible> = locking.await;

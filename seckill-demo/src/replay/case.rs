@@ -31,7 +31,7 @@ use crate::stack::ports::PortAllocator;
 use crate::stack::process::{LogSink, Process, ProcessSpec};
 use crate::stack::programs::{GATEWAY_SECRET, ProcessSpecFactory, StackAddresses};
 use crate::stack::ready::ReadinessProbe;
-use crate::stack::shop::until;
+use crate::stack::shop::{TIMEOUT, retry, until};
 use crate::stack::{catalogue, topics};
 
 /// The first check comes after a second, and then one every second.
@@ -41,8 +41,6 @@ pub(super) const BROKER_SETTINGS: &str =
 const CHECK_INTERVAL_MS: &str = "1000";
 const TRANSACTION_DEADLINE_MS: &str = "5000";
 const PRICE_MINOR: i64 = 8_800;
-/// Payments and packets that are missing after this time will not come any more.
-const HEAL_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A busy machine may cause an election before the master has reached its point. Then the case starts again.
 const MAX_ATTEMPTS: u32 = 3;
@@ -136,7 +134,7 @@ impl CrashScenarioRunner {
 
     async fn start_broker(&self, processes: &mut CrashScenarioProcesses) -> Result<()> {
         let Some(group) = &self.group else {
-            return processes.start(self.programs.broker(BROKER_SETTINGS)?, ReadinessProbe::Tcp(self.at.broker)).await;
+            return processes.start(self.programs.broker(BROKER_SETTINGS)?, self.at.broker_probe()).await;
         };
         for (program, probe) in group.prepare(&self.programs, BROKER_SETTINGS).await? {
             processes.start(program, probe).await?;
@@ -164,11 +162,11 @@ impl CrashScenarioRunner {
                 wait_for_packets(tables).await?;
             }
         }
-        let Ok(restarted) = timeout(HEAL_TIMEOUT, crashing.restarted).await else {
+        let Ok(restarted) = timeout(TIMEOUT, crashing.restarted).await else {
             if let Some(group) = &self.group {
                 ensure!(group.master().await?.name == REPLICAS[0], EarlyElectionError);
             }
-            bail!("the point was not reached within {HEAL_TIMEOUT:?}");
+            bail!("the point was not reached within {TIMEOUT:?}");
         };
         others.push(restarted??);
         self.settle(tables).await?;
@@ -185,15 +183,12 @@ impl CrashScenarioRunner {
             ShopVariant::Naive => self.charge_naive(number).await?,
             ShopVariant::Transactional => self.pay_transactional(tables).await?,
         };
-        let deadline = Instant::now() + HEAL_TIMEOUT;
-        while !(tables.paid().await?.contains(&order) && tables.all_acknowledged().await?) {
-            ensure!(
-                Instant::now() < deadline,
-                "the payment of order {order} was not acknowledged within {HEAL_TIMEOUT:?}"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
+        let acknowledged = || async {
+            ensure!(tables.paid().await?.contains(&order), "the gateway has not charged the order");
+            ensure!(tables.all_acknowledged().await?, "a callback is not acknowledged");
+            anyhow::Ok(())
+        };
+        retry(&format!("the payment of order {order}"), acknowledged).await
     }
 
     async fn charge_naive(&self, number: usize) -> Result<String> {
@@ -206,7 +201,8 @@ impl CrashScenarioRunner {
             callback_url: format!("http://{}/gateway/callback", self.at.orders),
         };
         let merchant = MerchantKey { secret: Secret::new(GATEWAY_SECRET), clock: Clock::system() };
-        GatewayClient::new(format!("http://{}", self.at.gateway), merchant).charge(&charge).await?;
+        let gateway = GatewayClient::new(format!("http://{}", self.at.gateway), merchant);
+        retry("the charge", || async { anyhow::Ok(gateway.charge(&charge).await?) }).await?;
         Ok(order_id)
     }
 
@@ -244,7 +240,7 @@ impl CrashScenarioRunner {
         // The broker dies at the second commit, so only the first order's expiry counts.
         if number == 0 {
             let expiry = TopicSubscription { group: red_packets::EXPIRY_GROUP, ..self.queue() };
-            expiry.wait_until_drained(HEAL_TIMEOUT).await?;
+            expiry.wait_until_drained().await?;
         }
         Ok(())
     }
@@ -254,7 +250,7 @@ impl CrashScenarioRunner {
         if self.variant == ShopVariant::Transactional {
             wait_for_packets(tables).await?;
         }
-        self.queue().wait_until_drained(HEAL_TIMEOUT).await
+        self.queue().wait_until_drained().await
     }
 
     fn orders(&self) -> ProcessSpec {
@@ -306,7 +302,7 @@ async fn measure_heal_time(
 
 /// Waits long enough for a checkback. A packet that is still missing is no error here, because the count reports it.
 async fn wait_for_packets(tables: &RedPacketAuditor) -> Result<()> {
-    let deadline = Instant::now() + HEAL_TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline && !all_have_packets(&tables.paid().await?, tables).await? {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

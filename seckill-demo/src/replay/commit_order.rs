@@ -18,7 +18,6 @@ use super::tables::column;
 use crate::stack::ports::PortAllocator;
 use crate::stack::process::{LogSink, ProcessSpec};
 use crate::stack::programs::{ProcessSpecFactory, StackAddresses};
-use crate::stack::ready::ReadinessProbe;
 use crate::stack::shop::until;
 use crate::stack::topics;
 
@@ -76,7 +75,7 @@ async fn run_case(dir: &Path, is_ordered: bool) -> Result<EventSequences> {
     let programs = ProcessSpecFactory::new(dir, at)?;
     let log = LogSink::file(&dir.join("log"));
     let broker = programs.broker(BROKER_SETTINGS)?.start(log.clone())?;
-    ReadinessProbe::Tcp(at.broker).wait().await?;
+    at.broker_probe().wait().await?;
     topics::create(at.name_server, &[TOPIC]).await?;
 
     let orders = open_events(&programs.database_url("orders")).await?;

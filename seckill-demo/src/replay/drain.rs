@@ -1,12 +1,11 @@
 //! Asks the broker whether a group has consumed a topic to its end.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use mq_client::{Client, ClientOptions};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use crate::stack::shop::retry;
 
 /// A topic of one broker, and a consumer group.
 #[derive(Clone, Copy, Debug)]
@@ -18,18 +17,18 @@ pub(super) struct TopicSubscription {
 
 impl TopicSubscription {
     /// Waits until the group has committed the end of every queue.
-    pub(super) async fn wait_until_drained(&self, limit: Duration) -> Result<()> {
+    pub(super) async fn wait_until_drained(&self) -> Result<()> {
         let client = Client::new(ClientOptions::new(self.name_server.to_string()))?;
-        let deadline = Instant::now() + limit;
-        loop {
-            let lag = client.lag(self.group, self.topic).await?;
-            if lag == 0 {
-                break;
-            }
-            ensure!(Instant::now() < deadline, "{} of {} still has {lag} messages to read", self.group, self.topic);
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let drained = || async {
+            let ends = client.ends(self.topic).await?;
+            // A topic has no route while its broker restarts, and its lag would count as zero.
+            ensure!(!ends.is_empty(), "the topic has no route");
+            let lag = client.lag_before(self.group, &ends).await?;
+            ensure!(lag == 0, "{lag} messages are unread");
+            anyhow::Ok(())
+        };
+        let result = retry(&format!("{} to consume {}", self.group, self.topic), drained).await;
         client.close();
-        Ok(())
+        result
     }
 }

@@ -19,6 +19,8 @@ use shop_platform::gateway::ChargeReport;
 use shop_platform::{database, http};
 use txn_sdk::failpoints::reach;
 
+use crate::stack::shop::retry;
+
 /// Paid orders. The variant stores nothing else.
 pub mod paid_order {
     use sea_orm::entity::prelude::*;
@@ -159,7 +161,12 @@ pub async fn red_packets(
 
 async fn issue(db: &DatabaseConnection, consumer: &PullConsumer, message: &ReceivedMessage) -> Result<()> {
     reach("naive-before-ack");
-    consumer.commit_at(&message.queue, message.queue_offset.plus(1)).await?;
+    // The broker may crash between the delivery and this commit. The consumer must survive that, because nobody restarts it.
+    let commit = || async {
+        consumer.commit_at(&message.queue, message.queue_offset.plus(1)).await?;
+        anyhow::Ok(())
+    };
+    retry("the offset commit", commit).await?;
     reach("naive-before-work");
     let paid: OrderPaid = message.json()?;
     let row = packet::ActiveModel { order_id: ActiveValue::Set(paid.order_id), ..Default::default() };

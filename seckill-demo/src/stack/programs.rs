@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use super::database;
 use super::nginx;
 use super::process::ProcessSpec;
+use super::ready::ReadinessProbe;
 
 /// The secrets that the services of one stack share. Only for a demo on loopback.
 pub const GATEWAY_SECRET: &str = "checkback-demo-gateway";
@@ -53,6 +54,12 @@ impl StackAddresses {
     /// The usual port of each part.
     pub fn usual() -> Result<Self> {
         Self::choose(|_, port, _| Ok(port))
+    }
+
+    /// The probe of a broker that is no replica.
+    #[must_use]
+    pub fn broker_probe(&self) -> ReadinessProbe {
+        ReadinessProbe::Broker { broker: self.broker, name_server: self.name_server }
     }
 
     /// `port` chooses the port of a part by its name, its usual port, and the offsets of further ports that it takes.

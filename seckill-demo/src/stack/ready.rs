@@ -2,10 +2,13 @@
 
 use std::net::SocketAddr;
 
-use anyhow::Result;
-use mq_net::Connector;
+use anyhow::{Result, anyhow, ensure};
+use mq_admin::Admin;
+use mq_client::ClientOptions;
+use mq_net::{Connector, Probe};
+use reqwest::Client;
 
-use super::shop::until;
+use super::shop::retry;
 
 /// The readiness check of a part.
 #[derive(Clone, Copy, Debug)]
@@ -14,26 +17,47 @@ pub enum ReadinessProbe {
     Tcp(SocketAddr),
     /// `GET /readyz` succeeds.
     Http(SocketAddr),
+    /// The broker serves requests, and clients find it at the name server. A broker listens before it opens its store, and
+    /// `mq up` starts its name server only after that.
+    Broker { broker: SocketAddr, name_server: SocketAddr },
 }
 
 impl ReadinessProbe {
     #[must_use]
     pub fn address(self) -> SocketAddr {
-        let (Self::Tcp(at) | Self::Http(at)) = self;
+        let (Self::Tcp(at) | Self::Http(at) | Self::Broker { broker: at, .. }) = self;
         at
     }
 
     pub async fn wait(&self) -> Result<()> {
         let what = format!("{} to become ready", self.address());
-        until(&what, || async move { self.is_ready().await.then_some(()) }).await
+        let http = Client::new();
+        retry(&what, || self.check(&http)).await
     }
 
-    async fn is_ready(&self) -> bool {
+    /// Probes once. The error says why the part is not ready.
+    pub async fn check(&self, http: &Client) -> Result<()> {
         match self {
-            Self::Tcp(at) => Connector::default().connect(at).await.is_ok(),
-            Self::Http(at) => {
-                reqwest::get(format!("http://{at}/readyz")).await.is_ok_and(|reply| reply.status().is_success())
+            Self::Tcp(at) => {
+                Connector::default().connect(at).await?;
             }
+            Self::Http(at) => {
+                http.get(format!("http://{at}/readyz")).send().await?.error_for_status()?;
+            }
+            Self::Broker { broker, name_server } => Box::pin(check_broker(*broker, *name_server)).await?,
         }
+        Ok(())
     }
+}
+
+async fn check_broker(broker: SocketAddr, name_server: SocketAddr) -> Result<()> {
+    Probe::Ready.send(&broker.to_string()).await?.map_err(|reason| anyhow!("{reason}"))?;
+    let admin = Admin::new(ClientOptions::new(name_server.to_string()))?;
+    let masters = admin.masters().await;
+    admin.client().close();
+    // The broker's settings may advertise another host than loopback.
+    let port = format!(":{}", broker.port());
+    let is_registered = masters?.iter().any(|master| master.address.ends_with(port.as_str()));
+    ensure!(is_registered, "broker {broker} is not registered at name server {name_server}");
+    Ok(())
 }

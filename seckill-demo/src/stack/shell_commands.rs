@@ -40,10 +40,10 @@ impl ExampleCommandContext {
             r#"{login}ORDER=$(curl -sS http://{orders}/orders -H "$ADA" -H "Idempotency-Key: $(date +%s)" \
   -d '{{"items":[{{"product":"tea"}}]}}' | cut -d'"' -f4)
 curl -sS -X POST "http://{orders}/orders/$ORDER/pay" -H "$ADA"; echo
-curl -sS "http://{orders}/orders/$ORDER?wait=30" -H "$ADA"; echo
+curl -sS "http://{orders}/orders/$ORDER?wait=60" -H "$ADA"; echo
 kill -9 "$(cat '{pid}')"
 curl -sS "http://{red_packets}/packets/$ORDER?wait=60" -H "$ADA"; echo
-'{mq}' explain "$ORDER" --topic ORDER_PAID --wait 30{elsewhere}
+'{mq}' explain "$ORDER" --topic ORDER_PAID --wait 60{elsewhere}
 "#
         )
     }
@@ -64,7 +64,7 @@ curl -sS -X POST "{sales}/$SALE/warm-up" -H 'X-Admin-Token: {ADMIN_TOKEN}'; echo
 PROOF=$(curl -sS "{sales}/$SALE/challenge" | '{demo}' solve)
 TICKET=$(curl -sS "{sales}/$SALE/tickets" -H "$ADA" -d '{{"proof":"'$PROOF'"}}' | cut -d'"' -f4)
 PURCHASE=$(curl -sS "{sales}/$SALE/purchases/$TICKET" -H "$ADA" -d '{{}}' | cut -d'"' -f4)
-curl -sS "{sales}/$SALE/purchases/$PURCHASE?wait=30" -H "$ADA"; echo
+curl -sS "{sales}/$SALE/purchases/$PURCHASE?wait=60" -H "$ADA"; echo
 curl -sS "{sales}/$SALE"; echo
 "#
         )

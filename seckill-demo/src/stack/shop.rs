@@ -16,8 +16,9 @@ use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::stack::api_client::{self, ApiClient};
 use crate::stack::programs::StackAddresses;
 
-/// A message that fails comes again after 10, 40 and 100 seconds.
-const TIMEOUT: Duration = Duration::from_secs(120);
+/// The limit of each wait for the shop. It must suffice on a busy machine, and for a failed message, which is delivered
+/// again after 10, 40 and 100 seconds.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
@@ -142,6 +143,18 @@ pub(crate) fn text(value: &Value, field: &str) -> Result<String> {
 
 pub(crate) fn number(value: &Value, field: &str) -> Result<i64> {
     value[field].as_i64().with_context(|| format!("no number {field} in {value}"))
+}
+
+/// Repeats an idempotent operation until it succeeds. Unlike [`until`], it reports the last error after the timeout.
+pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(what: &str, attempt: impl Fn() -> F) -> Result<T> {
+    let deadline = Instant::now() + TIMEOUT;
+    while Instant::now() < deadline {
+        if let Ok(value) = Box::pin(attempt()).await {
+            return Ok(value);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Box::pin(attempt()).await.with_context(|| format!("waited {} s for {what}", TIMEOUT.as_secs()))
 }
 
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, poll: impl Fn() -> F) -> Result<T> {

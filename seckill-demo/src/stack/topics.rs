@@ -2,28 +2,26 @@
 //! of each topic. It also sets the rate at which purchases become orders.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use mq_admin::{Admin, SubscriptionGroupConfig, TopicSettings};
 use mq_client::ClientOptions;
 use shop_platform::sales::PURCHASES_GROUP;
 
-const QUEUES: u32 = 4;
-/// A broker that has just started may not be registered yet.
-const TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use super::shop::retry;
 
+const QUEUES: u32 = 4;
+
+/// Returns once the name server has a route for each topic. The broker may still be starting.
 pub async fn create(name_server: SocketAddr, topics: &[&str]) -> Result<()> {
     let admin = Admin::new(ClientOptions::new(name_server.to_string()))?;
-    let deadline = Instant::now() + TIMEOUT;
     for topic in topics {
-        while let Err(error) = admin.create_topic(topic, TopicSettings::with_queues(QUEUES)).await {
-            if Instant::now() > deadline {
-                return Err(error.into());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let create = || async {
+            admin.create_topic(topic, TopicSettings::with_queues(QUEUES)).await?;
+            admin.route(topic).await?;
+            anyhow::Ok(())
+        };
+        retry(&format!("topic {topic} to be created"), create).await?;
     }
     admin.client().close();
     Ok(())

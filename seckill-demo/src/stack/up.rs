@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
-use mq_admin::Admin;
-use mq_client::ClientOptions;
 use rustix::process::Signal;
 use shop_platform::clock::Clock;
 use shop_platform::events;
@@ -28,7 +26,6 @@ use super::programs::{
 };
 use super::ready::ReadinessProbe;
 use super::shell_commands::ExampleCommandContext;
-use super::shop::until;
 use super::topics;
 
 const BROKER_SETTINGS: &str = "brokerName=broker-a\nmappedFileSizeCommitLog=67108864\n";
@@ -167,7 +164,7 @@ impl ShopProcessStack {
         programs.is_exposed = is_exposed;
         let (group, mut first) = match (name_server, nodes) {
             (Some(_), _) => (None, Vec::new()),
-            (None, BrokerNodeCount::One) => (None, vec![(programs.broker(&settings)?, ReadinessProbe::Tcp(at.broker))]),
+            (None, BrokerNodeCount::One) => (None, vec![(programs.broker(&settings)?, at.broker_probe())]),
             (None, BrokerNodeCount::Three) => {
                 let group = ReplicaGroup::choose(&at, |name, usual, offsets| ports.pick(name, usual, offsets))?;
                 let parts = group.prepare(&programs, &settings).await?;
@@ -221,14 +218,10 @@ impl ShopProcessStack {
         let mut parts = Vec::new();
         for (number, name) in (1_u16..).zip(names) {
             let port = self.ports.pick(name, BROKER_PORT + 10 * number, &BROKER_PORT_OFFSETS)?;
-            parts.push((self.programs.other_broker(name, port), ReadinessProbe::Tcp(loopback(port))));
+            let probe = ReadinessProbe::Broker { broker: loopback(port), name_server: self.at.name_server };
+            parts.push((self.programs.other_broker(name, port), probe));
         }
-        self.add(parts).await?;
-        let admin = Admin::new(ClientOptions::new(self.at.name_server.to_string()))?;
-        let are_registered = || async { (admin.masters().await.ok()?.len() > names.len()).then_some(()) };
-        let result = until("all brokers to register", are_registered).await;
-        admin.client().close();
-        result
+        self.add(parts).await
     }
 
     /// Starts the services and nginx, and fills the catalogue.

@@ -7,6 +7,7 @@ mod explain;
 mod faults;
 mod images;
 mod interface;
+mod readiness;
 mod replay;
 mod tier;
 mod walk;

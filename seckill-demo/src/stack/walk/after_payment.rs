@@ -53,7 +53,7 @@ pub(super) async fn notifications(shop: ShopDriver) -> Result<String> {
 pub(super) async fn red_packet_shares(shop: ShopDriver) -> Result<String> {
     let ivo = shop.user("ivo");
     let (order, _) = shop.buy(&ivo, "phone").await?;
-    let packet = ivo.get(shop.at.red_packets, &format!("/packets/{order}?wait=30")).await?;
+    let packet = shop.packet_becomes(&ivo, &order, "open").await?;
     let path = format!("/packets/{}/open", text(&packet, "id")?);
     let mut shares = Vec::new();
     loop {
@@ -75,7 +75,7 @@ pub(super) async fn red_packet_shares(shop: ShopDriver) -> Result<String> {
 pub(super) async fn red_packet_expiry(shop: ShopDriver) -> Result<String> {
     let (lea, friend, packets) = (shop.user("lea"), shop.user("lea-s-friend"), shop.at.red_packets);
     let (order, _) = shop.buy(&lea, "phone").await?;
-    let packet = lea.get(packets, &format!("/packets/{order}?wait=30")).await?;
+    let packet = shop.packet_becomes(&lea, &order, "open").await?;
     let opening = format!("/packets/{}/open", text(&packet, "id")?);
     let share = number(&friend.post(packets, &opening, &Value::Null).await?, "amount_minor")?;
     let packet = shop.packet_becomes(&lea, &order, "expired").await?;

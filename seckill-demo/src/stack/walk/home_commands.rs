@@ -1,16 +1,13 @@
 //! Runs the commands that the home page shows. They kill the order service.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::shop::{ShopDriver, until};
+use super::shop::{ShopDriver, TIMEOUT, until};
 use crate::stack::shell_commands::ExampleCommandContext;
-
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(shop: ShopDriver, commands: ExampleCommandContext) -> Result<String> {
     for (lines, wanted) in [
