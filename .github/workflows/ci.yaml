@@ -26,3 +26,18 @@ jobs:
       # The Makefile finds Debian's mirror in the package lists.
       - run: apt-get update
       - run: .ci/run
+
+  # macOS is for development only: docs/how-to/install.md.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: brew install bash make nginx redis
+      - run: rustup toolchain install
+      - run: cargo check --locked --workspace --all-targets --features mq-testkit/faults,mq-lab/bench
+      - run: ulimit -n 10240 && cargo test --locked --package mq-store --package mq-embedded
+      - run: gmake demo CHECK=1
+      - run: gmake replay

@@ -1,11 +1,12 @@
 //! The buyers of a load. Each has a session of his own and one of many loopback addresses. Whatever he can prepare is ready before
 //! the clock starts.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use anyhow::Result;
 use flash_sale::buyer::{self, BuyerRequestError};
+use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Client, Response, StatusCode, Url};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -70,8 +71,7 @@ pub(super) struct BuyerFactory {
 
 impl BuyerFactory {
     pub(super) fn new(sale_url: &str, addresses: u16) -> Result<Self> {
-        let client = |number| Client::builder().local_address(std::net::IpAddr::from(address(number))).build();
-        let clients = (0..addresses).map(client).collect::<Result<_, _>>()?;
+        let clients = (0..addresses).map(address).map(client_from).collect::<Result<_>>()?;
         Ok(Self { sale_url: sale_url.to_owned(), clients })
     }
 
@@ -85,6 +85,19 @@ impl BuyerFactory {
             Ok(Buyer { http, url, session })
         }
     }
+}
+
+/// Returns a client whose requests come from this loopback address. macOS has only 127.0.0.1, so there the client names the address
+/// in headers. nginx and the demo's flash sale trust these headers from 127.0.0.1.
+pub(crate) fn client_from(address: Ipv4Addr) -> Result<Client> {
+    if cfg!(target_os = "linux") {
+        return Ok(Client::builder().local_address(IpAddr::from(address)).build()?);
+    }
+    let mut headers = HeaderMap::new();
+    for name in ["x-forwarded-for", "x-real-ip"] {
+        headers.insert(name, HeaderValue::from_str(&address.to_string())?);
+    }
+    Ok(Client::builder().default_headers(headers).build()?)
 }
 
 /// The addresses begin with 127.0.1.1, because other programs use 127.0.0.1.

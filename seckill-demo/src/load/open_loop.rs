@@ -1,17 +1,16 @@
 //! An open loop: calls begin by the clock, whatever earlier ones take. A call's time runs from the moment at which it was due, so
 //! a stall counts for every call that it delayed.
 
-use std::num::NonZeroU64;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use rustix::thread::set_current_timer_slack;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// How much later than asked the kernel may wake the clock, in nanoseconds.
-const TIMER_SLACK: NonZeroU64 = NonZeroU64::new(1_000).expect("not zero");
+#[cfg(target_os = "linux")]
+const TIMER_SLACK_NS: u64 = 1_000;
 /// Each running call may hold a connection. Once this many run, a call that is due waits, and the wait counts as its time.
 const MAX_IN_FLIGHT: usize = 4_096;
 
@@ -37,7 +36,8 @@ where
     let count = calls.len();
     // The runtime's timers count in milliseconds, as long as the times that are measured. So a thread sleeps.
     let clock = spawn_blocking(move || {
-        let _ = set_current_timer_slack(Some(TIMER_SLACK));
+        #[cfg(target_os = "linux")]
+        let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(TIMER_SLACK_NS));
         let start = Instant::now();
         for number in 0..count {
             let after = Duration::from_secs_f64(number as f64 / f64::from(rate));

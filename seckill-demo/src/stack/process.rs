@@ -16,6 +16,10 @@ use tokio::process::Command;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The user `nobody` of every system.
 pub const NOBODY: u32 = 65534;
+/// Replaces `setpriv --pdeathsig` outside Linux. The shell becomes the program. A subshell terminates their process group when the
+/// standard input closes.
+const END_WITH_PARENT: &str =
+    r#"exec 3<&0 </dev/null; (read -r line <&3; kill -TERM 0) >/dev/null 2>&1 & exec "$@" 3<&-"#;
 
 #[derive(Clone, Debug)]
 pub struct ProcessSpec {
@@ -66,14 +70,29 @@ impl ProcessSpec {
         self
     }
 
-    /// Starts the program. The kernel ends it when the parent dies, even by kill -9.
+    /// Returns a command that runs its arguments under its own process id, until this process ends.
+    fn launcher(&self) -> Command {
+        if cfg!(target_os = "linux") {
+            let mut command = child_command("setpriv");
+            command
+                .args(["--pdeathsig", "TERM"])
+                .args(self.is_unprivileged.then(drop_privileges).into_iter().flatten());
+            command.arg("--").stdin(Stdio::null());
+            command
+        } else {
+            let mut command = child_command("sh");
+            command.args(["-c", END_WITH_PARENT, "sh"]).stdin(Stdio::piped());
+            command
+        }
+    }
+
+    /// Starts the program. It ends when the parent dies, even by kill -9.
     pub fn start(&self, log: LogSink) -> Result<Process> {
-        let mut command = child_command("setpriv");
-        command.args(["--pdeathsig", "TERM"]).args(self.is_unprivileged.then(drop_privileges).into_iter().flatten());
-        command.arg("--").arg(&self.path).args(&self.args);
+        let mut command = self.launcher();
+        command.arg(&self.path).args(&self.args);
         command.envs(mq_process::log::child_environment());
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let Self { name, ignored_phrases, .. } = *self;
         let on_line = move |line: &str| {
             if !ignored_phrases.iter().any(|phrase| line.contains(phrase)) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::IpAddr;
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use shop_simulators::gateway::GatewayFaultPlan;
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use crate::load::buyers::client_from;
 use crate::stack::api_client::{self, ApiClient};
 use crate::stack::programs::StackAddresses;
 
@@ -44,7 +45,7 @@ impl ShopDriver {
         let mut hasher = DefaultHasher::new();
         user.hash(&mut hasher);
         let [a, b, c, ..] = hasher.finish().to_be_bytes();
-        let http = Client::builder().local_address(IpAddr::from([127, a, b, c])).build()?;
+        let http = client_from(Ipv4Addr::new(127, a, b, c))?;
         Ok(Buyer::new(&http, format!("http://{}/sales/{sale}", self.at.proxy), api_client::session(user)))
     }
 

@@ -5,6 +5,8 @@
 mod connections;
 mod explain;
 mod faults;
+// The containers run in a network namespace.
+#[cfg(target_os = "linux")]
 mod images;
 mod interface;
 mod readiness;

@@ -2,13 +2,11 @@
 //! milliseconds: as long as the latencies that are measured.
 
 use std::io::{self, Write};
-use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use rustix::thread::set_current_timer_slack;
 
 use crate::frames::RequestTemplate;
 use crate::unix_ms;
@@ -16,7 +14,8 @@ use crate::unix_ms;
 /// A body begins with a stamp: the run's number, and the microsecond at which the message was due.
 pub(crate) const STAMP_BYTES: usize = 16;
 /// How late the kernel may wake the sender, in nanoseconds.
-const TIMER_SLACK: NonZeroU64 = NonZeroU64::new(1000).expect("not zero");
+#[cfg(target_os = "linux")]
+const TIMER_SLACK_NS: u64 = 1_000;
 /// How long the sender waits before it writes again to a full socket.
 const SOCKET_FULL_PAUSE: Duration = Duration::from_micros(50);
 
@@ -67,7 +66,8 @@ impl Pacer {
     /// Blocks the caller's thread and sends what is due, until [`Pacer::stop`]. The first send is due now.
     pub(crate) fn send(&self, mut socket: impl Write, requests: &TimestampedRequestTemplates) -> Result<()> {
         // With the default slack, sends leave some 50 us late, which the latency would include.
-        let _ = set_current_timer_slack(Some(TIMER_SLACK));
+        #[cfg(target_os = "linux")]
+        let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(TIMER_SLACK_NS));
         self.begun_us.store(self.now_us(), Ordering::Release);
         let mut number = 0;
         let mut out = Vec::new();

@@ -1,7 +1,7 @@
 import { Button, type ButtonProps } from "antd";
 import { Redirect } from "wouter";
-import { useAction } from "./action";
 import { ProblemAlert } from "./ProblemAlert";
+import { useAction } from "./useAction";
 
 /** A button that asks a service for something, and shows its error. If `act` returns the path of a page, it leads there. */
 export function Action({ act, ...button }: ButtonProps & { act: () => Promise<unknown> }) {

@@ -1,6 +1,5 @@
 // What the pages of the shop and of the console share. It knows neither of them.
 export * from "./Action";
-export * from "./action";
 export * from "./Command";
 export * from "./duration";
 export * from "./Frame";
@@ -19,3 +18,4 @@ export * from "./Rows";
 export * from "./reply";
 export * from "./StatList";
 export * from "./theme";
+export * from "./useAction";

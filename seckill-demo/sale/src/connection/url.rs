@@ -8,8 +8,6 @@ use redis::io::tcp::TcpSettings;
 use redis::{Client, IntoConnectionInfo, RedisError, TlsCertificates};
 use thiserror::Error;
 
-use super::RESPONSE_TIMEOUT;
-
 /// The options that the redis crate reads by itself, most of them for Unix sockets.
 const LIBRARY_OPTIONS: [&str; 4] = ["protocol", "db", "user", "pass"];
 
@@ -75,8 +73,10 @@ fn read_certificates(path: String) -> Result<TlsCertificates, RedisUrlError> {
 }
 
 fn client(url: &str, certificates: Option<&TlsCertificates>) -> Result<Client, RedisError> {
+    let tcp = TcpSettings::default();
     // Nobody resets the connections to a machine that vanished.
-    let tcp = TcpSettings::default().set_user_timeout(RESPONSE_TIMEOUT);
+    #[cfg(target_os = "linux")]
+    let tcp = tcp.set_user_timeout(super::RESPONSE_TIMEOUT);
     let info = url.into_connection_info()?.set_tcp_settings(tcp);
     match certificates {
         Some(certificates) => Client::build_with_tls(info, certificates.clone()),

@@ -15,9 +15,16 @@ pub fn memory_limit_bytes() -> Option<u64> {
     lowest_limit(Path::new("/sys/fs/cgroup"), &membership).filter(|limit| *limit < machine_bytes())
 }
 
+#[cfg(target_os = "linux")]
 fn machine_bytes() -> u64 {
     let memory = rustix::system::sysinfo();
     memory.totalram * u64::from(memory.mem_unit)
+}
+
+/// Assumes the memory of a small Mac. The value only decides which part of the log counts as cached.
+#[cfg(not(target_os = "linux"))]
+fn machine_bytes() -> u64 {
+    8 << 30
 }
 
 /// `membership` has a line `id:controllers:path` for each hierarchy. The line of v2 names no controllers.

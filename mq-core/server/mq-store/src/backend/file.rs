@@ -2,8 +2,7 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::io::{self, ErrorKind, IoSliceMut};
-use std::num::NonZeroU64;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -11,11 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rustix::fs::{Advice, FallocateFlags, FlockOperation};
-use rustix::io::ReadWriteFlags;
+use rustix::fs::FlockOperation;
 
 use super::transfer::{read_exact, uninterrupted, write_all};
-use super::{Backend, DirEntry, DiskUsage, File, FileAllocationMode, LockGuard, mmap};
+use super::{Backend, DirEntry, DiskUsage, File, FileAllocationMode, LockGuard, mmap, platform};
 
 /// A directory of the real file system.
 #[derive(Clone, Debug)]
@@ -84,8 +82,7 @@ impl Backend for FileBackend {
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        let root = fs::File::open(&self.root)?;
-        uninterrupted(|| Ok(rustix::fs::syncfs(&root)?))
+        uninterrupted(|| platform::sync_tree(&self.root))
     }
 
     fn lock(&self, path: &str) -> io::Result<LockGuard> {
@@ -118,7 +115,7 @@ impl File for RealFile {
         if space == FileAllocationMode::Sparse || bytes == 0 {
             return self.file.set_len(bytes);
         }
-        match self.allocate(FallocateFlags::empty(), 0, bytes) {
+        match uninterrupted(|| platform::reserve(&self.file, bytes)) {
             Err(error) if error.kind() == ErrorKind::Unsupported => self.write_zeros(self.bytes()?..bytes),
             done => done,
         }
@@ -129,10 +126,8 @@ impl File for RealFile {
     }
 
     fn read_now(&self, at: u64, into: &mut [u8]) -> io::Result<bool> {
-        let wanted = into.len();
         // An error only says that the data was not read now. `read_at` returns the reason.
-        let read = rustix::io::preadv2(&self.file, &mut [IoSliceMut::new(into)], at, ReadWriteFlags::NOWAIT);
-        Ok(read == Ok(wanted))
+        Ok(platform::read_now(&self.file, at, into))
     }
 
     fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
@@ -143,11 +138,7 @@ impl File for RealFile {
         if bytes == 0 {
             return Ok(());
         }
-        let how = match space {
-            FileAllocationMode::Reserved => FallocateFlags::ZERO_RANGE,
-            FileAllocationMode::Sparse => FallocateFlags::PUNCH_HOLE,
-        };
-        match self.allocate(how | FallocateFlags::KEEP_SIZE, at, bytes) {
+        match uninterrupted(|| platform::zero(&self.file, at, bytes, space)) {
             Err(error) if error.kind() == ErrorKind::Unsupported => self.write_zeros(at..at + bytes),
             done => done,
         }
@@ -163,31 +154,20 @@ impl File for RealFile {
     }
 
     fn prefetch(&self, range: Range<u64>) {
-        self.advise(range, Advice::WillNeed);
+        platform::prefetch(&self.file, range);
     }
 
     fn evict(&self, range: Range<u64>) {
         if let Some(map) = &*self.map.lock() {
             map.release(range.clone());
         }
-        self.advise(range, Advice::DontNeed);
+        platform::evict(&self.file, range);
     }
 }
 
 impl RealFile {
     fn new(file: fs::File) -> Self {
         Self { file, map: Mutex::new(None) }
-    }
-
-    /// Ignores errors, because reads are correct without advice.
-    fn advise(&self, range: Range<u64>, advice: Advice) {
-        if let Some(bytes) = NonZeroU64::new(range.end.saturating_sub(range.start)) {
-            rustix::fs::fadvise(&self.file, range.start, Some(bytes), advice).ok();
-        }
-    }
-
-    fn allocate(&self, how: FallocateFlags, at: u64, bytes: u64) -> io::Result<()> {
-        uninterrupted(|| Ok(rustix::fs::fallocate(&self.file, how, at, bytes)?))
     }
 }
 

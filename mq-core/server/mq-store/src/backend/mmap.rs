@@ -48,7 +48,8 @@ pub(crate) fn is_resident(bytes: &[u8]) -> bool {
     let mut pages: SmallVec<[u8; 128]> = smallvec![0; length.div_ceil(page)];
     // SAFETY: the kernel reads no memory of `bytes`, whose pages are mapped for as long as the borrow lives, and writes
     // one byte for each of these pages.
-    let status =
-        unsafe { libc::mincore(bytes.as_ptr().wrapping_sub(within).cast_mut().cast(), length, pages.as_mut_ptr()) };
+    let status = unsafe {
+        libc::mincore(bytes.as_ptr().wrapping_sub(within).cast_mut().cast(), length, pages.as_mut_ptr().cast())
+    };
     status == 0 && pages.iter().all(|page| page & 1 == 1)
 }

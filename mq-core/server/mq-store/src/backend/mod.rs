@@ -11,6 +11,7 @@ mod image;
 #[cfg(feature = "testing")]
 mod memory;
 mod mmap;
+mod platform;
 #[cfg(feature = "testing")]
 mod sparse;
 #[cfg(feature = "testing")]

@@ -113,3 +113,18 @@ fn lock_is_exclusive() {
         backend.lock("lock").unwrap();
     });
 }
+
+/// Only Linux lists the locks that the kernel holds.
+#[cfg(target_os = "linux")]
+#[test]
+fn lock_survives_a_sync_of_all_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let backend = FileBackend::new(directory.path()).unwrap();
+    let _held = backend.lock("lock").unwrap();
+    backend.sync_all().unwrap();
+    let path = backend.root().join("lock");
+    let mut descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let descriptor = descriptors.find(|entry| entry.path().read_link().is_ok_and(|target| target == path)).unwrap();
+    let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", descriptor.file_name().display())).unwrap();
+    assert!(info.contains("POSIX"), "{info}");
+}

@@ -170,7 +170,7 @@ fn more_queues_than_open_files_are_written_and_found_again() {
     let directory = tempfile::tempdir().unwrap();
     let backend = FileBackend::new(directory.path()).unwrap();
     let options = StoreOptions { segment_bytes: 4 << 20, queue_file_entries: 300_000, ..small() };
-    let descriptors = || std::fs::read_dir("/proc/self/fd").unwrap().count();
+    let descriptors = || std::fs::read_dir("/dev/fd").unwrap().count();
     let before = descriptors();
     let (store, _) = open(&backend, options.clone());
     for topic in 0..300 {

@@ -3,6 +3,8 @@
 
 mod checksums;
 mod clean_end;
+// The portable fallback gives the kernel no advice, and only Linux counts the disk reads of a thread.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod cold_reads;
 mod conformance;
 mod crash;

@@ -4,11 +4,9 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
-use std::os::fd::AsFd;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// All addresses are for documentation (RFC 5737).
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -123,6 +121,16 @@ fn attach(router: &NetworkNamespace, number: usize) -> Result<NetworkNamespace> 
     Ok(host)
 }
 
+#[cfg(not(target_os = "linux"))]
+fn move_into(_namespace: &File) -> Result<()> {
+    anyhow::bail!("network namespaces need Linux")
+}
+
+#[cfg(target_os = "linux")]
 fn move_into(namespace: &File) -> Result<()> {
+    use std::os::fd::AsFd;
+
+    use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("cannot enter a namespace")
 }

@@ -9,7 +9,6 @@ use mq_bench::goals::{Goal, Measurement, print_and_check};
 use mq_bench::options::{BacklogOptions, LoadOptions, PullOptions, Scenario, TargetOptions, TxnOptions};
 use mq_bench::report::BenchmarkReport;
 use mq_bench::statistics::{SamplesByMetric, alternating_order};
-use rustix::fs::{Advice, fadvise};
 
 use super::scenarios::{self, LOAD, READ_BATCH, counted, timed};
 use super::servers::{BenchmarkServer as _, CheckbackServer};
@@ -108,7 +107,8 @@ fn start_cold(broker: &mut CheckbackServer) -> Result<()> {
     for entry in fs::read_dir(broker.store().join("commitlog"))? {
         let file = fs::File::open(entry?.path())?;
         file.sync_data()?;
-        fadvise(&file, 0, None, Advice::DontNeed)?;
+        #[cfg(target_os = "linux")]
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
     }
     broker.start()
 }
