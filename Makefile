@@ -171,9 +171,12 @@ PARTS := lint test $(addprefix test-,lints clients grpc-clients names languages 
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
+# The large parts run a sample of their cases. LONG=1 runs them in full.
+case_share := PROOF_SHARE=$(if $(LONG),all)
+part_command = make $@ SEED=$(SEED)$(if $(LONG), LONG=1)
 
 .PHONY: test-all
-test-all: ## The gate and all slower tests, in parts; PARTS="test-shop test-rest" chooses some
+test-all: ## The gate and all slower tests, in parts; PARTS="test-shop test-rest" chooses some; LONG=1 runs them in full
 	@failed=; summary=; for part in $(PARTS); do \
 		SECONDS=0; result=passed; $(MAKE) $$part SEED=$(SEED) || { result=FAILED; failed=1; }; \
 		summary+=$$(printf '%-17s %s in %d s' $$part $$result $$SECONDS)$$'\n'; \
@@ -181,9 +184,9 @@ test-all: ## The gate and all slower tests, in parts; PARTS="test-shop test-rest
 
 # $(call run_part,FILTERSET,VARIABLES,OPTIONS): runs these tests, ignored ones included. A failure ends with the seed.
 define run_part
-	@echo "make $@ SEED=$(SEED)"
+	@echo "$(part_command)"
 	@TEST_SEED=$(SEED) $(2) $(nextest) run --profile long --run-ignored all --filterset '$(1)' $(3) $(ARGS) || \
-		{ echo "REPLAY: make $@ SEED=$(SEED)"; exit 1; }
+		{ echo "REPLAY: $(part_command)"; exit 1; }
 endef
 
 .PHONY: test-lints
@@ -191,8 +194,10 @@ test-lints: test-build ## Clippy on the programs as they ship and as the demo bu
 	cargo clippy --workspace --features $(all_databases) --lib --bins -- -D warnings
 	cargo clippy $(demo_targets) -- -D warnings
 	cargo clippy --package mq-embedded --all-targets -- -D warnings
+ifdef LONG
 	$(call run_part,all(),,--package mq-embedded)
-	$(call run_part,$(call filterset,$(lints_tests)),PROOF_SHARE=all,$(with_faults))
+endif
+	$(call run_part,$(call filterset,$(lints_tests)),$(case_share),$(with_faults))
 
 .PHONY: test-clients
 test-clients: servers clients test-build ## All scenarios of all official clients, mqadmin and the dashboard's calls, also through failovers
@@ -200,7 +205,7 @@ test-clients: servers clients test-build ## All scenarios of all official client
 
 .PHONY: test-grpc-clients
 test-grpc-clients: grpc-clients target/java-clients/java-clients.jar hosts test-build ## All scenarios of the official gRPC clients, and transactions through failovers; needs root
-	$(call run_part,$(call filterset,$(grpc_clients_tests)) and not $(call filterset,$(names_tests)),,$(with_faults))
+	$(call run_part,$(call filterset,$(grpc_clients_tests)) and not $(call filterset,$(names_tests) $(skipped_tests)),,$(with_faults))
 
 .PHONY: test-names
 test-names: servers grpc-clients test-build ## Several broker names: an operator's commands, and the official gRPC clients, also behind nginx
@@ -244,17 +249,17 @@ test-soaks: servers test-build ## Short soaks of the shop and of a replica group
 	$(call run_part,$(call filterset,$(soaks_tests)),,$(with_faults))
 
 .PHONY: test-ledger
-test-ledger: postgres mysql contract-drivers target/java-clients/java-clients.jar test-build ## A ledger's rows against its consumers' effects: 100,000 transactions, 100 kills, 10 failovers
-	$(call run_part,$(call filterset,$(ledger_tests)),,$(with_faults))
+test-ledger: postgres mysql contract-drivers target/java-clients/java-clients.jar test-build ## A ledger's rows against its consumers' effects, through kills and failovers
+	$(call run_part,$(call filterset,$(ledger_tests)),$(case_share),$(with_faults))
 
 .PHONY: test-scaling
 test-scaling: servers seaweedfs contract-drivers target/java-clients/java-clients.jar test-build ## The ledger and the shop's soak with users, TLS and the tier, while groups are added and removed; needs micromamba
-	$(call run_part,$(call filterset,$(scaling_tests)),,$(with_faults))
+	$(call run_part,$(call filterset,$(scaling_tests)),$(case_share),$(with_faults))
 
 # The simulations never wait, so more threads than cores would only starve the tests with real processes.
 .PHONY: test-proof
-test-proof: postgres test-build ## Every crash point and every pair of them, power cuts and damaged files in full
-	$(call run_part,$(call filterset,$(proof_tests)),PROOF_SHARE=all CHECKBACK_CRASHES=20,$(with_faults) --test-threads num-cpus)
+test-proof: postgres test-build ## Crash points and pairs of them, power cuts and damaged files
+	$(call run_part,$(call filterset,$(proof_tests)),$(case_share) $(if $(LONG),CHECKBACK_CRASHES=20),$(with_faults) --test-threads num-cpus)
 
 # The seed is fixed, because only some cases catch a mutant.
 .PHONY: test-mutants
@@ -264,23 +269,25 @@ test-mutants: servers test-build ## Builds copies of the sources with mutants, a
 
 .PHONY: test-rest
 test-rest: servers databases target/java-clients/java-clients.jar test-build ## Every test that no other part names, with a new seed
-	$(call run_part,$(rest_filter),,$(with_benchmarks))
+	$(call run_part,$(rest_filter) $(if $(LONG),,and not $(repeated_filter)),,$(with_benchmarks))
 
 .PHONY: proof
-proof: test-proof test-mutants ## Both parts of the proof; notes date and commit in docs/design/proof.md
+proof: ## Both parts of the proof in full; notes date and commit in docs/design/proof.md
+	@$(MAKE) test-proof test-mutants LONG=1 SEED=$(SEED)
 	@sed --in-place "s/^Last full run: .*/Last full run: $$(date --iso-8601), commit $$(git describe --always --dirty)./" \
 		docs/design/proof.md
 
-# Both parts build the same, so that the second one compiles nothing.
-optimised_tests := --release --package mq-broker --package mq-replica --test it
+# Only the long runs repay an optimised build, which both parts share.
+seed_build = $(if $(LONG),--release --package mq-broker --package mq-replica --test it,$(with_faults))
+seed_prerequisites := $(if $(LONG),rust $(nextest_program),test-build)
 
 .PHONY: proof-cluster
-proof-cluster: rust $(nextest_program) ## A replica group under faults: 80,000 runs of its model, and 300 seeds of 60 s with real brokers
-	$(call run_part,$(call filterset,$(cluster_tests)),PROOF_SHARE=all MODEL_SEEDS=0..20000,$(optimised_tests))
+proof-cluster: $(seed_prerequisites) ## A replica group under faults: its model, and real brokers
+	$(call run_part,$(call filterset,$(cluster_tests)),$(case_share) MODEL_SEEDS=0..$(if $(LONG),20000,2000),$(seed_build))
 
 .PHONY: proof-long-life
-proof-long-life: rust $(nextest_program) ## 1,000 seeds that age a broker, a pair or a group by weeks; LONG_LIFE_SEEDS=FIRST..END runs others
-	$(call run_part,$(call filterset,$(long_life_tests)),LONG_LIFE_SEEDS=$${LONG_LIFE_SEEDS:-0..1000},$(optimised_tests))
+proof-long-life: $(seed_prerequisites) ## Seeds that age a broker, a pair or a group by weeks; LONG_LIFE_SEEDS=FIRST..END runs others
+	$(call run_part,$(call filterset,$(long_life_tests)),LONG_LIFE_SEEDS=$${LONG_LIFE_SEEDS:-0..$(if $(LONG),1000,12)},$(seed_build))
 
 # Only what the demo starts, in a profile that compiles fast. It has crash points for replays and fault switches; `make build` leaves
 # them out.

@@ -45,9 +45,16 @@ mutants_tests := mq-lab/proof::mutants::.*_is_caught mq-lab/mutants::proof:: sho
 
 part_tests := $(foreach part,lints clients grpc_clients names languages apache tier monitoring images databases shop soaks ledger scaling proof mutants,$($(part)_tests))
 
-# These two parts use an optimised build. `make test-rest` runs a few of their seeds with debug assertions.
+# With LONG=1 these two parts use an optimised build, and `make test-rest` runs a few of their seeds with debug assertions.
 cluster_tests := mq-broker/group::faults:: mq-replica/model::
 long_life_tests := mq-broker/long_life::
+
+# Further combinations of a case with a framework, a database or a client. Only LONG=1 runs them.
+long_tests := \
+	$(addprefix txn-checker/languages::.*::,spring_3_(jdbc|mybatis|jooq)_on spring_(jpa|mybatis|jooq)_on_mysql go_gorm_prepared_on_mysql) \
+	txn-checker/languages::crashes::rows_match_messages_when_checkers.*_on_mysql \
+	mq-lab/grpc_clients::operations_guide::the_(go|python|node)_client
+skipped_tests := $(if $(LONG),,$(long_tests))
 
 # Tests of the parts that also run in `make test`: the SDK on every database, kill -9, power cuts, a share of the simulation, and
 # the official Java client, also with a user and TLS.
@@ -62,13 +69,18 @@ smoke_tests := \
 slow_tests := mq-server/nodes::several_names:: mq-broker/group::faults:: mq-broker/long_life:: $(addprefix mq-lab/,group::state:: replay::) \
 	mq-store/crash::what_was_acknowledged mq-store/damage::after_a_clean_restart
 
-all_patterns := $(part_tests) $(cluster_tests) $(long_life_tests) $(smoke_tests) $(slow_tests)
+all_patterns := $(part_tests) $(long_tests) $(cluster_tests) $(long_life_tests) $(smoke_tests) $(slow_tests)
 
 # $(call filterset,PATTERNS): the same tests in the language of nextest.
 filterset = (none() $(foreach pattern,$(1),or (binary_id(=$(subst /,,$(dir $(pattern)))::it) and test(/^$(notdir $(pattern))/))))
 
 gate_filter := (not $(call filterset,$(part_tests)) or $(call filterset,$(smoke_tests))) and not $(call filterset,$(slow_tests))
 rest_filter := not $(call filterset,$(part_tests))
+
+# Only with LONG=1 does `make test-rest` repeat the seeds of groups and long lives, and the gate's tests of programs, which rarely use a seed.
+program_tests := $(addsuffix /.,mq-console mq-server txn-sdk order-service flash-sale seckill-demo)
+repeated_filter := ($(call filterset,$(cluster_tests) $(long_life_tests)) \
+	or ($(call filterset,$(program_tests)) and not $(call filterset,$(slow_tests))))
 
 # `make check` leaves out the crates whose tests start other programs.
 check_filter := $(gate_filter) \

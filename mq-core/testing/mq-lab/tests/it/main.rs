@@ -39,7 +39,7 @@ enablePropertyFilter=true
 recallMessageEnable=true
 ";
 
-/// The number of crashes in a crash test: `$CHECKBACK_CRASHES`, which `make test-proof` sets, or the usual one.
+/// The number of crashes in a crash test: `$CHECKBACK_CRASHES`, which `make proof` sets, or the usual one.
 fn times(usual: u32) -> u32 {
     std::env::var("CHECKBACK_CRASHES").map_or(usual, |times| times.parse().expect("CHECKBACK_CRASHES is a number"))
 }

@@ -29,7 +29,7 @@ const ALL_SEEDS: u64 = 300;
 const SEEDS_PER_SHARE: u64 = 6;
 /// With `PROOF_SHARE=all` a seed plays its faults again and again for this long. Otherwise it plays each one once.
 const FULL_LENGTH: Duration = Duration::from_secs(60);
-/// A seed waits for timeouts most of its time. `make test-rest` runs other tests beside these, and `make proof-cluster` does not.
+/// A seed waits for timeouts most of its time. Only `make proof-cluster LONG=1` has an optimised build.
 const PARALLEL_SEEDS: usize = if cfg!(debug_assertions) { 2 } else { 24 };
 /// The user of the senders in a secured seed.
 const SENDER: &str = "sender";

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use self::cluster::Cluster;
 use self::plan::{LiteAction, TestPlan, TierFault, has_tier};
 
-/// `make test-rest` plays these seeds: each topology with and without the tier. `LONG_LIFE_SEEDS=FIRST..END` plays any others.
+/// The default seeds have each topology with and without the tier. `LONG_LIFE_SEEDS=FIRST..END` plays any others.
 const FIXED_SEEDS: Range<u64> = 0..6;
 /// A seed waits for the brokers most of its time, so several run side by side.
 const SEEDS_PER_THREAD: usize = 3;

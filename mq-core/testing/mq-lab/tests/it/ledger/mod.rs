@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use mq_test_support::{matching, try_eventually_blocking};
+use mq_test_support::{CaseSampling, matching, try_eventually_blocking};
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::names::NamesOptions;
 use mq_testkit::scaling::{BROKER_A, BROKER_B, REPLICAS};
@@ -49,26 +49,32 @@ fn effects_match_rows_after_each_kind_of_fault() {
 mod long {
     use super::*;
 
-    const TRANSACTIONS: usize = 50_000;
-
-    /// Returns 50 kills of services, 5 failovers, an outage of the database and both route changes.
-    fn faults() -> Vec<Fault> {
+    /// The full run has 50 kills of services and 5 failovers, and the short one has 10 and 1. Both have an outage of the
+    /// database and both route changes.
+    fn run_on(kind: DatabaseKind) {
         let kills = [KillWriter, KillSdkConsumer, KillDriver].repeat(3);
         let round = [kills, vec![KillJavaConsumer, KillMaster(BROKER_A)]].concat();
-        let one_name = [vec![AddDrivers], round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2)].concat();
-        [one_name, vec![AddBroker(BROKER_B)], round.repeat(2)].concat()
+        let (transactions, one_name, two_names) = match CaseSampling::from_env() {
+            CaseSampling::Full => {
+                let one_name = [round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2)].concat();
+                (50_000, one_name, round.repeat(2))
+            }
+            CaseSampling::Sample(_) => (2_500, vec![DatabaseOutage, AddQueues], round),
+        };
+        let faults = [vec![AddDrivers], one_name, vec![AddBroker(BROKER_B)], two_names].concat();
+        run(kind, open_group(), transactions, &faults).unwrap();
     }
 
     #[test]
     #[ignore = "it takes minutes; `make test-ledger` runs it"]
     fn effects_match_rows_on_postgres() {
-        run(DatabaseKind::Postgres, open_group(), TRANSACTIONS, &faults()).unwrap();
+        run_on(DatabaseKind::Postgres);
     }
 
     #[test]
     #[ignore = "it takes minutes; `make test-ledger` runs it"]
     fn effects_match_rows_on_mysql() {
-        run(DatabaseKind::MySql, open_group(), TRANSACTIONS, &faults()).unwrap();
+        run_on(DatabaseKind::MySql);
     }
 }
 

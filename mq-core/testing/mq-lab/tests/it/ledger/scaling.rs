@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use mq_test_support::CaseSampling;
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::scaling::{BROKER_A, BROKER_B, BROKER_C, production_options, wait_for_archive};
 
@@ -10,8 +11,6 @@ use super::deployment::Fault::{
     KillWriter, RemoveBroker,
 };
 use super::run;
-
-const TRANSACTIONS: usize = 4_000;
 
 #[test]
 #[ignore = "it takes minutes; `make test-scaling` runs it"]
@@ -37,7 +36,8 @@ fn effects_match_rows_while_a_group_is_replaced() {
         // Its dead letter would have prevented the removal.
         DatabaseOutage,
     ];
-    let deployment = run(DatabaseKind::Postgres, production_options(1), TRANSACTIONS, &faults).unwrap();
+    let transactions = if CaseSampling::from_env() == CaseSampling::Full { 4_000 } else { 2_000 };
+    let deployment = run(DatabaseKind::Postgres, production_options(1), transactions, &faults).unwrap();
 
     let entries = deployment.database.entries().unwrap();
     let accounts: HashMap<_, _> = entries.iter().map(|entry| (entry.id, entry.account)).collect();

@@ -109,6 +109,11 @@ fn assert_all_caught(program: &Path, mutants: &[&Mutant]) {
             continue;
         };
         table.push(format!("{:<23} {plan:<32} {violation}", mutant.name));
+        // The sample of `make test-proof` may lack this plan, so the real code plays it here.
+        let control: FaultPlan = plan.parse().unwrap();
+        if let Some(violation) = on_large_stack(move || run_plan(control, 2).violation) {
+            wrong.push(format!("{plan} fails without a mutant: {violation}"));
+        }
         let (claim, _) = violation.split_once(": ").unwrap_or(("panic", ""));
         if !page.lines().any(|line| line.starts_with(&mutant.row()) && line.ends_with(&format!(" | {claim} |"))) {
             wrong.push(format!("docs/design/proof.md does not say that {} is found by {claim}", mutant.name));
