@@ -4,14 +4,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use seckill_demo::load::MAX_ADDRESSES;
 use seckill_demo::stack::database::DatabaseKind;
-use seckill_demo::stack::programs::{ADMIN_TOKEN, SESSION_KEY};
-use shop_platform::signature::Secret;
 
 use crate::soak;
 
-/// Load tests and the soak test of the reference shop.
+/// The benchmark and the soak test of the reference shop.
 #[derive(Debug, Parser)]
 #[command(name = "shop-lab", version)]
 pub struct Cli {
@@ -25,8 +22,6 @@ pub struct Cli {
 pub enum Command {
     /// Put load on the whole shop, kill its processes at random, and compare the tables of all services at the end.
     Soak(SoakArgs),
-    /// Send buyers to a running flash sale at a fixed rate, and report its responses.
-    Load(LoadArgs),
     /// Measure how many orders a second the whole shop completes on PostgreSQL.
     Bench(BenchArgs),
 }
@@ -61,36 +56,4 @@ pub struct SoakArgs {
     /// Keep the tables and the log in this directory. Default: remove them after a success.
     #[arg(long)]
     pub data: Option<PathBuf>,
-}
-
-#[derive(Debug, Args)]
-pub struct LoadArgs {
-    /// The flash sale's address.
-    #[arg(long, env = "SALE_URL", default_value = "http://127.0.0.1:8084")]
-    pub url: String,
-    /// The key that signs the buyers' sessions. Default: that of `seckill-demo up`.
-    #[arg(long, env = "SESSION_KEY", default_value = SESSION_KEY, hide_default_value = true)]
-    pub session_key: Secret,
-    /// The token for creating and opening a sale. Default: that of `seckill-demo up`.
-    #[arg(long, env = "ADMIN_TOKEN", default_value = ADMIN_TOKEN, hide_default_value = true)]
-    pub admin_token: Secret,
-    /// The product to sell. The catalogue must have it.
-    #[arg(long, default_value = "tea")]
-    pub product: String,
-    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
-    pub units: u32,
-    /// How many buyers come per second. Each tries to buy one unit, once.
-    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
-    pub rate: u32,
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3_600))]
-    pub seconds: u32,
-    /// How many loopback addresses the buyers share.
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_ADDRESSES)))]
-    pub addresses: u16,
-    /// Write the report to this file as JSON.
-    #[arg(long, value_name = "FILE")]
-    pub json: Option<PathBuf>,
-    /// Write the report to this file as a page with charts.
-    #[arg(long, value_name = "FILE")]
-    pub html: Option<PathBuf>,
 }

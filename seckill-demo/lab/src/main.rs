@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use shop_lab::config::{Cli, Command};
-use shop_lab::{bench, load, soak};
+use shop_lab::{bench, soak};
 use shop_platform::process;
 
 /// The load shares its processors with the services that it measures, so it uses the faster allocator.
@@ -25,6 +25,5 @@ async fn run() -> anyhow::Result<ExitCode> {
     match cli.command {
         Command::Soak(args) => soak::command::execute(args, shutdown).await,
         Command::Bench(args) => Box::pin(bench::run(args, shutdown)).await,
-        Command::Load(args) => load::run(args, shutdown).await,
     }
 }

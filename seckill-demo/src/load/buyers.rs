@@ -34,22 +34,6 @@ pub enum PurchaseResponseKind {
     Missing,
 }
 
-impl PurchaseResponseKind {
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Accepted => "accepted",
-            Self::InDoubt => "in doubt",
-            Self::SoldOut => "sold out",
-            Self::Limited => "limited",
-            Self::Closed => "closed",
-            Self::TooManyRequests => "too many requests",
-            Self::OtherRejection => "rejected for another reason",
-            Self::Missing => "no response",
-        }
-    }
-}
-
 /// Gets what the flash sale wants from a buyer before his purchase. Returns the URL to which he posts the purchase.
 async fn purchase_url(http: &Client, sale_url: &str, session: &str) -> Result<Url> {
     let ticket = match buyer::Buyer::new(http, sale_url, session).ticket().await {

@@ -1,4 +1,4 @@
-//! The load generator of the load page and of `shop-lab`: sends buyers to a running flash sale at a fixed rate.
+//! The load generator of the load page: sends buyers to a running flash sale at a fixed rate.
 //!
 //! The load creates a sale of its own (`sale`). Its buyers get ready (`buyers`), and then each of them tries to buy one unit when
 //! the clock says so, whether or not the service has responded to the others (`open_loop`). Afterwards the load waits until the order
@@ -81,7 +81,7 @@ impl PreparedLoad {
         if let Err(error) = sale.stop().await {
             tracing::warn!(sale.id, "{error:#}");
         }
-        Ok(responses.report(sale.id, rate, stock?))
+        Ok(responses.report(stock?))
     }
 }
 

@@ -17,8 +17,6 @@ const MAX_IN_FLIGHT: usize = 4_096;
 /// A call that has ended.
 #[derive(Debug)]
 pub struct CompletedCall<T> {
-    /// When the call was due, counted from the start of the loop.
-    pub due: Duration,
     pub took: Duration,
     pub outcome: T,
 }
@@ -57,7 +55,7 @@ where
         }
         running.spawn(async move {
             let outcome = call.await;
-            CompletedCall { due, took: start.elapsed().saturating_sub(due), outcome }
+            CompletedCall { took: start.elapsed().saturating_sub(due), outcome }
         });
         while let Some(call) = running.try_join_next() {
             on_completed(call?)?;

@@ -20,7 +20,7 @@ use crate::load::summary::LatencySummary;
 use crate::load::{LoadOptions, PurchaseResponseKind, direct};
 use crate::stack::programs::{ADMIN_TOKEN, SESSION_KEY, loopback};
 
-/// These limits keep a comparison within a few minutes. `shop-lab load` runs larger loads.
+/// These limits keep a comparison within a few minutes.
 const MAX_USERS: u32 = 20_000;
 const MAX_RATE: u32 = 5_000;
 const MAX_UNITS: u32 = 5_000;
