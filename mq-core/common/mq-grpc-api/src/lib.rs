@@ -11,11 +11,11 @@ pub use channel::Channel;
 /// The package `apache.rocketmq.v2`.
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "generated code")]
 pub mod v2 {
-    include!(concat!(env!("OUT_DIR"), "/apache.rocketmq.v2.rs"));
+    include!("generated/apache.rocketmq.v2.rs");
 }
 
 /// The encoded descriptors of `proto/` and its imports, for server reflection.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptors.bin");
 
 /// The keys of a call's metadata.
 pub mod metadata {
