@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use http::HeaderMap;
 use mq_auth::Principal;
@@ -78,8 +79,8 @@ impl MessagingHandler {
     /// Serves a call that `route` passes to its owner if the cluster has several names.
     async fn routable<Q: UnaryRequest, F: Future<Output = Result<Q::Response, Rejection>>>(
         &self,
-        name: &'static str,
         request: Request<Q>,
+        name: &'static str,
         route: impl FnOnce(ClusterCall, Q) -> F,
     ) -> Reply<Q::Response> {
         let Some(headers) = self.routed_headers(request.metadata()) else {
@@ -149,15 +150,8 @@ impl MessagingHandler {
         self.broker().service.record_call(labels, started.elapsed());
         Ok(Response::new(response))
     }
-}
 
-#[tonic::async_trait]
-impl MessagingService for MessagingHandler {
-    type ReceiveMessageStream = ReplyStream<v2::ReceiveMessageResponse>;
-    type PullMessageStream = ReplyStream<v2::PullMessageResponse>;
-    type TelemetryStream = ReplyStream<v2::TelemetryCommand>;
-
-    async fn query_route(&self, request: Request<v2::QueryRouteRequest>) -> Reply<v2::QueryRouteResponse> {
+    async fn serve_query_route(&self, request: Request<v2::QueryRouteRequest>) -> Reply<v2::QueryRouteResponse> {
         if request.metadata().contains_key(ROUTED_KEY) {
             return self.unary("query_route", request, |call, request| request.serve(call)).await;
         }
@@ -174,7 +168,7 @@ impl MessagingService for MessagingHandler {
         self.unary("query_route", request, handle).await
     }
 
-    async fn query_assignment(
+    async fn serve_query_assignment(
         &self,
         request: Request<v2::QueryAssignmentRequest>,
     ) -> Reply<v2::QueryAssignmentResponse> {
@@ -183,91 +177,84 @@ impl MessagingService for MessagingHandler {
         self.unary("query_assignment", request, handle).await
     }
 
-    async fn heartbeat(&self, request: Request<v2::HeartbeatRequest>) -> Reply<v2::HeartbeatResponse> {
-        self.routable("heartbeat", request, broadcast::announce).await
-    }
-
-    async fn notify_client_termination(
+    async fn serve_telemetry(
         &self,
-        request: Request<v2::NotifyClientTerminationRequest>,
-    ) -> Reply<v2::NotifyClientTerminationResponse> {
-        self.routable("notify_client_termination", request, broadcast::announce).await
-    }
-
-    async fn telemetry(&self, request: Request<Streaming<v2::TelemetryCommand>>) -> Reply<Self::TelemetryStream> {
+        request: Request<Streaming<v2::TelemetryCommand>>,
+    ) -> Reply<ReplyStream<v2::TelemetryCommand>> {
         let caller = Caller::new(request.metadata(), self.peer.clone()).map_err(Rejection::into_grpc_status)?;
         let signature = Signature::from_headers(request.metadata().as_ref());
         let is_routed = request.metadata().contains_key(ROUTED_KEY);
         Ok(Response::new(telemetry::open(self.server.clone(), caller, signature, is_routed, request.into_inner())))
     }
 
-    async fn send_message(&self, request: Request<v2::SendMessageRequest>) -> Reply<v2::SendMessageResponse> {
-        self.routable("send_message", request, routing::send::send_message).await
-    }
-
-    async fn end_transaction(&self, request: Request<v2::EndTransactionRequest>) -> Reply<v2::EndTransactionResponse> {
-        self.routable("end_transaction", request, handles::end_transaction).await
-    }
-
-    async fn recall_message(&self, request: Request<v2::RecallMessageRequest>) -> Reply<v2::RecallMessageResponse> {
-        self.routable("recall_message", request, handles::recall_message).await
-    }
-
-    async fn pull_message(&self, _: Request<v2::PullMessageRequest>) -> Reply<Self::PullMessageStream> {
-        Err(no_pull_consumers())
-    }
-
-    async fn update_offset(&self, _: Request<v2::UpdateOffsetRequest>) -> Reply<v2::UpdateOffsetResponse> {
-        Err(no_pull_consumers())
-    }
-
-    async fn receive_message(&self, request: Request<v2::ReceiveMessageRequest>) -> Reply<Self::ReceiveMessageStream> {
+    async fn serve_receive_message(
+        &self,
+        request: Request<v2::ReceiveMessageRequest>,
+    ) -> Reply<ReplyStream<v2::ReceiveMessageResponse>> {
         let rejected = |rejection| self.receive_stream(std::future::ready(Err(rejection)));
         Ok(Response::new(self.start_receive(request).unwrap_or_else(rejected)))
     }
 
-    async fn ack_message(&self, request: Request<v2::AckMessageRequest>) -> Reply<v2::AckMessageResponse> {
-        self.routable("ack_message", request, handles::ack_message).await
+    async fn reject_pull_consumer<Q, R>(&self, _: Request<Q>) -> Reply<R> {
+        Err(Status::unimplemented(
+            "pull consumers are not served over gRPC; use a simple consumer, or a remoting client",
+        ))
     }
+}
 
-    async fn change_invisible_duration(
-        &self,
-        request: Request<v2::ChangeInvisibleDurationRequest>,
-    ) -> Reply<v2::ChangeInvisibleDurationResponse> {
-        self.routable("change_invisible_duration", request, handles::change_invisible_duration).await
-    }
+/// Implements each call by a method of [`MessagingHandler`], which gets the request and then the listed arguments.
+///
+/// `#[async_trait]` would create each future under its own lifetime bounds. The compiler would then prove again for every call
+/// that the whole broker is `Send`. The inner function has no bounds, so the calls share one proof.
+macro_rules! calls {
+    ($($call:ident($request:ty) -> $response:ty = $method:ident($($argument:expr),*);)+) => {$(
+        fn $call<'s: 'f, 'f>(&'s self, request: Request<$request>) -> BoxFuture<'f, Reply<$response>> {
+            fn boxed(handler: &MessagingHandler, request: Request<$request>) -> BoxFuture<'_, Reply<$response>> {
+                Box::pin(handler.$method(request, $($argument),*))
+            }
+            boxed(self, request)
+        }
+    )+};
+}
 
-    async fn forward_message_to_dead_letter_queue(
-        &self,
-        request: Request<v2::ForwardMessageToDeadLetterQueueRequest>,
-    ) -> Reply<v2::ForwardMessageToDeadLetterQueueResponse> {
-        self.routable("forward_message_to_dead_letter_queue", request, handles::forward_message_to_dead_letter_queue)
-            .await
-    }
+impl MessagingService for MessagingHandler {
+    type ReceiveMessageStream = ReplyStream<v2::ReceiveMessageResponse>;
+    type PullMessageStream = ReplyStream<v2::PullMessageResponse>;
+    type TelemetryStream = ReplyStream<v2::TelemetryCommand>;
 
-    async fn get_offset(&self, _: Request<v2::GetOffsetRequest>) -> Reply<v2::GetOffsetResponse> {
-        Err(no_pull_consumers())
-    }
-
-    async fn query_offset(&self, _: Request<v2::QueryOffsetRequest>) -> Reply<v2::QueryOffsetResponse> {
-        Err(no_pull_consumers())
-    }
-
-    async fn sync_lite_subscription(
-        &self,
-        request: Request<v2::SyncLiteSubscriptionRequest>,
-    ) -> Reply<v2::SyncLiteSubscriptionResponse> {
-        self.routable("sync_lite_subscription", request, broadcast::sync_lite_subscription).await
+    calls! {
+        query_route(v2::QueryRouteRequest) -> v2::QueryRouteResponse = serve_query_route();
+        query_assignment(v2::QueryAssignmentRequest) -> v2::QueryAssignmentResponse = serve_query_assignment();
+        heartbeat(v2::HeartbeatRequest) -> v2::HeartbeatResponse = routable("heartbeat", broadcast::announce);
+        notify_client_termination(v2::NotifyClientTerminationRequest) -> v2::NotifyClientTerminationResponse
+            = routable("notify_client_termination", broadcast::announce);
+        telemetry(Streaming<v2::TelemetryCommand>) -> ReplyStream<v2::TelemetryCommand> = serve_telemetry();
+        send_message(v2::SendMessageRequest) -> v2::SendMessageResponse
+            = routable("send_message", routing::send::send_message);
+        end_transaction(v2::EndTransactionRequest) -> v2::EndTransactionResponse
+            = routable("end_transaction", handles::end_transaction);
+        recall_message(v2::RecallMessageRequest) -> v2::RecallMessageResponse
+            = routable("recall_message", handles::recall_message);
+        pull_message(v2::PullMessageRequest) -> ReplyStream<v2::PullMessageResponse> = reject_pull_consumer();
+        update_offset(v2::UpdateOffsetRequest) -> v2::UpdateOffsetResponse = reject_pull_consumer();
+        receive_message(v2::ReceiveMessageRequest) -> ReplyStream<v2::ReceiveMessageResponse>
+            = serve_receive_message();
+        ack_message(v2::AckMessageRequest) -> v2::AckMessageResponse = routable("ack_message", handles::ack_message);
+        change_invisible_duration(v2::ChangeInvisibleDurationRequest) -> v2::ChangeInvisibleDurationResponse
+            = routable("change_invisible_duration", handles::change_invisible_duration);
+        forward_message_to_dead_letter_queue(v2::ForwardMessageToDeadLetterQueueRequest)
+            -> v2::ForwardMessageToDeadLetterQueueResponse
+            = routable("forward_message_to_dead_letter_queue", handles::forward_message_to_dead_letter_queue);
+        get_offset(v2::GetOffsetRequest) -> v2::GetOffsetResponse = reject_pull_consumer();
+        query_offset(v2::QueryOffsetRequest) -> v2::QueryOffsetResponse = reject_pull_consumer();
+        sync_lite_subscription(v2::SyncLiteSubscriptionRequest) -> v2::SyncLiteSubscriptionResponse
+            = routable("sync_lite_subscription", broadcast::sync_lite_subscription);
     }
 }
 
 /// Returns the name of the call at this path, such as `SendMessage`.
 pub(crate) fn method(uri: &http::Uri) -> &str {
     uri.path().rsplit('/').next().unwrap_or_default()
-}
-
-fn no_pull_consumers() -> Status {
-    Status::unimplemented("pull consumers are not served over gRPC; use a simple consumer, or a remoting client")
 }
 
 /// The response of a unary call.
