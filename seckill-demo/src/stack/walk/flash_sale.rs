@@ -1,6 +1,7 @@
 //! Flash sales: a crowd buys more than there is, and a buyer forgets to pay.
 
 use std::collections::HashSet;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -12,20 +13,31 @@ use crate::stack::sale::SaleDriver;
 const BUYERS_PER_UNIT: usize = 20;
 /// The limit of buyers in the shop at once. More of them would only wait for each other.
 const MAX_CONCURRENT_BUYERS: usize = 50;
+/// The limit with which a large sale starts. On a slow machine, more open orders would wait for the database until their
+/// time to pay is over.
+const INITIAL_CONCURRENT_BUYERS: usize = 15;
+/// Each buyer who is done within this time raises the limit by one.
+const FAST_VISIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn oversubscription(shop: ShopDriver, buyers: usize) -> Result<String> {
     let units = buyers / BUYERS_PER_UNIT;
     let sale = SaleDriver::open(&shop, "rush", units).await?;
     let mut buying = JoinSet::new();
     let mut outcomes = Vec::new();
+    let mut limit = if units > INITIAL_CONCURRENT_BUYERS { INITIAL_CONCURRENT_BUYERS } else { MAX_CONCURRENT_BUYERS };
     for buyer in 0..buyers {
-        if buying.len() >= MAX_CONCURRENT_BUYERS {
-            outcomes.push(buying.join_next().await.context("somebody is buying")??);
+        if buying.len() >= limit {
+            let (outcome, took) = buying.join_next().await.context("somebody is buying")??;
+            outcomes.push(outcome);
+            if took < FAST_VISIT && limit < MAX_CONCURRENT_BUYERS {
+                limit += 1;
+            }
         }
         let sale = sale.clone();
-        buying.spawn(async move { buy_and_pay(&sale, &format!("buyer-{buyer}")).await });
+        let started = Instant::now();
+        buying.spawn(async move { (buy_and_pay(&sale, &format!("buyer-{buyer}")).await, started.elapsed()) });
     }
-    outcomes.extend(buying.join_all().await);
+    outcomes.extend(buying.join_all().await.into_iter().map(|(outcome, _)| outcome));
     let bought: HashSet<String> = outcomes.into_iter().filter_map(Result::transpose).collect::<Result<_>>()?;
     let sold_out = |sale: &Value| sale["gate"]["sold"] == units && sale["database"]["sold"] == units;
     let sale = sale.settled(sold_out).await?;
