@@ -66,6 +66,8 @@ pub(crate) enum TopicError {
          (objectStoreBucket or tieredStoreFilePath)"
     )]
     ReserveTime { topic: String, hours: u64, limit: u64 },
+    #[error("topics {0} and {1} differ only in case, so they would share their files on macOS; choose another name")]
+    CaseConflict(String, String),
     #[error("the broker holds {MAX_TOPICS} topics, its limit; delete unused ones, or add a broker")]
     TooMany,
     #[error(
@@ -108,6 +110,18 @@ impl NamedEntry for TopicConfig {
     }
 }
 
+/// A topic's name is the name of a directory, and the default file system of macOS ignores case.
+fn reject_case_conflicts<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), TopicError> {
+    let mut by_lowercase = std::collections::HashMap::new();
+    for name in names {
+        let first = *by_lowercase.entry(name.to_ascii_lowercase()).or_insert(name);
+        if first != name {
+            return Err(TopicError::CaseConflict(first.to_owned(), name.to_owned()));
+        }
+    }
+    Ok(())
+}
+
 #[derive(Clone)]
 struct TopicTableContents {
     version: DataVersion,
@@ -139,6 +153,10 @@ impl TopicTableContents {
     fn put(&mut self, changed: Vec<Arc<TopicConfig>>, now: UnixMillis) -> Result<Option<()>, TopicError> {
         if changed.is_empty() {
             return Ok(None);
+        }
+        if cfg!(target_os = "macos") {
+            let known = self.by_name.iter().map(|(_, config)| config.name());
+            reject_case_conflicts(known.chain(changed.iter().map(|config| config.name())))?;
         }
         self.bytes = self.with_room_for(&changed)?;
         self.by_name.extend(changed.into_iter().map(keyed));

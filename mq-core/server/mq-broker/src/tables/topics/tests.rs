@@ -246,3 +246,10 @@ fn copy_takes_the_topics_of_the_master_except_system_topics() {
     assert!(topics.copy(master, NOW).expect("copied").is_empty());
     assert_eq!(topics.snapshot(), copied, "an equal table is no change");
 }
+
+#[test]
+fn names_conflict_only_if_they_differ_in_nothing_but_case() {
+    for (names, conflicts) in [(["PAID", "SENT"], false), (["PAID", "PAID"], false), (["PAID", "Paid"], true)] {
+        assert_eq!(super::reject_case_conflicts(names.into_iter()).is_err(), conflicts, "{names:?}");
+    }
+}
