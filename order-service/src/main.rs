@@ -95,7 +95,7 @@ async fn serve(args: ServeArgs, shutdown: CancellationToken) -> anyhow::Result<(
     };
     // `open` waits for unreachable brokers.
     let Some(service) = shutdown.run_until_cancelled(OrderService::open(options)).await else { return Ok(()) };
-    Box::pin(service?.run(listener, shutdown)).await
+    service?.run(listener, shutdown).await
 }
 
 async fn red_packets(args: RedPacketsArgs, shutdown: CancellationToken) -> anyhow::Result<()> {
@@ -157,5 +157,5 @@ async fn analytics(args: AnalyticsArgs, shutdown: CancellationToken) -> anyhow::
         access: AccessControl::without_users(clock.clone(), args.admin_token),
         clock,
     };
-    Box::pin(AnalyticsService::open(options).await?.run(listener, shutdown)).await
+    AnalyticsService::open(options).await?.run(listener, shutdown).await
 }

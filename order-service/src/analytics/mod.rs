@@ -14,6 +14,7 @@ pub mod tables;
 use std::sync::Arc;
 
 use mq_net::Listener;
+use mq_process::BoxFuture;
 use sea_orm::DatabaseConnection;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
@@ -68,19 +69,21 @@ impl AnalyticsService {
     }
 
     /// Serves and feeds until shutdown. Fails if no retry can help, for example with a malformed URL.
-    pub async fn run(self, listener: Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let AnalyticsService { feed, app } = self;
-        let feeding = async {
-            match shutdown.run_until_cancelled(Box::pin(sources::run(&feed))).await {
-                Some(Err(error)) => Err(anyhow::Error::from(error)),
-                None => Ok(()),
-            }
-        };
-        let serving = async {
-            http::serve_api(listener, (ABOUT, routes()), app, shutdown.clone()).await;
+    pub fn run(self, listener: Listener, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            let AnalyticsService { feed, app } = self;
+            let feeding = async {
+                match shutdown.run_until_cancelled(Box::pin(sources::run(&feed))).await {
+                    Some(Err(error)) => Err(anyhow::Error::from(error)),
+                    None => Ok(()),
+                }
+            };
+            let serving = async {
+                http::serve_api(listener, (ABOUT, routes()), app, shutdown.clone()).await;
+                Ok(())
+            };
+            tokio::try_join!(serving, feeding)?;
             Ok(())
-        };
-        tokio::try_join!(serving, feeding)?;
-        Ok(())
+        })
     }
 }

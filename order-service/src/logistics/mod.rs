@@ -11,6 +11,7 @@ use aide::axum::routing::get;
 use axum::Json;
 use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
+use mq_process::BoxFuture;
 use schemars::JsonSchema;
 use sea_orm::DatabaseConnection;
 use serde::{Deserialize, Serialize};
@@ -66,45 +67,52 @@ impl LogisticsService {
         Ok(LogisticsService { dispatcher: ParcelDispatcher { db, clock, txn, carrier }, name_servers, access })
     }
 
-    pub async fn run(self, listener: mq_net::Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let LogisticsService { dispatcher, name_servers, access } = self;
-        let ParcelDispatcher { db, clock, txn, carrier } = dispatcher.clone();
-        let (paid_at, due_at, refunded_at) = (clock.clone(), clock.clone(), clock);
-        let packing = Consumer::builder(&name_servers)
-            .group(GROUP)
-            .inbox(Inbox::for_producer(&txn).dedupe_by(DedupeKey::Business).described_by({
-                let db = db.clone();
-                move |message: ReceivedMessage| {
+    pub fn run(
+        self,
+        listener: mq_net::Listener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            let LogisticsService { dispatcher, name_servers, access } = self;
+            let ParcelDispatcher { db, clock, txn, carrier } = dispatcher.clone();
+            let (paid_at, due_at, refunded_at) = (clock.clone(), clock.clone(), clock);
+            let packing = Consumer::builder(&name_servers)
+                .group(GROUP)
+                .inbox(Inbox::for_producer(&txn).dedupe_by(DedupeKey::Business).described_by({
                     let db = db.clone();
-                    async move { shipments::describe(&db, message.keys().next()?).await }
-                }
-            }))
-            .on(events::ORDER_PAID, async move |tx, paid: Msg<OrderPaid>| {
-                on_order_paid(tx, &paid.body, paid_at.now_ms()).await
-            })
-            .on(events::REFUND_DUE, async move |tx, due: Msg<RefundDue>| {
-                on_refund_due(tx, &due.body, due_at.now_ms()).await
-            })
-            .on(events::ORDER_REFUNDED, async move |tx, refunded: Msg<OrderRefunded>| {
-                on_order_refunded(tx, &refunded.body, refunded_at.now_ms()).await
-            });
-        let carrying = EventConsumer::new(&name_servers, CARRIER_GROUP)
-            .wait_for_database(db.clone(), &schemas::LOGISTICS)
-            .on(events::PARCEL_DUE, move |due: ParcelDue| {
-                let dispatcher = dispatcher.clone();
-                async move { dispatcher.settle(&due).await }
-            });
-        // If one of them fails, all end, because a service that cannot consume must not look ready.
-        let result = tokio::try_join!(
-            async {
-                http::serve_api(listener, (ABOUT, routes()), AppState { db, access, carrier }, shutdown.clone()).await;
-                Ok(())
-            },
-            async { Ok(packing.run_until(shutdown.clone().cancelled_owned()).await?) },
-            carrying.run_until(shutdown.clone()),
-        );
-        txn.shutdown().await;
-        result.map(drop)
+                    move |message: ReceivedMessage| {
+                        let db = db.clone();
+                        async move { shipments::describe(&db, message.keys().next()?).await }
+                    }
+                }))
+                .on(events::ORDER_PAID, async move |tx, paid: Msg<OrderPaid>| {
+                    on_order_paid(tx, &paid.body, paid_at.now_ms()).await
+                })
+                .on(events::REFUND_DUE, async move |tx, due: Msg<RefundDue>| {
+                    on_refund_due(tx, &due.body, due_at.now_ms()).await
+                })
+                .on(events::ORDER_REFUNDED, async move |tx, refunded: Msg<OrderRefunded>| {
+                    on_order_refunded(tx, &refunded.body, refunded_at.now_ms()).await
+                });
+            let carrying = EventConsumer::new(&name_servers, CARRIER_GROUP)
+                .wait_for_database(db.clone(), &schemas::LOGISTICS)
+                .on(events::PARCEL_DUE, move |due: ParcelDue| {
+                    let dispatcher = dispatcher.clone();
+                    async move { dispatcher.settle(&due).await }
+                });
+            // If one of them fails, all end, because a service that cannot consume must not look ready.
+            let result = tokio::try_join!(
+                async {
+                    http::serve_api(listener, (ABOUT, routes()), AppState { db, access, carrier }, shutdown.clone())
+                        .await;
+                    Ok(())
+                },
+                async { Ok(packing.run_until(shutdown.clone().cancelled_owned()).await?) },
+                carrying.run_until(shutdown.clone()),
+            );
+            txn.shutdown().await;
+            result.map(drop)
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use aide::axum::ApiRouter;
 use aide::axum::routing::get;
 use axum::Json;
 use axum::extract::{FromRef, State};
+use mq_process::BoxFuture;
 use schemars::JsonSchema;
 use sea_orm::DatabaseConnection;
 use serde::{Deserialize, Serialize};
@@ -53,21 +54,27 @@ impl NotificationService {
         })
     }
 
-    pub async fn run(self, listener: mq_net::Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let NotificationService { app, name_servers } = self;
-        let [paid, shipped, refunded] = [(); 3].map(|()| app.sender.clone());
-        let consumer = EventConsumer::new(&name_servers, GROUP)
-            .wait_for_database(app.sender.db.clone(), &schemas::NOTIFICATIONS)
-            .on(events::ORDER_PAID, move |event: OrderPaid| paid.clone().send(event.into()))
-            .on(events::ORDER_SHIPPED, move |event: OrderShipped| shipped.clone().send(event.into()))
-            .on(events::ORDER_REFUNDED, move |event: OrderRefunded| refunded.clone().send(event.into()));
-        // If one of them fails, both end, because a service that cannot consume must not look ready.
-        let serving = async {
-            http::serve_api(listener, (ABOUT, routes()), app, shutdown.clone()).await;
+    pub fn run(
+        self,
+        listener: mq_net::Listener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            let NotificationService { app, name_servers } = self;
+            let [paid, shipped, refunded] = [(); 3].map(|()| app.sender.clone());
+            let consumer = EventConsumer::new(&name_servers, GROUP)
+                .wait_for_database(app.sender.db.clone(), &schemas::NOTIFICATIONS)
+                .on(events::ORDER_PAID, move |event: OrderPaid| paid.clone().send(event.into()))
+                .on(events::ORDER_SHIPPED, move |event: OrderShipped| shipped.clone().send(event.into()))
+                .on(events::ORDER_REFUNDED, move |event: OrderRefunded| refunded.clone().send(event.into()));
+            // If one of them fails, both end, because a service that cannot consume must not look ready.
+            let serving = async {
+                http::serve_api(listener, (ABOUT, routes()), app, shutdown.clone()).await;
+                Ok(())
+            };
+            tokio::try_join!(serving, consumer.run_until(shutdown.clone()))?;
             Ok(())
-        };
-        tokio::try_join!(serving, consumer.run_until(shutdown.clone()))?;
-        Ok(())
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_process::BoxFuture;
 use sea_orm::DatabaseConnection;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
@@ -66,109 +67,116 @@ pub struct OrderService {
 }
 
 impl OrderService {
-    pub async fn open(options: OrderServiceOptions) -> anyhow::Result<OrderService> {
-        let OrderServiceOptions { db, clock, name_servers, access, .. } = options;
-        schemas::ORDERS.migrate(&db).await?;
-        let users = UserStore::new(db.clone(), clock.clone(), access.clone());
-        users.preset(options.preset_users).await?;
-        let txn = TxnProducer::builder(&name_servers)
-            .group(GROUP)
-            .topics([
-                events::ORDER_PAID,
-                events::ORDER_CLOSE_DUE,
-                events::ORDER_CLOSED,
-                events::ORDER_SHIPPED,
-                events::ORDER_REFUNDED,
-                events::REFUND_DUE,
-            ])
-            .check_interval(options.checks.interval)
-            .database(db.clone())
-            .deadline(options.checks.deadline)
-            .build()
-            .await?;
-        let merchant = MerchantKey { secret: options.gateway_secret.clone(), clock: clock.clone() };
-        let gateway = GatewayClient::new(options.gateway_url, merchant);
-        let catalogue = Catalogue::new(db.clone());
-        let closer = OrderCloser::new(db.clone(), clock.clone(), txn.clone(), options.close_after);
-        let refunds = RefundProcessor::new(db.clone(), clock.clone(), gateway.clone(), txn.clone());
-        let payments = PaymentProcessor::new(
-            db.clone(),
-            clock.clone(),
-            gateway.clone(),
-            txn.clone(),
-            refunds.clone(),
-            options.callback_url,
-        );
-        let purchases = PurchaseHandler::new(db.clone(), clock.clone(), txn.clone(), closer.clone());
-        let shared = AppStateInner {
-            access,
-            users,
-            placer: OrderPlacer::new(db.clone(), clock.clone(), txn.clone(), catalogue.clone(), closer.clone()),
-            catalogue,
-            reader: OrderReader::new(db.clone()),
-            reconciliation: PaymentReconciler::new(clock.clone(), gateway, payments.clone(), refunds.clone()),
-            payments,
-            refunds,
-            remover: OrderRemover::new(db.clone()),
-            callbacks: CallbackVerifier::new(db.clone(), clock.clone(), options.gateway_secret),
-            closer,
-            shipping: ShipmentTracker::new(db.clone(), clock.clone(), txn.clone()),
-            sales: SaleStore::new(db.clone(), clock.clone()),
-            admin: mq_admin::Admin::with_client(txn.producer().client().clone()),
-            txn,
-            db,
-            clock,
-        };
-        Ok(OrderService { app: AppState(shared.into()), purchases, name_servers })
+    pub fn open(options: OrderServiceOptions) -> BoxFuture<'static, anyhow::Result<OrderService>> {
+        Box::pin(async move {
+            let OrderServiceOptions { db, clock, name_servers, access, .. } = options;
+            schemas::ORDERS.migrate(&db).await?;
+            let users = UserStore::new(db.clone(), clock.clone(), access.clone());
+            users.preset(options.preset_users).await?;
+            let txn = TxnProducer::builder(&name_servers)
+                .group(GROUP)
+                .topics([
+                    events::ORDER_PAID,
+                    events::ORDER_CLOSE_DUE,
+                    events::ORDER_CLOSED,
+                    events::ORDER_SHIPPED,
+                    events::ORDER_REFUNDED,
+                    events::REFUND_DUE,
+                ])
+                .check_interval(options.checks.interval)
+                .database(db.clone())
+                .deadline(options.checks.deadline)
+                .build()
+                .await?;
+            let merchant = MerchantKey { secret: options.gateway_secret.clone(), clock: clock.clone() };
+            let gateway = GatewayClient::new(options.gateway_url, merchant);
+            let catalogue = Catalogue::new(db.clone());
+            let closer = OrderCloser::new(db.clone(), clock.clone(), txn.clone(), options.close_after);
+            let refunds = RefundProcessor::new(db.clone(), clock.clone(), gateway.clone(), txn.clone());
+            let payments = PaymentProcessor::new(
+                db.clone(),
+                clock.clone(),
+                gateway.clone(),
+                txn.clone(),
+                refunds.clone(),
+                options.callback_url,
+            );
+            let purchases = PurchaseHandler::new(db.clone(), clock.clone(), txn.clone(), closer.clone());
+            let shared = AppStateInner {
+                access,
+                users,
+                placer: OrderPlacer::new(db.clone(), clock.clone(), txn.clone(), catalogue.clone(), closer.clone()),
+                catalogue,
+                reader: OrderReader::new(db.clone()),
+                reconciliation: PaymentReconciler::new(clock.clone(), gateway, payments.clone(), refunds.clone()),
+                payments,
+                refunds,
+                remover: OrderRemover::new(db.clone()),
+                callbacks: CallbackVerifier::new(db.clone(), clock.clone(), options.gateway_secret),
+                closer,
+                shipping: ShipmentTracker::new(db.clone(), clock.clone(), txn.clone()),
+                sales: SaleStore::new(db.clone(), clock.clone()),
+                admin: mq_admin::Admin::with_client(txn.producer().client().clone()),
+                txn,
+                db,
+                clock,
+            };
+            Ok(OrderService { app: AppState(shared.into()), purchases, name_servers })
+        })
     }
 
     /// Serves until shutdown. Then finishes running work, sends the pending verdicts, and handles checkbacks until the end.
-    pub async fn run(self, listener: mq_net::Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let OrderService { app, purchases, name_servers } = self;
-        let txn = app.txn.clone();
-        let buying = EventConsumer::new(&name_servers, PURCHASES_GROUP)
-            .wait_for_database(app.db.clone(), &schemas::ORDERS)
-            .on(events::SALE_PURCHASE, move |purchase: Purchase| {
-                let purchases = purchases.clone();
-                async move { purchases.accept(&purchase).await.map(drop) }
-            });
-        let workflow = workflow(&app, &name_servers);
-        let refunds = app.refunds.clone();
-        let refunding = EventConsumer::new(&name_servers, REFUNDS_GROUP)
-            .wait_for_database(app.db.clone(), &schemas::ORDERS)
-            .on(events::REFUND_DUE, move |due: RefundDue| {
-                let refunds = refunds.clone();
-                async move { refunds.execute(&due).await }
-            });
-        let coupons = Consumer::builder(&name_servers)
-            .group(COUPONS_GROUP)
-            .inbox(
-                Inbox::new(app.db.clone())
-                    .dedupe_by(DedupeKey::Business)
-                    .described_by(async |paid: ReceivedMessage| paid.json().ok().map(|paid| coupons::describe(&paid))),
-            )
-            .on(events::ORDER_PAID, {
-                let clock = app.clock.clone();
-                async move |tx, paid: Msg<OrderPaid>| coupons::issue(tx, &paid.body, clock.now_ms()).await
-            });
-        let (reconciliation, callbacks) = (app.reconciliation.clone(), app.callbacks.clone());
-        // If one of them fails, all end, because a service that cannot consume must not look ready.
-        let result = tokio::try_join!(
-            async {
-                http::serve_api(listener, (routes::ABOUT, routes::routes()), app, shutdown.clone()).await;
-                Ok(())
-            },
-            async {
-                tokio::join!(reconciliation.run(shutdown.clone()), callbacks.run(shutdown.clone()));
-                Ok(())
-            },
-            buying.run_until(shutdown.clone()),
-            workflow.run_until(shutdown.clone()),
-            refunding.run_until(shutdown.clone()),
-            async { Ok(coupons.run_until(shutdown.clone().cancelled_owned()).await?) },
-        );
-        txn.shutdown().await;
-        result.map(drop)
+    pub fn run(
+        self,
+        listener: mq_net::Listener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            let OrderService { app, purchases, name_servers } = self;
+            let txn = app.txn.clone();
+            let buying = EventConsumer::new(&name_servers, PURCHASES_GROUP)
+                .wait_for_database(app.db.clone(), &schemas::ORDERS)
+                .on(events::SALE_PURCHASE, move |purchase: Purchase| {
+                    let purchases = purchases.clone();
+                    async move { purchases.accept(&purchase).await.map(drop) }
+                });
+            let workflow = workflow(&app, &name_servers);
+            let refunds = app.refunds.clone();
+            let refunding = EventConsumer::new(&name_servers, REFUNDS_GROUP)
+                .wait_for_database(app.db.clone(), &schemas::ORDERS)
+                .on(events::REFUND_DUE, move |due: RefundDue| {
+                    let refunds = refunds.clone();
+                    async move { refunds.execute(&due).await }
+                });
+            let coupons =
+                Consumer::builder(&name_servers)
+                    .group(COUPONS_GROUP)
+                    .inbox(Inbox::new(app.db.clone()).dedupe_by(DedupeKey::Business).described_by(
+                        async |paid: ReceivedMessage| paid.json().ok().map(|paid| coupons::describe(&paid)),
+                    ))
+                    .on(events::ORDER_PAID, {
+                        let clock = app.clock.clone();
+                        async move |tx, paid: Msg<OrderPaid>| coupons::issue(tx, &paid.body, clock.now_ms()).await
+                    });
+            let (reconciliation, callbacks) = (app.reconciliation.clone(), app.callbacks.clone());
+            // If one of them fails, all end, because a service that cannot consume must not look ready.
+            let result = tokio::try_join!(
+                async {
+                    http::serve_api(listener, (routes::ABOUT, routes::routes()), app, shutdown.clone()).await;
+                    Ok(())
+                },
+                async {
+                    tokio::join!(reconciliation.run(shutdown.clone()), callbacks.run(shutdown.clone()));
+                    Ok(())
+                },
+                buying.run_until(shutdown.clone()),
+                workflow.run_until(shutdown.clone()),
+                refunding.run_until(shutdown.clone()),
+                async { Ok(coupons.run_until(shutdown.clone().cancelled_owned()).await?) },
+            );
+            txn.shutdown().await;
+            result.map(drop)
+        })
     }
 }
 

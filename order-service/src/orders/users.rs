@@ -6,6 +6,7 @@ use std::sync::Arc;
 use argon2::Argon2;
 use argon2::password_hash::rand_core::OsRng;
 use argon2::password_hash::{self, PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
+use mq_process::spawn_blocking;
 use schemars::JsonSchema;
 use sea_orm::sea_query::OnConflict;
 use sea_orm::{DatabaseConnection, DbErr, EntityTrait, IntoActiveModel};
@@ -15,7 +16,6 @@ use shop_platform::clock::Clock;
 use shop_platform::rate_limit::KeyedLimiter;
 use thiserror::Error;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
 use super::tables::user::{Column, Entity, Model};
 

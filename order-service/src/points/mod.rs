@@ -10,6 +10,7 @@ use aide::axum::routing::get;
 use axum::Json;
 use axum::extract::{FromRef, State};
 use mq_net::Listener;
+use mq_process::BoxFuture;
 use sea_orm::DatabaseConnection;
 use shop_platform::access::AccessControl;
 use shop_platform::events::{self, OrderPaid, OrderRefunded};
@@ -46,31 +47,34 @@ impl PointsService {
         Ok(PointsService { options })
     }
 
-    pub async fn run(self, listener: Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let PointsOptions { db, name_servers, access } = self.options;
-        let readiness = ConsumerReadiness::new(&name_servers, GROUP)?;
-        let points = Consumer::builder(&name_servers)
-            .group(GROUP)
-            .inbox(
-                Inbox::new(db.clone())
-                    .dedupe_by(DedupeKey::Business)
-                    .described_by(async |message| ledger::describe(&message)),
-            )
-            .on_batch(events::ORDER_PAID, async |tx, batch: Vec<Msg<OrderPaid>>| {
-                let entries = batch.into_iter().map(|paid| Entry::paid(paid.body)).collect();
-                ledger::record(tx, entries).await
-            })
-            .on(events::ORDER_REFUNDED, async |tx, refunded: Msg<OrderRefunded>| {
-                ledger::record(tx, vec![Entry::refunded(refunded.body)]).await
-            });
-        // If one of them fails, both end, because a service that cannot consume must not look ready.
-        let serving = async {
-            http::serve_api(listener, (ABOUT, routes()), AppState { db, access, readiness }, shutdown.clone()).await;
+    pub fn run(self, listener: Listener, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            let PointsOptions { db, name_servers, access } = self.options;
+            let readiness = ConsumerReadiness::new(&name_servers, GROUP)?;
+            let points = Consumer::builder(&name_servers)
+                .group(GROUP)
+                .inbox(
+                    Inbox::new(db.clone())
+                        .dedupe_by(DedupeKey::Business)
+                        .described_by(async |message| ledger::describe(&message)),
+                )
+                .on_batch(events::ORDER_PAID, async |tx, batch: Vec<Msg<OrderPaid>>| {
+                    let entries = batch.into_iter().map(|paid| Entry::paid(paid.body)).collect();
+                    ledger::record(tx, entries).await
+                })
+                .on(events::ORDER_REFUNDED, async |tx, refunded: Msg<OrderRefunded>| {
+                    ledger::record(tx, vec![Entry::refunded(refunded.body)]).await
+                });
+            // If one of them fails, both end, because a service that cannot consume must not look ready.
+            let serving = async {
+                http::serve_api(listener, (ABOUT, routes()), AppState { db, access, readiness }, shutdown.clone())
+                    .await;
+                Ok(())
+            };
+            let counting = async { anyhow::Ok(points.run_until(shutdown.clone().cancelled_owned()).await?) };
+            tokio::try_join!(serving, counting)?;
             Ok(())
-        };
-        let counting = async { anyhow::Ok(points.run_until(shutdown.clone().cancelled_owned()).await?) };
-        tokio::try_join!(serving, counting)?;
-        Ok(())
+        })
     }
 }
 

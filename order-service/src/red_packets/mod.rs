@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_client::{Producer, UnixMillis};
+use mq_process::BoxFuture;
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
@@ -52,56 +53,62 @@ impl RedPacketService {
         Ok(RedPacketService { producer: producer.build().await?, options })
     }
 
-    pub async fn run(self, listener: mq_net::Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let RedPacketService { options: RedPacketOptions { db, clock, name_servers, access, open_for }, producer } =
-            self;
-        let due_at = clock.clone();
-        let packets = Consumer::builder(&name_servers)
-            .group(GROUP)
-            .inbox(Inbox::new(db.clone()).dedupe_by(DedupeKey::Business).described_by({
-                let db = db.clone();
-                move |message: ReceivedMessage| {
+    pub fn run(
+        self,
+        listener: mq_net::Listener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            let RedPacketService { options: RedPacketOptions { db, clock, name_servers, access, open_for }, producer } =
+                self;
+            let due_at = clock.clone();
+            let packets = Consumer::builder(&name_servers)
+                .group(GROUP)
+                .inbox(Inbox::new(db.clone()).dedupe_by(DedupeKey::Business).described_by({
                     let db = db.clone();
-                    async move { packets::describe(&db, message.keys().next()?).await }
-                }
-            }))
-            .on_batch(events::ORDER_PAID, async move |tx, batch: Vec<Msg<OrderPaid>>| {
-                let orders =
-                    batch.into_iter().map(|paid| RedPacketOrderFields::from_payment(paid.body, open_for)).collect();
-                packets::issue(tx, orders).await
-            })
-            // The gateway may take hours to refund, and friends should not open shares meanwhile.
-            .on(events::REFUND_DUE, async move |tx, due: Msg<RefundDue>| {
-                let now_ms = due_at.now_ms();
-                let Some(terms) = RedPacketOrderFields::from_refund_due(due.body, now_ms) else { return Ok(()) };
-                revoke(tx, terms, now_ms).await
-            })
-            // The gateway's own staff may refund without a REFUND_DUE.
-            .on(events::ORDER_REFUNDED, async |tx, refunded: Msg<OrderRefunded>| {
-                let refunded_ms = refunded.body.refunded_ms;
-                revoke(tx, RedPacketOrderFields::from_refund(refunded.body), refunded_ms).await
-            })
-            .on(events::PACKET_DUE, async move |tx, paid: Msg<OrderPaid>| {
-                packets::expire(tx, RedPacketOrderFields::from_payment(paid.body, open_for)).await
-            });
-        let scheduling =
-            EventConsumer::new(&name_servers, EXPIRY_GROUP).on(events::ORDER_PAID, move |paid: OrderPaid| {
-                let producer = producer.clone();
-                async move {
-                    let expires = UnixMillis(packets::expires_ms(paid.paid_ms, open_for));
-                    let due = events::message(events::PACKET_DUE, &paid.order_id, &paid).deliver_at(expires);
-                    producer.send(due).await.map(drop)
-                }
-            });
-        // If one of them fails, all end, because a service that cannot consume must not look ready.
-        let serving = async {
-            let api = (routes::ABOUT, routes::routes());
-            http::serve_api(listener, api, AppState { db, clock, access }, shutdown.clone()).await;
+                    move |message: ReceivedMessage| {
+                        let db = db.clone();
+                        async move { packets::describe(&db, message.keys().next()?).await }
+                    }
+                }))
+                .on_batch(events::ORDER_PAID, async move |tx, batch: Vec<Msg<OrderPaid>>| {
+                    let orders =
+                        batch.into_iter().map(|paid| RedPacketOrderFields::from_payment(paid.body, open_for)).collect();
+                    packets::issue(tx, orders).await
+                })
+                // The gateway may take hours to refund, and friends should not open shares meanwhile.
+                .on(events::REFUND_DUE, async move |tx, due: Msg<RefundDue>| {
+                    let now_ms = due_at.now_ms();
+                    let Some(terms) = RedPacketOrderFields::from_refund_due(due.body, now_ms) else { return Ok(()) };
+                    revoke(tx, terms, now_ms).await
+                })
+                // The gateway's own staff may refund without a REFUND_DUE.
+                .on(events::ORDER_REFUNDED, async |tx, refunded: Msg<OrderRefunded>| {
+                    let refunded_ms = refunded.body.refunded_ms;
+                    revoke(tx, RedPacketOrderFields::from_refund(refunded.body), refunded_ms).await
+                })
+                .on(events::PACKET_DUE, async move |tx, paid: Msg<OrderPaid>| {
+                    packets::expire(tx, RedPacketOrderFields::from_payment(paid.body, open_for)).await
+                });
+            let scheduling =
+                EventConsumer::new(&name_servers, EXPIRY_GROUP).on(events::ORDER_PAID, move |paid: OrderPaid| {
+                    let producer = producer.clone();
+                    async move {
+                        let expires = UnixMillis(packets::expires_ms(paid.paid_ms, open_for));
+                        let due = events::message(events::PACKET_DUE, &paid.order_id, &paid).deliver_at(expires);
+                        producer.send(due).await.map(drop)
+                    }
+                });
+            // If one of them fails, all end, because a service that cannot consume must not look ready.
+            let serving = async {
+                let api = (routes::ABOUT, routes::routes());
+                http::serve_api(listener, api, AppState { db, clock, access }, shutdown.clone()).await;
+                Ok(())
+            };
+            let consuming = async { anyhow::Ok(packets.run_until(shutdown.clone().cancelled_owned()).await?) };
+            tokio::try_join!(serving, consuming, scheduling.run_until(shutdown.clone()))?;
             Ok(())
-        };
-        let consuming = async { anyhow::Ok(packets.run_until(shutdown.clone().cancelled_owned()).await?) };
-        tokio::try_join!(serving, consuming, scheduling.run_until(shutdown.clone()))?;
-        Ok(())
+        })
     }
 }
 

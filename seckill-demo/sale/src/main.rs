@@ -42,5 +42,5 @@ async fn serve(args: ServeArgs, shutdown: CancellationToken) -> anyhow::Result<(
         admission: args.admission.into(),
         clock: Clock::system(),
     };
-    Box::pin(FlashSaleService::open(options).await?.run(listener, shutdown)).await
+    FlashSaleService::open(options).await?.run(listener, shutdown).await
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use mq_process::BoxFuture;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::consumer::EventConsumer;
@@ -88,39 +89,46 @@ impl FlashSaleService {
         Ok(FlashSaleService { app: AppStateHandle(shared.into()), gate, name_servers: options.name_servers })
     }
 
-    pub async fn run(self, listener: mq_net::Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let FlashSaleService { app, gate, name_servers } = self;
-        let purchases = app.purchases.clone();
-        let reconciler = app.sales.reconciler();
-        let paid_gate = gate.clone();
-        let closed_gate = gate.clone();
-        let probed_gate = gate.clone();
-        let settling = EventConsumer::new(&name_servers, SETTLING_GROUP)
-            .postpone_if(move || {
-                let gate = probed_gate.clone();
-                async move { gate.probe().await.is_err() }
-            })
-            .on(events::ORDER_PAID, move |paid: OrderPaid| {
-                settle(paid_gate.clone(), paid.sale_id, paid.order_id, ReservationOutcome::Sold)
-            })
-            .on(events::ORDER_CLOSED, move |closed: OrderClosed| {
-                let end = if closed.is_rejection { ReservationOutcome::Rejected } else { ReservationOutcome::Released };
-                settle(closed_gate.clone(), closed.sale_id, closed.order_id, end)
-            });
-        let result = tokio::try_join!(
-            async {
-                serve_api(listener, (http::ABOUT, http::routes()), app, shutdown.clone()).await;
-                Ok(())
-            },
-            async {
-                shutdown.run_until_cancelled(report_misconfiguration(&gate)).await;
-                reconciler.run(shutdown.clone()).await;
-                Ok(())
-            },
-            settling.run_until(shutdown.clone()),
-        );
-        purchases.shutdown().await;
-        result.map(drop)
+    pub fn run(
+        self,
+        listener: mq_net::Listener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            let FlashSaleService { app, gate, name_servers } = self;
+            let purchases = app.purchases.clone();
+            let reconciler = app.sales.reconciler();
+            let paid_gate = gate.clone();
+            let closed_gate = gate.clone();
+            let probed_gate = gate.clone();
+            let settling = EventConsumer::new(&name_servers, SETTLING_GROUP)
+                .postpone_if(move || {
+                    let gate = probed_gate.clone();
+                    async move { gate.probe().await.is_err() }
+                })
+                .on(events::ORDER_PAID, move |paid: OrderPaid| {
+                    settle(paid_gate.clone(), paid.sale_id, paid.order_id, ReservationOutcome::Sold)
+                })
+                .on(events::ORDER_CLOSED, move |closed: OrderClosed| {
+                    let end =
+                        if closed.is_rejection { ReservationOutcome::Rejected } else { ReservationOutcome::Released };
+                    settle(closed_gate.clone(), closed.sale_id, closed.order_id, end)
+                });
+            let result = tokio::try_join!(
+                async {
+                    serve_api(listener, (http::ABOUT, http::routes()), app, shutdown.clone()).await;
+                    Ok(())
+                },
+                async {
+                    shutdown.run_until_cancelled(report_misconfiguration(&gate)).await;
+                    reconciler.run(shutdown.clone()).await;
+                    Ok(())
+                },
+                settling.run_until(shutdown.clone()),
+            );
+            purchases.shutdown().await;
+            result.map(drop)
+        })
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow};
+use futures_util::FutureExt;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -64,12 +65,15 @@ impl BackgroundBuyers {
         let mut tasks = JoinSet::new();
         for number in 0..BUYERS {
             let (shop, rejections, paid_tx) = (shop.clone(), rejections.clone(), paid_tx.clone());
-            tasks.spawn(async move {
-                for _ in 0..ORDERS {
-                    paid_tx.send(buy(&shop, &format!("impatient-{number}"), &rejections).await?).await?;
+            tasks.spawn(
+                async move {
+                    for _ in 0..ORDERS {
+                        paid_tx.send(buy(&shop, &format!("impatient-{number}"), &rejections).await?).await?;
+                    }
+                    anyhow::Ok(())
                 }
-                anyhow::Ok(())
-            });
+                .boxed(),
+            );
         }
         drop(paid_tx);
         let first_order = paid.recv().await.context("no order was paid")?;

@@ -186,7 +186,7 @@ impl FaultInjector {
     pub async fn cause(&self, incident: IncidentKind) -> Result<Result<String>, FaultError> {
         let lock = self.try_lock()?;
         let ctx = self.ctx.clone();
-        let causing = tokio::spawn(async move {
+        let causing = mq_process::spawn(async move {
             let _lock = lock;
             incident.cause(&ctx).await
         });
@@ -205,11 +205,11 @@ impl FaultInjector {
         }
         self.record(fault, None);
         let faults = self.clone();
-        let running = tokio::spawn(async move {
+        let running = mq_process::spawn(async move {
             let started = Instant::now();
             let ctx = faults.ctx.clone();
             // The run is a task of its own, so that a panic is recorded too.
-            let observed = tokio::spawn(async move { inject(&ctx, fault).await }).await;
+            let observed = mq_process::spawn(async move { inject(&ctx, fault).await }).await;
             let outcome = outcome(fault, observed.unwrap_or_else(|panic| Err(panic.into())), started);
             drop(lock);
             faults.record(fault, Some(outcome.clone()));

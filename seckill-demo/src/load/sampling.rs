@@ -47,7 +47,7 @@ pub(crate) async fn run(options: LoadOptions, on_sample: impl Fn(LoadSample)) ->
     // The channel has at most one entry for each buyer. The load is a task, so that it goes on while the database is asked.
     let (sender, receiver) = mpsc::channel();
     let running = load.run(move |call| sender.send((call.outcome, call.took)).unwrap_or_default());
-    let mut running = pin!(AbortOnDropHandle::new(tokio::spawn(running)));
+    let mut running = pin!(AbortOnDropHandle::new(mq_process::spawn(running)));
     let started = Instant::now();
     loop {
         let ended = timeout(SAMPLE_INTERVAL, &mut running).await;

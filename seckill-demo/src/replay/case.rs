@@ -151,7 +151,7 @@ impl CrashScenarioRunner {
         others: &mut Vec<Process>,
     ) -> Result<RedPacketAuditCounts> {
         let settled = CancellationToken::new();
-        let healing = tokio::spawn(measure_heal_time(crashing.crashed, tables.clone(), settled.clone()));
+        let healing = mq_process::spawn(measure_heal_time(crashing.crashed, tables.clone(), settled.clone()));
         for number in 0..orders {
             self.pay(number, tables).await?;
             if self.variant == ShopVariant::Transactional && target == CrashTarget::Broker {

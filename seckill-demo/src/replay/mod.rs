@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use futures_util::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -50,11 +51,14 @@ pub async fn paid_no_red_packet(
             let permits = permits.clone();
             let orders = options.orders;
             let dir = options.data.join(format!("{index:02}-{variant:?}").to_lowercase());
-            cases.spawn(async move {
-                let _permit = permits.acquire_owned().await?;
-                let outcome = case::run(point, variant, orders, &dir).await;
-                outcome.map(|outcome| (index, variant, outcome))
-            });
+            cases.spawn(
+                async move {
+                    let _permit = permits.acquire_owned().await?;
+                    let outcome = case::run(point, variant, orders, &dir).await;
+                    outcome.map(|outcome| (index, variant, outcome))
+                }
+                .boxed(),
+            );
         }
     }
     progress(&rows);

@@ -139,7 +139,7 @@ pub async fn red_packets(
         PullConsumer::builder(name_servers).group(GROUP).batch(1).consume_from(ConsumeFrom::First).build().await?;
     consumer.assign(consumer.queues(ORDER_PAID).await?).await?;
     let router = Router::new().route("/readyz", get(async || "ok\n"));
-    let serving = tokio::spawn(http::serve(listener, router, shutdown.clone()));
+    let serving = mq_process::spawn(http::serve(listener, router, shutdown.clone()));
     while !shutdown.is_cancelled() {
         match consumer.poll(POLL_INTERVAL).await {
             // Commit regularly, as other clients do, because a broker that crashed may have lost the offset.

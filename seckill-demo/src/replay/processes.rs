@@ -55,7 +55,7 @@ impl CrashScenarioProcesses {
         let (crashed_tx, crashed) = oneshot::channel();
         let group = self.group;
         let log = self.log.clone();
-        let restarted = tokio::spawn(async move {
+        let restarted = mq_process::spawn(async move {
             let status = process.wait().await?;
             // The receiver is gone if the case has failed already.
             let _ = crashed_tx.send(Instant::now());

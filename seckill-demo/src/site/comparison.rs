@@ -99,7 +99,7 @@ impl LoadRequest {
         let listener = Listener::bind(loopback(0)).await?;
         let service = listener.local_addr()?;
         let stop = CancellationToken::new();
-        tokio::spawn(http::serve(listener, routes, stop.clone()));
+        mq_process::spawn(http::serve(listener, routes, stop.clone()));
         let _stop_at_the_end = stop.drop_guard();
         self.send(service, &site.load, |comparison| &mut comparison.direct).await
     }

@@ -64,7 +64,7 @@ impl<T: Clone + Send + Sync + 'static> BackgroundJob<T> {
         let job = self.clone();
         let working = mq_process::catch_async(work);
         let ending = async move { job.end(working.await.unwrap_or_else(|panic| Err(panic.into()))) };
-        tokio::spawn(stop.run_until_cancelled_owned(ending));
+        mq_process::spawn(stop.run_until_cancelled_owned(ending));
         Ok(self.status())
     }
 

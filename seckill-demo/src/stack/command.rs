@@ -68,7 +68,7 @@ pub async fn walk_running(args: WalkArgs) -> Result<ExitCode> {
 async fn wait(stack: &mut ShopProcessStack, console: SocketAddr, shutdown: &CancellationToken) -> Result<bool> {
     catalogue::plan_sales(&stack.at).await?;
     let site = Box::pin(DemoSite::new(stack, console)).await?;
-    tokio::spawn(site.serve(Listener::bind(stack.at.site).await?, shutdown.clone()));
+    mq_process::spawn(site.serve(Listener::bind(stack.at.site).await?, shutdown.clone()));
     mq_process::log::print_banner(&format!("\nThe shop is open: http://{}\nCtrl-C stops everything.", stack.at.proxy));
     stack.run_until(shutdown).await?;
     Ok(true)

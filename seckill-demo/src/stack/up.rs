@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
+use futures_util::FutureExt;
 use rustix::process::Signal;
 use shop_platform::clock::Clock;
 use shop_platform::events;
@@ -278,7 +279,7 @@ impl ShopProcessStack {
                 outages,
                 probe,
             });
-            probes.spawn(async move { probe.wait().await.with_context(|| format!("{name} did not start")) });
+            probes.spawn(async move { probe.wait().await.with_context(|| format!("{name} did not start")) }.boxed());
         }
         while !probes.is_empty() {
             tokio::select! {

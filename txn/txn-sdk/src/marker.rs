@@ -300,7 +300,7 @@ impl<D: Database> MarkerStore<D> {
         // This runs as a task, because work that is dropped within a BEGIN leaves a connection inside a transaction.
         // After the timeout the task goes on alone. That does no harm: the response was "unknown", which is right with
         // and without a tombstone.
-        let task = tokio::spawn(async move {
+        let task = mq_process::spawn(async move {
             let owner = MarkerGroupAndTopic { group: &group, topic: &topic };
             markers.decide_and_confirm(id, owner, is_local).await
         });

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::SendMessage;
@@ -40,10 +41,14 @@ pub(crate) async fn latency(options: &LatencyOptions) -> Result<BenchmarkReport>
     let mut connection = run.destination.connect().await?;
     for queue in 0..run.destination.queues {
         let (_, end) = run.destination.bounds(&mut connection, queue).await?;
-        workers.spawn_local(poll_queue(run.destination.clone(), queue, end, state.clone(), run.counters.clone()));
+        workers.spawn_local(
+            poll_queue(run.destination.clone(), queue, end, state.clone(), run.counters.clone()).boxed_local(),
+        );
     }
     let size = options.size.max(STAMP_BYTES);
-    workers.spawn_local(send_at_fixed_rate(run.destination.clone(), size, state.clone(), run.counters.clone()));
+    workers.spawn_local(
+        send_at_fixed_rate(run.destination.clone(), size, state.clone(), run.counters.clone()).boxed_local(),
+    );
     let measured = run.measure(&mut workers, || state.measure_from_now()).await?;
     // Deliveries of what was sent in time still count.
     state.stop_sending();

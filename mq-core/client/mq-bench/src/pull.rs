@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
+use futures_util::FutureExt;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::PullMessage;
@@ -46,7 +47,7 @@ where
     let read_options = BacklogReadOptions { batch, repeat: backlog.seconds.is_some() };
     let mut workers = WorkerSet::new();
     for queue in 0..run.destination.queues {
-        workers.spawn_local(read(run.destination.clone(), queue, read_options, run.counters.clone()));
+        workers.spawn_local(read(run.destination.clone(), queue, read_options, run.counters.clone()).boxed_local());
     }
     let load = format!("{} readers, one for each queue, {batch} messages a {}", run.destination.queues, run.scenario);
     let report = run.finish(workers, load, latency_of).await?;

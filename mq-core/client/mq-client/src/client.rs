@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use mq_protocol::ByteString;
 use mq_protocol::body::{
     self, CheckerRole, ConsumeDirectlyResult, ConsumerData, ConsumerOffsetsByClient, HeartbeatData, InboxStatus,
@@ -436,11 +437,14 @@ impl ClientInner {
         for connection in self.pool.live() {
             let command = command.clone();
             let timeout = deadline.saturating_duration_since(Instant::now()).min(self.options.request_timeout);
-            calls.spawn(async move {
-                if let Err(error) = connection.call(command, timeout).await {
-                    tracing::debug!(%error, "not unregistered");
+            calls.spawn(
+                async move {
+                    if let Err(error) = connection.call(command, timeout).await {
+                        tracing::debug!(%error, "not unregistered");
+                    }
                 }
-            });
+                .boxed(),
+            );
         }
         wait_for_all(calls).await;
     }
@@ -468,17 +472,22 @@ impl ClientInner {
         let mut heartbeats = JoinSet::new();
         for address in self.routes.addresses(slaves) {
             let me = me.clone();
-            heartbeats.spawn(async move {
-                match me.pool.existing(&address) {
-                    Some(connection) => me.heartbeat(&connection).await,
-                    // A new connection begins with a heartbeat.
-                    None => match me.connection(&address, BackoffWaitPolicy::Fail).await {
-                        Ok(_) => {}
-                        Err(error @ RequestError::Security { .. }) => me.on_heartbeat_denied(&address, &error.into()),
-                        Err(error) => tracing::debug!(%error, "no heartbeat"),
-                    },
+            heartbeats.spawn(
+                async move {
+                    match me.pool.existing(&address) {
+                        Some(connection) => me.heartbeat(&connection).await,
+                        // A new connection begins with a heartbeat.
+                        None => match me.connection(&address, BackoffWaitPolicy::Fail).await {
+                            Ok(_) => {}
+                            Err(error @ RequestError::Security { .. }) => {
+                                me.on_heartbeat_denied(&address, &error.into())
+                            }
+                            Err(error) => tracing::debug!(%error, "no heartbeat"),
+                        },
+                    }
                 }
-            });
+                .boxed(),
+            );
         }
         wait_for_all(heartbeats).await;
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use mq_protocol::body::{MessageQueue, TopicRoute};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
@@ -59,13 +60,13 @@ impl RawClient {
     ///
     /// [`CallError::Request`] if connecting and responding take longer than `timeout` together, or the connection ends.
     /// [`CallError::Rejected`] if the response code is not `SUCCESS`.
-    pub async fn call_broker(
-        &self,
-        address: &ByteString,
+    pub fn call_broker<'a>(
+        &'a self,
+        address: &'a ByteString,
         command: Command,
         timeout: Duration,
-    ) -> Result<Command, CallError> {
-        self.0.0.call_with_timeout(address, command, timeout).await
+    ) -> BoxFuture<'a, Result<Command, CallError>> {
+        Box::pin(async move { self.0.0.call_with_timeout(address, command, timeout).await })
     }
 
     /// Sends a request to the name server at this address, which need not be one of the client's.
@@ -74,8 +75,12 @@ impl RawClient {
     ///
     /// [`CallError::Request`] if the name server cannot be reached or does not respond within the request timeout.
     /// [`CallError::Rejected`] if the response code is not `SUCCESS`.
-    pub async fn call_name_server(&self, address: &ByteString, command: Command) -> Result<Command, CallError> {
-        self.0.0.routes.names().call_at(address, command).await
+    pub fn call_name_server<'a>(
+        &'a self,
+        address: &'a ByteString,
+        command: Command,
+    ) -> BoxFuture<'a, Result<Command, CallError>> {
+        Box::pin(async move { self.0.0.routes.names().call_at(address, command).await })
     }
 
     /// Sends a request to the name servers in turn, and returns the first successful response.
@@ -84,8 +89,8 @@ impl RawClient {
     ///
     /// [`CallError::Rejected`] if none succeeds and at least one rejects the request. [`CallError::Request`] if none
     /// responds.
-    pub async fn call_any_name_server(&self, command: &Command) -> Result<Command, CallError> {
-        self.0.0.routes.names().call(command).await
+    pub fn call_any_name_server<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Command, CallError>> {
+        Box::pin(async move { self.0.0.routes.names().call(command).await })
     }
 
     /// Returns the route of a topic as a name server reports it now. It bypasses the route cache.
@@ -94,8 +99,8 @@ impl RawClient {
     ///
     /// [`RouteError::NoTopic`] if the topic does not exist. [`RouteError::Denied`] if the client may not use it.
     /// [`RouteError::NoNameServer`] if no name server returns a readable route.
-    pub async fn fetch_route(&self, topic: &str) -> Result<TopicRoute, RouteError> {
-        Ok(self.0.0.routes.names().route(&topic.into()).await?.0)
+    pub fn fetch_route<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Result<TopicRoute, RouteError>> {
+        Box::pin(async move { Ok(self.0.0.routes.names().route(&topic.into()).await?.0) })
     }
 
     /// Refreshes the cached route of a topic, and returns its readable queues in order.

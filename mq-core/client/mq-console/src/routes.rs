@@ -17,6 +17,7 @@ macro_rules! routes {
             Router::new()$(.route($path, axum::routing::$method($handler)))+
         }
 
+        #[inline]
         fn described() -> ApiRouter<AppState> {
             ApiRouter::new()$(.api_route($path, aide::axum::routing::$method($handler)))+
         }
@@ -89,6 +90,8 @@ routes! {
 }
 
 /// Returns the document that is checked in as `docs/interfaces/console.json`. The pages take their types from it.
+// An inline function is compiled only by its caller, which is a test.
+#[inline]
 #[must_use]
 pub fn openapi() -> OpenApi {
     let description = "Times are Unix milliseconds. Without the cookie that /api/login sets, only the console's own machine \

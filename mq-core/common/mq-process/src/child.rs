@@ -40,8 +40,8 @@ impl Process {
         let mut child = command.process_group(0).kill_on_drop(true).spawn()?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let pid = pid.ok_or_else(|| io::Error::other("the child has no process id"))?;
-        let stdout = child.stdout.take().map(|pipe| tokio::spawn(forward_lines(pipe, on_line.clone())));
-        let stderr = child.stderr.take().map(|pipe| tokio::spawn(forward_lines(pipe, on_line)));
+        let stdout = child.stdout.take().map(|pipe| crate::spawn(forward_lines(pipe, on_line.clone())));
+        let stderr = child.stderr.take().map(|pipe| crate::spawn(forward_lines(pipe, on_line)));
         let forwarders = stdout.into_iter().chain(stderr).collect();
         Ok(Self { name: name.to_owned(), pid, _stdin: child.stdin.take(), child, stop_timeout, forwarders })
     }

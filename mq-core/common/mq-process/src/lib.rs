@@ -1,4 +1,4 @@
-//! What every program needs of its process: panics that end it, and threads for blocking work. The feature `program`
+//! What every program needs of its process: panics that end it, tasks and blocking work. The feature `program`
 //! adds the log and child processes. Nothing here knows what a task or a child does.
 
 #[cfg(feature = "program")]
@@ -11,4 +11,4 @@ mod task;
 #[cfg(feature = "program")]
 pub use self::child::{Process, Signal};
 pub use self::panic::{EXIT_STATUS, ExitOnPanicGuard, PanicError, catch, catch_async, essential, exit_on_panic};
-pub use self::task::{join, run_blocking};
+pub use self::task::{BoxFuture, join, run_blocking, spawn, spawn_blocking};

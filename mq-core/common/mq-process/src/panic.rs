@@ -15,6 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
+use crate::BoxFuture;
+
 /// The exit status after a panic. Rust uses the same one for a panic of the main thread.
 pub const EXIT_STATUS: i32 = 101;
 
@@ -66,9 +68,9 @@ pub fn exit_on_panic() -> ExitOnPanicGuard {
 }
 
 /// Runs `task`, and ends the process with [`EXIT_STATUS`] if it panics. `name` completes the sentence "... panicked".
-pub fn essential<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
+pub fn essential<'a, T: 'a>(name: &'static str, task: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     let task = catch_async(task);
-    async move { task.await.unwrap_or_else(|_| exit(name)) }
+    Box::pin(async move { task.await.unwrap_or_else(|_| exit(name)) })
 }
 
 /// Runs `work`. A panic becomes an error, and does not end the process.

@@ -44,7 +44,7 @@ impl TestNameServer {
         let address = listener.local_addr()?;
         let server = NameServer::new(config)?;
         let shutdown = CancellationToken::new();
-        let running = Box::pin(server.run(listener, shutdown.clone()));
+        let running = server.run(listener, shutdown.clone());
         Ok(Self { address, task: ServerTask::spawn(running, shutdown) })
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use mq_auth::AuthenticationMode;
 use mq_broker::{NodeHandle, RequestTarget, Security, ServicePermit};
 use mq_grpc_api::v2::messaging_service_server::SERVICE_NAME;
@@ -64,22 +65,24 @@ impl GrpcServer {
 
     /// Serves clients from the local broker whenever the node does, until `shutdown`. Then the connections finish their
     /// calls and close. They also do if this future is dropped.
-    pub async fn run(&self, shutdown: CancellationToken) {
-        let state = &*self.state;
-        let closing = async {
-            let _closes_connections = state.closing.drop_guard_ref();
-            shutdown.cancelled().await;
-        };
-        let following = async {
-            while let Some(permit) = shutdown.run_until_cancelled(state.node.acquire()).await {
-                state.serve(permit).await;
-            }
-        };
-        let reporting = async {
-            shutdown.run_until_cancelled(state.report_health()).await;
-            state.report(ServingStatus::NotServing).await;
-        };
-        tokio::join!(closing, following, reporting);
+    pub fn run(&self, shutdown: CancellationToken) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let state = &*self.state;
+            let closing = async {
+                let _closes_connections = state.closing.drop_guard_ref();
+                shutdown.cancelled().await;
+            };
+            let following = async {
+                while let Some(permit) = shutdown.run_until_cancelled(state.node.acquire()).await {
+                    state.serve(permit).await;
+                }
+            };
+            let reporting = async {
+                shutdown.run_until_cancelled(state.report_health()).await;
+                state.report(ServingStatus::NotServing).await;
+            };
+            tokio::join!(closing, following, reporting);
+        })
     }
 }
 

@@ -12,6 +12,7 @@ use mq_net::{
     AcceptLoop, ConnectionLimitPolicy, Connector, Http2Handler, Listener, LogThrottle, NodeTls, ProbeResponder,
     Readiness, Stream, UnauthenticatedConnections, max_connections,
 };
+use mq_process::BoxFuture;
 use mq_protocol::command::Command;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -161,15 +162,17 @@ impl NameServer {
     }
 
     /// Serves until `shutdown`, then closes every connection. It ends with an error if its controller fails.
-    pub async fn run(self, listener: impl Into<Listener>, shutdown: CancellationToken) -> io::Result<()> {
-        let shutdown = shutdown.child_token();
-        let control = async {
-            let Some(controller) = self.state.controller.clone() else { return Ok(()) };
-            controller.run(shutdown.clone()).await.inspect_err(|_| shutdown.cancel())
-        };
-        let expiry = expire_brokers(Arc::clone(&self.state), shutdown.clone());
-        let (controlled, (), ()) = tokio::join!(control, expiry, self.accept(listener.into(), &shutdown));
-        controlled
+    pub fn run(self, listener: Listener, shutdown: CancellationToken) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async move {
+            let shutdown = shutdown.child_token();
+            let control = async {
+                let Some(controller) = self.state.controller.clone() else { return Ok(()) };
+                controller.run(shutdown.clone()).await.inspect_err(|_| shutdown.cancel())
+            };
+            let expiry = expire_brokers(Arc::clone(&self.state), shutdown.clone());
+            let (controlled, (), ()) = tokio::join!(control, expiry, self.accept(listener, &shutdown));
+            controlled
+        })
     }
 
     async fn accept(&self, listener: Listener, shutdown: &CancellationToken) {

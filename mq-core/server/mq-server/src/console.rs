@@ -124,7 +124,7 @@ fn start(
     let needs_tls = !address.ip().is_loopback() && tls.as_ref().is_some_and(|tls| tls.mode() == TlsMode::Enforcing);
     let stop = CancellationToken::new();
     let server = HttpServer::single_request("console", MAX_CONNECTIONS).tls(tls);
-    tokio::spawn(server.serve(listener, move || router.clone(), stop.clone()));
+    mq_process::spawn(server.serve(listener, move || router.clone(), stop.clone()));
     banner::console(dialable(address), needs_tls);
     Ok(stop.drop_guard())
 }

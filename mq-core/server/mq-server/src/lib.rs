@@ -25,6 +25,8 @@ mod servers;
 mod settings;
 mod store;
 
+use std::pin::Pin;
+
 use anyhow::{Context, Result};
 
 pub use arguments::Arguments;
@@ -63,6 +65,8 @@ fn block_on<T>(part: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")?;
     let _guard = mq_process::exit_on_panic();
+    // Boxed, so that the commands share one copy of the runtime's code.
+    let part: Pin<Box<dyn Future<Output = Result<T>> + '_>> = Box::pin(part);
     runtime.block_on(part)
 }
 

@@ -98,7 +98,7 @@ async fn scrape(
     let Ok(permit) = scrapes.try_acquire_owned() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "too many concurrent scrapes; try again").into_response();
     };
-    let text = tokio::task::spawn_blocking(move || {
+    let text = mq_process::spawn_blocking(move || {
         let text = broker.metrics();
         drop(permit);
         text

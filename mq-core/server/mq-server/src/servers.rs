@@ -69,7 +69,7 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
         let exposure = options.security.cluster_exposure(&settings, false)?;
         let port = reserve("metrics port", &address.ip().into(), address.port(), &exposure)?;
         banner::metrics(port.address, tls_mode);
-        tokio::spawn(name_server_metrics::serve(server.handle(), port.listen()?, tls, shutdown.clone()));
+        mq_process::spawn(name_server_metrics::serve(server.handle(), port.listen()?, tls, shutdown.clone()));
     }
     banner::print_line("ready");
     server.run(listener, shutdown).await.context("the name server failed")
@@ -127,7 +127,7 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     let server = server.context("the name server cannot start")?;
     // The name server stops after the broker, so that the broker can unregister.
     let stop = CancellationToken::new();
-    let running = tokio::spawn(server.run(name_server.listen()?, stop.clone()));
+    let running = mq_process::spawn(server.run(name_server.listen()?, stop.clone()));
     let served = broker.serve(LOCAL_REGISTRATION_TIMEOUT, Some(options), shutdown).await;
     stop.cancel();
     let ended = running.await.context("the name server failed")?;
@@ -156,7 +156,7 @@ impl OpenBroker {
         config.security = security::resolve_broker(&config)?;
         let store = config.store_root.display().to_string();
         let responding = Box::pin(respond_while_opening(ports.main_listener(), config.security.tls.clone()));
-        let opening = tokio::task::spawn_blocking(move || Node::open(NodeOptions::new(config)));
+        let opening = mq_process::spawn_blocking(move || Node::open(NodeOptions::new(config)));
         let opened = tokio::select! {
             opened = opening => opened,
             never = responding => match never {},
@@ -184,11 +184,11 @@ impl OpenBroker {
         let stop_metrics = CancellationToken::new();
         let _metrics_guard = stop_metrics.drop_guard_ref();
         if let Some(listener) = metrics_listener {
-            tokio::spawn(metrics::serve(node.handle(), listener, stop_metrics.clone()));
+            mq_process::spawn(metrics::serve(node.handle(), listener, stop_metrics.clone()));
         }
         // In a task of its own, it gives back its permit also while a change of role blocks this one.
         let stop_grpc = shutdown.clone();
-        let serving_grpc = tokio::spawn(async move { grpc.run(stop_grpc).await });
+        let serving_grpc = mq_process::spawn(async move { grpc.run(stop_grpc).await });
         let ended = tokio::select! {
             ended = node.run(listeners, shutdown.clone()) => ended,
             never = async { announce(&handle, registration_timeout).await; std::future::pending().await } => never,

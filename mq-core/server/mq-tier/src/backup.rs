@@ -232,7 +232,7 @@ impl Backup {
             let source = extent.source.clone();
             let range = extent.range.clone();
             // A task goes on while the caller writes the chunk before.
-            let task = tokio::spawn(async move {
+            let task = mq_process::spawn(async move {
                 let object = source?;
                 let within = |at: LogOffset| (at.0 - object.log.start.0) as usize;
                 Ok::<_, TierError>(bucket.log_of(object).await?.slice(within(range.start)..within(range.end)))

@@ -31,7 +31,7 @@ pub async fn start_controller(heartbeat_timeout: Duration, security: Security) -
         let controller =
             ControllerConfig { directory, address, peers, heartbeat_timeout, ..ControllerConfig::default() };
         let server = NameServer::new(name_server_config(controller, security)).expect("the name server opens");
-        server.run(listener, stop).await.expect("the name server stops in order");
+        server.run(listener.into(), stop).await.expect("the name server stops in order");
     });
     serving.await
 }

@@ -32,7 +32,7 @@ pub(super) async fn open(server: &DatabaseUrlParts, port: u16) -> Result<String,
     let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
     let listener = UnixListener::bind(directory.path().join(format!(".s.PGSQL.{port}")))?;
     let path = directory.path().display().to_string();
-    tokio::spawn(async move {
+    mq_process::spawn(async move {
         if let Err(error) = relay(listener, directory, upstream).await {
             debug!(%error, "the TLS tunnel to PostgreSQL ended");
         }

@@ -136,7 +136,7 @@ async fn start_others(
     let (listener, analytics) = listen().await;
     order_service::schemas::ORDERS.migrate(&source.connect().await).await.unwrap();
     let options = AnalyticsOptions { source_url: source.url.clone(), db, clock, access };
-    tokio::spawn(Box::pin(AnalyticsService::open(options).await.unwrap().run(listener.into(), stop.clone())));
+    tokio::spawn(AnalyticsService::open(options).await.unwrap().run(listener.into(), stop.clone()));
     BTreeMap::from([
         ("orders", shop.url().to_owned()),
         ("gateway", shop.gateway_url.clone()),

@@ -137,7 +137,7 @@ fn walk(
     workflow: &'static str,
     walking: impl Future<Output = Result<String>> + Send + 'static,
 ) -> JoinHandle<WorkflowReportRow> {
-    tokio::spawn(async move {
+    mq_process::spawn(async move {
         let started = Instant::now();
         let seen = walking.await.map_or_else(WorkflowOutcome::Failed, WorkflowOutcome::Passed);
         WorkflowReportRow { workflow: workflow.to_owned(), seen, took: started.elapsed() }

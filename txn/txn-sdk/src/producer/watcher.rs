@@ -81,7 +81,7 @@ impl VerdictWaiter for UncommittedMessageGuard {
         self.count_verdict(verdict);
         let pending_verdicts = self.shared().pending_verdicts.clone();
         let permit = pending_verdicts.acquire_owned().await;
-        tokio::spawn(async move {
+        mq_process::spawn(async move {
             self.end(verdict).await;
             reach("txn-after-end");
             drop(permit);

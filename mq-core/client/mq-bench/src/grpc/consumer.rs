@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use mq_grpc_api::v2;
 
@@ -44,7 +45,7 @@ pub(super) async fn receive(options: &PopOptions, address: Option<&str>) -> Resu
     let broker = target.broker.clone();
     let reader = BacklogReader { target, queue, consumers, batch, counters: run.counters.clone() };
     let mut workers = WorkerSet::new();
-    workers.spawn_local(reader.read(backlog.seconds.is_some()));
+    workers.spawn_local(reader.read(backlog.seconds.is_some()).boxed_local());
     let load = format!("gRPC, {consumers} consumers, {batch} messages a receive, one acknowledgement a message");
     let report = run.finish(workers, load, "receive to acknowledged").await;
     if !options.keep_groups {
@@ -112,7 +113,7 @@ pub(super) async fn idle(options: &IdleOptions, address: Option<&str>) -> Result
         let began = Instant::now();
         let client = GrpcClient::consumer(&target, &group).await?;
         startups.record(began.elapsed());
-        workers.spawn_local(poll_forever(client, queue.clone()));
+        workers.spawn_local(poll_forever(client, queue.clone()).boxed_local());
     }
     let measured = run.measure(&mut workers, || ()).await?;
     // The workers still run, so the report has the server's memory with all consumers.

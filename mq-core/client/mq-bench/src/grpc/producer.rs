@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use mq_grpc_api::time::from_unix_millis;
 use mq_grpc_api::v2;
 use mq_protocol::random::random_u64;
@@ -88,7 +89,7 @@ async fn produce(
     let mut workers = WorkerSet::new();
     for client in &clients {
         for _ in 0..in_flight {
-            workers.spawn_local(send_until_finished(client.clone(), source.clone()));
+            workers.spawn_local(send_until_finished(client.clone(), source.clone()).boxed_local());
         }
     }
     let load = format!("gRPC, {connections} connections x {in_flight} in flight, {size} bytes");

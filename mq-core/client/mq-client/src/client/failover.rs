@@ -216,7 +216,7 @@ impl ClientInner {
         let address = leader.address.clone();
         let former =
             former.filter(|former| former.address != address).and_then(|former| self.pool.existing(&former.address));
-        tokio::spawn(async move {
+        mq_process::spawn(async move {
             tokio::join!(client.register_at(address), client.close_when_drained(former));
         });
     }
@@ -322,7 +322,7 @@ impl MasterWatcher {
         self.queried_at = Instant::now();
         for index in 0..client.routes.names().addresses().len() {
             if self.queries.get(&index).is_none_or(JoinHandle::is_finished) {
-                self.queries.insert(index, tokio::spawn(client.clone().query_name_server(index)));
+                self.queries.insert(index, mq_process::spawn(client.clone().query_name_server(index)));
             }
         }
     }

@@ -55,7 +55,7 @@ impl ClientInner {
             return Ok(Some(response.with_body(member.running_info(None))));
         };
         let connection = connection.clone();
-        tokio::spawn(async move {
+        mq_process::spawn(async move {
             let inbox_result = inbox.query(Client(me), connection.address(), &id).await;
             connection.reply(&response.with_body(member.running_info(Some(&inbox_result))));
         });
@@ -82,7 +82,7 @@ impl ClientInner {
         let result = self.member(&header.consumer_group)?.consume_directly(message);
         let connection = connection.clone();
         let response = command.response(0);
-        tokio::spawn(async move { connection.reply(&response.with_body(body::to_json(&result.await))) });
+        mq_process::spawn(async move { connection.reply(&response.with_body(body::to_json(&result.await))) });
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use mq_protocol::ByteString;
 use mq_protocol::body::{InboxStatus, MessageQueue, StuckKey};
 use mq_protocol::topic;
@@ -221,68 +222,70 @@ impl PushConsumerBuilder {
     /// * [`ClientError::Call`]: a broker rejects an SQL92 filter.
     /// * An error that [`is_denied`](ClientError::is_denied): credentials, permissions or TLS keep the consumer from its
     ///   group or from a topic.
-    pub async fn start(self) -> Result<PushConsumer, ClientError> {
-        let invalid = |error: topic::TopicOrGroupNameError| ClientError::Invalid(error.to_string());
-        topic::check_group(&self.group).map_err(invalid)?;
-        for topic in self.subscriptions.keys() {
-            topic::check_topic(topic).map_err(invalid)?;
-        }
-        if self.subscriptions.is_empty() {
-            return Err(ClientError::Invalid(format!("group {} subscribes to nothing", self.group)));
-        }
-        if let Some(traces) = &self.options.trace {
-            topic::check_topic(traces).map_err(invalid)?;
-        }
-        let no_handler = || ClientError::Invalid(format!("group {} has no handler", self.group));
-        let (mode, handler) = self.handler.clone().ok_or_else(no_handler)?;
-        let broadcast = self.broadcast.clone().map(LocalOffsets::open).transpose()?;
-        let client = self.client.clone().open()?;
-        let producer = Producer::unregistered(client.clone(), topic::CLIENT_INNER_PRODUCER.into());
-        let version = clock::now().0;
-        let mut subscriptions: BTreeMap<_, _> = self
-            .subscriptions
-            .iter()
-            .map(|(topic, filter)| (topic.clone(), filter.subscription(topic, version)))
-            .collect();
-        if broadcast.is_none() {
-            let retry = PushConsumerInner::retry_topic(&self.group);
-            subscriptions.insert(retry.to_string(), Filter::all().subscription(&retry, version));
-        }
-        client.0.check_filters(&self.group, subscriptions.values()).await?;
-        let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
-        let tracer = self.options.trace.clone().map(start);
-        let group = Arc::new(PushConsumerInner {
-            tracer,
-            stats: ConsumerStats::new(subscriptions.keys()),
-            client,
-            name: self.group,
-            mode,
-            subscriptions,
-            handler,
-            inbox: self.inbox,
-            broadcast: broadcast.map(Arc::new),
-            producer,
-            assigned: Mutex::default(),
-            leaving: Mutex::default(),
-            locks: Mutex::default(),
-            rebalance_requested: Notify::new(),
-            queue_drained: Notify::new(),
-            group_changed: AtomicBool::new(false),
-            no_rebalance_before: Mutex::new(tokio::time::Instant::now()),
-            permits: Arc::new(Semaphore::new(self.options.concurrency.max(1))),
-            retry_permits: Semaphore::new(
-                self.options.retry_concurrency.unwrap_or(self.options.concurrency / 2).max(1),
-            ),
-            tasks: TaskTracker::new(),
-            handling: TaskTracker::new(),
-            stop: CancellationToken::new(),
-            started: std::time::SystemTime::now(),
-            options: self.options,
-        });
-        // If the caller drops this future, the consumer is dropped, which stops what has begun.
-        let consumer = PushConsumer(group);
-        join(&consumer.0).await?;
-        Ok(consumer)
+    pub fn start(self) -> BoxFuture<'static, Result<PushConsumer, ClientError>> {
+        Box::pin(async move {
+            let invalid = |error: topic::TopicOrGroupNameError| ClientError::Invalid(error.to_string());
+            topic::check_group(&self.group).map_err(invalid)?;
+            for topic in self.subscriptions.keys() {
+                topic::check_topic(topic).map_err(invalid)?;
+            }
+            if self.subscriptions.is_empty() {
+                return Err(ClientError::Invalid(format!("group {} subscribes to nothing", self.group)));
+            }
+            if let Some(traces) = &self.options.trace {
+                topic::check_topic(traces).map_err(invalid)?;
+            }
+            let no_handler = || ClientError::Invalid(format!("group {} has no handler", self.group));
+            let (mode, handler) = self.handler.clone().ok_or_else(no_handler)?;
+            let broadcast = self.broadcast.clone().map(LocalOffsets::open).transpose()?;
+            let client = self.client.clone().open()?;
+            let producer = Producer::unregistered(client.clone(), topic::CLIENT_INNER_PRODUCER.into());
+            let version = clock::now().0;
+            let mut subscriptions: BTreeMap<_, _> = self
+                .subscriptions
+                .iter()
+                .map(|(topic, filter)| (topic.clone(), filter.subscription(topic, version)))
+                .collect();
+            if broadcast.is_none() {
+                let retry = PushConsumerInner::retry_topic(&self.group);
+                subscriptions.insert(retry.to_string(), Filter::all().subscription(&retry, version));
+            }
+            client.0.check_filters(&self.group, subscriptions.values()).await?;
+            let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
+            let tracer = self.options.trace.clone().map(start);
+            let group = Arc::new(PushConsumerInner {
+                tracer,
+                stats: ConsumerStats::new(subscriptions.keys()),
+                client,
+                name: self.group,
+                mode,
+                subscriptions,
+                handler,
+                inbox: self.inbox,
+                broadcast: broadcast.map(Arc::new),
+                producer,
+                assigned: Mutex::default(),
+                leaving: Mutex::default(),
+                locks: Mutex::default(),
+                rebalance_requested: Notify::new(),
+                queue_drained: Notify::new(),
+                group_changed: AtomicBool::new(false),
+                no_rebalance_before: Mutex::new(tokio::time::Instant::now()),
+                permits: Arc::new(Semaphore::new(self.options.concurrency.max(1))),
+                retry_permits: Semaphore::new(
+                    self.options.retry_concurrency.unwrap_or(self.options.concurrency / 2).max(1),
+                ),
+                tasks: TaskTracker::new(),
+                handling: TaskTracker::new(),
+                stop: CancellationToken::new(),
+                started: std::time::SystemTime::now(),
+                options: self.options,
+            });
+            // If the caller drops this future, the consumer is dropped, which stops what has begun.
+            let consumer = PushConsumer(group);
+            join(&consumer.0).await?;
+            Ok(consumer)
+        })
     }
 
     /// Consumes until `shutdown` completes, then finishes the messages that are being handled. If the start still waits

@@ -249,7 +249,7 @@ impl PullConsumer {
                 let queue = queue.clone();
                 let from = position.next;
                 let broker_id = position.broker_id;
-                position.pull_task = Some(tokio::spawn(async move {
+                position.pull_task = Some(mq_process::spawn(async move {
                     let pulled = inner.pull(&queue, from, inner.batch, HOLD, broker_id).await;
                     let _ = sender.send((queue, from, pulled));
                 }));

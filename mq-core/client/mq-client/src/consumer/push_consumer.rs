@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mq_protocol::ByteString;
 use mq_protocol::body::{MessageQueue, Subscription};
@@ -286,7 +287,7 @@ impl PushConsumerInner {
         for assigned in self.assigned.lock().values().filter(|assigned| wanted(assigned)) {
             let group = self.clone();
             let assigned = assigned.clone();
-            commits.spawn(async move { group.commit(&assigned, wait).await });
+            commits.spawn(async move { group.commit(&assigned, wait).await }.boxed());
         }
         wait_for_all(commits).await;
     }
@@ -298,7 +299,7 @@ impl PushConsumerInner {
 
     pub(super) async fn save_local_offsets(&self) {
         let Some(local) = self.broadcast.clone() else { return };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || local.save()).await {
+        if let Ok(Err(error)) = mq_process::spawn_blocking(move || local.save()).await {
             tracing::error!(group = %self.name, %error, "offsets could not be saved");
         }
     }

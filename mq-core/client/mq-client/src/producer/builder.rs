@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use mq_protocol::ByteString;
 use mq_protocol::body::CheckerRole;
 use mq_protocol::topic;
@@ -113,26 +114,28 @@ impl ProducerBuilder {
     /// [`ClientError::Invalid`] if the name of the group, of a topic or of the trace topic is invalid, or if
     /// [`Client::new`] rejects the name servers. An error that [`is_denied`](ClientError::is_denied) if credentials,
     /// permissions or TLS keep the producer from one of its [`topics`](Self::topics).
-    pub async fn build(self) -> Result<Producer, ClientError> {
-        let invalid = |error: topic::TopicOrGroupNameError| ClientError::Invalid(error.to_string());
-        topic::check_group(&self.group).map_err(invalid)?;
-        for topic in &self.topics {
-            topic::check_topic(topic).map_err(invalid)?;
-        }
-        if let Some(traces) = &self.options.trace {
-            topic::check_topic(traces).map_err(invalid)?;
-        }
-        let client = self.client.open()?;
-        let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
-        let tracer = self.options.trace.clone().map(start);
-        let registered = RegisteredProducer {
-            topics: self.topics,
-            checks: self.checker.map(|checker| Arc::new(CheckDispatcher::new(checker, self.checker_role))),
-            is_paused: false,
-            tracer: tracer.as_ref().map(Tracer::downgrade),
-        };
-        client.0.register_producer(self.group.clone(), registered).await?;
-        let faults = BrokerAvoidanceTable::default();
-        Ok(Producer(Arc::new(ProducerInner { client, group: self.group, options: self.options, faults, tracer })))
+    pub fn build(self) -> BoxFuture<'static, Result<Producer, ClientError>> {
+        Box::pin(async move {
+            let invalid = |error: topic::TopicOrGroupNameError| ClientError::Invalid(error.to_string());
+            topic::check_group(&self.group).map_err(invalid)?;
+            for topic in &self.topics {
+                topic::check_topic(topic).map_err(invalid)?;
+            }
+            if let Some(traces) = &self.options.trace {
+                topic::check_topic(traces).map_err(invalid)?;
+            }
+            let client = self.client.open()?;
+            let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
+            let tracer = self.options.trace.clone().map(start);
+            let registered = RegisteredProducer {
+                topics: self.topics,
+                checks: self.checker.map(|checker| Arc::new(CheckDispatcher::new(checker, self.checker_role))),
+                is_paused: false,
+                tracer: tracer.as_ref().map(Tracer::downgrade),
+            };
+            client.0.register_producer(self.group.clone(), registered).await?;
+            let faults = BrokerAvoidanceTable::default();
+            Ok(Producer(Arc::new(ProducerInner { client, group: self.group, options: self.options, faults, tracer })))
+        })
     }
 }

@@ -148,7 +148,7 @@ pub(crate) fn on_check(client: &Arc<ClientInner>, connection: &Connection, comma
     let timeout = client.options.request_timeout;
     let client = client.clone();
     let connection = connection.clone();
-    tokio::spawn(async move {
+    mq_process::spawn(async move {
         let receipt = half.half.clone();
         let properties = half.message.properties.clone();
         let response = match permit {

@@ -66,7 +66,7 @@ fn time_until_due(broker: &Broker) -> Option<Duration> {
 async fn round(broker: &Arc<Broker>) -> Duration {
     mq_store::failpoint("check-due");
     let shared = broker.clone();
-    let checks = tokio::task::spawn_blocking(move || shared.transactions.tick(shared.clock.now())).await;
+    let checks = mq_process::spawn_blocking(move || shared.transactions.tick(shared.clock.now())).await;
     match checks {
         Ok(checks) => {
             mq_store::failpoint("check-scanned");

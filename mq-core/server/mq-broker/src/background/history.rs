@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_process::spawn_blocking;
 use mq_protocol::body::{HISTORY_STEP_MS, HistorySubject};
 use mq_protocol::ids::{QueueId, UnixMillis};
 use mq_protocol::pop::normal_topic;
 use mq_protocol::topic::is_system_group;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

@@ -43,7 +43,7 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
             _ = save.tick() => {
                 save_offsets(&broker).await;
                 let compacting = broker.clone();
-                let _ = tokio::task::spawn_blocking(move || compacting.compact_tables()).await;
+                let _ = mq_process::spawn_blocking(move || compacting.compact_tables()).await;
             }
             () = stop.cancelled() => return,
         }
@@ -52,7 +52,7 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
 
 async fn write_journal(broker: &Arc<Broker>) {
     let journalling = broker.clone();
-    let too_long = tokio::task::spawn_blocking(move || journalling.metadata.offsets.write_journal()).await;
+    let too_long = mq_process::spawn_blocking(move || journalling.metadata.offsets.write_journal()).await;
     if too_long.unwrap_or(false) {
         save_offsets(broker).await;
     }
@@ -60,7 +60,7 @@ async fn write_journal(broker: &Arc<Broker>) {
 
 async fn save_offsets(broker: &Arc<Broker>) {
     let broker = broker.clone();
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || broker.save_offsets()).await {
+    if let Ok(Err(error)) = mq_process::spawn_blocking(move || broker.save_offsets()).await {
         error!(%error, "consumer offsets could not be saved and will be retried");
     }
 }

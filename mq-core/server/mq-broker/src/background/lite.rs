@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_process::spawn_blocking;
 use mq_protocol::lite;
 use mq_store::ReadError;
-use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;

@@ -44,7 +44,7 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
         }
         let broker = broker.clone();
         let cleaned =
-            tokio::task::spawn_blocking(move || (!broker.defers_expiry()).then(|| clean(&broker, false))).await;
+            mq_process::spawn_blocking(move || (!broker.defers_expiry()).then(|| clean(&broker, false))).await;
         if let Ok(Some(Err(error))) = cleaned {
             error!(%error, "old messages could not be deleted; this will be retried");
         }

@@ -26,7 +26,7 @@ async fn load(broker: &Arc<Broker>, stop: &CancellationToken) {
     loop {
         let shared = broker.clone();
         let stopped = stop.clone();
-        let read = tokio::task::spawn_blocking(move || {
+        let read = mq_process::spawn_blocking(move || {
             while !stopped.is_cancelled() && shared.transactions.load_batch()? {
                 shared.leader_state.half_message_added.notify_one();
             }
@@ -47,7 +47,7 @@ async fn save_periodically(broker: &Arc<Broker>, stop: &CancellationToken) {
     while timeout(SAVE_INTERVAL, stop.cancelled()).await.is_err() {
         let broker = broker.clone();
         if let Err(error) =
-            tokio::task::spawn_blocking(move || save(&broker.metadata.offsets, &broker.transactions)).await
+            mq_process::spawn_blocking(move || save(&broker.metadata.offsets, &broker.transactions)).await
         {
             warn!(%error, "saving the verdicts ended early");
         }

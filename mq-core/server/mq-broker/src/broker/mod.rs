@@ -312,7 +312,15 @@ impl Broker {
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
         let broker = self.clone();
-        mq_process::join(self.replication.role_tasks.spawn_blocking(move || work(&broker))).await
+        let token = self.replication.role_tasks.token();
+        mq_process::run_blocking(move || {
+            let result = work(&broker);
+            // The node may reopen the store once the token is gone.
+            drop(broker);
+            drop(token);
+            result
+        })
+        .await
     }
 
     /// Saves the consumer offsets, together with the progress of pops.

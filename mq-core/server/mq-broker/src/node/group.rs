@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_net::Listener;
+use mq_process::spawn_blocking;
 use mq_protocol::group::ReplicaAddresses;
 use mq_protocol::ids::Epoch;
 use mq_replica::ReplicationConnectionError;
 use mq_replica::group::{Member, MemberOptions};
 use mq_store::Backend;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -82,7 +82,8 @@ impl Node {
         let heartbeats = spawn_blocking(move || shared.run_heartbeats(&stop));
         // In its own task, it accepts clients also while a change of role blocks this one.
         let (router, stop) = (self.remoting.clone(), ended.clone());
-        let accepting = AbortOnDropHandle::new(tokio::spawn(async move { router.run(clients, http2, &stop).await }));
+        let accepting =
+            AbortOnDropHandle::new(mq_process::spawn(async move { router.run(clients, http2, &stop).await }));
         let outcome = tokio::select! {
             ended = heartbeats => ended.expect("heartbeats do not panic").map_err(RunError::from),
             ended = self.run_brokers(member, &slaves, shutdown) => ended,

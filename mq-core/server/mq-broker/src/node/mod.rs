@@ -17,9 +17,10 @@ mod tasks;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use mq_net::{Http2Handler, Listener};
+use mq_process::spawn_blocking;
 use mq_store::{Backend, Clock, SystemClock};
-use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 pub use self::directory::{
@@ -113,11 +114,13 @@ impl Node {
     ///
     /// After an error the process should end with an error status. It should also call [`mq_process::exit_on_panic`],
     /// because nothing restarts a background task.
-    pub async fn run(self, listeners: Listeners, shutdown: CancellationToken) -> Result<(), RunError> {
-        match self.handle.member() {
-            Some(member) => Box::pin(self.run_in_group(member, listeners, &shutdown)).await,
-            None => Box::pin(self.run_static_role(listeners, &shutdown)).await,
-        }
+    pub fn run(self, listeners: Listeners, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), RunError>> {
+        Box::pin(async move {
+            match self.handle.member() {
+                Some(member) => Box::pin(self.run_in_group(member, listeners, &shutdown)).await,
+                None => Box::pin(self.run_static_role(listeners, &shutdown)).await,
+            }
+        })
     }
 }
 

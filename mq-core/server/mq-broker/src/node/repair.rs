@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use mq_auth::AuthenticationMode;
 use mq_net::Connector;
+use mq_process::spawn_blocking;
 use mq_protocol::ids::LogOffset;
 use mq_replica::group::{LogRepairError, Member, ReplicaRepairContribution, StoreIdentity, fetch_damaged};
 use mq_store::{Backend, LogRepairSession};
-use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 

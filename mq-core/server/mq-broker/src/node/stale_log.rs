@@ -5,11 +5,11 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures_util::TryStreamExt;
+use mq_process::spawn_blocking;
 use mq_protocol::ids::LogOffset;
 use mq_store::Backend;
 use mq_store::backend::{open_if_exists, replace_file};
 use mq_tier::{Archive, Backup, TierError};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 

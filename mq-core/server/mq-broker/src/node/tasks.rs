@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mq_net::Listener;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
@@ -112,7 +112,7 @@ impl TaskGroup {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.running.push((name, tokio::spawn(run(self.broker.clone(), self.stop.clone()))));
+        self.running.push((name, mq_process::spawn(run(self.broker.clone(), self.stop.clone()))));
     }
 
     fn thread(
@@ -124,7 +124,7 @@ impl TaskGroup {
         self.notifiers.push(notifier.clone());
         let broker = self.broker.clone();
         let notifier = notifier.clone();
-        self.running.push((name, spawn_blocking(move || run(&broker, &notifier))));
+        self.running.push((name, mq_process::spawn_blocking(move || run(&broker, &notifier))));
     }
 
     /// Stops the tasks, and completes when all have ended.

@@ -136,7 +136,7 @@ mod tests {
     async fn name_server(codes: &'static [i32]) -> String {
         let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
-        tokio::spawn(async move {
+        mq_process::spawn(async move {
             for code in codes {
                 let (socket, _) = listener.accept().await.expect("a connection");
                 let mut stream = FramedStream::new(socket, FrameTimeouts::FROM_CLIENTS);

@@ -42,7 +42,7 @@ pub(super) fn suspect(server: &Arc<ServerState>, address: &str, origin: Origin) 
     }
     let server = server.clone();
     let address = address.to_owned();
-    tokio::spawn(async move {
+    mq_process::spawn(async move {
         server.closing.run_until_cancelled(probe(&server, &address, origin)).await;
         server.suspects.0.write().remove(&address);
     });

@@ -116,7 +116,7 @@ mod tests {
             test(&handle.acquire().await.service());
             shutdown.cancel();
         };
-        let (result, ()) = tokio::join!(Box::pin(node.run(listeners, shutdown.clone())), testing);
+        let (result, ()) = tokio::join!(node.run(listeners, shutdown.clone()), testing);
         result.unwrap();
     }
 

@@ -107,7 +107,7 @@ impl RoutedStreams {
         for (name, address) in masters {
             self.by_name.entry(name.clone()).or_insert_with(|| {
                 let (replies, queued) = mpsc::channel(MAX_QUEUED_REPLIES);
-                let task = tokio::spawn(self.client.clone().run(name, address.clone(), queued));
+                let task = mq_process::spawn(self.client.clone().run(name, address.clone(), queued));
                 RoutedStream { address, replies, _task: AbortOnDropHandle::new(task) }
             });
         }

@@ -47,7 +47,7 @@ impl TestNameServer {
         let addr = listener.local_addr().expect("bound");
         let shutdown = CancellationToken::new();
         let server = NameServer::new(config).expect("opens");
-        let task = tokio::spawn(server.run(listener, shutdown.clone()));
+        let task = tokio::spawn(server.run(listener.into(), shutdown.clone()));
         Self { addr, uptime_ms, shutdown, task }
     }
 

@@ -94,7 +94,7 @@ async fn watch_queues(
         }
         for (queue, start) in new {
             known.insert(queue.clone());
-            tokio::spawn(read_queue(consumer.clone(), queue, start, sender.clone()));
+            mq_process::spawn(read_queue(consumer.clone(), queue, start, sender.clone()));
         }
         sleep(if known.is_empty() { TOPIC_POLL_INTERVAL } else { ROUTE_REFRESH_INTERVAL }).await;
     }

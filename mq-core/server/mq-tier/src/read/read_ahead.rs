@@ -51,7 +51,7 @@ impl ReadAhead {
         {
             let task = Prefetch { view: view.clone(), topic: topic.to_owned(), queue, from: run.end(), bytes };
             let open = open.clone();
-            tokio::spawn(async move {
+            mq_process::spawn(async move {
                 task.run(open).await;
                 drop(permit);
             });

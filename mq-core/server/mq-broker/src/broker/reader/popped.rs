@@ -52,7 +52,7 @@ impl PoppedMessageReads {
                 Ok(LogRead::Pending(read)) => {
                     if self.0.len() < MAX_ARCHIVE_READS {
                         let (sender, result) = oneshot::channel();
-                        tokio::spawn(async move { drop(sender.send(read.await)) });
+                        mq_process::spawn(async move { drop(sender.send(read.await)) });
                         self.0.insert(key, (Instant::now(), result));
                     }
                     return Ok(Poll::Pending);

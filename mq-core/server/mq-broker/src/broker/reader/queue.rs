@@ -137,7 +137,7 @@ impl QueueReader {
         if std::mem::take(&mut self.is_seeking)
             && let Some(seek) = self.pending.take()
         {
-            tokio::spawn(seek);
+            mq_process::spawn(seek);
         }
     }
 
@@ -160,7 +160,7 @@ impl QueueReader {
     /// succeeded by then.
     pub(crate) async fn wait_at_most(self, limit: Duration) -> LogRead<Self> {
         // The task outlives a request that gives up, so that the next one finds the records in the cache.
-        let task = tokio::spawn(self.wait());
+        let task = mq_process::spawn(self.wait());
         let mut waiting: ArchiveRead<Self> =
             Box::pin(async move { task.await.unwrap_or_else(|_| Err(BrokerError::internal())) });
         let in_time = timeout(limit, &mut waiting).await;

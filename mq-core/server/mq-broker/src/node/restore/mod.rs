@@ -14,14 +14,13 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use futures_util::TryStreamExt;
 use jiff::Timestamp;
-use mq_process::run_blocking;
+use mq_process::{run_blocking, spawn_blocking};
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::record_view::RecordView;
 use mq_protocol::topic;
 use mq_store::{Backend, SystemClock};
 use mq_tier::{Backup, TierError};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 use self::directory::RestoreDirectory;
 pub(super) use self::directory::check_no_restore_is_unfinished;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mq_auth::AuthenticationMode;
+use mq_process::spawn_blocking;
 use mq_protocol::body::EpochEntryCache;
 use mq_protocol::group::{LogChecksum, LogRange, QueueRange, ReplicaStatus};
 use mq_protocol::ids::{LogOffset, QueueOffset};
 use mq_store::{Backend, Store, intact_log_bytes};
-use tokio::task::spawn_blocking;
 
 use crate::control::TopicDeletionTracker;
 use crate::error::BrokerError;

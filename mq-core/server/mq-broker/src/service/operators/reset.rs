@@ -80,7 +80,7 @@ fn apply(
     if is_server_side {
         broker.redirect(&header.group, &header.topic, &targets)?;
         if asks_stuck {
-            tokio::spawn(notify_stuck(Arc::downgrade(broker), header.clone(), targets.clone()));
+            mq_process::spawn(notify_stuck(Arc::downgrade(broker), header.clone(), targets.clone()));
         }
     } else {
         targets = notify_consumers(

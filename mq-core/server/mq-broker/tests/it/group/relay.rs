@@ -152,7 +152,7 @@ async fn replica_accepts_clients_while_the_task_of_its_role_stalls() {
     let slaves = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = clients.local_addr().unwrap();
     let listeners = Listeners { clients: vec![clients.into()], slaves: Some(slaves.into()), http2: None };
-    let mut running = Box::pin(Node::open(options).unwrap().run(listeners, CancellationToken::new()));
+    let mut running = Node::open(options).unwrap().run(listeners, CancellationToken::new());
     // The node is polled once, and never again.
     tokio::select! {
         biased;
