@@ -45,16 +45,18 @@ help:
 all_databases := order-service/mysql,order-service/postgres
 # Always with the features of the whole workspace, so that no target compiles a dependency that another one has compiled.
 release := cargo build --release --workspace --features $(all_databases)
-dist := cargo build --profile dist --workspace --features $(all_databases),mq-lab/bench
+dist := cargo build --profile dist --workspace --features $(all_databases)
 programs := mq txn-checker order-service flash-sale seckill-demo
 
 .PHONY: mq
 mq: rust ## Only the broker, optimised: target/release/mq
 	@$(MAKE) pages-if-possible PAGES=$(console_web)/built/pages/index.html
+	$(call announce_build,the optimised broker,20)
 	cargo build --release --package mq-server
 
 .PHONY: build
 build: rust pages-if-possible ## All programs, optimised: target/release/{mq,txn-checker,order-service,flash-sale,seckill-demo}
+	$(call announce_build,all optimised programs,35)
 	$(release) $(addprefix --bin ,$(programs))
 
 .PHONY: build-dist
@@ -64,11 +66,17 @@ build-dist: rust pages-if-possible ## All programs with link-time optimisation a
 include .ci/parts.mk
 include docker/chart.mk
 
-# One set of features for all tests, so that nothing is compiled twice. Crash points do nothing until a test arms them. The tests
-# themselves build programs with the same set: mq-testkit/src/process.rs.
+# There are two unoptimised builds, which docs/design/build.md explains. Both have crash points, which do nothing until they are armed.
+#
+# The demo, the replay, the tutorial and `make test` share the small one. It has neither S3 nor drivers for database servers.
+small_features := --no-default-features --features mq-testkit/faults \
+	--config profile.dev.debug-assertions=false --config profile.dev.package.mq-store.opt-level=0
+demo_packages := $(addprefix --package ,mq-server order-service flash-sale seckill-demo mq-testkit) $(small_features)
+test_packages := $(addprefix --package ,$(sort $(subst /,,$(dir $(basic_tests))))) $(small_features)
+demo_build := cargo build $(demo_packages) $(addprefix --bin ,mq order-service flash-sale seckill-demo)
+# All other tests share the full one. The tests themselves build programs with the same features: mq-testkit/src/process.rs.
 with_faults := --workspace --features mq-testkit/faults
-with_benchmarks := $(with_faults) --features mq-lab/bench
-clippy := cargo clippy $(with_benchmarks) --all-targets -- -D warnings
+clippy := cargo clippy $(with_faults) --features txn-sdk/slow-tests,txn-checker/slow-tests --all-targets -- -D warnings
 
 # Tests keep their stores and databases in memory, if there are 4 GiB of room. On a disk that compilers and image builders write to,
 # one sync can take longer than a client waits. A killed process keeps its page cache anyway, and power cuts are simulated.
@@ -80,11 +88,12 @@ nextest_version := 0.9.132
 own_nextest := target/nextest-$(nextest_version)
 nextest_program := $(or $(shell command -v cargo-nextest),$(own_nextest)/bin/cargo-nextest)
 # A job in the background ignores SIGINT, and so would the programs that a test interrupts.
-nextest = env --default-signal=INT $(in_memory) BUILT_PROGRAMS=$(CURDIR)/target/debug $(nextest_program) nextest
+test_environment = env --default-signal=INT $(in_memory) BUILT_PROGRAMS=$(CURDIR)/target/debug
+nextest = $(test_environment) $(nextest_program) nextest
 
 # $(call install_tool,DIRECTORY,VERSION): installs the program that the target names. conda-forge has it compiled, which saves minutes.
 define install_tool
-	@echo "installing $(@F) $(2)"
+	@echo "Installing $(@F) $(2). This takes seconds with micromamba, and otherwise compiles for many minutes."
 	@rm -rf $(1)
 	@command -v micromamba >/dev/null && micromamba create --yes --quiet --prefix $(CURDIR)/$(1) \
 		--override-channels --channel conda-forge $(@F)=$(2) || \
@@ -122,32 +131,89 @@ browser_programs := chromium curl sqlite3 chinese-font
 gate_programs := $(toolchain) npm javac mvn $(server_programs) $(browser_programs)
 is_debian := $(shell grep -sx ID=debian /etc/os-release)
 
-# The first step that fails ends the run, so that the last lines of the output name the failure. Packages are installed while the
-# tests compile.
+# $(call announce_build,WHAT,MINUTES). It writes to standard error, because `make replay ARGS=--json` prints a document.
+announce_build = @echo "Compiling $(1). The first time, this takes about $(2) minutes on two cores." >&2
+
+# $(call compile_beside,COMMAND,TARGET): the first build runs while TARGET installs packages and builds the pages. The command then
+# runs again, in case it was faster than the pages that it embeds. --jobs has no number, because cargo would obey it.
+define compile_beside
+	@$(MAKE) $(2) $(if $(wildcard target/debug/mq),,--jobs first-build COMMAND='$(1)') >&2
+	@$(1)
+endef
+
+.PHONY: first-build
+first-build:
+	@$(COMMAND)
+
+# What a target needs at run time is installed during its build.
+demo test: export DEMO_TOOLS := curl nginx redis-server
+replay: export DEMO_TOOLS := redis-server
+
+.PHONY: demo-build
+demo-build: rust ## Only builds the demo's programs, unoptimised: target/debug/{mq,order-service,flash-sale,seckill-demo}
+	@$(require) --announce $(DEMO_TOOLS) >&2
+	@$(require) --announce npm >&2 || true
+	$(call announce_build,the broker and the shop,8)
+	$(call compile_beside,$(demo_build),demo-tools)
+
+.PHONY: demo-tools
+demo-tools:
+	@$(require) $(DEMO_TOOLS)
+	@$(require) npm || true
+	@$(MAKE) pages-if-possible
+
+# It does not use nextest, which takes longer to compile than these tests take to run.
 .PHONY: test
-test: ## The fast tests with fixed seeds, and one short pass each of clients and pages
-	@$(require) $(if $(is_debian),$(toolchain) npm,$(gate_programs) mysqld)
-	@$(MAKE) --jobs 4 --output-sync=line gate-tools test-build
-	@$(MAKE) check-patterns
-	@$(nextest) run $(with_faults) --filterset '$(gate_filter)' $(ARGS)
+test: $(if $(FULL),gate-build,demo-build) ## The broker, transactions, the SDK on SQLite, kill -9, a failover and the shop; needs only what the demo needs
+	@$(require) $(DEMO_TOOLS)
+	@echo "Compiling and running the tests. The first time, this takes about 4 minutes on two cores."
+	@INCLUDED_TESTS='$(basic_tests)' EXCLUDED_TESTS='$(non_basic_tests)' $(test_environment) \
+		cargo test $(if $(FULL),$(with_faults),$(test_packages)) --test it \
+		--config 'target."cfg(unix)".runner=["$(CURDIR)/.ci/select-tests"]' -- $(ARGS)
+
+# The first step that fails ends the run, so that the last lines of the output name the failure.
+.PHONY: test-integration
+test-integration: gate-build ## The rest of the gate: all other fast tests, database servers, the Java client and the pages
+	@echo "Running the rest of the gate. This takes about 7 minutes on two cores."
+	@$(MAKE) check-patterns check-small-build
+	@$(nextest) run $(with_faults) --filterset '$(gate_filter) and not $(basic_filter)' $(ARGS)
 	cargo test --quiet $(with_faults) --doc
-	@$(MAKE) browser-tests PROGRAMS=debug ARGS="purchase --grep 'order-service dies'"
-	@$(MAKE) browser-tests PROGRAMS=debug ARGS="checkback.spec --grep 'the overview leads'" OF=$(console_web)
+	@$(MAKE) browser-tests ARGS="purchase --grep 'order-service dies'"
+	@$(MAKE) browser-tests ARGS="checkback.spec --grep 'the overview leads'" OF=$(console_web)
+
+.PHONY: gate-build
+gate-build: rust
+	@$(require) --announce $(gate_programs) $(if $(is_debian),,mysqld)
+	$(call announce_build,all programs and tests,16)
+	$(call compile_beside,cargo test --quiet $(with_faults) --no-run,gate-tools)
 
 # One job after the other, because each needs the packages.
 .PHONY: gate-tools
 gate-tools:
 	@$(require) $(gate_programs)
-	@$(MAKE) databases target/java-clients/java-clients.jar
+	@$(MAKE) pages databases target/java-clients/java-clients.jar $(nextest_program)
 
 .PHONY: test-build
 test-build: rust node pages $(nextest_program)
+	$(call announce_build,all programs and tests,16)
 	cargo test --quiet $(with_faults) --no-run
 
-.PHONY: lint
-lint: rust node pages ## Format, page lints, clippy and the API docs; CI runs this and `make test`
+# A feature that only the demo or only `make test` enables would compile its package, and all that use it, a second time.
+.PHONY: check-small-build
+check-small-build:
+	@features() { cargo tree "$$@" --prefix none --format '{p} {f}' | sed 's/ (\*)//' | sort -u; }; \
+	demo=$$(features $(demo_packages) --edges no-dev); tests=$$(features $(test_packages)); \
+	differing=$$(comm -23 <(echo "$$demo") <(echo "$$tests")); \
+	[ -z "$$differing" ] || { echo "make test compiles these with other features; see faults in mq-testkit/Cargo.toml:"; echo "$$differing"; exit 1; }
+
+.PHONY: lint-sources
+lint-sources: rust node node_modules/.package-lock.json
 	cargo fmt --all --check
 	npm run --silent lint
+
+.PHONY: lint
+lint: lint-sources ## Format, page lints, clippy and the API docs
+	$(call announce_build,for clippy and the API docs,10)
 	$(clippy)
 	RUSTDOCFLAGS='-D warnings' cargo doc --quiet --no-deps --package txn-sdk --package mq-client \
 		--features txn-sdk/mysql,txn-sdk/postgres,txn-sdk/prometheus,txn-sdk/sea-orm
@@ -167,7 +233,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	$(clippy)
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := lint test $(addprefix test-,lints clients grpc-clients names languages apache tier monitoring images packages pages console databases shop soaks ledger scaling proof mutants) \
+PARTS := lint test $(addprefix test-,integration lints portable clients grpc-clients names languages apache tier monitoring images packages pages console databases shop soaks ledger scaling proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -177,8 +243,9 @@ part_command = make $@ SEED=$(SEED)$(if $(LONG), LONG=1)
 
 .PHONY: test-all
 test-all: ## The gate and all slower tests, in parts; PARTS="test-shop test-rest" chooses some; LONG=1 runs them in full
+	@echo "Running the parts one after the other. All of them together take hours on two cores."
 	@failed=; summary=; for part in $(PARTS); do \
-		SECONDS=0; result=passed; $(MAKE) $$part SEED=$(SEED) || { result=FAILED; failed=1; }; \
+		SECONDS=0; result=passed; $(MAKE) $$part SEED=$(SEED) FULL=1 || { result=FAILED; failed=1; }; \
 		summary+=$$(printf '%-17s %s in %d s' $$part $$result $$SECONDS)$$'\n'; \
 	done; echo "$${summary}SEED=$(SEED)"; [ -z "$$failed" ]
 
@@ -190,14 +257,19 @@ define run_part
 endef
 
 .PHONY: test-lints
-test-lints: test-build ## Clippy on the programs as they ship and as the demo builds them, and on mq-embedded alone; the SDK with each database alone
+test-lints: test-build ## Clippy on the programs as they ship and as `make test` builds them, and on mq-embedded alone; the SDK with each database alone
 	cargo clippy --workspace --features $(all_databases) --lib --bins -- -D warnings
-	cargo clippy $(demo_targets) -- -D warnings
+	cargo clippy $(test_packages) --lib --bins --test it -- -D warnings
 	cargo clippy --package mq-embedded --all-targets -- -D warnings
 ifdef LONG
 	$(call run_part,all(),,--package mq-embedded)
 endif
 	$(call run_part,$(call filterset,$(lints_tests)),$(case_share),$(with_faults))
+
+.PHONY: test-portable
+test-portable: rust $(nextest_program) ## The store's tests on the file operations that it uses on macOS
+	cargo clippy --package mq-store --features portable,failpoints --all-targets -- -D warnings
+	$(call run_part,all(),,--package mq-store --features 'portable failpoints')
 
 .PHONY: test-clients
 test-clients: servers clients test-build ## All scenarios of all official clients, mqadmin and the dashboard's calls, also through failovers
@@ -238,7 +310,7 @@ test-monitoring: test-alerts test-build ## The alerts with promtool, and the das
 
 .PHONY: test-databases
 test-databases: databases pgbouncer test-build ## All suites of the SDK and the order service on MariaDB, MySQL and PostgreSQL
-	$(call run_part,$(call filterset,$(databases_tests)),,$(with_faults))
+	$(call run_part,$(call filterset,$(databases_tests)),,$(with_faults) --features txn-sdk/slow-tests)
 
 .PHONY: test-shop
 test-shop: servers test-build ## The shop under each fault switch, a failover and many concurrent buyers
@@ -269,7 +341,7 @@ test-mutants: servers test-build ## Builds copies of the sources with mutants, a
 
 .PHONY: test-rest
 test-rest: servers databases target/java-clients/java-clients.jar test-build ## Every test that no other part names, with a new seed
-	$(call run_part,$(rest_filter) $(if $(LONG),,and not $(repeated_filter)),,$(with_benchmarks))
+	$(call run_part,$(rest_filter),,$(with_faults))
 
 .PHONY: proof
 proof: ## Both parts of the proof in full; notes date and commit in docs/design/proof.md
@@ -289,19 +361,11 @@ proof-cluster: $(seed_prerequisites) ## A replica group under faults: its model,
 proof-long-life: $(seed_prerequisites) ## Seeds that age a broker, a pair or a group by weeks; LONG_LIFE_SEEDS=FIRST..END runs others
 	$(call run_part,$(call filterset,$(long_life_tests)),LONG_LIFE_SEEDS=$${LONG_LIFE_SEEDS:-0..$(if $(LONG),1000,12)},$(seed_build))
 
-# Only what the demo starts, in a profile that compiles fast. It has crash points for replays and fault switches; `make build` leaves
-# them out.
-demo_targets := --package mq-server --package order-service --package flash-sale --package seckill-demo --bins \
-	--features mq-server/failpoints,seckill-demo/failpoints
-demo_build := cargo build --profile demo $(demo_targets)
-
 .PHONY: demo
-demo: ## Starts a shop and prints the address of its pages; CHECK=1 tries all its workflows and stops; NODES=3 gives it three replicas, or BROKERS=2 two broker names
-	@$(require) $(toolchain) redis-server nginx
-	@$(require) npm || true
-	@$(MAKE) pages-if-possible
-	$(demo_build)
-	target/demo/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(if $(BROKERS),--brokers $(BROKERS)) $(ARGS)
+demo: demo-build ## Starts a shop and prints the address of its pages; CHECK=1 tries all its workflows and stops; NODES=3 gives it three replicas, or BROKERS=2 two broker names
+	@$(require) $(DEMO_TOOLS)
+	$(if $(CHECK),@echo "Running all workflows and faults. This takes about 2 minutes.")
+	target/debug/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(if $(BROKERS),--brokers $(BROKERS)) $(ARGS)
 
 include docker/dist.mk
 
@@ -314,7 +378,6 @@ needs_node := The pages need Node.js 20.19 or newer, with npm.
 
 .PHONY: pages-if-possible
 pages-if-possible:
-	@echo "building the pages"
 	@$(MAKE) --silent $(or $(PAGES),pages) || echo "The pages were not built. The programs work without them."
 
 node_modules/.package-lock.json: package-lock.json
@@ -327,22 +390,26 @@ page_sources = $(wildcard $(addprefix $(1)/,*.html package.json vite*.ts)) $(she
 $(shop_web)/built/pages/index.html: $(call page_sources,$(shop_web))
 $(console_web)/built/pages/index.html: $(call page_sources,$(console_web))
 
+# Cargo tracks the files that a crate embeds, but not those that were missing when it was compiled.
+$(shop_web)/built/pages/index.html: embedding_source := seckill-demo/src/site/pages.rs
+$(console_web)/built/pages/index.html: embedding_source := mq-core/client/mq-console/src/pages.rs
+
 %/built/pages/index.html: node_modules/.package-lock.json $(call page_sources,mq-core/common/web-ui)
+	@echo "Building the pages in $*."
 	cd $* && npm run --silent build
+	@touch $(embedding_source)
 
 .PHONY: test-pages
-test-pages: redis nginx node browser pages ## Drives Chromium through the shop's pages; PICTURES=/DIRECTORY keeps a picture of each
-	$(demo_build)
-	@$(MAKE) browser-tests PROGRAMS=demo
+test-pages: redis nginx browser test-build ## Drives Chromium through the shop's pages; PICTURES=/DIRECTORY keeps a picture of each
+	@$(MAKE) browser-tests
 
 .PHONY: test-console
-test-console: node browser apache pages ## Drives Chromium through the console, on our broker and on Apache's; PICTURES=/DIRECTORY as above
-	cargo build $(with_faults) --bin mq --bin mq-lab
-	@$(MAKE) browser-tests PROGRAMS=debug OF=$(console_web)
+test-console: browser apache test-build ## Drives Chromium through the console, on our broker and on Apache's; PICTURES=/DIRECTORY as above
+	@$(MAKE) browser-tests OF=$(console_web)
 
 .PHONY: browser-tests
 browser-tests:
-	cd $(or $(OF),$(shop_web)) && $(in_memory) BUILT_PROGRAMS=$(CURDIR)/target/$(PROGRAMS) npm test --silent -- $(ARGS)
+	cd $(or $(OF),$(shop_web)) && $(in_memory) BUILT_PROGRAMS=$(CURDIR)/target/debug npm test --silent -- $(ARGS)
 
 .PHONY: pictures
 pictures: ## Regenerates the screenshots in docs/pictures with the browser tests
@@ -352,9 +419,8 @@ pictures: ## Regenerates the screenshots in docs/pictures with the browser tests
 	cp target/pictures/console-{overview,skip,dead-letters,transaction,full-disk}.png docs/pictures
 
 .PHONY: soak
-soak: redis nginx mariadb ## Load on the whole shop while its processes are killed, then a check of all tables; ARGS="--minutes 5 --seed 1"
-	$(demo_build) --package shop-lab --features order-service/mysql
-	target/demo/shop-lab soak $(ARGS)
+soak: redis nginx mariadb test-build ## Load on the whole shop while its processes are killed, then a check of all tables; ARGS="--minutes 5 --seed 1"
+	target/debug/shop-lab soak $(ARGS)
 
 .PHONY: bench-shop
 bench-shop: redis nginx postgres ## Orders a second of the whole shop on PostgreSQL, and the CPU share of each process
@@ -362,18 +428,23 @@ bench-shop: redis nginx postgres ## Orders a second of the whole shop on Postgre
 	@target/dist/shop-lab bench $(ARGS)
 
 .PHONY: soak-cluster
-soak-cluster: hosts ## Random kills, pauses and network partitions on a replica group, as root; ARGS="--rounds 10 --seconds 120 --seed 1"
-	cargo build $(with_faults) --bin mq --bin mq-lab
+soak-cluster: hosts test-build ## Random kills, pauses and network partitions on a replica group, as root; ARGS="--rounds 10 --seconds 120 --seed 1"
 	MQ_BIN=$(CURDIR)/target/debug/mq target/debug/mq-lab soak-cluster $(ARGS)
 
 # With ARGS only one scenario runs, because they have different options and --json prints one document.
 SCENARIO := paid-no-red-packet $(if $(ARGS),,refunded-before-paid)
 
 .PHONY: replay
-replay: ## "Paid but no red packet" and "refunded before paid", replayed under kill -9; SCENARIO=refunded-before-paid chooses one
-	@$(require) $(toolchain) redis-server
-	@$(demo_build)
-	@for scenario in $(SCENARIO); do target/demo/seckill-demo replay $$scenario $(ARGS); done
+replay: demo-build ## "Paid but no red packet" and "refunded before paid", replayed under kill -9; SCENARIO=refunded-before-paid chooses one
+	@$(require) $(DEMO_TOOLS)
+	@echo "Replaying the crashes. This takes about a minute." >&2
+	@for scenario in $(SCENARIO); do target/debug/seckill-demo replay $$scenario $(ARGS); done
+
+build-dist static-mq replay-apache bench $(addprefix bench-,apache builds cluster languages names order peak shop txn): announce-dist
+
+.PHONY: announce-dist
+announce-dist:
+	$(call announce_build,with link-time optimisation,50)
 
 laboratory := $(dist) --bin mq --bin mq-lab && MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench
 

@@ -1,7 +1,12 @@
-# Which Rust tests run in `make test`, and which in each part of `make test-all`.
+# Which Rust tests run in `make test`, which in the gate (.ci/run), and which in each part of `make test-all`.
 #
 # A pattern is PACKAGE/REGEX. It names the tests in the package's `tests/it` whose names start with the regular expression.
-# `make test` fails if a pattern names no test. A test that no pattern names runs in `make test` and in `make test-rest`.
+# The gate fails if a pattern names no test. A test that no pattern names runs in the gate and in `make test-rest`.
+
+# The part of the gate that `make test` runs. It needs neither root, nor a JVM, a browser or a database server.
+basic_tests := mq-broker/. txn-coordinator/. txn-sdk/. \
+	$(addprefix mq-server/,explain:: grpc:: messages:: nodes:: transactions:: up::) \
+	$(addprefix seckill-demo/,explain:: readiness:: replay:: walk::)
 
 lints_tests := txn-sdk/features::each_database_compiles
 
@@ -56,7 +61,7 @@ long_tests := \
 	mq-lab/grpc_clients::operations_guide::the_(go|python|node)_client
 skipped_tests := $(if $(LONG),,$(long_tests))
 
-# Tests of the parts that also run in `make test`: the SDK on every database, kill -9, power cuts, a share of the simulation, and
+# Tests of the parts that also run in the gate: the SDK on every database, kill -9, power cuts, a share of the simulation, and
 # the official Java client, also with a user and TLS.
 smoke_tests := \
 	$(addprefix txn-sdk/,end_to_end:: producer::.*::commit_publishes producer::.*::error_rolls_back producer::.*::a_lost_end) \
@@ -65,22 +70,25 @@ smoke_tests := \
 	$(addprefix mq-lab/clients::,the_official_java_client_5_works_with_json secured::a_checkback_commits) \
 	mq-store/crash:: mq-store/damage:: mq-grpc/fuzz::
 
-# Tests that are too slow for `make test`, whatever the lists above say.
-slow_tests := mq-server/nodes::several_names:: mq-broker/group::faults:: mq-broker/long_life:: $(addprefix mq-lab/,group::state:: replay::) \
+# Tests that are too slow for the gate, whatever the lists above say.
+slow_tests := mq-server/nodes::several_names:: mq-broker/group::faults:: mq-broker/long_life:: $(addprefix mq-lab/,bench:: group::state:: replay::) \
 	mq-store/crash::what_was_acknowledged mq-store/damage::after_a_clean_restart
 
-all_patterns := $(part_tests) $(long_tests) $(cluster_tests) $(long_life_tests) $(smoke_tests) $(slow_tests)
+# Those that `make test` leaves out of `basic_tests`. The examples are four more programs to compile, and one test needs a network
+# namespace.
+non_basic_tests := $(strip $(part_tests) $(slow_tests) txn-sdk/examples:: $(addprefix mq-broker/,access_matrix:: group::) \
+	mq-server/up::broker_advertises_its_routable)
+
+# The tests of other languages exist only with the feature `slow-tests`.
+all_patterns := $(filter-out txn-checker/languages::%, \
+	$(basic_tests) $(non_basic_tests) $(long_tests) $(cluster_tests) $(long_life_tests) $(smoke_tests))
 
 # $(call filterset,PATTERNS): the same tests in the language of nextest.
 filterset = (none() $(foreach pattern,$(1),or (binary_id(=$(subst /,,$(dir $(pattern)))::it) and test(/^$(notdir $(pattern))/))))
 
+basic_filter := ($(call filterset,$(basic_tests)) and not $(call filterset,$(non_basic_tests)))
 gate_filter := (not $(call filterset,$(part_tests)) or $(call filterset,$(smoke_tests))) and not $(call filterset,$(slow_tests))
-rest_filter := not $(call filterset,$(part_tests))
-
-# Only with LONG=1 does `make test-rest` repeat the seeds of groups and long lives, and the gate's tests of programs, which rarely use a seed.
-program_tests := $(addsuffix /.,mq-console mq-server txn-sdk order-service flash-sale seckill-demo)
-repeated_filter := ($(call filterset,$(cluster_tests) $(long_life_tests)) \
-	or ($(call filterset,$(program_tests)) and not $(call filterset,$(slow_tests))))
+rest_filter := not $(call filterset,$(part_tests) $(if $(LONG),,$(cluster_tests) $(long_life_tests)))
 
 # `make check` leaves out the crates whose tests start other programs.
 check_filter := $(gate_filter) \

@@ -32,7 +32,7 @@ WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
     make node demo-programs && install --strip -D --target-directory=/programs \
-        target/demo/mq target/demo/order-service target/demo/flash-sale target/demo/seckill-demo
+        target/debug/mq target/debug/order-service target/debug/flash-sale target/debug/seckill-demo
 
 FROM scratch AS mq
 COPY --from=compiled-mq /skeleton/ /

@@ -47,7 +47,7 @@ images test-packages: BINS += txn-checker
 images: pages static-mq build-dist demo-programs image-tools ## All images for podman, without a registry; see docs/how-to/images.md
 	docker/build-images target/static mq
 	docker/build-images target/dist txn-checker $(shop_images)
-	docker/build-images target/demo demo
+	docker/build-images target/debug demo
 
 .PHONY: dist
 dist: images $(addprefix dist-library-,spring python go) ## The files of a release, in target/artifacts: tarball, .deb, libraries, image archives, dependencies and checksums; as root on Debian

@@ -27,6 +27,19 @@ jobs:
       - run: apt-get update
       - run: .ci/run
 
+  # What a new user runs, without root and on the small build.
+  first-run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: make demo CHECK=1
+      - run: make replay
+      - run: make test
+
   # macOS is for development only: docs/how-to/install.md.
   macos:
     runs-on: macos-15
@@ -37,7 +50,7 @@ jobs:
           persist-credentials: false
       - run: brew install bash make nginx redis
       - run: rustup toolchain install
-      - run: cargo check --locked --workspace --all-targets --features mq-testkit/faults,mq-lab/bench
+      - run: cargo check --locked --workspace --all-targets --features mq-testkit/faults
       - run: ulimit -n 10240 && cargo test --locked --package mq-store --package mq-embedded
       - run: gmake demo CHECK=1
       - run: gmake replay

@@ -1,6 +1,6 @@
 //! What fuzzing starts from: the recorded traffic of Apache's clients, and the mutations of it.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::Value;
 

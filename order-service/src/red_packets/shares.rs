@@ -1,6 +1,6 @@
 //! Divides the money of a red packet at random. Pure; knows no packets and no friends.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::index;
 
 /// Returns the next of the `shares` into which `left_minor` is divided. There must be at least one minor unit for each share.
@@ -9,7 +9,7 @@ use rand::seq::index;
 /// shares of at least 1, and every division is equally likely. This function cuts so, and returns the first share. The other
 /// shares are an equally random division of the rest, so the next call may cut the rest again. That is why no position in the
 /// order of the friends is better than another.
-pub fn next(left_minor: i64, shares: i64, rng: &mut impl Rng) -> i64 {
+pub fn next(left_minor: i64, shares: i64, rng: &mut impl RngExt) -> i64 {
     let [gaps, cuts] = [left_minor - 1, shares - 1].map(|count| usize::try_from(count).unwrap_or(0));
     let first_cut = index::sample(rng, gaps, cuts).into_iter().min();
     first_cut.and_then(|gap| i64::try_from(gap + 1).ok()).unwrap_or(left_minor)

@@ -12,7 +12,7 @@ use order_service::orders::tables::{order, order_item};
 use order_service::orders::workflow::{self, OrderTransition};
 use order_service::schemas;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use reqwest::header::ACCEPT;
 use reqwest::{Client, Response};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, EntityTrait, QueryOrder, Statement, TransactionTrait};
@@ -187,7 +187,7 @@ impl AnalyticsProcess {
         };
         let analytics = AnalyticsService::open(options).await.unwrap();
         let interruption = analytics.interruption();
-        let feed = tokio::spawn(Box::pin(analytics.run(listener.into(), CancellationToken::new())));
+        let feed = tokio::spawn(analytics.run(listener.into(), CancellationToken::new()));
         AnalyticsProcess { feed, interruption, url, http: Client::new() }
     }
 

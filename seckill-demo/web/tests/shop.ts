@@ -7,7 +7,7 @@ import { promisify } from "node:util";
 import { test as base, choose, inspector, panel, press } from "@checkback/ui/testing";
 import { expect, type Page } from "@playwright/test";
 
-const PROGRAMS = process.env.BUILT_PROGRAMS ?? "../../target/demo";
+const PROGRAMS = process.env.BUILT_PROGRAMS ?? "../../target/debug";
 /** `make test-pages NODES=3` runs the tests on a replica group. */
 export const NODES = process.env.NODES || "1";
 

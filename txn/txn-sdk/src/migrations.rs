@@ -5,8 +5,8 @@
 //! written in Rust:
 //!
 //! ```no_run
-//! # async fn up(db: &sqlx::PgPool) -> sqlx::Result<()> {
-//! sqlx::raw_sql(txn_sdk::migrations::V1.postgres).execute(db).await?;
+//! # async fn up(db: &sqlx::SqlitePool) -> sqlx::Result<()> {
+//! sqlx::raw_sql(txn_sdk::migrations::V1.sqlite).execute(db).await?;
 //! # Ok(()) }
 //! ```
 //!

@@ -6,14 +6,15 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{EndTransaction, SendMessage};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::message_id::parse_offset_id;
 use mq_protocol::sys_flag;
+use rand::Rng as _;
 use rand::rngs::SmallRng;
-use rand::{RngCore as _, SeedableRng as _};
 
 use crate::counters::LoadCounters;
 use crate::frames::{BORN, FIRST_OPAQUE, KEY, RequestTemplate, ResponseFrame, batch_body};
@@ -103,7 +104,7 @@ async fn produce_on_all(
     let mut workers = WorkerSet::new();
     run.counters.expect_connections(connections);
     for connection in 0..connections {
-        workers.spawn_local(produce(run.destination.clone(), work, connection, run.counters.clone()));
+        workers.spawn_local(produce(run.destination.clone(), work, connection, run.counters.clone()).boxed_local());
     }
     let ProducerWorkload { size, batch, in_flight, .. } = work;
     let load = format!("{connections} connections x {in_flight} in flight, {size} bytes, {batch} a request");
@@ -143,7 +144,7 @@ impl Producer {
             destination: destination.clone(),
             slots: vec![slot; work.in_flight as usize],
             number: connection as u64,
-            random: SmallRng::from_os_rng(),
+            random: rand::make_rng(),
             rolled_back: 0.0,
             in_flight: 0,
             born_ms: unix_ms(),

@@ -119,8 +119,6 @@ pub fn build(
         .arg(target.join(name))
         // Dependencies are those of the real sources.
         .env("CARGO_BUILD_BUILD_DIR", &target)
-        // A panic names its line without debug info, too.
-        .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .current_dir(&copy)
         .stderr(Stdio::inherit())
         .output()

@@ -16,7 +16,7 @@ use crate::child::LoggedChild;
 pub use mq_test_support::workspace;
 
 /// The programs of the tests have crash points and open every database.
-pub(crate) const TEST_FEATURES: &str = "mq-testkit/faults,order-service/mysql,order-service/postgres";
+pub(crate) const TEST_FEATURES: &str = "mq-testkit/faults,txn-sdk/server-tests";
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Small files, so that a replica takes megabytes and a short load fills several files of the log.
 pub const SMALL_FILES: &str = "\
@@ -47,7 +47,7 @@ pub fn mq_binary() -> Result<&'static Path> {
     binary.as_deref().map_err(|error| anyhow::anyhow!("{error}"))
 }
 
-/// A program of the workspace: the one in `$BUILT_PROGRAMS` if that is set, as in `make test`, which has built all of them.
+/// A program of the workspace: the one in `$BUILT_PROGRAMS` if that is set, as in the targets of `make`, which build it first.
 /// Otherwise this process's cargo builds it with the profile of the tests.
 pub fn workspace_binary(name: &str) -> Result<PathBuf> {
     built("").map_or_else(|| build("--bin", name), |directory| Ok(directory.join(name)))
@@ -72,7 +72,7 @@ fn built(kind: &str) -> Option<PathBuf> {
 }
 
 fn build(kind: &str, name: &str) -> Result<PathBuf> {
-    // `make test` compiles the whole workspace with the same features, so nothing is built twice.
+    // `make test FULL=1` compiles the whole workspace with the same features.
     let profile: &[&str] = if cfg!(debug_assertions) { &["--features", TEST_FEATURES] } else { &["--profile", "dist"] };
     // Through rustup, which fixes the toolchain. Otherwise the `rust-toolchain.toml` that sqlx ships would choose its compiler.
     let output = Command::new("cargo")

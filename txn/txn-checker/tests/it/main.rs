@@ -3,5 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failed unwrap is a failed test")]
 
 mod compare;
+#[cfg_attr(not(feature = "slow-tests"), allow(dead_code, reason = "these tests are only checked, not compiled"))]
 mod languages;
 mod program;

@@ -62,7 +62,7 @@ fn locate(half: HalfOffset) -> (u64, usize) {
 mod tests {
     use mq_test_support::case_seed;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -265,7 +265,7 @@ mod tests {
     use mq_test_support::case_seed;
     use rand::rngs::StdRng;
     use rand::seq::IteratorRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::engine::names::NameInterner;

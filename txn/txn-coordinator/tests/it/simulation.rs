@@ -15,7 +15,7 @@ use mq_store::Clock;
 use mq_store::backend::{CrashBackend, CrashMode, InjectedFault};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use txn_coordinator::{
     CheckConsumerOffsets, CheckSendResult, DueCheck, EndError, EndResponse, HalfOffset, Outcome, StoredHalf, Verdict,
     VerdictEffect, VerdictRejection,

@@ -80,7 +80,9 @@ macro_rules! sqlx_caller {
     };
 }
 sqlx_caller!(sqlx::Sqlite);
+#[cfg(feature = "server-tests")]
 sqlx_caller!(sqlx::MySql);
+#[cfg(feature = "server-tests")]
 sqlx_caller!(sqlx::Postgres);
 
 impl CallerDatabase for DatabaseConnection {

@@ -164,11 +164,13 @@ mod concurrent_calls {
         check(DatabaseEngine::Sqlite).await;
     }
 
+    #[cfg(feature = "server-tests")]
     #[tokio::test]
     async fn on_mariadb() {
         check(DatabaseEngine::MariaDb).await;
     }
 
+    #[cfg(feature = "server-tests")]
     #[tokio::test]
     async fn on_postgres() {
         check(DatabaseEngine::Postgres).await;

@@ -24,12 +24,12 @@ const ALWAYS: &str = "CHECKBACK_CRASH_ALWAYS";
 const PUBLISHES_LAST: &str = "CHECKBACK_CRASH_PUBLISHES_LAST";
 
 on_all_databases!(
-    rows_and_message_agree_after_each_crash,
+    rows_and_message_agree_after_each_crash(smoke = true),
     publish_after_the_statements_follows_the_rows_after_each_crash,
     one_effect_after_each_crash,
     a_relay_that_dies_delivers_nothing_twice,
     outbox_message_has_one_effect_after_a_crash,
-    children,
+    children(smoke = true),
 );
 
 fn producer<D: TestDatabase>(name_servers: &str, database: D) -> txn_sdk::TxnProducerBuilder<D> {

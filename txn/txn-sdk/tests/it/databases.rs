@@ -5,13 +5,10 @@ use std::{future::Future, time::Duration};
 
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
 use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DatabaseTransaction, QueryResult, SqlxMySqlConnector, SqlxPostgresConnector,
-    SqlxSqliteConnector, Statement, TransactionTrait,
+    ConnectionTrait, DatabaseConnection, DatabaseTransaction, QueryResult, SqlxSqliteConnector, Statement,
+    TransactionTrait,
 };
-use sqlx::{
-    Connection, Executor, MySqlPool, PgPool, Pool, SqlitePool, mysql::MySqlConnectOptions, pool::PoolOptions,
-    postgres::PgConnectOptions, sqlite::SqliteConnectOptions,
-};
+use sqlx::{Connection, Executor, Pool, SqlitePool, pool::PoolOptions, sqlite::SqliteConnectOptions};
 use tempfile::TempDir;
 use txn_sdk::Database;
 
@@ -25,17 +22,20 @@ pub(crate) enum DatabaseEngine {
 
 /// Makes one test of each generic `async fn` for each engine with sqlx, and for two of them with sea-orm: the SDK sends
 /// the same statements through both libraries.
+///
+/// Each pool type compiles a test again. So without the feature `slow-tests`, a test exists only for sqlx on SQLite, unless it
+/// is listed as `name(smoke = true)`.
 macro_rules! on_all_databases {
-    ($($name:ident),+ $(,)?) => {
+    ($($tests:tt)+) => {
         mod on_sqlx {
-            crate::databases::column!(sqlite, sqlx::SqlitePool, Sqlite, $($name),+);
-            crate::databases::column!(mariadb, sqlx::MySqlPool, MariaDb, $($name),+);
-            crate::databases::column!(mysql, sqlx::MySqlPool, MySql, $($name),+);
-            crate::databases::column!(postgres, sqlx::PgPool, Postgres, $($name),+);
+            crate::databases::column!(sqlite, sqlx::SqlitePool, Sqlite, $($tests)+);
+            crate::databases::column!(mariadb, sqlx::MySqlPool, MariaDb, $($tests)+);
+            crate::databases::column!(mysql, sqlx::MySqlPool, MySql, $($tests)+);
+            crate::databases::column!(postgres, sqlx::PgPool, Postgres, $($tests)+);
         }
         mod on_sea_orm {
-            crate::databases::column!(sqlite, sea_orm::DatabaseConnection, Sqlite, $($name),+);
-            crate::databases::column!(postgres, sea_orm::DatabaseConnection, Postgres, $($name),+);
+            crate::databases::column!(@if feature = "slow-tests", sqlite, sea_orm::DatabaseConnection, Sqlite, $($tests)+);
+            crate::databases::column!(postgres, sea_orm::DatabaseConnection, Postgres, $($tests)+);
         }
     };
 }
@@ -50,9 +50,17 @@ macro_rules! on_database_servers {
     };
 }
 macro_rules! column {
-    ($module:ident, $database:ty, $engine:ident, $($name:ident),+) => {
+    ($module:ident, $database:ty, Sqlite, $($tests:tt)+) => {
+        crate::databases::column!(@if all(), $module, $database, Sqlite, $($tests)+);
+    };
+    ($module:ident, $database:ty, $server:ident, $($tests:tt)+) => {
+        #[cfg(feature = "server-tests")]
+        crate::databases::column!(@if feature = "slow-tests", $module, $database, $server, $($tests)+);
+    };
+    (@if $has_all:meta, $module:ident, $database:ty, $engine:ident, $($name:ident $((smoke = $smoke:tt))?),+ $(,)?) => {
         mod $module {
-            $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[cfg(any($has_all, $($smoke)?))]
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $name() {
                 super::super::$name::<$database>(crate::databases::DatabaseEngine::$engine).await;
             })+
@@ -106,15 +114,20 @@ macro_rules! sqlx_database {
 }
 sqlx_database!(SqlitePool, SqliteConnectOptions, |options: SqliteConnectOptions| options
     .busy_timeout(Duration::from_secs(20)));
-sqlx_database!(MySqlPool, MySqlConnectOptions, |options| options);
-sqlx_database!(PgPool, PgConnectOptions, |options| options);
+#[cfg(feature = "server-tests")]
+sqlx_database!(sqlx::MySqlPool, sqlx::mysql::MySqlConnectOptions, |options| options);
+#[cfg(feature = "server-tests")]
+sqlx_database!(sqlx::PgPool, sqlx::postgres::PgConnectOptions, |options| options);
 
 impl TestDatabase for DatabaseConnection {
     async fn open(url: &str, shape: TestPoolOptions) -> Self {
         match url.split_once(':').unwrap().0 {
             "sqlite" => SqlxSqliteConnector::from_sqlx_sqlite_pool(SqlitePool::open(url, shape).await),
-            "mysql" => SqlxMySqlConnector::from_sqlx_mysql_pool(MySqlPool::open(url, shape).await),
-            _ => SqlxPostgresConnector::from_sqlx_postgres_pool(PgPool::open(url, shape).await),
+            #[cfg(feature = "server-tests")]
+            "mysql" => sea_orm::SqlxMySqlConnector::from_sqlx_mysql_pool(sqlx::MySqlPool::open(url, shape).await),
+            #[cfg(feature = "server-tests")]
+            "postgres" => sea_orm::SqlxPostgresConnector::from_sqlx_postgres_pool(sqlx::PgPool::open(url, shape).await),
+            scheme => panic!("a test on {scheme} needs the feature `server-tests`"),
         }
     }
 

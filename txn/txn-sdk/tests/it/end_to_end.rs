@@ -10,7 +10,7 @@ use std::{
 use mq_test_support::{case_seed, eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use txn_sdk::{Consumer, Inbox, Message, Msg, OutboxOptions, Transaction, TxnProducer};
@@ -21,7 +21,7 @@ use crate::{
     producer::LONG,
 };
 
-on_all_databases!(one_packet_per_payment);
+on_all_databases!(one_packet_per_payment(smoke = true));
 
 #[derive(Deserialize)]
 struct OrderPaid {
@@ -88,7 +88,7 @@ async fn one_packet_per_payment<D: TestDatabase>(engine: DatabaseEngine) {
 
 mod through_the_outbox {
     crate::databases::column!(sqlite, sqlx::SqlitePool, Sqlite, one_packet_per_payment_from_the_outbox);
-    crate::databases::column!(postgres, sqlx::PgPool, Postgres, one_packet_per_payment_from_the_outbox);
+    crate::databases::column!(postgres, sqlx::PgPool, Postgres, one_packet_per_payment_from_the_outbox(smoke = true));
 }
 
 async fn one_packet_per_payment_from_the_outbox<D: TestDatabase>(engine: DatabaseEngine) {

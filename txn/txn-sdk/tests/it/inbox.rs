@@ -17,7 +17,7 @@ use crate::databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_dat
 const INSERT_ORDER: &str = "INSERT INTO orders (note) VALUES ('red packet')";
 
 on_all_databases!(
-    parallel_duplicates_have_one_effect,
+    parallel_duplicates_have_one_effect(smoke = true),
     two_messages_with_the_same_keys_have_two_effects,
     a_different_message_with_a_reused_id_has_its_own_effect,
     business_key_admits_only_the_first_message,
@@ -362,7 +362,7 @@ async fn delivery_is_retried_when_the_handler_lost_its_transaction<D: TestDataba
 
 /// Up to the limit all of it counts: nothing is cut, no index is too small.
 async fn the_longest_names_and_keys_are_kept_whole<D: TestDatabase>(engine: DatabaseEngine) {
-    use rand::{Rng, SeedableRng, distr::Alphanumeric, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, distr::Alphanumeric, rngs::StdRng};
     let mut random = StdRng::seed_from_u64(5).sample_iter(Alphanumeric).map(char::from); // nothing to compress
     let mut text = |bytes: usize| random.by_ref().take(bytes).collect::<String>();
     let (group, topic, tag, key) = (text(255), text(255), text(1024), text(1023));
@@ -456,6 +456,7 @@ async fn two_handlers_of_one_topic_are_rejected<D: TestDatabase>(engine: Databas
     assert!(matches!(&run, Err(ConsumeError::TwoHandlers(topic)) if topic == "A"), "{run:?}");
 }
 
+#[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_without_keys_takes_no_snapshot_before_its_handler() {
     const TAKE_ONE: &str = "UPDATE stock SET units = units - 1 WHERE id = 1";

@@ -10,6 +10,7 @@ use mq_embedded::TestBroker;
 use mq_test_support::eventually;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use serde_json::Value;
+#[cfg(feature = "server-tests")]
 use sqlx::{PgPool, postgres::PgPoolOptions};
 use txn_sdk::{Consumer, DeliveryResult, Inbox, Msg, Transaction};
 
@@ -61,6 +62,7 @@ async fn message_fails_only_if_it_keeps_losing_its_connection<D: TestDatabase>(e
     assert_eq!(file.orders().await, 1);
 }
 
+#[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statement_timeout_in_a_handler_uses_a_retry() {
     let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
@@ -74,6 +76,7 @@ async fn statement_timeout_in_a_handler_uses_a_retry() {
     assert!(matches!(result, DeliveryResult::RetryLater(_)), "{result:?}");
 }
 
+#[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_without_retries_survives_a_database_that_stops_in_its_handler() -> anyhow::Result<()> {
     let broker = TestBroker::start().await?;
@@ -103,6 +106,7 @@ async fn consumer_without_retries_survives_a_database_that_stops_in_its_handler(
     Ok(())
 }
 
+#[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_that_keeps_causing_outages_fails_alone() {
     use DeliveryResult::{Done, Duplicate, Postponed, RetryLater};

@@ -3,7 +3,9 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failed unwrap is a failed test")]
 #![allow(clippy::disallowed_types, reason = "tests play peers on raw sockets")]
+#![cfg_attr(not(feature = "slow-tests"), allow(dead_code, unused_imports, reason = "slow tests use them"))]
 
+#[cfg(feature = "server-tests")]
 mod apache;
 mod caller_database;
 mod caller_transactions;
@@ -11,6 +13,7 @@ mod cancellation;
 mod checker;
 mod commit_order;
 mod commits;
+#[cfg(feature = "server-tests")]
 mod connection_reuse;
 #[cfg(feature = "failpoints")]
 mod crashes;
@@ -31,12 +34,14 @@ mod migrations;
 mod network_cuts;
 mod ordered_consumer;
 mod outbox;
+#[cfg(feature = "server-tests")]
 mod poolers;
 mod producer;
 mod publishing_handlers;
 mod recipes;
 mod redis;
 mod security;
+#[cfg(feature = "server-tests")]
 mod standbys;
 mod transaction_recipes;
 mod transactions;

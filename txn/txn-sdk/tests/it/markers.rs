@@ -7,7 +7,7 @@ use std::{
 
 use mq_protocol::ids::UnixMillis;
 use mq_test_support::{case_seed, eventually, matching};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use sea_orm::DatabaseConnection;
 use sqlx::SqlitePool;
 use tokio::time::Instant;
@@ -398,6 +398,7 @@ async fn instances_may_start_at_once<D: TestDatabase>(engine: DatabaseEngine) {
     assert_eq!(file.count("SELECT count(*) FROM checkback_cleaned").await, 1);
 }
 
+#[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn marker_table_without_transactions_is_rejected() {
     let place = ScratchDatabase::with_orders(DatabaseEngine::MariaDb).await;
@@ -409,6 +410,7 @@ async fn marker_table_without_transactions_is_rejected() {
 }
 
 /// Many checkbacks at once, where the server is strict about snapshots: none of them loses to the others.
+#[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strict_snapshots_make_no_verdict_unknown() {
     let place = ScratchDatabase::strict().await;
@@ -438,6 +440,7 @@ async fn in_memory_database_is_rejected() {
 }
 
 /// The test changes a setting of the server, so it cannot share one.
+#[cfg(feature = "server-tests")]
 mod mariadb {
     use mq_testkit::database::{DatabaseKind, DatabaseServer};
     use sqlx::MySqlPool;

@@ -4,7 +4,7 @@ use mq_protocol::{codes::response, ids::UnixMillis};
 use mq_test_support::eventually;
 use mq_testkit::process::workspace;
 use serde_json::Value;
-use sqlx::{MySqlPool, PgPool, SqlitePool, migrate::Migrator};
+use sqlx::{SqlitePool, migrate::Migrator};
 use txn_sdk::{
     Consumer, DatabaseError, DeliveryResult, Inbox, MarkerOptions, MarkerStore, Msg, Verdict,
     migrations::{self, Migration},
@@ -100,8 +100,12 @@ async fn files_work_in_the_migrations_of_sqlx<D: TestDatabase>(engine: DatabaseE
     assert_eq!(migrator.iter().count(), migrations::ALL.len(), "each file is in `migrations::ALL`");
     match engine {
         DatabaseEngine::Sqlite => migrator.run(&shop.open::<SqlitePool>().await).await,
-        DatabaseEngine::MariaDb | DatabaseEngine::MySql => migrator.run(&shop.open::<MySqlPool>().await).await,
-        DatabaseEngine::Postgres => migrator.run(&shop.open::<PgPool>().await).await,
+        #[cfg(feature = "server-tests")]
+        DatabaseEngine::MariaDb | DatabaseEngine::MySql => migrator.run(&shop.open::<sqlx::MySqlPool>().await).await,
+        #[cfg(feature = "server-tests")]
+        DatabaseEngine::Postgres => migrator.run(&shop.open::<sqlx::PgPool>().await).await,
+        #[cfg(not(feature = "server-tests"))]
+        _ => panic!("a test on {engine:?} needs the feature `server-tests`"),
     }
     .unwrap();
     start::<D>(&shop).await.unwrap();

@@ -9,7 +9,7 @@ use mq_client::{
 use mq_embedded::TestBroker;
 use mq_test_support::{equal, eventually};
 use parking_lot::Mutex;
-use sqlx::{PgPool, SqlitePool};
+use sqlx::SqlitePool;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
@@ -249,6 +249,7 @@ async fn waiting_deliveries_of_a_revoked_queue_do_not_begin() -> Result<()> {
     Ok(Box::pin(consumer.in_order().concurrency(1).max_batch(2).run_until(rebalance)).await?)
 }
 
+#[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeat_does_not_wait_for_other_deliveries() -> Result<()> {
     let bank = Bank::start().await?;
@@ -257,7 +258,7 @@ async fn repeat_does_not_wait_for_other_deliveries() -> Result<()> {
     let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
     let begun = Mutex::new(Vec::<ReceivedMessage>::new());
     let repeated = CancellationToken::new();
-    let inbox = Inbox::new(file.open::<PgPool>().await);
+    let inbox = Inbox::new(file.open::<sqlx::PgPool>().await);
     let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(inbox);
     let consumer = consumer.on("BALANCE_CHANGED", async |_, change: Msg<i64>| {
         begun.lock().push(change.message);

@@ -18,12 +18,12 @@ const DATABASE_PROPERTY: &str = mq_client::property::SDK_DATABASE;
 pub(crate) const INSERT_ORDER: &str = "INSERT INTO orders (note) VALUES ('paid')";
 
 on_all_databases!(
-    commit_publishes,
+    commit_publishes(smoke = true),
     committed_markers_are_listed_with_their_keys,
-    error_rolls_back_and_cancels,
+    error_rolls_back_and_cancels(smoke = true),
     nothing_commits_when_the_half_message_is_not_acknowledged,
     properties_that_name_a_transaction_are_the_sdks_own,
-    a_lost_end_is_recovered_by_the_checkback,
+    a_lost_end_is_recovered_by_the_checkback(smoke = true),
     a_verdict_that_comes_too_late_is_counted_apart,
     a_transaction_that_begins_too_late_is_fenced,
     a_transaction_that_commits_too_late_is_fenced,

@@ -8,7 +8,7 @@ use std::{
 
 use mq_client::{ClientError, HalfReceipt, MessageQueue, SendError, SendReceipt};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
-use sqlx::{PgPool, SqlitePool};
+use sqlx::SqlitePool;
 use txn_sdk::{
     DatabaseError, MarkerOptions, Message, TxnProducer, Verdict,
     simulation::{SimulatedBroker, SimulatedTime, StepFuture, set_time},
@@ -77,11 +77,12 @@ async fn the_watcher_looks_less_often_for_an_older_marker() {
     }
 }
 
+#[cfg(feature = "server-tests")]
 #[tokio::test]
 async fn the_watcher_trusts_a_tombstone_only_in_its_own_postgres_database() {
     set_uptime(0);
     let shop = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
-    let pool = shop.open::<PgPool>().await;
+    let pool = shop.open::<sqlx::PgPool>().await;
     let broker = Arc::new(AcknowledgingBroker);
     let options = MarkerOptions::default();
     let building = TxnProducer::simulated(broker, "order-service", &["ORDER_PAID"], pool.clone(), options, None);

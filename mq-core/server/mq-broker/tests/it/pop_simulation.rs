@@ -18,7 +18,7 @@ use mq_store::Clock;
 use mq_store::backend::{CrashBackend, CrashMode};
 use mq_test_support::case_seed;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::harness::{BrokerEnv, Client, SendBuilder, TestBroker};
 use crate::pop::{PoppedMessage, call_ok, pop, popped};

@@ -4,7 +4,7 @@ use mq_filter::{EvaluationError, Expression, TruthValue};
 use mq_test_support::case_seed;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const ROUNDS: u64 = 2_000;
 const NAMES: [&str; 3] = ["a", "b", "c"];

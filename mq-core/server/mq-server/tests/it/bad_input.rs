@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mq_test_support::case_seed;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use seeds::{SeedCorpus, mutate};
 
 use crate::process::MqProcess;

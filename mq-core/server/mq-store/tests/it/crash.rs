@@ -10,7 +10,7 @@ use mq_store::backend::{
 use mq_store::{ManualClock, Store};
 use mq_test_support::CaseSampling;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::history::{StoreCall, WorkloadHistory, records, trace};
 use crate::support::{NOW, manual, message};

@@ -16,7 +16,7 @@ use mq_store::{
 };
 use mq_test_support::{CaseSampling, case_seed};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::history::records;
 use crate::support::*;
@@ -176,7 +176,7 @@ fn kind(path: &str) -> &str {
 
 #[test]
 fn no_damage_goes_unnoticed_and_changes_what_is_read() {
-    // DAMAGE_CASES=20000 makes more cases. `make proof` runs all of them, and `make test` a share.
+    // DAMAGE_CASES=20000 makes more cases. `make proof` runs all of them, and CI a share.
     let cases: u64 = std::env::var("DAMAGE_CASES").map_or(250, |cases| cases.parse().unwrap());
     let mut tallies: BTreeMap<(String, bool), DamageStats> = BTreeMap::new();
     let mut silent = Vec::new();

@@ -8,7 +8,7 @@ use mq_protocol::record::{Message, StoredMessage};
 use mq_store::{Backend, ManualClock, PullLimits, PullStatus, Store, verify};
 use mq_test_support::case_seed;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::support::{ALL, NOW, manual, message};
 

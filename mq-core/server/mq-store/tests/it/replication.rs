@@ -10,7 +10,7 @@ use mq_store::backend::{CrashBackend, CrashMode, InjectedFault};
 use mq_store::{AppendError, Backend, DispatchRules, ManualClock, MemoryBackend, Store, StoreOptions};
 use mq_test_support::{CaseSampling, case_seed};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::support::{NOW, append, bodies, drain, manual, message, open};
 

@@ -9,7 +9,7 @@ use mq_store::timer::{TimerEntry, TimerError, TimerIndex, TimerOptions, TimerPro
 use mq_store::{Backend, MemoryBackend, VerifyReport, verify_timers};
 use mq_test_support::case_seed;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::support::{NOW, manual};
 

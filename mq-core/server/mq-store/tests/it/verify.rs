@@ -12,7 +12,7 @@ use mq_store::{
 };
 use mq_test_support::case_seed;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::support::*;
 

@@ -39,7 +39,7 @@ impl BucketLocation {
             }
             #[cfg(not(feature = "s3"))]
             Self::S3 { .. } => {
-                Err(invalid(&"this program was built without the feature `s3`; use tieredStoreFilePath"))
+                Err(invalid(&"this program was built without S3; build it with `make mq`, or use tieredStoreFilePath"))
             }
         }
     }

@@ -16,7 +16,7 @@ use mq_protocol::message_id::parse_offset_id;
 use mq_protocol::record::{StoredMessage, decode_all};
 use mq_test_support::BlockingFrameClient;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::evidence::{ObservedMessage, ObservedTopicContents};
 use super::history::{ClientHistory, HalfReceipt, QueuePosition};

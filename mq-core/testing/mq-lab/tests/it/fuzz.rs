@@ -10,7 +10,7 @@ use std::panic;
 use mq_test_support::{case_seed, test_seed};
 use mq_testkit::process::workspace;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use seeds::{SeedCorpus, mutate};
 use targets::TARGETS;
 

@@ -19,7 +19,7 @@ use mq_store::{Backend, SystemClock};
 use mq_test_support::test_seed;
 use mq_testkit::cluster::{Cluster, ClusterOptions, FrontEnd};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;

@@ -110,6 +110,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "mq-client",
             "mq-admin",
             EMBEDDED,
+            "mq-tier",
             "txn-sdk",
         ],
     ),

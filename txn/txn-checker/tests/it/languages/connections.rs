@@ -38,7 +38,7 @@ async fn rows_match_messages_when_publish_is_the_first_statement(variant: Varian
 }
 
 /// As the first statement of `atomic()`, psycopg's own `transaction()` block commits at its end.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
 async fn nothing_commits_when_publish_gets_the_psycopg_connection_of_django() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, FREQUENT_CHECKS).await;
     let _checker = deployment.start_checker();

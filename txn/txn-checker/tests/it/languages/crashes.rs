@@ -87,7 +87,7 @@ async fn wait_for_messages(deployment: &Deployment, round: &TableRound) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
 async fn spring_control_that_trusts_after_completion_fails_the_table() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, UNLIMITED_CHECKS).await;
     let _checker = deployment.start_checker();
@@ -115,7 +115,7 @@ async fn spring_control_that_trusts_after_completion_fails_the_table() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
 async fn spring_passes_the_table_on_apaches_broker() {
     let configuration =
         format!("{LOW_IDLE_CPU}{UNLIMITED_CHECKS}transactionTimeOut=1000\nmappedFileSizeCommitLog=67108864\n");
@@ -145,7 +145,7 @@ async fn spring_passes_the_table_on_apaches_broker() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
 async fn spring_shares_database_group_and_topic_with_a_rust_service() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, FREQUENT_CHECKS).await;
     let _checker = deployment.start_checker();

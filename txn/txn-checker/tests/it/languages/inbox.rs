@@ -162,7 +162,7 @@ async fn new_group_starts_at_the_oldest_message(variant: Variant, kind: Database
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
 async fn checker_cleans_the_inbox_of_unlisted_groups() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, "").await;
     let database = &deployment.database;

@@ -24,7 +24,7 @@ macro_rules! test_rows {
             use mq_testkit::database::DatabaseKind::*;
             use mq_testkit::service::*;
 
-            $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
             async fn $row() {
                 Box::pin(super::$claim($($argument),+)).await;
             })+

@@ -18,7 +18,7 @@ use mq_grpc_api::v2::{self, Code};
 use mq_test_support::{CaseSampling, TIMEOUT, case_seed, test_seed};
 use prost::Message as _;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::timeout;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};

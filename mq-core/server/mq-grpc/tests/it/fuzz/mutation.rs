@@ -8,7 +8,7 @@ use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet, MethodDescriptorProto};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Small values of enums, the revive queue of orderly pops, and the limits of integers, nanoseconds and years.

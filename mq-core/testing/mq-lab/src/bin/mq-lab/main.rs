@@ -1,6 +1,5 @@
 //! The program `mq-lab`: benchmarks, soaks and fixtures that start their own servers. The Makefile's targets call it.
 
-#[cfg(feature = "bench")]
 mod bench;
 mod console_fixture;
 mod replay_apache;
@@ -12,7 +11,6 @@ use clap::Parser;
 #[derive(Parser)]
 enum Command {
     /// Runs a benchmark.
-    #[cfg(feature = "bench")]
     Bench(Box<bench::BenchOptions>),
     /// Plays rounds of random faults on a replica group of real processes. It needs root.
     SoakCluster(soak_cluster::SoakOptions),
@@ -25,7 +23,6 @@ enum Command {
 
 fn main() -> Result<()> {
     match Command::parse() {
-        #[cfg(feature = "bench")]
         Command::Bench(options) => bench::run(*options),
         Command::SoakCluster(options) => soak_cluster::run(&options),
         Command::ReplayApache(options) => replay_apache::run(&options),

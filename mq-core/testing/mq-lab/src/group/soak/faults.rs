@@ -1,7 +1,7 @@
 //! The faults of a soak, and how each one is done to a group. [`ReplicaGroup::heal`] ends them.
 
 use anyhow::Result;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::group::{GroupNodeId, ReplicaGroup};

@@ -9,7 +9,7 @@ use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::record::{Message, StoredMessage};
 use mq_store::backend::{CrashMode, InjectedFault};
 use mq_store::{Clock, DispatchRules, FlushMode, Store, StoreOptions};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use txn_coordinator::{
     CheckSendResult, CheckSettingsAndLimits, Coordinator, CoordinatorOptions, DueCheck, EndError, EndRequest,

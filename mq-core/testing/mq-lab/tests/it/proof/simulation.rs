@@ -20,7 +20,7 @@ const MAX_EXTRA_ROUNDS: u32 = 4;
 /// Faults are tried at this many first visits of a point in a round.
 const MAX_VISITS: u32 = 5;
 
-/// `make test` plays one run in this many. The number of runs per point is no multiple of it, so every point is
+/// CI plays one run in this many. The number of runs per point is no multiple of it, so every point is
 /// covered.
 const SAMPLE_STRIDE: usize = 17;
 

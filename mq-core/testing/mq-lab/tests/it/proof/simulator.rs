@@ -19,7 +19,7 @@ use mq_protocol::record::StoredMessage;
 use mq_store::backend::CrashBackend;
 use mq_store::{Clock, ManualClock};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::task::yield_now;

@@ -14,7 +14,7 @@ use mq_protocol::header::SendMessage;
 use mq_test_support::{BlockingFrameClient, case_seed};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub(super) const TOPIC: &str = "load";
 pub(super) const IN_FLIGHT: usize = 32;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mq_store::backend::{CrashBackend, CrashMode, InjectedFault};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use futures_util::future::try_join_all;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sqlx::{MySqlPool, PgPool, SqlitePool};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet};
