@@ -34,6 +34,7 @@ use mq_protocol::command::Command;
 use mq_protocol::group::{
     self, GroupCommand, GroupProposal, GroupState, ReplicaGroupReports, ReplicaRole, ReplicaStatus,
 };
+use mq_protocol::topic::{OP_HALF, TRANSACTION_GROUP};
 use mq_store::ManualClock;
 use mq_store::backend::{CrashBackend, CrashMode, InjectedFault};
 use mq_test_support::{eventually, matching};
@@ -41,7 +42,7 @@ use mq_testkit::replica::{REPLICA_SETTINGS, ReplicaThread};
 
 use self::name_servers::NameServers;
 use self::network::{CutDirection, Network, NetworkFault, ProxyLinkEndpoint};
-use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, START, pulled};
+use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, START, pulled, query_offset};
 use crate::stalled_disk::{StalledDisk, SyncGate};
 
 const NAME: &str = "broker-a";
@@ -284,6 +285,12 @@ impl Group {
         // counting the writes instead of the time lets no stall of the machine pass for idleness.
         const IDLE_TICKS: u32 = 40;
         const TICK_INTERVAL: Duration = Duration::from_millis(100);
+        // A master also writes one record when it first saves its verdicts, ten seconds after its start.
+        eventually("the master saves its verdicts", async || {
+            let query = query_offset(TRANSACTION_GROUP, OP_HALF, 0, Some(false));
+            self.connect(self.in_sync(3).await).await.call(query).await.code == response::SUCCESS
+        })
+        .await;
         eventually("the log stands still", async || {
             let master = self.in_sync(3).await;
             let (disk, end) = (&self.machines[master].disk, self.status(master).unwrap_or_default().end);
