@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use cargo_metadata::Message;
 
-use crate::process::{TEST_FEATURES, workspace};
+use crate::process::{TEST_FEATURES, cargo_command, workspace};
 
 /// The environment variable that names the active mutant.
 pub const MUTANT_VARIABLE: &str = "PROOF_MUTANT";
@@ -110,8 +110,7 @@ pub fn build(
     for (file, text) in files.into_iter().chain([("Cargo.toml".to_owned(), manifest_of_copy(name))]) {
         fs::write(copy.join(&file), text).unwrap_or_else(|error| panic!("{file}: {error}"));
     }
-    // Through rustup, which fixes the toolchain. Otherwise the `rust-toolchain.toml` that sqlx ships would choose its compiler.
-    let output = Command::new("cargo")
+    let output = cargo_command()
         .args(command)
         .args(["--quiet", "--offline", "--workspace", "--features", TEST_FEATURES])
         .args(cargo_targets.as_flattened())

@@ -71,14 +71,30 @@ fn built(kind: &str) -> Option<PathBuf> {
     std::env::var_os("BUILT_PROGRAMS").map(|directory| Path::new(&directory).join(kind))
 }
 
+/// Returns a command that runs cargo in the workspace, and reuses what the test's own build has compiled.
+///
+/// It removes the variables that describe the test's package. The build script of ring 0.17.14 watches them, so cargo would compile
+/// ring and all its dependents again, both in this build and in the next one from a shell.
+#[must_use]
+pub fn cargo_command() -> Command {
+    // Through rustup, which fixes the toolchain. Otherwise the `rust-toolchain.toml` that sqlx ships would choose its compiler.
+    let mut command = Command::new("cargo");
+    command.current_dir(workspace());
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") || text == "OUT_DIR" {
+            command.env_remove(&name);
+        }
+    }
+    command
+}
+
 fn build(kind: &str, name: &str) -> Result<PathBuf> {
     // `make test FULL=1` compiles the whole workspace with the same features.
     let profile: &[&str] = if cfg!(debug_assertions) { &["--features", TEST_FEATURES] } else { &["--profile", "dist"] };
-    // Through rustup, which fixes the toolchain. Otherwise the `rust-toolchain.toml` that sqlx ships would choose its compiler.
-    let output = Command::new("cargo")
+    let output = cargo_command()
         .args(["build", "--quiet", "--workspace", kind, name, "--message-format", "json"])
         .args(profile)
-        .current_dir(workspace())
         .stderr(Stdio::inherit())
         .output()
         .context("cargo does not start")?;

@@ -3,14 +3,14 @@
 use std::{collections::BTreeSet, path::Path, process::Command, time::SystemTime};
 
 use mq_test_support::CaseSampling;
-use mq_testkit::process::workspace;
+use mq_testkit::process::{cargo_command, workspace};
 
 /// The SDK and what it needs to run, by `cargo tree -p txn-sdk -e normal`. Of these, sqlx with its SQLite driver takes
 /// 94. It was 190 when every database and sea-orm were always in.
 const MAX_CRATES_WITH_SQLITE: usize = 128;
 
 fn cargo(arguments: &[&str]) -> String {
-    let output = Command::new("cargo").args(arguments).arg("--offline").current_dir(workspace()).output().unwrap();
+    let output = cargo_command().args(arguments).arg("--offline").output().unwrap();
     assert!(output.status.success(), "cargo {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }

@@ -7,5 +7,6 @@ mod dependencies;
 mod doc_links;
 mod doc_programs;
 mod folders;
+mod nested_cargo;
 mod request_codes;
 mod targets;
