@@ -79,7 +79,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant("ForgetCheck", &[]),
     mutant("AnyTransaction", &[]),
     mutant("DelayFromHalf", &[]).features(),
-    mutant("AckBeforeEffect", &[]).near(FaultPoint::EffectCommitted),
+    mutant("AckBeforeEffect", &[]).near(FaultPoint::InboxRow),
 
     mutant("DropOpRecord", &[edit(
         PLAN,
@@ -303,7 +303,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         DECISION,
         "(COMMITTED, MODE_OUTBOX) | (TOMBSTONE, _) => Verdict::Rollback,",
         "(COMMITTED, MODE_OUTBOX) if MUTANT => Verdict::Commit, CODE",
-    )]).features(),
+    )]).features().near(FaultPoint::HalfAcked),
     mutant("OrderedWaits", &[edit(
         PUBLICATION,
         "messages.iter().any(order::is_ordered)",
@@ -343,5 +343,5 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }
         CODE",
     )]).outbox(),
-    mutant("RelayUnordered", &[edit(DECISION, "_ if stopped => RelayAction::Wait,", "_ if stopped && !MUTANT => RelayAction::Wait,")]).features(),
+    mutant("RelayUnordered", &[edit(DECISION, "_ if stopped => RelayAction::Wait,", "_ if stopped && !MUTANT => RelayAction::Wait,")]).features().near(FaultPoint::HalfSent),
 ];
