@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use flash_sale::buyer::Buyer;
 use reqwest::Client;
 use serde_json::{Value, json};
@@ -146,7 +146,7 @@ pub(crate) fn number(value: &Value, field: &str) -> Result<i64> {
     value[field].as_i64().with_context(|| format!("no number {field} in {value}"))
 }
 
-/// Repeats an idempotent operation until it succeeds. Unlike [`until`], it reports the last error after the timeout.
+/// Repeats an idempotent operation until it succeeds. It reports the last error after the timeout.
 pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(what: &str, attempt: impl Fn() -> F) -> Result<T> {
     let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
@@ -158,15 +158,7 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(what: &str, attempt:
     Box::pin(attempt()).await.with_context(|| format!("waited {} s for {what}", TIMEOUT.as_secs()))
 }
 
+/// Polls until there is a value, or until the timeout.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, poll: impl Fn() -> F) -> Result<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = poll().await {
-            return Ok(found);
-        }
-        if Instant::now() > deadline {
-            bail!("waited {} s for {what}", TIMEOUT.as_secs());
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    retry(what, || async { poll().await.context("it did not happen") }).await
 }
