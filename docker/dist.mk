@@ -3,13 +3,15 @@
 artifacts := target/artifacts
 shop_images := order-service flash-sale seckill-demo
 
-# With --target, the flag leaves out build scripts and macros, which cannot be static.
+# $(call static_build,COMMAND). With --target, the flag leaves out build scripts and macros, which cannot be static.
+host = $(shell rustc --print host-tuple)
+static_build = RUSTFLAGS="$${RUSTFLAGS:-} -C target-feature=+crt-static" $(1) --target $(host)
+
 .PHONY: static-mq
 static-mq: rust ## The broker without shared libraries, as it is released: target/static/mq; BINS=mq-lab adds programs
 	@$(MAKE) pages-if-possible PAGES=$(console_web)/built/pages/index.html
-	host=$$(rustc --print host-tuple); \
-	RUSTFLAGS="$${RUSTFLAGS:-} -C target-feature=+crt-static" $(dist) --target $$host $(addprefix --bin ,mq $(BINS)); \
-	install -D --target-directory=target/static $(addprefix target/$$host/dist/,mq $(BINS))
+	$(call static_build,$(dist)) $(addprefix --bin ,mq $(BINS))
+	install -D --target-directory=target/static $(addprefix target/$(host)/dist/,mq $(BINS))
 
 # $(call debian_root,VARIANT,PACKAGES): packs this machine's release of Debian into the target.
 define debian_root
@@ -64,12 +66,20 @@ crates: rust ## Packs and builds the crates for crates.io, in target/package; AR
 	cargo package --locked $(ARGS) \
 		$$(cargo metadata --no-deps --format-version 1 | jq --raw-output '.packages[] | select(.publish != []) | "--package=" + .name')
 
+.PHONY: static-unoptimised
+static-unoptimised: rust
+	$(call announce_build,static programs for the packages,6)
+	$(call static_build,cargo build) --package mq-server --package txn-checker
+
+# The programs of a release take most of an hour to compile, so only LONG=1 and the release workflow pack those.
+packed_mq = $(or $(MQ),$(if $(LONG),target/static/mq,target/$(host)/debug/mq))
+
 .PHONY: test-packages
-test-packages: $(if $(MQ),,static-mq) target/images/systemd.tar ## Installs the .deb in a fresh Debian, and runs mq in an empty root, as root; MQ=/path/to/static/mq, with txn-checker beside it
+test-packages: $(if $(MQ),,$(if $(LONG),static-mq,static-unoptimised)) target/images/systemd.tar ## Installs the .deb in a fresh Debian, and runs mq in an empty root, as root; MQ=/path/to/static/mq, with txn-checker beside it
 	@$(require) ip jq
 	rm -rf target/test-packages
-	install -D $(or $(MQ),target/static/mq) target/test-packages/programs/mq
-	install $(dir $(or $(MQ),target/static/mq))txn-checker target/test-packages/programs
+	install -D $(packed_mq) target/test-packages/programs/mq
+	install $(dir $(packed_mq))txn-checker target/test-packages/programs
 	docker/list-dependencies target/test-packages/artifacts --features $(all_databases)
 	docker/build-packages target/test-packages/programs target/test-packages/artifacts
 	docker/test-packages target/test-packages/artifacts target/images/systemd.tar
