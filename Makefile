@@ -43,21 +43,21 @@ help:
 		}' $(MAKEFILE_LIST)
 
 all_databases := order-service/mysql,order-service/postgres
+release := cargo build --release --config .config/optimisation.toml
 # Always with the features of the whole workspace, so that no target compiles a dependency that another one has compiled.
-release := cargo build --release --workspace --features $(all_databases)
 dist := cargo build --profile dist --workspace --features $(all_databases)
 programs := mq txn-checker order-service flash-sale seckill-demo
 
 .PHONY: mq
 mq: rust ## Only the broker, optimised: target/release/mq
 	@$(MAKE) pages-if-possible PAGES=$(console_web)/built/pages/index.html
-	$(call announce_build,the optimised broker,20)
-	cargo build --release --package mq-server
+	$(call announce_build,the optimised broker,15)
+	$(release) --package mq-server
 
 .PHONY: build
 build: rust pages-if-possible ## All programs, optimised: target/release/{mq,txn-checker,order-service,flash-sale,seckill-demo}
-	$(call announce_build,all optimised programs,35)
-	$(release) $(addprefix --bin ,$(programs))
+	$(call announce_build,all optimised programs,23)
+	$(release) --workspace --features $(all_databases) $(addprefix --bin ,$(programs))
 
 .PHONY: build-dist
 build-dist: rust pages-if-possible ## All programs with link-time optimisation and debug info, for images and benchmarks: target/dist
@@ -74,9 +74,10 @@ small_features := --no-default-features --features mq-testkit/faults \
 demo_packages := $(addprefix --package ,mq-server order-service flash-sale seckill-demo mq-testkit) $(small_features)
 test_packages := $(addprefix --package ,$(sort $(subst /,,$(dir $(basic_tests))))) $(small_features)
 demo_build := cargo build $(demo_packages) $(addprefix --bin ,mq order-service flash-sale seckill-demo)
-# All other tests share the full one. The tests themselves build programs with the same features: mq-testkit/src/process.rs.
+# All other tests share the full one. Without make, tests build programs with these features: mq-testkit/src/process.rs.
 with_faults := --workspace --features mq-testkit/faults
-clippy := cargo clippy $(with_faults) --features txn-sdk/slow-tests,txn-checker/slow-tests --all-targets -- -D warnings
+with_slow_tests := $(with_faults) --features txn-sdk/slow-tests,txn-checker/slow-tests
+clippy := cargo clippy $(with_slow_tests) --all-targets -- -D warnings
 
 # Tests keep their stores and databases in memory, if there are 4 GiB of room. On a disk that compilers and image builders write to,
 # one sync can take longer than a client waits. A killed process keeps its page cache anyway, and power cuts are simulated.
@@ -239,13 +240,14 @@ PARTS := lint test $(addprefix test-,integration lints portable clients grpc-cli
 SEED := $(shell echo $$RANDOM)
 # The large parts run a sample of their cases. LONG=1 runs them in full.
 case_share := PROOF_SHARE=$(if $(LONG),all)
-part_command = make $@ SEED=$(SEED)$(if $(LONG), LONG=1)
+part_command = make $(if $(findstring slow-tests,$(with_faults)),test-all PARTS=)$@ SEED=$(SEED)$(if $(LONG), LONG=1)
 
+# All parts get the features that only two of them need, so that they share one build.
 .PHONY: test-all
 test-all: ## The gate and all slower tests, in parts; PARTS="test-shop test-rest" chooses some; LONG=1 runs them in full
 	@echo "Running the parts one after the other. All of them together take hours on two cores."
 	@failed=; summary=; for part in $(PARTS); do \
-		SECONDS=0; result=passed; $(MAKE) $$part SEED=$(SEED) FULL=1 || { result=FAILED; failed=1; }; \
+		SECONDS=0; result=passed; $(MAKE) $$part SEED=$(SEED) FULL=1 with_faults='$(with_slow_tests)' || { result=FAILED; failed=1; }; \
 		summary+=$$(printf '%-17s %s in %d s' $$part $$result $$SECONDS)$$'\n'; \
 	done; echo "$${summary}SEED=$(SEED)"; [ -z "$$failed" ]
 

@@ -27,6 +27,7 @@ pub mod usage;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
+use futures_util::future::LocalBoxFuture;
 use tokio::task::LocalSet;
 
 use options::Scenario;
@@ -41,15 +42,19 @@ pub fn block_on<T>(load: impl Future<Output = Result<T>>) -> Result<T> {
 
 impl Scenario {
     /// Runs the scenario to its end, on the runtime of [`block_on`]. It uses remoting if the scenario exists there.
-    pub async fn run(&self) -> Result<BenchmarkReport> {
-        match self {
-            Self::Send(options) => producer::send(options).await,
-            Self::Txn(options) => producer::txn(options).await,
-            Self::Pull(options) => pull::pull(options).await,
-            Self::Pop(options) => pop::pop(options).await,
-            Self::Latency(options) => latency::latency(options).await,
-            Self::Idle(_) | Self::Lite(_) => self.run_grpc(None).await,
-        }
+    ///
+    /// The future is boxed so that this crate compiles the load, because its caller may not be optimised.
+    pub fn run(&self) -> LocalBoxFuture<'_, Result<BenchmarkReport>> {
+        Box::pin(async move {
+            match self {
+                Self::Send(options) => producer::send(options).await,
+                Self::Txn(options) => producer::txn(options).await,
+                Self::Pull(options) => pull::pull(options).await,
+                Self::Pop(options) => pop::pop(options).await,
+                Self::Latency(options) => latency::latency(options).await,
+                Self::Idle(_) | Self::Lite(_) => self.run_grpc(None).await,
+            }
+        })
     }
 }
 
