@@ -240,7 +240,7 @@ PARTS := lint test $(addprefix test-,integration lints portable clients grpc-cli
 SEED := $(shell echo $$RANDOM)
 # The large parts run a sample of their cases. LONG=1 runs them in full.
 case_share := PROOF_SHARE=$(if $(LONG),all)
-part_command = make $(if $(findstring slow-tests,$(with_faults)),test-all PARTS=)$@ SEED=$(SEED)$(if $(LONG), LONG=1)
+part_command = make $(if $(findstring command,$(origin with_faults)),test-all PARTS=)$@ SEED=$(SEED)$(if $(LONG), LONG=1)
 
 # All parts get the features that only two of them need, so that they share one build.
 .PHONY: test-all
@@ -311,8 +311,9 @@ test-monitoring: test-alerts test-build ## The alerts with promtool, and the das
 	$(call run_part,$(call filterset,$(monitoring_tests)),$(if $(MQ),MQ_BIN=$(MQ)),$(with_faults))
 
 .PHONY: test-databases
+test-databases: with_faults := $(with_slow_tests)
 test-databases: databases pgbouncer test-build ## All suites of the SDK and the order service on MariaDB, MySQL and PostgreSQL
-	$(call run_part,$(call filterset,$(databases_tests)),,$(with_faults) --features txn-sdk/slow-tests)
+	$(call run_part,$(call filterset,$(databases_tests)),,$(with_faults))
 
 .PHONY: test-shop
 test-shop: servers test-build ## The shop under each fault switch, a failover and many concurrent buyers
