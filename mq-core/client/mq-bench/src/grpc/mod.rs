@@ -16,19 +16,15 @@ impl Scenario {
     /// Runs the scenario through gRPC at `address`, or else at the broker's own address. Topics and groups are created
     /// through the broker's remoting port in both cases.
     pub fn run_grpc<'a>(&'a self, address: Option<&'a str>) -> LocalBoxFuture<'a, Result<BenchmarkReport>> {
-        Box::pin(async move {
-            match self {
-                Self::Send(options) => Box::pin(producer::send(options, address)).await,
-                Self::Txn(options) => Box::pin(producer::txn(options, address)).await,
-                Self::Lite(options) => Box::pin(producer::lite(options, address)).await,
-                Self::Pop(options) => Box::pin(consumer::receive(options, address)).await,
-                Self::Idle(options) => Box::pin(consumer::idle(options, address)).await,
-                Self::Pull(_) | Self::Latency(_) => {
-                    bail!(
-                        "gRPC clients do not pull, so `pull` and `latency` need remoting; `pop` measures their receives"
-                    )
-                }
-            }
-        })
+        match self {
+            Self::Send(options) => Box::pin(producer::send(options, address)),
+            Self::Txn(options) => Box::pin(producer::txn(options, address)),
+            Self::Lite(options) => Box::pin(producer::lite(options, address)),
+            Self::Pop(options) => Box::pin(consumer::receive(options, address)),
+            Self::Idle(options) => Box::pin(consumer::idle(options, address)),
+            Self::Pull(_) | Self::Latency(_) => Box::pin(async {
+                bail!("gRPC clients do not pull, so `pull` and `latency` need remoting; `pop` measures their receives")
+            }),
+        }
     }
 }
