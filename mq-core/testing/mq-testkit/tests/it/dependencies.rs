@@ -1,9 +1,9 @@
 //! Checks the dependencies in docs/ARCHITECTURE.md against `cargo metadata`. Fails if one points the other way.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
+use mq_testkit::process::cargo_command;
 
 /// The workspace crates that each crate may use. A missing crate or another dependency is an error.
 const ALLOWED_EDGES: &[(&str, &[&str])] = &[
@@ -313,7 +313,7 @@ fn published_crates_depend_only_on_published_versions() {
 fn embedded_broker_needs_few_packages() {
     // `cargo metadata` would add the features that other crates of the workspace enable.
     let arguments = ["tree", "--offline", "--package", EMBEDDED, "--edges", "normal,build", "--prefix", "none"];
-    let output = Command::new("cargo").args(arguments).output().unwrap();
+    let output = cargo_command().args(arguments).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let tree = String::from_utf8(output.stdout).unwrap();
     let packages: BTreeSet<Vec<&str>> = tree.lines().map(|line| line.split(' ').take(2).collect()).collect();
