@@ -12,7 +12,7 @@ fn builds_are_compared_on_both_protocols_without_leaving_files() {
     let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
     let mq = mq_binary().expect("mq builds");
     let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
-        .args(["bench", "builds", "--runs", "1", "--seconds", "1", "--dir"])
+        .args(["bench", "builds", "--runs", "1", "--count", "500", "--dir"])
         .arg(directory.path())
         .arg(mq.as_os_str())
         .env("MQ_BIN", mq.as_os_str())

@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use mq_bench::goals::{Goal, Measurement, print_and_check};
 use mq_bench::statistics::{SamplesByMetric, alternating_order, median_interval, ratios};
 
-use super::scenarios::{Operation, Protocol, timed};
+use super::scenarios::{Operation, Protocol, counted, timed};
 use super::servers::{BenchmarkServer as _, CheckbackServer};
 
 const WARMUP_SECONDS: f64 = 0.5;
@@ -24,6 +24,9 @@ pub(crate) struct CompareBuildsOptions {
     /// Seconds that each operation is measured in a run.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
+    /// Measures this many messages of each operation instead, however long they take.
+    #[arg(long, conflicts_with = "seconds")]
+    count: Option<u64>,
     /// The flushDiskType of both brokers.
     #[arg(long, default_value = "SYNC_FLUSH", value_parser = ["SYNC_FLUSH", "ASYNC_FLUSH"])]
     flush: String,
@@ -89,7 +92,11 @@ fn measure(
     broker.start()?;
     for operation in operations(protocol) {
         let name = operation.label(protocol);
-        let report = operation.run(&broker, protocol, timed(options.seconds, WARMUP_SECONDS))?;
+        let run_length = match options.count {
+            Some(count) => counted(count),
+            None => timed(options.seconds, WARMUP_SECONDS),
+        };
+        let report = operation.run(&broker, protocol, run_length)?;
         ensure!(report.messages > 0, "no {name} succeeded");
         samples.record(name, report.cpu_us_per_message());
     }

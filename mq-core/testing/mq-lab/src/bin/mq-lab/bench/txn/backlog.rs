@@ -49,8 +49,9 @@ pub(crate) async fn measure_rate(counters: &ConsumerCounters, warmup_seconds: f6
     let began = Instant::now();
     let before = handled(counters);
     sleep(Duration::from_secs_f64(seconds)).await;
+    // On a busy machine, one commit can take longer than a short run.
+    wait_until_handled(counters, before + 1).await?;
     let count = handled(counters) - before;
-    ensure!(count > 0, "the consumer handled no message in the measured time");
     Ok(count as f64 / began.elapsed().as_secs_f64())
 }
 
