@@ -53,6 +53,7 @@ mq: rust ## Only the broker, optimised: target/release/mq
 	@$(MAKE) pages-if-possible PAGES=$(console_web)/built/pages/index.html
 	$(call announce_build,the optimised broker,15)
 	$(release) --package mq-server
+	@echo "The broker is target/release/mq."
 
 .PHONY: build
 build: rust pages-if-possible ## All programs, optimised: target/release/{mq,txn-checker,order-service,flash-sale,seckill-demo}
@@ -133,7 +134,7 @@ gate_programs := $(toolchain) npm javac mvn $(server_programs) $(browser_program
 is_debian := $(shell grep -sx ID=debian /etc/os-release)
 
 # $(call announce_build,WHAT,MINUTES). It writes to standard error, because `make replay ARGS=--json` prints a document.
-announce_build = @echo "Compiling $(1). The first time, this takes about $(2) minutes on two cores." >&2
+announce_build = @echo "Compiling $(1). If nothing is compiled yet, this takes about $(2) minutes on two cores." >&2
 
 # $(call compile_beside,COMMAND,TARGET): the first build runs while TARGET installs packages and builds the pages. The command then
 # runs again, in case it was faster than the pages that it embeds. --jobs has no number, because cargo would obey it.
