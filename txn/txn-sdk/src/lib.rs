@@ -37,7 +37,7 @@
 //! |---|---|
 //! | [`TxnProducer::begin`], then [`Transaction::publish`] | by default: the message may depend on your statements |
 //! | [`TxnProducer::begin_with`] | if you know the message beforehand: locks are held for a shorter time |
-//! | [`TxnProducer::publish`] | in a transaction or savepoint that you began with sqlx or sea-orm |
+//! | [`TxnProducer::publish_in`] | in a transaction or savepoint that you began with sqlx or sea-orm |
 //!
 //! # What is promised, and what is not
 //!

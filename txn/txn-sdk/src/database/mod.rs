@@ -58,7 +58,7 @@ pub trait Database: sealed::Sealed + Clone + Send + Sync + 'static {
     /// What a [`Transaction`](crate::Transaction) dereferences to: `SqliteConnection`, `MySqlConnection` or `PgConnection`
     /// (sqlx), or `DatabaseTransaction` (sea-orm).
     type Connection: Send + 'static;
-    /// How [`TxnProducer::publish`](crate::TxnProducer::publish) borrows a transaction of yours: `&mut Self::Connection`
+    /// How [`TxnProducer::publish_in`](crate::TxnProducer::publish_in) borrows a transaction of yours: `&mut Self::Connection`
     /// with sqlx, and `&Self::Connection` with sea-orm.
     type Handle<'t>: Send;
 

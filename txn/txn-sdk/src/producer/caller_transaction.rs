@@ -43,7 +43,7 @@ impl<D: Database> TxnProducer<D> {
     /// * [`TxnError::SetAcrossBrokers`], [`TxnError::UnreadableOrderRow`]: the messages cannot be ordered.
     /// * [`TxnError::Database`], [`TxnError::Fenced`]: an order key could not be locked, the marker could not be
     ///   inserted, or the commit would not be durable.
-    pub async fn publish(
+    pub async fn publish_in(
         &self,
         mut tx: D::Handle<'_>,
         messages: impl Into<MessageSet>,

@@ -91,12 +91,12 @@ pub enum TxnError {
     /// `publish` was called more than 1,000 times in one transaction.
     #[error("a transaction can publish {MAX_PUBLICATIONS} times: split it")]
     TooManyPublications,
-    /// [`TxnProducer::publish`](crate::TxnProducer::publish) got a connection without an open transaction.
+    /// [`TxnProducer::publish_in`](crate::TxnProducer::publish_in) got a connection without an open transaction.
     #[error(
         "the connection has no open transaction: it was never begun, or the database has rolled it back after an error"
     )]
     NoTransaction,
-    /// [`TxnProducer::publish`](crate::TxnProducer::publish) got a transaction on a database where this producer would not
+    /// [`TxnProducer::publish_in`](crate::TxnProducer::publish_in) got a transaction on a database where this producer would not
     /// find the marker.
     #[error("the transaction is not on this producer's database: build a producer with a group of its own for it")]
     OtherDatabase,

@@ -118,10 +118,10 @@ impl<D: Database> Transaction<D> {
     /// next statements run, and the commit waits for them.
     ///
     /// The messages belong to the whole transaction, so a rollback to a savepoint does not cancel them. Use
-    /// [`TxnProducer::publish`] on the nested transaction for that.
+    /// [`TxnProducer::publish_in`] on the nested transaction for that.
     ///
     /// Messages [in commit order](mq_client::Message::in_commit_order) are sent by the commit, which locks their keys. They keep
-    /// the order of these calls, and follow all that [`TxnProducer::publish`] has added to this transaction.
+    /// the order of these calls, and follow all that [`TxnProducer::publish_in`] has added to this transaction.
     ///
     /// # Errors
     ///

@@ -100,7 +100,7 @@ struct WatchListState<W> {
     watched: BTreeMap<TransactionId, WatchedTransaction<W>>,
     /// The next look of each watched transaction.
     looks: BTreeSet<(Instant, TransactionId)>,
-    /// Calls of `publish` that have not inserted their messages yet.
+    /// Calls of `publish_in` that have not inserted their messages yet.
     reserved: usize,
     is_closed: bool,
 }

@@ -55,7 +55,7 @@ macro_rules! sqlx_caller {
                 txn: &TxnProducer<sqlx::Pool<$driver>>,
                 message: Message,
             ) -> Result<PublishReceipt, TxnError> {
-                txn.publish(self, message).await
+                txn.publish_in(self, message).await
             }
 
             async fn end(self, end: TransactionEnd) -> Result<(), String> {
@@ -74,7 +74,7 @@ macro_rules! sqlx_caller {
                 message: Message,
             ) -> Result<PublishReceipt, TxnError> {
                 let mut connection = self.acquire().await.unwrap();
-                txn.publish(&mut connection, message).await
+                txn.publish_in(&mut connection, message).await
             }
         }
     };
@@ -103,7 +103,7 @@ impl CallerTransaction<DatabaseConnection> for DatabaseTransaction {
         txn: &TxnProducer<DatabaseConnection>,
         message: Message,
     ) -> Result<PublishReceipt, TxnError> {
-        txn.publish(&*self, message).await
+        txn.publish_in(&*self, message).await
     }
 
     async fn end(self, end: TransactionEnd) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! `TxnProducer::publish` in a transaction that the caller began: a message is published if and only if its marker commits.
+//! `TxnProducer::publish_in` in a transaction that the caller began: a message is published if and only if its marker commits.
 //! The broker sends no checkback unless a test asks for one, so the verdicts come from the producer's watcher.
 
 use std::time::Duration;
@@ -186,7 +186,8 @@ async fn a_concurrent_statement_that_ends_the_transaction_publishes_nothing() {
     let (broker, file, pool, txn) = set_up::<DatabaseConnection>(DatabaseEngine::Sqlite).await;
     let tx = begin_order(&pool).await;
     // The statement runs while `publish` waits for the half message.
-    let (published, inserted) = tokio::join!(txn.publish(&tx, message("a")), tx.execute_unprepared(SQLITE_ROLLS_BACK));
+    let (published, inserted) =
+        tokio::join!(txn.publish_in(&tx, message("a")), tx.execute_unprepared(SQLITE_ROLLS_BACK));
     inserted.unwrap_err();
     assert!(matches!(published, Err(TxnError::NoTransaction)), "{published:?}");
     assert_eq!((broker.ends(0).await, file.count(MARKERS).await), (vec![Verdict::Rollback], 0));

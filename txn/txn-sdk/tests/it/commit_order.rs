@@ -151,7 +151,7 @@ async fn concurrent_calls_in_one_transaction_do_not_fork_the_chain(engine: Datab
     let (_broker, _file, pool, txn) = set_up::<DatabaseConnection>(engine).await;
     let tx = pool.begin_as_caller().await;
     // sea-orm runs the statements in turn, so both calls lock the key before one of them writes.
-    let results = join_all(["a", "b"].map(|name| txn.publish(&tx, ordered(name, "k")))).await;
+    let results = join_all(["a", "b"].map(|name| txn.publish_in(&tx, ordered(name, "k")))).await;
     let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert!(matches!(errors[..], [TxnError::Database(DatabaseError::OrderKeyChanged)]), "{errors:?}");
 }
@@ -198,7 +198,7 @@ async fn a_cancelled_publish_is_a_predecessor_if_its_marker_commits() {
 async fn messages_of_the_commit_follow_those_published_on_its_connection() {
     let (broker, _file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
     let mut tx = txn.begin_with(ordered("commit", "k")).await.unwrap();
-    txn.publish(&mut tx, ordered("connection", "k")).await.unwrap();
+    txn.publish_in(&mut tx, ordered("connection", "k")).await.unwrap();
     tx.commit().await.unwrap();
     assert_eq!(chain(&broker), ["connection", "commit"]);
 }

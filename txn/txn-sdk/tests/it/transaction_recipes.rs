@@ -88,10 +88,10 @@ mod with_sqlx {
     pub(super) async fn pay(db: &SqlitePool, txn: &TxnProducer<SqlitePool>, order: i64) -> anyhow::Result<()> {
         let mut tx = db.begin().await?;
         insert_payment(&mut tx, order).await?;
-        txn.publish(&mut tx, Message::json("ORDER_PAID", &order).key(format!("order-{order}"))).await?;
+        txn.publish_in(&mut tx, Message::json("ORDER_PAID", &order).key(format!("order-{order}"))).await?;
 
         let mut savepoint = tx.begin().await?;
-        txn.publish(&mut savepoint, Message::json("GIFT_DUE", &order).key(format!("gift-{order}"))).await?;
+        txn.publish_in(&mut savepoint, Message::json("GIFT_DUE", &order).key(format!("gift-{order}"))).await?;
         if take_gift(&mut savepoint).await? {
             savepoint.commit().await?;
         } else {
@@ -129,10 +129,10 @@ mod with_sea_orm {
     pub(super) async fn pay(db: &DatabaseConnection, txn: &TxnProducer<DatabaseConnection>, order: i64) -> Result<()> {
         let tx = db.begin().await?;
         insert_payment(&tx, order).await?;
-        txn.publish(&tx, Message::json("ORDER_PAID", &order).key(format!("order-{order}"))).await?;
+        txn.publish_in(&tx, Message::json("ORDER_PAID", &order).key(format!("order-{order}"))).await?;
 
         let savepoint = tx.begin().await?;
-        txn.publish(&savepoint, Message::json("GIFT_DUE", &order).key(format!("gift-{order}"))).await?;
+        txn.publish_in(&savepoint, Message::json("GIFT_DUE", &order).key(format!("gift-{order}"))).await?;
         if take_gift(&savepoint).await? {
             savepoint.commit().await?;
         } else {

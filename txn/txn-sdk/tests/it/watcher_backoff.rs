@@ -69,7 +69,7 @@ async fn the_watcher_looks_less_often_for_an_older_marker() {
             sample(&txn.counters(), "txn_outcome_total", Some("committed"))
         };
         let mut tx = pool.begin().await.unwrap();
-        txn.publish(&mut tx, message()).await.unwrap();
+        txn.publish_in(&mut tx, message()).await.unwrap();
         assert_eq!(commits_found_at(age_ms).await, 0, "the transaction is open");
         tx.commit().await.unwrap();
         assert_eq!(commits_found_at(age_ms + interval_ms - 1).await, 0, "at an age of {age_ms} ms");
@@ -89,7 +89,7 @@ async fn the_watcher_trusts_a_tombstone_only_in_its_own_postgres_database() {
     let txn = Box::pin(building).await.unwrap();
     let tasks = txn.background_tasks().unwrap();
     let mut tx = pool.begin().await.unwrap();
-    txn.publish(&mut tx, message()).await.unwrap();
+    txn.publish_in(&mut tx, message()).await.unwrap();
     tx.commit().await.unwrap();
     shop.run("UPDATE checkback_marker SET state = 2").await;
     let toggle_id = "UPDATE checkback_database SET id = set_byte(id, 0, 255 - get_byte(id, 0))";

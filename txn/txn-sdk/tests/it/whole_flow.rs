@@ -96,7 +96,7 @@ async fn published_omits_a_rollback() -> Result<()> {
 
     pay(&txn, 7).await?;
     let mut tx = db.begin().await?;
-    txn.publish(&mut tx, Message::json("ORDER_PAID", &8)).await?;
+    txn.publish_in(&mut tx, Message::json("ORDER_PAID", &8)).await?;
     tx.rollback().await?;
 
     let published = broker.published("ORDER_PAID").await?;
@@ -112,7 +112,7 @@ async fn published_includes_a_message_that_waits_for_its_delay() -> Result<()> {
     let broker = TestBroker::start().await?;
     let txn = Box::pin(TxnProducer::connect(&broker.name_servers(), &db, "orders", ["ORDER_PAID"])).await?;
     let mut tx = db.begin().await?;
-    txn.publish(&mut tx, Message::json("ORDER_PAID", &7).delay_from_commit(Duration::from_secs(1800))).await?;
+    txn.publish_in(&mut tx, Message::json("ORDER_PAID", &7).delay_from_commit(Duration::from_secs(1800))).await?;
     tx.commit().await?;
     assert_eq!(broker.published("ORDER_PAID").await?.len(), 1);
     assert!(broker.published("OTHER").await?.is_empty());

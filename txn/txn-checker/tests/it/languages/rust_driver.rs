@@ -138,7 +138,7 @@ impl Driver {
             "flush-fails" => insert(&tx, "orders", key).await?,
             "swallowed-error" => assert!(insert(&tx, "orders", key).await.is_err()),
             "send-fails" => {
-                assert!(Box::pin(self.producer.publish(&tx, Message::new("no topic", "{}"))).await.is_err())
+                assert!(Box::pin(self.producer.publish_in(&tx, Message::new("no topic", "{}"))).await.is_err())
             }
             unknown => panic!("unknown case {unknown}"),
         }
@@ -158,7 +158,7 @@ impl Driver {
         if let Some(order_key) = options.get("order") {
             message = message.in_commit_order(*order_key);
         }
-        Box::pin(self.producer.publish(tx, message)).await?;
+        Box::pin(self.producer.publish_in(tx, message)).await?;
         Ok(())
     }
 

@@ -214,7 +214,7 @@ impl Booking {
             let savepoint = if self.method == PublishMethod::Savepoints { Some(tx.begin().await?) } else { None };
             let innermost = savepoint.as_ref().unwrap_or(&tx);
             self.insert(innermost, entry).await?;
-            Box::pin(txn.publish(innermost, entry.message())).await?;
+            Box::pin(txn.publish_in(innermost, entry.message())).await?;
             if let Some(savepoint) = savepoint {
                 commit_or_roll_back(savepoint).await?;
             }

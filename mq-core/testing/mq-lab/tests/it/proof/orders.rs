@@ -152,10 +152,10 @@ impl TransactionScenario {
             let undone = format!("{order}#undone");
             execute(&mut tx, "SAVEPOINT undone").await?;
             insert(&mut tx, &undone).await?;
-            producer.publish(&mut tx, self.message(&undone)).await?;
+            producer.publish_in(&mut tx, self.message(&undone)).await?;
             execute(&mut tx, "ROLLBACK TO undone").await?;
         }
-        let published = producer.publish(&mut tx, self.message(order)).await;
+        let published = producer.publish_in(&mut tx, self.message(order)).await;
         if published.is_ok() {
             insert(&mut tx, order).await?;
         }

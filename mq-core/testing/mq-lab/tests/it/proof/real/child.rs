@@ -91,7 +91,7 @@ async fn place_order(txn: &TxnProducer<PgPool>, database: &PgPool, order: &str, 
         }
         4 | 5 => {
             let mut tx = database.begin().await?;
-            txn.publish(&mut tx, message).await?;
+            txn.publish_in(&mut tx, message).await?;
             if insert_order(&mut tx, order).await? && pays {
                 tx.commit().await?;
             }
@@ -100,7 +100,7 @@ async fn place_order(txn: &TxnProducer<PgPool>, database: &PgPool, order: &str, 
             let mut tx = database.begin().await?;
             let mut savepoint = tx.begin().await?;
             insert_order(&mut savepoint, order).await?;
-            txn.publish(&mut savepoint, message).await?;
+            txn.publish_in(&mut savepoint, message).await?;
             savepoint.rollback().await?;
             tx.commit().await?;
         }

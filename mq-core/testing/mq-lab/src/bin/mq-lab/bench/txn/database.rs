@@ -121,7 +121,7 @@ macro_rules! order_database {
                 tx: &'c mut Self::Connection,
                 message: Message,
             ) -> BoxFuture<'c, Result<(), TxnError>> {
-                Box::pin(async move { txn.publish(tx, message).await.map(drop) })
+                Box::pin(async move { txn.publish_in(tx, message).await.map(drop) })
             }
         }
     };
