@@ -109,7 +109,7 @@ pub(crate) async fn run<D: Database>(database: D, arguments: &CompareArguments) 
     writeln!(
         std::io::stderr(),
         "Compared {} committed transactions of {group} with {}: {} lost, {} phantom.\n\
-         Messages without a half message were not compared: plain ones, and those that an outbox sent directly.",
+         Plain messages have no half message, and were not compared.",
         markers.len(),
         brokers.join(", "),
         lost.len(),

@@ -6,7 +6,7 @@
 //! and `off` are as in `fail`.
 
 /// The spots, in the order that a transaction and a delivery pass them.
-pub const POINTS: [&str; 24] = [
+pub const POINTS: [&str; 22] = [
     "txn-before-half",
     "txn-half-sent",
     "txn-after-half",
@@ -27,8 +27,6 @@ pub const POINTS: [&str; 24] = [
     "inbox-between-commit-and-end",
     "inbox-before-ack",
     "inbox-after-ack",
-    "outbox-sent",
-    "outbox-published",
     "outbox-after-half",
     "outbox-between-commit-and-end",
 ];

@@ -127,7 +127,7 @@ pub use mq_client::{
 };
 #[cfg(feature = "tls")]
 pub use mq_client::{TlsConnector, TlsError};
-pub use outbox::{OutboxOptions, OutboxUsagePolicy};
+pub use outbox::OutboxOptions;
 pub use producer::{
     BuildError, CheckRequest, CheckerOptions, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker,
     PendingTransaction, PublishReceipt, Transaction, TxnChecker, TxnError, TxnProducer, TxnProducerBuilder,

@@ -14,8 +14,9 @@ use crate::{
     cleanup::RowCleaner,
     clock,
     database::{
-        self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerInsert, RowColumns,
-        SdkPoolSize, SdkWrite, SqlCommitError, SqlTransactionPurpose, SqlValue, TransactionPool, UserTransaction,
+        self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerInsert,
+        ReplicationMonitor, RowColumns, SdkPoolSize, SdkWrite, SqlCommitError, SqlTransactionPurpose, SqlValue,
+        TransactionPool, UserTransaction,
     },
     decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow},
     future_dated_ids::FutureDatedIds,
@@ -188,9 +189,8 @@ impl<D: Database> MarkerStore<D> {
         Ok(self.pool.begin(first).await?)
     }
 
-    /// Returns the pool in which transactions begin.
-    pub(crate) fn transaction_pool(&self) -> TransactionPool<D> {
-        self.pool.clone()
+    pub(crate) fn replication(&self) -> &ReplicationMonitor<D> {
+        self.pool.replication()
     }
 
     /// Writes the marker of a transaction. Call it before the transaction's first effect.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use mq_embedded::TestBroker;
+use mq_embedded::{Cluster, ClusterOptions};
 use mq_test_support::eventually;
 use opentelemetry::trace::{SpanKind, Status, TraceContextExt, TraceId, TracerProvider};
 use opentelemetry_sdk::{
@@ -62,15 +62,15 @@ async fn trace_of_a_request_continues_through_messages_and_handlers() -> anyhow:
     let traces = tracing_opentelemetry::layer().with_tracer(provider.tracer("orders"));
     tracing_subscriber::registry().with(traces).with(LevelFilter::INFO).init();
 
-    let broker = TestBroker::start().await?;
+    let mut broker = Cluster::start(ClusterOptions::default()).await?;
     let directory = tempfile::tempdir()?;
     let db = SqlitePool::connect(&format!("sqlite://{}/shop.db?mode=rwc", directory.path().display())).await?;
     let producer = |group: &str| {
         let builder = TxnProducer::builder(broker.name_servers()).group(group).database(db.clone());
         builder.topics(["ORDER_PAID", "PACKET_ISSUED"])
     };
-    let with_half_messages = producer("orders").build().await?;
-    let with_outbox = producer("busy-orders").outbox(OutboxOptions::always()).build().await?;
+    let with_half_messages = producer("orders").send_timeout(mq_test_support::TIMEOUT).build().await?;
+    let with_outbox = producer("orders-with-outbox").outbox(OutboxOptions::default()).build().await?;
     let consumer = Consumer::builder(broker.name_servers())
         .group("red-packets")
         .inbox(Inbox::for_producer(&with_half_messages))
@@ -79,10 +79,16 @@ async fn trace_of_a_request_continues_through_messages_and_handlers() -> anyhow:
     let stop = CancellationToken::new();
     let running = tokio::spawn(consumer.run_until(stop.clone().cancelled_owned()));
 
-    for txn in [&with_half_messages, &with_outbox] {
+    for (txn, is_broker_down) in [(&with_half_messages, false), (&with_outbox, true)] {
         let request = tracing::info_span!("POST /orders/7/pay");
         let trace = request.context().span().span_context().trace_id();
+        if is_broker_down {
+            broker.stop_broker().await?;
+        }
         Box::pin(pay(txn)).instrument(request).await?;
+        if is_broker_down {
+            broker.restart().await?;
+        }
 
         let created = spans.find(trace, "create ORDER_PAID").await;
         let processed = spans.find(trace, "process ORDER_PAID").await;

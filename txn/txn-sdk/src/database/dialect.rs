@@ -219,8 +219,6 @@ pub(crate) struct OutboxRow<'r> {
     pub(crate) properties: ByteString,
     pub(crate) body: &'r [u8],
     pub(crate) flag: i32,
-    /// When a relay may publish it.
-    pub(crate) due: UnixMillis,
 }
 
 /// Says which inbox rows of a topic are too old.
@@ -245,10 +243,6 @@ pub(crate) enum SdkWrite<'f> {
     },
     /// Inserts the message. Its row is there if and only if the transaction committed, so it needs no marker.
     Message(OutboxRow<'f>),
-    /// Deletes the rows of messages that are published.
-    DeletePublished(&'f [TransactionId]),
-    /// Lets a relay publish these messages from this time on.
-    SetDue(&'f [TransactionId], UnixMillis),
 }
 
 /// How a transaction makes sure that its commit will be durable.
@@ -303,7 +297,7 @@ pub(crate) struct SqlWriter {
     pub(super) first_if: Option<&'static str>,
     /// Decides about `mode` of a marker, and `attempts` of a message.
     pub(super) second_if: Option<&'static str>,
-    /// How many rows an UPDATE or DELETE may name without locking others.
+    /// How many rows a DELETE may name without locking others.
     pub(super) ids_per_statement: usize,
     /// The driver skips the remaining statements of a call whose future is dropped.
     pub(super) stops_when_cancelled: bool,
@@ -321,14 +315,6 @@ impl SqlWriter {
                     statements.extend(self.ordered_marker(marker, links, *in_caller_transaction));
                 }
                 SdkWrite::Message(row) => statements.push(self.message(row)),
-                SdkWrite::DeletePublished(ids) => {
-                    statements
-                        .extend(self.by_id("DELETE FROM checkback_outbox WHERE", ids.iter().map(|id| id.as_bytes())));
-                }
-                SdkWrite::SetDue(ids, UnixMillis(due)) => {
-                    let update = format!("UPDATE checkback_outbox SET due_ms = {due} WHERE");
-                    statements.extend(self.by_id(&update, ids.iter().map(|id| id.as_bytes())));
-                }
             }
         }
         statements
@@ -336,8 +322,11 @@ impl SqlWriter {
 
     /// Deletes rows that [`Dialect::expired_markers`] has found.
     pub(crate) fn delete_markers(&self, state: i64, rows: &[RowColumns<1, 0>]) -> Vec<String> {
-        let delete = format!("DELETE FROM checkback_marker WHERE state = {state} AND");
-        self.by_id(&delete, rows.iter().map(|row| &row.bytes[0]))
+        let ids: Vec<_> = rows.iter().map(|row| self.literal(&row.bytes[0])).collect();
+        let delete = |ids: &[String]| {
+            format!("DELETE FROM checkback_marker WHERE state = {state} AND tx_id IN ({})", ids.join(", "))
+        };
+        ids.chunks(self.ids_per_statement).map(delete).collect()
     }
 
     /// Deletes rows that [`Dialect::expired_inbox`] has found, unless a delivery has changed them since. `+ 0` keeps the
@@ -417,22 +406,15 @@ impl SqlWriter {
         format!(
             "INSERT INTO checkback_outbox \
              (tx_id, producer_group, topic, properties, body, flag, due_ms, attempts) VALUES \
-             ({id}, {group}, {topic}, {properties}, {body}, {flag}, {due}, {attempts})",
+             ({id}, {group}, {topic}, {properties}, {body}, {flag}, 0, {attempts})",
             id = bytes(row.id.as_bytes()),
             group = bytes(row.group.as_bytes()),
             topic = bytes(row.topic.as_bytes()),
             properties = bytes(row.properties.as_bytes()),
             body = bytes(row.body),
             flag = value_if(self.first_if, row.flag),
-            due = row.due.0,
             attempts = value_if(self.second_if, 0),
         )
-    }
-
-    /// Returns statements that begin with `prefix`, and together name all `ids`.
-    fn by_id(&self, prefix: &str, ids: impl Iterator<Item = impl AsRef<[u8]>>) -> Vec<String> {
-        let ids: Vec<_> = ids.map(|id| (self.bytes)(&hex::encode(id))).collect();
-        ids.chunks(self.ids_per_statement).map(|ids| format!("{prefix} tx_id IN ({})", ids.join(", "))).collect()
     }
 
     fn marker(

@@ -1,9 +1,7 @@
 //! Turns a message into a row of the outbox, and back.
 
 use mq_client::{Message, Properties, property};
-use mq_protocol::ids::UnixMillis;
 
-use super::{GRACE_PERIOD, OutboxRoute};
 use crate::{
     database::{Database, DatabaseError, MaintenancePool, OutboxRow, RowColumns, SqlValue},
     id::{TRANSACTION_ID_PROPERTY, TransactionId},
@@ -14,13 +12,9 @@ use crate::{
 const OUTBOX_ID_PROPERTY: &str = property::SDK_OUTBOX_TRANSACTION;
 
 /// Returns the row of a message.
-pub(crate) fn row<'m>(id: TransactionId, group: &'m str, message: &'m Message, route: OutboxRoute) -> OutboxRow<'m> {
-    let due = match route {
-        OutboxRoute::RelayAfterHalf | OutboxRoute::Relay => UnixMillis(0),
-        OutboxRoute::Direct => id.born().plus(GRACE_PERIOD),
-    };
+pub(crate) fn row<'m>(id: TransactionId, group: &'m str, message: &'m Message) -> OutboxRow<'m> {
     let (topic, properties) = (message.topic(), message.properties().encode());
-    OutboxRow { id, group, topic, properties, body: message.body(), flag: message.user_flag(), due }
+    OutboxRow { id, group, topic, properties, body: message.body(), flag: message.user_flag() }
 }
 
 /// A message that waits.

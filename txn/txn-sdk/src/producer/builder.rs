@@ -220,8 +220,6 @@ impl<D: Database> TxnProducerBuilder<D> {
     /// database. A relay publishes them once a broker is back, for each topic in the order of the calls of `publish`.
     /// Messages that go to the broker directly may overtake them. Keep a topic in [`TxnProducerBuilder::topics`] until its
     /// messages are published.
-    ///
-    /// With [`OutboxOptions::always`], all transactions use the outbox. This is faster at full load.
     pub fn outbox(mut self, options: OutboxOptions) -> Self {
         self.outbox = Some(options);
         self
@@ -252,8 +250,7 @@ impl<D: Database> TxnProducerBuilder<D> {
         ));
         let watcher = MarkerWatcher::new(shared.watched.clone(), &checker)?;
         tokio::spawn(mq_process::essential("the marker watcher", watcher.run_until(shared.stopped.clone())));
-        if let Some(outbox) = &shared.outbox {
-            outbox.start(shared.topics.iter().cloned(), checker.transaction_pool());
+        if shared.outbox.is_some() {
             tokio::spawn(mq_process::essential(
                 "the outbox relay",
                 relay(&checker, &shared)?.run_until(shared.stopped.clone()),
@@ -308,16 +305,6 @@ impl<D: Database> TxnProducer<D> {
         self.checker.cleaner()
     }
 
-    /// Returns what publishes messages after their commits.
-    pub(crate) fn publishers(&self) -> Vec<crate::outbox::OutboxPublisher> {
-        let topics = self.shared.topics.iter().cloned();
-        self.shared.outbox.as_ref().map_or_else(Vec::new, |outbox| outbox.publishers(topics))
-    }
-
-    pub(crate) fn transaction_pool(&self) -> crate::database::TransactionPool<D> {
-        self.checker.transaction_pool()
-    }
-
     pub(crate) fn new_relay(&self) -> Result<Relay<D>, DatabaseError> {
         relay(&self.checker, &self.shared)
     }
@@ -335,7 +322,7 @@ impl<D: Database> TxnProducer<D> {
 
 fn relay<D: Database>(markers: &MarkerStore<D>, shared: &Arc<ProducerState>) -> Result<Relay<D>, DatabaseError> {
     let maintenance_pool = MaintenancePool::new(markers.database(), 1, RELAY_LOCK_TIMEOUT)?;
-    Ok(Relay::new(maintenance_pool, markers.transaction_pool().replication().clone(), shared))
+    Ok(Relay::new(maintenance_pool, markers.replication().clone(), shared))
 }
 
 pub(super) async fn respond<V: Checker>(

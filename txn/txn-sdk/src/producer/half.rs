@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::{join, try_join_all};
 use mq_client::{
-    ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendFailure, SendStatus, Verdict, property,
+    ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendFailure, Verdict, property,
 };
 use mq_protocol::{ByteString, codes::response};
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ use crate::{
     decision::CommitOutcome,
     failpoints::{during, reach},
     id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId},
-    outbox::{self, CommittedMessage, Outbox, OutboxOptions, OutboxRoute},
+    outbox::{self, Outbox, OutboxOptions},
     trace,
 };
 
@@ -150,14 +150,12 @@ impl ProducerState {
         self: &Arc<Self>,
         id: TransactionId,
         message: &Message,
-        route: OutboxRoute,
     ) -> Result<UncommittedMessageGuard, TxnError> {
         self.validate_for_outbox(message, id)?;
         self.outbox.iter().try_for_each(|outbox| outbox.admit())?;
-        let at_once = (route == OutboxRoute::Direct).then(|| message.clone());
         Ok(UncommittedMessageGuard {
             shared: self.clone(),
-            carrier: UncommittedMessageLocation::Outbox { topic: message.topic().to_owned(), at_once },
+            carrier: UncommittedMessageLocation::Outbox { topic: message.topic().to_owned() },
             id,
             on_drop: HalfDropAction::Cancel,
             _running: self.running.token(),
@@ -291,23 +289,12 @@ impl ProducerState {
         })
     }
 
-    /// Has a message published whose outbox row is committed: at once, or by the relay.
-    fn outboxed(self: &Arc<Self>, id: TransactionId, at_once: Option<Message>) {
+    /// Wakes the relay for a message whose outbox row is committed.
+    fn on_outbox_row_committed(&self) {
         self.counters.outbox_stored.add_one();
-        match (&self.outbox, at_once) {
-            (Some(outbox), Some(message)) => {
-                outbox.publish(CommittedMessage { id, message, shared: self.clone(), running: self.running.token() });
-            }
-            (Some(outbox), None) => outbox.on_row_stored(),
-            (None, _) => {}
+        if let Some(outbox) = &self.outbox {
+            outbox.on_row_stored();
         }
-    }
-
-    /// Publishes messages of one topic in one request, without half messages. True: the broker has stored them safely.
-    pub(crate) async fn publish(&self, messages: Vec<Message>) -> Result<bool, TxnError> {
-        let sent = self.await_response(during("outbox-sent", self.producer.send_batch(messages))).await;
-        let receipts = sent.ok_or(TxnError::ShuttingDown)?.map_err(to_txn_error)?;
-        Ok(receipts.iter().all(|receipt| receipt.status == SendStatus::SendOk))
     }
 
     /// Waits for a broker's response. `None`: the producer is stopping, and the broker did not respond in time.
@@ -389,8 +376,8 @@ pub(crate) enum HalfDropAction {
 enum UncommittedMessageLocation {
     /// A stored half message.
     Half(HalfReceipt),
-    /// A row in the outbox. `at_once`: this instance publishes the message when its transaction is committed.
-    Outbox { topic: String, at_once: Option<Message> },
+    /// A row in the outbox.
+    Outbox { topic: String },
 }
 
 /// A message that no consumer sees yet, at a broker or in the outbox.
@@ -410,7 +397,7 @@ impl UncommittedMessageGuard {
     pub(super) fn topic(&self) -> &str {
         match &self.carrier {
             UncommittedMessageLocation::Half(receipt) => &receipt.topic,
-            UncommittedMessageLocation::Outbox { topic, .. } => topic,
+            UncommittedMessageLocation::Outbox { topic } => topic,
         }
     }
 
@@ -436,10 +423,10 @@ impl UncommittedMessageGuard {
     }
 
     pub(crate) async fn end(&mut self, verdict: Verdict) {
-        match &mut self.carrier {
+        match &self.carrier {
             UncommittedMessageLocation::Half(receipt) => self.shared.end(receipt, self.id, verdict).await,
-            UncommittedMessageLocation::Outbox { at_once, .. } if verdict == Verdict::Commit => {
-                self.shared.outboxed(self.id, at_once.take())
+            UncommittedMessageLocation::Outbox { .. } if verdict == Verdict::Commit => {
+                self.shared.on_outbox_row_committed()
             }
             UncommittedMessageLocation::Outbox { .. } => {}
         }

@@ -20,8 +20,7 @@ use crate::{
     decision::{self, MarkerRow},
     id::TransactionId,
     marker::MarkerGroupAndTopic,
-    outbox::{self, OutboxRoute},
-    trace,
+    outbox, trace,
 };
 
 /// What one call publishes: a [`Message`], or up to 32 in an array or a `Vec`.
@@ -82,10 +81,16 @@ enum PublicationStage {
     Unlinked { messages: Vec<Message>, _running: TaskTrackerToken },
     /// The half messages are on their way. If no broker stores them, `fallback` goes to the outbox.
     Sending { half: JoinHandle<Result<UncommittedMessageGuard, TxnError>>, fallback: Option<Message> },
-    /// A broker has stored the half messages, or the message goes to the outbox by this route.
-    Prepared { guard: UncommittedMessageGuard, outboxed: Option<(Message, OutboxRoute)> },
+    /// A broker has stored the half messages, or the message goes to the outbox.
+    Prepared { guard: UncommittedMessageGuard, outboxed: Option<OutboxedMessage> },
     /// The outcome is counted, or is somebody else's to count.
     Finished,
+}
+
+struct OutboxedMessage {
+    message: Message,
+    /// A half message may have reached the broker, so a marker has to say that it must not be published.
+    has_sent_half: bool,
 }
 
 impl Publication {
@@ -154,9 +159,9 @@ impl Publication {
         let marker = |row| MarkerInsert { id: self.id, owner, row, keys, database };
         match &self.stage {
             _ if self.is_written => Vec::new(),
-            PublicationStage::Prepared { outboxed: Some((message, route)), .. } => {
-                let needs_marker = in_caller_transaction || *route == OutboxRoute::RelayAfterHalf;
-                let row = SdkWrite::Message(outbox::row(self.id, group, message, *route));
+            PublicationStage::Prepared { outboxed: Some(OutboxedMessage { message, has_sent_half }), .. } => {
+                let needs_marker = in_caller_transaction || *has_sent_half;
+                let row = SdkWrite::Message(outbox::row(self.id, group, message));
                 needs_marker.then(|| SdkWrite::Marker(marker(MarkerRow::OUTBOXED))).into_iter().chain([row]).collect()
             }
             _ if self.links.is_empty() => vec![SdkWrite::Marker(marker(MarkerRow::COMMITTED))],
@@ -230,11 +235,8 @@ fn first_stage(
     }
     let mut fallback = None;
     if let (Some(outbox), [message]) = (&shared.outbox, messages.as_slice()) {
-        if outbox.is_first_choice(message) {
-            return outbox_stage(shared, id, message.clone(), outbox.route(shared.send_timeout));
-        }
         if !outbox.tries_broker(shared.send_timeout) {
-            return outbox_stage(shared, id, message.clone(), OutboxRoute::Relay);
+            return outbox_stage(shared, id, OutboxedMessage { message: message.clone(), has_sent_half: false });
         }
         fallback = Some(message.clone());
     }
@@ -258,7 +260,7 @@ fn stage_after_send(
         (Err(error), Some((outbox, message))) if decision::goes_to_outbox(true, outbox::classify_fault(&error)) => {
             tracing::warn!(%id, %error, "no broker takes half messages: messages wait in the outbox");
             outbox.broker_is_down();
-            outbox_stage(shared, id, message, OutboxRoute::RelayAfterHalf)
+            outbox_stage(shared, id, OutboxedMessage { message, has_sent_half: true })
         }
         (Err(error), _) => Err(error),
     }
@@ -267,9 +269,8 @@ fn stage_after_send(
 fn outbox_stage(
     shared: &Arc<ProducerState>,
     id: TransactionId,
-    message: Message,
-    route: OutboxRoute,
+    outboxed: OutboxedMessage,
 ) -> Result<PublicationStage, TxnError> {
-    let guard = shared.enter_outbox(id, &message, route)?;
-    Ok(PublicationStage::Prepared { guard, outboxed: Some((message, route)) })
+    let guard = shared.enter_outbox(id, &outboxed.message)?;
+    Ok(PublicationStage::Prepared { guard, outboxed: Some(outboxed) })
 }

@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use crate::producer::{MarkerWatcher, TxnProducer};
 use crate::{
     cleanup::RowCleaner,
-    database::{Database, DatabaseError, TransactionPool},
+    database::{Database, DatabaseError},
     id::TransactionId,
     marker::MarkerOptions,
-    outbox::{OutboxOptions, OutboxPublisher, Relay},
+    outbox::{OutboxOptions, Relay},
 };
 pub use database::{
     InjectedFailure, ObservedDatabase, ObservedTx, StepObserver, TransactionStep, is_beginning_transaction,
@@ -117,13 +117,10 @@ impl<D: Database> TxnProducer<D> {
     ///
     /// [`DatabaseError::Unsupported`] if a connection of sea-orm is of another kind than the enabled features.
     pub fn background_tasks(&self) -> Result<BackgroundTasks<D>, DatabaseError> {
-        let (cleaner, relay, publishers) = (self.cleaner(), self.new_relay()?, self.publishers());
         Ok(BackgroundTasks {
-            cleaner: Arc::new(Mutex::new(cleaner)),
-            relay: Arc::new(Mutex::new(relay)),
-            publishers: Arc::new(Mutex::new(publishers)),
+            cleaner: Arc::new(Mutex::new(self.cleaner())),
+            relay: Arc::new(Mutex::new(self.new_relay()?)),
             watcher: self.new_watcher()?,
-            transaction_pool: self.transaction_pool(),
         })
     }
 
@@ -142,14 +139,12 @@ impl<D: Database> TxnProducer<D> {
     }
 }
 
-/// A producer's cleaner, relay, publishers and marker watcher. Each does one thing at a time.
+/// A producer's cleaner, relay and marker watcher. Each does one thing at a time.
 #[derive(Clone)]
 pub struct BackgroundTasks<D: Database> {
     cleaner: Arc<Mutex<RowCleaner<D>>>,
     relay: Arc<Mutex<Relay<D>>>,
-    publishers: Arc<Mutex<Vec<OutboxPublisher>>>,
     watcher: MarkerWatcher<D>,
-    transaction_pool: TransactionPool<D>,
 }
 
 impl<D: Database> BackgroundTasks<D> {
@@ -163,19 +158,6 @@ impl<D: Database> BackgroundTasks<D> {
             Ok(mut cleaner) => cleaner.round(crate::clock::now(), crate::clock::instant()).await,
             Err(_) => Ok(0),
         }
-    }
-
-    /// Publishes the outbox messages whose transactions this producer has committed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the database does not record the result of a batch in the outbox. A broker's error is not returned.
-    pub async fn run_publishers(&self) -> Result<(), DatabaseError> {
-        let Ok(mut publishers) = self.publishers.try_lock() else { return Ok(()) };
-        for publisher in &mut *publishers {
-            publisher.run_once(&self.transaction_pool).await?;
-        }
-        Ok(())
     }
 
     /// Looks for the markers of transactions that the service began itself, and sends their verdicts.

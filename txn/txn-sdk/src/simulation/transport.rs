@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use mq_client::{ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendReceipt, Verdict};
+use mq_client::{ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, Verdict};
 
 /// The future of a step that the simulation completes when it chooses.
 pub type StepFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -18,8 +18,6 @@ pub trait SimulatedBroker: Send + Sync + 'static {
     fn send_half(&self, message: Message) -> StepFuture<Result<HalfReceipt, SendError>>;
     /// Stands in for [`mq_client::Producer::end`].
     fn end(&self, half: HalfReceipt, verdict: Verdict) -> StepFuture<Result<(), ClientError>>;
-    /// Stands in for [`mq_client::Producer::send_batch`], with which the outbox publishes.
-    fn send_batch(&self, messages: Vec<Message>) -> StepFuture<Result<Vec<SendReceipt>, SendError>>;
 }
 
 #[derive(Clone)]
@@ -74,13 +72,6 @@ impl Producer {
         }
     }
 
-    pub(crate) async fn send_batch(&self, messages: Vec<Message>) -> Result<Vec<SendReceipt>, SendError> {
-        match self {
-            Self::Client(client) => client.send_batch(messages).await,
-            Self::Simulated { broker, .. } => broker.send_batch(messages).await,
-        }
-    }
-
     pub(crate) fn check_half(&self, message: &Message) -> Result<(), SendError> {
         match self {
             Self::Client(client) => client.check_half(message),
@@ -110,7 +101,7 @@ impl Deref for Producer {
     fn deref(&self) -> &mq_client::Producer {
         match self {
             Self::Client(client) => client,
-            Self::Simulated { .. } => panic!("a simulated broker accepts only half messages, verdicts and batches"),
+            Self::Simulated { .. } => panic!("a simulated broker accepts only half messages and verdicts"),
         }
     }
 }

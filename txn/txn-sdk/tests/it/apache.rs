@@ -6,7 +6,7 @@ use std::time::Duration;
 use mq_testkit::{apache::ApacheCluster, cluster::create_topics};
 use sea_orm::DatabaseConnection;
 use sqlx::{MySqlPool, PgPool, SqlitePool};
-use txn_sdk::{CommitError, Message, OutboxOptions, TxnError, TxnProducer};
+use txn_sdk::{CommitError, Message, TxnError, TxnProducer};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase},
@@ -30,24 +30,23 @@ async fn on_apaches_broker_each_payment_becomes_one_packet_too() {
     let apache = ApacheCluster::start(CONFIGURATION, &[]).await.unwrap();
     let address = apache.name_server.to_string();
     macro_rules! columns {
-        ($($topic:literal: $database:ty, $engine:ident, $outbox:expr;)+) => {$(
+        ($($topic:literal: $database:ty, $engine:ident;)+) => {$(
             create_topics(&address, &[$topic, concat!($topic, "_ISSUED")], 2).await.unwrap();
             let scenario = PaymentScenarioOptions {
                 names: &address,
                 topic: $topic,
                 check_interval: Duration::from_secs(1),
-                outbox: $outbox,
             };
             run_scenario::<$database>(DatabaseEngine::$engine, scenario, async || {}).await;
         )+};
     }
     columns! {
-        "PAID_SQLX_SQLITE": SqlitePool, Sqlite, None;
-        "PAID_SQLX_MARIADB": MySqlPool, MariaDb, None;
-        "PAID_SQLX_MYSQL": MySqlPool, MySql, None;
-        "PAID_SQLX_POSTGRES": PgPool, Postgres, None;
-        "PAID_ORM_SQLITE": DatabaseConnection, Sqlite, None;
-        "PAID_ORM_POSTGRES": DatabaseConnection, Postgres, Some(OutboxOptions::always());
+        "PAID_SQLX_SQLITE": SqlitePool, Sqlite;
+        "PAID_SQLX_MARIADB": MySqlPool, MariaDb;
+        "PAID_SQLX_MYSQL": MySqlPool, MySql;
+        "PAID_SQLX_POSTGRES": PgPool, Postgres;
+        "PAID_ORM_SQLITE": DatabaseConnection, Sqlite;
+        "PAID_ORM_POSTGRES": DatabaseConnection, Postgres;
     }
     rejects_checkback_extensions(&address).await;
 }

@@ -16,7 +16,7 @@ use crate::{
     cancellation::dropped_after,
     databases::{DatabaseEngine, ScratchDatabase, on_all_databases},
     fake_broker::{FakeBroker, SendBehavior},
-    outbox::{always, with_outbox},
+    outbox::with_outbox,
     producer::{INSERT_ORDER, LONG, producer, sample},
 };
 
@@ -47,7 +47,6 @@ on_all_databases_and_libraries!(
     a_transaction_older_than_the_horizon_is_left_to_checkbacks,
     a_half_message_that_is_not_acknowledged_gets_no_marker,
     the_outbox_keeps_committed_messages_while_the_broker_is_down,
-    an_outbox_for_all_messages_publishes_without_half_messages,
     a_cancelled_publish_follows_its_marker,
     shutdown_sends_the_verdicts_of_ended_transactions,
     shutdown_leaves_an_open_transaction_to_a_checkback,
@@ -280,18 +279,6 @@ async fn the_outbox_keeps_committed_messages_while_the_broker_is_down<D: CallerD
     broker.on_send(SendBehavior::Store);
     eventually("relayed", async || equal(broker.published(), ["a", "c"])).await;
     assert_eq!(file.count(WAITING).await, 0);
-}
-
-async fn an_outbox_for_all_messages_publishes_without_half_messages<D: CallerDatabase>(engine: DatabaseEngine) {
-    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-    let pool = file.open::<D>().await;
-    let txn = always::<D>(&broker.address(), &file).await;
-    pay(&pool, &txn, "rolled-back", TransactionEnd::Rollback).await;
-    pay(&pool, &txn, "committed", TransactionEnd::Commit).await;
-    eventually("the row is deleted", async || file.count(WAITING).await == 0).await;
-    txn.shutdown().await;
-    assert_eq!(broker.published(), ["committed"]);
-    assert_eq!(broker.last().property("TRAN_MSG"), None, "it is not a half message");
 }
 
 async fn a_cancelled_publish_follows_its_marker<D: CallerDatabase>(engine: DatabaseEngine) {

@@ -18,8 +18,8 @@ const URL: &str = "CHECKBACK_CRASH_URL";
 const BROKER: &str = "CHECKBACK_CRASH_BROKER";
 /// The child relays what lies in the outbox.
 const RELAYS: &str = "CHECKBACK_CRASH_RELAYS";
-/// All transactions of the child use the outbox.
-const ALWAYS: &str = "CHECKBACK_CRASH_ALWAYS";
+/// The child has an outbox.
+const HAS_OUTBOX: &str = "CHECKBACK_CRASH_HAS_OUTBOX";
 /// The child publishes after its statement, not with the begin.
 const PUBLISHES_LAST: &str = "CHECKBACK_CRASH_PUBLISHES_LAST";
 
@@ -28,7 +28,7 @@ on_all_databases!(
     publish_after_the_statements_follows_the_rows_after_each_crash,
     one_effect_after_each_crash,
     a_relay_that_dies_delivers_nothing_twice,
-    outbox_message_has_one_effect_after_a_crash,
+    outbox_message_follows_its_rows_after_each_crash,
     children(smoke = true),
 );
 
@@ -64,9 +64,8 @@ async fn children<D: TestDatabase>(engine: DatabaseEngine) {
             std::future::pending().await
         }
         Ok(name_servers) => {
-            let always = std::env::var_os(ALWAYS).is_some();
-            let txn = match always {
-                true => outbox::always::<D>(&name_servers, &ScratchDatabase::at(engine, url()).await).await,
+            let txn = match std::env::var_os(HAS_OUTBOX).is_some() {
+                true => outbox::with_outbox::<D>(&name_servers, &ScratchDatabase::at(engine, url()).await, 10).await,
                 false => producer(&name_servers, database).build().await.unwrap(),
             };
             if std::env::var_os(PUBLISHES_LAST).is_some() {
@@ -76,9 +75,6 @@ async fn children<D: TestDatabase>(engine: DatabaseEngine) {
                 tx.commit().await.unwrap();
             } else {
                 pay(&txn, message()).await.unwrap();
-            }
-            if always {
-                std::future::pending::<()>().await; // it is published beside
             }
             txn.shutdown().await;
         }
@@ -160,36 +156,16 @@ async fn one_effect_after_each_crash<D: TestDatabase>(engine: DatabaseEngine) {
     }
 }
 
-/// The service dies at each step of a transaction whose message goes through the outbox. The next instance publishes what is
-/// left, if its rows are committed. An inbox lets the copies of a message have one effect.
-async fn outbox_message_has_one_effect_after_a_crash<D: TestDatabase>(engine: DatabaseEngine) {
-    for (point, committed, copies_at_least) in [
-        ("txn-begun", 0, 0),
-        ("txn-marked", 0, 0),
-        ("txn-after-rows", 0, 0),
-        ("txn-between-commit-and-end", 1, 1),
-        ("outbox-sent", 1, 1),
-        ("outbox-published", 1, 2),
-    ] {
+async fn outbox_message_follows_its_rows_after_each_crash<D: TestDatabase>(engine: DatabaseEngine) {
+    for (point, committed) in [("txn-begun", 0), ("txn-after-rows", 0), ("txn-between-commit-and-end", 1)] {
         let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-        assert!(dies_with::<D>(point, &file, Some(&broker), &[(ALWAYS, "yes")]).await, "{point} was never reached");
-        assert_eq!(file.orders().await, committed, "{point}");
-        // The time is over for which the message belongs to the instance that died.
-        file.run("UPDATE checkback_outbox SET due_ms = 0").await;
-        let _fresh = outbox::always::<D>(&broker.address(), &file).await;
-        eventually("relayed", async || file.count("SELECT count(*) FROM checkback_outbox").await == 0).await;
-        eventually("published", async || broker.published().len() >= copies_at_least).await;
-
-        let packets = ScratchDatabase::with_orders(engine).await;
-        let consumer = Consumer::builder("127.0.0.1:1")
-            .group("red-packet")
-            .inbox(Inbox::new(packets.open::<D>().await))
-            .on("ORDER_PAID", async |tx, _: Msg<serde_json::Value>| D::run(tx, INSERT_ORDER).await);
-        consumer.prepare().await.unwrap();
-        for copy in broker.half_messages() {
-            consumer.deliver(copy.received()).await;
-        }
-        assert_eq!(packets.orders().await, committed, "{point}");
+        broker.on_send(SendBehavior::Reject(mq_protocol::codes::response::SERVICE_NOT_AVAILABLE));
+        assert!(dies_with::<D>(point, &file, Some(&broker), &[(HAS_OUTBOX, "yes")]).await, "{point} was never reached");
+        let waiting = file.count("SELECT count(*) FROM checkback_outbox").await;
+        assert_eq!((file.orders().await, waiting), (committed, committed), "{point}");
+        broker.on_send(SendBehavior::Store);
+        let _fresh = outbox::with_outbox::<D>(&broker.address(), &file, 10).await;
+        eventually("published", async || broker.published().len() as i64 == committed).await;
     }
 }
 

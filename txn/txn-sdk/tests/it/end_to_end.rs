@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
-use txn_sdk::{Consumer, Inbox, Message, Msg, OutboxOptions, Transaction, TxnProducer};
+use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
 
 use crate::{
     cancellation::dropped_after,
@@ -76,31 +76,8 @@ async fn pay<D: TestDatabase>(txn: &TxnProducer<D>, topic: &'static str, order: 
 async fn one_packet_per_payment<D: TestDatabase>(engine: DatabaseEngine) {
     let mut cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
     let names = cluster.name_servers();
-    let scenario = PaymentScenarioOptions {
-        names: &names,
-        topic: "ORDER_PAID",
-        check_interval: Duration::from_millis(200),
-        outbox: None,
-    };
-    run_scenario::<D>(engine, scenario, async || cluster.restart().await.unwrap()).await;
-    cluster.stop().await.unwrap();
-}
-
-mod through_the_outbox {
-    crate::databases::column!(sqlite, sqlx::SqlitePool, Sqlite, one_packet_per_payment_from_the_outbox);
-    crate::databases::column!(postgres, sqlx::PgPool, Postgres, one_packet_per_payment_from_the_outbox(smoke = true));
-}
-
-async fn one_packet_per_payment_from_the_outbox<D: TestDatabase>(engine: DatabaseEngine) {
-    let mut cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let names = cluster.name_servers();
-    let outbox = Some(OutboxOptions::always());
-    let scenario = PaymentScenarioOptions {
-        names: &names,
-        topic: "ORDER_PAID",
-        check_interval: Duration::from_millis(200),
-        outbox,
-    };
+    let scenario =
+        PaymentScenarioOptions { names: &names, topic: "ORDER_PAID", check_interval: Duration::from_millis(200) };
     run_scenario::<D>(engine, scenario, async || cluster.restart().await.unwrap()).await;
     cluster.stop().await.unwrap();
 }
@@ -112,7 +89,6 @@ pub(crate) struct PaymentScenarioOptions<'s> {
     pub(crate) topic: &'static str,
     /// The broker's `transactionCheckInterval`.
     pub(crate) check_interval: Duration,
-    pub(crate) outbox: Option<OutboxOptions>,
 }
 
 /// Payments of every behaviour become red packets, and each packet is entered in a ledger: three databases, two topics,
@@ -122,7 +98,7 @@ pub(crate) async fn run_scenario<D: TestDatabase>(
     scenario: PaymentScenarioOptions<'_>,
     midway: impl AsyncFnOnce(),
 ) {
-    let PaymentScenarioOptions { names, topic, check_interval, outbox } = scenario;
+    let PaymentScenarioOptions { names, topic, check_interval } = scenario;
     let issued_topic: &'static str = Box::leak(format!("{topic}_ISSUED").into_boxed_str());
     let group = |name: &str| format!("{name}-{topic}");
     let payments = ScratchDatabase::with_orders(engine).await;
@@ -136,7 +112,6 @@ pub(crate) async fn run_scenario<D: TestDatabase>(
             .send_timeout(LONG)
             .deadline(Duration::from_millis(500))
             .check_interval(check_interval);
-        let builder = outbox.into_iter().fold(builder, |builder, outbox| builder.outbox(outbox));
         builder.build().await.unwrap()
     };
     let issuing = producer("red-packet-producer", &packets, issued_topic).await;

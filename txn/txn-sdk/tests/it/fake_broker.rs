@@ -28,7 +28,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Notify, oneshot},
 };
-use txn_sdk::{ReceivedMessage, Verdict};
+use txn_sdk::Verdict;
 
 /// Only a bug waits for it.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
@@ -65,7 +65,7 @@ impl EndBehavior {
     pub(crate) const FAIL: Self = Self::Reject(response::SYSTEM_BUSY);
 }
 
-/// A stored half message and the verdicts for it; or a plain message of a batch.
+/// A stored half message and the verdicts for it.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredHalf {
     pub(crate) header: SendMessage,
@@ -272,7 +272,6 @@ impl FakeBroker {
                 }))
             }
             request::SEND_MESSAGE_V2 => self.store(command).await,
-            request::SEND_BATCH_MESSAGE => self.store_batch(command),
             request::END_TRANSACTION => {
                 self.hold_end().await;
                 let response = match self.0.state.lock().on_end {
@@ -340,35 +339,6 @@ impl FakeBroker {
             SendBehavior::Store | SendBehavior::Reject(_) | SendBehavior::RejectKey(_) => response::SUCCESS,
         };
         Some(command.response(code).with_header(&self.stored_at(index)))
-    }
-
-    /// Stores plain messages, which are visible at once.
-    fn store_batch(&self, command: &Command) -> Option<Command> {
-        let outer = SendMessage::decode_v2(&command.ext).unwrap();
-        let mut state = self.0.state.lock();
-        let half_messages: Vec<_> = mq_protocol::batch::decode(&command.body)
-            .unwrap()
-            .into_iter()
-            .map(|item| {
-                let header = SendMessage { flag: item.flag, properties: Some(item.properties), ..outer.clone() };
-                StoredHalf { header, body: item.body, ends: Vec::new(), responses: Vec::new() }
-            })
-            .collect();
-        let code = match state.on_send {
-            SendBehavior::Reject(code) => return Some(command.error(code, "as scripted")),
-            SendBehavior::RejectKey(key) if half_messages.iter().any(|half| half.property("KEYS") == Some(key)) => {
-                return Some(command.error(response::MESSAGE_ILLEGAL, "as scripted"));
-            }
-            SendBehavior::StoreAndRespond(code) => code,
-            _ => response::SUCCESS,
-        };
-        let first = state.half_messages.len();
-        state.half_messages.extend(half_messages);
-        (first..state.half_messages.len()).for_each(|index| state.publish(index));
-        if state.on_send == SendBehavior::StoreSilently {
-            return None;
-        }
-        Some(command.response(code).with_header(&self.stored_at(first)))
     }
 
     fn stored_at(&self, index: usize) -> SendMessageResponse {
@@ -441,16 +411,6 @@ impl BrokerState {
 }
 
 impl StoredHalf {
-    /// The message as a consumer reads it.
-    pub(crate) fn received(&self) -> ReceivedMessage {
-        let properties = Properties::parse(self.header.properties.as_ref().unwrap());
-        let message = txn_sdk::Message::new(self.header.topic.clone(), self.body.clone());
-        let with = |message: txn_sdk::Message, (name, value): (&ByteString, &ByteString)| {
-            message.property(name.clone(), value.clone())
-        };
-        ReceivedMessage::undelivered(properties.iter().fold(message, with))
-    }
-
     pub(crate) fn property(&self, name: &str) -> Option<&str> {
         find(self.header.properties.as_ref()?, name)
     }

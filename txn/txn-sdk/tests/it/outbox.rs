@@ -1,7 +1,7 @@
 //! The outbox: with no broker to be had transactions go on, and each of their messages becomes visible once when one is
 //! back, also when its half message had reached the broker.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use mq_client::{ConsumeFrom, PushConsumer};
 use mq_protocol::codes::response;
@@ -39,8 +39,7 @@ on_all_databases!(
     checkback_publishes_a_relayed_message_when_its_verdict_is_lost,
     messages_of_handlers_use_the_outbox_when_the_broker_is_down,
     broker_restart_neither_loses_nor_duplicates_messages,
-    a_commit_publishes_from_the_outbox_at_once,
-    relay_takes_over_when_direct_publishing_fails,
+    relayed_copy_has_the_body_and_the_id_of_its_transaction,
 );
 on_database_servers!(published_rows_are_deleted_beside_an_open_transaction);
 
@@ -56,28 +55,10 @@ pub(crate) async fn with_outbox<D: TestDatabase>(
     with_topics(name_servers, file, limit, &["ORDER_PAID"], LONG).await
 }
 
-/// A producer whose transactions all use the outbox.
-pub(crate) async fn always<D: TestDatabase>(name_servers: &str, file: &ScratchDatabase) -> TxnProducer<D> {
-    let options = OutboxOptions { retry_broker_after: Duration::from_millis(200), ..OutboxOptions::always() };
-    with_options(name_servers, file, options, &["ORDER_PAID"], LONG).await
-}
-
 async fn with_topics<D: TestDatabase>(
     name_servers: &str,
     file: &ScratchDatabase,
     limit: u64,
-    topics: &[&str],
-    send_timeout: Duration,
-) -> TxnProducer<D> {
-    let retry_broker_after = Duration::from_millis(200);
-    let options = OutboxOptions { limit, retry_broker_after, ..OutboxOptions::default() };
-    with_options(name_servers, file, options, topics, send_timeout).await
-}
-
-async fn with_options<D: TestDatabase>(
-    name_servers: &str,
-    file: &ScratchDatabase,
-    options: OutboxOptions,
     topics: &[&str],
     send_timeout: Duration,
 ) -> TxnProducer<D> {
@@ -87,7 +68,7 @@ async fn with_options<D: TestDatabase>(
         .topics(topics.iter().copied())
         .deadline(Duration::ZERO)
         .send_timeout(send_timeout)
-        .outbox(options)
+        .outbox(OutboxOptions { limit, retry_broker_after: Duration::from_millis(200) })
         .build()
         .await
         .unwrap()
@@ -375,78 +356,27 @@ async fn messages_of_handlers_use_the_outbox_when_the_broker_is_down<D: TestData
     eventually("published", async || broker.published() == ["packet-1"]).await;
 }
 
-/// Without half messages and markers, in the order of the commits. Each copy carries the id of its transaction.
-async fn a_commit_publishes_from_the_outbox_at_once<D: TestDatabase>(engine: DatabaseEngine) {
-    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-    let txn = always::<D>(&broker.address(), &file).await;
-    for order in 0..40 {
-        pay(&txn, order).await;
-    }
-    txn.begin_with(message(40)).await.unwrap().rollback().await;
-    drop(txn.begin_with(message(41)).await.unwrap());
-    let long = Message::new("ORDER_PAID", vec![b'\''; 70_000]).key("order-42");
-    let sent = producer::pay(&txn, long).await.unwrap();
-    // What needs a half message has one.
-    assert!(producer::pay(&txn, message(43).max_checks(3)).await.is_err(), "this broker does not offer it");
-
-    txn.shutdown().await;
-    assert_eq!(file.count(WAITING).await, 0, "a shutdown leaves no row");
-    assert_eq!(broker.published(), keys((0..40).chain([42])));
-    let (copies, row) = (broker.half_messages(), "SELECT count(*) FROM checkback_marker");
-    assert!(copies.iter().all(|copy| copy.property("TRAN_MSG").is_none()), "none is a half message");
-    assert_eq!((copies[0].property("TAGS"), copies[0].header.flag), (Some("gift"), 7), "as it was given");
-    assert_eq!(copies[40].property("CHECKBACK_OUTBOX_TX_ID"), Some(&*sent.transaction_id.to_string()));
-    assert_eq!((copies[40].body.len(), file.count(row).await), (70_000, 0), "none has a marker");
+async fn relayed_copy_has_the_body_and_the_id_of_its_transaction<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, _file, txn) = set_up::<D>(engine).await;
+    broker.on_send(DOWN);
+    let body = vec![b'\''; 3_000];
+    let receipt = producer::pay(&txn, Message::new("ORDER_PAID", body.clone()).key("order-1")).await.unwrap();
+    broker.on_send(SendBehavior::Store);
+    eventually("relayed", async || broker.published() == keys([1])).await;
+    let copy = broker.last();
+    assert_eq!(copy.property("CHECKBACK_OUTBOX_TX_ID"), Some(&*receipt.transaction_id.to_string()));
+    assert_eq!(copy.body, body);
 }
 
 async fn published_rows_are_deleted_beside_an_open_transaction<D: TestDatabase>(engine: DatabaseEngine) {
-    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-    let txn = always::<D>(&broker.address(), &file).await;
+    let (broker, file, txn) = set_up::<D>(engine).await;
+    broker.on_send(DOWN);
     let open = file.lock("INSERT INTO checkback_outbox VALUES ('', 'other', 't', '', '', 0, 0, 0)").await;
     // A batch is most of the table, so the optimizer prefers a scan.
     futures_util::future::join_all((0..40).map(|order| pay(&txn, order))).await;
+    broker.on_send(SendBehavior::Store);
     eventually("the rows are deleted", async || file.count(WAITING).await == 0).await;
-    let relayed = file.count("SELECT count(*) FROM checkback_marker").await;
-    assert_eq!(relayed, 0, "no row was left to the relay");
     open.rollback().await.unwrap();
-}
-
-async fn relay_takes_over_when_direct_publishing_fails<D: TestDatabase>(engine: DatabaseEngine) {
-    for on_send in
-        [DOWN, SendBehavior::StoreAndRespond(response::FLUSH_DISK_TIMEOUT), SendBehavior::RejectKey("order-1")]
-    {
-        let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-        let txn = always::<D>(&broker.address(), &file).await;
-        broker.on_send(on_send);
-        for order in 0..12 {
-            pay(&txn, order).await;
-        }
-        broker.on_send(SendBehavior::Store);
-        eventually("relayed", async || file.count(WAITING).await == 0).await;
-        for index in 0..broker.half_messages().len() {
-            if broker.half_messages()[index].property("TRAN_MSG").is_some() {
-                broker.settle(index).await;
-            }
-        }
-        // A broker that was not sure may have two copies, and both carry the id by which an inbox knows them.
-        let copies = broker.half_messages();
-        let of_transaction = |key: &String| {
-            let copies = copies.iter().filter(|copy| copy.property("KEYS") == Some(key));
-            copies.filter_map(|copy| copy.property("UNIQ_KEY").map(str::to_owned)).collect::<BTreeSet<_>>()
-        };
-        let published: BTreeSet<_> = broker.published().into_iter().collect();
-        assert_eq!(published, keys(0..12).into_iter().collect(), "{on_send:?}");
-        assert!(published.iter().all(|key| of_transaction(key).len() == 1), "{on_send:?}: {copies:?}");
-        if on_send == DOWN {
-            assert_eq!((broker.published().len(), file.orders().await), (12, 12));
-        }
-        eventually("at once again", async || {
-            pay(&txn, 99).await;
-            broker.half_messages().last().is_some_and(|copy| copy.property("TRAN_MSG").is_none())
-        })
-        .await;
-        txn.shutdown().await;
-    }
 }
 
 /// A real broker: stopped in the middle, and back.

@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 use sqlx::{SqliteConnection, SqlitePool};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
-use txn_sdk::{
-    Consumer, DeliveryResult, Inbox, Message, Msg, OutboxOptions, ReceivedMessage, Transaction, TxnProducer,
-};
+use txn_sdk::{Consumer, DeliveryResult, Inbox, Message, Msg, ReceivedMessage, Transaction, TxnProducer};
 
 #[derive(Deserialize, Serialize)]
 struct OrderPaid {
@@ -65,19 +63,11 @@ async fn a_payment_two_messages_and_a_delayed_one_reach_their_consumer() -> anyh
     tx.publish(Message::json("REVIEW_DUE", &OrderPaid { order }).delay_from_commit(Duration::from_secs(3600)))?;
     tx.commit().await?;
 
-    let busy = TxnProducer::builder(&name_servers)
-        .group("orders-of-a-busy-service")
-        .database(db.clone())
-        .topics(["ORDER_PAID"])
-        .outbox(OutboxOptions::always())
-        .build()
-        .await?;
     let order = 10;
     let paid = Message::json("ORDER_PAID", &OrderPaid { order });
-    let mut tx = busy.begin_with(paid).await?;
+    let mut tx = txn.begin_with(paid).await?;
     insert_payment(&mut tx, order).await?;
-    assert_eq!(tx.commit().await?[0].message_id, None);
-    busy.shutdown().await;
+    tx.commit().await?;
 
     let consumer = Consumer::builder(&name_servers)
         .group("red-packets")

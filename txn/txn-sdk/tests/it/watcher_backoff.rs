@@ -1,12 +1,8 @@
 //! How the watcher looks for the marker of a caller's transaction. The test sets the clock and starts each look.
 
-use std::{
-    future::{pending, ready},
-    sync::Arc,
-    time::Duration,
-};
+use std::{future::ready, sync::Arc, time::Duration};
 
-use mq_client::{ClientError, HalfReceipt, MessageQueue, SendError, SendReceipt};
+use mq_client::{ClientError, HalfReceipt, MessageQueue, SendError};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use sqlx::SqlitePool;
 use txn_sdk::{
@@ -41,10 +37,6 @@ impl SimulatedBroker for AcknowledgingBroker {
 
     fn end(&self, _: HalfReceipt, _: Verdict) -> StepFuture<Result<(), ClientError>> {
         Box::pin(ready(Ok(())))
-    }
-
-    fn send_batch(&self, _: Vec<Message>) -> StepFuture<Result<Vec<SendReceipt>, SendError>> {
-        Box::pin(pending())
     }
 }
 

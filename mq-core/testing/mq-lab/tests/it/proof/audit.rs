@@ -13,7 +13,6 @@ use txn_sdk::{TRANSACTION_ID_PROPERTY, TransactionId};
 
 use super::broker::CHECK_MAX;
 use super::features::{DELAY, PACKETS, due};
-use super::outbox::is_plain;
 use super::points::WorkloadKind;
 use super::simulator::Simulator;
 
@@ -196,12 +195,6 @@ impl Simulator {
                 let of = of.parse().expect("the number of parts");
                 parts.entry(transaction_of(record)).or_insert((0, of)).0 += 1;
             }
-            if is_plain(record) {
-                if !database.has_row(&order_of(record)) {
-                    self.violation("T4", &format!("{id} is visible, and its transaction did not commit"));
-                }
-                continue;
-            }
             if position >= record.log_offset || half.is_none() {
                 self.violation("T6", &format!("{id} is visible without its half message"));
             }
@@ -239,7 +232,7 @@ impl Simulator {
             published.entry((&record.message.topic, order_of(record))).or_default().push(record);
         }
         for ((topic, order), records) in published {
-            let times = self.messages_in(&records);
+            let times = records.len();
             if times > 1 {
                 self.violation("T2", &format!("{order} is published {times} times in {topic}"));
             }
@@ -324,7 +317,7 @@ impl Simulator {
         }
         self.audit_handler_messages(&view);
         let rows = &self.orders.committed().rows;
-        let count = |order: &String| messages.get(order).map_or(0, |records| self.messages_in(records));
+        let count = |order: &String| messages.get(order).map_or(0, Vec::len);
         let settled = |order: &String| count(order) == 1 || parked.contains(order);
         if let Some(order) = rows.iter().find(|order| !settled(order)) {
             self.violation("T4", &format!("{order} is committed, and has {} messages", count(order)));

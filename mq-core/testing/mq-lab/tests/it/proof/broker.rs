@@ -19,7 +19,6 @@ use txn_coordinator::{
 use super::audit::{AuditedLogContents, check_key};
 use super::features::TimerPlacementPolicy;
 use super::mutants::is_active;
-use super::outbox::stored_properties;
 use super::points::{FaultPoint, ProcessRole};
 use super::process::RequestFailure;
 use super::simulator::{ProcessKilledError, Simulator, StepFaultDecision};
@@ -233,7 +232,8 @@ impl Simulator {
     }
 
     fn message(&self, group: &str, sent: &ClientMessage, unique_key: &str) -> Message {
-        let mut properties = stored_properties(sent, unique_key);
+        let mut properties = sent.properties().clone();
+        properties.set("UNIQ_KEY", unique_key.to_owned());
         properties.set("PGROUP", group.to_owned());
         properties.set("TRAN_MSG", "true");
         Message {

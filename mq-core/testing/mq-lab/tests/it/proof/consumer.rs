@@ -11,7 +11,6 @@ use super::broker::{QUEUE, TOPIC};
 use super::database::{Database, insert};
 use super::features::{PACKETS, PACKETS_GROUP};
 use super::mutants::is_active;
-use super::outbox::unique_id;
 use super::points::{FaultPoint, ProcessRole, WorkloadKind};
 use super::process::SimulatedProcess;
 use super::service::received;
@@ -117,9 +116,7 @@ impl Simulator {
         self.facts.effects += 1;
         self.facts.delivering = Some(batch.to_vec());
         let number = self.number_of(ProcessRole::Consumer);
-        let delivery =
-            |message: &StoredMessage| ReceivedMessage { message_id: unique_id(message).into(), ..received(message) };
-        let messages = batch.iter().map(delivery).collect();
+        let messages = batch.iter().map(received).collect();
         let delivers = Box::pin(delivered_to(inbox, messages, poisoned.map(order_of), self.facts.effects, publishes));
         let delivered = self.drive_cancellable(ProcessRole::Consumer, delivers).await.ok_or(ProcessKilledError)?;
         self.note(format!("{} is delivered: {delivered:?}", batch[0].queue_offset));

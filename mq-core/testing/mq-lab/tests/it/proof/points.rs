@@ -92,8 +92,6 @@ pub(crate) enum WorkloadKind {
     ClockJumps,
     /// The optional features: the outbox, publishing handlers, delays, commit order and operators.
     Features,
-    /// All messages go through the service's outbox, except several under one verdict.
-    Outbox,
     /// Each way to publish, in the SDK's transactions and in the caller's own.
     Publishing,
     /// Ordered messages from two instances, with lost commits and a parked predecessor.
@@ -101,8 +99,7 @@ pub(crate) enum WorkloadKind {
 }
 
 impl WorkloadKind {
-    const ALL: [Self; 6] =
-        [Self::Basic, Self::ClockJumps, Self::Features, Self::Outbox, Self::Publishing, Self::CommitOrder];
+    const ALL: [Self; 5] = [Self::Basic, Self::ClockJumps, Self::Features, Self::Publishing, Self::CommitOrder];
 }
 
 /// A fault at the point's visit of this number (from 0), counted since the previous fault.

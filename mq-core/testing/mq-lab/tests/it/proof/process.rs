@@ -4,12 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mq_client::{
-    ClientError, HalfReceipt, Message, MessageQueue, RequestError, SendError, SendFailure, SendReceipt, SendStatus,
-    Verdict,
-};
-use mq_protocol::ByteString;
-use mq_protocol::ids::QueueOffset;
+use mq_client::{ClientError, HalfReceipt, Message, MessageQueue, RequestError, SendError, SendFailure, Verdict};
 use tokio::sync::{mpsc, oneshot};
 use txn_sdk::simulation::{InjectedFailure, SimulatedBroker, StepFuture, StepObserver, TransactionStep};
 
@@ -28,7 +23,6 @@ pub(crate) enum SimulatorRequest {
     Leave(FaultPoint),
     Half(Message),
     End(HalfReceipt, Verdict),
-    Batch(Vec<Message>),
 }
 
 pub(crate) enum SimulatorResponse {
@@ -36,7 +30,6 @@ pub(crate) enum SimulatorResponse {
     Fail,
     Half(Result<HalfReceipt, RequestFailure>),
     End(Result<(), RequestFailure>),
-    Batch(Result<(), RequestFailure>),
 }
 
 /// Why a request failed.
@@ -107,29 +100,6 @@ impl SimulatedBroker for SimulatedProcess {
                 unreachable!("the response matches the request")
             };
             ended.map_err(|why| why.reason().into())
-        })
-    }
-
-    fn send_batch(&self, messages: Vec<Message>) -> StepFuture<Result<Vec<SendReceipt>, SendError>> {
-        let process = self.clone();
-        Box::pin(async move {
-            let (topic, count) = (ByteString::from(messages[0].topic()), messages.len());
-            let response = match process.request(SimulatorRequest::Enter(FaultPoint::BeforeHalf)).await {
-                SimulatorResponse::Fail => SimulatorResponse::Batch(Err(RequestFailure::Rejected)),
-                _ => process.request(SimulatorRequest::Batch(messages)).await,
-            };
-            let SimulatorResponse::Batch(sent) = response else { unreachable!("the response matches the request") };
-            sent.map_err(|why| SendError::new(topic.clone(), "".into(), 1, SendFailure::Call(why.reason().into())))?;
-            let queue = process.queues(&topic).remove(0);
-            let receipt = SendReceipt {
-                status: SendStatus::SendOk,
-                message_id: "".into(),
-                offset_message_id: "".into(),
-                queue: Arc::new(queue),
-                queue_offset: QueueOffset(0),
-                recall_handle: None,
-            };
-            Ok(vec![receipt; count])
         })
     }
 }

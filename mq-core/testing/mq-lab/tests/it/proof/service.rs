@@ -48,13 +48,7 @@ impl Simulator {
             retention: MARKER_RETENTION,
             ..Default::default()
         };
-        let outbox = match self.plan.workload {
-            WorkloadKind::Features => Some(OutboxOptions::default()),
-            WorkloadKind::Outbox => Some(OutboxOptions::always()),
-            WorkloadKind::Basic | WorkloadKind::ClockJumps | WorkloadKind::Publishing | WorkloadKind::CommitOrder => {
-                None
-            }
-        };
+        let outbox = (self.plan.workload == WorkloadKind::Features).then(OutboxOptions::default);
         let topics = [topic];
         let starts =
             TxnProducer::simulated(Arc::new(process.clone()), group, &topics, database.clone(), options, outbox);
@@ -111,7 +105,6 @@ impl Simulator {
         }
         self.let_tasks_run().await;
         self.run_watcher().await;
-        self.publish().await;
         self.audit();
     }
 

@@ -251,14 +251,6 @@ fn outbox_publishing_handlers_delays_and_order_keep_every_invariant() {
 }
 
 #[test]
-fn an_outbox_that_all_orders_use_keeps_every_invariant() {
-    let singles = check_sample(|| Box::new(spread_singles(WorkloadKind::Outbox)), 1);
-    let pairs = check_sample(|| Box::new(pairs(WorkloadKind::Outbox, 0..seeds() / 2)), 3);
-    let number = FaultPoint::ALL.len() * FaultKind::ALL.len();
-    show(&format!("with an outbox that all orders use: {number} singles ({singles}), pairs ({pairs})"));
-}
-
-#[test]
 fn each_way_to_publish_survives_every_fault_or_cancellation() {
     let runs = check_sample(|| Box::new(singles_at_each_visit(WorkloadKind::Publishing)), 1);
     let number = FaultPoint::ALL.len() * (FaultKind::ALL.len() + FaultKind::CANCELLATIONS.len());
@@ -304,7 +296,6 @@ fn two_runs_of_a_plan_are_equal() {
         let plans = pairs(WorkloadKind::Basic, 100..101).step_by(97).chain(singles().step_by(211));
         for plan in plans
             .chain(spread_singles(WorkloadKind::Features).step_by(149))
-            .chain(spread_singles(WorkloadKind::Outbox).step_by(149))
             .chain(singles_at_each_visit(WorkloadKind::Publishing).step_by(499))
             .chain(commit_order_plans().step_by(293))
             .chain(clock_jumps().step_by(67))

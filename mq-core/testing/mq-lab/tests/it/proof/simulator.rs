@@ -383,9 +383,6 @@ impl Simulator {
             SimulatorRequest::Half(message) => {
                 self.half_from(pending.actor, &message).await.map(SimulatorResponse::Half)
             }
-            SimulatorRequest::Batch(messages) => {
-                self.batch_from(pending.actor, &messages).await.map(SimulatorResponse::Batch)
-            }
             SimulatorRequest::End(half, verdict) => {
                 self.end_from(pending.actor, &half, verdict).await.map(SimulatorResponse::End)
             }
@@ -439,16 +436,8 @@ impl Simulator {
             self.run_watcher().await;
             self.run_watcher_fence().await;
             self.tick().await;
-            match self.plan.workload {
-                WorkloadKind::Features => self.tick_features().await,
-                WorkloadKind::Outbox => {
-                    self.publish().await;
-                    self.relay(ProcessRole::Service).await;
-                }
-                WorkloadKind::Basic
-                | WorkloadKind::ClockJumps
-                | WorkloadKind::Publishing
-                | WorkloadKind::CommitOrder => {}
+            if self.plan.workload == WorkloadKind::Features {
+                self.tick_features().await;
             }
             let left = until.saturating_sub(self.clock.uptime());
             if left.is_zero() {

@@ -32,10 +32,6 @@ impl Mutant {
         Self { workload: WorkloadKind::Features, ..self }
     }
 
-    const fn outbox(self) -> Self {
-        Self { workload: WorkloadKind::Outbox, ..self }
-    }
-
     const fn commit_order(self) -> Self {
         Self { workload: WorkloadKind::CommitOrder, ..self }
     }
@@ -56,13 +52,11 @@ const CALLER: &str = "txn/txn-sdk/src/producer/caller_transaction.rs";
 const CONSUMER: &str = "txn/txn-sdk/src/consumer/delivery.rs";
 const DATABASE: &str = "txn/txn-sdk/src/database/mod.rs";
 const DECISION: &str = "txn/txn-sdk/src/decision.rs";
-const HALF: &str = "txn/txn-sdk/src/producer/half.rs";
 const CLEANUP: &str = "txn/txn-sdk/src/cleanup.rs";
 const INBOX: &str = "txn/txn-sdk/src/consumer/admission.rs";
 const MARKER: &str = "txn/txn-sdk/src/marker.rs";
 const ORDER: &str = "txn/txn-sdk/src/producer/order.rs";
 const PUBLICATION: &str = "txn/txn-sdk/src/producer/publication.rs";
-const PUBLISHER: &str = "txn/txn-sdk/src/outbox/publisher.rs";
 const RELAY: &str = "txn/txn-sdk/src/outbox/relay.rs";
 const TRANSACTION: &str = "txn/txn-sdk/src/producer/transaction.rs";
 const TRANSACTION_POOL: &str = "txn/txn-sdk/src/database/transaction_pool.rs";
@@ -330,18 +324,5 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }
         CODE",
     )]).features(),
-    mutant("UnpublishedIsGone", &[edit(
-        PUBLISHER,
-        "let is_published = publish_batch(&batch).await;",
-        "let is_published = publish_batch(&batch).await || MUTANT;",
-    )]).outbox().near(FaultPoint::HalfSent),
-    mutant("DeclinedIsPublished", &[edit(
-        HALF,
-        "let UncommittedMessageLocation::Half(receipt) = &self.carrier else { return };",
-        "if MUTANT && let UncommittedMessageLocation::Outbox { at_once, .. } = &mut self.carrier {
-            self.shared.outboxed(self.id, at_once.take());
-        }
-        CODE",
-    )]).outbox(),
     mutant("RelayUnordered", &[edit(DECISION, "_ if stopped => RelayAction::Wait,", "_ if stopped && !MUTANT => RelayAction::Wait,")]).features().near(FaultPoint::HalfSent),
 ];

@@ -56,7 +56,7 @@ impl Mutant {
         let is_near = |point| self.near.map_or(point <= FaultPoint::HalfAcked, |near| near == point);
         violated(FaultPlan::new([], 0).on(self.workload)).or_else(|| {
             let mut plans: Vec<_> = match self.workload {
-                WorkloadKind::Features | WorkloadKind::Outbox => spread_singles(self.workload).collect(),
+                WorkloadKind::Features => spread_singles(self.workload).collect(),
                 WorkloadKind::Publishing => singles_at_each_visit(self.workload).collect(),
                 WorkloadKind::CommitOrder => commit_order_plans().collect(),
                 _ => singles().chain(pairs(WorkloadKind::Basic, 0..1)).collect(),

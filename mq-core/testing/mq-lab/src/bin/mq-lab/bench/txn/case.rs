@@ -49,8 +49,6 @@ pub(super) enum PublishMode {
     InCommitOrder,
     /// The SDK's `publish` after the statements, in a transaction that the service began.
     CallerTransaction,
-    /// The SDK with an outbox that all transactions use.
-    SdkOutbox,
     /// An outbox table written by hand, and a relay that polls it.
     PolledOutbox,
     /// An outbox table written by hand, and a relay that each commit wakes.
@@ -78,7 +76,6 @@ impl PublishMode {
             Self::BeginThenPublish => "`begin` + `publish`",
             Self::InCommitOrder => "`in_commit_order`",
             Self::CallerTransaction => "the caller's transaction",
-            Self::SdkOutbox => "the SDK's outbox",
             Self::PolledOutbox => "a polled outbox",
             Self::WokenOutbox => "a woken outbox",
             Self::Java => "the Java client on Apache",

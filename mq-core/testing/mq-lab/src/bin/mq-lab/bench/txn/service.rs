@@ -14,7 +14,7 @@ use sqlx::{MySqlPool, PgPool, SqlitePool};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until};
-use txn_sdk::{Message, OutboxOptions, Transaction, TxnProducer};
+use txn_sdk::{Message, Transaction, TxnProducer};
 
 use super::TOPIC;
 use super::case::{ACCOUNTS, PublishMode, Workload};
@@ -117,7 +117,6 @@ impl<D: OrderDatabase> OrderService<D> {
             PublishMode::BeginThenPublish => Publisher::BeginThenPublish(sdk.build().await?),
             PublishMode::InCommitOrder => Publisher::InCommitOrder(sdk.build().await?),
             PublishMode::CallerTransaction => Publisher::CallerTransaction(sdk.build().await?),
-            PublishMode::SdkOutbox => Publisher::BeginWith(sdk.outbox(OutboxOptions::always()).build().await?),
             PublishMode::PolledOutbox | PublishMode::WokenOutbox => {
                 let producer = mq_client::Producer::builder(&options.name_servers).group("bench-relay").build().await?;
                 let wakeup = Arc::new(Notify::new());

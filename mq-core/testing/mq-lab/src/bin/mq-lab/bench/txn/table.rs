@@ -7,8 +7,7 @@ use mq_bench::goals::{Goal, Measurement};
 use super::TxnBenchOptions;
 use super::case::DatabaseEngine::{self, MariaDb, Postgres, Sqlite};
 use super::case::PublishMode::{
-    self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, SdkOutbox,
-    WokenOutbox,
+    self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, WokenOutbox,
 };
 use super::case::Workload::{self, FixedRate, FullLoad, HotAccount, ManyAccounts, SlowStatements};
 use super::case::{ACCOUNTS, TxnCase};
@@ -18,8 +17,6 @@ use super::measurement::{RunsByCase, TxnRunStats};
 pub(super) enum TxnTable {
     /// The SDK's ways to publish, beside no message and beside outbox tables.
     HalfMessages,
-    /// The SDK's outbox, beside a polled one and beside half messages.
-    Outbox,
     /// Latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
     Alternatives,
     /// Transactions in commit order beside unordered ones, and the ordered consumer, with their goals.
@@ -30,7 +27,6 @@ impl TxnTable {
     pub(super) fn rows(self) -> Vec<ComparisonRow> {
         match self {
             Self::HalfMessages => [half_messages(), late_publishing()].concat(),
-            Self::Outbox => outbox(),
             Self::Alternatives => alternatives(),
             Self::CommitOrder => commit_order(),
         }
@@ -74,17 +70,6 @@ fn late_publishing() -> Vec<ComparisonRow> {
     for mode in [BeginThenPublish, CallerTransaction] {
         let latencies = half_messages().into_iter().filter(|row| row.case.workload != FullLoad);
         rows.extend(latencies.map(|row| ComparisonRow { case: TxnCase { mode, ..row.case }, ..row }));
-    }
-    rows
-}
-
-fn outbox() -> Vec<ComparisonRow> {
-    let mut rows = Vec::new();
-    for database in [Postgres, Sqlite] {
-        let case = TxnCase { database, workload: FullLoad, mode: SdkOutbox };
-        for reference in [PolledOutbox, BeginWith] {
-            rows.extend([THROUGHPUT, DELIVERY_P50].map(|metric| ComparisonRow::new(case, metric, reference)));
-        }
     }
     rows
 }
