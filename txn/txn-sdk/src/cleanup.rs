@@ -7,15 +7,13 @@ use mq_protocol::ids::UnixMillis;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    clock,
-    database::{
-        Database, DatabaseError, DurabilityEnforcement, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue,
-        SqlWriter, commit, unix_hour,
-    },
-    decision::{self, MarkerRow},
-    id::TransactionId,
+use crate::clock;
+use crate::database::{
+    Database, DatabaseError, DurabilityEnforcement, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue,
+    SqlWriter, commit, unix_hour,
 };
+use crate::decision::{self, MarkerRow};
+use crate::id::TransactionId;
 
 /// Rows that one transaction deletes. It is small, so that the write lock is held for a moment only.
 pub(crate) const BATCH_ROWS: i64 = 500;

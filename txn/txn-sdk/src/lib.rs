@@ -87,41 +87,37 @@
 
 #![deny(missing_docs, clippy::missing_errors_doc)]
 
+mod checker;
 #[doc(hidden)]
 pub mod cleanup;
 mod clock;
-#[cfg(feature = "prometheus")]
-mod collector;
 mod consumer;
-mod counters;
 mod database;
 #[doc(hidden)]
 pub mod decision;
 pub mod failpoints;
-mod future_dated_ids;
 mod id;
 mod marker;
-mod marker_list;
+mod metrics;
 pub mod migrations;
 mod outbox;
 mod producer;
-mod running_checks;
 mod schema;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod trace;
 
+pub use checker::{CheckerOptions, TxnChecker};
 pub use consumer::{
     BatchHandler, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryResult, HandlerError,
     Handlers, Inbox, InboxError, InboxReader, Msg, NoHandler, TopicHandler,
 };
-pub use counters::MetricSample;
 #[doc(hidden)]
 pub use database::SqlCommitError;
-pub use database::{Database, DatabaseError};
+pub use database::{Database, DatabaseError, MarkerGroupAndTopic};
 pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};
-pub use marker::{MarkerGroupAndTopic, MarkerInsertError, MarkerOptions, MarkerStore};
-pub use marker_list::{CommittedMarker, MarkerList};
+pub use marker::{CommittedMarker, MarkerInsertError, MarkerList, MarkerOptions, MarkerStore};
+pub use metrics::MetricSample;
 pub use mq_client::{
     Credentials, InboxStatus, Message, ReceivedMessage, Secret, SecurityError, SecurityOptions, Verdict,
 };
@@ -129,7 +125,6 @@ pub use mq_client::{
 pub use mq_client::{TlsConnector, TlsError};
 pub use outbox::OutboxOptions;
 pub use producer::{
-    BuildError, CheckRequest, CheckerOptions, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker,
-    PendingTransaction, PublishReceipt, Transaction, TxnChecker, TxnError, TxnProducer, TxnProducerBuilder,
-    VerdictSource,
+    BuildError, CheckRequest, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker, PendingTransaction,
+    PublishReceipt, Transaction, TxnError, TxnProducer, TxnProducerBuilder, VerdictSource,
 };

@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
-use crate::{
-    database::{self, Database, DatabaseError, Dialect, MaintenancePool, SqlTransactionPurpose},
-    migrations::{self, Migration},
-};
+use crate::database::{self, Database, DatabaseError, Dialect, MaintenancePool, SqlTransactionPurpose};
+use crate::migrations::{self, Migration};
 
 /// How long a start waits for an instance that migrates. On SQLite it waits for any writer.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,11 +9,9 @@ use super::{
     Inbox, InboxError, horizon,
     identity::{InboxLookupKeys, InboxMatch},
 };
-use crate::{
-    clock,
-    database::{self, Database, DatabaseError, InboxBatchSql, SqlCommitError, SqlValue, UserTransaction},
-    schema,
-};
+use crate::clock;
+use crate::database::{self, Database, DatabaseError, InboxBatchSql, SqlCommitError, SqlValue, UserTransaction};
+use crate::schema;
 
 /// A message with the keys of its row.
 struct BatchEntry<'m> {

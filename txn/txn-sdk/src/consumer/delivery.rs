@@ -9,12 +9,10 @@ use tracing::Instrument;
 use super::{
     Consumer, DeliveryResult, HandlerError, Handlers, InboxError, admission::new_messages, identity::InboxMatch,
 };
-use crate::{
-    database::{Database, UserTransaction},
-    failpoints::reach,
-    producer::{CommitError, InDoubtError, Transaction, TxnError},
-    trace,
-};
+use crate::database::{Database, UserTransaction};
+use crate::failpoints::reach;
+use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
+use crate::trace;
 
 /// A message fails once it has lost this many connections in a row. The database has accepted its inbox row each time, so
 /// the message is the likely cause.

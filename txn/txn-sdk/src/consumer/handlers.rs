@@ -6,7 +6,8 @@ use std::{fmt::Display, marker::PhantomData};
 use mq_client::ReceivedMessage;
 use serde::de::DeserializeOwned;
 
-use crate::{database::Database, producer::Transaction};
+use crate::database::Database;
+use crate::producer::Transaction;
 
 /// A message with its body read as JSON.
 #[derive(Clone, Debug)]

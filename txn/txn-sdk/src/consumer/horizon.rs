@@ -10,11 +10,9 @@ use mq_protocol::ids::UnixMillis;
 use tokio_util::sync::CancellationToken;
 
 use super::InboxError;
-use crate::{
-    cleanup::{self, BATCH_ROWS},
-    clock,
-    database::{Database, DatabaseError, InboxExpiry, MaintenancePool, RowColumns, SqlValue, SqlWriter},
-};
+use crate::cleanup::{self, BATCH_ROWS};
+use crate::clock;
+use crate::database::{Database, DatabaseError, InboxExpiry, MaintenancePool, RowColumns, SqlValue, SqlWriter};
 
 /// Rows stay for at least this long. So every horizon is at least half of it in the past, whatever the cleaner's clock says.
 const MIN_RETENTION: Duration = Duration::from_secs(24 * 3600);

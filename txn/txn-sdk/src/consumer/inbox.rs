@@ -12,13 +12,11 @@ use super::{
     identity::{DedupeKey, InboxLookupKeys, InboxMatch},
     retention,
 };
-use crate::{
-    database::{
-        Database, DatabaseError, MaintenancePool, SdkPoolSize, SqlCommitError, TransactionPool, UserTransaction,
-    },
-    producer::{ProducerState, TxnProducer},
-    schema,
+use crate::database::{
+    Database, DatabaseError, MaintenancePool, SdkPoolSize, SqlCommitError, TransactionPool, UserTransaction,
 };
+use crate::producer::{ProducerState, TxnProducer};
+use crate::schema;
 
 pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(super) const DEFAULT_DELETE_DELAY: Duration = Duration::from_secs(60);

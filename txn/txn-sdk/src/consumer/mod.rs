@@ -18,11 +18,9 @@ use mq_protocol::ids::UnixMillis;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    counters::{MetricSample, TxnCounters},
-    database::{Database, DatabaseError},
-    producer::Transaction,
-};
+use crate::database::{Database, DatabaseError};
+use crate::metrics::{MetricSample, TxnCounters};
+use crate::producer::Transaction;
 pub use handlers::{BatchHandler, HandlerError, Handlers, Msg, NoHandler, TopicHandler};
 pub use identity::DedupeKey;
 pub use inbox::{Inbox, InboxError, InboxReader};
@@ -231,7 +229,7 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
     #[cfg(feature = "prometheus")]
     pub fn register_metrics(&self, registry: &prometheus::Registry) -> prometheus::Result<()> {
         let counters = self.counters();
-        crate::collector::register(registry, &self.group, move || counters.samples())
+        crate::metrics::register(registry, &self.group, move || counters.samples())
     }
 
     /// Returns the counters, which stay readable while the consumer runs.

@@ -8,10 +8,9 @@ use super::{
     horizon::InboxCleaner,
     inbox::{DEFAULT_DELETE_DELAY, DEFAULT_RETENTION, LOCK_TIMEOUT},
 };
-use crate::{
-    cleanup, clock,
-    database::{Database, DatabaseError, MaintenancePool, RowColumns, SqlValue},
-};
+use crate::cleanup;
+use crate::clock;
+use crate::database::{Database, DatabaseError, MaintenancePool, RowColumns, SqlValue};
 
 async fn read<D: Database>(pool: &MaintenancePool<D>, group: &str) -> Result<Duration, DatabaseError> {
     let rows = pool.rows::<0, 1>(pool.dialect().select_inbox_retention, &[SqlValue::Bytes(group.as_bytes())]).await?;

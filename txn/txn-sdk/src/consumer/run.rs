@@ -11,10 +11,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{Consumer, DeliveryResult, Handlers, delivery::may_share_batch};
-use crate::{
-    database::{Database, DatabaseError},
-    failpoints::reach_soon,
-};
+use crate::database::{Database, DatabaseError};
+use crate::failpoints::reach_soon;
 
 /// How often `inbox_stuck_keys` is updated.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);

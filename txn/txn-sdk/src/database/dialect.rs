@@ -17,12 +17,9 @@ use mq_protocol::{ByteString, ids::UnixMillis};
 use sqlx::error::DatabaseError;
 
 use super::{InboxBatchStatements, RowColumns, SqlTransactionPurpose};
-use crate::{
-    decision::MarkerRow,
-    id::{DatabaseId, TransactionId},
-    marker::MarkerGroupAndTopic,
-    migrations::Migration,
-};
+use crate::decision::MarkerRow;
+use crate::id::{DatabaseId, TransactionId};
+use crate::migrations::Migration;
 
 #[doc(hidden)]
 #[derive(Debug)]
@@ -174,6 +171,15 @@ pub(crate) struct TransactionProbe {
 
 /// The size of the column `message_keys`. Longer keys are cut, because only people read them.
 const MAX_MARKER_KEY_BYTES: usize = 255;
+
+/// The group and topic in a marker's row. They are for people who read the table. The id alone is the key.
+#[derive(Clone, Copy, Debug)]
+pub struct MarkerGroupAndTopic<'o> {
+    /// The producer group.
+    pub group: &'o str,
+    /// The topic of the transaction's message.
+    pub topic: &'o str,
+}
 
 /// A marker to insert.
 #[doc(hidden)]

@@ -27,6 +27,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 use ::sqlx::{Connection, Pool, pool::PoolOptions};
 use futures_util::future::BoxFuture;
 
+pub use self::dialect::MarkerGroupAndTopic;
 use self::dialect::SqlErrorClass;
 pub(crate) use self::dialect::{
     Dialect, DurabilityEnforcement, IDS_PER_QUERY, InboxExpiry, MarkerInsert, OrderKey, OrderLink, OutboxRow, SdkWrite,

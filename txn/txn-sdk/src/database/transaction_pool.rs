@@ -17,10 +17,8 @@ use super::{
     Database, DatabaseError, Dialect, DurabilityEnforcement, ReplicationBarrier, ReplicationMonitor, SdkWrite,
     SqlCommitError, SqlTransactionPurpose, write_rows,
 };
-use crate::{
-    clock::timeout,
-    failpoints::{is_armed, reach},
-};
+use crate::clock::timeout;
+use crate::failpoints::{is_armed, reach};
 
 /// A connection that was used within this time needs no ping.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(1);

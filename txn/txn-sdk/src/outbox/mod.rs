@@ -1,7 +1,6 @@
 //! The outbox holds messages in a table, in the transactions that they belong to. It is used while no broker takes half
 //! messages. This module decides when it is used, and how many messages may wait.
 
-mod relay;
 mod row;
 
 use std::{
@@ -9,13 +8,10 @@ use std::{
     time::Duration,
 };
 
-use mq_client::{CallError, SendFailure};
-use mq_protocol::codes::response;
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{clock, decision::HalfSendFailureCause, producer::TxnError};
-pub(crate) use relay::Relay;
-pub(crate) use row::{relayed, row};
+use crate::clock;
+pub(crate) use row::{PendingOutboxMessage, relayed, row};
 
 /// Settings of the outbox. Without an outbox, a producer rejects transactions while no broker takes half messages.
 #[derive(Clone, Copy, Debug)]
@@ -94,10 +90,8 @@ impl Outbox {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Rejects another message if the outbox is full.
-    pub(crate) fn admit(&self) -> Result<(), TxnError> {
-        let (waiting, limit) = (self.waiting(), self.options.limit);
-        if waiting >= limit { Err(TxnError::OutboxFull { waiting, limit }) } else { Ok(()) }
+    pub(crate) fn limit(&self) -> u64 {
+        self.options.limit
     }
 
     pub(crate) fn on_row_stored(&self) {
@@ -105,30 +99,12 @@ impl Outbox {
         self.stored.notify_one();
     }
 
-    fn on_rows_deleted(&self, rows: u64) {
+    pub(crate) fn on_rows_deleted(&self, rows: u64) {
         let less = |waiting: u64| Some(waiting.saturating_sub(rows));
         let _ = self.waiting.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
-    fn set_waiting(&self, waiting: u64) {
+    pub(crate) fn set_waiting(&self, waiting: u64) {
         self.waiting.store(waiting, Ordering::Relaxed);
-    }
-}
-
-/// Says whether the message or the broker is the reason why a half message was not acknowledged.
-pub(crate) fn classify_fault(error: &TxnError) -> HalfSendFailureCause {
-    match error {
-        TxnError::HalfRejected(error) | TxnError::HalfUnknown(error) => match &*error.reason {
-            SendFailure::Invalid(_) => HalfSendFailureCause::Message,
-            SendFailure::Call(CallError::Rejected(error)) if error.code == response::MESSAGE_ILLEGAL => {
-                HalfSendFailureCause::Message
-            }
-            _ => HalfSendFailureCause::Broker,
-        },
-        TxnError::UnknownTopic(_)
-        | TxnError::Reserved { .. }
-        | TxnError::Unsupported { .. }
-        | TxnError::UnreadableRow => HalfSendFailureCause::Message,
-        _ => HalfSendFailureCause::Broker,
     }
 }

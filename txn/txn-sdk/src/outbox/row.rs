@@ -2,11 +2,8 @@
 
 use mq_client::{Message, Properties, property};
 
-use crate::{
-    database::{Database, DatabaseError, MaintenancePool, OutboxRow, RowColumns, SqlValue},
-    id::{TRANSACTION_ID_PROPERTY, TransactionId},
-    producer::TxnError,
-};
+use crate::database::{Database, DatabaseError, MaintenancePool, OutboxRow, RowColumns, SqlValue};
+use crate::id::{TRANSACTION_ID_PROPERTY, TransactionId};
 
 /// The property that names the original transaction on a message that the relay published. `mq explain` reads it.
 const OUTBOX_ID_PROPERTY: &str = property::SDK_OUTBOX_TRANSACTION;
@@ -18,10 +15,10 @@ pub(crate) fn row<'m>(id: TransactionId, group: &'m str, message: &'m Message) -
 }
 
 /// A message that waits.
-pub(super) struct PendingOutboxMessage {
+pub(crate) struct PendingOutboxMessage {
     /// The id of the message's transaction.
-    pub(super) id: Vec<u8>,
-    pub(super) attempts: u32,
+    pub(crate) id: Vec<u8>,
+    pub(crate) attempts: u32,
     topic: String,
     /// `None`: the properties cannot be read, so the message is not sent.
     properties: Option<Properties>,
@@ -31,7 +28,7 @@ pub(super) struct PendingOutboxMessage {
 
 impl PendingOutboxMessage {
     /// Reads the oldest due messages of a topic.
-    pub(super) async fn batch<D: Database>(
+    pub(crate) async fn batch<D: Database>(
         maintenance_pool: &MaintenancePool<D>,
         group: &str,
         topic: &str,
@@ -60,19 +57,17 @@ impl PendingOutboxMessage {
         }
     }
 
-    pub(super) fn keys(&self) -> &str {
+    pub(crate) fn keys(&self) -> &str {
         self.properties.as_ref().and_then(|properties| properties.get(property::KEYS)).map_or("", |keys| &**keys)
     }
 
-    /// Returns the copy that the relay sends.
-    pub(super) fn message(&self) -> Result<Message, TxnError> {
-        let (Some(properties), Ok(id)) = (&self.properties, TransactionId::try_from(self.id.as_slice())) else {
-            return Err(TxnError::UnreadableRow);
-        };
+    /// Returns the copy that the relay sends. `None`: the row is damaged.
+    pub(crate) fn message(&self) -> Option<Message> {
+        let id = TransactionId::try_from(self.id.as_slice()).ok()?;
         let message = Message::new(self.topic.as_str(), self.body.clone()).flag(self.flag);
-        let properties = properties.iter();
+        let properties = self.properties.as_ref()?.iter();
         let message = properties.fold(message, |message, (name, value)| message.property(name.clone(), value.clone()));
-        Ok(relayed(message, id))
+        Some(relayed(message, id))
     }
 }
 

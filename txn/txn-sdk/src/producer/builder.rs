@@ -12,18 +12,17 @@ use super::{
     Checker, TxnProducer,
     custom_checker::{CheckRequest, CustomChecker},
     half::{ProducerParts, ProducerState},
+    relay::Relay,
     transport::wrap_client,
     watcher::{MarkerWatcher, WatchList},
 };
-use crate::{
-    counters::TxnCounters,
-    database::{Database, DatabaseError, MaintenancePool},
-    failpoints::{reach, reach_soon},
-    id::{DatabaseId, TRANSACTION_ID_PROPERTY},
-    marker::{MarkerOptions, MarkerStore},
-    outbox::{OutboxOptions, Relay},
-    trace,
-};
+use crate::database::{Database, DatabaseError, MaintenancePool};
+use crate::failpoints::{reach, reach_soon};
+use crate::id::{DatabaseId, TRANSACTION_ID_PROPERTY};
+use crate::marker::{MarkerOptions, MarkerStore};
+use crate::metrics::TxnCounters;
+use crate::outbox::OutboxOptions;
+use crate::trace;
 
 /// A broker parks a half message after this number of checks without a verdict (`transactionCheckMax`).
 const MAX_CHECKS: u32 = 15;
@@ -325,7 +324,7 @@ fn relay<D: Database>(markers: &MarkerStore<D>, shared: &Arc<ProducerState>) -> 
     Ok(Relay::new(maintenance_pool, markers.replication().clone(), shared))
 }
 
-pub(super) async fn respond<V: Checker>(
+pub(crate) async fn respond<V: Checker>(
     checker: V,
     counters: Arc<TxnCounters>,
     watched: Arc<WatchList>,

@@ -9,11 +9,9 @@ use super::{
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
-use crate::{
-    database::{self, Database, DatabaseError, Dialect, DurabilityEnforcement, SqlCommitError},
-    failpoints::reach,
-    marker::MarkerInsertError,
-};
+use crate::database::{self, Database, DatabaseError, Dialect, DurabilityEnforcement, SqlCommitError};
+use crate::failpoints::reach;
+use crate::marker::MarkerInsertError;
 
 impl<D: Database> TxnProducer<D> {
     /// Publishes `messages` if and only if your own transaction commits. `tx` is `&mut` a transaction of sqlx or its

@@ -12,7 +12,9 @@ use super::{
     order,
     publication::PublishReceipt,
 };
-use crate::{id::TransactionId, marker::CHECK_TIMEOUT, trace};
+use crate::id::TransactionId;
+use crate::marker::CHECK_TIMEOUT;
+use crate::trace;
 
 /// A checkback: how did this transaction end?
 #[derive(Clone, Debug)]

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use mq_client::MAX_PARTS;
+use mq_client::{CallError, MAX_PARTS, SendFailure};
+use mq_protocol::codes::response;
 
 use super::transaction::MAX_PUBLICATIONS;
-use crate::{database::DatabaseError, id::TransactionId, marker::MarkerInsertError};
+use crate::database::DatabaseError;
+use crate::decision::HalfSendFailureCause;
+use crate::id::TransactionId;
+use crate::marker::MarkerInsertError;
 
 /// Why [`Transaction::commit`](crate::Transaction::commit) did not report a commit.
 ///
@@ -155,5 +159,23 @@ impl From<MarkerInsertError> for TxnError {
             MarkerInsertError::Fenced => Self::Fenced,
             MarkerInsertError::Database(error) => Self::Database(error),
         }
+    }
+}
+
+/// Says whether the message or the broker is the reason why a half message was not acknowledged.
+pub(super) fn classify_fault(error: &TxnError) -> HalfSendFailureCause {
+    match error {
+        TxnError::HalfRejected(error) | TxnError::HalfUnknown(error) => match &*error.reason {
+            SendFailure::Invalid(_) => HalfSendFailureCause::Message,
+            SendFailure::Call(CallError::Rejected(error)) if error.code == response::MESSAGE_ILLEGAL => {
+                HalfSendFailureCause::Message
+            }
+            _ => HalfSendFailureCause::Broker,
+        },
+        TxnError::UnknownTopic(_)
+        | TxnError::Reserved { .. }
+        | TxnError::Unsupported { .. }
+        | TxnError::UnreadableRow => HalfSendFailureCause::Message,
+        _ => HalfSendFailureCause::Broker,
     }
 }

@@ -24,15 +24,13 @@ use tracing::Instrument;
 use super::{
     error::TxnError, publication::PublishReceipt, silence::BrokerSilence, transport::Producer, watcher::WatchList,
 };
-use crate::{
-    clock::timeout,
-    counters::{MetricSample, TxnCounters},
-    decision::CommitOutcome,
-    failpoints::{during, reach},
-    id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId},
-    outbox::{self, Outbox, OutboxOptions},
-    trace,
-};
+use crate::clock::timeout;
+use crate::decision::CommitOutcome;
+use crate::failpoints::{during, reach};
+use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId};
+use crate::metrics::{MetricSample, TxnCounters};
+use crate::outbox::{self, Outbox, OutboxOptions};
+use crate::trace;
 
 /// Properties that callers may not set, because a broker knows a transaction by them. Its name is the unique key and the
 /// group, and a shared id or a predecessor ends other messages with it.
@@ -152,7 +150,11 @@ impl ProducerState {
         message: &Message,
     ) -> Result<UncommittedMessageGuard, TxnError> {
         self.validate_for_outbox(message, id)?;
-        self.outbox.iter().try_for_each(|outbox| outbox.admit())?;
+        if let Some(outbox) = &self.outbox
+            && outbox.waiting() >= outbox.limit()
+        {
+            return Err(TxnError::OutboxFull { waiting: outbox.waiting(), limit: outbox.limit() });
+        }
         Ok(UncommittedMessageGuard {
             shared: self.clone(),
             carrier: UncommittedMessageLocation::Outbox { topic: message.topic().to_owned() },

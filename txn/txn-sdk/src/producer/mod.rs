@@ -2,13 +2,15 @@
 
 mod builder;
 mod caller_transaction;
-mod checker;
 mod custom_checker;
 mod error;
 mod half;
 mod order;
 mod publication;
+mod relay;
 mod silence;
+#[cfg(feature = "simulation")]
+pub(crate) mod simulated_transport;
 mod transaction;
 mod transport;
 mod watcher;
@@ -17,18 +19,17 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use mq_client::{CheckResponse, ReceivedMessage, Verdict, property};
 
-use crate::{
-    counters::MetricSample,
-    database::Database,
-    id::DATABASE_PROPERTY,
-    marker::{MarkerGroupAndTopic, MarkerStore},
-};
-pub(crate) use half::{HalfDropAction, ProducerState, UncommittedMessageGuard};
+use crate::database::{Database, MarkerGroupAndTopic};
+use crate::id::DATABASE_PROPERTY;
+use crate::marker::MarkerStore;
+use crate::metrics::MetricSample;
+pub(crate) use builder::respond;
+pub(crate) use half::ProducerState;
 #[cfg(feature = "simulation")]
-pub(crate) use watcher::MarkerWatcher;
+pub(crate) use relay::Relay;
+pub(crate) use watcher::{MarkerWatcher, VerdictWaiter, WatchList};
 
 pub use builder::{BuildError, NoChecker, TxnProducerBuilder};
-pub use checker::{CheckerOptions, TxnChecker};
 pub use custom_checker::{CheckRequest, CustomChecker, PendingTransaction};
 pub use error::{CommitError, InDoubtError, TxnError};
 pub use publication::{MessageSet, PublishReceipt};
@@ -63,7 +64,7 @@ pub trait Checker: Clone + Send + Sync + 'static {
 
 mod sealed {
     pub trait Sealed {}
-    impl<D: crate::Database> Sealed for D {}
+    impl<D: super::Database> Sealed for D {}
     impl Sealed for super::CustomChecker {}
 }
 
@@ -97,13 +98,13 @@ impl<D: Database> Checker for MarkerStore<D> {
     }
 }
 
-fn follows_contract(half: &ReceivedMessage) -> bool {
+pub(crate) fn follows_contract(half: &ReceivedMessage) -> bool {
     half.property(property::CHECKER_GROUP).is_some()
 }
 
 /// Returns the name of a half message's database, if that is not `ours`. The SQL contract demands a name, so its half messages
 /// without one belong to no database.
-fn other_database<'m>(half: &'m ReceivedMessage, ours: &str) -> Option<&'m str> {
+pub(crate) fn other_database<'m>(half: &'m ReceivedMessage, ours: &str) -> Option<&'m str> {
     match half.property(DATABASE_PROPERTY) {
         Some(theirs) => (theirs != ours).then_some(theirs),
         None => follows_contract(half).then_some("none"),
@@ -190,7 +191,7 @@ impl<S: VerdictSource> TxnProducer<S> {
         // The registry must not keep a dropped producer running.
         let shared = Arc::downgrade(&self.shared);
         let samples = move || shared.upgrade().map(|shared| shared.samples()).unwrap_or_default();
-        crate::collector::register(registry, self.shared.producer.group(), samples)
+        crate::metrics::register(registry, self.shared.producer.group(), samples)
     }
 
     /// Rejects new messages, waits for the transactions that have published, and sends the pending verdicts. It responds

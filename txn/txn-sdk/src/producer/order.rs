@@ -7,11 +7,9 @@ use mq_client::{Message, MessageQueue, property};
 use mq_protocol::java;
 
 use super::{error::TxnError, half::ProducerState, publication::Publication};
-use crate::{
-    clock,
-    database::{Database, DatabaseError, Dialect, OrderKey, OrderLink, SqlValue, unix_hour},
-    id::TransactionId,
-};
+use crate::clock;
+use crate::database::{Database, DatabaseError, Dialect, OrderKey, OrderLink, SqlValue, unix_hour};
+use crate::id::TransactionId;
 
 /// The last message of a key.
 struct LastMessage {

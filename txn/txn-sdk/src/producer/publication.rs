@@ -10,18 +10,16 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Instrument;
 
 use super::{
-    error::TxnError,
+    error::{TxnError, classify_fault},
     half::{ProducerState, UncommittedMessageGuard},
     order::{self, LinkedSet},
 };
-use crate::{
-    clock::timeout,
-    database::{MarkerInsert, OrderLink, SdkWrite},
-    decision::{self, MarkerRow},
-    id::TransactionId,
-    marker::MarkerGroupAndTopic,
-    outbox, trace,
-};
+use crate::clock::timeout;
+use crate::database::{MarkerGroupAndTopic, MarkerInsert, OrderLink, SdkWrite};
+use crate::decision::{self, MarkerRow};
+use crate::id::TransactionId;
+use crate::outbox;
+use crate::trace;
 
 /// What one call publishes: a [`Message`], or up to 32 in an array or a `Vec`.
 ///
@@ -257,7 +255,7 @@ fn stage_after_send(
             Ok(PublicationStage::Prepared { guard, outboxed: None })
         }
         (Err(TxnError::ShuttingDown), _) => Err(TxnError::ShuttingDown),
-        (Err(error), Some((outbox, message))) if decision::goes_to_outbox(true, outbox::classify_fault(&error)) => {
+        (Err(error), Some((outbox, message))) if decision::goes_to_outbox(true, classify_fault(&error)) => {
             tracing::warn!(%id, %error, "no broker takes half messages: messages wait in the outbox");
             outbox.broker_is_down();
             outbox_stage(shared, id, OutboxedMessage { message, has_sent_half: true })

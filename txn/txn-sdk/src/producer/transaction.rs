@@ -19,13 +19,11 @@ use super::{
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
-use crate::{
-    database::{Database, DatabaseError, UserTransaction},
-    decision::CommitOutcome,
-    failpoints::{during, reach},
-    id::TransactionId,
-    marker,
-};
+use crate::database::{Database, DatabaseError, UserTransaction};
+use crate::decision::CommitOutcome;
+use crate::failpoints::{during, reach};
+use crate::id::TransactionId;
+use crate::marker;
 
 /// Calls of `publish` in one transaction. Each adds a statement to the commit, and a half message that waits for it.
 pub(super) const MAX_PUBLICATIONS: usize = 1000;

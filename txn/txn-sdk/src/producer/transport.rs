@@ -4,7 +4,7 @@
 pub(crate) use mq_client::Producer;
 
 #[cfg(feature = "simulation")]
-pub(crate) use crate::simulation::Producer;
+pub(crate) use super::simulated_transport::Producer;
 
 #[cfg(not(feature = "simulation"))]
 pub(crate) fn wrap_client(client: mq_client::Producer) -> Producer {

@@ -1,5 +1,5 @@
 //! Finds out how transactions ended whose commits this process does not see: the caller's own, and those that a
-//! [checker](super::checker) is asked about.
+//! [checker](crate::TxnChecker) is asked about.
 //!
 //! It looks for their markers in batches, first every few milliseconds and then less often. A marker that stays missing
 //! belongs to a transaction that is rolled back or still open. A tombstone tells the two apart, because its insert waits for
@@ -22,15 +22,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::half::UncommittedMessageGuard;
-use crate::{
-    clock,
-    counters::MarkerReadCounters,
-    database::{Database, DatabaseError, with_timeout},
-    decision::{self, MarkerRow},
-    failpoints::reach,
-    id::TransactionId,
-    marker::{FenceOutcome, MarkerGroupAndTopic, MarkerStore},
-};
+use crate::clock;
+use crate::database::{Database, DatabaseError, MarkerGroupAndTopic, with_timeout};
+use crate::decision::{self, MarkerRow};
+use crate::failpoints::reach;
+use crate::id::TransactionId;
+use crate::marker::{FenceOutcome, MarkerStore};
+use crate::metrics::MarkerReadCounters;
 
 /// The longest time between two looks for one marker. Below it, the time is a quarter of the marker's age.
 const MAX_LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -93,7 +91,7 @@ impl VerdictWaiter for UncommittedMessageGuard {
 pub(crate) struct WatchList<W = UncommittedMessageGuard> {
     state: Mutex<WatchListState<W>>,
     inserted: Notify,
-    pub(super) reads: MarkerReadCounters,
+    pub(crate) reads: MarkerReadCounters,
 }
 
 struct WatchListState<W> {
@@ -160,7 +158,7 @@ impl WatchList<UncommittedMessageGuard> {
 
 impl<W: VerdictWaiter> WatchList<W> {
     /// Watches a transaction. If it is watched already, this replaces its waiter. False: the list is full or closed.
-    pub(super) fn insert(&self, id: TransactionId, waiter: W) -> bool {
+    pub(crate) fn insert(&self, id: TransactionId, waiter: W) -> bool {
         let now = clock::instant();
         let mut state = self.state.lock();
         let WatchListState { watched, looks, is_closed, .. } = &mut *state;
@@ -182,7 +180,7 @@ impl<W: VerdictWaiter> WatchList<W> {
         true
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.state.lock().watched.len()
     }
 
@@ -262,7 +260,7 @@ impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
         Ok(Self { list, markers: markers.with_own_connections(1 + u32::from(W::CONCURRENT_FENCES))? })
     }
 
-    pub(super) async fn run_until(self, stopped: CancellationToken) {
+    pub(crate) async fn run_until(self, stopped: CancellationToken) {
         let last_round = async {
             stopped.run_until_cancelled(self.fence_repeatedly()).await;
             let drained = async {

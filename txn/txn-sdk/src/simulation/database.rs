@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::{unconstrained, yield_now};
 
-use super::transport::StepFuture;
+use super::StepFuture;
 use crate::database::{
     Database, DatabaseError, Dialect, NumberColumns, RowColumns, SdkPoolSize, SqlCommitError, SqlTransactionPurpose,
     SqlValue, sealed,

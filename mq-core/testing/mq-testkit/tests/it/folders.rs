@@ -1,11 +1,14 @@
-//! Checks the folders of `mq-broker` against the drawing in docs/ARCHITECTURE.md: a path in its code must not lead to a
-//! higher folder, only `remoting/` may know the frames of clients, and the reader hides the archive.
+//! Checks the folders of `mq-broker` and `txn-sdk` against the drawings in docs/ARCHITECTURE.md: a path in their code must not
+//! lead to a higher folder. In the broker, only `remoting/` may know the frames of clients, and the reader hides the archive.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const PAGE: &str = include_str!("../../../../../docs/ARCHITECTURE.md");
-const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/mq-broker/src");
+const BROKER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/mq-broker/src");
+const SDK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../txn/txn-sdk/src");
+/// The crates with a drawing, and their sources.
+const LAYERED_CRATES: [(&str, &str); 2] = [("mq-broker", BROKER), ("txn-sdk", SDK)];
 
 /// The files below `remoting/` that call name servers or other brokers, which they do in frames.
 const CALLERS: [&str; 6] = [
@@ -55,8 +58,8 @@ const ARCHIVE_USERS: [&[&str]; 6] = [
 ];
 
 /// The folders and files in the drawing, from top to bottom.
-fn drawn() -> Vec<&'static str> {
-    let (_, drawing) = PAGE.split_once("## Inside `mq-broker`\n\n```\n").expect("the page draws the folders");
+fn drawn(package: &str) -> Vec<&'static str> {
+    let (_, drawing) = PAGE.split_once(&format!("## Inside `{package}`\n\n```\n")).expect("the page draws the folders");
     let lines = drawing.lines().take_while(|line| *line != "```");
     let name = |line: &'static str| line.split(['/', '.']).next().expect("a split has a first part");
     lines.map(name).collect()
@@ -105,12 +108,12 @@ fn uses(word: &str, file: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The files of the broker below `src/`, each with its text.
-fn sources() -> Vec<(String, String)> {
+/// The files below `root`, each with its text.
+fn sources(root: &str) -> Vec<(String, String)> {
     let source = |path: PathBuf| {
-        (path.strip_prefix(SOURCE).unwrap().to_str().unwrap().to_owned(), fs::read_to_string(&path).unwrap())
+        (path.strip_prefix(root).unwrap().to_str().unwrap().to_owned(), fs::read_to_string(&path).unwrap())
     };
-    files(Path::new(SOURCE)).into_iter().map(source).collect()
+    files(Path::new(root)).into_iter().map(source).collect()
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -119,22 +122,27 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_folder_of_the_broker_is_drawn() {
-    let entries = fs::read_dir(SOURCE).unwrap().map(|entry| entry.unwrap().path());
-    let mut found: Vec<String> = entries.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
-    found.retain(|name| name != "lib");
-    found.sort();
-    let mut drawn = drawn();
-    drawn.sort_unstable();
-    assert_eq!(found, drawn, "a new folder needs a line in the drawing of docs/ARCHITECTURE.md");
+fn every_folder_is_drawn() {
+    for (package, root) in LAYERED_CRATES {
+        let entries = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
+        let mut found: Vec<String> =
+            entries.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
+        found.retain(|name| name != "lib");
+        found.sort();
+        let mut drawn = drawn(package);
+        drawn.sort_unstable();
+        assert_eq!(found, drawn, "a new folder needs a line in the drawing of docs/ARCHITECTURE.md");
+    }
 }
 
 #[test]
-fn broker_folders_import_only_lower_folders() {
-    let folders = drawn();
+fn folders_import_only_lower_folders() {
     let mut wrong = Vec::new();
-    for (file, text) in sources().iter().filter(|(file, _)| file != "lib.rs") {
-        wrong.extend(upward_paths(&folders, file, text));
+    for (package, root) in LAYERED_CRATES {
+        let folders = drawn(package);
+        for (file, text) in sources(root).iter().filter(|(file, _)| file != "lib.rs") {
+            wrong.extend(upward_paths(&folders, file, text));
+        }
     }
     wrong.sort();
     assert!(wrong.is_empty(), "paths that lead up in the drawing of docs/ARCHITECTURE.md: {wrong:#?}");
@@ -169,7 +177,7 @@ pub(crate) fn f(of: &super::super::peers::Of) -> crate::tables::Of {
 #[test]
 fn only_remoting_knows_frames_and_response_codes() {
     let mut wrong = Vec::new();
-    for (file, text) in sources() {
+    for (file, text) in sources(BROKER) {
         if !file.starts_with("remoting/") && !CALLERS.iter().any(|caller| file.starts_with(caller)) {
             wrong.extend(["Command", "response", "codes"].into_iter().flat_map(|word| uses(word, &file, &text)));
         }
@@ -179,7 +187,8 @@ fn only_remoting_knows_frames_and_response_codes() {
 
 #[test]
 fn handlers_reach_the_broker_only_through_the_service() {
-    let handlers: Vec<_> = sources().into_iter().filter(|(file, _)| file.starts_with("remoting/handlers/")).collect();
+    let handlers: Vec<_> =
+        sources(BROKER).into_iter().filter(|(file, _)| file.starts_with("remoting/handlers/")).collect();
     assert!(!handlers.is_empty());
     let wrong: Vec<_> = handlers.iter().flat_map(|(file, text)| uses("Broker", file, text)).collect();
     assert!(wrong.is_empty(), "a rule of a request belongs into service/: {wrong:#?}");
@@ -189,7 +198,7 @@ fn handlers_reach_the_broker_only_through_the_service() {
 fn code_that_serves_messages_does_not_know_the_archive() {
     let allowed = ARCHIVE_USERS.concat();
     let mut wrong = Vec::new();
-    for (file, text) in sources() {
+    for (file, text) in sources(BROKER) {
         if allowed.iter().any(|user| file.starts_with(user)) {
             continue;
         }

@@ -5,25 +5,28 @@
 //! Tombstones stay, so that a transaction finds its tombstone however late it comes. Markers are deleted when no broker can
 //! ask any more. Before the horizon a missing marker proves nothing.
 
+mod future_dated_ids;
+mod list;
+mod running_checks;
+
 use std::{sync::Arc, time::Duration};
 
 use mq_client::{CheckResponse, Verdict};
 use mq_protocol::ids::UnixMillis;
 
-use crate::{
-    cleanup::RowCleaner,
-    clock,
-    database::{
-        self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerInsert,
-        ReplicationMonitor, RowColumns, SdkPoolSize, SdkWrite, SqlCommitError, SqlTransactionPurpose, SqlValue,
-        TransactionPool, UserTransaction,
-    },
-    decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow},
-    future_dated_ids::FutureDatedIds,
-    id::{DatabaseId, TransactionId},
-    running_checks::RunningChecks,
-    schema,
+use crate::cleanup::RowCleaner;
+use crate::clock;
+use crate::database::{
+    self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerGroupAndTopic, MarkerInsert,
+    ReplicationMonitor, RowColumns, SdkPoolSize, SdkWrite, SqlCommitError, SqlTransactionPurpose, SqlValue,
+    TransactionPool, UserTransaction,
 };
+use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow};
+use crate::id::{DatabaseId, TransactionId};
+use crate::schema;
+use future_dated_ids::FutureDatedIds;
+pub use list::{CommittedMarker, MarkerList};
+use running_checks::RunningChecks;
 
 /// Connections that only checks use. A service whose pool is exhausted must still be able to respond.
 const CHECK_CONNECTIONS: u32 = 3;
@@ -62,15 +65,6 @@ impl Default for MarkerOptions {
             tombstones: 1_000_000,
         }
     }
-}
-
-/// The group and topic in a marker's row. They are for people who read the table. The id alone is the key.
-#[derive(Clone, Copy, Debug)]
-pub struct MarkerGroupAndTopic<'o> {
-    /// The producer group.
-    pub group: &'o str,
-    /// The topic of the transaction's message.
-    pub topic: &'o str,
 }
 
 /// Why a marker was not written. The transaction must be rolled back.

@@ -1,5 +1,5 @@
 //! The checker of the SQL contract: a producer that sends no message, and responds to the checkbacks of services in other
-//! languages. Decides nothing itself: the [watcher](super::watcher) and the markers do.
+//! languages. Decides nothing itself: the [watcher](MarkerWatcher) and the markers do.
 //!
 //! Those services send no verdict, so the broker asks at once, usually just before their COMMIT. The checker holds such a
 //! check until the watcher finds a row. If that takes long, it responds "still open", and sends the verdict later by itself.
@@ -18,19 +18,13 @@ use tokio_util::{
     task::TaskTracker,
 };
 
-use super::{
-    builder::{self, BuildError},
-    follows_contract, other_database,
-    watcher::{MarkerWatcher, VerdictWaiter, WatchList},
-};
-use crate::{
-    consumer::{AllGroupsCleaner, Inbox},
-    counters::{MetricSample, TxnCounters},
-    database::{Database, DatabaseError, Dialect, MaintenancePool, SqlTransactionPurpose, with_timeout},
-    id::{TRANSACTION_ID_PROPERTY, TransactionId},
-    marker::{MarkerOptions, MarkerStore},
-    schema,
-};
+use crate::consumer::{AllGroupsCleaner, Inbox};
+use crate::database::{Database, DatabaseError, Dialect, MaintenancePool, SqlTransactionPurpose, with_timeout};
+use crate::id::{TRANSACTION_ID_PROPERTY, TransactionId};
+use crate::marker::{MarkerOptions, MarkerStore};
+use crate::metrics::{MetricSample, TxnCounters};
+use crate::producer::{self, BuildError, MarkerWatcher, VerdictWaiter, WatchList, follows_contract, other_database};
+use crate::schema;
 
 /// Every check is held for this long. Most transactions commit within it.
 const SHORT_HOLD: Duration = Duration::from_millis(100);
@@ -188,7 +182,7 @@ impl<D: Database> TxnChecker<D> {
         let Some((producer, responder)) = &self.group else { return Ok(()) };
         let responder = Arc::downgrade(responder);
         let samples = move || responder.upgrade().map(|responder| responder.samples()).unwrap_or_default();
-        crate::collector::register(registry, producer.group(), samples)
+        crate::metrics::register(registry, producer.group(), samples)
     }
 
     /// Unregisters at the brokers, so that they ask other checkers, and responds to the checks that it holds. It takes at most
@@ -390,7 +384,7 @@ impl<D: Database> CheckResponder<D> {
         let verdict = id.filter(|_| follows_contract(&check.message)).and_then(|id| self.watch(id, &check.half));
         let Some(verdict) = verdict else {
             // This process has no transactions of its own, so their watch list is empty.
-            return Box::pin(builder::respond(self.markers.clone(), self.counters.clone(), Arc::default(), check))
+            return Box::pin(producer::respond(self.markers.clone(), self.counters.clone(), Arc::default(), check))
                 .await;
         };
         drop(check);

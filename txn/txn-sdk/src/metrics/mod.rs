@@ -1,6 +1,9 @@
 //! The SDK's counters, under the names that Prometheus shows. They are plain numbers, and the service chooses how to export
 //! them.
 
+#[cfg(feature = "prometheus")]
+mod collector;
+
 use std::{
     collections::HashSet,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -10,6 +13,8 @@ use mq_client::Verdict;
 use parking_lot::Mutex;
 
 use crate::id::TransactionId;
+#[cfg(feature = "prometheus")]
+pub(crate) use collector::register;
 
 /// Number of transactions in doubt that are remembered until a checkback settles them here. Beyond it the gauge stands
 /// still.

@@ -7,7 +7,7 @@ use prometheus::{
     proto::MetricFamily,
 };
 
-use crate::counters::MetricSample;
+use super::MetricSample;
 
 /// Registers the metrics that `samples` returns, with the label `group`.
 pub(crate) fn register(

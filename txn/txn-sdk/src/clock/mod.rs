@@ -1,6 +1,9 @@
 //! The clocks. The system's clock decides only how soon a slow transaction is fenced off and old rows are deleted. It never
 //! decides whether a transaction committed.
 
+#[cfg(feature = "simulation")]
+pub(crate) mod simulated;
+
 use std::time::SystemTime;
 
 use mq_protocol::ids::UnixMillis;
@@ -9,11 +12,11 @@ use tokio::time::Instant;
 pub(crate) use tokio::time::timeout;
 
 #[cfg(feature = "simulation")]
-pub(crate) use crate::simulation::timeout;
+pub(crate) use simulated::timeout;
 
 pub(crate) fn now() -> UnixMillis {
     #[cfg(feature = "simulation")]
-    if let Some(now) = crate::simulation::time() {
+    if let Some(now) = simulated::time() {
         return now;
     }
     let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -23,7 +26,7 @@ pub(crate) fn now() -> UnixMillis {
 /// Reads the monotonic clock, which nobody can set.
 pub(crate) fn instant() -> Instant {
     #[cfg(feature = "simulation")]
-    if let Some(instant) = crate::simulation::instant() {
+    if let Some(instant) = simulated::instant() {
         return instant;
     }
     Instant::now()

@@ -15,19 +15,18 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Outbox, classify_fault, row::PendingOutboxMessage};
-use crate::{
-    clock,
-    database::{
-        Database, DatabaseError, MAX_STATUS_AGE, MaintenancePool, MarkerInsert, ReplicationBarrier, ReplicationMonitor,
-        SqlTransactionPurpose, SqlValue,
-    },
-    decision::{self, CommitOutcome, MarkerRow, RelayAction},
-    failpoints::reach,
-    id::TransactionId,
-    marker::{self, MarkerGroupAndTopic, MarkerInsertError, MarkerStore},
-    producer::{HalfDropAction, ProducerState, TxnError, UncommittedMessageGuard},
+use super::error::{TxnError, classify_fault};
+use super::half::{HalfDropAction, ProducerState, UncommittedMessageGuard};
+use crate::clock;
+use crate::database::{
+    Database, DatabaseError, MAX_STATUS_AGE, MaintenancePool, MarkerGroupAndTopic, MarkerInsert, ReplicationBarrier,
+    ReplicationMonitor, SqlTransactionPurpose, SqlValue,
 };
+use crate::decision::{self, CommitOutcome, MarkerRow, RelayAction};
+use crate::failpoints::reach;
+use crate::id::TransactionId;
+use crate::marker::{self, MarkerInsertError, MarkerStore};
+use crate::outbox::{Outbox, PendingOutboxMessage};
 
 /// Messages of one topic that are sent together. With bodies of 4 MiB they take 64 MiB.
 const BATCH: i64 = 16;
@@ -178,7 +177,8 @@ impl<D: Database> Relay<D> {
             PendingOutboxMessage::batch(&self.maintenance_pool, &self.group, topic, clock::now().0, BATCH).await?;
         let is_full = rows.len() as u64 == BATCH.unsigned_abs();
         let half_messages = rows.iter().map(async |row| {
-            Box::pin(shared.try_send_half(TransactionId::generate(), row.message()?, HalfDropAction::Cancel)).await
+            let message = row.message().ok_or(TxnError::UnreadableRow)?;
+            Box::pin(shared.try_send_half(TransactionId::generate(), message, HalfDropAction::Cancel)).await
         });
         let half_messages = join_all(half_messages).await;
         reach("outbox-after-half");

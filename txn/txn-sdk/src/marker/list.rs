@@ -5,12 +5,10 @@ use std::ops::Range;
 
 use mq_protocol::ids::UnixMillis;
 
-use crate::{
-    database::{Database, DatabaseError, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue},
-    decision::MarkerRow,
-    id::TransactionId,
-    marker::MarkerOptions,
-};
+use super::MarkerOptions;
+use crate::database::{Database, DatabaseError, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue};
+use crate::decision::MarkerRow;
+use crate::id::TransactionId;
 
 /// Rows that one query reads.
 const PAGE_ROWS: u16 = 10_000;
