@@ -31,13 +31,25 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # Three ways to publish
+//! # Ways to publish
 //!
 //! | call | use it |
 //! |---|---|
 //! | [`TxnProducer::begin`], then [`Transaction::publish`] | by default: the message may depend on your statements |
 //! | [`TxnProducer::begin_with`] | if you know the message beforehand: locks are held for a shorter time |
 //! | [`TxnProducer::publish_in`] | in a transaction or savepoint that you began with sqlx or sea-orm |
+//! | [`Transaction::publish`] in a handler | to publish with the handler's effect: see [`Inbox::for_producer`] |
+//! | [`TxnProducerBuilder::checker`], then `begin_with` | if the work is not in a database, but for example in Redis |
+//!
+//! # Ways to consume
+//!
+//! | call | use it |
+//! |---|---|
+//! | [`ConsumerBuilder::inbox`] | if the handler writes to a database: its effect there happens exactly once |
+//! | [`ConsumerBuilder::at_least_once`] | if the handler calls a partner or Redis |
+//!
+//! Both kinds of [`Consumer`] take single messages or batches, [select tags](Subscription::tags), and can keep
+//! [the order of commits](Consumer::in_order).
 //!
 //! # What is promised, and what is not
 //!
@@ -109,8 +121,8 @@ mod trace;
 
 pub use checker::{CheckerOptions, TxnChecker};
 pub use consumer::{
-    BatchHandler, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryResult, HandlerError,
-    Handlers, Inbox, InboxError, InboxReader, Msg, NoHandler, TopicHandler,
+    AtLeastOnce, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryMode, DeliveryResult,
+    HandlerError, HandlerList, Handlers, Inbox, InboxError, InboxReader, Msg, NoHandler, Subscription,
 };
 #[doc(hidden)]
 pub use database::SqlCommitError;

@@ -3,9 +3,11 @@
 
 use std::{fmt::Display, marker::PhantomData};
 
-use mq_client::ReceivedMessage;
+use mq_client::{ReceivedMessage, property};
+use mq_protocol::fingerprint::inbox_fingerprint;
 use serde::de::DeserializeOwned;
 
+use super::{AtLeastOnce, DeliveryMode, Inbox};
 use crate::database::Database;
 use crate::producer::Transaction;
 
@@ -18,13 +20,30 @@ pub struct Msg<T> {
     pub message: ReceivedMessage,
 }
 
+impl<T> Msg<T> {
+    /// Returns a key that all deliveries of this message share: its id, a hyphen and eight hexadecimal digits. The digits are a
+    /// fingerprint of topic, tag, keys and body, because Apache's Java client may reuse an id for another message.
+    #[must_use]
+    pub fn idempotency_key(&self) -> String {
+        let message = &self.message;
+        let names =
+            [&*message.topic, message.tags().unwrap_or_default(), message.property(property::KEYS).unwrap_or_default()];
+        format!("{}-{:08x}", message.message_id, inbox_fingerprint(&names.join("\n"), &message.body))
+    }
+}
+
 /// Why a handler did not take a message.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandlerError {
-    /// The consumer has no handler for this topic.
-    #[error("no handler for topic {0}")]
-    NoHandler(String),
+    /// The consumer has no handler for this topic and tag.
+    #[error("no handler for topic {topic} and tag {tag:?}")]
+    NoHandler {
+        /// The message's topic.
+        topic: String,
+        /// The message's tag, which may be empty.
+        tag: String,
+    },
     /// The body is not JSON of the handler's type. The handler did not run.
     #[error("the body is not what the handler expects: {0}")]
     Body(#[from] serde_json::Error),
@@ -33,109 +52,111 @@ pub enum HandlerError {
     Failed(String),
 }
 
-/// A list of handlers. Sealed: it grows by [`Consumer::on`](super::Consumer::on) and
-/// [`Consumer::on_batch`](super::Consumer::on_batch).
-pub trait Handlers<D: Database>: sealed::Sealed {
-    #[doc(hidden)]
-    fn topics(&self) -> Vec<String>;
-    #[doc(hidden)]
-    fn takes_batches(&self, topic: &str) -> bool;
-    /// Handles one or more messages of one topic.
+/// The handlers of a [`Consumer`](super::Consumer). The trait is sealed: each call of `on` or `on_batch` adds one.
+pub trait Handlers<M: DeliveryMode>: sealed::Sealed {
+    /// Calls the handler that was added at this position. Only a batch handler may get several messages.
     #[doc(hidden)]
     #[allow(async_fn_in_trait, reason = "Send is inferred where the consumer is spawned, from the concrete list")]
-    async fn handle(&self, tx: &mut Transaction<D>, messages: Vec<ReceivedMessage>) -> Result<(), HandlerError>;
+    async fn call(
+        &self,
+        position: usize,
+        context: &mut M::Context,
+        messages: Vec<ReceivedMessage>,
+    ) -> Result<(), HandlerError>;
 }
 
 mod sealed {
     pub trait Sealed {}
     impl Sealed for super::NoHandler {}
-    impl<F, T, R> Sealed for super::TopicHandler<F, T, R> {}
-    impl<F, T, R> Sealed for super::BatchHandler<F, T, R> {}
+    impl<F, A, E, R> Sealed for super::HandlerList<F, A, E, R> {}
 }
 
-/// The empty list.
+/// The empty list of handlers.
 #[derive(Debug)]
 pub struct NoHandler;
 
-/// One handler before the others.
-pub struct TopicHandler<F, T, R> {
-    pub(crate) topic: String,
-    pub(crate) handler: F,
-    pub(crate) rest: R,
-    pub(crate) body: PhantomData<fn() -> T>,
+/// A handler `F` with the argument `A` and the error `E`, and the earlier handlers `R`.
+pub struct HandlerList<F, A, E, R> {
+    pub(super) position: usize,
+    pub(super) handler: F,
+    pub(super) rest: R,
+    pub(super) signature: PhantomData<fn() -> (A, E)>,
 }
 
-/// One batch handler before the others.
-pub struct BatchHandler<F, T, R>(pub(crate) TopicHandler<F, T, R>);
-
-impl<D: Database> Handlers<D> for NoHandler {
-    fn topics(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn takes_batches(&self, _: &str) -> bool {
-        false
-    }
-
-    async fn handle(&self, _: &mut Transaction<D>, messages: Vec<ReceivedMessage>) -> Result<(), HandlerError> {
-        Err(HandlerError::NoHandler(messages[0].topic.to_string()))
+impl<M: DeliveryMode> Handlers<M> for NoHandler {
+    async fn call(&self, _: usize, _: &mut M::Context, _: Vec<ReceivedMessage>) -> Result<(), HandlerError> {
+        unreachable!("each subscription has a handler")
     }
 }
 
-impl<D, F, T, E, R> Handlers<D> for TopicHandler<F, (T, E), R>
+impl<D, F, A, E, R> Handlers<Inbox<D>> for HandlerList<F, A, E, R>
 where
     D: Database,
-    F: for<'t> AsyncFn(&'t mut Transaction<D>, Msg<T>) -> Result<(), E>,
-    T: DeserializeOwned,
+    F: for<'t> AsyncFn(&'t mut Transaction<D>, A) -> Result<(), E>,
+    A: HandlerArgument,
     E: Display,
-    R: Handlers<D>,
+    R: Handlers<Inbox<D>>,
 {
-    fn topics(&self) -> Vec<String> {
-        let mut topics = self.rest.topics();
-        topics.push(self.topic.clone());
-        topics
-    }
-
-    fn takes_batches(&self, topic: &str) -> bool {
-        self.rest.takes_batches(topic)
-    }
-
-    async fn handle(&self, tx: &mut Transaction<D>, messages: Vec<ReceivedMessage>) -> Result<(), HandlerError> {
-        if *messages[0].topic != *self.topic {
-            return self.rest.handle(tx, messages).await;
+    async fn call(
+        &self,
+        position: usize,
+        tx: &mut Transaction<D>,
+        messages: Vec<ReceivedMessage>,
+    ) -> Result<(), HandlerError> {
+        if position != self.position {
+            return self.rest.call(position, tx, messages).await;
         }
-        for message in messages {
-            let message = parse(message)?;
-            (self.handler)(&mut *tx, message).await.map_err(|error| HandlerError::Failed(error.to_string()))?;
-        }
-        Ok(())
+        let argument = A::parse(messages)?;
+        (self.handler)(tx, argument).await.map_err(failure)
     }
 }
 
-impl<D, F, T, E, R> Handlers<D> for BatchHandler<F, (T, E), R>
+impl<F, A, E, R> Handlers<AtLeastOnce> for HandlerList<F, A, E, R>
 where
-    D: Database,
-    F: for<'t> AsyncFn(&'t mut Transaction<D>, Vec<Msg<T>>) -> Result<(), E>,
-    T: DeserializeOwned,
+    F: AsyncFn(A) -> Result<(), E>,
+    A: HandlerArgument,
     E: Display,
-    R: Handlers<D>,
+    R: Handlers<AtLeastOnce>,
 {
-    fn topics(&self) -> Vec<String> {
-        let mut topics = self.0.rest.topics();
-        topics.push(self.0.topic.clone());
-        topics
-    }
-
-    fn takes_batches(&self, topic: &str) -> bool {
-        topic == self.0.topic || self.0.rest.takes_batches(topic)
-    }
-
-    async fn handle(&self, tx: &mut Transaction<D>, messages: Vec<ReceivedMessage>) -> Result<(), HandlerError> {
-        if *messages[0].topic != *self.0.topic {
-            return self.0.rest.handle(tx, messages).await;
+    async fn call(
+        &self,
+        position: usize,
+        context: &mut (),
+        messages: Vec<ReceivedMessage>,
+    ) -> Result<(), HandlerError> {
+        if position != self.position {
+            return self.rest.call(position, context, messages).await;
         }
-        let batch = messages.into_iter().map(parse).collect::<Result<Vec<Msg<T>>, _>>()?;
-        (self.0.handler)(tx, batch).await.map_err(|error| HandlerError::Failed(error.to_string()))
+        let argument = A::parse(messages)?;
+        (self.handler)(argument).await.map_err(failure)
+    }
+}
+
+fn failure(error: impl Display) -> HandlerError {
+    HandlerError::Failed(error.to_string())
+}
+
+/// What a handler gets: one message or a batch.
+pub(super) trait HandlerArgument: Sized {
+    const IS_BATCH: bool;
+
+    fn parse(messages: Vec<ReceivedMessage>) -> Result<Self, HandlerError>;
+}
+
+impl<T: DeserializeOwned> HandlerArgument for Msg<T> {
+    const IS_BATCH: bool = false;
+
+    fn parse(messages: Vec<ReceivedMessage>) -> Result<Self, HandlerError> {
+        let [message] = messages.try_into().expect("only a batch handler gets several messages");
+        parse(message)
+    }
+}
+
+impl<T: DeserializeOwned> HandlerArgument for Vec<Msg<T>> {
+    const IS_BATCH: bool = true;
+
+    fn parse(messages: Vec<ReceivedMessage>) -> Result<Self, HandlerError> {
+        messages.into_iter().map(parse).collect()
     }
 }
 

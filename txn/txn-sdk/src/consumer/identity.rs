@@ -104,7 +104,8 @@ pub(super) struct InboxLookupKeys {
 
 /// What the inbox has for a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum InboxMatch {
+#[doc(hidden)]
+pub enum InboxMatch {
     /// The message had its effect. The row with this key says so.
     SameMessage { key: String, at: UnixMillis, row: MatchedRow },
     /// Another message with the same key had its effect. `by` is the unique key of that message.
@@ -113,7 +114,8 @@ pub(crate) enum InboxMatch {
 
 /// The row that an [`InboxMatch`] comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MatchedRow {
+#[doc(hidden)]
+pub struct MatchedRow {
     /// The value of the column `message_key`.
     pub(super) stored_key: String,
     /// When the youngest message that this row stands for was sent.

@@ -187,9 +187,11 @@ impl<D: Database> Inbox<D> {
         is_current
     }
 
-    pub(super) async fn store_retention(&self, group: &str) -> Result<(), DatabaseError> {
+    /// Prepares the tables, and stores the group's retention.
+    pub(super) async fn prepare_group(&self, group: &str) -> Result<(), DatabaseError> {
+        self.prepare().await?;
         let pool = MaintenancePool::new(&self.database, 1, schema::LOCK_TIMEOUT)?;
-        let stored = retention::store(&pool, group, self.retention).await;
+        let stored = Box::pin(retention::store(&pool, group, self.retention)).await;
         pool.close().await;
         stored
     }

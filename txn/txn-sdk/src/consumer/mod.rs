@@ -1,39 +1,46 @@
-//! The consumer. Each message changes the consumer's database exactly once, because inbox row and effect share a
-//! transaction.
+//! The consumer: typed handlers with batches, order and retries, with or without an inbox.
 
 mod admission;
+mod at_least_once;
+mod batch_queue;
 mod delivery;
+mod exactly_once;
 mod handlers;
 mod horizon;
 mod identity;
 mod inbox;
+mod mode;
 mod retention;
 mod run;
+mod subscription;
 mod suspects;
 
-use std::{marker::PhantomData, sync::Arc};
+use std::{marker::PhantomData, sync::Arc, time::Duration};
 
 use mq_client::{ReceivedMessage, SecurityOptions};
-use mq_protocol::ids::UnixMillis;
-use serde::de::DeserializeOwned;
-use tokio_util::sync::CancellationToken;
 
-use crate::database::{Database, DatabaseError};
+use crate::database::Database;
 use crate::metrics::{MetricSample, TxnCounters};
-use crate::producer::Transaction;
-pub use handlers::{BatchHandler, HandlerError, Handlers, Msg, NoHandler, TopicHandler};
+pub use at_least_once::AtLeastOnce;
+use handlers::HandlerArgument;
+pub use handlers::{HandlerError, HandlerList, Handlers, Msg, NoHandler};
 pub use identity::DedupeKey;
 pub use inbox::{Inbox, InboxError, InboxReader};
+pub use mode::DeliveryMode;
 pub(crate) use retention::AllGroupsCleaner;
 pub use run::ConsumeError;
+pub use subscription::Subscription;
+use subscription::SubscriptionTable;
 use suspects::SuspectMessages;
 
 const DEFAULT_CONCURRENCY: usize = 20;
 const DEFAULT_MAX_BATCH: usize = 32;
 /// A transaction can publish this many times, so a handler may publish once for each message.
 const LARGEST_BATCH: usize = 1000;
+/// Messages that wait for longer look like a stalled group to operators.
+const LONGEST_LINGER: Duration = Duration::from_secs(60);
 
-/// A consumer that has no inbox yet. Made by [`Consumer::builder`].
+/// A consumer whose guarantee is not chosen yet. Made by [`Consumer::builder`].
 #[derive(Debug)]
 #[must_use]
 pub struct ConsumerBuilder {
@@ -57,40 +64,52 @@ impl ConsumerBuilder {
     }
 
     /// Handlers write to the database of `inbox`, which lets each message have its effect once.
-    pub fn inbox<D: Database>(self, inbox: Inbox<D>) -> Consumer<D, NoHandler> {
+    pub fn inbox<D: Database>(self, inbox: Inbox<D>) -> Consumer<Inbox<D>, NoHandler> {
+        self.with_mode(inbox)
+    }
+
+    /// Handlers get no transaction, and may get a message more than once. Use it to call a partner or Redis: see [`AtLeastOnce`].
+    pub fn at_least_once(self) -> Consumer<AtLeastOnce, NoHandler> {
+        self.with_mode(AtLeastOnce { outage_probe: None })
+    }
+
+    fn with_mode<M>(self, mode: M) -> Consumer<M, NoHandler> {
         let Self { name_servers, security, group } = self;
         Consumer {
             name_servers,
             security,
             group,
-            inbox,
+            mode,
             handlers: NoHandler,
             options: ConsumerOptions {
                 concurrency: DEFAULT_CONCURRENCY,
                 max_batch: DEFAULT_MAX_BATCH,
+                linger: Duration::ZERO,
                 max_retries: None,
                 is_ordered: false,
             },
-            database: PhantomData,
+            subscriptions: SubscriptionTable::default(),
             counters: Arc::default(),
             suspects: SuspectMessages::default(),
         }
     }
 }
 
-/// Consumes topics into a database. The effect there happens exactly once per message; what a handler does outside the
-/// transaction (an e-mail, an HTTP call) happens at least once.
+/// Passes the messages of a consumer group to typed handlers. `M` is its guarantee, and `H` the list of its handlers.
 ///
-/// Leave out the parameter `I`. It only lets [`Consumer::builder`] be called before the database's type is known.
+/// | builder | handler | guarantee |
+/// |---|---|---|
+/// | [`inbox`](ConsumerBuilder::inbox) | `async \|tx, message\|` | What the handler does in `tx` happens exactly once |
+/// | [`at_least_once`](ConsumerBuilder::at_least_once) | `async \|message\|` | The handler runs at least once |
 #[must_use = "it consumes when it runs"]
-pub struct Consumer<D, H, I = Inbox<D>> {
+pub struct Consumer<M, H> {
     name_servers: String,
     security: Option<SecurityOptions>,
     group: String,
-    inbox: I,
+    mode: M,
     handlers: H,
     options: ConsumerOptions,
-    database: PhantomData<D>,
+    subscriptions: SubscriptionTable,
     counters: Arc<TxnCounters>,
     suspects: SuspectMessages,
 }
@@ -98,6 +117,7 @@ pub struct Consumer<D, H, I = Inbox<D>> {
 struct ConsumerOptions {
     concurrency: usize,
     max_batch: usize,
+    linger: Duration,
     max_retries: Option<u32>,
     is_ordered: bool,
 }
@@ -107,8 +127,8 @@ struct ConsumerOptions {
 pub struct ConsumerCounters(Arc<TxnCounters>);
 
 impl ConsumerCounters {
-    /// Returns `inbox_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total`,
-    /// `inbox_failed_total`, `inbox_postponed_total` and the gauge `inbox_stuck_keys`.
+    /// Returns `consumer_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total`,
+    /// `consumer_failed_total`, `consumer_postponed_total` and the gauge `consumer_stuck_keys`.
     #[must_use]
     pub fn samples(&self) -> Vec<MetricSample> {
         self.0.consumer_samples()
@@ -118,7 +138,7 @@ impl ConsumerCounters {
 /// The result of one delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeliveryResult {
-    /// The handler has run, and its effect is committed.
+    /// The handler has succeeded. With an inbox, its effect is committed.
     Done,
     /// An earlier delivery of the message had its effect. The handler did not run.
     Duplicate,
@@ -129,12 +149,12 @@ pub enum DeliveryResult {
     },
     /// The message has failed. Deliver it again later, and count a retry. The text says why.
     RetryLater(String),
-    /// The database is unavailable, or an earlier message of the same order key has failed. Deliver the message again
+    /// The database or a partner is unavailable, or an earlier message of the same order key has failed. Deliver the message again
     /// later, and count no retry. The text says why.
     Postponed(String),
 }
 
-impl Consumer<(), NoHandler, ()> {
+impl Consumer<(), NoHandler> {
     /// Starts a consumer. `name_servers` has the form of `NAMESRV_ADDR` and belongs to a cluster of Checkback or Apache
     /// RocketMQ.
     pub fn builder(name_servers: impl Into<String>) -> ConsumerBuilder {
@@ -142,55 +162,23 @@ impl Consumer<(), NoHandler, ()> {
     }
 }
 
-impl<D: Database, H: Handlers<D>> Consumer<D, H> {
-    /// Handles the messages of a topic. `handler` gets the open transaction and the message; when it returns `Ok` its
-    /// effect is committed together with the inbox row and the message is acknowledged. On an error nothing is written,
-    /// and the message comes again after a growing delay, at last (see [`Consumer::max_retries`]) to the dead-letter topic.
-    ///
-    /// The handler may [publish](Transaction::publish) if the inbox was made with [`Inbox::for_producer`]. Such a message is
-    /// published once, however often the handled one is delivered.
-    pub fn on<F, T, E>(self, topic: impl Into<String>, handler: F) -> Consumer<D, TopicHandler<F, (T, E), H>>
-    where
-        F: for<'t> AsyncFn(&'t mut Transaction<D>, Msg<T>) -> Result<(), E>,
-        T: DeserializeOwned,
-        E: std::fmt::Display,
-    {
-        self.with(|rest| TopicHandler { topic: topic.into(), handler, rest, body: PhantomData })
+impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
+    fn with_handler<F, A: HandlerArgument, E>(
+        self,
+        subscription: Subscription,
+        handler: F,
+    ) -> Consumer<M, HandlerList<F, A, E, H>> {
+        let Self { name_servers, security, group, mode, handlers, mut subscriptions, options, counters, suspects } =
+            self;
+        let position = subscriptions.add(subscription, A::IS_BATCH);
+        let handlers = HandlerList { position, handler, rest: handlers, signature: PhantomData };
+        Consumer { name_servers, security, group, mode, handlers, subscriptions, options, counters, suspects }
     }
 
-    /// Handles the messages of a topic in batches, each in one transaction. Otherwise it works like [`Consumer::on`].
-    ///
-    /// `handler` gets 1 to [`max_batch`](Self::max_batch) new messages that have already arrived: the consumer never waits for
-    /// more. If it fails, the batch is rolled back and split until the bad message is alone. Only that message uses a retry.
-    /// With [`in_order`](Self::in_order), a batch may have several keys, and has the messages of each key in their order.
-    pub fn on_batch<F, T, E>(self, topic: impl Into<String>, handler: F) -> Consumer<D, BatchHandler<F, (T, E), H>>
-    where
-        F: for<'t> AsyncFn(&'t mut Transaction<D>, Vec<Msg<T>>) -> Result<(), E>,
-        T: DeserializeOwned,
-        E: std::fmt::Display,
-    {
-        self.with(|rest| BatchHandler(TopicHandler { topic: topic.into(), handler, rest, body: PhantomData }))
-    }
-
-    fn with<M>(self, more: impl FnOnce(H) -> M) -> Consumer<D, M> {
-        let Self { name_servers, security, group, inbox, handlers, options, database, counters, suspects } = self;
-        Consumer {
-            name_servers,
-            security,
-            group,
-            inbox,
-            handlers: more(handlers),
-            options,
-            database,
-            counters,
-            suspects,
-        }
-    }
-
-    /// Sets how many transactions run at the same time. Each has one message or one batch. The default is 20.
+    /// Sets how many calls of handlers run at the same time. Each has one message or one batch. The default is 20.
     /// An operator's repeat runs in addition to them.
-    pub fn concurrency(mut self, transactions: usize) -> Self {
-        self.options.concurrency = transactions.max(1);
+    pub fn concurrency(mut self, calls: usize) -> Self {
+        self.options.concurrency = calls.max(1);
         self
     }
 
@@ -198,6 +186,16 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
     /// than 1,000 as 1,000.
     pub fn max_batch(mut self, messages: usize) -> Self {
         self.options.max_batch = messages.clamp(1, LARGEST_BATCH);
+        self
+    }
+
+    /// Sets how long a message for a batch handler waits for further ones. A batch starts when it is [full](Self::max_batch), or
+    /// when its oldest message has waited this long. For example, 20 ms give batches of about ten at 500 messages a second.
+    ///
+    /// The default is zero, so batches form only while the [concurrency](Self::concurrency) is used up. More than a minute
+    /// counts as a minute. [In order](Self::in_order), a message first waits for the earlier batch of its key.
+    pub fn linger(mut self, linger: Duration) -> Self {
+        self.options.linger = linger.min(LONGEST_LINGER);
         self
     }
 
@@ -210,7 +208,8 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
     }
 
     /// Handles the messages of one [`in_commit_order`](crate::Message::in_commit_order) key and topic one after the other, in
-    /// the order of their commits. Different keys run at the same time, up to the [concurrency](Self::concurrency). The
+    /// the order of their commits, also across the handlers of different tags.
+    /// Different keys run at the same time, up to the [concurrency](Self::concurrency). The
     /// messages of a queue that have no key count as one key. Set it in all instances of the group.
     ///
     /// A message whose handler fails is tried again after a second, and the later messages of its key wait. Other keys
@@ -238,37 +237,7 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
         ConsumerCounters(self.counters.clone())
     }
 
-    /// Creates or migrates the tables, and stores the group's [retention](Inbox::retention) for a checker on this database.
-    /// [`Consumer::run_until`] does it too.
-    ///
-    /// # Errors
-    ///
-    /// Fails as [`Inbox::prepare`] does.
-    pub async fn prepare(&self) -> Result<(), DatabaseError> {
-        self.inbox.prepare().await?;
-        Box::pin(self.inbox.store_retention(&self.group)).await
-    }
-
-    /// Deletes old inbox rows in small batches, and returns their number. Their messages are [rejected](InboxError::TooOld)
-    /// from then on. A running consumer does this every few minutes.
-    ///
-    /// If there are old rows, the call takes at least the [delete delay](Inbox::delete_delay), so it is safe while the group runs.
-    ///
-    /// # Errors
-    ///
-    /// Returns the driver's error if the database cannot be reached, if the tables were not [prepared](Self::prepare),
-    /// or if a batch waits five seconds for a lock. Earlier batches stay deleted.
-    pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
-        self.inbox.cleaner(&self.group)?.clean(now, &CancellationToken::new()).await
-    }
-
-    /// Handles a message once more although it had its effect, to repair something. `mq admin message repeat` has a running
-    /// consumer do this. It finds the messages, shows them first and writes an audit line.
-    pub async fn repeat(&self, message: ReceivedMessage) -> DeliveryResult {
-        self.deliver(ReceivedMessage { repeats: true, ..message }).await
-    }
-
-    /// Handles one message with the inbox and the handler of its topic. Never fails and never panics. Use it for tests, with
+    /// Handles one message as if a broker had delivered it. Never fails and never panics. Use it for tests, with
     /// [`ReceivedMessage::undelivered`], and for messages that do not come from a broker.
     pub async fn deliver(&self, message: ReceivedMessage) -> DeliveryResult {
         self.deliver_batch(vec![message]).await.pop().expect("each message has a result")

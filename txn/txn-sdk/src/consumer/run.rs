@@ -1,20 +1,19 @@
 //! Runs a consumer on a broker: deliveries come in through a channel, so that handlers run on the consumer's own task.
-//! The deliveries that wait for a transaction are combined into batches, across queues and order keys.
+//! The deliveries that wait for a handler are combined into batches, across queues and order keys.
 
 use std::{future::Future, pin::pin, sync::atomic::Ordering, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use mq_client::{
-    ClientError, ConsumeAction, ConsumeFrom, Filter, MessageHandler, PushConsumer, QueueLease, ReceivedMessage,
-};
+use mq_client::{ClientError, ConsumeAction, ConsumeFrom, MessageHandler, PushConsumer, QueueLease, ReceivedMessage};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{Consumer, DeliveryResult, Handlers, delivery::may_share_batch};
-use crate::database::{Database, DatabaseError};
+use super::{Consumer, DeliveryMode, DeliveryResult, Handlers, SubscriptionTable, batch_queue::BatchQueue};
+use crate::database::DatabaseError;
 use crate::failpoints::reach_soon;
 
-/// How often `inbox_stuck_keys` is updated.
+/// How often `consumer_stuck_keys` is updated.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the waiting deliveries of lost queues are given up. A rebalance waits for them.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,27 +28,86 @@ pub enum ConsumeError {
     /// The client rejected the group, a topic or the name servers, there is no handler, or the consumer is denied.
     #[error(transparent)]
     Client(#[from] Box<ClientError>),
-    /// Two handlers were given for this topic.
-    #[error("topic {0} has two handlers")]
+    /// Two handlers subscribe to the same messages of this topic.
+    #[error("topic {0} has two handlers for the same messages: give them different tags, or different consumer groups")]
     TwoHandlers(String),
+    /// A subscription has no tag, or one that brokers cannot filter by.
+    #[error(
+        "invalid tags {tags:?} for topic {topic}: name at least one, and each by itself. A tag must not be empty or `*`, \
+         contain `||`, or begin or end with a space"
+    )]
+    InvalidTags {
+        /// The topic of the subscription.
+        topic: String,
+        /// All its tags.
+        tags: Vec<String>,
+    },
 }
 
-/// One message, or consecutive messages of one order key, with the channel for their result.
+/// One message, or consecutive messages of one order key, with the channel for their result. If they have different handlers,
+/// the delivery waits once for each. If it is dropped, its remaining messages are postponed.
 struct PendingDelivery {
+    /// The messages that no handler has got yet.
     messages: Vec<ReceivedMessage>,
+    /// The number of messages that are done.
+    done: usize,
     /// `None`: an operator has passed the message in.
     lease: Option<QueueLease>,
-    /// Dropping it postpones the messages.
-    ended: oneshot::Sender<ConsumeAction>,
+    result: Option<oneshot::Sender<ConsumeAction>>,
 }
 
 impl PendingDelivery {
     fn may_begin(&self) -> bool {
         self.lease.as_ref().is_none_or(QueueLease::is_held)
     }
+
+    /// Returns the batch handler of the next message, and how many messages may go into one call.
+    fn next_call(&self, subscriptions: &SubscriptionTable) -> (Option<usize>, usize) {
+        let Some(handler) = subscriptions.batch_handler(&self.messages[0]) else { return (None, 1) };
+        let same_handler =
+            self.messages.iter().take_while(|message| subscriptions.batch_handler(message) == Some(handler));
+        (Some(handler), same_handler.count())
+    }
+
+    /// Takes the results of a call. Returns the delivery if further messages are to be handled.
+    fn advance(mut self, results: &[DeliveryResult]) -> Option<Self> {
+        for result in results {
+            let index = self.done;
+            match result.clone() {
+                DeliveryResult::Done | DeliveryResult::Duplicate | DeliveryResult::KeyTaken { .. } => {
+                    self.done += 1;
+                    continue;
+                }
+                DeliveryResult::RetryLater(error) => self.finish(ConsumeAction::FailedAt { index, error }),
+                DeliveryResult::Postponed(reason) => self.finish(ConsumeAction::PostponeFrom { index, reason }),
+            }
+            return None;
+        }
+        if self.messages.is_empty() {
+            self.finish(ConsumeAction::Ack);
+            return None;
+        }
+        Some(self)
+    }
+
+    fn finish(&mut self, action: ConsumeAction) {
+        if let Some(result) = self.result.take() {
+            // Nobody waits for the result if the shutdown took too long. The messages are then delivered again.
+            let _ = result.send(action);
+        }
+    }
 }
 
-impl<D: Database, H: Handlers<D>> Consumer<D, H> {
+impl Drop for PendingDelivery {
+    fn drop(&mut self) {
+        if self.result.is_some() {
+            let reason = "the consumer is shutting down or has lost the queue".to_owned();
+            self.finish(ConsumeAction::PostponeFrom { index: self.done, reason });
+        }
+    }
+}
+
+impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
     /// Consumes until `shutdown` completes, then finishes the messages that are being handled. A new group begins with the
     /// oldest message on the broker, so it misses nothing that was published before its first start.
     ///
@@ -57,26 +115,21 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
     ///
     /// Only the start can fail. An unreachable broker and a failed delivery are retried.
     /// * [`ConsumeError::Database`]: [`Consumer::prepare`] failed.
-    /// * [`ConsumeError::TwoHandlers`]: a topic has more than one handler.
+    /// * [`ConsumeError::TwoHandlers`], [`ConsumeError::InvalidTags`]: the subscriptions overlap or are invalid.
     /// * [`ConsumeError::Client`]: there is no handler, the group, a topic or a name server's address is invalid, or the
     ///   consumer is [denied](ClientError::is_denied).
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ConsumeError> {
-        self.prepare().await?;
         let stopped = CancellationToken::new();
         let _stop = stopped.clone().drop_guard();
-        tokio::spawn(mq_process::essential(
-            "the inbox cleanup task",
-            self.inbox.cleaner(&self.group)?.run_until(stopped),
-        ));
-
         // The client's concurrency limits the deliveries.
         let (hand_over, mut deliveries) = mpsc::unbounded_channel();
+        let client = self.mode.start(&self.group, self.subscribe(hand_over)?, stopped).await?;
         let mut shutdown = pin!(shutdown);
         let consumer = tokio::select! {
-            started = self.subscribe(hand_over)?.start() => started.map_err(Box::new)?,
+            started = client.start() => started.map_err(Box::new)?,
             () = &mut shutdown => return Ok(()), // no broker has responded yet
         };
-        let stuck_keys = &self.counters.inbox_stuck_keys;
+        let stuck_keys = &self.counters.consumer_stuck_keys;
         let draining = CancellationToken::new();
         let mut stopping = pin!(async {
             while tokio::time::timeout(GAUGE_INTERVAL, &mut shutdown).await.is_err() {
@@ -87,13 +140,15 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
             consumer.shut_down().await; // waits for the handlers, and they for this loop
         });
         let mut running = FuturesUnordered::new();
-        let mut waiting = Vec::new();
+        let mut waiting = BatchQueue::new(self.options.max_batch);
         let mut arrived: Vec<PendingDelivery> = Vec::new();
         let mut lease_check = tokio::time::interval(LEASE_CHECK_INTERVAL);
         loop {
+            let next_due = if running.len() < self.options.concurrency { waiting.next_due() } else { None };
             tokio::select! {
                 Some(delivery) = deliveries.recv() => arrived.push(delivery),
-                Some(()) = running.next(), if !running.is_empty() => {}
+                Some(unfinished) = running.next(), if !running.is_empty() => arrived.extend::<Vec<_>>(unfinished),
+                () = sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {}
                 _ = lease_check.tick() => waiting.retain(PendingDelivery::may_begin),
                 () = &mut stopping => return Ok(()),
             }
@@ -102,99 +157,73 @@ impl<D: Database, H: Handlers<D>> Consumer<D, H> {
             }
             if draining.is_cancelled() {
                 arrived.clear();
-                waiting.clear();
+                waiting.retain(|_| false);
             }
+            let now = Instant::now();
             for delivery in arrived.drain(..) {
-                if delivery.lease.is_some() {
-                    waiting.push(delivery);
+                if let Some(lease) = &delivery.lease {
+                    let (batch_handler, messages) = delivery.next_call(&self.subscriptions);
+                    // A delivery lingers only once.
+                    let lingers = batch_handler.is_some() && delivery.done == 0 && !lease.is_retry();
+                    let due = if lingers { now + self.options.linger } else { now };
+                    waiting.push(delivery, messages, batch_handler, due);
                 } else {
                     // Behind a backlog, the operator's request would time out and still have its effect.
-                    running.push(self.end(vec![delivery]));
+                    running.push(self.handle(vec![delivery]));
                 }
             }
-            while running.len() < self.options.concurrency && !waiting.is_empty() {
-                running.push(self.end(self.take_batch(&mut waiting)));
+            while running.len() < self.options.concurrency
+                && let Some(batch) = waiting.take(now)
+            {
+                running.push(self.handle(batch));
             }
         }
-    }
-
-    /// Takes the oldest delivery, and all others that fit into its transaction.
-    fn take_batch(&self, waiting: &mut Vec<PendingDelivery>) -> Vec<PendingDelivery> {
-        let oldest = waiting.remove(0);
-        let first = &oldest.messages[0];
-        let mut room = self.batch_limit(&first.topic).saturating_sub(oldest.messages.len());
-        let others = waiting.extract_if(.., |other| {
-            let fits = other.messages.len() <= room && may_share_batch(first, &other.messages[0]);
-            if fits {
-                room -= other.messages.len();
-            }
-            fits
-        });
-        let mut batch: Vec<_> = others.collect();
-        batch.insert(0, oldest);
-        batch
     }
 
     fn subscribe(
         &self,
         hand_over: mpsc::UnboundedSender<PendingDelivery>,
     ) -> Result<mq_client::PushConsumerBuilder, ConsumeError> {
-        let mut topics = self.handlers.topics();
-        topics.sort_unstable();
-        if let Some(twice) = topics.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(ConsumeError::TwoHandlers(twice[0].clone()));
-        }
-        let max_batch = topics.iter().map(|topic| self.batch_limit(topic)).max().unwrap_or(1);
-        // Under a backlog, a full batch waits behind each running one.
-        let deliveries_per_transaction = if max_batch > 1 { 2 * max_batch } else { 1 };
-        let reader = self.inbox.reader(self.group.as_str())?;
+        let filters = self.subscriptions.filters()?;
+        let batch_handlers = self.subscriptions.batch_handlers();
+        let max_batch = if batch_handlers > 0 { self.options.max_batch } else { 1 };
+        // Under a backlog, a full batch waits behind each running one. Each handler needs room to fill a batch.
+        let waiting_batches = if max_batch > 1 { self.options.concurrency.max(batch_handlers) } else { 0 };
         let builder = PushConsumer::builder(self.name_servers.as_str())
             .client_options(|options| options.security.clone_from(&self.security))
             .group(self.group.as_str())
             .consume_from(ConsumeFrom::First)
             .options(|options| {
-                options.concurrency = self.options.concurrency * deliveries_per_transaction;
+                options.concurrency = (self.options.concurrency + waiting_batches) * max_batch;
                 options.retry_concurrency = Some(self.options.concurrency / 2);
                 options.batch = if self.options.is_ordered { max_batch } else { 1 };
                 options.max_reconsume_times = self.options.max_retries;
                 options.order_by_key = true;
-            })
-            .inbox(move |message| {
-                let reader = reader.clone();
-                async move { reader.lookup(&message).await }
             });
         let handler = DeliveryForwarder(hand_over);
         let builder = if self.options.is_ordered { builder.orderly(handler) } else { builder.concurrent(handler) };
-        Ok(topics.into_iter().fold(builder, |builder, topic| builder.subscribe(topic, Filter::all())))
+        Ok(filters.into_iter().fold(builder, |builder, (topic, filter)| builder.subscribe(topic, filter)))
     }
 
-    async fn end(&self, deliveries: Vec<PendingDelivery>) {
+    /// Handles the next messages of these deliveries together, and returns those that have more.
+    async fn handle(&self, mut deliveries: Vec<PendingDelivery>) -> Vec<PendingDelivery> {
+        deliveries.retain(PendingDelivery::may_begin);
         let mut messages = Vec::new();
-        let mut senders = Vec::new();
-        for delivery in deliveries.into_iter().filter(PendingDelivery::may_begin) {
-            let start = messages.len();
-            messages.extend(delivery.messages);
-            senders.push((delivery.ended, start..messages.len()));
+        let mut ranges = Vec::new();
+        for delivery in &mut deliveries {
+            let (_, count) = delivery.next_call(&self.subscriptions);
+            ranges.push(messages.len()..messages.len() + count);
+            messages.extend(delivery.messages.drain(..count));
         }
         let results = self.deliver_batch(messages).await;
-        for (ended, range) in senders {
-            // Nobody waits for the result if the shutdown took too long. The inbox row makes the next delivery a duplicate.
-            let _ = ended.send(action_for(&results[range]));
-        }
+        let unfinished = deliveries
+            .into_iter()
+            .zip(ranges)
+            .filter_map(|(delivery, range)| delivery.advance(&results[range]))
+            .collect();
         reach_soon("inbox-after-ack");
+        unfinished
     }
-}
-
-/// The first message of a delivery that is not done decides.
-fn action_for(results: &[DeliveryResult]) -> ConsumeAction {
-    for (index, result) in results.iter().enumerate() {
-        match result {
-            DeliveryResult::Done | DeliveryResult::Duplicate | DeliveryResult::KeyTaken { .. } => {}
-            DeliveryResult::RetryLater(error) => return ConsumeAction::FailedAt { index, error: error.clone() },
-            DeliveryResult::Postponed(reason) => return ConsumeAction::Postpone(reason.clone()),
-        }
-    }
-    ConsumeAction::Ack
 }
 
 /// The broker client's side: hands the messages over and waits for their result.
@@ -202,12 +231,10 @@ struct DeliveryForwarder(mpsc::UnboundedSender<PendingDelivery>);
 
 impl DeliveryForwarder {
     async fn forward(&self, messages: Vec<ReceivedMessage>, lease: Option<QueueLease>) -> ConsumeAction {
-        let (ended, end) = oneshot::channel();
-        // A failed send drops `ended`, as a shutdown does.
-        let _ = self.0.send(PendingDelivery { messages, lease, ended });
-        end.await.unwrap_or_else(|_| {
-            ConsumeAction::Postpone("the consumer is shutting down or has lost the queue".to_owned())
-        })
+        let (result, action) = oneshot::channel();
+        // A failed send drops the delivery, as a shutdown does.
+        let _ = self.0.send(PendingDelivery { messages, done: 0, lease, result: Some(result) });
+        action.await.expect("even a dropped delivery sends a result")
     }
 }
 

@@ -36,15 +36,15 @@ pub(crate) struct TxnCounters {
     pub(crate) check_other_database: Counter,
     pub(crate) outbox_stored: Counter,
     pub(crate) outbox_relayed: Counter,
-    pub(crate) inbox_handled: Counter,
+    pub(crate) consumer_handled: Counter,
     pub(crate) inbox_duplicate: Counter,
     pub(crate) inbox_key_taken: Counter,
     pub(crate) inbox_too_old: Counter,
-    pub(crate) inbox_failed: Counter,
-    pub(crate) inbox_postponed: Counter,
-    /// True from a consumer's warning about its database until its next successful delivery.
+    pub(crate) consumer_failed: Counter,
+    pub(crate) consumer_postponed: Counter,
+    /// True from a consumer's warning about an outage until its next successful delivery.
     pub(crate) is_outage_logged: AtomicBool,
-    pub(crate) inbox_stuck_keys: AtomicU64,
+    pub(crate) consumer_stuck_keys: AtomicU64,
 }
 
 /// The successful reads of a watcher. Each looks for a batch of markers.
@@ -148,19 +148,19 @@ impl TxnCounters {
     }
 
     pub(crate) fn consumer_samples(&self) -> Vec<MetricSample> {
-        let stuck_keys = self.inbox_stuck_keys.load(Ordering::Relaxed);
+        let stuck_keys = self.consumer_stuck_keys.load(Ordering::Relaxed);
         vec![
-            MetricSample::new("inbox_handled_total", "Deliveries that had their effect.", self.inbox_handled.get()),
+            MetricSample::new(
+                "consumer_handled_total",
+                "Deliveries that had their effect.",
+                self.consumer_handled.get(),
+            ),
             MetricSample::new("inbox_duplicate_total", "Deliveries skipped as duplicates.", self.inbox_duplicate.get()),
             MetricSample::new("inbox_key_taken_total", "Deliveries skipped for their key.", self.inbox_key_taken.get()),
             MetricSample::new("inbox_too_old_total", "Deliveries rejected for their age.", self.inbox_too_old.get()),
-            MetricSample::new("inbox_failed_total", "Deliveries that failed.", self.inbox_failed.get()),
-            MetricSample::new(
-                "inbox_postponed_total",
-                "Attempts during a database outage.",
-                self.inbox_postponed.get(),
-            ),
-            MetricSample::new("inbox_stuck_keys", "Order keys that wait for a failing message.", stuck_keys),
+            MetricSample::new("consumer_failed_total", "Deliveries that failed.", self.consumer_failed.get()),
+            MetricSample::new("consumer_postponed_total", "Attempts during an outage.", self.consumer_postponed.get()),
+            MetricSample::new("consumer_stuck_keys", "Order keys that wait for a failing message.", stuck_keys),
         ]
     }
 }

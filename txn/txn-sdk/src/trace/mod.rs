@@ -25,10 +25,10 @@ pub(crate) fn check_span(id: TransactionId, times: u32, half: &ReceivedMessage) 
     span
 }
 
-/// Returns the span in which the inbox and the handler process a message.
+/// Returns the span in which a consumer processes a message.
 pub(crate) fn delivery_span(group: &str, message: &ReceivedMessage) -> Span {
     let span = info_span!(
-        "inbox.handle",
+        "consumer.handle",
         group,
         topic = %message.topic,
         message_id = %message.message_id,

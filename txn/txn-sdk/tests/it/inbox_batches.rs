@@ -42,7 +42,7 @@ async fn prepared<D: TestDatabase>(
     file: &ScratchDatabase,
     key: DedupeKey,
     log: &BatchLog,
-) -> Consumer<D, impl Handlers<D>> {
+) -> Consumer<Inbox<D>, impl Handlers<Inbox<D>>> {
     let inbox = Inbox::new(file.open::<D>().await).dedupe_by(key);
     inbox.prepare().await.unwrap();
     let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(inbox);

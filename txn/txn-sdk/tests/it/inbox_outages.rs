@@ -96,12 +96,13 @@ async fn consumer_without_retries_survives_a_database_that_stops_in_its_handler(
         let consumer = if is_ordered { consumer.in_order() } else { consumer };
         let counters = consumer.counters();
         let outage = async {
-            eventually("two attempts", async || sample(&counters.samples(), "inbox_postponed_total", None) >= 2).await;
+            eventually("two attempts", async || sample(&counters.samples(), "consumer_postponed_total", None) >= 2)
+                .await;
             server.resume().unwrap();
-            eventually("the effect", async || sample(&counters.samples(), "inbox_handled_total", None) == 1).await;
+            eventually("the effect", async || sample(&counters.samples(), "consumer_handled_total", None) == 1).await;
         };
         Box::pin(consumer.run_until(outage)).await?;
-        assert_eq!(sample(&counters.samples(), "inbox_failed_total", None), 0, "{group}");
+        assert_eq!(sample(&counters.samples(), "consumer_failed_total", None), 0, "{group}");
     }
     Ok(())
 }

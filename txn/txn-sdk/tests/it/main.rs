@@ -7,6 +7,7 @@
 
 #[cfg(feature = "server-tests")]
 mod apache;
+mod at_least_once;
 mod caller_database;
 mod caller_transactions;
 mod cancellation;
@@ -43,6 +44,7 @@ mod redis;
 mod security;
 #[cfg(feature = "server-tests")]
 mod standbys;
+mod subscriptions;
 mod transaction_recipes;
 mod transactions;
 #[cfg(feature = "simulation")]

@@ -120,7 +120,7 @@ async fn operators_see_a_stuck_key_until_it_succeeds() -> Result<()> {
     let stop = CancellationToken::new();
     let running = tokio::spawn(consumer.run_until(stop.clone().cancelled_owned()));
 
-    eventually("a stuck key", async || sample(&counters.samples(), "inbox_stuck_keys", None) == 1).await;
+    eventually("a stuck key", async || sample(&counters.samples(), "consumer_stuck_keys", None) == 1).await;
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     let (client, master) = admin.members("ledger").await?.pop_first().expect("a member");
     let stuck = admin.running_info(&master, "ledger", &client).await?.stuck_keys.remove(0);
@@ -128,7 +128,7 @@ async fn operators_see_a_stuck_key_until_it_succeeds() -> Result<()> {
     assert_eq!(stuck.error, "the handler failed: the account would be overdrawn");
 
     bank.send_to_one_queue(&[("b", 100)]).await?;
-    eventually("no stuck key", async || sample(&counters.samples(), "inbox_stuck_keys", None) == 0).await;
+    eventually("no stuck key", async || sample(&counters.samples(), "consumer_stuck_keys", None) == 0).await;
 
     stop.cancel();
     Ok(running.await??)
@@ -149,7 +149,7 @@ async fn message_is_set_aside_for_an_operator_after_its_last_retry() -> Result<(
     let running = tokio::spawn(consumer.run_until(stop.clone().cancelled_owned()));
 
     bank.wait_for_ledger(&[10, 1]).await;
-    assert_eq!(sample(&counters.samples(), "inbox_failed_total", None), 2, "the delivery and one retry");
+    assert_eq!(sample(&counters.samples(), "consumer_failed_total", None), 2, "the delivery and one retry");
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     let dead = eventually("a dead letter", async || admin.newest_dead_letters("ledger", 1).await.ok()?.pop()).await;
     assert_eq!(dead.json::<i64>()?, -50);

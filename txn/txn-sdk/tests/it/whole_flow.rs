@@ -80,7 +80,7 @@ async fn registry_shows_the_present_counters_of_producer_and_consumer() -> Resul
         "# TYPE txn_in_doubt gauge",
         r#"txn_outcome_total{group="orders",outcome="committed"} 1"#,
         r#"txn_outcome_total{group="orders",outcome="in_doubt"} 0"#,
-        r#"inbox_handled_total{group="red-packets"} 0"#,
+        r#"consumer_handled_total{group="red-packets"} 0"#,
     ] {
         assert_eq!(text.lines().filter(|shown| *shown == line).count(), 1, "{line} in\n{text}");
     }

@@ -41,8 +41,10 @@ impl PushConsumerInner {
         mut batch: Vec<ReceivedMessage>,
         _permit: OwnedSemaphorePermit,
     ) {
+        let mut is_retry = false;
         loop {
-            let Some(action) = self.handle(&assigned, &batch).await else { return };
+            let Some(action) = self.handle(&assigned, &batch, is_retry).await else { return };
+            is_retry = true;
             if assigned.dropped.is_cancelled() {
                 return;
             }
@@ -54,7 +56,7 @@ impl PushConsumerInner {
                 ConsumeAction::FailedAt { index, error } => {
                     self.return_failed(&batch[index.min(batch.len() - 1)..], 0, Some(&error)).await
                 }
-                ConsumeAction::Postpone(_) => {
+                ConsumeAction::Postpone(_) | ConsumeAction::PostponeFrom { .. } => {
                     if !self.pause(&assigned, POSTPONE_DELAY).await {
                         return;
                     }

@@ -33,15 +33,29 @@ pub enum ConsumeAction {
     /// The handler cannot work at present, for example because its database is down. The consumer keeps the batch, and
     /// handles it again after a short pause. This uses no retry. The text says why.
     Postpone(String),
+    /// Orderly consumers acknowledge the messages before `index`, and postpone the others. Concurrent ones postpone all.
+    PostponeFrom {
+        /// The position of the first postponed message. A position beyond the end means the last message.
+        index: usize,
+        /// Why the handler cannot work at present.
+        reason: String,
+    },
 }
 
 /// A consumer's right to handle the messages of a queue.
 pub struct QueueLease {
     pub(super) assigned: Arc<AssignedQueue>,
     pub(super) needs_lock: bool,
+    pub(super) is_retry: bool,
 }
 
 impl QueueLease {
+    /// Says whether this consumer has kept the batch after a failed or postponed attempt.
+    #[must_use]
+    pub fn is_retry(&self) -> bool {
+        self.is_retry
+    }
+
     /// Returns false if the queue was revoked, or if an orderly consumer has lost its lock.
     #[must_use]
     pub fn is_held(&self) -> bool {

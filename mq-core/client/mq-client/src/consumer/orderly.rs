@@ -56,6 +56,10 @@ impl KeyWorker {
                     Some(&**error)
                 }
                 ConsumeAction::Postpone(_) => continue,
+                ConsumeAction::PostponeFrom { index, .. } => {
+                    self.isolate(&mut batch, *index);
+                    continue;
+                }
                 _ => None,
             };
             // The box keeps the large future of a send out of every worker.
@@ -98,7 +102,7 @@ impl KeyWorker {
         if consumer.broadcast.is_none() && !self.assigned.is_locked() {
             return None;
         }
-        consumer.handle(&self.assigned, batch).await
+        consumer.handle(&self.assigned, batch, is_retry).await
     }
 
     fn report_failure(&self, first: &ReceivedMessage, error: &str) {

@@ -222,6 +222,7 @@ impl PushConsumerInner {
         &self,
         assigned: &Arc<AssignedQueue>,
         batch: &[ReceivedMessage],
+        is_retry: bool,
     ) -> Option<ConsumeAction> {
         // Take the token before looking at `stop`, because a shutdown waits only for the tokens that it finds.
         let _running = self.handling.token();
@@ -231,7 +232,7 @@ impl PushConsumerInner {
         let handling = self.tracer.as_ref().and_then(|tracer| Some((tracer, tracer.begun(&self.name, batch)?)));
         let began = Instant::now();
         let needs_lock = self.mode == ConsumeMode::Orderly && self.broadcast.is_none();
-        let lease = QueueLease { assigned: assigned.clone(), needs_lock };
+        let lease = QueueLease { assigned: assigned.clone(), needs_lock, is_retry };
         let action = self.handler.handle(batch.to_vec(), Some(lease)).await;
         let took = began.elapsed();
         let acknowledged = action == ConsumeAction::Ack;

@@ -52,6 +52,7 @@ const CALLER: &str = "txn/txn-sdk/src/producer/caller_transaction.rs";
 const CONSUMER: &str = "txn/txn-sdk/src/consumer/delivery.rs";
 const DATABASE: &str = "txn/txn-sdk/src/database/mod.rs";
 const DECISION: &str = "txn/txn-sdk/src/decision.rs";
+const EXACTLY_ONCE: &str = "txn/txn-sdk/src/consumer/exactly_once.rs";
 const CLEANUP: &str = "txn/txn-sdk/src/cleanup.rs";
 const INBOX: &str = "txn/txn-sdk/src/consumer/admission.rs";
 const MARKER: &str = "txn/txn-sdk/src/marker/mod.rs";
@@ -261,12 +262,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "Ok(Ok(Err(_))) if MUTANT => Verdict::Rollback.into(), CODE",
     )]).near(FaultPoint::CommitSent),
     mutant("InboxRowOutside", &[edit(
-        CONSUMER,
+        EXACTLY_ONCE,
         "reach(\"inbox-after-row\");",
         "let mut work = work;
         if MUTANT {
             let _ = work.commit(&[]).await;
-            work = self.inbox.begin().await.map_err(InboxError::Database)?;
+            work = self.begin().await.map_err(InboxError::Database)?;
         }
         CODE",
     )]).near(FaultPoint::EffectWritten),

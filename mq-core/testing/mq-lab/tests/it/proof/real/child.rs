@@ -114,7 +114,7 @@ async fn insert_order(tx: &mut PgConnection, order: &str) -> sqlx::Result<bool> 
     Ok(insert.execute(tx).await?.rows_affected() == 1)
 }
 
-fn packs(name_servers: &str, database: PgPool) -> Consumer<PgPool, impl Handlers<PgPool>> {
+fn packs(name_servers: &str, database: PgPool) -> Consumer<Inbox<PgPool>, impl Handlers<Inbox<PgPool>>> {
     let consumer = Consumer::builder(name_servers).group("red-packet").inbox(Inbox::new(database));
     consumer.on(TOPIC, async |tx: &mut Transaction<PgPool>, order: Msg<String>| {
         let insert = sqlx::query("INSERT INTO packets (name) VALUES ($1)").bind(order.body);

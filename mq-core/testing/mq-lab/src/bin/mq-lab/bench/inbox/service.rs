@@ -92,8 +92,8 @@ async fn handle_batch<D: OrderDatabase>(tx: &mut Transaction<D>, orders: Vec<Msg
     D::insert_effects(tx, orders.iter().map(|order| order.body).collect()).await
 }
 
-async fn measure<D: OrderDatabase, H: Handlers<D>>(
-    consumer: Consumer<D, H>,
+async fn measure<D: OrderDatabase, H: Handlers<Inbox<D>>>(
+    consumer: Consumer<Inbox<D>, H>,
     options: &InboxServiceBenchOptions,
 ) -> Result<f64> {
     let counters = consumer.counters();

@@ -66,6 +66,6 @@ pub(crate) async fn wait_until_handled(counters: &ConsumerCounters, count: u64) 
 
 /// Returns the number of messages whose effect is committed.
 pub(crate) fn handled(counters: &ConsumerCounters) -> u64 {
-    let sample = counters.samples().into_iter().find(|sample| sample.name == "inbox_handled_total");
+    let sample = counters.samples().into_iter().find(|sample| sample.name == "consumer_handled_total");
     sample.expect("every consumer has this counter").value
 }

@@ -1,0 +1,162 @@
+//! The consumer with an inbox. Each message changes the database exactly once, because its inbox row and its effect share a
+//! transaction.
+
+use std::{fmt::Display, time::Duration};
+
+use mq_client::{PushConsumerBuilder, ReceivedMessage};
+use mq_protocol::ids::UnixMillis;
+use serde::de::DeserializeOwned;
+use tokio_util::sync::CancellationToken;
+
+use super::mode::{DeliveryError, DeliveryMode};
+use super::{Consumer, DeliveryResult, HandlerList, Handlers, Inbox, InboxError, Msg, Subscription};
+use super::{admission::new_messages, identity::InboxMatch};
+use crate::database::{Database, DatabaseError, UserTransaction};
+use crate::failpoints::reach;
+use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
+
+/// How long a rollback may wait behind a statement that the handler has abandoned.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[allow(clippy::type_complexity, reason = "callers do not name the list of handlers")]
+impl<D: Database, H: Handlers<Inbox<D>>> Consumer<Inbox<D>, H> {
+    /// Handles the messages of a topic, or those with [certain tags](Subscription::tags).
+    ///
+    /// `handler` gets the open transaction and the message; when it returns `Ok` its
+    /// effect is committed together with the inbox row and the message is acknowledged. On an error nothing is written,
+    /// and the message comes again after a growing delay, at last (see [`Consumer::max_retries`]) to the dead-letter topic.
+    ///
+    /// The handler may [publish](Transaction::publish) if the inbox was made with [`Inbox::for_producer`]. Such a message is
+    /// published once, however often the handled one is delivered.
+    pub fn on<F, T, E>(
+        self,
+        subscription: impl Into<Subscription>,
+        handler: F,
+    ) -> Consumer<Inbox<D>, HandlerList<F, Msg<T>, E, H>>
+    where
+        F: for<'t> AsyncFn(&'t mut Transaction<D>, Msg<T>) -> Result<(), E>,
+        T: DeserializeOwned,
+        E: Display,
+    {
+        self.with_handler(subscription.into(), handler)
+    }
+
+    /// Handles the messages of a topic in batches, each in one transaction. Otherwise it works like `on`.
+    ///
+    /// `handler` gets 1 to [`max_batch`](Self::max_batch) new messages. Set [`linger`](Self::linger) to wait for more.
+    /// If it fails, the batch is rolled back and split until the bad message is alone. Only that message uses a retry.
+    /// With [`in_order`](Self::in_order), a batch may have several keys, and has the messages of each key in their order.
+    pub fn on_batch<F, T, E>(
+        self,
+        subscription: impl Into<Subscription>,
+        handler: F,
+    ) -> Consumer<Inbox<D>, HandlerList<F, Vec<Msg<T>>, E, H>>
+    where
+        F: for<'t> AsyncFn(&'t mut Transaction<D>, Vec<Msg<T>>) -> Result<(), E>,
+        T: DeserializeOwned,
+        E: Display,
+    {
+        self.with_handler(subscription.into(), handler)
+    }
+
+    /// Creates or migrates the tables, and stores the group's [retention](Inbox::retention) for a checker on this database.
+    /// [`Consumer::run_until`] does it too.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Inbox::prepare`] does.
+    pub async fn prepare(&self) -> Result<(), DatabaseError> {
+        self.mode.prepare_group(&self.group).await
+    }
+
+    /// Deletes old inbox rows in small batches, and returns their number. Their messages are [rejected](InboxError::TooOld)
+    /// from then on. A running consumer does this every few minutes.
+    ///
+    /// If there are old rows, the call takes at least the [delete delay](Inbox::delete_delay), so it is safe while the group runs.
+    ///
+    /// # Errors
+    ///
+    /// Returns the driver's error if the database cannot be reached, if the tables were not [prepared](Self::prepare),
+    /// or if a batch waits five seconds for a lock. Earlier batches stay deleted.
+    pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
+        self.mode.cleaner(&self.group)?.clean(now, &CancellationToken::new()).await
+    }
+
+    /// Handles a message once more although it had its effect, to repair something. `mq admin message repeat` has a running
+    /// consumer do this. It finds the messages, shows them first and writes an audit line.
+    pub async fn repeat(&self, message: ReceivedMessage) -> DeliveryResult {
+        self.deliver(ReceivedMessage { repeats: true, ..message }).await
+    }
+}
+
+impl<D: Database> DeliveryMode for Inbox<D> {
+    type Context = Transaction<D>;
+    const DEPENDENCY: &'static str = "the database";
+
+    async fn start(
+        &self,
+        group: &str,
+        client: PushConsumerBuilder,
+        stopped: CancellationToken,
+    ) -> Result<PushConsumerBuilder, DatabaseError> {
+        self.prepare_group(group).await?;
+        tokio::spawn(mq_process::essential("the inbox cleanup task", self.cleaner(group)?.run_until(stopped)));
+        let reader = self.reader(group)?;
+        Ok(client.inbox(move |message| {
+            let reader = reader.clone();
+            async move { reader.lookup(&message).await }
+        }))
+    }
+
+    async fn process<H: Handlers<Self>>(
+        &self,
+        group: &str,
+        handlers: &H,
+        position: usize,
+        batch: &[&ReceivedMessage],
+    ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
+        reach("inbox-before-row");
+        let (work, matches) = self.admit(group, batch).await?;
+        let new: Vec<_> = new_messages(batch, &matches).into_iter().cloned().collect();
+        if new.is_empty() {
+            work.rollback_and_confirm().await.map_err(InboxError::Database)?;
+        } else {
+            self.run_handler(handlers, position, work, new).await?;
+        }
+        self.confirm_duplicates(group, batch, &matches).await?;
+        Ok(matches)
+    }
+}
+
+impl<D: Database> Inbox<D> {
+    async fn run_handler<H: Handlers<Self>>(
+        &self,
+        handlers: &H,
+        position: usize,
+        work: UserTransaction<D>,
+        messages: Vec<ReceivedMessage>,
+    ) -> Result<(), DeliveryError> {
+        reach("inbox-after-row");
+        let dialect = D::dialect_of(&work.tx);
+        let mut effect = Transaction::for_handler(work, self.shared());
+        if let Err(error) = handlers.call(position, &mut effect, messages).await {
+            // The handler's error is only a text, so the rollback has to show whether the connection is alive.
+            let rollback = tokio::time::timeout(ROLLBACK_TIMEOUT, Box::pin(effect.try_rollback())).await;
+            let lost_connection = matches!(rollback, Ok(Err(cause)) if cause.is_outage(dialect));
+            return Err(DeliveryError::Handler { error, lost_connection });
+        }
+        reach("inbox-after-effect");
+        if let Err(error) = effect.commit().await {
+            let lost_connection = match &error {
+                CommitError::InDoubt(InDoubtError { cause, .. })
+                | CommitError::RolledBack(TxnError::Database(cause) | TxnError::CommitRejected(cause)) => {
+                    cause.is_outage(dialect)
+                }
+                CommitError::RolledBack(_) => false,
+            };
+            return Err(DeliveryError::Commit { error, lost_connection });
+        }
+        reach("inbox-before-ack");
+        Ok(())
+    }
+}
