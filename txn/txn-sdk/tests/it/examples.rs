@@ -118,23 +118,22 @@ async fn axum_sea_orm_pays_once_and_issues_one_packet() {
     pays_once_and_issues_one_packet("axum_sea_orm", "/readyz", 200).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn inbox_issues_one_packet_and_publishes_once_for_a_message_that_came_three_times() {
-    let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let producer = Producer::builder(cluster.name_servers()).send_timeout(LONG).build().await.unwrap();
-    for _ in 0..3 {
-        producer.send(Message::new("ORDER_PAID", r#"{"order":7}"#).key("order-7")).await.unwrap();
+#[tokio::test]
+async fn each_concept_prints_the_output_that_its_file_shows() {
+    let program = example_binary("concepts").unwrap();
+    for file in std::fs::read_dir(workspace().join("txn/txn-sdk/examples/concepts")).unwrap() {
+        let path = file.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        if name == "main" {
+            continue;
+        }
+        let source = std::fs::read_to_string(&path).unwrap().replace("//! ", "");
+        let shown = source.split("```text\n").nth(1).and_then(|text| text.split("```").next()).unwrap();
+        let running = Command::new(&program).arg(name).kill_on_drop(true).output();
+        let output = tokio::time::timeout(TIMEOUT, running).await.expect(name).unwrap();
+        assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(String::from_utf8_lossy(&output.stdout), shown, "{name}");
     }
-    let mut packets = ExampleProcess::start("inbox", &cluster).await;
-    let issued = published(&cluster.name_servers(), &["PACKET_ISSUED"]).await;
-    packets.until("PACKET_ISSUED", async |_| *issued.keys.lock() == ["packet-7"]).await;
-    // Behind all three, so that they have been handled.
-    producer.send(Message::new("ORDER_PAID", r#"{"order":8}"#).key("order-8")).await.unwrap();
-    packets.until("the last one", async |_| issued.keys.lock().len() > 1).await;
-    assert_eq!(packets.count("SELECT count(*) FROM packets").await, 2);
-    assert_eq!(*issued.keys.lock(), ["packet-7", "packet-8"]);
-    packets.stop("-TERM").await;
-    cluster.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -232,7 +231,9 @@ fn the_guide_and_the_readmes_show_code_that_runs_here() {
         "tests/it/security.rs",
         "tests/opentelemetry.rs",
         "tests/it/migrations.rs",
-        "examples/inbox.rs",
+        "examples/concepts/order.rs",
+        "examples/concepts/partner_call.rs",
+        "examples/concepts/publishing_handler.rs",
         "examples/outbox.rs",
         "examples/axum_sqlx.rs",
     ];
