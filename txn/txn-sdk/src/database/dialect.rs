@@ -53,9 +53,11 @@ pub struct Dialect {
     pub(crate) list_markers: &'static str,
     /// Finds a transaction that has ended without the driver's knowledge, so that each statement commits by itself.
     pub(crate) transaction_probe: TransactionProbe,
-    /// Makes a statement after which COMMIT fails and ROLLBACK works. Closing the connection would fail both, and sqlx and
-    /// sea-orm would then return the error of their rollback instead of the caller's.
-    pub(crate) prevent_commit: Option<fn() -> String>,
+    /// Makes statements after which COMMIT fails. Where the database allows it, ROLLBACK still works, because the closures of
+    /// sqlx and sea-orm return the error of their rollback instead of the caller's.
+    pub(crate) prevent_commit: fn() -> String,
+    /// `-> 1` if the connection checks foreign keys, for databases whose `prevent_commit` needs that
+    pub(crate) foreign_keys: Option<&'static str>,
     /// `(group, topic, order_key, updated_hour) -> last_tx_id, home`: locks the key's row. A new row has empty values.
     pub(crate) lock_order: &'static str,
     /// `(group, topic, order_key) -> last_tx_id, home`, for databases where `lock_order` cannot return the row

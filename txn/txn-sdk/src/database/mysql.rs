@@ -80,7 +80,9 @@ pub(super) static MYSQL: Dialect = Dialect {
         is_expected: |error| classify_error(error) == SqlErrorClass::Ended,
         fails_inside: false,
     },
-    prevent_commit: None,
+    // No check is deferred until COMMIT, and COMMIT succeeds without a transaction. So the server closes the connection.
+    prevent_commit: || "ROLLBACK AND NO CHAIN RELEASE".to_owned(),
+    foreign_keys: None,
     lock_order: "
         INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?, ?, ?, ?)
         ON DUPLICATE KEY UPDATE home = home",

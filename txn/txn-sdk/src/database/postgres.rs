@@ -77,7 +77,8 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         is_expected: |error| error.code().is_some_and(|code| code == "25P01"),
         fails_inside: false,
     },
-    prevent_commit: Some(prevent_commit),
+    prevent_commit,
+    foreign_keys: None,
     lock_order: "
         INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES ($1, $2, $3, $4)
         ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home

@@ -26,6 +26,13 @@ static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| {
     InboxBatchSql::conditional("(SELECT synchronous FROM pragma_synchronous) >= 2", |_| "?".to_owned())
 });
 
+/// Violates a foreign key that COMMIT checks.
+const PREVENT_COMMIT: &str = "
+    CREATE TEMP TABLE IF NOT EXISTS checkback_failed_publish (
+        id INTEGER PRIMARY KEY,
+        missing_id INTEGER NOT NULL REFERENCES checkback_failed_publish DEFERRABLE INITIALLY DEFERRED);
+    INSERT INTO checkback_failed_publish (missing_id) VALUES (-1)";
+
 pub(super) static SQLITE: Dialect = Dialect {
     one_writer: true,
     begin: |begin| match begin {
@@ -58,7 +65,8 @@ pub(super) static SQLITE: Dialect = Dialect {
         is_expected: |error| error.message().contains("within a transaction"),
         fails_inside: true,
     },
-    prevent_commit: None,
+    prevent_commit: || PREVENT_COMMIT.to_owned(),
+    foreign_keys: Some("PRAGMA foreign_keys"),
     lock_order: "
         INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?1, ?2, ?3, ?4)
         ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET pending_tx_id = NULL,

@@ -32,8 +32,10 @@ impl<D: Database> TxnProducer<D> {
     ///
     /// # Errors
     ///
-    /// After an error, roll the transaction back: a failed insert may have written the marker nevertheless. On PostgreSQL
-    /// it cannot commit any more, unless you roll back to an earlier savepoint. The other databases do not enforce that.
+    /// After an error your rows cannot commit, so pass the error on. On PostgreSQL and SQLite, a rollback to an earlier savepoint
+    /// undoes the failure. On MySQL and MariaDB the transaction is rolled back and its connection is closed, so your own
+    /// rollback reports a connection error.
+    /// * [`TxnError::ForeignKeysOff`]: this connection of SQLite does not allow the SDK to prevent a commit.
     /// * The errors of [`Transaction::publish`](crate::Transaction::publish).
     /// * [`TxnError::HalfRejected`], [`TxnError::HalfUnknown`], [`TxnError::HalfTimeout`]: no broker stored the half
     ///   message, and it cannot wait in an outbox.
@@ -48,11 +50,10 @@ impl<D: Database> TxnProducer<D> {
     ) -> Result<PublishReceipt, TxnError> {
         let dialect = self.database().dialect().map_err(TxnError::Database)?;
         let published = self.send_and_mark(&mut tx, dialect, messages.into()).await;
-        if published.is_err()
-            && let Some(prevent_commit) = dialect.prevent_commit
-        {
+        if let Err(error) = &published {
+            tracing::warn!(%error, "publish_in failed, so its transaction must be rolled back");
             // If this fails, the transaction is aborted or has ended, so it cannot commit either.
-            let _ = D::run_sql_in(&mut tx, prevent_commit()).await;
+            let _ = D::run_sql_in(&mut tx, (dialect.prevent_commit)()).await;
         }
         published
     }
@@ -65,6 +66,7 @@ impl<D: Database> TxnProducer<D> {
     ) -> Result<PublishReceipt, TxnError> {
         let mut watch = self.shared.watched.reserve();
         let mut publication = Publication::start(&self.shared, messages)?;
+        require_foreign_keys::<D>(tx, dialect).await.inspect_err(|_| publication.reject())?;
         let linked = order::lock_and_send::<D>(tx, dialect, &self.shared, slice::from_mut(&mut publication)).await;
         linked.inspect_err(|_| publication.reject())?;
         // The half message comes first, so that a marker never commits without it, whatever the caller does with an error.
@@ -93,4 +95,11 @@ impl<D: Database> TxnProducer<D> {
         reach("txn-marked");
         Ok(receipt)
     }
+}
+
+/// Fails every call on a connection where a rare failure could not prevent the commit, so that the first test shows it.
+async fn require_foreign_keys<D: Database>(tx: &mut D::Handle<'_>, dialect: &Dialect) -> Result<(), TxnError> {
+    let Some(sql) = dialect.foreign_keys else { return Ok(()) };
+    let rows = D::rows_in::<0, 1>(tx, sql, &[]).await.map_err(TxnError::Database)?;
+    if rows.first().is_some_and(|row| row.numbers == [1]) { Ok(()) } else { Err(TxnError::ForeignKeysOff) }
 }

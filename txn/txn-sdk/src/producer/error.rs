@@ -92,6 +92,9 @@ pub enum TxnError {
         /// The number of messages.
         messages: usize,
     },
+    /// [`Transaction::publish`](crate::Transaction::publish) had failed with this error, and the caller went on to commit.
+    #[error("an earlier publish in this transaction has failed: {0}")]
+    PublishFailed(String),
     /// `publish` was called more than 1,000 times in one transaction.
     #[error("a transaction can publish {MAX_PUBLICATIONS} times: split it")]
     TooManyPublications,
@@ -104,6 +107,12 @@ pub enum TxnError {
     /// find the marker.
     #[error("the transaction is not on this producer's database: build a producer with a group of its own for it")]
     OtherDatabase,
+    /// [`TxnProducer::publish_in`](crate::TxnProducer::publish_in) got a connection of SQLite that ignores foreign keys.
+    #[error(
+        "publish_in needs PRAGMA foreign_keys=ON to prevent a commit after a failure: keep that default of sqlx, or begin the \
+         transaction with TxnProducer::begin"
+    )]
+    ForeignKeysOff,
     /// A producer with a [custom checker](crate::CustomChecker) got a message in commit order.
     #[error("the commit order comes from a database: build the producer with .database, or leave out in_commit_order")]
     OrderNeedsDatabase,

@@ -40,6 +40,8 @@ pub struct Transaction<D: Database> {
     // The order of the fields counts: a dropped transaction is rolled back before the broker is told so.
     work: UserTransaction<D>,
     publications: Vec<Publication>,
+    /// The first error of `publish`. It prevents the commit.
+    publish_error: Option<String>,
     /// `None`: the transaction belongs to a consumer whose inbox has no producer.
     shared: Option<Arc<ProducerState>>,
     crash_points: &'static CommitCrashPoints,
@@ -102,14 +104,20 @@ impl<D: Database> TxnProducer<D> {
     }
 
     fn transaction(&self, work: UserTransaction<D>, publications: Vec<Publication>) -> Transaction<D> {
-        Transaction { work, publications, shared: Some(self.shared.clone()), crash_points: &PRODUCER_CRASH_POINTS }
+        Transaction {
+            work,
+            publications,
+            publish_error: None,
+            shared: Some(self.shared.clone()),
+            crash_points: &PRODUCER_CRASH_POINTS,
+        }
     }
 }
 
 impl<D: Database> Transaction<D> {
     /// Wraps the transaction of a delivery.
     pub(crate) fn for_handler(work: UserTransaction<D>, shared: Option<Arc<ProducerState>>) -> Self {
-        Self { work, publications: Vec::new(), shared, crash_points: &HANDLER_CRASH_POINTS }
+        Self { work, publications: Vec::new(), publish_error: None, shared, crash_points: &HANDLER_CRASH_POINTS }
     }
 
     /// Publishes `messages` if and only if this transaction commits. It does not wait: the half messages travel while your
@@ -123,17 +131,25 @@ impl<D: Database> Transaction<D> {
     ///
     /// # Errors
     ///
-    /// After an error the messages are not part of the transaction. Pass the error on, so that it is rolled back.
+    /// After an error the commit fails, so pass the error on.
     /// * [`TxnError::UnknownTopic`], [`TxnError::Reserved`], [`TxnError::HalfRejected`], [`TxnError::MessageCount`],
     ///   [`TxnError::TooManyPublications`], [`TxnError::ShuttingDown`]: the producer does not take the messages.
     /// * [`TxnError::OutboxFull`], [`TxnError::Unsupported`]: the message would go to the outbox, which does not take it.
     /// * [`TxnError::NoProducer`]: this is a handler's transaction, and its inbox has no producer.
     pub fn publish(&mut self, messages: impl Into<MessageSet>) -> Result<(), TxnError> {
+        let result = self.try_publish(messages.into());
+        if let Err(error) = &result {
+            self.publish_error.get_or_insert_with(|| error.to_string());
+        }
+        result
+    }
+
+    fn try_publish(&mut self, messages: MessageSet) -> Result<(), TxnError> {
         let shared = self.shared.as_ref().ok_or(TxnError::NoProducer)?;
         if self.publications.len() >= MAX_PUBLICATIONS {
             return Err(TxnError::TooManyPublications);
         }
-        self.publications.push(Publication::start(shared, messages.into())?);
+        self.publications.push(Publication::start(shared, messages)?);
         Ok(())
     }
 
@@ -155,10 +171,14 @@ impl<D: Database> Transaction<D> {
     /// * [`CommitError::RolledBack`]: there are no rows and no messages. No broker stored a half message within the
     ///   [send timeout](crate::TxnProducerBuilder::send_timeout) and it cannot wait in an outbox, or the
     ///   [deadline](crate::TxnProducerBuilder::deadline) passed, or a message cannot be ordered, or the database rejected
-    ///   the commit.
+    ///   the commit, or a [`publish`](Self::publish) has failed.
     /// * [`CommitError::InDoubt`]: the transaction may have committed. Look at your rows before you try again.
     pub async fn commit(self) -> Result<Vec<PublishReceipt>, CommitError> {
-        let Self { work, publications, shared, crash_points } = self;
+        let Self { work, publications, publish_error, shared, crash_points } = self;
+        if let Some(error) = publish_error {
+            Box::pin(roll_back(work)).await;
+            return Err(CommitError::RolledBack(TxnError::PublishFailed(error)));
+        }
         let Some(shared) = shared.filter(|_| !publications.is_empty()) else {
             let outcome = marker::commit_outcome(during(crash_points.commit_sent, Box::pin(work.commit(&[]))).await);
             reach(crash_points.before_verdict);

@@ -14,7 +14,7 @@ use txn_sdk::{
 use crate::{
     caller_database::{CallerDatabase, CallerTransaction, SqlxPool, TransactionEnd},
     cancellation::dropped_after,
-    databases::{DatabaseEngine, ScratchDatabase, on_all_databases},
+    databases::{DatabaseEngine, ScratchDatabase, TestPoolOptions, on_all_databases},
     fake_broker::{FakeBroker, SendBehavior},
     outbox::with_outbox,
     producer::{INSERT_ORDER, LONG, producer, sample},
@@ -48,6 +48,7 @@ on_all_databases_and_libraries!(
     a_half_message_that_is_not_acknowledged_gets_no_marker,
     the_outbox_keeps_committed_messages_while_the_broker_is_down,
     a_cancelled_publish_follows_its_marker,
+    a_failed_publish_fails_only_its_own_transaction,
     shutdown_sends_the_verdicts_of_ended_transactions,
     shutdown_leaves_an_open_transaction_to_a_checkback,
 );
@@ -218,7 +219,9 @@ async fn a_transaction_on_another_database_is_rejected<D: CallerDatabase>(engine
     let mut tx = begin_order(&other_pool).await;
     let error = tx.publish(&txn, message("a")).await.unwrap_err();
     assert!(matches!(error, TxnError::OtherDatabase), "{error:?}");
-    tx.end(TransactionEnd::Commit).await.unwrap();
+    // PostgreSQL reports success for the COMMIT of an aborted transaction.
+    let _ = tx.end(TransactionEnd::Commit).await;
+    assert_eq!(other.orders().await, 0);
     assert_eq!((broker.ends(0).await, other.count(MARKERS).await), (vec![Verdict::Rollback], 0));
 }
 
@@ -259,12 +262,39 @@ async fn a_half_message_that_is_not_acknowledged_gets_no_marker<D: CallerDatabas
     broker.on_send(SendBehavior::StoreAndRespond(response::FLUSH_DISK_TIMEOUT));
     let error = tx.publish(&txn, message("not-flushed")).await.unwrap_err();
     assert!(matches!(error, TxnError::HalfUnknown(_)), "{error:?}");
-    // The caller ignores both errors. Only PostgreSQL can prevent its commit.
-    let committed = tx.end(TransactionEnd::Commit).await;
-    let is_prevented = matches!(engine, DatabaseEngine::Postgres);
-    assert_eq!(committed.is_err_and(|error| error.contains("a publish has failed")), is_prevented);
-    assert_eq!((file.orders().await == 0, file.count(MARKERS).await), (is_prevented, 0));
+    // The caller ignores both errors, and goes on.
+    let _ = tx.run(INSERT_ORDER).await;
+    tx.end(TransactionEnd::Commit).await.unwrap_err();
+    assert_eq!((file.orders().await, file.count(MARKERS).await), (0, 0));
     assert_eq!(broker.settle(0).await, Verdict::Rollback);
+}
+
+async fn a_failed_publish_fails_only_its_own_transaction<D: CallerDatabase>(engine: DatabaseEngine) {
+    let (_broker, file, _pool, txn) = set_up::<D>(engine).await;
+    let keeps_savepoints = matches!(engine, DatabaseEngine::Sqlite | DatabaseEngine::Postgres);
+    for case @ (undoes_savepoint, commits) in [(false, false), (true, keeps_savepoints)] {
+        file.run("DELETE FROM orders").await;
+        let pool = file.open_as::<D>(TestPoolOptions { connections: 1, on_connect: None }).await;
+        let mut tx = begin_order(&pool).await;
+        tx.run("SAVEPOINT attempt").await.unwrap();
+        tx.publish(&txn, Message::new("UNKNOWN", "{}")).await.unwrap_err();
+        if undoes_savepoint {
+            let _ = tx.run("ROLLBACK TO SAVEPOINT attempt").await;
+        }
+        assert_eq!(tx.end(TransactionEnd::Commit).await.is_ok(), commits, "{case:?}");
+        pay(&pool, &txn, "rolled-back", TransactionEnd::Rollback).await;
+        pay(&pool, &txn, "committed", TransactionEnd::Commit).await;
+        assert_eq!(file.orders().await, i64::from(commits) + 1, "{case:?}");
+    }
+}
+
+#[tokio::test]
+async fn sqlite_without_foreign_keys_is_rejected() {
+    let (_broker, file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
+    let options = TestPoolOptions { connections: 1, on_connect: Some("PRAGMA foreign_keys = OFF") };
+    let mut tx = begin_order(&file.open_as::<SqlitePool>(options).await).await;
+    let error = tx.publish(&txn, message("a")).await.unwrap_err();
+    assert!(matches!(error, TxnError::ForeignKeysOff), "{error:?}");
 }
 
 async fn the_outbox_keeps_committed_messages_while_the_broker_is_down<D: CallerDatabase>(engine: DatabaseEngine) {
@@ -347,11 +377,9 @@ async fn shutdown_leaves_an_open_transaction_to_a_checkback<D: CallerDatabase>(e
     let mut tx = begin_order(&pool).await;
     tx.publish(&txn, message("open")).await.unwrap();
     txn.shutdown().await;
-    tx.run("SAVEPOINT late").await.unwrap();
-    let error = tx.publish(&txn, message("late")).await.unwrap_err();
-    assert!(matches!(error, TxnError::ShuttingDown), "{error:?}");
-    tx.run("ROLLBACK TO SAVEPOINT late").await.unwrap();
     tx.end(TransactionEnd::Commit).await.unwrap();
+    let error = pool.begin_as_caller().await.publish(&txn, message("late")).await.unwrap_err();
+    assert!(matches!(error, TxnError::ShuttingDown), "{error:?}");
     assert!(broker.last().ends.is_empty());
 
     let successor = producer(&broker, pool.clone(), LONG).await;

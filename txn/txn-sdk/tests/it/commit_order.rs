@@ -90,7 +90,7 @@ async fn a_message_that_did_not_commit_is_no_predecessor<D: CallerDatabase>(engi
     tx.run("ROLLBACK TO SAVEPOINT attempt").await.unwrap();
     broker.on_send(SendBehavior::StoreAndRespond(response::FLUSH_DISK_TIMEOUT));
     tx.publish(&txn, ordered("ignored-error", "k")).await.unwrap_err();
-    assert_eq!(tx.end(TransactionEnd::Commit).await.is_err(), matches!(engine, DatabaseEngine::Postgres));
+    tx.end(TransactionEnd::Commit).await.unwrap_err();
     pay(&txn, ordered("unacknowledged", "k")).await.unwrap_err();
 
     broker.on_send(SendBehavior::Store);

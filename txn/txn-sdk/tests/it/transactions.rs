@@ -73,7 +73,7 @@ async fn each_publish_gets_its_own_marker<D: TestDatabase>(engine: DatabaseEngin
 }
 
 #[tokio::test]
-async fn a_publish_over_the_limit_is_rejected_alone() {
+async fn a_publish_over_the_limit_is_rejected() {
     const MAX_PUBLICATIONS: usize = 1000;
     let broker = FakeBroker::start().await;
     let (_file, txn) = on_sqlite(&broker).await;
@@ -81,11 +81,13 @@ async fn a_publish_over_the_limit_is_rejected_alone() {
     for _ in 0..MAX_PUBLICATIONS {
         tx.publish(message()).unwrap();
     }
-    let rejected = tx.publish(message());
-    assert!(matches!(rejected, Err(TxnError::TooManyPublications)), "{rejected:?}");
     assert_eq!(tx.commit().await.unwrap().len(), MAX_PUBLICATIONS);
-    eventually("the others are published", async || equal(broker.published().len(), MAX_PUBLICATIONS)).await;
+    eventually("all are published", async || equal(broker.published().len(), MAX_PUBLICATIONS)).await;
     assert_eq!(broker.half_messages().len(), MAX_PUBLICATIONS);
+
+    let mut tx = txn.begin().await.unwrap();
+    let rejected = (0..=MAX_PUBLICATIONS).try_for_each(|_| tx.publish(message()));
+    assert!(matches!(rejected, Err(TxnError::TooManyPublications)), "{rejected:?}");
 }
 
 async fn nothing_commits_when_the_address_leads_to_another_database<D: TestDatabase>(engine: DatabaseEngine) {
@@ -243,4 +245,17 @@ async fn shutdown_sends_the_verdict_of_a_commit_that_has_just_begun() {
         equal(broker.published(), ["order-1"])
     })
     .await;
+}
+
+#[tokio::test]
+async fn commit_fails_after_a_swallowed_error_of_publish() {
+    let broker = FakeBroker::start().await;
+    let file = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
+    let txn = producer(&broker, file.open::<SqlitePool>().await, LONG).await;
+    let mut tx = txn.begin_with(message()).await.unwrap();
+    SqlitePool::run(&mut tx, INSERT_ORDER).await.unwrap();
+    tx.publish(Message::new("UNKNOWN", "{}")).unwrap_err();
+    let error = tx.commit().await.unwrap_err();
+    assert!(matches!(error, CommitError::RolledBack(TxnError::PublishFailed(_))), "{error:?}");
+    assert_eq!((broker.ends(0).await, file.orders().await), (vec![Verdict::Rollback], 0));
 }

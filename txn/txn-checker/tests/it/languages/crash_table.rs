@@ -110,8 +110,8 @@ impl TableRound {
         let mut cases = Vec::from(cases);
         cases.retain(|case| applies(variant, case.command));
         if deployment.database.kind != DatabaseKind::Postgres {
-            // On MySQL a failed statement leaves the transaction intact, and so does a failed `publish` of the Rust SDK.
-            cases.retain(|case| case.command != "swallowed-error" && (variant, case.command) != (RUST, "send-fails"));
+            // On MySQL a failed statement leaves the transaction intact.
+            cases.retain(|case| case.command != "swallowed-error");
         }
         // One at a time, so that a service that has just started does not exceed its send timeout.
         for case in &cases {

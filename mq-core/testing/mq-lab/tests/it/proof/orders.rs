@@ -158,6 +158,9 @@ impl TransactionScenario {
         let published = producer.publish_in(&mut tx, self.message(order)).await;
         if published.is_ok() {
             insert(&mut tx, order).await?;
+        } else {
+            // A caller that has cancelled `publish_in` can still commit. Without this row, this one can, too.
+            let _ = execute(&mut tx, "DELETE FROM checkback_failed_publish").await;
         }
         if self == Self::CallerRollsBack {
             return declined();
