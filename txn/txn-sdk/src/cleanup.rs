@@ -87,11 +87,16 @@ impl<D: Database> RowCleaner<D> {
 
     async fn clean_order_keys(&self, before_hour: i64) -> Result<u64, DatabaseError> {
         let pool = &self.maintenance_pool;
-        let values =
-            [SqlValue::Bytes(self.group.as_bytes()), SqlValue::Number(before_hour), SqlValue::Number(BATCH_ROWS)];
+        let values = [
+            SqlValue::Number(0),
+            SqlValue::Bytes(self.group.as_bytes()),
+            SqlValue::Number(before_hour),
+            SqlValue::Number(BATCH_ROWS),
+        ];
         let delete =
-            |writer: &SqlWriter, rows: &[RowColumns<2, 0>]| writer.delete_order(&self.group, before_hour, rows);
-        delete_in_batches(pool, pool.dialect().expired_order, &values, delete).await
+            |writer: &SqlWriter, rows: &[RowColumns<2, 1>]| writer.delete_order(&self.group, before_hour, rows);
+        delete_in_batches(pool, pool.dialect().expired_order, &values, |row| SqlValue::Number(row.numbers[0]), delete)
+            .await
     }
 
     async fn clean_tombstones(&self, group: SqlValue<'_>, below: &[u8], retained: u32) -> Result<u64, DatabaseError> {
@@ -109,9 +114,10 @@ impl<D: Database> RowCleaner<D> {
     async fn delete(&self, state: i64, from: &[u8], to: &[u8]) -> Result<u64, DatabaseError> {
         let pool = &self.maintenance_pool;
         let [group, from, to] = [self.group.as_bytes(), from, to].map(SqlValue::Bytes);
-        let values = [group, SqlValue::Number(state), from, to, SqlValue::Number(BATCH_ROWS)];
+        let values = [from, group, SqlValue::Number(state), to, SqlValue::Number(BATCH_ROWS)];
         let delete = |writer: &SqlWriter, rows: &[RowColumns<1, 0>]| writer.delete_markers(state, rows);
-        delete_in_batches(pool, pool.dialect().expired_markers, &values, delete).await
+        delete_in_batches(pool, pool.dialect().expired_markers, &values, |row| SqlValue::Bytes(&row.bytes[0]), delete)
+            .await
     }
 
     /// Returns when the newest row was written.
@@ -138,26 +144,34 @@ pub(crate) fn log_round(deleted: Result<u64, DatabaseError>) {
 
 /// Repeats a query for the keys of up to [`BATCH_ROWS`] rows, deletes those rows, and returns the number of all. The query
 /// takes no locks, so no plan for it makes another transaction wait.
-pub(crate) async fn delete_in_batches<D: Database, const B: usize>(
+///
+/// The first of `values` is where the query begins in its index. Each batch begins at the `position` of the last row before it,
+/// so the rows that stay are not read again and again.
+pub(crate) async fn delete_in_batches<D: Database, const B: usize, const N: usize>(
     pool: &MaintenancePool<D>,
     select: &'static str,
     values: &[SqlValue<'_>],
-    delete: impl Fn(&SqlWriter, &[RowColumns<B, 0>]) -> Vec<String>,
+    position: fn(&RowColumns<B, N>) -> SqlValue<'_>,
+    delete: impl Fn(&SqlWriter, &[RowColumns<B, N>]) -> Vec<String>,
 ) -> Result<u64, DatabaseError> {
     let writer = (pool.dialect().sql_writer)(DurabilityEnforcement::Check);
     let mut deleted = 0;
     let mut last_sql = String::new();
-    loop {
-        let rows = pool.rows::<B, 0>(select, values).await?;
+    let mut rows = pool.rows::<B, N>(select, values).await?;
+    while let Some(last) = rows.last() {
         let sql = delete(&writer, &rows).join("; ");
         // The same rows come again if a trigger or a policy keeps them.
-        if rows.is_empty() || sql == last_sql {
-            return Ok(deleted);
+        if sql == last_sql {
+            break;
         }
         let mut tx = pool.begin(SqlTransactionPurpose::Write).await?;
         D::run_sql(&mut tx, &sql).await?;
         commit::<D>(tx).await?;
         deleted += rows.len() as u64;
         last_sql = sql;
+        let mut values = values.to_vec();
+        values[0] = position(last);
+        rows = pool.rows::<B, N>(select, &values).await?;
     }
+    Ok(deleted)
 }

@@ -89,11 +89,20 @@ impl<D: Database> InboxCleaner<D> {
         }
         let mut deleted = 0;
         for RowColumns { bytes: [topic], numbers: [horizon] } in &horizons {
-            let values =
-                [cutoff, group, SqlValue::Bytes(topic), SqlValue::Number(*horizon), SqlValue::Number(BATCH_ROWS)];
+            let values = [
+                SqlValue::Number(0),
+                cutoff,
+                group,
+                SqlValue::Bytes(topic),
+                SqlValue::Number(*horizon),
+                SqlValue::Number(BATCH_ROWS),
+            ];
             let expiry = InboxExpiry { group: &self.group, topic, created_before_ms, born_before_ms: *horizon };
-            let delete = |writer: &SqlWriter, rows: &[RowColumns<2, 0>]| writer.delete_inbox(expiry, rows);
-            deleted += cleanup::delete_in_batches(pool, pool.dialect().expired_inbox, &values, delete).await?;
+            let delete = |writer: &SqlWriter, rows: &[RowColumns<2, 1>]| writer.delete_inbox(expiry, rows);
+            let select = pool.dialect().expired_inbox;
+            deleted +=
+                cleanup::delete_in_batches(pool, select, &values, |row| SqlValue::Number(row.numbers[0]), delete)
+                    .await?;
         }
         Ok(deleted)
     }

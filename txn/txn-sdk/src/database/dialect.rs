@@ -62,7 +62,7 @@ pub struct Dialect {
     pub(crate) lock_order: &'static str,
     /// `(group, topic, order_key) -> last_tx_id, home`, for databases where `lock_order` cannot return the row
     pub(crate) select_order: Option<&'static str>,
-    /// `(group, updated_hour to keep, rows) -> topic, order_key`
+    /// `(first updated_hour, group, updated_hour to keep, rows) -> topic, order_key, updated_hour`
     pub(crate) expired_order: &'static str,
     /// `(group, topic, tag, key, message_id, fingerprint, born_ms, created_ms)`
     pub(crate) insert_inbox: &'static str,
@@ -103,11 +103,12 @@ pub struct Dialect {
     pub(crate) newest_marker: &'static str,
     /// `(group, latest created_ms to look at) -> created_ms`
     pub(crate) newest_inbox: &'static str,
-    /// `(group, state, smallest tx_id to look at, smallest one to keep, rows) -> tx_id`
+    /// `(first tx_id, group, state, smallest tx_id to keep, rows) -> tx_id`
     pub(crate) expired_markers: &'static str,
     /// `(group, state, smallest tx_id not to look at, n) -> tx_id`, the newest is 0
     pub(crate) nth_newest: &'static str,
-    /// `(created_ms to keep, group, topic, born_ms to keep, rows) -> tag, message_key`
+    /// `(first created_ms, created_ms to keep, group, topic, born_ms to keep, rows) -> tag, message_key, created_ms`. With the
+    /// primary key, each batch would read and sort all rows of the topic.
     pub(crate) expired_inbox: &'static str,
     /// `(group, topic, now_ms, rows) -> tx_id, properties, body, flag, attempts`, oldest first
     pub(crate) outbox_batch: &'static str,
@@ -339,9 +340,9 @@ impl SqlWriter {
 
     /// Deletes rows that [`Dialect::expired_inbox`] has found, unless a delivery has changed them since. `+ 0` keeps the
     /// optimizer from using the index of `created_ms`.
-    pub(crate) fn delete_inbox(&self, expiry: InboxExpiry<'_>, rows: &[RowColumns<2, 0>]) -> Vec<String> {
+    pub(crate) fn delete_inbox(&self, expiry: InboxExpiry<'_>, rows: &[RowColumns<2, 1>]) -> Vec<String> {
         let InboxExpiry { group, topic, created_before_ms, born_before_ms } = expiry;
-        let delete = |row: &RowColumns<2, 0>| {
+        let delete = |row: &RowColumns<2, 1>| {
             let key: [&[u8]; 4] = [group.as_bytes(), topic, &row.bytes[0], &row.bytes[1]];
             let [group, topic, tag, key] = key.map(|bytes| self.literal(bytes));
             format!(
@@ -354,7 +355,7 @@ impl SqlWriter {
 
     /// Deletes rows that [`Dialect::expired_order`] has found, unless a message has changed them since. It locks them in the
     /// same order as a commit does.
-    pub(crate) fn delete_order(&self, group: &str, before_hour: i64, rows: &[RowColumns<2, 0>]) -> Vec<String> {
+    pub(crate) fn delete_order(&self, group: &str, before_hour: i64, rows: &[RowColumns<2, 1>]) -> Vec<String> {
         let keys: BTreeSet<_> = rows.iter().map(|row| &row.bytes).collect();
         let delete = |[topic, key]: &[Vec<u8>; 2]| {
             let row = self.order_row(group, topic, key);

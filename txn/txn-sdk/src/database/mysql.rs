@@ -91,8 +91,8 @@ pub(super) static MYSQL: Dialect = Dialect {
         "SELECT last_tx_id, home FROM checkback_order WHERE producer_group = ? AND topic = ? AND order_key = ? FOR UPDATE",
     ),
     expired_order: "
-        SELECT topic, order_key FROM checkback_order
-        WHERE producer_group = ? AND updated_hour < ? ORDER BY updated_hour LIMIT ?",
+        SELECT topic, order_key, updated_hour FROM checkback_order
+        WHERE updated_hour >= ? AND producer_group = ? AND updated_hour < ? ORDER BY updated_hour LIMIT ?",
     insert_inbox: concat!(
         "INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)
         SELECT ?, ?, ?, ?, ?, ?, ?, ? FROM DUAL WHERE ",
@@ -150,13 +150,14 @@ pub(super) static MYSQL: Dialect = Dialect {
     // The column's collation treats groups that differ only in case as equal.
     expired_markers: "
         SELECT tx_id FROM checkback_marker
-        WHERE CAST(producer_group AS BINARY) = ? AND state = ? AND tx_id >= ? AND tx_id < ? ORDER BY tx_id LIMIT ?",
+        WHERE tx_id >= ? AND CAST(producer_group AS BINARY) = ? AND state = ? AND tx_id < ? ORDER BY tx_id LIMIT ?",
     nth_newest: "
         SELECT tx_id FROM checkback_marker
         WHERE CAST(producer_group AS BINARY) = ? AND state = ? AND tx_id < ? ORDER BY tx_id DESC LIMIT 1 OFFSET ?",
     expired_inbox: "
-        SELECT tag, message_key FROM checkback_inbox
-        WHERE created_ms < ? AND consumer_group = ? AND topic = ? AND born_ms < ? ORDER BY created_ms LIMIT ?",
+        SELECT tag, message_key, created_ms FROM checkback_inbox FORCE INDEX (checkback_inbox_age)
+        WHERE created_ms >= ? AND created_ms < ? AND consumer_group = ? AND topic = ? AND born_ms < ?
+        ORDER BY created_ms LIMIT ?",
     outbox_batch: "
         SELECT tx_id, properties, body, flag, attempts FROM checkback_outbox
         WHERE producer_group = ? AND topic = ? AND due_ms <= ? ORDER BY tx_id LIMIT ?",

@@ -85,8 +85,8 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         RETURNING last_tx_id, home",
     select_order: None,
     expired_order: "
-        SELECT topic, order_key FROM checkback_order
-        WHERE producer_group = $1 AND updated_hour < $2 ORDER BY updated_hour LIMIT $3",
+        SELECT topic, order_key, updated_hour FROM checkback_order
+        WHERE updated_hour >= $1 AND producer_group = $2 AND updated_hour < $3 ORDER BY updated_hour LIMIT $4",
     insert_inbox: concat!(
         "INSERT INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)
         SELECT $1, $2, $3, $4, $5, $6, $7, $8 WHERE ",
@@ -141,14 +141,15 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         ORDER BY created_ms DESC LIMIT 1",
     expired_markers: "
         SELECT tx_id FROM checkback_marker
-        WHERE convert_to(producer_group, 'UTF8') = $1 AND state = $2 AND tx_id >= $3 AND tx_id < $4 ORDER BY tx_id LIMIT $5",
+        WHERE tx_id >= $1 AND convert_to(producer_group, 'UTF8') = $2 AND state = $3 AND tx_id < $4 ORDER BY tx_id LIMIT $5",
     nth_newest: "
         SELECT tx_id FROM checkback_marker
         WHERE convert_to(producer_group, 'UTF8') = $1 AND state = $2 AND tx_id < $3
         ORDER BY tx_id DESC LIMIT 1 OFFSET $4",
     expired_inbox: "
-        SELECT tag, message_key FROM checkback_inbox
-        WHERE created_ms < $1 AND consumer_group = $2 AND topic = $3 AND born_ms < $4 ORDER BY created_ms LIMIT $5",
+        SELECT tag, message_key, created_ms FROM checkback_inbox
+        WHERE created_ms >= $1 AND created_ms < $2 AND consumer_group = $3 AND topic = $4 AND born_ms < $5
+        ORDER BY created_ms LIMIT $6",
     outbox_batch: "
         SELECT tx_id, properties, body, flag, attempts FROM checkback_outbox
         WHERE producer_group = $1 AND topic = $2 AND due_ms <= $3 ORDER BY tx_id LIMIT $4",

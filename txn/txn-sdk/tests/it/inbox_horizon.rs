@@ -5,6 +5,7 @@ use std::time::Duration;
 use mq_client::{Message, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 use mq_test_support::eventually;
+use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use txn_sdk::{CheckerOptions, Consumer, DedupeKey, DeliveryResult, Inbox, Msg, TxnChecker};
 
 use crate::{
@@ -22,7 +23,7 @@ on_all_databases!(
     row_stays_for_running_deliveries_after_the_horizon_is_raised,
     checker_cleans_each_group_by_its_own_retention,
 );
-on_database_servers!(cleanup_does_not_wait_for_an_open_handler);
+on_database_servers!(cleanup_does_not_wait_for_an_open_handler, cleanup_reads_each_row_a_constant_number_of_times);
 
 macro_rules! prepared_consumer {
     ($inbox:expr) => {
@@ -185,4 +186,35 @@ async fn checker_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine:
         assert_eq!(file.rows(horizons).await[0].try_get_by_index::<Vec<u8>>(0).unwrap(), b"b");
         checker.shutdown().await;
     }
+}
+
+async fn cleanup_reads_each_row_a_constant_number_of_times<D: TestDatabase>(engine: DatabaseEngine) {
+    const ROWS: i64 = 40_000;
+    // MySQL counts reads for the whole server, so the test cannot share one.
+    let (kind, analyze) = match engine {
+        DatabaseEngine::Postgres => (DatabaseKind::Postgres, "ANALYZE checkback_inbox"),
+        DatabaseEngine::MariaDb => (DatabaseKind::MariaDb, "ANALYZE TABLE checkback_inbox"),
+        _ => (DatabaseKind::MySql, "ANALYZE TABLE checkback_inbox"),
+    };
+    let server = DatabaseServer::start(kind, &[]).unwrap();
+    let file = ScratchDatabase::at(engine, server.url(None)).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    let row = |time: i64| format!("('red-packet', 'topic-{}', '', '{time}', '', 0, {time}, {time})", time % 2);
+    let rows: Vec<_> = (1..=ROWS).chain([30 * DAY_MS]).map(row).collect();
+    file.run(format!("INSERT INTO checkback_inbox VALUES {}", rows.join(", ")).leak()).await;
+    file.run(analyze).await;
+
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), ROWS as u64);
+    let reads = if engine == DatabaseEngine::Postgres {
+        let deleted = "SELECT n_tup_del FROM pg_stat_user_tables WHERE relname = 'checkback_inbox'";
+        eventually("the server has counted the clean-up", async || file.count(deleted).await == ROWS).await;
+        file.count("SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'checkback_inbox'")
+            .await
+    } else {
+        let counters =
+            "SHOW GLOBAL STATUS WHERE Variable_name LIKE 'Handler_read%' OR Variable_name = 'Handler_icp_attempts'";
+        let value = |row: &sea_orm::QueryResult| row.try_get_by_index::<String>(1).unwrap().parse::<i64>().unwrap();
+        file.rows(counters).await.iter().map(value).sum()
+    };
+    assert!(reads < 8 * ROWS, "{reads} reads for {ROWS} rows");
 }
