@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::http::http_client;
 use reqwest::{Client, Method, StatusCode};
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -48,7 +49,7 @@ pub struct ThirdPartyClient {
 impl ThirdPartyClient {
     /// `base_url` looks like `http://127.0.0.1:8088`. `merchant` signs the requests.
     pub fn new(name: &'static str, base_url: impl Into<String>, merchant: MerchantKey) -> ThirdPartyClient {
-        ThirdPartyClient { name, base_url: base_url.into(), merchant, http: Client::new(), breaker: None }
+        ThirdPartyClient { name, base_url: base_url.into(), merchant, http: http_client(), breaker: None }
     }
 
     /// Stops calling for a while after several failures in a row. Calls wait until then, however long it takes, so only consumers

@@ -20,7 +20,7 @@ use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::events::OrderItem;
-use shop_platform::http::{ADMIN_HEADER, Problem};
+use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
 use shop_platform::signature::Secret;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -188,7 +188,7 @@ impl AnalyticsProcess {
         let analytics = AnalyticsService::open(options).await.unwrap();
         let interruption = analytics.interruption();
         let feed = tokio::spawn(analytics.run(listener.into(), CancellationToken::new()));
-        AnalyticsProcess { feed, interruption, url, http: Client::new() }
+        AnalyticsProcess { feed, interruption, url, http: http_client() }
     }
 
     async fn get(&self, path: &str) -> Response {

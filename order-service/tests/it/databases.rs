@@ -15,6 +15,7 @@ use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::consumer::EventConsumer;
 use shop_platform::database;
+use shop_platform::http::http_client;
 use shop_platform::signature::Secret;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -111,7 +112,7 @@ impl ServiceProcess {
             .spawn()
             .unwrap();
         let url = format!("http://{listen}");
-        let service = ServiceProcess { url, http: Client::new(), _process: process, _cluster: cluster };
+        let service = ServiceProcess { url, http: http_client(), _process: process, _cluster: cluster };
         service.until_working().await;
         service
     }

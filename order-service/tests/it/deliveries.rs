@@ -20,7 +20,7 @@ use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::consumer::EventConsumer;
 use shop_platform::events::{self, OrderItem, OrderPaid, OrderRefunded, OrderShipped, ParcelSent};
-use shop_platform::http::{ADMIN_HEADER, MerchantKey};
+use shop_platform::http::{ADMIN_HEADER, MerchantKey, http_client};
 use shop_platform::partners::{CarrierClient, NotificationChannel, NotificationClient};
 use shop_platform::publisher::CheckbackOptions;
 use shop_platform::signature::Secret;
@@ -55,7 +55,7 @@ impl TestPartners {
         let (listener, url) = listen().await;
         let shutdown = CancellationToken::new();
         tokio::spawn(PartnerSimulator::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
-        TestPartners { url, merchant, http: Client::new(), _stop: shutdown.drop_guard(), _database: empty }
+        TestPartners { url, merchant, http: http_client(), _stop: shutdown.drop_guard(), _database: empty }
     }
 
     async fn plan(&self, plans: PartnerFaultPlans) {

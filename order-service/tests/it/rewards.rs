@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::events::{self, OrderPaid, OrderRefunded, RefundDue};
-use shop_platform::http::{ADMIN_HEADER, Problem};
+use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
 use shop_platform::signature::Secret;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -64,7 +64,7 @@ impl RewardsFixture {
         let options = PointsOptions { db: databases[1].connect().await, name_servers, access: access.clone() };
         tokio::spawn(PointsService::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
 
-        let (http, _stop) = (Client::new(), shutdown.drop_guard());
+        let (http, _stop) = (http_client(), shutdown.drop_guard());
         let rewards = RewardsFixture { http, access, orders, packets_url, points_url, _stop, databases, cluster };
         let ready = async || rewards.http.get(format!("{}/readyz", rewards.points_url)).send().await.unwrap().status();
         eventually("points consumes", async || matching(ready().await, |status| status.is_success())).await;
@@ -294,7 +294,7 @@ async fn a_service_that_no_broker_knows_is_not_ready() {
     let options = PointsOptions { db: empty.connect().await, name_servers: "127.0.0.1:1".into(), access };
     let (listener, url) = listen().await;
     tokio::spawn(PointsService::open(options).await.unwrap().run(listener.into(), CancellationToken::new()));
-    let rejected = Client::new().get(format!("{url}/readyz")).send().await.unwrap();
+    let rejected = http_client().get(format!("{url}/readyz")).send().await.unwrap();
     assert_eq!(status_and_name(rejected).await, (503, "not_consuming".into()));
 }
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::gateway::ChargeReport;
-use shop_platform::http::ADMIN_HEADER;
+use shop_platform::http::{ADMIN_HEADER, http_client};
 use shop_platform::publisher::CheckbackOptions;
 use shop_platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP_HEADER};
 use shop_simulators::gateway::{ChargeStore, GatewayFaultPlan, GatewaySimulator, GatewaySimulatorOptions};
@@ -138,7 +138,7 @@ impl ShopServices {
         let options = RedPacketOptions { db, clock, name_servers, access: access.clone(), open_for: DAY };
         tokio::spawn(RedPacketService::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
 
-        let (http, _stop) = (Client::new(), shutdown.drop_guard());
+        let (http, _stop) = (http_client(), shutdown.drop_guard());
         let _databases = databases;
         let shop =
             ShopServices { http, access, charges, orders_db, orders_url, packets_url, gateway_url, _stop, _databases };

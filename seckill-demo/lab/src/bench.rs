@@ -8,7 +8,6 @@ use anyhow::{Context, Result, bail};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use mq_testkit::database::{self, DatabaseServer};
 use order_service::red_packets::packets;
-use reqwest::Client;
 use sea_orm::{ConnectionTrait, DatabaseConnection, EntityTrait, PaginatorTrait};
 use seckill_demo::stack::api_client::ApiClient;
 use seckill_demo::stack::control::SupervisorHandle;
@@ -19,6 +18,7 @@ use seckill_demo::stack::shop::until;
 use seckill_demo::stack::up::{BrokerNodeCount, ShopProcessStack, StackOptions, TimeToPay};
 use serde_json::Value;
 use shop_platform::database::connect;
+use shop_platform::http::http_client;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::BenchArgs;
@@ -100,7 +100,7 @@ async fn measure(
 /// Places and pays the orders, and waits for their red packets.
 async fn buy(at: StackAddresses, packets_db: &DatabaseConnection, orders: u64) -> Result<()> {
     let expected = packets::Entity::find().count(packets_db).await? + orders;
-    let http = Client::new();
+    let http = http_client();
     let purchases = (0..orders).zip(PRODUCTS.into_iter().cycle()).map(|(number, product)| {
         let buyer = ApiClient::user(&http, &format!("buyer-{number}"));
         async move {

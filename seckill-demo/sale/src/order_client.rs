@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::{Client, RequestBuilder, Url};
 use serde::de::DeserializeOwned;
-use shop_platform::http::{ADMIN_HEADER, Problem};
+use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
 use shop_platform::sales::{
     GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleWithStats,
     StockTopUpRequest, sale,
@@ -35,7 +35,7 @@ pub struct OrderClient {
 impl OrderClient {
     /// `url` has a host, for example `http://127.0.0.1:8091`.
     pub fn new(url: Url, admin_token: Secret) -> OrderClient {
-        OrderClient { http: Client::new(), url, admin_token }
+        OrderClient { http: http_client(), url, admin_token }
     }
 
     pub async fn create_sale(&self, new: &NewSale) -> Result<sale::Model, OrderClientError> {

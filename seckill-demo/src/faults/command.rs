@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use comfy_table::{ContentArrangement, Table, presets};
-use reqwest::Client;
 use serde_json::Value;
+use shop_platform::http::http_client;
 
 use super::{Fault, FaultOutcome, FaultSwitchDescription};
 use crate::config::FaultArgs;
@@ -29,7 +29,7 @@ pub async fn run(args: FaultArgs) -> Result<ExitCode> {
 
 async fn request_fault(fault: Fault, at: SocketAddr) -> Result<FaultOutcome> {
     let path = format!("/faults/{}", fault.name());
-    let response = ApiClient::operator(&Client::new()).post(at, &path, &Value::Null).await;
+    let response = ApiClient::operator(&http_client()).post(at, &path, &Value::Null).await;
     let response =
         response.with_context(|| format!("the demo at {at} did not switch the fault on; `make demo` starts one"))?;
     Ok(serde_json::from_value(response)?)

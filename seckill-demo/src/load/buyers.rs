@@ -11,7 +11,7 @@ use reqwest::{Client, Response, StatusCode, Url};
 use serde::Serialize;
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
-use shop_platform::http::Problem;
+use shop_platform::http::{Problem, http_client_builder};
 
 /// A buyer who has waited this long for a response leaves.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,13 +75,13 @@ impl BuyerFactory {
 /// in headers. nginx and the demo's flash sale trust these headers from 127.0.0.1.
 pub(crate) fn client_from(address: Ipv4Addr) -> Result<Client> {
     if cfg!(target_os = "linux") {
-        return Ok(Client::builder().local_address(IpAddr::from(address)).build()?);
+        return Ok(http_client_builder().local_address(IpAddr::from(address)).build()?);
     }
     let mut headers = HeaderMap::new();
     for name in ["x-forwarded-for", "x-real-ip"] {
         headers.insert(name, HeaderValue::from_str(&address.to_string())?);
     }
-    Ok(Client::builder().default_headers(headers).build()?)
+    Ok(http_client_builder().default_headers(headers).build()?)
 }
 
 /// The addresses begin with 127.0.1.1, because other programs use 127.0.0.1.

@@ -7,7 +7,7 @@ use reqwest::{Client, RequestBuilder};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use shop_platform::http::{ADMIN_HEADER, Problem};
+use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
 use shop_platform::signature::Secret;
 use uuid::Uuid;
 
@@ -44,7 +44,7 @@ impl LoadTestSaleClient {
     pub async fn open(service_url: &str, admin_token: Secret, product: &str, units: u32) -> Result<Self> {
         let id = format!("load-{}", Uuid::now_v7());
         let sales = format!("{}/sales", service_url.trim_end_matches('/'));
-        let sale = Self { http: Client::new(), admin_token, url: format!("{sales}/{id}"), id };
+        let sale = Self { http: http_client(), admin_token, url: format!("{sales}/{id}"), id };
         let terms = json!({"id": sale.id, "product": product, "unit_price_minor": PRICE_MINOR, "units": units});
         sale.send(sale.http.post(sales).json(&terms)).await.context("the sale was not created")?;
         sale.send(sale.http.post(format!("{}/warm-up", sale.url))).await.context("the sale was not opened")?;

@@ -13,7 +13,7 @@ use serde_json::Value;
 use shop_platform::clock::Clock;
 use shop_platform::events;
 use shop_platform::gateway::{ChargeRequest, GatewayClient};
-use shop_platform::http::MerchantKey;
+use shop_platform::http::{MerchantKey, http_client};
 use shop_platform::signature::Secret;
 use thiserror::Error;
 use tokio::sync::oneshot;
@@ -102,7 +102,7 @@ impl CrashScenarioRunner {
             programs,
             log: LogSink::file(&log_path),
             log_path,
-            buyer: ApiClient::user(&reqwest::Client::new(), "replay"),
+            buyer: ApiClient::user(&http_client(), "replay"),
         })
     }
 

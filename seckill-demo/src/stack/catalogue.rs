@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use reqwest::Client;
 use serde_json::json;
 use shop_platform::clock::Clock;
+use shop_platform::http::http_client;
 use shop_platform::sales::sale;
 
 use super::api_client::ApiClient;
@@ -24,7 +24,7 @@ const SALE_DURATION_MS: i64 = 12 * 60 * MINUTE_MS;
 
 /// Adds the products to the catalogue of a demo's order service.
 pub async fn fill(orders: SocketAddr) -> Result<()> {
-    fill_as(&ApiClient::operator(&Client::new()), orders).await
+    fill_as(&ApiClient::operator(&http_client()), orders).await
 }
 
 pub async fn fill_as(operator: &ApiClient, orders: SocketAddr) -> Result<()> {
@@ -37,7 +37,7 @@ pub async fn fill_as(operator: &ApiClient, orders: SocketAddr) -> Result<()> {
 
 /// Creates the flash sales, except those that an earlier start created and that have not ended.
 pub(super) async fn plan_sales(at: &StackAddresses) -> Result<()> {
-    let operator = ApiClient::operator(&Client::new());
+    let operator = ApiClient::operator(&http_client());
     let now_ms = Clock::system().now_ms();
     let existing: Vec<sale::Model> = serde_json::from_value(operator.get(at.orders, "/sales").await?)?;
     for (product, price_minor, units, minutes) in SALES {

@@ -1,8 +1,8 @@
 //! The command `seckill-demo prepare`: what `up` does between the starts of its processes, for services that somebody else starts.
 
 use anyhow::Result;
-use reqwest::Client;
 use shop_platform::events;
+use shop_platform::http::http_client;
 
 use super::api_client::ApiClient;
 use super::{catalogue, topics};
@@ -18,7 +18,7 @@ pub async fn run(what: PrepareCommand) -> Result<()> {
             Ok(())
         }
         PrepareCommand::Products { orders, admin_token } => {
-            catalogue::fill_as(&ApiClient::with_admin_token(&Client::new(), &admin_token), orders).await
+            catalogue::fill_as(&ApiClient::with_admin_token(&http_client(), &admin_token), orders).await
         }
     }
 }

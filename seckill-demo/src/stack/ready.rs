@@ -7,6 +7,7 @@ use mq_admin::Admin;
 use mq_client::ClientOptions;
 use mq_net::{Connector, Probe};
 use reqwest::Client;
+use shop_platform::http::http_client;
 
 use super::shop::retry;
 
@@ -31,7 +32,7 @@ impl ReadinessProbe {
 
     pub async fn wait(&self) -> Result<()> {
         let what = format!("{} to become ready", self.address());
-        let http = Client::new();
+        let http = http_client();
         retry(&what, || self.check(&http)).await
     }
 

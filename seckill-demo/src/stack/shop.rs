@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 use flash_sale::buyer::Buyer;
 use reqwest::Client;
 use serde_json::{Value, json};
+use shop_platform::http::http_client;
 use shop_simulators::gateway::GatewayFaultPlan;
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -33,7 +34,7 @@ pub(crate) struct ShopDriver {
 
 impl ShopDriver {
     pub(crate) fn new(at: StackAddresses) -> Self {
-        Self { at, http: Client::new(), gateway: Arc::default(), payers: Arc::default() }
+        Self { at, http: http_client(), gateway: Arc::default(), payers: Arc::default() }
     }
 
     pub(crate) fn user(&self, id: &str) -> ApiClient {

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use mq_test_support::try_eventually;
 use mq_testkit::process::{MqProcess, free_ports, mq_binary, workspace_binary};
-use reqwest::Client;
 use seckill_demo::stack::api_client::ApiClient;
 use seckill_demo::stack::process::{LogSink, Process, ProcessSpec};
 use seckill_demo::stack::programs::{ADMIN_TOKEN, GATEWAY_SECRET, SESSION_KEY};
@@ -15,6 +14,7 @@ use seckill_demo::stack::{catalogue, topics};
 use serde_json::Value;
 use shop_platform::database::sqlite_url;
 use shop_platform::events;
+use shop_platform::http::http_client;
 
 const SETTINGS: &str = "transactionTimeOut=500\ntransactionCheckInterval=500\nmappedFileSizeCommitLog=16777216\n";
 
@@ -46,7 +46,7 @@ impl ShopProcessFixture {
             directory,
             mq,
             program,
-            buyer: ApiClient::user(&Client::new(), "ada"),
+            buyer: ApiClient::user(&http_client(), "ada"),
             gateway,
             orders,
             red_packets,

@@ -2,16 +2,16 @@
 
 use mq_net::BoundPort;
 use mq_testkit::process::MqProcess;
-use reqwest::Client;
 use seckill_demo::stack::programs::loopback;
 use seckill_demo::stack::ready::ReadinessProbe;
+use shop_platform::http::http_client;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broker_is_ready_only_when_its_name_server_lists_it() {
     let directory = tempfile::tempdir().unwrap();
     let mut mq = MqProcess::new(directory.path(), "mappedFileSizeCommitLog=16777216").unwrap();
     mq.start().unwrap();
-    let http = Client::new();
+    let http = http_client();
     let registered = ReadinessProbe::Broker { broker: mq.broker, name_server: mq.name_server };
     registered.wait().await.unwrap();
 

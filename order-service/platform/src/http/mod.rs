@@ -2,6 +2,7 @@
 //! serving until shutdown.
 
 mod callers;
+mod client;
 mod document;
 mod idempotency;
 mod merchants;
@@ -30,6 +31,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use callers::{ADMIN_HEADER, AdminUser, SessionUser};
+pub use client::{http_client, http_client_builder};
 pub use document::{ApiInfo, documented};
 pub use idempotency::IdempotencyKey;
 pub use merchants::{MerchantKey, SignedJson, SignedRequest, signature_headers};

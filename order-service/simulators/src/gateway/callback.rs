@@ -7,6 +7,7 @@ use std::time::Duration;
 use reqwest::Client;
 use sea_orm::DbErr;
 use shop_platform::clock::Clock;
+use shop_platform::http::http_client;
 use shop_platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP_HEADER};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -68,7 +69,7 @@ impl InFlightCallbacks {
 
 impl CallbackSender {
     pub(super) fn new(charges: ChargeStore, clock: Clock, secret: Secret, faults: FaultInjector) -> CallbackSender {
-        CallbackSender { charges, clock, secret, http: Client::new(), faults }
+        CallbackSender { charges, clock, secret, http: http_client(), faults }
     }
 
     /// Calls merchants until shutdown. A merchant that hangs does not delay the callbacks of others.

@@ -4,9 +4,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use fastrand::Rng;
-use reqwest::{Client, Method};
+use reqwest::Method;
 use seckill_demo::stack::programs::StackAddresses;
 use serde_json::json;
+use shop_platform::http::http_client;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -25,7 +26,7 @@ pub(super) async fn buy(at: StackAddresses, seed: u64, stop: &CancellationToken)
     let mut buyers = JoinSet::new();
     for number in 0..BUYERS {
         let mut buyer = Buyer {
-            client: ShopClient::new(&Client::new(), at, format!("buyer-{number}")),
+            client: ShopClient::new(&http_client(), at, format!("buyer-{number}")),
             rng: Rng::with_seed(seed ^ number << 32),
             placed: 0,
             receipts: receipts.clone(),

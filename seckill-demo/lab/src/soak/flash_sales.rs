@@ -7,11 +7,12 @@ use anyhow::{Result, bail};
 use fastrand::Rng;
 use flash_sale::gate::GateStatus;
 use futures_util::{StreamExt, stream};
-use reqwest::{Client, Method};
+use reqwest::Method;
 use seckill_demo::stack::api_client::ApiClient;
 use seckill_demo::stack::programs::StackAddresses;
 use serde_json::json;
 use shop_platform::clock::Clock;
+use shop_platform::http::http_client;
 use shop_platform::sales::sale;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -45,7 +46,7 @@ pub(super) async fn sell(at: StackAddresses, seed: u64, stop: &CancellationToken
 
 /// Reads the gates of all sales.
 pub(super) async fn gates(at: StackAddresses, sales: &[sale::Model]) -> Vec<(String, GateStatus)> {
-    let operator = ApiClient::operator(&Client::new());
+    let operator = ApiClient::operator(&http_client());
     let mut gates = Vec::new();
     for sale in sales {
         let path = format!("/sales/{}", sale.id);
@@ -60,7 +61,7 @@ pub(super) async fn gates(at: StackAddresses, sales: &[sale::Model]) -> Vec<(Str
 async fn create(at: StackAddresses, sale: &str, units: i64) -> Result<()> {
     let (price, now_ms) = (79_900, Clock::system().now_ms());
     let new = json!({"id": sale, "product": "phone", "unit_price_minor": price, "units": units, "starts_ms": now_ms});
-    match ApiClient::operator(&Client::new()).request(Method::POST, at.sale, "/sales", &new).await? {
+    match ApiClient::operator(&http_client()).request(Method::POST, at.sale, "/sales", &new).await? {
         // The response to the last try was lost.
         Err(problem) if problem.name() == "sale_exists" => Ok(()),
         Err(problem) => bail!("{problem}"),
@@ -69,7 +70,7 @@ async fn create(at: StackAddresses, sale: &str, units: i64) -> Result<()> {
 }
 
 async fn send_buyers(at: StackAddresses, sale: &str, units: i64, rng: &mut Rng) {
-    let http = Client::new();
+    let http = http_client();
     let mut crowd = JoinSet::new();
     for number in 0..units * 3 / 2 {
         if crowd.len() >= MAX_CONCURRENT_BUYERS {
@@ -117,7 +118,7 @@ async fn buy(client: &ShopClient, sale: &str, quantity: i64) -> Option<String> {
 
 /// Lets a new user buy and pay each unit that is left over.
 pub(super) async fn sell_out(at: StackAddresses, sales: &[sale::Model]) {
-    let http = &Client::new();
+    let http = &http_client();
     let units = sales.iter().flat_map(|sale| (0..sale.left_units).map(|_| sale.id.clone()));
     let purchases =
         stream::iter(units.collect::<Vec<_>>()).for_each_concurrent(MAX_CONCURRENT_BUYERS, |sale| async move {

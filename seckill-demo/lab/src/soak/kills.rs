@@ -11,7 +11,7 @@ use reqwest::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use seckill_demo::stack::programs::ADMIN_TOKEN;
 use seckill_demo::stack::storage::flush_redis;
-use shop_platform::http::ADMIN_HEADER;
+use shop_platform::http::{ADMIN_HEADER, http_client};
 use shop_simulators::gateway::GatewayFaultPlan;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +32,7 @@ pub(super) async fn kill(
 ) -> Result<Vec<(String, usize)>> {
     let mut rng = Rng::with_seed(seed);
     let mut kills: Vec<_> = parts(data)?.into_iter().chain([FLUSH.to_owned()]).map(|part| (part, 0)).collect();
-    let http = Client::new();
+    let http = http_client();
     loop {
         let pause = Duration::from_millis(rng.u64(PAUSE_MS));
         if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {

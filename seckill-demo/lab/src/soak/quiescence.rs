@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use mq_admin::Admin;
 use mq_client::ClientOptions;
-use reqwest::Client;
 use seckill_demo::stack::programs::{ADMIN_TOKEN, StackAddresses};
 use seckill_demo::stack::storage::ShopDatabases;
-use shop_platform::http::ADMIN_HEADER;
+use shop_platform::http::{ADMIN_HEADER, http_client};
 use shop_simulators::gateway::GatewayFaultPlan;
 
 use super::checker::{InvariantResult, check};
@@ -29,7 +28,7 @@ pub(super) async fn settle(
     limit: Duration,
 ) -> Result<(Duration, Vec<InvariantResult>)> {
     let started = Instant::now();
-    let http = Client::new();
+    let http = http_client();
     let admin = Admin::new(ClientOptions::new(at.name_server.to_string()))?;
     loop {
         // Services that were killed at last may still be starting, so each of these may fail and is tried again.

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::database;
-use shop_platform::http::ADMIN_HEADER;
+use shop_platform::http::{ADMIN_HEADER, http_client};
 use shop_platform::publisher::CheckbackOptions;
 use shop_platform::sales::SaleStats;
 use shop_platform::signature::Secret;
@@ -127,7 +127,7 @@ impl TestSaleShop {
             clock: Clock::new(move || Clock::system().now_ms() + ahead.load(Ordering::Relaxed)),
         };
         tokio::spawn(FlashSaleService::open(options.clone()).await.unwrap().run(listener.into(), shutdown.clone()));
-        let (http, stop) = (Client::new(), shutdown.clone());
+        let (http, stop) = (http_client(), shutdown.clone());
         let _stop = shutdown.drop_guard();
         let shop = TestSaleShop { cluster, redis, orders_db, http, url, ahead_ms, options, stop, _stop, _dir: dir };
         shop.until("the sale is ready", async || shop.get("ann", "readyz").await.status().is_success()).await;

@@ -2,9 +2,8 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use flash_sale::buyer::BuyerRequestError;
-use reqwest::Client;
 use serde_json::json;
-use shop_platform::http::Problem;
+use shop_platform::http::{Problem, http_client};
 
 use super::shop::{ShopDriver, until};
 use crate::stack::api_client;
@@ -28,7 +27,7 @@ pub(super) async fn nginx_cache(shop: ShopDriver) -> Result<String> {
     let sale = SaleDriver::open(&shop, "late", 1).await?;
     let ticket = sale.buyer("latecomer")?.ticket().await?.ticket;
     sale.buy("early-bird").await?.context("the first buyer was rejected")?;
-    let http = Client::new();
+    let http = http_client();
     let url = format!("http://{}/sales/{}/purchases/{ticket}", shop.at.proxy, sale.id);
     let from_cache = || async {
         let response =

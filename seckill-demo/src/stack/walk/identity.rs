@@ -1,14 +1,15 @@
 //! Who a caller is: a password gives a session, and a session shows only its user's orders.
 
 use anyhow::{Result, ensure};
-use reqwest::{Client, StatusCode};
+use reqwest::StatusCode;
 use serde_json::{Value, json};
+use shop_platform::http::http_client;
 
 use super::shop::{ShopDriver, text};
 use crate::stack::programs::PASSWORD;
 
 pub(super) async fn login(shop: ShopDriver) -> Result<String> {
-    let (http, url) = (Client::new(), format!("http://{}", shop.at.orders));
+    let (http, url) = (http_client(), format!("http://{}", shop.at.orders));
     let log_in = async |user: &str, password: &str| {
         http.post(format!("{url}/sessions")).json(&json!({"user": user, "password": password})).send().await
     };

@@ -14,7 +14,6 @@ use mq_testkit::process::{shop_launcher, workspace_binary};
 use mq_testkit::s3::S3Server;
 use order_service::orders::tables::order;
 use order_service::red_packets::{self, packets};
-use reqwest::Client;
 use seckill_demo::stack::api_client::ApiClient;
 use seckill_demo::stack::control::SupervisorHandle;
 use seckill_demo::stack::database::DatabaseKind;
@@ -26,6 +25,7 @@ use seckill_demo::stack::storage::{ShopDatabases, all_rows};
 use seckill_demo::stack::up::{BrokerNodeCount, ShopProcessStack, StackOptions, TimeToPay};
 use serde_json::Value;
 use shop_platform::events;
+use shop_platform::http::http_client;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
@@ -93,7 +93,7 @@ struct Shop {
 impl Shop {
     /// Returns the ids of orders that are paid and shipped, so that all their transactions have committed.
     async fn buy(&self) -> Vec<String> {
-        let buyer = ApiClient::user(&Client::new(), "ada");
+        let buyer = ApiClient::user(&http_client(), "ada");
         let mut orders = Vec::new();
         for _ in 0..ORDERS_PER_BATCH {
             let order = buyer.place(self.at.orders, "tea").await.unwrap();
