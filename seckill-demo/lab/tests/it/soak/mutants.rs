@@ -226,7 +226,7 @@ mod proof {
     fn the_checker_exits_with_1_for_every_mutant() {
         // With an example, cargo gives the libraries of others the features that they have in tests, and takes them
         // from there.
-        let command = ["build", "--example", "inbox"];
+        let command = ["build", "--example", "outbox"];
         let services = [["--bin", "order-service"], ["--bin", "flash-sale"], ["--bin", "seckill-demo"]];
         let mut programs = mutation::build("proof-soak", mutated_files(), &command, &services);
         programs.extend([mq_binary().unwrap().to_owned(), workspace_binary("shop-lab").unwrap()]);
