@@ -247,6 +247,22 @@ fn deletion_after_a_failed_one_removes_all_messages() {
     fail_each_operation(&[append(), Flush, DeleteTopic("T"), append(), Flush, DeleteTopic("T"), append(), Flush]);
 }
 
+#[test]
+fn truncation_between_two_deletions_loses_no_later_message() {
+    use StoreCall::{Append, Commit, CommitAll, DeleteTopic, Flush, Truncate};
+    let append = || Append(vec![vec![message("T", 0, "body"); 3]]);
+    fail_each_operation(&[
+        Commit,
+        append(),
+        DeleteTopic("T"),
+        Truncate(0),
+        DeleteTopic("T"),
+        CommitAll,
+        append(),
+        Flush,
+    ]);
+}
+
 fn fail_each_operation(calls: &[StoreCall]) {
     let image = |backend: &CrashBackend, mode, operation| backend.crash(mode, operation);
     for kind in [io::ErrorKind::Other, io::ErrorKind::StorageFull] {

@@ -126,11 +126,13 @@ impl WorkloadHistory {
         for queue in 0..2 {
             let place = (topic.to_owned(), queue);
             let next = self.next(topic, queue);
+            // A failed deletion may have fixed the numbering, and then a truncation does not take it back.
+            let highest = self.half_deleted.remove(&place).unwrap_or(0).max(next);
+            if !done || highest > next {
+                self.half_deleted.insert(place.clone(), highest);
+            }
             if done {
-                self.half_deleted.remove(&place);
                 self.deleted.insert(place, next);
-            } else {
-                self.half_deleted.insert(place, next);
             }
         }
     }
