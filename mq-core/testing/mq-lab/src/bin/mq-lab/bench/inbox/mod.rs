@@ -3,27 +3,25 @@
 
 pub(super) mod service;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mq_bench::goals::{Goal, Measurement, print_and_check};
-use mq_bench::statistics::{SamplesByMetric, alternating_order};
+use mq_bench::statistics::alternating_order;
 use tokio::process::Command;
 
-use self::service::{BACKLOG_TOPIC, InboxMetric, ORDERS_PER_SECOND};
+use self::service::{BACKLOG_TOPIC, InboxMetric};
 use super::servers::directory;
 use super::txn::backlog::fill_topic;
 use super::txn::case::DatabaseEngine::{self, MySql, Postgres, Sqlite};
 use super::txn::deployment::{DeployedBroker, DeployedDatabase};
 use super::txn::measurement::argument_value;
 
-const REFERENCE: &str = "`on` of the other build";
-
 #[derive(Args)]
 pub(crate) struct InboxBenchOptions {
-    /// The program `mq-lab` of an older build with the same profile. Its `on` handler is the reference of all goals.
+    /// The program `mq-lab` of an older build with the same profile. Its `on` handler is the reference [default: this build's].
     #[arg(long, value_name = "PROGRAM")]
     other: Option<PathBuf>,
     /// Measures only this database [default: PostgreSQL, MySQL and SQLite].
@@ -55,29 +53,43 @@ pub(crate) async fn compare(options: &InboxBenchOptions) -> Result<()> {
     for engine in options.only.map_or(vec![Postgres, MySql, Sqlite], |only| vec![only]) {
         let database = Box::pin(DeployedDatabase::start(engine, directory.path())).await?;
         let bench = InboxBench { options, name_servers: &broker.name_servers, database };
-        measurements.extend(bench.measure(InboxMetric::DrainRate).await?);
-        if engine == Postgres {
-            measurements.extend(bench.measure(InboxMetric::Latency).await?);
+        for row in rows(engine) {
+            measurements.push(bench.measure(row).await?);
         }
     }
     print_and_check(&measurements)
 }
 
-/// Returns the goals of `on` and of `on_batch`, beside a build from before batch handlers.
-fn goals(metric: InboxMetric, engine: DatabaseEngine) -> [Option<Goal>; 2] {
-    match metric {
-        InboxMetric::DrainRate => {
-            [(engine == Postgres).then_some(Goal::RatioAtLeast(1.7)), Some(Goal::RatioAtLeast(10.0))]
-        }
-        InboxMetric::Latency => [Some(Goal::RatioAtMost(1.0)); 2],
-    }
+/// A kind of handler.
+#[derive(Clone, Copy)]
+struct Contender {
+    label: &'static str,
+    arguments: &'static [&'static str],
+    /// It runs in the older build, if there is one.
+    prefers_other: bool,
 }
 
-/// A build with one kind of handler.
-struct Contender<'a> {
-    label: &'static str,
-    program: &'a Path,
-    arguments: &'static [&'static str],
+/// A metric of a contender, its reference, and its goal.
+type InboxRow = (InboxMetric, Contender, Option<Contender>, Option<Goal>);
+
+fn rows(engine: DatabaseEngine) -> Vec<InboxRow> {
+    use InboxMetric::{Commits, DrainRate, Latency};
+    let contender = |label, arguments| Contender { label, arguments, prefers_other: false };
+    let older = |contender| Some(Contender { prefers_other: true, ..contender });
+    let single = contender("`on`", &[]);
+    let batch = contender("`on_batch`", &["--batch"]);
+    let publishing_single = contender("`on` that publishes", &["--publish"]);
+    let publishing_batch = contender("`on_batch` that publishes", &["--batch", "--publish"]);
+    let mut rows = vec![(DrainRate, batch, older(single), None)];
+    if engine == Postgres {
+        rows.extend([
+            (DrainRate, contender("`on` of sea-orm", &["--sea-orm"]), Some(single), Some(Goal::RatioAtLeast(0.95))),
+            (DrainRate, publishing_batch, older(publishing_single), Some(Goal::RatioAtLeast(8.0))),
+            (Commits, batch, None, Some(Goal::AtMost(0.15))),
+            (Latency, batch, older(single), Some(Goal::RatioAtMost(1.0))),
+        ]);
+    }
+    rows
 }
 
 /// The benchmark on one database server.
@@ -88,38 +100,35 @@ struct InboxBench<'a> {
 }
 
 impl InboxBench<'_> {
-    async fn measure(&self, metric: InboxMetric) -> Result<Vec<Measurement>> {
-        let engine = self.database.engine;
-        let name = match metric {
-            InboxMetric::DrainRate => format!("{}, backlog: messages/s", engine.label()),
-            InboxMetric::Latency => format!("{}, {ORDERS_PER_SECOND}/s: commit to effect, p50 ms", engine.label()),
-        };
-        let this = std::env::current_exe()?;
-        let mut contenders = vec![
-            Contender { label: "`on`", program: &this, arguments: &[] },
-            Contender { label: "`on_batch`", program: &this, arguments: &["--batch"] },
-        ];
-        if let Some(program) = &self.options.other {
-            contenders.push(Contender { label: REFERENCE, program, arguments: &[] });
+    async fn measure(&self, (metric, contender, reference, mut goal): InboxRow) -> Result<Measurement> {
+        let mut name = format!("{}, {}; {}", self.database.engine.label(), metric.label(), contender.label);
+        if let Some(reference) = reference {
+            name += &format!(" beside {}", reference.label);
+            if reference.prefers_other && self.options.other.is_some() {
+                name += " of the other build";
+            } else if matches!(metric, InboxMetric::Latency) {
+                // Within one build the two are equal, and noise would decide.
+                goal = None;
+            }
         }
-        let mut samples = SamplesByMetric::default();
+        let contenders = Vec::from_iter([contender].into_iter().chain(reference));
+        let mut samples = [Vec::new(), Vec::new()];
         for turn in alternating_order(self.options.runs, contenders.len()) {
             let contender = &contenders[turn];
             let value = self.run_service(contender, metric).await.context(contender.label)?;
-            eprintln!("{name}; {}: {value:.2}", contender.label);
-            samples.record(contender.label, value);
+            eprintln!("{}; {}: {value:.2}", metric.label(), contender.label);
+            samples[turn].push(value);
         }
-        let rows = contenders.iter().zip(goals(metric, engine)).map(|(Contender { label, .. }, goal)| {
-            Measurement::paired(format!("{name}; {label}"), samples.values(label), samples.values(REFERENCE))
-                .with_goal(goal)
-        });
-        Ok(rows.collect())
+        Ok(Measurement::paired(name, &samples[0], &samples[1]).with_goal(goal))
     }
 
-    async fn run_service(&self, contender: &Contender<'_>, metric: InboxMetric) -> Result<f64> {
+    async fn run_service(&self, contender: &Contender, metric: InboxMetric) -> Result<f64> {
         let name = format!("inbox_{:016x}", rand::random::<u64>());
         let url = Box::pin(self.database.create_empty(&name)).await?;
-        let mut command = Command::new(contender.program);
+        let mut command = match &self.options.other {
+            Some(other) if contender.prefers_other => Command::new(other),
+            _ => Command::new(std::env::current_exe()?),
+        };
         command.args(["bench", "inbox-service"]).args(contender.arguments);
         command.args(["--metric", &argument_value(&metric), "--database", &url]);
         command.args(["--name-servers", self.name_servers, "--group", &name]);

@@ -9,17 +9,20 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use mq_bench::statistics::median;
 use mq_testkit::cluster::create_topics;
+use sea_orm::DatabaseConnection;
 use sqlx::{MySqlPool, PgPool, SqlitePool};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use txn_sdk::{Consumer, ConsumerCounters, Handlers, Inbox, Message, Msg, Transaction, TxnProducer};
+use txn_sdk::{Consumer, ConsumerCounters, Database, Handlers, Inbox, Message, Msg, Transaction, TxnProducer};
 
 use crate::bench::txn::backlog::{QUEUES, handled, measure_rate, wait_until_handled};
-use crate::bench::txn::database::OrderDatabase;
+use crate::bench::txn::database::{OrderDatabase, execute_with_sea_orm};
 use crate::bench::txn::pacer::OrderPacer;
 
 pub(super) const BACKLOG_TOPIC: &str = "BACKLOG";
-pub(super) const ORDERS_PER_SECOND: u64 = 200;
+/// Nobody consumes what the handlers publish.
+const EFFECTS_TOPIC: &str = "EFFECTS";
+const LINGER: Duration = Duration::from_millis(20);
 /// The pool has a connection for each handler of the SDK's default concurrency.
 const CONNECTIONS: u32 = 20;
 /// With several writers, a slow commit does not delay the next order.
@@ -30,6 +33,8 @@ const WARMUP_SECONDS: f64 = 0.5;
 const SELECT_LATENCIES_MS: &str = "
     SELECT 1000 * date_part('epoch', pg_xact_commit_timestamp(effects.xmin) - pg_xact_commit_timestamp(orders.xmin))
     FROM orders, effects WHERE effects.id = orders.id AND orders.id > $1";
+const SELECT_COMMITS_PER_MESSAGE: &str =
+    "SELECT count(DISTINCT xmin::text)::float8 / count(*) FROM effects WHERE id > $1 HAVING count(*) > 0";
 
 #[derive(Clone, Copy, ValueEnum)]
 pub(super) enum InboxMetric {
@@ -37,6 +42,18 @@ pub(super) enum InboxMetric {
     DrainRate,
     /// The median of the milliseconds from an order's commit to the commit of its effect. It needs PostgreSQL.
     Latency,
+    /// The consumer's commits for each message under a steady load, with a linger time. It needs PostgreSQL.
+    Commits,
+}
+
+impl InboxMetric {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::DrainRate => "backlog: messages/s",
+            Self::Latency => "200/s: commit to effect, p50 ms",
+            Self::Commits => "500/s, linger of 20 ms: commits per message",
+        }
+    }
 }
 
 #[derive(Args)]
@@ -47,7 +64,7 @@ pub(crate) struct InboxServiceBenchOptions {
     database: String,
     #[arg(long)]
     name_servers: String,
-    /// A new consumer group. A run that measures latency also uses this name for its topic.
+    /// A new consumer group. A run without a backlog also uses this name for its topic.
     #[arg(long)]
     group: String,
     #[arg(long)]
@@ -57,6 +74,12 @@ pub(crate) struct InboxServiceBenchOptions {
     /// Uses a batch handler.
     #[arg(long)]
     batch: bool,
+    /// The handler publishes a message for each one.
+    #[arg(long)]
+    publish: bool,
+    /// Uses sea-orm. It needs PostgreSQL.
+    #[arg(long, conflicts_with_all = ["batch", "publish"])]
+    sea_orm: bool,
 }
 
 #[tokio::main]
@@ -72,27 +95,40 @@ pub(crate) async fn run(options: &InboxServiceBenchOptions) -> Result<()> {
 async fn run_on<D: OrderDatabase>(options: &InboxServiceBenchOptions) -> Result<f64> {
     let topic = match options.metric {
         InboxMetric::DrainRate => BACKLOG_TOPIC,
-        InboxMetric::Latency => options.group.as_str(),
+        InboxMetric::Latency | InboxMetric::Commits => options.group.as_str(),
     };
-    Box::pin(create_topics(&options.name_servers, &[topic], QUEUES as u32)).await?;
-    let inbox = Inbox::new(D::open(&options.database, CONNECTIONS).await?);
-    let consumer = Consumer::builder(&options.name_servers).group(&options.group).inbox(inbox);
-    if options.batch {
-        measure(consumer.on_batch(topic, handle_batch::<D>), options).await
-    } else {
-        measure(consumer.on(topic, handle_message::<D>), options).await
+    Box::pin(create_topics(&options.name_servers, &[topic, EFFECTS_TOPIC], QUEUES as u32)).await?;
+    let builder = Consumer::builder(&options.name_servers).group(&options.group);
+    if options.sea_orm {
+        let database = DatabaseConnection::from(PgPool::open(&options.database, CONNECTIONS).await?);
+        let consumer = builder.inbox(Inbox::new(database)).on(topic, async |tx, order: Msg<i64>| {
+            execute_with_sea_orm(&**tx, "INSERT INTO effects (id) VALUES ($1)", &[order.body]).await
+        });
+        return measure(consumer, options).await;
     }
+    let database = D::open(&options.database, CONNECTIONS).await?;
+    let txn = Box::pin(TxnProducer::connect(&options.name_servers, &database, &options.group, [EFFECTS_TOPIC])).await?;
+    let mut consumer = builder.inbox(Inbox::for_producer(&txn));
+    if matches!(options.metric, InboxMetric::Commits) {
+        consumer = consumer.linger(LINGER);
+    }
+    let value = if options.batch {
+        measure(consumer.on_batch(topic, async |tx, orders| handle(tx, orders, options.publish).await), options).await
+    } else {
+        measure(consumer.on(topic, async |tx, order| handle(tx, vec![order], options.publish).await), options).await
+    };
+    txn.shutdown().await;
+    value
 }
 
-async fn handle_message<D: OrderDatabase>(tx: &mut Transaction<D>, order: Msg<i64>) -> sqlx::Result<()> {
-    D::insert_effects(tx, vec![order.body]).await
+async fn handle<D: OrderDatabase>(tx: &mut Transaction<D>, orders: Vec<Msg<i64>>, publishes: bool) -> Result<()> {
+    if publishes {
+        orders.iter().try_for_each(|order| tx.publish(Message::json(EFFECTS_TOPIC, &order.body)))?;
+    }
+    Ok(D::insert_effects(tx, orders.iter().map(|order| order.body).collect()).await?)
 }
 
-async fn handle_batch<D: OrderDatabase>(tx: &mut Transaction<D>, orders: Vec<Msg<i64>>) -> sqlx::Result<()> {
-    D::insert_effects(tx, orders.iter().map(|order| order.body).collect()).await
-}
-
-async fn measure<D: OrderDatabase, H: Handlers<Inbox<D>>>(
+async fn measure<D: Database, H: Handlers<Inbox<D>>>(
     consumer: Consumer<Inbox<D>, H>,
     options: &InboxServiceBenchOptions,
 ) -> Result<f64> {
@@ -101,7 +137,8 @@ async fn measure<D: OrderDatabase, H: Handlers<Inbox<D>>>(
     let measurement = async {
         value = Some(match options.metric {
             InboxMetric::DrainRate => drain_rate(&counters, options).await,
-            InboxMetric::Latency => Box::pin(latency_ms(&counters, options)).await,
+            InboxMetric::Latency => Box::pin(at_fixed_rate(&counters, options, 200, SELECT_LATENCIES_MS)).await,
+            InboxMetric::Commits => Box::pin(at_fixed_rate(&counters, options, 500, SELECT_COMMITS_PER_MESSAGE)).await,
         });
     };
     Box::pin(consumer.run_until(measurement)).await?;
@@ -114,7 +151,13 @@ async fn drain_rate(counters: &ConsumerCounters, options: &InboxServiceBenchOpti
     Ok(rate)
 }
 
-async fn latency_ms(counters: &ConsumerCounters, options: &InboxServiceBenchOptions) -> Result<f64> {
+/// Places `rate` orders a second, and returns the median of what `query` selects for those after the warm-up.
+async fn at_fixed_rate(
+    counters: &ConsumerCounters,
+    options: &InboxServiceBenchOptions,
+    rate: u64,
+    query: &'static str,
+) -> Result<f64> {
     let topic = options.group.as_str();
     let database = PgPool::connect(&options.database).await?;
     let builder = TxnProducer::builder(&options.name_servers).group(format!("{topic}_writers")).topics([topic]);
@@ -125,15 +168,15 @@ async fn latency_ms(counters: &ConsumerCounters, options: &InboxServiceBenchOpti
 
     let began = Instant::now();
     let end = began + Duration::from_secs_f64(WARMUP_SECONDS + options.seconds);
-    let pacer = Arc::new(OrderPacer::new(1, ORDERS_PER_SECOND, began, end));
+    let pacer = Arc::new(OrderPacer::new(1, rate, began, end));
     let writers: JoinSet<_> = (0..WRITERS).map(|_| run_writer(txn.clone(), topic.to_owned(), pacer.clone())).collect();
     let orders = writers.join_all().await.into_iter().sum::<Result<u64>>()?;
     wait_until_handled(counters, 1 + orders).await?;
     txn.shutdown().await;
 
-    let warmup_orders = (WARMUP_SECONDS * ORDERS_PER_SECOND as f64) as i64;
-    let latencies: Vec<f64> = sqlx::query_scalar(SELECT_LATENCIES_MS).bind(warmup_orders).fetch_all(&database).await?;
-    Ok(median(latencies))
+    let warmup_orders = (WARMUP_SECONDS * rate as f64) as i64;
+    let values: Vec<f64> = sqlx::query_scalar(query).bind(warmup_orders).fetch_all(&database).await?;
+    Ok(median(values))
 }
 
 /// Returns the number of orders that it has committed.

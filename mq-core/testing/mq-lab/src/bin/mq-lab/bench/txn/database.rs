@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::BoxFuture;
+use sea_orm::{ConnectionTrait, DbBackend, Statement};
 use sqlx::mysql::MySqlConnectOptions;
 use sqlx::pool::PoolOptions;
 use sqlx::postgres::PgConnectOptions;
@@ -140,4 +141,11 @@ fn sqlite_options(url: &str) -> sqlx::Result<SqliteConnectOptions> {
         .journal_mode(SqliteJournalMode::Wal)
         .synchronous(SqliteSynchronous::Full)
         .busy_timeout(Duration::from_secs(30)))
+}
+
+/// Runs a statement on PostgreSQL through sea-orm.
+pub(crate) async fn execute_with_sea_orm(tx: &impl ConnectionTrait, sql: &str, values: &[i64]) -> Result<()> {
+    let values = values.iter().copied().map(Into::into);
+    tx.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
+    Ok(())
 }

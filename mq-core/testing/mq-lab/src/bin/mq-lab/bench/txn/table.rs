@@ -7,7 +7,8 @@ use mq_bench::goals::{Goal, Measurement};
 use super::TxnBenchOptions;
 use super::case::DatabaseEngine::{self, MariaDb, Postgres, Sqlite};
 use super::case::PublishMode::{
-    self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, WokenOutbox,
+    self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, SeaOrm,
+    WokenOutbox,
 };
 use super::case::Workload::{self, FixedRate, FullLoad, HotAccount, ManyAccounts, SlowStatements};
 use super::case::{ACCOUNTS, TxnCase};
@@ -15,6 +16,8 @@ use super::measurement::{RunsByCase, TxnRunStats};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum TxnTable {
+    /// Transactions a second on PostgreSQL beside a polled outbox, and sea-orm beside sqlx, with their goals.
+    Throughput,
     /// The SDK's ways to publish, beside no message and beside outbox tables.
     HalfMessages,
     /// Latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
@@ -26,6 +29,7 @@ pub(super) enum TxnTable {
 impl TxnTable {
     pub(super) fn rows(self) -> Vec<ComparisonRow> {
         match self {
+            Self::Throughput => throughput(),
             Self::HalfMessages => [half_messages(), late_publishing()].concat(),
             Self::Alternatives => alternatives(),
             Self::CommitOrder => commit_order(),
@@ -44,13 +48,26 @@ const DELIVERY_P99: Metric = Metric("commit to consumer, p99 ms", |run| run.deli
 const SERVICE_CPU: Metric = Metric("service CPU, µs", |run| run.service_us);
 const BROKER_CPU: Metric = Metric("broker CPU, µs", |run| run.broker_us);
 
+fn throughput() -> Vec<ComparisonRow> {
+    let rows = [
+        (FullLoad, BeginWith, PolledOutbox, 1.0),
+        (ManyAccounts, InCommitOrder, PolledOutbox, 0.8),
+        (FullLoad, SeaOrm, BeginWith, 0.95),
+    ];
+    Vec::from(rows.map(|(workload, mode, reference, ratio)| ComparisonRow {
+        case: TxnCase { database: Postgres, workload, mode },
+        metric: THROUGHPUT,
+        reference,
+        goal: Some(Goal::RatioAtLeast(ratio)),
+    }))
+}
+
 fn half_messages() -> Vec<ComparisonRow> {
     let rows = [
         (Postgres, FixedRate, TRANSACTION_TIME, NoMessage),
         (MariaDb, FixedRate, TRANSACTION_TIME, NoMessage),
         (Sqlite, FixedRate, TRANSACTION_TIME, NoMessage),
         (Postgres, SlowStatements, TRANSACTION_TIME, NoMessage),
-        (Postgres, FullLoad, THROUGHPUT, PolledOutbox),
         (Sqlite, FullLoad, THROUGHPUT, PolledOutbox),
         (Postgres, FixedRate, DELIVERY_P50, WokenOutbox),
         (MariaDb, FixedRate, DELIVERY_P50, WokenOutbox),
