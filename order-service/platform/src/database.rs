@@ -17,13 +17,6 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// SQLite allows one writer. The other connections read.
 const MAX_CONNECTIONS: u32 = 8;
 
-/// A connection stays with its server when a failover moves the address, and on MySQL it keeps the rights that it had at its
-/// login. So connections to a server are replaced after this time. The SDK's pools copy the setting.
-const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
-
-/// Only a connection that was idle for this long is tested before its use, because the test costs a round trip.
-const PING_AFTER_IDLE: Duration = Duration::from_millis(100);
-
 /// How a connection fails whose server ends.
 const CONNECTION_ERRORS: [ErrorKind; 4] =
     [ErrorKind::ConnectionRefused, ErrorKind::ConnectionReset, ErrorKind::BrokenPipe, ErrorKind::UnexpectedEof];
@@ -33,8 +26,12 @@ pub async fn connect(url: &str) -> Result<DatabaseConnection, DbErr> {
     let mut options = ConnectOptions::new(url);
     options.max_connections(MAX_CONNECTIONS).sqlx_logging(false);
     if !url.starts_with("sqlite:") {
-        options.max_lifetime(MAX_CONNECTION_LIFETIME).test_before_acquire_if_idle_for(PING_AFTER_IDLE);
+        options.test_before_acquire(false);
     }
+    #[cfg(feature = "mysql")]
+    options.map_sqlx_mysql_before_acquire(|connection, metadata| Box::pin(is_usable(connection, metadata)));
+    #[cfg(feature = "postgres")]
+    options.map_sqlx_postgres_before_acquire(|connection, metadata| Box::pin(is_usable(connection, metadata)));
     options.map_sqlx_sqlite_opts(|sqlite| {
         sqlite
             .create_if_missing(true)
@@ -53,6 +50,26 @@ pub async fn connect(url: &str) -> Result<DatabaseConnection, DbErr> {
         )),
         error => error,
     })
+}
+
+/// A connection stays with its server when a failover moves the address, and on MySQL it keeps the rights that it had at its
+/// login. So the first such fault discards all older connections.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+async fn is_usable(
+    connection: &mut impl sea_orm::sqlx::Connection,
+    metadata: sea_orm::sqlx::pool::PoolConnectionMetadata,
+) -> Result<bool, SqlxError> {
+    /// Only a connection that was idle for this long is tested, because the test costs a round trip.
+    const PING_AFTER_IDLE: Duration = Duration::from_millis(100);
+    const PING_TIMEOUT: Duration = Duration::from_secs(1);
+
+    if DatabaseFault::last_reported().is_some_and(|reported| reported.elapsed() < metadata.age) {
+        return Ok(false);
+    }
+    if metadata.idle_for >= PING_AFTER_IDLE {
+        tokio::time::timeout(PING_TIMEOUT, connection.ping()).await.map_err(io::Error::from)??;
+    }
+    Ok(true)
 }
 
 pub fn sqlite_url(path: &std::path::Path) -> String {

@@ -30,9 +30,7 @@ pub enum PublishError {
 impl From<TxnError> for PublishError {
     fn from(error: TxnError) -> PublishError {
         match error {
-            TxnError::Database(cause) | TxnError::CommitRejected(cause) => {
-                PublishError::Database(sea_orm_error(&cause))
-            }
+            TxnError::Database(cause) | TxnError::CommitRejected(cause) => PublishError::Database(sea_orm_error(cause)),
             TxnError::Fenced => PublishError::Database(DbErr::Custom(error.to_string())),
             _ => PublishError::Queue(error.to_string()),
         }
@@ -49,10 +47,10 @@ impl From<CommitError> for PublishError {
 }
 
 /// Keeps the server's own error, because its code decides which problem a client gets.
-fn sea_orm_error(error: &DatabaseError) -> DbErr {
+fn sea_orm_error(error: DatabaseError) -> DbErr {
     match error {
-        DatabaseError::SeaOrm(error) => error.clone(),
-        DatabaseError::ReplicationStatus(cause) => sea_orm_error(cause),
+        DatabaseError::SeaOrm(error) => error,
+        DatabaseError::Sqlx(error) => DbErr::Exec(sea_orm::RuntimeErr::SqlxError(error.into())),
         other => DbErr::Custom(other.to_string()),
     }
 }

@@ -8,6 +8,7 @@ use mq_admin::Admin;
 use mq_client::{ClientError, ClientOptions};
 use sea_orm::{ConnAcquireErr, ConnectionTrait, DatabaseConnection, DbBackend, DbErr};
 use tokio::time::timeout;
+use txn_sdk::ConsumerCounters;
 
 use super::http::Problem;
 use crate::database;
@@ -24,6 +25,14 @@ pub async fn check_database(db: &DatabaseConnection, schema: &Schema) -> Result<
     }
     let written = timeout(DATABASE_TIMEOUT, write_no_rows(db, schema)).await;
     written.unwrap_or(Err(DbErr::ConnectionAcquire(ConnAcquireErr::Timeout))).map_err(Problem::from)
+}
+
+/// Fails while a consumer cannot use its own connections, which [`check_database`] does not test.
+pub fn check_inbox(consumer: &ConsumerCounters) -> Result<(), Problem> {
+    if consumer.is_database_available() {
+        return Ok(());
+    }
+    Err(DbErr::Custom("the consumer's connections have failed their health check".to_owned()).into())
 }
 
 /// A server checks its mode and the user's rights also for statements that match no row.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::get;
+use axum::Extension;
 use axum::Json;
 use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
@@ -23,7 +24,7 @@ use shop_platform::events::{self, OrderPaid, OrderRefunded, ParcelDue, RefundDue
 use shop_platform::http::{self, AdminUser, ApiInfo, LongPoll, Path, Problem, Reply, SessionUser};
 use shop_platform::partners::CarrierClient;
 use shop_platform::publisher::{CheckbackOptions, PublishError};
-use shop_platform::readiness::check_database;
+use shop_platform::readiness::{check_database, check_inbox};
 use tokio_util::sync::CancellationToken;
 use txn_sdk::{Consumer, DedupeKey, Inbox, Msg, ReceivedMessage, Transaction, TxnProducer};
 
@@ -100,10 +101,11 @@ impl LogisticsService {
                     let dispatcher = dispatcher.clone();
                     async move { dispatcher.settle(&due).await }
                 });
+            let router = routes().layer(Extension(packing.counters()));
             // If one of them fails, all end, because a service that cannot consume must not look ready.
             let result = tokio::try_join!(
                 async {
-                    http::serve_api(listener, (ABOUT, routes()), AppState { db, access, carrier }, shutdown.clone())
+                    http::serve_api(listener, (ABOUT, router), AppState { db, access, carrier }, shutdown.clone())
                         .await;
                     Ok(())
                 },
@@ -181,8 +183,12 @@ pub fn routes() -> ApiRouter<AppState> {
         .route("/readyz", axum::routing::get(ready))
 }
 
-async fn ready(State(app): State<AppState>) -> Result<&'static str, Problem> {
+async fn ready(
+    State(app): State<AppState>,
+    Extension(consumer): Extension<txn_sdk::ConsumerCounters>,
+) -> Result<&'static str, Problem> {
     check_database(&app.db, &schemas::LOGISTICS).await?;
+    check_inbox(&consumer)?;
     Ok("ok\n")
 }
 

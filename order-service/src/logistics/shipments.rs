@@ -4,7 +4,7 @@
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
 use sea_orm::sea_query::{Expr, OnConflict};
-use sea_orm::{ConnectionTrait, DatabaseTransaction, FromJsonQueryResult, IntoActiveModel};
+use sea_orm::{ConnectionTrait, FromJsonQueryResult, IntoActiveModel};
 use serde::{Deserialize, Serialize};
 use shop_platform::events::{OrderItem, OrderPaid};
 
@@ -64,7 +64,7 @@ impl From<&OrderItem> for PackedItem {
 }
 
 /// Creates the shipment of a paid order. Returns true if it is due, and false if a refund came first.
-pub async fn pack(tx: &DatabaseTransaction, paid: &OrderPaid, now_ms: i64) -> Result<bool, DbErr> {
+pub async fn pack(tx: &impl ConnectionTrait, paid: &OrderPaid, now_ms: i64) -> Result<bool, DbErr> {
     let packing_list = PackingList(paid.items.iter().map(PackedItem::from).collect());
     let shipment = Model { packing_list, ..new(&paid.order_id, &paid.user_id, ShipmentState::Due, now_ms) };
     insert_if_missing(tx, shipment).await?;
@@ -73,18 +73,18 @@ pub async fn pack(tx: &DatabaseTransaction, paid: &OrderPaid, now_ms: i64) -> Re
 
 /// Cancels the shipment of an order whose money goes back, unless the parcel was sent. Returns true if it was due, because then the carrier may have
 /// the parcel already. If logistics receives the refund before the payment, the new row keeps the order from being shipped.
-pub async fn cancel(tx: &DatabaseTransaction, order_id: &str, user_id: &str, now_ms: i64) -> Result<bool, DbErr> {
+pub async fn cancel(tx: &impl ConnectionTrait, order_id: &str, user_id: &str, now_ms: i64) -> Result<bool, DbErr> {
     insert_if_missing(tx, new(order_id, user_id, ShipmentState::Cancelled, now_ms)).await?;
     change(tx, order_id, [ShipmentState::Due, ShipmentState::Cancelled], None, now_ms).await
 }
 
 /// Cancels a shipment whose parcel left while its order was refunded as not shipped. Returns true if there is such a parcel.
-pub async fn cancel_sent(tx: &DatabaseTransaction, order_id: &str, now_ms: i64) -> Result<bool, DbErr> {
+pub async fn cancel_sent(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<bool, DbErr> {
     change(tx, order_id, [ShipmentState::Sent, ShipmentState::Cancelled], None, now_ms).await
 }
 
 /// Records that the carrier has the parcel. Returns false, without a change, if the shipment is no longer due.
-pub async fn sent(tx: &DatabaseTransaction, order_id: &str, tracking_id: &str, now_ms: i64) -> Result<bool, DbErr> {
+pub async fn sent(tx: &impl ConnectionTrait, order_id: &str, tracking_id: &str, now_ms: i64) -> Result<bool, DbErr> {
     change(tx, order_id, [ShipmentState::Due, ShipmentState::Sent], Some(tracking_id), now_ms).await
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait,
-    IntoActiveModel, QueryFilter, QueryOrder, QuerySelect,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel,
+    QueryFilter, QueryOrder, QuerySelect,
 };
 use shop_platform::events::OrderPaid;
 use shop_platform::money;
@@ -54,7 +54,7 @@ pub async fn discount(
 
 /// Uses the coupon for the order. Fails if another order was faster.
 pub async fn use_for(
-    tx: &DatabaseTransaction,
+    tx: &impl ConnectionTrait,
     coupon_id: &str,
     order: &order::Model,
     now_ms: i64,
@@ -71,7 +71,7 @@ pub async fn use_for(
 }
 
 /// Gives the coupon of an order back to its user. It keeps its expiry.
-pub async fn release(tx: &DatabaseTransaction, order: &order::Model) -> Result<(), DbErr> {
+pub async fn release(tx: &impl ConnectionTrait, order: &order::Model) -> Result<(), DbErr> {
     if order.coupon_id.is_none() {
         return Ok(());
     }
@@ -83,7 +83,7 @@ pub async fn release(tx: &DatabaseTransaction, order: &order::Model) -> Result<(
 
 /// Takes back the coupon that the order earned, because its money goes back. If another order uses the coupon, that order
 /// keeps its price. The coupon expires then, so that nobody can use it once more.
-pub async fn revoke(tx: &DatabaseTransaction, order_id: &str, now_ms: i64) -> Result<(), DbErr> {
+pub async fn revoke(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<(), DbErr> {
     let earned_here = || Column::EarnedBy.eq(order_id);
     Entity::delete_many().filter(earned_here()).filter(Column::OrderId.is_null()).exec(tx).await?;
     let expire = Entity::update_many().col_expr(Column::ExpiresMs, Expr::value(now_ms));
@@ -91,7 +91,7 @@ pub async fn revoke(tx: &DatabaseTransaction, order_id: &str, now_ms: i64) -> Re
 }
 
 /// Returns the order that uses the coupon which this order earned.
-pub async fn used_by(tx: &DatabaseTransaction, order_id: &str) -> Result<Option<String>, DbErr> {
+pub async fn used_by(tx: &impl ConnectionTrait, order_id: &str) -> Result<Option<String>, DbErr> {
     Ok(Entity::find().filter(Column::EarnedBy.eq(order_id)).one(tx).await?.and_then(|coupon| coupon.order_id))
 }
 
@@ -109,7 +109,7 @@ pub fn describe(paid: &OrderPaid) -> String {
 
 /// Issues the coupon that a paid order earns. An order that a coupon covered completely earns none, and neither does one whose
 /// money goes back.
-pub async fn issue(tx: &DatabaseTransaction, paid: &OrderPaid, now_ms: i64) -> Result<(), DbErr> {
+pub async fn issue(tx: &impl ConnectionTrait, paid: &OrderPaid, now_ms: i64) -> Result<(), DbErr> {
     let amount_minor = worth(paid);
     // A refund waits for this lock, and then finds the coupon.
     let order = order::Entity::find_by_id(paid.order_id.clone()).lock_exclusive().one(tx).await?;

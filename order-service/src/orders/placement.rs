@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use schemars::JsonSchema;
-use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait, IntoActiveModel};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use shop_platform::clock::Clock;
@@ -213,7 +213,7 @@ fn validate(key: &str, new: &NewOrder) -> Result<(), PlaceOrderError> {
 }
 
 async fn write(
-    tx: &DatabaseTransaction,
+    tx: &impl ConnectionTrait,
     request: IdempotentRequest<'_>,
     order: &Order,
     now_ms: i64,
@@ -235,7 +235,7 @@ async fn write(
 }
 
 /// Writes the order and its items.
-pub async fn insert(tx: &DatabaseTransaction, order: &Order) -> Result<(), DbErr> {
+pub async fn insert(tx: &impl ConnectionTrait, order: &Order) -> Result<(), DbErr> {
     order::Entity::insert(order.row.clone().into_active_model()).exec_without_returning(tx).await?;
     let rows = order.items.iter().map(|item| {
         let OrderItem { product, quantity, unit_price_minor } = item.clone();

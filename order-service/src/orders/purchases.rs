@@ -3,7 +3,7 @@
 //! purchase is rejected, ORDER_CLOSED releases its reservation.
 
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait, IntoActiveModel,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel,
     PaginatorTrait, QueryFilter,
 };
 use shop_platform::clock::Clock;
@@ -140,7 +140,7 @@ fn outcome_row(purchase: &Purchase, rejection: Option<PurchaseRejectReason>, now
 
 /// Writes the order of a purchase and takes its units. After a rejection the transaction must be rolled back.
 pub async fn place(
-    tx: &DatabaseTransaction,
+    tx: &impl ConnectionTrait,
     purchase: &Purchase,
     now_ms: i64,
 ) -> Result<Result<(), PurchaseRejectReason>, DbErr> {
@@ -178,7 +178,7 @@ pub async fn place(
     Ok(Ok(()))
 }
 
-async fn has_order(tx: &DatabaseTransaction, sale_id: &str, user_id: &str) -> Result<bool, DbErr> {
+async fn has_order(tx: &impl ConnectionTrait, sale_id: &str, user_id: &str) -> Result<bool, DbErr> {
     let of_sale = order::Entity::find().filter(order::Column::SaleId.eq(sale_id));
     Ok(of_sale.filter(order::Column::UserId.eq(user_id)).count(tx).await? > 0)
 }

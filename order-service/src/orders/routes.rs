@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{get, post, put};
+use axum::Extension;
 use axum::Json;
 use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
@@ -19,7 +20,7 @@ use shop_platform::http::{
     AcceptedResponse, AdminUser, ApiInfo, CreatedResponse, IdempotencyKey, JsonBody, LongPoll, Path, Problem, Query,
     Reply, SessionUser,
 };
-use shop_platform::readiness::check_database;
+use shop_platform::readiness::{check_database, check_inbox};
 use shop_platform::sales::{
     GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleWithStats,
     StockTopUpRequest,
@@ -346,8 +347,12 @@ async fn purchase(
     Ok(Json(app.sales.outcome(&wanted).await?))
 }
 
-async fn ready(State(app): State<AppState>) -> Result<&'static str, Problem> {
+async fn ready(
+    State(app): State<AppState>,
+    Extension(consumer): Extension<txn_sdk::ConsumerCounters>,
+) -> Result<&'static str, Problem> {
     check_database(&app.db, &schemas::ORDERS).await?;
+    check_inbox(&consumer)?;
     if app.txn.is_registered() {
         return Ok("ok: registered for checkback\n");
     }

@@ -3,8 +3,8 @@
 
 use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait,
-    ExprTrait, FromQueryResult, IntoActiveModel, JoinType, QueryFilter, QuerySelect,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, FromQueryResult,
+    IntoActiveModel, JoinType, QueryFilter, QuerySelect,
 };
 use shop_platform::clock::Clock;
 use shop_platform::events::Purchase;
@@ -180,7 +180,7 @@ impl SaleStore {
 
 /// Takes the units of a purchase from its sale. Returns false, without a change, if fewer are left, or if a newer gate has
 /// replaced the one that admitted the purchase.
-pub async fn take_units(tx: &DatabaseTransaction, purchase: &Purchase) -> Result<bool, DbErr> {
+pub async fn take_units(tx: &impl ConnectionTrait, purchase: &Purchase) -> Result<bool, DbErr> {
     let taken = Entity::update_many()
         .col_expr(Column::LeftUnits, Expr::col(Column::LeftUnits).sub(purchase.quantity))
         .filter(Column::Id.eq(&purchase.sale_id))
@@ -192,7 +192,7 @@ pub async fn take_units(tx: &DatabaseTransaction, purchase: &Purchase) -> Result
 }
 
 /// Returns the units of a closed order. The same transaction closes the order, so they return only once.
-pub(crate) async fn return_units(tx: &DatabaseTransaction, order: &order::Model) -> Result<(), DbErr> {
+pub(crate) async fn return_units(tx: &impl ConnectionTrait, order: &order::Model) -> Result<(), DbErr> {
     Entity::update_many()
         .col_expr(Column::LeftUnits, Expr::col(Column::LeftUnits).add(order.units))
         .filter(Column::Id.eq(order.sale_id.as_deref()))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use mq_process::BoxFuture;
 use sea_orm::DatabaseConnection;
 use shop_platform::access::AccessControl;
@@ -159,10 +160,11 @@ impl OrderService {
                         async move |tx, paid: Msg<OrderPaid>| coupons::issue(tx, &paid.body, clock.now_ms()).await
                     });
             let (reconciliation, callbacks) = (app.reconciliation.clone(), app.callbacks.clone());
+            let router = routes::routes().layer(Extension(coupons.counters()));
             // If one of them fails, all end, because a service that cannot consume must not look ready.
             let result = tokio::try_join!(
                 async {
-                    http::serve_api(listener, (routes::ABOUT, routes::routes()), app, shutdown.clone()).await;
+                    http::serve_api(listener, (routes::ABOUT, router), app, shutdown.clone()).await;
                     Ok(())
                 },
                 async {

@@ -1,7 +1,7 @@
 //! Follows a paid order to its buyer: the carrier has the parcel, then the buyer confirms it.
 
 use sea_orm::sea_query::Expr;
-use sea_orm::{ColumnTrait, DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait, QueryFilter};
+use sea_orm::{ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, QueryFilter};
 use shop_platform::clock::Clock;
 use shop_platform::events::{self, OrderShipped, ParcelSent};
 use shop_platform::publisher::PublishError;
@@ -68,7 +68,7 @@ impl ShipmentTracker {
     }
 }
 
-async fn ship(tx: &DatabaseTransaction, shipped: &OrderShipped, now_ms: i64) -> Result<bool, DbErr> {
+async fn ship(tx: &impl ConnectionTrait, shipped: &OrderShipped, now_ms: i64) -> Result<bool, DbErr> {
     if !workflow::apply(tx, &shipped.order_id, OrderTransition::Ship, now_ms).await? {
         return Ok(false);
     }

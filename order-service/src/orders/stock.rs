@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use schemars::JsonSchema;
 use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ColumnTrait, DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait, ExprTrait, JoinType, QueryFilter,
+    ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, JoinType, QueryFilter,
     QuerySelect, UpdateMany,
 };
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ pub struct ProductStock {
 }
 
 /// Holds the units of a new order. After an error the transaction must be rolled back.
-pub(super) async fn hold(tx: &DatabaseTransaction, order: &Order) -> Result<(), HoldStockError> {
+pub(super) async fn hold(tx: &impl ConnectionTrait, order: &Order) -> Result<(), HoldStockError> {
     for item in in_lock_order(order) {
         let left = Expr::col(Column::TotalUnits).sub(Expr::col(Column::OrderedUnits));
         let held = add_ordered(&item.product, item.quantity).filter(left.gte(item.quantity)).exec(tx).await?;
@@ -57,7 +57,7 @@ pub(super) async fn hold(tx: &DatabaseTransaction, order: &Order) -> Result<(), 
 }
 
 /// Returns the units of an order to its products. The same transaction closes or refunds the order, so they return only once.
-pub(super) async fn release(tx: &DatabaseTransaction, order: &Order) -> Result<(), DbErr> {
+pub(super) async fn release(tx: &impl ConnectionTrait, order: &Order) -> Result<(), DbErr> {
     for item in in_lock_order(order) {
         add_ordered(&item.product, -item.quantity).exec(tx).await?;
     }

@@ -3,7 +3,7 @@
 
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
-use sea_orm::{DatabaseConnection, DatabaseTransaction, IntoActiveModel, QueryOrder, QuerySelect, Select};
+use sea_orm::{DatabaseConnection, IntoActiveModel, QueryOrder, QuerySelect, Select};
 use serde::{Deserialize, Serialize};
 use shop_platform::database;
 use shop_platform::events::{self, OrderPaid, OrderRefunded};
@@ -83,7 +83,7 @@ pub fn describe(message: &ReceivedMessage) -> Option<String> {
     Some(format!("{:+} points", entry.points))
 }
 
-pub async fn record(tx: &DatabaseTransaction, entries: Vec<Model>) -> Result<(), DbErr> {
+pub async fn record(tx: &impl ConnectionTrait, entries: Vec<Model>) -> Result<(), DbErr> {
     let rows: Vec<ActiveModel> = entries.into_iter().map(IntoActiveModel::into_active_model).collect();
     Entity::insert_many(rows).exec_without_returning(tx).await.map(drop)
 }
@@ -106,7 +106,7 @@ pub async fn totals(db: &DatabaseConnection) -> Result<PointsTotals, DbErr> {
     Ok(PointsTotals { earned, lost })
 }
 
-async fn sum(db: &DatabaseTransaction, entries: Select<Entity>) -> Result<i64, DbErr> {
+async fn sum(db: &impl ConnectionTrait, entries: Select<Entity>) -> Result<i64, DbErr> {
     let sum = entries.select_only().column_as(database::sum(db, Expr::col(Column::Points)), "points");
     Ok(sum.into_tuple().one(db).await?.unwrap_or_default())
 }

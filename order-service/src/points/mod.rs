@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::get;
+use axum::Extension;
 use axum::Json;
 use axum::extract::{FromRef, State};
 use mq_net::Listener;
@@ -15,7 +16,7 @@ use sea_orm::DatabaseConnection;
 use shop_platform::access::AccessControl;
 use shop_platform::events::{self, OrderPaid, OrderRefunded};
 use shop_platform::http::{self, AdminUser, ApiInfo, Problem, Reply, SessionUser};
-use shop_platform::readiness::{ConsumerReadiness, check_database};
+use shop_platform::readiness::{ConsumerReadiness, check_database, check_inbox};
 use tokio_util::sync::CancellationToken;
 use txn_sdk::{Consumer, DedupeKey, Inbox, Msg};
 
@@ -65,10 +66,10 @@ impl PointsService {
                 .on(events::ORDER_REFUNDED, async |tx, refunded: Msg<OrderRefunded>| {
                     ledger::record(tx, vec![Entry::refunded(refunded.body)]).await
                 });
+            let router = routes().layer(Extension(points.counters()));
             // If one of them fails, both end, because a service that cannot consume must not look ready.
             let serving = async {
-                http::serve_api(listener, (ABOUT, routes()), AppState { db, access, readiness }, shutdown.clone())
-                    .await;
+                http::serve_api(listener, (ABOUT, router), AppState { db, access, readiness }, shutdown.clone()).await;
                 Ok(())
             };
             let counting = async { anyhow::Ok(points.run_until(shutdown.clone().cancelled_owned()).await?) };
@@ -98,8 +99,12 @@ pub fn routes() -> ApiRouter<AppState> {
         .route("/readyz", axum::routing::get(ready))
 }
 
-async fn ready(State(app): State<AppState>) -> Result<&'static str, Problem> {
+async fn ready(
+    State(app): State<AppState>,
+    Extension(consumer): Extension<txn_sdk::ConsumerCounters>,
+) -> Result<&'static str, Problem> {
     check_database(&app.db, &schemas::POINTS).await?;
+    check_inbox(&consumer)?;
     app.readiness.ready().await
 }
 

@@ -3,8 +3,8 @@
 
 use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, DatabaseConnection, DatabaseTransaction, DbErr, EntityTrait, ExprTrait,
-    IntoActiveModel, QueryFilter,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, IntoActiveModel,
+    QueryFilter,
 };
 use shop_platform::database;
 use thiserror::Error;
@@ -48,7 +48,7 @@ pub async fn open(
 
 /// After an error the transaction must be rolled back.
 async fn take(
-    tx: &DatabaseTransaction,
+    tx: &impl ConnectionTrait,
     packet_id: &str,
     user_id: &str,
     now_ms: i64,

@@ -11,9 +11,10 @@ pub mod wallet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use mq_client::{Producer, UnixMillis};
 use mq_process::BoxFuture;
-use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::consumer::EventConsumer;
@@ -99,9 +100,10 @@ impl RedPacketService {
                         producer.send(due).await.map(drop)
                     }
                 });
+            let router = routes::routes().layer(Extension(packets.counters()));
             // If one of them fails, all end, because a service that cannot consume must not look ready.
             let serving = async {
-                let api = (routes::ABOUT, routes::routes());
+                let api = (routes::ABOUT, router);
                 http::serve_api(listener, api, AppState { db, clock, access }, shutdown.clone()).await;
                 Ok(())
             };
@@ -113,7 +115,7 @@ impl RedPacketService {
 }
 
 /// Ends the packet of an order whose money goes back, and lets its buyer pay what friends had opened.
-async fn revoke(tx: &DatabaseTransaction, terms: RedPacketOrderFields, now_ms: i64) -> Result<(), DbErr> {
+async fn revoke(tx: &impl ConnectionTrait, terms: RedPacketOrderFields, now_ms: i64) -> Result<(), DbErr> {
     match packets::refund(tx, terms).await? {
         Some(packet) => wallet::pay_back(tx, packet, now_ms).await,
         None => Ok(()),

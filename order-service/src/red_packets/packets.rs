@@ -6,7 +6,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
 use sea_orm::sea_query::{Expr, OnConflict};
-use sea_orm::{DatabaseConnection, DatabaseTransaction, IntoActiveModel, QueryOrder, QuerySelect, UpdateMany};
+use sea_orm::{DatabaseConnection, IntoActiveModel, QueryOrder, QuerySelect, UpdateMany};
 use serde::{Deserialize, Serialize};
 use shop_platform::events::{OrderPaid, OrderRefunded, RefundDue};
 use shop_platform::money;
@@ -120,7 +120,7 @@ pub fn expires_ms(paid_ms: i64, open_for: Duration) -> i64 {
 }
 
 /// Issues the packet of each order with one statement, unless the order has one or was free.
-pub async fn issue(tx: &DatabaseTransaction, mut orders: Vec<RedPacketOrderFields>) -> Result<(), DbErr> {
+pub async fn issue(tx: &impl ConnectionTrait, mut orders: Vec<RedPacketOrderFields>) -> Result<(), DbErr> {
     orders.retain(|order| order.order_minor > 0);
     let packets: Vec<ActiveModel> = orders.into_iter().map(|order| new_packet(order).into_active_model()).collect();
     let keeps = OnConflict::column(Column::OrderId).do_nothing_on([Column::OrderId]).to_owned();
@@ -148,7 +148,7 @@ fn new_packet(terms: RedPacketOrderFields) -> Model {
 }
 
 /// Ends the packet of an order when it expires.
-pub async fn expire(tx: &DatabaseTransaction, terms: RedPacketOrderFields) -> Result<(), DbErr> {
+pub async fn expire(tx: &impl ConnectionTrait, terms: RedPacketOrderFields) -> Result<(), DbErr> {
     let order_id = terms.order_id.clone();
     issue(tx, vec![terms]).await?;
     let open = end(PacketState::Expired).filter(Column::State.eq(PacketState::Open));
@@ -157,7 +157,7 @@ pub async fn expire(tx: &DatabaseTransaction, terms: RedPacketOrderFields) -> Re
 
 /// Ends the packet of an order whose money goes back, also if it has expired before. Returns the packet if its buyer now owes
 /// what friends have opened. A missing packet is issued first, so that a late ORDER_PAID finds it ended.
-pub async fn refund(tx: &DatabaseTransaction, terms: RedPacketOrderFields) -> Result<Option<Model>, DbErr> {
+pub async fn refund(tx: &impl ConnectionTrait, terms: RedPacketOrderFields) -> Result<Option<Model>, DbErr> {
     let order_id = terms.order_id.clone();
     issue(tx, vec![terms]).await?;
     let ended = end(PacketState::Refunded)

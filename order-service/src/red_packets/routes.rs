@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{get, post};
+use axum::Extension;
 use axum::Json;
 use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
@@ -11,7 +12,7 @@ use sea_orm::DatabaseConnection;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::http::{AdminUser, ApiInfo, LongPoll, Path, Problem, Reply, SessionUser};
-use shop_platform::readiness::check_database;
+use shop_platform::readiness::{check_database, check_inbox};
 
 use super::claims::{self, OpenRedPacketError};
 use super::packets;
@@ -47,8 +48,12 @@ pub fn routes() -> ApiRouter<AppState> {
         .route("/readyz", axum::routing::get(ready))
 }
 
-async fn ready(State(app): State<AppState>) -> Result<&'static str, Problem> {
+async fn ready(
+    State(app): State<AppState>,
+    Extension(consumer): Extension<txn_sdk::ConsumerCounters>,
+) -> Result<&'static str, Problem> {
     check_database(&app.db, &schemas::RED_PACKETS).await?;
+    check_inbox(&consumer)?;
     Ok("ok\n")
 }
 

@@ -3,7 +3,7 @@
 
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
-use sea_orm::{DatabaseConnection, DatabaseTransaction, FromQueryResult, IntoActiveModel, QueryOrder, QuerySelect};
+use sea_orm::{DatabaseConnection, FromQueryResult, IntoActiveModel, QueryOrder, QuerySelect};
 use serde::{Deserialize, Serialize};
 use shop_platform::database;
 
@@ -64,7 +64,7 @@ pub async fn opened(db: &DatabaseConnection, user_id: &str, packet_id: &str) -> 
 }
 
 /// Lets the buyer of a refunded order pay what friends had opened.
-pub async fn pay_back(tx: &DatabaseTransaction, packet: packets::Model, now_ms: i64) -> Result<(), DbErr> {
+pub async fn pay_back(tx: &impl ConnectionTrait, packet: packets::Model, now_ms: i64) -> Result<(), DbErr> {
     let entry = Model {
         user_id: packet.user_id,
         packet_id: packet.id,

@@ -9,7 +9,7 @@ use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use order_service::schemas;
 use reqwest::{Client, RequestBuilder};
-use sea_orm::{ConnectionTrait, DatabaseConnection};
+use sea_orm::{ConnectionTrait, DatabaseConnection, Statement};
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
@@ -78,6 +78,19 @@ impl ShopDatabase {
         let postgres = format!("ALTER SYSTEM SET default_transaction_read_only = {value}; SELECT pg_reload_conf()");
         let mysql = format!("SET GLOBAL read_only = {value}");
         self.run(self.choose(&postgres, &mysql)).await;
+    }
+
+    /// A session keeps its login, and on MySQL its rights on the database.
+    async fn end_sessions(&self) {
+        let list = self.choose(
+            "SELECT 'SELECT pg_terminate_backend(' || pid || ')' FROM pg_stat_activity WHERE usename = 'shop'",
+            "SELECT CONCAT('KILL ', id) FROM information_schema.processlist WHERE user = 'shop'",
+        );
+        let list = Statement::from_string(self.owner.get_database_backend(), list);
+        for row in self.owner.query_all_raw(list).await.unwrap() {
+            // The session may have ended meanwhile.
+            let _ = self.owner.execute_unprepared(&row.try_get_by_index::<String>(0).unwrap()).await;
+        }
     }
 
     async fn set_password(&self, password: &str) {
@@ -202,11 +215,13 @@ async fn fault_is_named_until_it_ends(kind: DatabaseKind) {
 
     let tables = database.choose("orders", "shop.*");
     database.run(&format!("REVOKE INSERT ON {tables} FROM shop")).await;
+    database.end_sessions().await;
     service.until_failing_with("database_permission_denied").await;
     database.run(&format!("GRANT INSERT ON {tables} TO shop")).await;
     service.until_working().await;
 
     database.set_password("another").await;
+    database.end_sessions().await;
     service.until_failing_with("database_login_failed").await;
     database.set_password("secret").await;
     service.until_working().await;

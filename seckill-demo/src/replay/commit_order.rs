@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use comfy_table::{Table, presets};
 use rustix::process::Signal;
-use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, Statement};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement};
 use serde::Serialize;
 use shop_platform::database;
 use tokio_util::sync::CancellationToken;
@@ -150,7 +150,7 @@ async fn open_events(url: &str) -> Result<DatabaseConnection> {
     Ok(db)
 }
 
-async fn insert_event(tx: &DatabaseTransaction, event: &str) -> Result<(), DbErr> {
+async fn insert_event(tx: &impl ConnectionTrait, event: &str) -> Result<(), DbErr> {
     let insert = Statement::from_sql_and_values(DbBackend::Sqlite, "INSERT INTO events VALUES (?)", [event.into()]);
     tx.execute_raw(insert).await.map(drop)
 }

@@ -16,7 +16,7 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
-use sea_orm::{ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbErr, Statement};
+use sea_orm::{ConnectionTrait, Database, DatabaseConnection, DbErr, Statement};
 use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
 use txn_sdk::{CommitError, Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
 
@@ -67,7 +67,7 @@ async fn issue_packet(tx: &mut Transaction<DatabaseConnection>, paid: Msg<i64>) 
     insert(tx, "INSERT INTO packets VALUES (?)", paid.body).await
 }
 
-async fn insert(tx: &DatabaseTransaction, sql: &'static str, order: i64) -> Result<(), DbErr> {
+async fn insert(tx: &impl ConnectionTrait, sql: &'static str, order: i64) -> Result<(), DbErr> {
     let statement = Statement::from_sql_and_values(tx.get_database_backend(), sql, [order.into()]);
     tx.execute_raw(statement).await.map(drop)
 }

@@ -19,7 +19,9 @@ use tokio_util::{
 };
 
 use crate::consumer::{AllGroupsCleaner, Inbox};
-use crate::database::{Database, DatabaseError, Dialect, MaintenancePool, SqlTransactionPurpose, with_timeout};
+use crate::database::{
+    Database, DatabaseError, Dialect, MaintenancePool, SdkPool, SqlTransactionPurpose, with_timeout,
+};
 use crate::id::{TRANSACTION_ID_PROPERTY, TransactionId};
 use crate::marker::{MarkerOptions, MarkerStore};
 use crate::metrics::{MetricSample, TxnCounters};
@@ -95,7 +97,11 @@ impl<D: Database> TxnChecker<D> {
             return Err(BuildError::MissingGroupOrTopics);
         }
         let markers = open_when_available(&database, &options).await?;
-        let pool = MaintenancePool::new(&database, 1, MarkerOptions::default().lock_timeout)?;
+        let database = match &markers {
+            Some(markers) => markers.database().clone(),
+            None => SdkPool::new(&database)?,
+        };
+        let pool = MaintenancePool::new(&database, 1, MarkerOptions::default().lock_timeout);
         let stopped = CancellationToken::new();
         let mut checker = Self {
             group: None,
@@ -104,7 +110,7 @@ impl<D: Database> TxnChecker<D> {
             _stop_on_drop: stopped.clone().drop_guard(),
             stopped,
         };
-        let cleaner = AllGroupsCleaner::new(&database, options.consumer_groups.clone())?;
+        let cleaner = AllGroupsCleaner::new(&database, options.consumer_groups.clone());
         tokio::spawn(mq_process::essential("the inbox cleanup task", cleaner.run_until(checker.stopped.clone())));
         if let Some(markers) = markers {
             Box::pin(checker.register(markers, options)).await?;
@@ -130,7 +136,7 @@ impl<D: Database> TxnChecker<D> {
             last_logged: Mutex::default(),
         });
         let fences = markers.with_options(|options| options.lock_timeout = FENCE_LOCK_TIMEOUT);
-        let watching = MarkerWatcher::new(responder.watched.clone(), &fences)?.run_until(self.stopped.clone());
+        let watching = MarkerWatcher::new(responder.watched.clone(), &fences).run_until(self.stopped.clone());
         self.tasks.spawn(mq_process::essential("the marker watcher", async move {
             Box::pin(watching).await;
             // This ends the queue, and with it the task that sends late verdicts.
@@ -276,8 +282,8 @@ async fn open_when_available<D: Database>(
     database: &D,
     options: &CheckerOptions,
 ) -> Result<Option<MarkerStore<D>>, DatabaseError> {
-    let dialect = database.dialect()?;
     let inbox = Inbox::new(database.clone());
+    let dialect = inbox.database()?.dialect();
     let mut is_advice_logged = false;
     while !options.create_tables && !retry_outages(dialect, || inbox.is_migrated()).await? {
         if !std::mem::replace(&mut is_advice_logged, true) {

@@ -9,8 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::database::{
-    Database, DatabaseError, DurabilityEnforcement, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue,
-    SqlWriter, commit, unix_hour,
+    Database, DatabaseError, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue, SqlWriter, commit, unix_hour,
 };
 use crate::decision::{self, MarkerRow};
 use crate::id::TransactionId;
@@ -154,12 +153,12 @@ pub(crate) async fn delete_in_batches<D: Database, const B: usize, const N: usiz
     position: fn(&RowColumns<B, N>) -> SqlValue<'_>,
     delete: impl Fn(&SqlWriter, &[RowColumns<B, N>]) -> Vec<String>,
 ) -> Result<u64, DatabaseError> {
-    let writer = (pool.dialect().sql_writer)(DurabilityEnforcement::Check);
+    let writer = &pool.dialect().sql_writer;
     let mut deleted = 0;
     let mut last_sql = String::new();
     let mut rows = pool.rows::<B, N>(select, values).await?;
     while let Some(last) = rows.last() {
-        let sql = delete(&writer, &rows).join("; ");
+        let sql = delete(writer, &rows).join("; ");
         // The same rows come again if a trigger or a policy keeps them.
         if sql == last_sql {
             break;

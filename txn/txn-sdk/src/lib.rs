@@ -41,6 +41,9 @@
 //! | [`Transaction::publish`] in a handler | to publish with the handler's effect: see [`Inbox::for_producer`] |
 //! | [`TxnProducerBuilder::checker`], then `begin_with` | if the work is not in a database, but for example in Redis |
 //!
+//! Messages have no order unless you give them an order key with [`Message::in_commit_order`]. `SeaOrmTransaction` has an example
+//! with sea-orm, order and batches.
+//!
 //! # Ways to consume
 //!
 //! | call | use it |
@@ -91,11 +94,13 @@
 //!
 //! SQLite in a file (the feature `sqlite`, which is on by default), MySQL or MariaDB with InnoDB (`mysql`), and
 //! PostgreSQL (`postgres`), through a pool of sqlx 0.9, or with the feature `sea-orm` through sea-orm 2. The SDK opens
-//! connections of its own with the options of yours (as many as your pool, three for checks, two to watch the markers of
-//! your own transactions, and two for the replication status), and rejects a database whose commits would not survive a
-//! power cut. `docs/how-to/rust/` has recipes, and `docs/reference/guarantees.md` has the limits.
+//! connections of its own with the options and the `after_connect` of your pool: as many as your pool for each producer and
+//! inbox, and a few for checkbacks and clean-ups. It replaces them when they fall silent or the server becomes read-only. It
+//! rejects a database whose commits would not survive a power cut. `docs/how-to/rust/` has recipes, and
+//! `docs/reference/guarantees.md` has the limits.
 //!
-//! On SQLite a transaction holds the one write lock from its begin to its commit: keep it short.
+//! On SQLite a transaction holds the one write lock from its begin to its commit: keep it short. Other producers and
+//! inboxes on the file wait for your pool's `busy_timeout`. The SDK turns on WAL itself.
 
 #![deny(missing_docs, clippy::missing_errors_doc)]
 
@@ -124,9 +129,11 @@ pub use consumer::{
     AtLeastOnce, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryMode, DeliveryResult,
     HandlerError, HandlerList, Handlers, Inbox, InboxError, InboxReader, Msg, NoHandler, Subscription,
 };
-#[doc(hidden)]
-pub use database::SqlCommitError;
+#[cfg(feature = "sea-orm")]
+pub use database::SeaOrmTransaction;
 pub use database::{Database, DatabaseError, MarkerGroupAndTopic};
+#[doc(hidden)]
+pub use database::{SdkPool, SqlCommitError};
 pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};
 pub use marker::{CommittedMarker, MarkerInsertError, MarkerList, MarkerOptions, MarkerStore};
 pub use metrics::MetricSample;

@@ -3,17 +3,16 @@
 
 use std::time::Duration;
 
-use crate::database::{self, Database, DatabaseError, Dialect, MaintenancePool, SqlTransactionPurpose};
+use crate::database::{self, Database, DatabaseError, Dialect, MaintenancePool, SdkPool, SqlTransactionPurpose};
 use crate::migrations::{self, Migration};
 
 /// How long a start waits for an instance that migrates. On SQLite it waits for any writer.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates or migrates the tables. Rejects a database whose commits would not survive a power cut. Call
-/// [`Database::set_up`] first.
-pub(crate) async fn prepare<D: Database>(database: &D) -> Result<(), DatabaseError> {
-    database.dialect()?;
-    let maintenance_pool = MaintenancePool::new(database, 1, LOCK_TIMEOUT)?;
+/// [`SdkPool::set_up`] first.
+pub(crate) async fn prepare<D: Database>(database: &SdkPool<D>) -> Result<(), DatabaseError> {
+    let maintenance_pool = MaintenancePool::new(database, 1, LOCK_TIMEOUT);
     let migrated = migrate(&maintenance_pool).await;
     // Closing the connection releases MySQL's lock, which outlasts the transaction.
     maintenance_pool.close().await;

@@ -3,11 +3,15 @@
 
 use std::error::Error;
 use std::iter::successors;
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 use axum::http::StatusCode;
 use sea_orm::{DbErr, RuntimeErr, SqlxError};
 
 use crate::Problem;
+
+static LAST_REPORTED: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// Why a server of MySQL, MariaDB or PostgreSQL rejects a service although it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +22,11 @@ pub enum DatabaseFault {
 }
 
 impl DatabaseFault {
+    /// Returns when a fault last became a [`Problem`] in this process, so that pools can discard their older connections.
+    pub fn last_reported() -> Option<Instant> {
+        *LAST_REPORTED.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Finds the fault in an error or its sources.
     pub fn of(error: &(dyn Error + 'static)) -> Option<DatabaseFault> {
         successors(Some(error), |&error| error.source()).find_map(|cause| match cause.downcast_ref() {
@@ -53,7 +62,11 @@ impl DatabaseFault {
 /// Only the log gets the server's own words, because they name users, hosts and tables.
 impl From<DbErr> for Problem {
     fn from(error: DbErr) -> Problem {
-        let (name, detail) = match DatabaseFault::of(&error) {
+        let fault = DatabaseFault::of(&error);
+        if fault.is_some() {
+            *LAST_REPORTED.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
+        let (name, detail) = match fault {
             Some(DatabaseFault::ReadOnly) => {
                 ("database_read_only", "the database is read-only, perhaps because of a failover; try again")
             }

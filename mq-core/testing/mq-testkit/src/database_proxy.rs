@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 /// The largest chunk that is forwarded at once.
@@ -37,7 +38,9 @@ pub struct CuttingProxy {
 }
 
 struct ProxyState {
-    server: PathBuf,
+    /// The socket for new connections. `None`: they are closed at once.
+    server: watch::Sender<Option<PathBuf>>,
+    silence: Notify,
     armed: Mutex<Option<ConnectionCutPoint>>,
 }
 
@@ -45,9 +48,7 @@ impl CuttingProxy {
     /// `socket_url` is the URL of a database on a server of [`crate::database`] that has no TCP endpoint.
     pub async fn start(socket_url: &str) -> Result<Self> {
         let (base, query) = socket_url.split_once('?').unwrap_or((socket_url, ""));
-        let option = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)).map(PathBuf::from);
-        let server = option("socket=").or_else(|| Some(option("host=")?.join(".s.PGSQL.5432")));
-        let server = server.with_context(|| format!("{socket_url} names no Unix socket"))?;
+        let server = watch::Sender::new(Some(socket_path(socket_url)?));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let mut url = base.replace("localhost", &listener.local_addr()?.to_string());
         let options = query.split('&').filter(|pair| !pair.starts_with("socket=") && !pair.starts_with("host="));
@@ -55,7 +56,7 @@ impl CuttingProxy {
             url.push(if index == 0 { '?' } else { '&' });
             url.push_str(pair);
         }
-        let state = Arc::new(ProxyState { server, armed: Mutex::new(None) });
+        let state = Arc::new(ProxyState { server, silence: Notify::new(), armed: Mutex::new(None) });
         let shared = state.clone();
         let accepting = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -69,6 +70,17 @@ impl CuttingProxy {
 
     pub fn arm(&self, cut: ConnectionCutPoint) {
         *self.state.armed() = Some(cut);
+    }
+
+    /// The open connections stay open on both sides, and forward nothing from now on.
+    pub fn silence_open_connections(&self) {
+        self.state.silence.notify_waiters();
+    }
+
+    /// Leads new connections to the server of another URL, or to none.
+    pub fn redirect(&self, socket_url: Option<&str>) -> Result<()> {
+        self.state.server.send_replace(socket_url.map(socket_path).transpose()?);
+        Ok(())
     }
 
     pub fn disarm(&self) {
@@ -112,7 +124,9 @@ impl ProxyState {
     }
 
     async fn forward(&self, client: TcpStream) -> io::Result<()> {
-        let server = UnixStream::connect(&self.server).await?;
+        let mut silence = std::pin::pin!(self.silence.notified());
+        let Some(server) = self.server.borrow().clone() else { return Ok(()) };
+        let server = UnixStream::connect(server).await?;
         client.set_nodelay(true)?;
         let (mut from_client, mut to_client) = client.into_split();
         let (mut from_server, mut to_server) = server.into_split();
@@ -120,6 +134,8 @@ impl ProxyState {
         let mut response = vec![0; CHUNK_BYTES];
         loop {
             tokio::select! {
+                biased;
+                () = &mut silence => return std::future::pending().await,
                 bytes = from_client.read(&mut request) => {
                     let chunk = &request[..bytes?];
                     if chunk.is_empty() {
@@ -145,6 +161,12 @@ impl ProxyState {
             }
         }
     }
+}
+
+fn socket_path(url: &str) -> Result<PathBuf> {
+    let option = |name: &str| url.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)).map(PathBuf::from);
+    let path = option("socket=").or_else(|| Some(option("host=")?.join(".s.PGSQL.5432")));
+    path.with_context(|| format!("{url} names no Unix socket"))
 }
 
 fn contains(chunk: &[u8], bytes: &[u8]) -> bool {

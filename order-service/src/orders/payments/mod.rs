@@ -4,7 +4,7 @@
 pub mod rows;
 
 use schemars::JsonSchema;
-use sea_orm::{ActiveModelTrait, DatabaseConnection, DatabaseTransaction, DbErr, IntoActiveModel};
+use sea_orm::{ActiveModelTrait, ConnectionTrait, DatabaseConnection, DbErr, IntoActiveModel};
 use serde::Serialize;
 use shop_platform::access::is_valid_id;
 use shop_platform::clock::Clock;
@@ -206,7 +206,7 @@ impl PaymentProcessor {
 }
 
 /// The core of a payment: two updates, in the transaction that publishes ORDER_PAID.
-async fn mark_paid(tx: &DatabaseTransaction, charge: &ChargeReport, now_ms: i64) -> Result<bool, DbErr> {
+async fn mark_paid(tx: &impl ConnectionTrait, charge: &ChargeReport, now_ms: i64) -> Result<bool, DbErr> {
     Ok(workflow::apply(tx, &charge.order_id, OrderTransition::Pay, now_ms).await?
         && rows::charged(tx, charge, PaymentState::Paid, now_ms).await?)
 }

@@ -76,7 +76,7 @@ impl<D: Database> Inbox<D> {
                 younger.push((message.tags().unwrap_or_default(), row.stored_key.as_str(), message.born_timestamp.0));
             }
         }
-        let dialect = self.database().dialect()?;
+        let dialect = self.database()?.dialect();
         let needs_barrier = dialect.barrier.is_some() && matches.iter().any(Option::is_some);
         if younger.is_empty() && !needs_barrier {
             return Ok(());

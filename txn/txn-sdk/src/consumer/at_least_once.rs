@@ -3,13 +3,11 @@
 use std::{fmt::Display, time::Duration};
 
 use futures_util::future::BoxFuture;
-use mq_client::{PushConsumerBuilder, ReceivedMessage};
+use mq_client::ReceivedMessage;
 use serde::de::DeserializeOwned;
-use tokio_util::sync::CancellationToken;
 
 use super::mode::{DeliveryError, DeliveryMode};
 use super::{Consumer, HandlerError, HandlerList, Handlers, Msg, Subscription, identity::InboxMatch};
-use crate::database::DatabaseError;
 
 /// A partner whose health check takes longer counts as unavailable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -89,15 +87,6 @@ impl<H: Handlers<AtLeastOnce>> Consumer<AtLeastOnce, H> {
 impl DeliveryMode for AtLeastOnce {
     type Context = ();
     const DEPENDENCY: &'static str = "a service that the handler calls";
-
-    async fn start(
-        &self,
-        _: &str,
-        client: PushConsumerBuilder,
-        _: CancellationToken,
-    ) -> Result<PushConsumerBuilder, DatabaseError> {
-        Ok(client)
-    }
 
     async fn process<H: Handlers<Self>>(
         &self,

@@ -139,6 +139,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
 
     fn record_success(&self, message: &ReceivedMessage, known: Option<InboxMatch>) -> DeliveryResult {
         self.suspects.remove(message);
+        *self.counters.database_unconfirmed_since.lock() = None;
         if self.counters.is_outage_logged.swap(false, Ordering::Relaxed) {
             tracing::info!(group = %self.group, "{} is available again", M::DEPENDENCY);
         }

@@ -9,9 +9,12 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 use super::mode::{DeliveryError, DeliveryMode};
-use super::{Consumer, DeliveryResult, HandlerList, Handlers, Inbox, InboxError, Msg, Subscription};
-use super::{admission::new_messages, identity::InboxMatch};
-use crate::database::{Database, DatabaseError, UserTransaction};
+use super::{
+    Consumer, ConsumerCounters, DeliveryResult, HandlerError, HandlerList, Handlers, Inbox, InboxError, Msg,
+    Subscription,
+};
+use super::{admission::new_messages, availability, identity::InboxMatch};
+use crate::database::{Database, DatabaseError, HealthCheck, UserTransaction};
 use crate::failpoints::reach;
 use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
 
@@ -96,11 +99,22 @@ impl<D: Database> DeliveryMode for Inbox<D> {
     async fn start(
         &self,
         group: &str,
-        client: PushConsumerBuilder,
+        ConsumerCounters(counters): ConsumerCounters,
         stopped: CancellationToken,
-    ) -> Result<PushConsumerBuilder, DatabaseError> {
+    ) -> Result<(), DatabaseError> {
         self.prepare_group(group).await?;
-        tokio::spawn(mq_process::essential("the inbox cleanup task", self.cleaner(group)?.run_until(stopped)));
+        tokio::spawn(mq_process::essential("the inbox cleanup task", self.cleaner(group)?.run_until(stopped.clone())));
+        if let Some(mut check) = HealthCheck::new(self.database()?) {
+            // This opens the connection before the first delivery. The monitor reports an error that lasts.
+            let _ = Box::pin(check.run(false)).await;
+            tokio::spawn(mq_process::essential("the database's health check", async move {
+                stopped.run_until_cancelled(Box::pin(availability::monitor(check, counters))).await;
+            }));
+        }
+        Ok(())
+    }
+
+    fn configure(&self, group: &str, client: PushConsumerBuilder) -> Result<PushConsumerBuilder, DatabaseError> {
         let reader = self.reader(group)?;
         Ok(client.inbox(move |message| {
             let reader = reader.clone();
@@ -137,12 +151,19 @@ impl<D: Database> Inbox<D> {
         messages: Vec<ReceivedMessage>,
     ) -> Result<(), DeliveryError> {
         reach("inbox-after-row");
-        let dialect = D::dialect_of(&work.tx);
+        let session = D::session(&work.tx).clone();
+        let dialect = session.dialect();
         let mut effect = Transaction::for_handler(work, self.shared());
-        if let Err(error) = handlers.call(position, &mut effect, messages).await {
+        let handled = tokio::select! {
+            biased;
+            handled = handlers.call(position, &mut effect, messages) => handled,
+            () = session.lost_in_handler() => Err(HandlerError::Failed(DatabaseError::ConnectionLost.to_string())),
+        };
+        if let Err(error) = handled {
             // The handler's error is only a text, so the rollback has to show whether the connection is alive.
             let rollback = tokio::time::timeout(ROLLBACK_TIMEOUT, Box::pin(effect.try_rollback())).await;
-            let lost_connection = matches!(rollback, Ok(Err(cause)) if cause.is_outage(dialect));
+            let lost_connection =
+                session.is_discarded() || matches!(rollback, Ok(Err(cause)) if cause.is_outage(dialect));
             return Err(DeliveryError::Handler { error, lost_connection });
         }
         reach("inbox-after-effect");
@@ -150,7 +171,7 @@ impl<D: Database> Inbox<D> {
             let lost_connection = match &error {
                 CommitError::InDoubt(InDoubtError { cause, .. })
                 | CommitError::RolledBack(TxnError::Database(cause) | TxnError::CommitRejected(cause)) => {
-                    cause.is_outage(dialect)
+                    session.is_discarded() || cause.is_outage(dialect)
                 }
                 CommitError::RolledBack(_) => false,
             };

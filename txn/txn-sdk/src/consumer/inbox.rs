@@ -13,7 +13,7 @@ use super::{
     retention,
 };
 use crate::database::{
-    Database, DatabaseError, MaintenancePool, SdkPoolSize, SqlCommitError, TransactionPool, UserTransaction,
+    Database, DatabaseError, MaintenancePool, SdkPool, SdkPoolSize, SqlCommitError, TransactionPool, UserTransaction,
 };
 use crate::producer::{ProducerState, TxnProducer};
 use crate::schema;
@@ -84,11 +84,10 @@ impl fmt::Debug for EffectDescriber {
 /// Remembers in `D` which messages have had their effect there.
 #[derive(Clone, Debug)]
 pub struct Inbox<D: Database> {
-    database: D,
-    /// Set once [`Database::set_up`] has succeeded. Its probe of a pooler opens many connections, so it runs only once.
+    /// `None`: the database is not supported.
+    pool: Option<TransactionPool<D>>,
+    /// Set once [`SdkPool::set_up`] has succeeded. Its probe of a pooler opens many connections, so it runs only once.
     is_set_up: Arc<OnceCell<()>>,
-    /// The first delivery makes the pool, because that needs a connection.
-    transaction_pool: Arc<OnceCell<TransactionPool<D>>>,
     key: DedupeKey,
     retention: Duration,
     delete_delay: Duration,
@@ -104,10 +103,13 @@ impl<D: Database> Inbox<D> {
     /// # Panics
     /// Outside a tokio runtime, which its pool needs.
     pub fn new(database: D) -> Self {
+        Self::with_pool(SdkPool::new(&database).ok())
+    }
+
+    fn with_pool(pool: Option<SdkPool<D>>) -> Self {
         Self {
-            database: database.with_own_pool(SdkPoolSize::Same),
+            pool: pool.map(TransactionPool::new),
             is_set_up: Arc::default(),
-            transaction_pool: Arc::default(),
             key: DedupeKey::default(),
             retention: DEFAULT_RETENTION,
             delete_delay: DEFAULT_DELETE_DELAY,
@@ -120,7 +122,8 @@ impl<D: Database> Inbox<D> {
     /// messages through that producer. Shut the producer down after the consumer.
     pub fn for_producer(producer: &TxnProducer<D>) -> Self {
         let is_set_up = Arc::new(OnceCell::new_with(Some(())));
-        Self { is_set_up, producer: Some(producer.shared()), ..Self::new(producer.database().clone()) }
+        let pool = producer.database().sibling(SdkPoolSize::Same);
+        Self { is_set_up, producer: Some(producer.shared()), ..Self::with_pool(Some(pool)) }
     }
 
     /// Sets what makes two deliveries the same message. By default this is the unique id and the content. With a [business
@@ -174,14 +177,14 @@ impl<D: Database> Inbox<D> {
     /// * [`DatabaseError::UnsafePooler`]: a pooler in front of PostgreSQL could mix up statements.
     /// * The driver's error: the database cannot be reached, or the user may not read the tables.
     pub async fn prepare(&self) -> Result<(), DatabaseError> {
-        self.is_set_up.get_or_try_init(|| self.database.set_up()).await?;
-        schema::prepare(&self.database).await
+        self.is_set_up.get_or_try_init(|| async { self.database()?.set_up().await }).await?;
+        schema::prepare(self.database()?).await
     }
 
     /// Says whether all migrations have run. It runs none.
     pub(crate) async fn is_migrated(&self) -> Result<bool, DatabaseError> {
-        self.is_set_up.get_or_try_init(|| self.database.set_up()).await?;
-        let pool = MaintenancePool::new(&self.database, 1, schema::LOCK_TIMEOUT)?;
+        self.is_set_up.get_or_try_init(|| async { self.database()?.set_up().await }).await?;
+        let pool = MaintenancePool::new(self.database()?, 1, schema::LOCK_TIMEOUT);
         let is_current = schema::is_current(&pool).await;
         pool.close().await;
         is_current
@@ -190,19 +193,18 @@ impl<D: Database> Inbox<D> {
     /// Prepares the tables, and stores the group's retention.
     pub(super) async fn prepare_group(&self, group: &str) -> Result<(), DatabaseError> {
         self.prepare().await?;
-        let pool = MaintenancePool::new(&self.database, 1, schema::LOCK_TIMEOUT)?;
+        let pool = MaintenancePool::new(self.database()?, 1, schema::LOCK_TIMEOUT);
         let stored = Box::pin(retention::store(&pool, group, self.retention)).await;
         pool.close().await;
         stored
     }
 
-    pub(crate) fn database(&self) -> &D {
-        &self.database
+    pub(crate) fn database(&self) -> Result<&SdkPool<D>, DatabaseError> {
+        self.pool.as_ref().map(TransactionPool::database).ok_or(DatabaseError::Unsupported)
     }
 
     pub(super) async fn begin(&self) -> Result<UserTransaction<D>, DatabaseError> {
-        let pool =
-            self.transaction_pool.get_or_try_init(|| Box::pin(TransactionPool::new(self.database.clone()))).await?;
+        let pool = self.pool.as_ref().ok_or(DatabaseError::Unsupported)?;
         Box::pin(pool.begin(&[])).await.map_err(SqlCommitError::into_error)
     }
 
@@ -222,7 +224,7 @@ impl<D: Database> Inbox<D> {
     /// [`DatabaseError::Unsupported`] if a connection of sea-orm is of another kind than the enabled features. It does
     /// not connect yet, so it has no other errors.
     pub fn reader(&self, group: impl Into<String>) -> Result<InboxReader<D>, DatabaseError> {
-        let maintenance_pool = MaintenancePool::new(&self.database, 1, LOOKUP_TIMEOUT)?;
+        let maintenance_pool = MaintenancePool::new(self.database()?, 1, LOOKUP_TIMEOUT);
         Ok(InboxReader {
             maintenance_pool,
             key: self.key.clone(),
@@ -232,7 +234,7 @@ impl<D: Database> Inbox<D> {
     }
 
     pub(crate) fn cleaner(&self, group: &str) -> Result<InboxCleaner<D>, DatabaseError> {
-        let maintenance_pool = MaintenancePool::new(&self.database, 1, LOCK_TIMEOUT)?;
+        let maintenance_pool = MaintenancePool::new(self.database()?, 1, LOCK_TIMEOUT);
         Ok(InboxCleaner::new(maintenance_pool, group, self.retention, self.delete_delay))
     }
 }

@@ -2,6 +2,7 @@
 
 mod admission;
 mod at_least_once;
+mod availability;
 mod batch_queue;
 mod delivery;
 mod exactly_once;
@@ -127,6 +128,13 @@ struct ConsumerOptions {
 pub struct ConsumerCounters(Arc<TxnCounters>);
 
 impl ConsumerCounters {
+    /// Returns false once the inbox's database has been unreachable, silent or read-only for three seconds. Use it for a readiness
+    /// check. It is always true without an inbox, and on SQLite.
+    #[must_use]
+    pub fn is_database_available(&self) -> bool {
+        self.0.database_downtime() < availability::NOT_READY_AFTER
+    }
+
     /// Returns `consumer_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total`,
     /// `consumer_failed_total`, `consumer_postponed_total` and the gauge `consumer_stuck_keys`.
     #[must_use]
@@ -210,7 +218,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
     /// Handles the messages of one [`in_commit_order`](crate::Message::in_commit_order) key and topic one after the other, in
     /// the order of their commits, also across the handlers of different tags.
     /// Different keys run at the same time, up to the [concurrency](Self::concurrency). The
-    /// messages of a queue that have no key count as one key. Set it in all instances of the group.
+    /// messages of a queue that have no order key count as one key. Set it in all instances of the group.
     ///
     /// A message whose handler fails is tried again after a second, and the later messages of its key wait. Other keys
     /// continue until 1,000 messages or 100 MiB wait in the queue. Retries have no limit unless [`Consumer::max_retries`] sets

@@ -3,7 +3,7 @@
 use mq_client::{PushConsumerBuilder, ReceivedMessage};
 use tokio_util::sync::CancellationToken;
 
-use super::{AtLeastOnce, HandlerError, Handlers, Inbox, InboxError, identity::InboxMatch};
+use super::{AtLeastOnce, ConsumerCounters, HandlerError, Handlers, Inbox, InboxError, identity::InboxMatch};
 use crate::database::{Database, DatabaseError};
 use crate::producer::CommitError;
 
@@ -17,14 +17,17 @@ pub trait DeliveryMode: sealed::Sealed + Sized {
     #[doc(hidden)]
     const DEPENDENCY: &'static str;
 
-    /// Runs before the consumer joins its group. Background tasks end with `stopped`.
+    /// Runs once, before the consumer joins its group. Background tasks end with `stopped`.
     #[doc(hidden)]
-    async fn start(
-        &self,
-        group: &str,
-        client: PushConsumerBuilder,
-        stopped: CancellationToken,
-    ) -> Result<PushConsumerBuilder, DatabaseError>;
+    async fn start(&self, _group: &str, _: ConsumerCounters, _stopped: CancellationToken) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    /// Runs each time the consumer joins its group.
+    #[doc(hidden)]
+    fn configure(&self, _group: &str, client: PushConsumerBuilder) -> Result<PushConsumerBuilder, DatabaseError> {
+        Ok(client)
+    }
 
     /// Passes a batch to the handler at `position`. Returns for each message why it was skipped, or `None` if it was handled.
     #[doc(hidden)]

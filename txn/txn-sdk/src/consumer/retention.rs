@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cleanup;
 use crate::clock;
-use crate::database::{Database, DatabaseError, MaintenancePool, RowColumns, SqlValue};
+use crate::database::{Database, DatabaseError, MaintenancePool, RowColumns, SdkPool, SqlValue};
 
 async fn read<D: Database>(pool: &MaintenancePool<D>, group: &str) -> Result<Duration, DatabaseError> {
     let rows = pool.rows::<0, 1>(pool.dialect().select_inbox_retention, &[SqlValue::Bytes(group.as_bytes())]).await?;
@@ -40,8 +40,8 @@ pub(crate) struct AllGroupsCleaner<D> {
 }
 
 impl<D: Database> AllGroupsCleaner<D> {
-    pub(crate) fn new(database: &D, only_groups: Vec<String>) -> Result<Self, DatabaseError> {
-        Ok(Self { pool: MaintenancePool::new(database, 1, LOCK_TIMEOUT)?, only_groups })
+    pub(crate) fn new(database: &SdkPool<D>, only_groups: Vec<String>) -> Self {
+        Self { pool: MaintenancePool::new(database, 1, LOCK_TIMEOUT), only_groups }
     }
 
     pub(crate) async fn run_until(self, shutdown: CancellationToken) {

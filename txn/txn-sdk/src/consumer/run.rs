@@ -1,20 +1,24 @@
 //! Runs a consumer on a broker: deliveries come in through a channel, so that handlers run on the consumer's own task.
 //! The deliveries that wait for a handler are combined into batches, across queues and order keys.
 
-use std::{future::Future, pin::pin, sync::atomic::Ordering, time::Duration};
+use std::{
+    future::Future,
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use mq_client::{ClientError, ConsumeAction, ConsumeFrom, MessageHandler, PushConsumer, QueueLease, ReceivedMessage};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::availability::{CHECK_INTERVAL, LEAVE_AFTER};
 use super::{Consumer, DeliveryMode, DeliveryResult, Handlers, SubscriptionTable, batch_queue::BatchQueue};
 use crate::database::DatabaseError;
 use crate::failpoints::reach_soon;
 
-/// How often `consumer_stuck_keys` is updated.
-const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the waiting deliveries of lost queues are given up. A rebalance waits for them.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -111,9 +115,12 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
     /// Consumes until `shutdown` completes, then finishes the messages that are being handled. A new group begins with the
     /// oldest message on the broker, so it misses nothing that was published before its first start.
     ///
+    /// If the inbox's database is [unavailable](crate::ConsumerCounters::is_database_available) for ten seconds, the consumer leaves
+    /// its group, so that other members get its queues. It joins again when the database is back.
+    ///
     /// # Errors
     ///
-    /// Only the start can fail. An unreachable broker and a failed delivery are retried.
+    /// Only the start and a later join can fail. An unreachable broker and a failed delivery are retried.
     /// * [`ConsumeError::Database`]: [`Consumer::prepare`] failed.
     /// * [`ConsumeError::TwoHandlers`], [`ConsumeError::InvalidTags`]: the subscriptions overlap or are invalid.
     /// * [`ConsumeError::Client`]: there is no handler, the group, a topic or a name server's address is invalid, or the
@@ -123,22 +130,10 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         let _stop = stopped.clone().drop_guard();
         // The client's concurrency limits the deliveries.
         let (hand_over, mut deliveries) = mpsc::unbounded_channel();
-        let client = self.mode.start(&self.group, self.subscribe(hand_over)?, stopped).await?;
-        let mut shutdown = pin!(shutdown);
-        let consumer = tokio::select! {
-            started = client.start() => started.map_err(Box::new)?,
-            () = &mut shutdown => return Ok(()), // no broker has responded yet
-        };
-        let stuck_keys = &self.counters.consumer_stuck_keys;
-        let draining = CancellationToken::new();
-        let mut stopping = pin!(async {
-            while tokio::time::timeout(GAUGE_INTERVAL, &mut shutdown).await.is_err() {
-                stuck_keys.store(consumer.stuck_keys().len() as u64, Ordering::Relaxed);
-            }
-            stuck_keys.store(0, Ordering::Relaxed);
-            draining.cancel();
-            consumer.shut_down().await; // waits for the handlers, and they for this loop
-        });
+        self.subscriptions.filters()?;
+        self.mode.start(&self.group, self.counters(), stopped).await?;
+        let draining = AtomicBool::new(false);
+        let mut membership = Box::pin(self.keep_membership(hand_over, &draining, shutdown));
         let mut running = FuturesUnordered::new();
         let mut waiting = BatchQueue::new(self.options.max_batch);
         let mut arrived: Vec<PendingDelivery> = Vec::new();
@@ -150,12 +145,12 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                 Some(unfinished) = running.next(), if !running.is_empty() => arrived.extend::<Vec<_>>(unfinished),
                 () = sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {}
                 _ = lease_check.tick() => waiting.retain(PendingDelivery::may_begin),
-                () = &mut stopping => return Ok(()),
+                result = &mut membership => return result,
             }
             while let Ok(delivery) = deliveries.try_recv() {
                 arrived.push(delivery);
             }
-            if draining.is_cancelled() {
+            if draining.load(Ordering::Relaxed) {
                 arrived.clear();
                 waiting.retain(|_| false);
             }
@@ -178,6 +173,39 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                 running.push(self.handle(batch));
             }
         }
+    }
+
+    /// Keeps the consumer in its group while its database is available. `draining` is set while no delivery may begin.
+    async fn keep_membership(
+        &self,
+        hand_over: mpsc::UnboundedSender<PendingDelivery>,
+        draining: &AtomicBool,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<(), ConsumeError> {
+        let mut shutdown = pin!(shutdown);
+        let mut is_stopping = false;
+        while !is_stopping {
+            draining.store(false, Ordering::Relaxed);
+            let client = self.mode.configure(&self.group, self.subscribe(hand_over.clone())?)?;
+            let consumer = tokio::select! {
+                started = client.start() => started.map_err(Box::new)?,
+                () = &mut shutdown => return Ok(()), // no broker has responded yet
+            };
+            while !is_stopping && self.counters.database_downtime() < LEAVE_AFTER {
+                self.counters.consumer_stuck_keys.store(consumer.stuck_keys().len() as u64, Ordering::Relaxed);
+                is_stopping = timeout(CHECK_INTERVAL, &mut shutdown).await.is_ok();
+            }
+            if !is_stopping {
+                tracing::warn!(group = %self.group, "the consumer leaves its group until the database is available");
+            }
+            self.counters.consumer_stuck_keys.store(0, Ordering::Relaxed);
+            draining.store(true, Ordering::Relaxed);
+            consumer.shut_down().await; // waits for the handlers, and they for the loop in `run_until`
+            while !is_stopping && !self.counters().is_database_available() {
+                is_stopping = timeout(CHECK_INTERVAL, &mut shutdown).await.is_ok();
+            }
+        }
+        Ok(())
     }
 
     fn subscribe(

@@ -5,18 +5,22 @@
 //!
 //! * A row goes in, or finds its key taken, or waits for the transaction that is just inserting that key. So a tombstone
 //!   never passes by a marker that may still be committed.
-//! * A transaction is committed only if it is still the one that was begun (`guard`, `verify_guard`).
+//! * A transaction is committed only if it is still the one that was begun (`begin`, `verify_guard`).
 //! * A row goes in only if the commit will be durable.
 //! * A row that is seen is durable before anybody is told of it (`barrier`).
 //! * The synchronous standbys have that row, too (`replication`).
 //! * A statement locks only the rows that it names, whatever plan the optimizer chooses.
 
-use std::{collections::BTreeSet, fmt::Display, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    time::Duration,
+};
 
 use mq_protocol::{ByteString, ids::UnixMillis};
 use sqlx::error::DatabaseError;
 
-use super::{InboxBatchStatements, RowColumns, SqlTransactionPurpose};
+use super::{InboxBatchStatements, RowColumns, SqlTransactionPurpose, session::SessionSql};
 use crate::decision::MarkerRow;
 use crate::id::{DatabaseId, TransactionId};
 use crate::migrations::Migration;
@@ -26,21 +30,17 @@ use crate::migrations::Migration;
 pub struct Dialect {
     /// True if a transaction that writes keeps all others from writing, from its begin to its end.
     pub(crate) one_writer: bool,
-    /// How a transaction begins.
+    /// How a transaction begins. The user's work gets a guard: a savepoint or cursor that disappears when the transaction ends.
     pub(crate) begin: fn(SqlTransactionPurpose) -> &'static str,
     /// Sets how long the statements of this transaction wait for a lock of any kind. `None`: an option of the connection
     /// sets it.
     pub(crate) lock_timeout: Option<fn(Duration) -> String>,
     /// `(tx_id, group, topic, state, mode, created_ms)`, as a tombstone goes in
     pub(crate) insert_marker: &'static str,
-    /// Creates the guard: a savepoint or cursor that disappears when the transaction ends. `begin` includes it for the
-    /// user's work.
-    #[cfg_attr(not(feature = "sea-orm"), allow(dead_code, reason = "only sea-orm begins without `begin`"))]
-    pub(crate) guard: &'static str,
     /// Writes the statements for the SDK's rows in the user's transaction.
-    pub(crate) sql_writer: fn(DurabilityEnforcement) -> SqlWriter,
-    /// The setting that makes a session's commits durable, where setting it costs less than checking it.
-    pub(crate) setting: Option<DurabilitySetting>,
+    pub(crate) sql_writer: SqlWriter,
+    /// `None`: the database has no server.
+    pub(crate) session: Option<SessionSql>,
     /// The last statement before the commit of the user's work. It fails if the guard is gone.
     pub(crate) verify_guard: &'static str,
     /// `(group, tx_id) -> (horizon_ms, state, mode)`; no row: no horizon is known
@@ -58,10 +58,11 @@ pub struct Dialect {
     pub(crate) prevent_commit: fn() -> String,
     /// `-> 1` if the connection checks foreign keys, for databases whose `prevent_commit` needs that
     pub(crate) foreign_keys: Option<&'static str>,
-    /// `(group, topic, order_key, updated_hour) -> last_tx_id, home`: locks the key's row. A new row has empty values.
-    pub(crate) lock_order: &'static str,
-    /// `(group, topic, order_key) -> last_tx_id, home`, for databases where `lock_order` cannot return the row
-    pub(crate) select_order: Option<&'static str>,
+    /// `(group, topic, order_key, updated_hour)` for a number of keys `-> topic, order_key, last_tx_id, home`: locks their rows.
+    /// A new row has empty values.
+    pub(crate) lock_order: fn(usize) -> String,
+    /// `(group, topic, order_key)` for a number of keys, with a locking clause. It returns the rows where `lock_order` cannot.
+    pub(crate) select_order: Option<fn(usize, &str) -> String>,
     /// `(first updated_hour, group, updated_hour to keep, rows) -> topic, order_key, updated_hour`
     pub(crate) expired_order: &'static str,
     /// `(group, topic, tag, key, message_id, fingerprint, born_ms, created_ms)`
@@ -142,6 +143,9 @@ pub struct Dialect {
     pub(crate) closes_connection: fn(&dyn DatabaseError) -> bool,
     /// Says whether the server takes no work at present, or has cancelled a statement that took too long.
     pub(crate) is_outage: fn(&dyn DatabaseError) -> bool,
+    pub(crate) is_read_only: fn(&dyn DatabaseError) -> bool,
+    /// Says whether the error comes from the state of a session, so that a new one might succeed.
+    pub(crate) is_stale_session: fn(&dyn DatabaseError) -> bool,
     /// Says whether a statement failed because of another transaction, so that its own transaction has to be repeated.
     pub(crate) is_conflict: fn(&dyn DatabaseError) -> bool,
     /// Says whether a statement gave up its wait for a lock.
@@ -158,6 +162,14 @@ pub(crate) const IDS_PER_QUERY: usize = 16;
 #[cfg(any(feature = "sqlite", feature = "mysql"))]
 pub(super) const SELECT_MARKER_STATES: &str =
     "SELECT tx_id, state FROM checkback_marker WHERE tx_id IN (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
+
+const INSERT_MARKER: &str =
+    "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) VALUES";
+
+/// [`SqlWriter::on_order_conflict`] of SQLite and PostgreSQL.
+#[cfg(any(feature = "sqlite", feature = "postgres"))]
+pub(super) const ON_ORDER_CONFLICT: &str = "ON CONFLICT (producer_group, topic, order_key)
+    DO UPDATE SET home = excluded.home, last_tx_id = excluded.last_tx_id, updated_hour = excluded.updated_hour";
 
 /// Fails outside of a transaction. SQLite cannot use it, because a savepoint begins a transaction there.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
@@ -254,25 +266,6 @@ pub(crate) enum SdkWrite<'f> {
     Message(OutboxRow<'f>),
 }
 
-/// How a transaction makes sure that its commit will be durable.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum DurabilityEnforcement {
-    /// Checks the settings of server and session.
-    Check,
-    /// Runs this statement, which changes the settings of the session. An earlier transaction on this connection has
-    /// checked the others, seconds ago.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has such a setting"))]
-    Set(&'static str),
-}
-
-/// The setting by which a session decides whether its commits are durable.
-#[derive(Debug)]
-pub(crate) struct DurabilitySetting {
-    /// `->` which of `sets`
-    pub(crate) which: &'static str,
-    pub(crate) sets: [&'static str; 2],
-}
-
 /// Why the SDK's statements in a transaction or its commit failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SqlErrorClass {
@@ -293,11 +286,16 @@ pub(crate) enum SqlErrorClass {
 }
 
 /// How a dialect writes the SDK's rows in the user's transaction. An insert fails if a row has the key, and waits for a
-/// transaction that is just inserting one. The rows also make sure that the commit will be durable: `sets` changes a
-/// setting, or a condition checks one. If a condition is false, its value is NULL, which violates NOT NULL.
-#[doc(hidden)]
+/// transaction that is just inserting one. The rows also make sure that the commit will be durable. If a condition is false,
+/// its value is NULL, which violates NOT NULL.
+#[derive(Debug)]
 pub(crate) struct SqlWriter {
-    pub(super) sets: Option<&'static str>,
+    /// The session has run [`SqlWriter::prepare`].
+    pub(super) is_prepared: bool,
+    /// Turns an insert into `checkback_order` into an update of the locked rows. An UPDATE of several rows might scan the table.
+    pub(super) on_order_conflict: &'static str,
+    /// Lets a statement use rows of `checkback_order` that have changed since the transaction's snapshot.
+    pub(super) order_prefix: &'static str,
     /// Writes a literal for bytes, given by their hexadecimal digits.
     pub(super) bytes: fn(&str) -> String,
     /// Writes a literal for text, given by its hexadecimal digits.
@@ -313,20 +311,60 @@ pub(crate) struct SqlWriter {
 }
 
 impl SqlWriter {
-    /// Each row has a statement of its own, because every SQL mode of MySQL rejects NULL in an insert of one row.
+    /// Writes the rows of one producer. Only the first marker has conditions. It has a statement of its own, because every SQL mode
+    /// of MySQL rejects NULL in an insert of one row.
     pub(crate) fn statements(&self, writes: &[SdkWrite<'_>]) -> Vec<String> {
-        let sets = self.sets.filter(|_| !writes.is_empty()).map(str::to_owned);
-        let mut statements = Vec::from_iter(sets);
+        let mut markers = Vec::new();
+        let mut last_links = BTreeMap::new();
+        let mut others = Vec::new();
         for write in writes {
             match write {
-                SdkWrite::Marker(marker) => statements.push(self.marker(marker, None)),
-                SdkWrite::OrderedMarker { marker, links, in_caller_transaction } => {
-                    statements.extend(self.ordered_marker(marker, links, *in_caller_transaction));
+                SdkWrite::Marker(marker) => markers.push(marker),
+                SdkWrite::OrderedMarker { marker, links, in_caller_transaction: false } => {
+                    markers.push(marker);
+                    last_links.extend(links.iter().map(|link| (&link.key, self.order_values(marker, link))));
                 }
-                SdkWrite::Message(row) => statements.push(self.message(row)),
+                SdkWrite::OrderedMarker { marker, links, .. } => others.extend(self.ordered_marker(marker, links)),
+                SdkWrite::Message(row) => others.push(self.message(row)),
             }
         }
+        let mut statements = Vec::from_iter(markers.first().map(|first| self.marker(first, None)));
+        if markers.len() > 1 {
+            let rows: Vec<_> = markers[1..].iter().map(|marker| self.marker_values(marker).join(", ")).collect();
+            statements.push(format!("{INSERT_MARKER} ({})", rows.join("), (")));
+        }
+        match Vec::from_iter(last_links.into_values()).as_slice() {
+            [] => {}
+            [row] if self.is_prepared => statements.push(format!("EXECUTE checkback_link({row})")),
+            rows => statements.push(self.upsert_order(&rows.join("), ("))),
+        }
+        statements.extend(others);
         statements
+    }
+
+    /// Prepares the statements for one marker and for one order key. Unlike those of the driver, they can share a round trip with
+    /// BEGIN or COMMIT.
+    #[cfg(feature = "postgres")]
+    pub(super) fn prepare(&self) -> String {
+        format!(
+            "PREPARE checkback_mark (bytea, text, text, bigint, bigint, bigint, bytea, bytea) AS {};
+            PREPARE checkback_link AS {}",
+            self.checked_marker(std::array::from_fn(|index| format!("${}", index + 1)), Some("$8"), None),
+            self.upsert_order("$1, $2, $3, $4, $5, $6")
+        )
+    }
+
+    fn order_values(&self, marker: &MarkerInsert<'_>, OrderLink { key, home, .. }: &OrderLink) -> String {
+        let texts = [marker.owner.group, &key.topic, &key.key, home].map(|text| self.literal(text.as_bytes()));
+        format!("{}, {}, {}", texts.join(", "), self.literal(marker.id.as_bytes()), unix_hour(marker.id.born()))
+    }
+
+    fn upsert_order(&self, values: &str) -> String {
+        let Self { order_prefix, on_order_conflict, .. } = self;
+        format!(
+            "{order_prefix}INSERT INTO checkback_order (producer_group, topic, order_key, home, last_tx_id, updated_hour) \
+             VALUES ({values}) {on_order_conflict}"
+        )
     }
 
     /// Deletes rows that [`Dialect::expired_markers`] has found.
@@ -364,13 +402,9 @@ impl SqlWriter {
         keys.into_iter().map(delete).collect()
     }
 
-    /// The marker precedes `last_tx_id`, so that no row names a message whose marker was rejected.
-    fn ordered_marker(
-        &self,
-        marker: &MarkerInsert<'_>,
-        links: &[OrderLink],
-        in_caller_transaction: bool,
-    ) -> Vec<String> {
+    /// Writes the rows for a caller's transaction. The marker precedes `last_tx_id`, so that no row names
+    /// a message whose marker was rejected.
+    fn ordered_marker(&self, marker: &MarkerInsert<'_>, links: &[OrderLink]) -> Vec<String> {
         let id = self.literal(marker.id.as_bytes());
         let hour = unix_hour(marker.id.born());
         let unchanged_row = |link: &OrderLink| {
@@ -384,20 +418,15 @@ impl SqlWriter {
             format!("UPDATE checkback_order SET {column} = {id}, home = {home}, updated_hour = {hour} WHERE {row}")
         };
         let mut statements = Vec::new();
-        if in_caller_transaction {
-            if self.stops_when_cancelled {
-                statements.extend(links.iter().map(|link| update("pending_tx_id", link)));
-            }
-            // The locks do not exclude other futures that share the caller's transaction.
-            let exists =
-                |link: &OrderLink| format!("EXISTS (SELECT 1 FROM checkback_order WHERE {})", unchanged_row(link));
-            let conditions: Vec<_> = links.iter().map(exists).collect();
-            statements.push(self.marker(marker, Some(&conditions.join(" AND "))));
-        } else {
-            statements.push(self.marker(marker, None));
+        if self.stops_when_cancelled {
+            statements.extend(links.iter().map(|link| update("pending_tx_id", link)));
         }
+        // The locks do not exclude other futures that share the caller's transaction.
+        let exists = |link: &OrderLink| format!("EXISTS (SELECT 1 FROM checkback_order WHERE {})", unchanged_row(link));
+        let conditions: Vec<_> = links.iter().map(exists).collect();
+        statements.push(self.marker(marker, Some(&conditions.join(" AND "))));
         statements.extend(links.iter().map(|link| update("last_tx_id", link)));
-        statements
+        statements.into_iter().map(|statement| format!("{}{statement}", self.order_prefix)).collect()
     }
 
     /// Returns the condition that selects one row of `checkback_order`.
@@ -426,26 +455,39 @@ impl SqlWriter {
         )
     }
 
-    fn marker(
-        &self,
-        MarkerInsert { id, owner, row, keys, database }: &MarkerInsert<'_>,
-        order_if: Option<&str>,
-    ) -> String {
-        let keys = keys.as_bytes();
-        let database_if = database.map(|database| {
-            let id = (self.bytes)(&hex::encode(database.as_bytes()));
-            format!("EXISTS (SELECT 1 FROM checkback_database WHERE id = {id})")
-        });
+    fn marker(&self, marker: &MarkerInsert<'_>, order_if: Option<&str>) -> String {
+        let values = self.marker_values(marker);
+        let database = marker.database.map(|id| self.literal(id.as_bytes()));
+        if self.is_prepared
+            && order_if.is_none()
+            && let Some(database) = &database
+        {
+            return format!("EXECUTE checkback_mark({}, {database})", values.join(", "));
+        }
+        self.checked_marker(values, database.as_deref(), order_if)
+    }
+
+    fn marker_values(&self, MarkerInsert { id, owner, row, keys, .. }: &MarkerInsert<'_>) -> [String; 7] {
+        [
+            self.literal(id.as_bytes()),
+            self.name(owner.group),
+            self.name(owner.topic),
+            row.state.to_string(),
+            row.mode.to_string(),
+            id.born().0.to_string(),
+            self.literal(&keys.as_bytes()[..keys.len().min(MAX_MARKER_KEY_BYTES)]),
+        ]
+    }
+
+    fn checked_marker(&self, values: [String; 7], database: Option<&str>, order_if: Option<&str>) -> String {
+        let [id, group, topic, state, mode, born, keys] = values;
+        let database_if = database.map(|id| format!("EXISTS (SELECT 1 FROM checkback_database WHERE id = {id})"));
         format!(
-            "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) VALUES \
-             ({id}, {group}, {topic}, {state}, {mode}, {born}, {keys})",
-            keys = (self.bytes)(&hex::encode(&keys[..keys.len().min(MAX_MARKER_KEY_BYTES)])),
-            group = self.name(owner.group),
-            topic = value_if(order_if, self.name(owner.topic)),
-            state = value_if(self.first_if, row.state),
-            mode = value_if(self.second_if, row.mode),
-            born = value_if(database_if.as_deref(), id.born().0),
-            id = (self.bytes)(&hex::encode(id.as_bytes())),
+            "{INSERT_MARKER} ({id}, {group}, {topic}, {state}, {mode}, {born}, {keys})",
+            topic = value_if(order_if, topic),
+            state = value_if(self.first_if, state),
+            mode = value_if(self.second_if, mode),
+            born = value_if(database_if.as_deref(), born),
         )
     }
 

@@ -4,33 +4,25 @@
 use std::time::Duration;
 
 use super::{
-    Database, DatabaseError, Dialect, RowColumns, SdkPoolSize, SqlCommitError, SqlTransactionPurpose, SqlValue,
+    Database, DatabaseError, Dialect, RowColumns, SdkPool, SdkPoolSize, SqlCommitError, SqlTransactionPurpose, SqlValue,
 };
 
 #[derive(Clone, Debug)]
 pub(crate) struct MaintenancePool<D> {
-    database: D,
-    dialect: &'static Dialect,
-    lock_timeout: Duration,
+    database: SdkPool<D>,
 }
 
 impl<D: Database> MaintenancePool<D> {
-    pub(crate) fn new(database: &D, connections: u32, lock_timeout: Duration) -> Result<Self, DatabaseError> {
-        let dialect = database.dialect()?;
-        let database = database.with_own_pool(SdkPoolSize::Fixed { connections, lock_timeout });
-        Ok(Self { database, dialect, lock_timeout })
+    pub(crate) fn new(database: &SdkPool<D>, connections: u32, lock_timeout: Duration) -> Self {
+        Self { database: database.sibling(SdkPoolSize::Fixed { connections, lock_timeout }) }
     }
 
     pub(crate) fn dialect(&self) -> &'static Dialect {
-        self.dialect
+        self.database.dialect()
     }
 
-    pub(crate) async fn begin(&self, begin: SqlTransactionPurpose) -> Result<D::Tx, DatabaseError> {
-        let mut tx = self.database.begin_as(begin).await?;
-        if let Some(set) = self.dialect.lock_timeout {
-            D::run_sql(&mut tx, &set(self.lock_timeout)).await?;
-        }
-        Ok(tx)
+    pub(crate) async fn begin(&self, purpose: SqlTransactionPurpose) -> Result<D::Tx, DatabaseError> {
+        self.database.begin_as(purpose, &[]).await
     }
 
     /// Runs one statement, commits it, and returns how many rows it changed.
@@ -53,16 +45,16 @@ impl<D: Database> MaintenancePool<D> {
         Ok(rows)
     }
 
-    /// Runs [`Database::script_rows`]. The script has to set its own lock timeout.
+    /// Runs statements without values in one round trip, and returns their rows. The script has to set its own lock timeout.
     pub(crate) async fn script_rows<const B: usize, const N: usize>(
         &self,
-        sql: String,
-    ) -> Result<Option<Vec<RowColumns<B, N>>>, DatabaseError> {
-        self.database.script_rows::<B, N>(sql).await
+        sql: &str,
+    ) -> Result<Vec<RowColumns<B, N>>, DatabaseError> {
+        RowColumns::read_all(&self.database.connections.run_script(sql).await?)
     }
 
     pub(crate) async fn close(&self) {
-        self.database.close().await;
+        self.database.connections.close_idle().await;
     }
 }
 

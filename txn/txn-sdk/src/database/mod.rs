@@ -1,19 +1,24 @@
 //! The databases that the SDK works with: sqlx pools and `sea_orm::DatabaseConnection`, on SQLite, MySQL or MariaDB, and
 //! PostgreSQL. Knows how to begin, run one statement and finish. Knows no broker.
 
+mod connection_pool;
 mod dialect;
+mod driver;
+mod health;
 mod inbox_batch;
-mod lease;
 mod maintenance_pool;
 #[cfg(feature = "mysql")]
 mod mysql;
+mod order_rows;
 #[cfg(feature = "postgres")]
 mod pooler;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod replication;
+mod sdk_pool;
 #[cfg(feature = "sea-orm")]
 mod sea_orm;
+mod session;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod sqlx;
@@ -24,18 +29,24 @@ compile_error!("txn-sdk needs a database: turn on one of its features `sqlite`, 
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use ::sqlx::{Connection, Pool, pool::PoolOptions};
 use futures_util::future::BoxFuture;
 
+pub(crate) use self::connection_pool::ConnectionLease;
 pub use self::dialect::MarkerGroupAndTopic;
 use self::dialect::SqlErrorClass;
 pub(crate) use self::dialect::{
-    Dialect, DurabilityEnforcement, IDS_PER_QUERY, InboxExpiry, MarkerInsert, OrderKey, OrderLink, OutboxRow, SdkWrite,
-    SqlWriter, unix_hour,
+    Dialect, IDS_PER_QUERY, InboxExpiry, MarkerInsert, OrderKey, OrderLink, OutboxRow, SdkWrite, SqlWriter, unix_hour,
 };
+pub(crate) use self::driver::{DriverPool, SqlOutput, SqlRequest};
+pub(crate) use self::health::HealthCheck;
 pub(crate) use self::inbox_batch::{InboxBatchSql, InboxBatchStatements};
 pub(crate) use self::maintenance_pool::{MaintenancePool, commit};
+pub(crate) use self::order_rows::{AnyTransaction, OrderRows};
 pub(crate) use self::replication::{MAX_STATUS_AGE, ReplicationBarrier, ReplicationMonitor};
+pub use self::sdk_pool::SdkPool;
+#[cfg(feature = "sea-orm")]
+pub use self::sea_orm::SeaOrmTransaction;
+pub(crate) use self::session::Session;
 pub(crate) use self::transaction_pool::{TransactionPool, UserTransaction};
 
 /// A database for the SDK's marker and inbox rows: `sqlx::{SqlitePool, MySqlPool, PgPool}`, or
@@ -53,14 +64,11 @@ pub(crate) use self::transaction_pool::{TransactionPool, UserTransaction};
 pub trait Database: sealed::Sealed + Clone + Send + Sync + 'static {
     /// An open transaction. Dropped, it is rolled back.
     type Tx: Send + 'static;
-    /// A connection between two transactions.
-    #[doc(hidden)]
-    type Idle: Send + 'static;
     /// What a [`Transaction`](crate::Transaction) dereferences to: `SqliteConnection`, `MySqlConnection` or `PgConnection`
-    /// (sqlx), or `DatabaseTransaction` (sea-orm).
+    /// (sqlx), or `SeaOrmTransaction` (sea-orm).
     type Connection: Send + 'static;
     /// How [`TxnProducer::publish_in`](crate::TxnProducer::publish_in) borrows a transaction of yours: `&mut Self::Connection`
-    /// with sqlx, and `&Self::Connection` with sea-orm.
+    /// with sqlx, and `&DatabaseTransaction` or `&Self::Connection` with sea-orm.
     type Handle<'t>: Send;
 
     /// How long a transaction waits in the queue of writers, on databases with one writer. Then it goes to the database
@@ -69,131 +77,122 @@ pub trait Database: sealed::Sealed + Clone + Send + Sync + 'static {
     #[doc(hidden)]
     const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Opens connections of the SDK's own to this database: see `own_pool`.
+    /// False if markers need a round trip of their own, so that a simulation can fail each step.
     #[doc(hidden)]
-    fn with_own_pool(&self, size: SdkPoolSize) -> Self;
-    /// Returns how many transactions may have a connection at the same time, and how long the next one waits. `None`: the
-    /// pool decides.
+    const COMBINES_STATEMENTS: bool = true;
+
+    /// `None`: the SDK does not support this connection of sea-orm.
     #[doc(hidden)]
-    fn connection_limit(&self) -> Option<(usize, Duration)> {
-        None
-    }
+    fn driver_pool(&self) -> Option<DriverPool>;
+    /// Runs `begin`, and wraps its connection for this library.
     #[doc(hidden)]
-    fn dialect(&self) -> Result<&'static Dialect, DatabaseError>;
+    fn wrap(
+        &self,
+        purpose: SqlTransactionPurpose,
+        begin: BoxFuture<'_, Result<ConnectionLease, DatabaseError>>,
+    ) -> impl Future<Output = Result<Self::Tx, DatabaseError>> + Send;
     #[doc(hidden)]
-    fn dialect_of(tx: &Self::Tx) -> &'static Dialect;
-    /// Does what a start needs outside of any transaction: switches SQLite to WAL, and checks PostgreSQL's pooler.
-    #[doc(hidden)]
-    fn set_up(&self) -> impl Future<Output = Result<(), DatabaseError>> + Send;
-    #[doc(hidden)]
-    fn begin_as(&self, begin: SqlTransactionPurpose) -> impl Future<Output = Result<Self::Tx, DatabaseError>> + Send;
+    fn session(tx: &Self::Tx) -> &Session;
     #[doc(hidden)]
     fn connection(tx: &Self::Tx) -> &Self::Connection;
     #[doc(hidden)]
     fn connection_mut(tx: &mut Self::Tx) -> &mut Self::Connection;
     #[doc(hidden)]
-    fn handle(tx: &mut Self::Tx) -> Self::Handle<'_>;
+    fn run_request<'r>(
+        tx: &'r mut Self::Tx,
+        request: SqlRequest<'r>,
+    ) -> BoxFuture<'r, Result<SqlOutput, DatabaseError>>;
+    /// Runs the statements `last` and COMMIT in one round trip.
+    #[doc(hidden)]
+    fn commit_with(tx: Self::Tx, last: &[&str]) -> impl Future<Output = Result<(), SqlCommitError>> + Send;
+    #[doc(hidden)]
+    fn rollback(tx: Self::Tx) -> impl Future<Output = Result<(), DatabaseError>> + Send;
+
     /// Says whether the driver counts a transaction as open. The database may have rolled it back.
     #[doc(hidden)]
     fn has_begun(tx: &Self::Handle<'_>) -> bool;
     /// Runs statements without values in a transaction that the user began.
     #[doc(hidden)]
     fn run_sql_in<'h>(tx: &'h mut Self::Handle<'_>, sql: String) -> BoxFuture<'h, Result<(), DatabaseError>>;
+    /// Runs [`Database::rows`] in a transaction that the user began.
+    #[doc(hidden)]
+    fn rows_in<'h, const B: usize, const N: usize>(
+        tx: &'h mut Self::Handle<'_>,
+        sql: &'h str,
+        values: &'h [SqlValue<'h>],
+    ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>>;
+
+    #[doc(hidden)]
+    fn dialect_of(tx: &Self::Tx) -> &'static Dialect {
+        Self::session(tx).dialect()
+    }
     /// Runs one statement and says how many rows it changed.
     #[doc(hidden)]
     fn execute(
         tx: &mut Self::Tx,
-        sql: &'static str,
+        sql: &str,
         values: &[SqlValue<'_>],
-    ) -> impl Future<Output = Result<u64, DatabaseError>> + Send;
+    ) -> impl Future<Output = Result<u64, DatabaseError>> + Send {
+        async move { Ok(Self::run_request(tx, SqlRequest::Statement(sql, values)).await?.rows_affected) }
+    }
     /// Runs a query and returns the first `N` columns of the first row.
     #[doc(hidden)]
     fn row<const N: usize>(
         tx: &mut Self::Tx,
-        sql: &'static str,
+        sql: &str,
         values: &[SqlValue<'_>],
-    ) -> impl Future<Output = Result<Option<NumberColumns<N>>, DatabaseError>> + Send;
+    ) -> impl Future<Output = Result<Option<NumberColumns<N>>, DatabaseError>> + Send {
+        async move {
+            let output = Self::run_request(tx, SqlRequest::Statement(sql, values)).await?;
+            let Some(row) = output.rows.first() else { return Ok(None) };
+            let mut numbers = [None; N];
+            for (column, number) in numbers.iter_mut().enumerate() {
+                *number = row.nullable_number(column)?;
+            }
+            Ok(Some(numbers))
+        }
+    }
     /// Runs a query and returns all rows. Each has `B` columns of bytes, then `N` numbers.
-    #[doc(hidden)]
-    fn rows_in<'h, const B: usize, const N: usize>(
-        tx: &'h mut Self::Handle<'_>,
-        sql: &'static str,
-        values: &'h [SqlValue<'h>],
-    ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>>;
-    /// Runs [`Database::rows_in`] in a transaction that the SDK began.
     #[doc(hidden)]
     fn rows<const B: usize, const N: usize>(
         tx: &mut Self::Tx,
-        sql: &'static str,
+        sql: &str,
         values: &[SqlValue<'_>],
     ) -> impl Future<Output = Result<Vec<RowColumns<B, N>>, DatabaseError>> + Send {
-        async move { Self::rows_in(&mut Self::handle(tx), sql, values).await }
+        async move { RowColumns::read_all(&Self::run_request(tx, SqlRequest::Statement(sql, values)).await?) }
     }
-    /// Runs statements without values in one message, outside of a transaction, and returns their rows. `None`: the library
-    /// cannot do that.
-    #[doc(hidden)]
-    fn script_rows<const B: usize, const N: usize>(
-        &self,
-        _sql: String,
-    ) -> impl Future<Output = Result<Option<Vec<RowColumns<B, N>>>, DatabaseError>> + Send {
-        std::future::ready(Ok(None))
-    }
-    /// Begins a transaction for the user's work on a connection that an earlier one has left, and runs `first` with it.
-    #[doc(hidden)]
-    fn begin_with_sql(
-        idle: Self::Idle,
-        first: &[String],
-    ) -> impl Future<Output = Result<Self::Tx, DatabaseError>> + Send;
     /// Runs statements without values.
     #[doc(hidden)]
-    fn run_sql(tx: &mut Self::Tx, sql: &str) -> impl Future<Output = Result<(), DatabaseError>> + Send;
+    fn run_sql(tx: &mut Self::Tx, sql: &str) -> impl Future<Output = Result<(), DatabaseError>> + Send {
+        async move { Self::run_request(tx, SqlRequest::Script(sql.to_owned())).await.map(drop) }
+    }
     #[doc(hidden)]
-    fn commit(tx: Self::Tx) -> impl Future<Output = Result<(), SqlCommitError>> + Send;
+    fn commit(tx: Self::Tx) -> impl Future<Output = Result<(), SqlCommitError>> + Send {
+        Self::commit_with(tx, &[])
+    }
     /// Runs the statements `last` and commits the user's work, if the transaction is still the one that was begun.
     #[doc(hidden)]
     fn commit_work(mut tx: Self::Tx, last: &[String]) -> impl Future<Output = Result<(), SqlCommitError>> + Send {
         async move {
-            // COMMIT was not sent, so the transaction did not commit.
-            let not_committed = |error| match error {
-                SqlCommitError::Unknown(error) => SqlCommitError::Rejected(error),
-                known => known,
-            };
             let verify_guard = Self::dialect_of(&tx).verify_guard;
-            if fits_one_message(last) {
-                run_sdk_sql::<Self>(&mut tx, &join_statements(verify_guard, last)).await.map_err(not_committed)?;
-            } else {
-                run_sdk_sql::<Self>(&mut tx, verify_guard).await.map_err(not_committed)?;
-                for statement in last {
-                    run_sdk_sql::<Self>(&mut tx, statement).await.map_err(not_committed)?;
-                }
+            let mut statements = vec![verify_guard];
+            statements.extend(last.iter().map(String::as_str));
+            if Self::COMBINES_STATEMENTS && fits_one_message(last) {
+                return Self::commit_with(tx, &statements).await;
+            }
+            for statement in statements {
+                run_sdk_sql::<Self>(&mut tx, statement).await.map_err(|error| match error {
+                    // COMMIT was not sent, so the transaction did not commit.
+                    SqlCommitError::Unknown(error) => SqlCommitError::Rejected(error),
+                    known => known,
+                })?;
             }
             Self::commit(tx).await
         }
     }
-    /// Commits the user's work like [`Database::commit_work`], and returns the connection if another transaction may begin
-    /// on it.
-    #[doc(hidden)]
-    fn commit_and_keep(
-        tx: Self::Tx,
-        last: &[String],
-    ) -> impl Future<Output = Result<Option<Self::Idle>, SqlCommitError>> + Send {
-        async move { Self::commit_work(tx, last).await.map(|()| None) }
-    }
-    #[doc(hidden)]
-    fn rollback(tx: Self::Tx) -> impl Future<Output = Result<(), DatabaseError>> + Send;
-    /// Closes the connections.
-    #[doc(hidden)]
-    fn close(&self) -> impl Future<Output = ()> + Send;
-
-    /// Begins a transaction for the user's work.
-    #[doc(hidden)]
-    fn begin(&self) -> impl Future<Output = Result<Self::Tx, DatabaseError>> + Send {
-        self.begin_as(SqlTransactionPurpose::User)
-    }
 }
 
-/// Fails like a broken connection if `work` takes too long. A connection to a host that has vanished would otherwise block it
-/// for good.
+/// Fails like a broken connection if `work` takes too long.
 pub(crate) async fn with_timeout<T>(work: impl Future<Output = Result<T, DatabaseError>>) -> Result<T, DatabaseError> {
     /// It includes opening a connection on a busy machine.
     const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -231,7 +230,7 @@ pub(crate) async fn is_in_transaction<D: Database>(
 
 /// Writes the SDK's rows in one round trip. It fails if the commit would not be durable.
 pub(crate) async fn write_rows<D: Database>(tx: &mut D::Tx, writes: &[SdkWrite<'_>]) -> Result<(), SqlCommitError> {
-    let statements = (D::dialect_of(tx).sql_writer)(DurabilityEnforcement::Check).statements(writes);
+    let statements = D::session(tx).sql_writer().statements(writes);
     run_sdk_sql::<D>(tx, &statements.join("; ")).await
 }
 
@@ -274,40 +273,19 @@ pub enum SqlTransactionPurpose {
 }
 
 /// How many connections the SDK opens for itself.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
-pub enum SdkPoolSize {
+pub(crate) enum SdkPoolSize {
     /// As many as the user's pool.
     Same,
-    /// This number of connections. On SQLite they wait for the write lock for `lock_timeout`.
+    /// This number of connections. They wait for a lock for `lock_timeout`.
     Fixed { connections: u32, lock_timeout: Duration },
-}
-
-/// Opens connections of the SDK's own, with the options and hooks of the user's pool, changed by `more`.
-fn own_pool<DB: ::sqlx::Database>(
-    pool: &Pool<DB>,
-    size: SdkPoolSize,
-    connect: <DB::Connection as Connection>::Options,
-    more: fn(PoolOptions<DB>) -> PoolOptions<DB>,
-) -> Pool<DB> {
-    let options = pool.options().clone().min_connections(0);
-    let options = match size {
-        SdkPoolSize::Same => options,
-        SdkPoolSize::Fixed { connections, .. } => options.max_connections(connections),
-    };
-    more(options).connect_lazy_with(connect)
 }
 
 pub(crate) mod sealed {
     pub trait Sealed {}
-    #[cfg(feature = "sqlite")]
-    impl Sealed for ::sqlx::SqlitePool {}
-    #[cfg(feature = "mysql")]
-    impl Sealed for ::sqlx::MySqlPool {}
-    #[cfg(feature = "postgres")]
-    impl Sealed for ::sqlx::PgPool {}
+    /// A transaction, and not a pool.
     #[cfg(feature = "sea-orm")]
-    impl Sealed for ::sea_orm::DatabaseConnection {}
+    pub trait Transaction {}
 }
 
 /// A bound value of a statement.
@@ -332,6 +310,11 @@ pub struct RowColumns<const B: usize, const N: usize> {
 }
 
 impl<const B: usize, const N: usize> RowColumns<B, N> {
+    fn read_all(output: &SqlOutput) -> Result<Vec<Self>, DatabaseError> {
+        let rows = output.rows.iter().map(|row| Self::read(|column| row.bytes(column), |column| row.number(column)));
+        Ok(rows.collect::<Result<_, _>>()?)
+    }
+
     fn read<E>(
         mut bytes: impl FnMut(usize) -> Result<Vec<u8>, E>,
         mut number: impl FnMut(usize) -> Result<i64, E>,
@@ -360,10 +343,19 @@ pub enum DatabaseError {
     SeaOrm(#[from] ::sea_orm::DbErr),
     /// The connection of sea-orm is disconnected, mocked, or to a database whose feature is off.
     #[error(
-        "{0} is not supported: use SQLite in a file, MySQL, MariaDB or PostgreSQL, and turn on the feature of txn-sdk for it \
-         (`sqlite`, `mysql`, `postgres`)"
+        "this connection is disconnected, mocked or not supported: use SQLite in a file, MySQL, MariaDB or PostgreSQL, and \
+         turn on the feature of txn-sdk for it (`sqlite`, `mysql`, `postgres`)"
     )]
-    Unsupported(String),
+    Unsupported,
+    /// A connection broke, or got no response although the server ran no statement for it. The SDK opens a new one.
+    #[error("the connection to the database broke or fell silent")]
+    ConnectionLost,
+    /// The server takes no writes. The SDK replaces its connections, in case a switchover has moved the address.
+    #[error("the database is read-only: its address must lead to the primary")]
+    ReadOnly,
+    /// A savepoint was neither committed nor rolled back nor dropped before the commit.
+    #[error("a nested transaction is still open: end it before the commit")]
+    NestedTransactionOpen,
     /// A setting of the database lets it lose commits. The text names the setting.
     #[error("a commit might not survive a power cut or a failover: {0}")]
     NotDurable(&'static str),
@@ -477,7 +469,20 @@ impl DatabaseError {
 
     /// Says whether the connection is gone. Otherwise the database rejected a statement.
     fn is_connection_error(&self, dialect: &Dialect) -> bool {
-        self.database_error().is_none_or(dialect.closes_connection)
+        use ::sqlx::Error::{Io, Protocol, Tls, WorkerCrashed};
+        matches!(self, Self::ConnectionLost | Self::Sqlx(Io(_) | Protocol(_) | Tls(_) | WorkerCrashed))
+            || self.database_error().is_some_and(dialect.closes_connection)
+    }
+
+    fn is_read_only(&self, dialect: &Dialect) -> bool {
+        matches!(self, Self::ReadOnly) || self.database_error().is_some_and(dialect.is_read_only)
+    }
+
+    /// Says whether the other open connections would fail in the same way, and new ones might not.
+    fn needs_new_connections(&self, dialect: &Dialect) -> bool {
+        matches!(self, Self::ConnectionLost)
+            || self.is_read_only(dialect)
+            || self.database_error().is_some_and(dialect.is_stale_session)
     }
 
     fn is_duplicate_key(&self) -> bool {
@@ -489,10 +494,8 @@ impl DatabaseError {
     pub(crate) fn is_outage(&self, dialect: &Dialect) -> bool {
         use ::sqlx::Error::{Io, PoolTimedOut, Protocol};
         match self {
-            Self::StandbyUnavailable => true,
+            Self::StandbyUnavailable | Self::ConnectionLost => true,
             Self::ReplicationStatus(error) => error.is_outage(dialect),
-            #[cfg(feature = "sea-orm")]
-            Self::SeaOrm(::sea_orm::DbErr::ConnectionAcquire(_)) => true,
             _ => {
                 matches!(self.driver_error(), Some(Io(_) | PoolTimedOut | Protocol(_)))
                     || self.database_error().is_some_and(dialect.is_outage)

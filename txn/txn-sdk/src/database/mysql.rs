@@ -16,7 +16,8 @@ use sqlx::{error::DatabaseError, mysql::MySqlDatabaseError};
 
 use super::{
     Dialect, InboxBatchSql, InboxBatchStatements, SqlErrorClass, SqlTransactionPurpose,
-    dialect::{DurabilityEnforcement, SAVEPOINT_PROBE, SELECT_MARKER_STATES, SqlWriter, TransactionProbe},
+    dialect::{SAVEPOINT_PROBE, SELECT_MARKER_STATES, SqlWriter, TransactionProbe},
+    session::SessionSql,
 };
 
 /// 1 is durable. So is MariaDB's 3, which syncs once more.
@@ -38,18 +39,12 @@ macro_rules! durable {
     };
 }
 
-macro_rules! guard {
-    () => {
-        "SAVEPOINT checkback"
-    };
-}
-
 static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| InboxBatchSql::verified(durable!()));
 
 pub(super) static MYSQL: Dialect = Dialect {
     one_writer: false,
     begin: |begin| match begin {
-        SqlTransactionPurpose::User => concat!("BEGIN; ", guard!()),
+        SqlTransactionPurpose::User => "BEGIN; SAVEPOINT checkback",
         SqlTransactionPurpose::Read | SqlTransactionPurpose::Write => {
             "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; BEGIN"
         }
@@ -61,9 +56,8 @@ pub(super) static MYSQL: Dialect = Dialect {
         SELECT ?, ?, ?, ?, ?, ? FROM DUAL WHERE ",
         durable!()
     ),
-    guard: guard!(),
-    sql_writer,
-    setting: None,
+    sql_writer: SQL_WRITER,
+    session: Some(SESSION),
     verify_guard: "RELEASE SAVEPOINT checkback",
     select_marker: "
         SELECT c.horizon_ms, m.state, m.mode
@@ -83,13 +77,8 @@ pub(super) static MYSQL: Dialect = Dialect {
     // No check is deferred until COMMIT, and COMMIT succeeds without a transaction. So the server closes the connection.
     prevent_commit: || "ROLLBACK AND NO CHAIN RELEASE".to_owned(),
     foreign_keys: None,
-    lock_order: "
-        INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?, ?, ?, ?)
-        ON DUPLICATE KEY UPDATE home = home",
-    // A plain SELECT would read the transaction's snapshot, which may be older than the lock.
-    select_order: Some(
-        "SELECT last_tx_id, home FROM checkback_order WHERE producer_group = ? AND topic = ? AND order_key = ? FOR UPDATE",
-    ),
+    lock_order,
+    select_order: Some(select_order),
     expired_order: "
         SELECT topic, order_key, updated_hour FROM checkback_order
         WHERE updated_hour >= ? AND producer_group = ? AND updated_hour < ? ORDER BY updated_hour LIMIT ?",
@@ -195,9 +184,51 @@ pub(super) static MYSQL: Dialect = Dialect {
     classify_error,
     closes_connection,
     is_outage,
+    is_read_only: |error| matches!(number(error), Some(1290 | 1792 | 1836)),
+    // A session keeps the rights on a database that it had at its login.
+    is_stale_session: |error| number(error) == Some(1142),
     is_conflict,
     is_lock_timeout: |error| number(error) == Some(1205),
 };
+
+const SESSION: SessionSql = SessionSql {
+    is_pooled: None,
+    label,
+    label_transaction: label,
+    prepare: None,
+    is_running: |label| {
+        format!(
+            "SELECT 1 FROM information_schema.processlist WHERE id = IS_USED_LOCK('checkback.{label}') AND command <> 'Sleep'"
+        )
+    },
+    terminate: |label| format!("SET @session_id = coalesce(IS_USED_LOCK('checkback.{label}'), 0); KILL @session_id"),
+    is_read_only: &["START TRANSACTION READ WRITE", "ROLLBACK"],
+};
+
+fn label(label: u64) -> String {
+    format!("DO GET_LOCK('checkback.{label}', 0)")
+}
+
+/// With `innodb_snapshot_isolation`, MariaDB rejects a lock on a row that has changed since the snapshot. An order key needs the
+/// latest row. The user's statements keep the check. MySQL, and MariaDB before 10.11.8, skip the comment.
+const WITHOUT_SNAPSHOT_CHECK: &str = "/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ ";
+
+fn lock_order(keys: usize) -> String {
+    format!(
+        "{WITHOUT_SNAPSHOT_CHECK}INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES {}
+        ON DUPLICATE KEY UPDATE home = home",
+        vec!["(?, ?, ?, ?)"; keys].join(", ")
+    )
+}
+
+/// Without FOR UPDATE it reads the transaction's snapshot, which may be older than the lock.
+fn select_order(keys: usize, locking_clause: &str) -> String {
+    let select = format!(
+        "(SELECT topic, order_key, last_tx_id, home FROM checkback_order
+        WHERE producer_group = ? AND topic = ? AND order_key = ? {locking_clause})"
+    );
+    WITHOUT_SNAPSHOT_CHECK.to_owned() + &vec![select; keys].join(" UNION ALL ")
+}
 
 /// Limits the wait for locks of rows and of tables. By default a statement waits a year for a table's lock (MariaDB: a
 /// day). While an `ALTER TABLE` waits for transactions that use its table, every later statement on that table waits behind
@@ -207,17 +238,18 @@ fn lock_timeout(timeout: Duration) -> String {
     format!("SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {seconds}")
 }
 
-fn sql_writer(_: DurabilityEnforcement) -> SqlWriter {
-    SqlWriter {
-        sets: None,
-        bytes: |hex| format!("x'{hex}'"),
-        text: |hex| format!("CONVERT(x'{hex}' USING utf8mb4)"),
-        first_if: Some(log_is_durable!()),
-        second_if: Some(binary_log_is_durable!()),
-        ids_per_statement: 1,
-        stops_when_cancelled: false,
-    }
-}
+const SQL_WRITER: SqlWriter = SqlWriter {
+    is_prepared: false,
+    on_order_conflict: "ON DUPLICATE KEY
+        UPDATE home = VALUES(home), last_tx_id = VALUES(last_tx_id), updated_hour = VALUES(updated_hour)",
+    order_prefix: WITHOUT_SNAPSHOT_CHECK,
+    bytes: |hex| format!("x'{hex}'"),
+    text: |hex| format!("CONVERT(x'{hex}' USING utf8mb4)"),
+    first_if: Some(log_is_durable!()),
+    second_if: Some(binary_log_is_durable!()),
+    ids_per_statement: 1,
+    stops_when_cancelled: false,
+};
 
 /// These errors mean that the commit was rejected: a deadlock or the rejection of a Galera cluster (1213), a row that
 /// has changed (1020), the veto of a replication plugin (3101), a missing right or table (1142, 1146), a read-only server

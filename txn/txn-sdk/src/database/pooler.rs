@@ -14,8 +14,7 @@ use super::DatabaseError;
 const PROBING_CLIENTS: usize = 16;
 
 /// sqlx sends this setting when it connects. A pooler that shares sessions opens them without it.
-const IS_DIRECT: &str =
-    "SELECT EXISTS (SELECT FROM pg_settings WHERE name = 'extra_float_digits' AND source = 'client')";
+pub(super) const IS_POOLED: &str = "SELECT 1 FROM pg_settings WHERE name = 'extra_float_digits' AND source <> 'client'";
 
 /// Returns how often it has run in this session of the server.
 const COUNT_RUNS: &str = "
@@ -36,9 +35,9 @@ pub(super) async fn require_safe(pool: &PgPool) -> Result<(), DatabaseError> {
 
 async fn is_direct(pool: &PgPool) -> sqlx::Result<bool> {
     let mut client = connect(pool).await?;
-    let row = client.fetch_one(IS_DIRECT).await?;
+    let row = client.fetch_optional(IS_POOLED).await?;
     client.close().await?;
-    row.try_get(0)
+    Ok(row.is_none())
 }
 
 /// Lets one client after the other count to two in its session. A client that inherits a session begins higher, and one that

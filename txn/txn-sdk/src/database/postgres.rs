@@ -2,8 +2,8 @@
 //! on disk.
 //!
 //! After a failed statement, PostgreSQL rolls the transaction back at COMMIT and reports success. So `verify_guard`
-//! runs before the COMMIT and fails. The guard is a cursor, because that is the cheapest thing that ends with its
-//! transaction: a savepoint would take a second transaction id, and a setting a query with its plan.
+//! runs before the COMMIT and fails. The guard is a cursor, which ends with its transaction. A setting costs the
+//! same, and a savepoint would take a second transaction id.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -17,7 +17,8 @@ use sqlx::{
 
 use super::{
     Dialect, InboxBatchSql, InboxBatchStatements, SqlErrorClass, SqlTransactionPurpose,
-    dialect::{DurabilityEnforcement, DurabilitySetting, SAVEPOINT_PROBE, SqlWriter, TransactionProbe},
+    dialect::{ON_ORDER_CONFLICT, SAVEPOINT_PROBE, SqlWriter, TransactionProbe},
+    session::SessionSql,
 };
 use crate::id::TransactionId;
 
@@ -30,19 +31,13 @@ macro_rules! durable {
     };
 }
 
-macro_rules! guard {
-    () => {
-        "DECLARE checkback CURSOR FOR SELECT 1"
-    };
-}
-
 static INSERT_INBOX_BATCH: InboxBatchStatements =
     InboxBatchStatements::new(|| InboxBatchSql::conditional(durable!(), |number| format!("${number}")));
 
 pub(crate) static POSTGRES: Dialect = Dialect {
     one_writer: false,
     begin: |begin| match begin {
-        SqlTransactionPurpose::User => concat!("BEGIN; ", guard!()),
+        SqlTransactionPurpose::User => "BEGIN; DECLARE checkback NO SCROLL CURSOR FOR SELECT",
         SqlTransactionPurpose::Read | SqlTransactionPurpose::Write => "BEGIN ISOLATION LEVEL READ COMMITTED",
     },
     lock_timeout: Some(|timeout| format!("SET LOCAL lock_timeout = {}", timeout.as_millis())),
@@ -53,12 +48,8 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         SELECT $1, $2, $3, $4, $5, $6
         WHERE current_setting('fsync') = 'on' AND set_config('synchronous_commit', 'local', true) = 'local'
         ON CONFLICT (tx_id) DO NOTHING",
-    guard: guard!(),
-    sql_writer,
-    setting: Some(DurabilitySetting {
-        which: "SELECT CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 1::bigint ELSE 0::bigint END",
-        sets: ["SET LOCAL synchronous_commit = on", "SET LOCAL synchronous_commit = remote_apply"],
-    }),
+    sql_writer: SQL_WRITER,
+    session: Some(SESSION),
     verify_guard: "CLOSE checkback",
     select_marker: "
         SELECT c.horizon_ms, m.state, m.mode
@@ -79,10 +70,7 @@ pub(crate) static POSTGRES: Dialect = Dialect {
     },
     prevent_commit,
     foreign_keys: None,
-    lock_order: "
-        INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES ($1, $2, $3, $4)
-        ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home
-        RETURNING last_tx_id, home",
+    lock_order,
     select_order: None,
     expired_order: "
         SELECT topic, order_key, updated_hour FROM checkback_order
@@ -180,9 +168,39 @@ pub(crate) static POSTGRES: Dialect = Dialect {
     classify_error,
     closes_connection,
     is_outage,
+    is_read_only: |error| error.code().is_some_and(|code| code == "25006"),
+    // Somebody has deallocated the prepared statements.
+    is_stale_session: |error| error.code().is_some_and(|code| code == "26000"),
     is_conflict,
     is_lock_timeout: |error| error.code().is_some_and(|code| code == "55P03"),
 };
+
+const SESSION: SessionSql = SessionSql {
+    is_pooled: Some(super::pooler::IS_POOLED),
+    label: |label| format!("SELECT pg_advisory_lock({label})"),
+    label_transaction: |label| format!("SELECT pg_advisory_xact_lock({label})"),
+    prepare: Some(|| SQL_WRITER.prepare()),
+    is_running: |label| format!("SELECT 1 {} AND wait_event IS DISTINCT FROM 'ClientRead'", from_session(label)),
+    terminate: |label| format!("SELECT pg_terminate_backend(pid) {}", from_session(label)),
+    is_read_only: &["SELECT 1 WHERE current_setting('transaction_read_only') = 'on'"],
+};
+
+fn from_session(label: u64) -> String {
+    format!(
+        "FROM pg_locks JOIN pg_stat_activity USING (pid)
+        WHERE locktype = 'advisory' AND ((classid::bigint << 32) | objid::bigint) = {label}"
+    )
+}
+
+fn lock_order(keys: usize) -> String {
+    let row = |key: usize| [1, 2, 3, 4].map(|column| format!("${}", 4 * key + column)).join(", ");
+    format!(
+        "INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES ({})
+        ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home
+        RETURNING topic, order_key, last_tx_id, home",
+        Vec::from_iter((0..keys).map(row)).join("), (")
+    )
+}
 
 /// COMMIT runs the query of a cursor WITH HOLD, which fails with the unknown setting's name. A statement that fails at once
 /// would not do, because COMMIT then rolls back and reports success. For that reason, too, each cursor has a name of its own.
@@ -198,8 +216,7 @@ fn prevent_commit() -> String {
 /// The statements of one message share a transaction, which ends with the message. The query is not prepared, so it keeps no
 /// plan from a time when the table was empty. Its rows come as text, in which sqlx reads only hexadecimal bytes.
 fn marker_states_script(ids: &[TransactionId], lock_timeout: Duration) -> String {
-    let writer = sql_writer(DurabilityEnforcement::Check);
-    let ids: Vec<_> = ids.iter().map(|id| writer.literal(id.as_bytes())).collect();
+    let ids: Vec<_> = ids.iter().map(|id| SQL_WRITER.literal(id.as_bytes())).collect();
     format!(
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {}; SET LOCAL bytea_output = 'hex';
         SELECT tx_id, coalesce((SELECT id FROM checkback_database), ''), state FROM checkback_marker WHERE tx_id IN ({})",
@@ -209,25 +226,22 @@ fn marker_states_script(ids: &[TransactionId], lock_timeout: Duration) -> String
 }
 
 /// Bytes are not written as `'\x…'`, because its meaning depends on `standard_conforming_strings`.
-fn sql_writer(durability: DurabilityEnforcement) -> SqlWriter {
-    let (sets, second_if) = match durability {
-        DurabilityEnforcement::Check => (None, Some(durable!())),
-        DurabilityEnforcement::Set(set) => (Some(set), None),
-    };
-    SqlWriter {
-        sets,
-        bytes: |hex| format!(r"E'\\x{hex}'"),
-        text: |hex| format!(r"convert_from(E'\\x{hex}', 'UTF8')"),
-        first_if: None,
-        second_if,
-        ids_per_statement: usize::MAX,
-        stops_when_cancelled: false,
-    }
-}
+const SQL_WRITER: SqlWriter = SqlWriter {
+    is_prepared: false,
+    on_order_conflict: ON_ORDER_CONFLICT,
+    order_prefix: "",
+    bytes: |hex| format!(r"E'\\x{hex}'"),
+    text: |hex| format!(r"convert_from(E'\\x{hex}', 'UTF8')"),
+    first_if: None,
+    second_if: Some(durable!()),
+    ids_per_statement: usize::MAX,
+    stops_when_cancelled: false,
+};
 
 /// The codes are: 34000 the guard is gone; 23505 a tombstone or the marker of another transaction has the key; 23502 a
 /// condition was false. The commit was rejected for 23 (a deferred constraint), 40 (a serialization failure or
-/// deadlock), 25P02 (an earlier statement failed), 25006 (read-only), 42 (a missing table or right) and P0 (a deferred
+/// deadlock), 25P02 (an earlier statement failed), 25006 (read-only), 26000 (a statement is not prepared),
+/// 42 (a missing table or right) and P0 (a deferred
 /// trigger). An error of severity ERROR comes before the commit record. A FATAL one (57P01) may come after it.
 fn classify_error(error: &dyn DatabaseError) -> SqlErrorClass {
     const COMPLETION_UNKNOWN: &str = "40003";
@@ -244,7 +258,7 @@ fn classify_error(error: &dyn DatabaseError) -> SqlErrorClass {
         "23502" if of_marker && error.column() == Some("topic") => SqlErrorClass::OrderKeyChanged,
         "23502" if of_marker || of_message => SqlErrorClass::NotDurable(0),
         COMPLETION_UNKNOWN => SqlErrorClass::Unknown,
-        "25P02" | "25006" => SqlErrorClass::Rejected,
+        "25P02" | "25006" | "26000" => SqlErrorClass::Rejected,
         code if matches!(code.get(..2), Some("23" | "40" | "42" | "P0")) => SqlErrorClass::Rejected,
         _ => SqlErrorClass::Unknown,
     }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Database, DatabaseError, MaintenancePool, SdkPoolSize, SqlCommitError, SqlTransactionPurpose, with_timeout,
+    Database, DatabaseError, MaintenancePool, SdkPool, SdkPoolSize, SqlCommitError, SqlTransactionPurpose, with_timeout,
 };
 
 /// How old the status may be with which a transaction begins.
@@ -45,7 +45,7 @@ type StandbyQueryResult = Result<Option<StandbyStatus>, Arc<DatabaseError>>;
 /// Reads the replication status of one database. Clones share their queries.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicationMonitor<D> {
-    database: D,
+    database: SdkPool<D>,
     /// The last sample, and when its query began.
     latest: Arc<Mutex<Option<(Instant, StandbyQueryResult)>>>,
     /// Held during a query. It is separate from `latest`, so that a transaction with a recent sample waits for no query.
@@ -57,8 +57,8 @@ pub(crate) struct ReplicationMonitor<D> {
 pub(crate) struct ReplicationBarrier<D>(Option<(ReplicationMonitor<D>, i64)>);
 
 impl<D: Database> ReplicationMonitor<D> {
-    pub(crate) fn new(database: &D) -> Self {
-        Self { database: database.with_own_pool(POOL), latest: Arc::default(), query_lock: Arc::default() }
+    pub(crate) fn new(database: &SdkPool<D>) -> Self {
+        Self { database: database.sibling(POOL), latest: Arc::default(), query_lock: Arc::default() }
     }
 
     /// Fails with [`DatabaseError::StandbyUnavailable`] while a commit would wait for a known standby that is not connected.
@@ -125,7 +125,7 @@ impl<D: Database> ReplicationMonitor<D> {
 
     /// Returns the result of a query that began after `time`. All callers that wait for one query share the next one.
     async fn status_after(&self, time: Instant) -> Result<Option<StandbyStatus>, DatabaseError> {
-        let Some(sql) = self.database.dialect()?.replication else { return Ok(None) };
+        let Some(sql) = self.database.dialect().replication else { return Ok(None) };
         let _querying = self.query_lock.lock().await;
         let (at, sample) = match self.latest().filter(|(at, _)| *at > time) {
             Some(shared) => shared,
@@ -139,7 +139,7 @@ impl<D: Database> ReplicationMonitor<D> {
     }
 
     async fn query(&self, sql: &'static str) -> Result<Option<StandbyStatus>, DatabaseError> {
-        let mut tx = self.database.begin_as(SqlTransactionPurpose::Read).await?;
+        let mut tx = self.database.begin_as(SqlTransactionPurpose::Read, &[]).await?;
         let status = Self::read_status(&mut tx, sql).await?;
         D::rollback(tx).await?;
         Ok(status)

@@ -1,121 +1,349 @@
-//! Transactions on a `sea_orm::DatabaseConnection`, whichever database it is connected to.
+//! Transactions for users of sea-orm. They run on the SDK's connections, because a `DatabaseTransaction` needs a round trip of
+//! its own for BEGIN, for COMMIT and for a ping.
 
-use std::{convert::Infallible, future::ready};
+use std::{
+    fmt::{self, Debug, Display},
+    sync::Arc,
+};
 
-use futures_util::future::BoxFuture;
+use futures_util::{
+    TryFutureExt, TryStreamExt,
+    future::BoxFuture,
+    lock::{MappedMutexGuard, Mutex, MutexGuard},
+};
 use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DatabaseConnectionType, DatabaseTransaction, DbBackend, DbErr, IsolationLevel,
-    SqliteTransactionMode, Statement, TransactionOptions, TransactionTrait,
+    AccessMode, ConnectionTrait, DatabaseConnection, DatabaseConnectionType, DatabaseTransaction, DbBackend, DbErr,
+    ExecResult, IsolationLevel, QueryResult, RuntimeErr, Statement, TransactionError, TransactionOptions,
+    TransactionSession, TransactionTrait, Values, prelude::async_trait::async_trait,
 };
-use sqlx::pool::PoolOptions;
-use sqlx_core::transaction::TransactionManager;
+use sea_query_sqlx::SqlxValues;
+use sqlx::{AssertSqlSafe, Executor};
 
-#[cfg(feature = "mysql")]
-use super::mysql::MYSQL;
-#[cfg(feature = "sqlite")]
-use super::sqlite::{self, SQLITE};
-#[cfg(any(feature = "mysql", feature = "postgres"))]
-use super::sqlx::same_options;
 use super::{
-    Database, DatabaseError, Dialect, NumberColumns, RowColumns, SdkPoolSize, SqlCommitError, SqlTransactionPurpose,
-    SqlValue,
+    ConnectionLease, Database, DatabaseError, DriverPool, RowColumns, Session, SqlCommitError, SqlOutput, SqlRequest,
+    SqlTransactionPurpose, SqlValue,
+    driver::{DriverConnection, with_driver},
+    sealed,
 };
-#[cfg(feature = "postgres")]
-use super::{pooler, postgres::POSTGRES};
+
+/// What a [`Transaction`](crate::Transaction) dereferences to with sea-orm.
+///
+/// It implements `ConnectionTrait`, as `Transaction` itself does, so functions for all kinds of transaction take
+/// `&impl ConnectionTrait`. `TransactionTrait::begin` returns a savepoint of this type, which `TransactionSession` ends. It
+/// does not implement `StreamTrait`.
+///
+/// This service publishes in commit order, and consumes in batches on a task of its own:
+///
+/// ```no_run
+/// # use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
+/// # use txn_sdk::{Consumer, Inbox, Message, Msg, TxnProducer};
+/// # async fn mark_paid(tx: &impl ConnectionTrait, order: i64) -> Result<(), DbErr> { Ok(()) }
+/// # async fn add_points(tx: &impl ConnectionTrait, order: i64) -> Result<(), DbErr> { Ok(()) }
+/// # async fn example(db: DatabaseConnection, order: i64) -> anyhow::Result<()> {
+/// # let shutdown = async {};
+/// let txn = TxnProducer::connect("127.0.0.1:9876", &db, "orders", ["ORDERS"]).await?;
+/// let mut tx = txn.begin().await?;
+/// mark_paid(&tx, order).await?;
+/// tx.publish(Message::json("ORDERS", &order).in_commit_order(format!("order-{order}")))?;
+/// tx.commit().await?;
+///
+/// let points = Consumer::builder("127.0.0.1:9876").group("points").inbox(Inbox::new(db)).in_order();
+/// let points = points.on_batch("ORDERS", async |tx, batch: Vec<Msg<i64>>| {
+///     for paid in batch {
+///         add_points(tx, paid.body).await?;
+///     }
+///     Ok::<_, DbErr>(())
+/// });
+/// tokio::spawn(points.run_until(shutdown)).await??;
+/// # Ok(()) }
+/// ```
+pub struct SeaOrmTransaction {
+    /// Savepoints share it. `None`: the transaction has ended. With a fair lock like tokio's, a joined future could end the
+    /// transaction between the probe of `publish_in` and its marker.
+    lease: Arc<Mutex<Option<ConnectionLease>>>,
+    session: Session,
+    backend: DbBackend,
+    /// The driver's count while this savepoint is the innermost. `None`: this is no savepoint, or it has ended.
+    savepoint_depth: Option<usize>,
+    is_outermost: bool,
+}
+
+impl SeaOrmTransaction {
+    async fn lease(&self) -> Result<MappedMutexGuard<'_, Option<ConnectionLease>, ConnectionLease>, DatabaseError> {
+        let lease = self.lease.lock().await;
+        if lease.is_none() {
+            return Err(DatabaseError::TransactionEnded);
+        }
+        Ok(MutexGuard::map(lease, |lease| lease.as_mut().expect("it was checked above")))
+    }
+
+    async fn into_lease(self) -> Result<ConnectionLease, DatabaseError> {
+        self.lease.lock().await.take().ok_or(DatabaseError::TransactionEnded)
+    }
+
+    async fn call<T>(
+        &self,
+        call: impl for<'c> FnOnce(&'c mut DriverConnection) -> BoxFuture<'c, sqlx::Result<T>>,
+    ) -> Result<T, RuntimeErr> {
+        self.lease().await.map_err(runtime_error)?.call(call).await.map_err(runtime_error)
+    }
+
+    async fn end_savepoint(mut self, commits: bool) -> Result<(), DbErr> {
+        // If this is cancelled, the savepoint stays open, and the transaction cannot commit.
+        let depth = self.savepoint_depth.take();
+        let ended = self.call(|driver| {
+            Box::pin(async move {
+                if Some(driver.as_dyn().depth()) != depth {
+                    // SQLite's driver counts a queued rollback only when it has run.
+                    driver.flush().await?;
+                }
+                if Some(driver.as_dyn().depth()) != depth {
+                    return Err(sqlx::Error::InvalidArgument("end the inner savepoint first".to_owned()));
+                }
+                if commits {
+                    let released = driver.as_dyn().commit_nested().await;
+                    return released.inspect_err(|_| driver.as_dyn().queue_nested_rollback());
+                }
+                driver.as_dyn().queue_nested_rollback();
+                driver.flush().await
+            })
+        });
+        ended.await.map_err(DbErr::Query)
+    }
+}
+
+fn runtime_error(error: DatabaseError) -> RuntimeErr {
+    match error {
+        DatabaseError::Sqlx(error) => RuntimeErr::SqlxError(error.into()),
+        DatabaseError::ConnectionLost => RuntimeErr::SqlxError(sqlx::Error::Io(std::io::Error::other(error)).into()),
+        other => RuntimeErr::Internal(other.to_string()),
+    }
+}
+
+fn query<DB: sqlx::Database>(statement: Statement) -> sqlx::query::Query<'static, DB, SqlxValues>
+where
+    SqlxValues: sqlx::IntoArguments<DB>,
+{
+    sqlx::query_with(AssertSqlSafe(statement.sql), SqlxValues(statement.values.unwrap_or(Values(Vec::new()))))
+}
+
+#[async_trait]
+impl ConnectionTrait for SeaOrmTransaction {
+    fn get_database_backend(&self) -> DbBackend {
+        self.backend
+    }
+
+    async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
+        let result = self.call(|driver| {
+            with_driver!(driver, DriverConnection(connection) => {
+                Box::pin(connection.execute(query(statement)).map_ok(ExecResult::from))
+            })
+        });
+        result.await.map_err(DbErr::Exec)
+    }
+
+    async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
+        let script = sqlx::raw_sql(AssertSqlSafe(sql));
+        let result = self.call(|driver| {
+            with_driver!(driver, DriverConnection(connection) => {
+                Box::pin(connection.execute(script).map_ok(ExecResult::from))
+            })
+        });
+        result.await.map_err(DbErr::Exec)
+    }
+
+    async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
+        let result = self.call(|driver| {
+            with_driver!(driver, DriverConnection(connection) => {
+                Box::pin(connection.fetch_optional(query(statement)).map_ok(|row| row.map(QueryResult::from)))
+            })
+        });
+        result.await.map_err(DbErr::Query)
+    }
+
+    async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
+        let result = self.call(|driver| {
+            with_driver!(driver, DriverConnection(connection) => {
+                Box::pin(connection.fetch(query(statement)).map_ok(QueryResult::from).try_collect::<Vec<_>>())
+            })
+        });
+        result.await.map_err(DbErr::Query)
+    }
+}
+
+#[async_trait]
+impl TransactionTrait for SeaOrmTransaction {
+    type Transaction = Self;
+
+    async fn begin(&self) -> Result<Self, DbErr> {
+        let depth = self.call(|driver| {
+            Box::pin(async move {
+                driver.as_dyn().begin_nested().await?;
+                Ok(driver.as_dyn().depth())
+            })
+        });
+        Ok(Self {
+            savepoint_depth: Some(depth.await.map_err(DbErr::Query)?),
+            lease: self.lease.clone(),
+            session: self.session.clone(),
+            backend: self.backend,
+            is_outermost: false,
+        })
+    }
+
+    async fn begin_with_config(&self, level: Option<IsolationLevel>, mode: Option<AccessMode>) -> Result<Self, DbErr> {
+        if level.is_some() || mode.is_some() {
+            return Err(DbErr::Custom("a savepoint cannot change the isolation level or the access mode".to_owned()));
+        }
+        self.begin().await
+    }
+
+    async fn begin_with_options(&self, options: TransactionOptions) -> Result<Self, DbErr> {
+        self.begin_with_config(options.isolation_level, options.access_mode).await
+    }
+
+    async fn transaction<F, T, E>(&self, work: F) -> Result<T, TransactionError<E>>
+    where
+        F: for<'c> FnOnce(&'c Self) -> BoxFuture<'c, Result<T, E>> + Send,
+        T: Send,
+        E: Display + Debug + Send,
+    {
+        self.transaction_with_config(work, None, None).await
+    }
+
+    async fn transaction_with_config<F, T, E>(
+        &self,
+        work: F,
+        level: Option<IsolationLevel>,
+        mode: Option<AccessMode>,
+    ) -> Result<T, TransactionError<E>>
+    where
+        F: for<'c> FnOnce(&'c Self) -> BoxFuture<'c, Result<T, E>> + Send,
+        T: Send,
+        E: Display + Debug + Send,
+    {
+        let savepoint = self.begin_with_config(level, mode).await.map_err(TransactionError::Connection)?;
+        let result = work(&savepoint).await;
+        let ended = savepoint.end_savepoint(result.is_ok()).await;
+        let value = result.map_err(TransactionError::Transaction)?;
+        ended.map(|()| value).map_err(TransactionError::Connection)
+    }
+}
+
+#[async_trait]
+impl TransactionSession for SeaOrmTransaction {
+    async fn commit(self) -> Result<(), DbErr> {
+        self.end_savepoint(true).await
+    }
+
+    async fn rollback(self) -> Result<(), DbErr> {
+        self.end_savepoint(false).await
+    }
+}
+
+impl Drop for SeaOrmTransaction {
+    fn drop(&mut self) {
+        // If another future runs a statement, a savepoint stays open, and the transaction cannot commit.
+        let Some(mut lease) = self.lease.try_lock() else { return };
+        if self.is_outermost {
+            *lease = None;
+        } else if self.savepoint_depth.is_some()
+            && let Some(lease) = lease.as_mut()
+        {
+            lease.driver_mut().as_dyn().queue_nested_rollback();
+        }
+    }
+}
+
+impl Debug for SeaOrmTransaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SeaOrmTransaction").field("backend", &self.backend).finish_non_exhaustive()
+    }
+}
+
+/// A transaction for `publish_in`: sea-orm's or the SDK's. `ConnectionTrait` cannot be a trait object, and pools implement it, too.
+pub trait SeaOrmHandle: Sync {
+    fn run_script(&self, sql: String) -> BoxFuture<'_, Result<ExecResult, DbErr>>;
+    fn select(&self, sql: &str, values: &[SqlValue<'_>]) -> BoxFuture<'_, Result<Vec<QueryResult>, DbErr>>;
+}
+
+impl sealed::Transaction for DatabaseTransaction {}
+impl sealed::Transaction for SeaOrmTransaction {}
+
+impl<T: ConnectionTrait + sealed::Transaction> SeaOrmHandle for T {
+    fn run_script(&self, sql: String) -> BoxFuture<'_, Result<ExecResult, DbErr>> {
+        Box::pin(async move { self.execute_unprepared(&sql).await })
+    }
+
+    fn select(&self, sql: &str, values: &[SqlValue<'_>]) -> BoxFuture<'_, Result<Vec<QueryResult>, DbErr>> {
+        let values = values.iter().map(|value| match *value {
+            SqlValue::Bytes(bytes) => sea_orm::Value::from(bytes.to_vec()),
+            SqlValue::Text(text) => text.into(),
+            SqlValue::Number(number) => number.into(),
+        });
+        self.query_all_raw(Statement::from_sql_and_values(self.get_database_backend(), sql, values))
+    }
+}
+
+impl sealed::Sealed for DatabaseConnection {}
 
 impl Database for DatabaseConnection {
-    type Tx = DatabaseTransaction;
-    /// sea-orm does not hand out connections between transactions.
-    type Idle = Infallible;
-    type Connection = DatabaseTransaction;
-    type Handle<'t> = &'t DatabaseTransaction;
+    type Tx = SeaOrmTransaction;
+    type Connection = SeaOrmTransaction;
+    type Handle<'t> = &'t (dyn SeaOrmHandle + 'static);
 
-    fn with_own_pool(&self, size: SdkPoolSize) -> Self {
+    fn driver_pool(&self) -> Option<DriverPool> {
         match &self.inner {
             #[cfg(feature = "sqlite")]
-            DatabaseConnectionType::SqlxSqlitePoolConnection(_) => {
-                let pool = sqlite::pool(self.get_sqlite_connection_pool(), size, with_health_check);
-                sea_orm::SqlxSqliteConnector::from_sqlx_sqlite_pool(pool)
-            }
+            DatabaseConnectionType::SqlxSqlitePoolConnection(_) => self.get_sqlite_connection_pool().driver_pool(),
             #[cfg(feature = "mysql")]
-            DatabaseConnectionType::SqlxMySqlPoolConnection(_) => {
-                let pool = same_options(self.get_mysql_connection_pool(), size, with_health_check);
-                sea_orm::SqlxMySqlConnector::from_sqlx_mysql_pool(pool)
-            }
+            DatabaseConnectionType::SqlxMySqlPoolConnection(_) => self.get_mysql_connection_pool().driver_pool(),
             #[cfg(feature = "postgres")]
-            DatabaseConnectionType::SqlxPostgresPoolConnection(_) => {
-                let pool = same_options(self.get_postgres_connection_pool(), size, with_health_check);
-                sea_orm::SqlxPostgresConnector::from_sqlx_postgres_pool(pool)
-            }
-            // `dialect` rejects this backend.
-            _ => self.clone(),
+            DatabaseConnectionType::SqlxPostgresPoolConnection(_) => self.get_postgres_connection_pool().driver_pool(),
+            _ => None,
         }
     }
 
-    fn dialect(&self) -> Result<&'static Dialect, DatabaseError> {
-        match &self.inner {
-            #[cfg(feature = "sqlite")]
-            DatabaseConnectionType::SqlxSqlitePoolConnection(_) => Ok(&SQLITE),
-            #[cfg(feature = "mysql")]
-            DatabaseConnectionType::SqlxMySqlPoolConnection(_) => Ok(&MYSQL),
-            #[cfg(feature = "postgres")]
-            DatabaseConnectionType::SqlxPostgresPoolConnection(_) => Ok(&POSTGRES),
-            _ => Err(DatabaseError::Unsupported("this connection, or a disconnected or mocked one,".into())),
-        }
+    async fn wrap(
+        &self,
+        _: SqlTransactionPurpose,
+        begin: BoxFuture<'_, Result<ConnectionLease, DatabaseError>>,
+    ) -> Result<Self::Tx, DatabaseError> {
+        let lease = begin.await?;
+        Ok(SeaOrmTransaction {
+            session: lease.session().clone(),
+            lease: Arc::new(Mutex::new(Some(lease))),
+            backend: self.get_database_backend(),
+            savepoint_depth: None,
+            is_outermost: true,
+        })
     }
 
-    fn dialect_of(tx: &Self::Tx) -> &'static Dialect {
-        dialect(tx.get_database_backend()).expect("only a known database has begun a transaction")
+    fn session(tx: &Self::Tx) -> &Session {
+        &tx.session
     }
 
-    async fn set_up(&self) -> Result<(), DatabaseError> {
-        match &self.inner {
-            #[cfg(feature = "sqlite")]
-            DatabaseConnectionType::SqlxSqlitePoolConnection(_) => {
-                sqlite::switch_to_wal(self.get_sqlite_connection_pool()).await
-            }
-            #[cfg(feature = "postgres")]
-            DatabaseConnectionType::SqlxPostgresPoolConnection(_) => {
-                pooler::require_safe(self.get_postgres_connection_pool()).await
-            }
-            _ => Ok(()),
-        }
-    }
-
-    async fn begin_as(&self, begin: SqlTransactionPurpose) -> Result<Self::Tx, DatabaseError> {
-        let dialect = self.dialect()?;
-        let backend = self.get_database_backend();
-        let database = self.clone();
-        let beginning = async move { database.begin_with_options(options(backend, begin)).await };
-        let tx = if backend == DbBackend::Sqlite {
-            beginning.await?
-        } else {
-            // A task goes on when its caller is dropped. The driver would not roll back a BEGIN whose response nobody
-            // waited for, and the pool would hand out the connection with its open transaction.
-            tokio::spawn(beginning)
-                .await
-                .map_err(|error| DbErr::Custom(format!("the transaction did not begin: {error}")))??
-        };
-        if begin == SqlTransactionPurpose::User {
-            tx.execute_unprepared(dialect.guard).await?;
-        }
-        Ok(tx)
-    }
-
-    async fn begin_with_sql(idle: Self::Idle, _first: &[String]) -> Result<Self::Tx, DatabaseError> {
-        match idle {}
-    }
-
-    fn connection(tx: &Self::Tx) -> &DatabaseTransaction {
+    fn connection(tx: &Self::Tx) -> &Self::Connection {
         tx
     }
 
-    fn connection_mut(tx: &mut Self::Tx) -> &mut DatabaseTransaction {
+    fn connection_mut(tx: &mut Self::Tx) -> &mut Self::Connection {
         tx
     }
 
-    fn handle(tx: &mut Self::Tx) -> Self::Handle<'_> {
-        tx
+    fn run_request<'r>(
+        tx: &'r mut Self::Tx,
+        request: SqlRequest<'r>,
+    ) -> BoxFuture<'r, Result<SqlOutput, DatabaseError>> {
+        Box::pin(async move { tx.lease().await?.run(request).await })
+    }
+
+    async fn commit_with(tx: Self::Tx, last: &[&str]) -> Result<(), SqlCommitError> {
+        tx.into_lease().await.map_err(SqlCommitError::Ended)?.commit(last).await
+    }
+
+    async fn rollback(tx: Self::Tx) -> Result<(), DatabaseError> {
+        tx.into_lease().await?.rollback().await
     }
 
     fn has_begun(_: &Self::Handle<'_>) -> bool {
@@ -123,105 +351,19 @@ impl Database for DatabaseConnection {
     }
 
     fn run_sql_in<'h>(tx: &'h mut Self::Handle<'_>, sql: String) -> BoxFuture<'h, Result<(), DatabaseError>> {
-        let tx: &DatabaseTransaction = tx;
-        Box::pin(async move { Ok(tx.execute_unprepared(&sql).await.map(drop)?) })
-    }
-
-    async fn execute(tx: &mut Self::Tx, sql: &'static str, values: &[SqlValue<'_>]) -> Result<u64, DatabaseError> {
-        let statement = statement(tx.get_database_backend(), sql, values);
-        Ok(tx.execute_raw(statement).await?.rows_affected())
-    }
-
-    async fn row<const N: usize>(
-        tx: &mut Self::Tx,
-        sql: &'static str,
-        values: &[SqlValue<'_>],
-    ) -> Result<Option<NumberColumns<N>>, DatabaseError> {
-        let statement = statement(tx.get_database_backend(), sql, values);
-        let Some(row) = tx.query_one_raw(statement).await? else { return Ok(None) };
-        let mut numbers = [None; N];
-        for (column, number) in numbers.iter_mut().enumerate() {
-            *number = row.try_get_by_index(column)?;
-        }
-        Ok(Some(numbers))
+        let result = tx.run_script(sql);
+        Box::pin(async move { Ok(result.await.map(drop)?) })
     }
 
     fn rows_in<'h, const B: usize, const N: usize>(
         tx: &'h mut Self::Handle<'_>,
-        sql: &'static str,
+        sql: &'h str,
         values: &'h [SqlValue<'h>],
     ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>> {
-        let tx: &DatabaseTransaction = tx;
-        let statement = statement(tx.get_database_backend(), sql, values);
-        Box::pin(async move {
-            let rows = tx.query_all_raw(statement).await?;
-            let read = rows.iter().map(|row| {
-                RowColumns::read(|column| row.try_get_by_index(column), |column| row.try_get_by_index(column))
-            });
-            Ok(read.collect::<Result<_, sea_orm::DbErr>>()?)
-        })
+        let rows = tx.select(sql, values);
+        let read = |row: &QueryResult| {
+            RowColumns::read(|column| row.try_get_by_index(column), |column| row.try_get_by_index(column))
+        };
+        Box::pin(async move { Ok(rows.await?.iter().map(read).collect::<Result<_, DbErr>>()?) })
     }
-
-    async fn run_sql(tx: &mut Self::Tx, sql: &str) -> Result<(), DatabaseError> {
-        tx.execute_unprepared(sql).await?;
-        Ok(())
-    }
-
-    async fn commit(tx: Self::Tx) -> Result<(), SqlCommitError> {
-        let dialect = Self::dialect_of(&tx);
-        tx.commit().await.map_err(|error| SqlCommitError::classify(dialect, error.into()))
-    }
-
-    async fn rollback(tx: Self::Tx) -> Result<(), DatabaseError> {
-        Ok(tx.rollback().await?)
-    }
-
-    async fn close(&self) {
-        let _ = self.close_by_ref().await;
-    }
-}
-
-fn dialect(backend: DbBackend) -> Result<&'static Dialect, DatabaseError> {
-    match backend {
-        #[cfg(feature = "sqlite")]
-        DbBackend::Sqlite => Ok(&SQLITE),
-        #[cfg(feature = "mysql")]
-        DbBackend::MySql => Ok(&MYSQL),
-        #[cfg(feature = "postgres")]
-        DbBackend::Postgres => Ok(&POSTGRES),
-        other => Err(DatabaseError::Unsupported(format!("{other:?}"))),
-    }
-}
-
-/// Makes the pool drop connections on which a commit or rollback failed. The driver still counts a transaction there, would
-/// begin the next one as a savepoint, and might report a commit that never reached the disk. This replaces the user's own
-/// hook.
-fn with_health_check<DB: sqlx::Database>(options: PoolOptions<DB>) -> PoolOptions<DB> {
-    options.test_before_acquire(true).before_acquire(|connection, _| {
-        Box::pin(ready(Ok(DB::TransactionManager::get_transaction_depth(connection) == 0)))
-    })
-}
-
-/// Returns the options of sea-orm that correspond to `Dialect::begin`.
-fn options(backend: DbBackend, begin: SqlTransactionPurpose) -> TransactionOptions {
-    let own = begin != SqlTransactionPurpose::User;
-    TransactionOptions {
-        isolation_level: match backend {
-            DbBackend::MySql if own => Some(IsolationLevel::RepeatableRead),
-            DbBackend::Postgres if own => Some(IsolationLevel::ReadCommitted),
-            _ => None,
-        },
-        sqlite_transaction_mode: (backend == DbBackend::Sqlite && begin != SqlTransactionPurpose::Read)
-            .then_some(SqliteTransactionMode::Immediate),
-        ..TransactionOptions::default()
-    }
-}
-
-fn statement(backend: DbBackend, sql: &'static str, values: &[SqlValue<'_>]) -> Statement {
-    let values = values.iter().map(|value| match *value {
-        SqlValue::Bytes(bytes) => sea_orm::Value::from(bytes.to_vec()),
-        SqlValue::Text(text) => text.into(),
-        SqlValue::Number(number) => number.into(),
-    });
-    Statement::from_sql_and_values(backend, sql, values)
 }

@@ -7,20 +7,13 @@ use backon::{ConstantBuilder, Retryable};
 use sqlx::{
     ConnectOptions, Connection, SqlitePool,
     error::DatabaseError as DriverError,
-    sqlite::{SqliteConnectOptions, SqlitePoolOptions, SqliteSynchronous},
+    sqlite::{SqliteConnectOptions, SqliteSynchronous},
 };
 
 use super::{
-    DatabaseError, Dialect, InboxBatchSql, InboxBatchStatements, SdkPoolSize, SqlErrorClass, SqlTransactionPurpose,
-    dialect::{DurabilityEnforcement, SELECT_MARKER_STATES, SqlWriter, TransactionProbe},
-    own_pool,
+    DatabaseError, Dialect, InboxBatchSql, InboxBatchStatements, SqlErrorClass, SqlTransactionPurpose,
+    dialect::{ON_ORDER_CONFLICT, SELECT_MARKER_STATES, SqlWriter, TransactionProbe},
 };
-
-macro_rules! guard {
-    () => {
-        "SAVEPOINT checkback"
-    };
-}
 
 static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| {
     InboxBatchSql::conditional("(SELECT synchronous FROM pragma_synchronous) >= 2", |_| "?".to_owned())
@@ -36,7 +29,7 @@ const PREVENT_COMMIT: &str = "
 pub(super) static SQLITE: Dialect = Dialect {
     one_writer: true,
     begin: |begin| match begin {
-        SqlTransactionPurpose::User => concat!("BEGIN IMMEDIATE; ", guard!()),
+        SqlTransactionPurpose::User => "BEGIN IMMEDIATE; SAVEPOINT checkback",
         SqlTransactionPurpose::Write => "BEGIN IMMEDIATE",
         SqlTransactionPurpose::Read => "BEGIN",
     },
@@ -46,9 +39,8 @@ pub(super) static SQLITE: Dialect = Dialect {
         SELECT ?1, ?2, ?3, ?4, ?5, ?6
         WHERE (SELECT synchronous FROM pragma_synchronous) >= 2
         ON CONFLICT (tx_id) DO NOTHING",
-    guard: guard!(),
-    sql_writer,
-    setting: None,
+    sql_writer: SQL_WRITER,
+    session: None,
     verify_guard: "RELEASE checkback",
     select_marker: "
         SELECT c.horizon_ms, m.state, m.mode
@@ -67,11 +59,7 @@ pub(super) static SQLITE: Dialect = Dialect {
     },
     prevent_commit: || PREVENT_COMMIT.to_owned(),
     foreign_keys: Some("PRAGMA foreign_keys"),
-    lock_order: "
-        INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?1, ?2, ?3, ?4)
-        ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET pending_tx_id = NULL,
-            last_tx_id = coalesce((SELECT tx_id FROM checkback_marker WHERE tx_id = pending_tx_id AND state = 1), last_tx_id)
-        RETURNING last_tx_id, home",
+    lock_order,
     select_order: None,
     expired_order: "
         SELECT topic, order_key, updated_hour FROM checkback_order
@@ -148,22 +136,34 @@ pub(super) static SQLITE: Dialect = Dialect {
     classify_error,
     closes_connection: |_| false,
     is_outage: |_| false,
+    is_read_only: |_| false,
+    is_stale_session: |_| false,
     // One writer at a time, from its begin.
     is_conflict: |_| false,
     is_lock_timeout: |error| primary_code(error) == BUSY,
 };
 
-fn sql_writer(_: DurabilityEnforcement) -> SqlWriter {
-    SqlWriter {
-        sets: None,
-        bytes: |hex| format!("x'{hex}'"),
-        text: |hex| format!("CAST(x'{hex}' AS TEXT)"),
-        first_if: None,
-        second_if: Some("(SELECT synchronous FROM pragma_synchronous) >= 2"),
-        ids_per_statement: usize::MAX,
-        stops_when_cancelled: true,
-    }
+fn lock_order(keys: usize) -> String {
+    format!(
+        "INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES {}
+        ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET pending_tx_id = NULL,
+            last_tx_id = coalesce((SELECT tx_id FROM checkback_marker WHERE tx_id = pending_tx_id AND state = 1), last_tx_id)
+        RETURNING topic, order_key, last_tx_id, home",
+        vec!["(?, ?, ?, ?)"; keys].join(", ")
+    )
 }
+
+const SQL_WRITER: SqlWriter = SqlWriter {
+    is_prepared: false,
+    on_order_conflict: ON_ORDER_CONFLICT,
+    order_prefix: "",
+    bytes: |hex| format!("x'{hex}'"),
+    text: |hex| format!("CAST(x'{hex}' AS TEXT)"),
+    first_if: None,
+    second_if: Some("(SELECT synchronous FROM pragma_synchronous) >= 2"),
+    ids_per_statement: usize::MAX,
+    stops_when_cancelled: true,
+};
 
 /// SQLite's primary result codes.
 const ERROR: u32 = 1;
@@ -192,17 +192,12 @@ fn classify_error(error: &dyn DriverError) -> SqlErrorClass {
     }
 }
 
-pub(super) fn pool(
-    pool: &SqlitePool,
-    size: SdkPoolSize,
-    more: fn(SqlitePoolOptions) -> SqlitePoolOptions,
-) -> SqlitePool {
-    let connect = (*pool.connect_options()).clone().synchronous(SqliteSynchronous::Full);
-    let connect = match size {
-        SdkPoolSize::Same => connect,
-        SdkPoolSize::Fixed { lock_timeout, .. } => connect.busy_timeout(lock_timeout),
-    };
-    own_pool(pool, size, connect, more)
+pub(super) fn connect_options(pool: &SqlitePool, lock_timeout: Option<Duration>) -> SqliteConnectOptions {
+    let options = (*pool.connect_options()).clone().synchronous(SqliteSynchronous::Full);
+    match lock_timeout {
+        Some(lock_timeout) => options.busy_timeout(lock_timeout),
+        None => options,
+    }
 }
 
 /// How long the start may wait for writers of the same file.

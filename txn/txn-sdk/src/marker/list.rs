@@ -6,7 +6,7 @@ use std::ops::Range;
 use mq_protocol::ids::UnixMillis;
 
 use super::MarkerOptions;
-use crate::database::{Database, DatabaseError, MaintenancePool, RowColumns, SqlTransactionPurpose, SqlValue};
+use crate::database::{Database, DatabaseError, MaintenancePool, RowColumns, SdkPool, SqlTransactionPurpose, SqlValue};
 use crate::decision::MarkerRow;
 use crate::id::TransactionId;
 
@@ -45,7 +45,7 @@ impl MarkerList {
         born: Range<UnixMillis>,
         limit: usize,
     ) -> Result<Self, DatabaseError> {
-        let pool = MaintenancePool::new(database, 1, MarkerOptions::default().lock_timeout)?;
+        let pool = MaintenancePool::new(&SdkPool::new(database)?, 1, MarkerOptions::default().lock_timeout);
         let mut after = TransactionId::lower_bound(born.start).to_vec();
         let end = TransactionId::lower_bound(born.end);
         let mut markers = Vec::new();

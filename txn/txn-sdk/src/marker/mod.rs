@@ -18,7 +18,7 @@ use crate::cleanup::RowCleaner;
 use crate::clock;
 use crate::database::{
     self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerGroupAndTopic, MarkerInsert,
-    ReplicationMonitor, RowColumns, SdkPoolSize, SdkWrite, SqlCommitError, SqlTransactionPurpose, SqlValue,
+    OrderRows, ReplicationMonitor, RowColumns, SdkPool, SdkWrite, SqlCommitError, SqlTransactionPurpose, SqlValue,
     TransactionPool, UserTransaction,
 };
 use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow};
@@ -121,15 +121,15 @@ impl<D: Database> MarkerStore<D> {
     /// Fails for the same reasons as [`Inbox::prepare`](crate::Inbox::prepare), or with
     /// [`DatabaseError::NoDatabaseName`] if the database's name cannot be read back after it was written.
     pub async fn open(database: D, group: &str, options: MarkerOptions) -> Result<Self, DatabaseError> {
-        let database = database.with_own_pool(SdkPoolSize::Same);
+        let database = SdkPool::new(&database)?;
         database.set_up().await?;
         schema::prepare(&database).await?;
-        let checks = MaintenancePool::new(&database, CHECK_CONNECTIONS, options.lock_timeout)?;
-        let maintenance_pool = MaintenancePool::new(&database, 1, schema::LOCK_TIMEOUT)?;
+        let checks = MaintenancePool::new(&database, CHECK_CONNECTIONS, options.lock_timeout);
+        let maintenance_pool = MaintenancePool::new(&database, 1, schema::LOCK_TIMEOUT);
         let registered = register_group(&maintenance_pool, group).await;
         maintenance_pool.close().await;
         let database_id = registered?;
-        let pool = TransactionPool::new(database).await?;
+        let pool = TransactionPool::new(database);
         Ok(Self {
             pool,
             checks,
@@ -142,7 +142,8 @@ impl<D: Database> MarkerStore<D> {
     }
 
     /// Returns the SDK's own pool, which has the options of the one that was passed to [`MarkerStore::open`].
-    pub fn database(&self) -> &D {
+    #[doc(hidden)]
+    pub fn database(&self) -> &SdkPool<D> {
         self.pool.database()
     }
 
@@ -173,14 +174,18 @@ impl<D: Database> MarkerStore<D> {
     }
 
     /// Returns the same markers, with other connections for reads and tombstones.
-    pub(crate) fn with_own_connections(&self, connections: u32) -> Result<Self, DatabaseError> {
-        let checks = MaintenancePool::new(self.database(), connections, self.options.lock_timeout)?;
-        Ok(Self { checks, ..self.clone() })
+    pub(crate) fn with_own_connections(&self, connections: u32) -> Self {
+        let checks = MaintenancePool::new(self.database(), connections, self.options.lock_timeout);
+        Self { checks, ..self.clone() }
     }
 
     /// Begins a transaction for the user's work, with its first rows.
     pub(crate) async fn begin(&self, first: &[SdkWrite<'_>]) -> Result<UserTransaction<D>, MarkerInsertError> {
         Ok(self.pool.begin(first).await?)
+    }
+
+    pub(crate) fn order_rows(&self) -> &OrderRows<D> {
+        self.pool.order_rows()
     }
 
     pub(crate) fn replication(&self) -> &ReplicationMonitor<D> {
@@ -193,6 +198,7 @@ impl<D: Database> MarkerStore<D> {
     ///
     /// [`MarkerInsertError::Fenced`] if a checkback has written the tombstone of this id. [`MarkerInsertError::Database`] if the insert
     /// fails, or the commit would not be durable. Roll the transaction back after either.
+    #[doc(hidden)]
     pub async fn mark(
         tx: &mut D::Tx,
         id: TransactionId,
@@ -225,7 +231,7 @@ impl<D: Database> MarkerStore<D> {
         Ok(found)
     }
 
-    /// Reads in one round trip, because each one waits for a processor on a busy machine. `None`: the database or its library
+    /// Reads in one round trip, because each one waits for a processor on a busy machine. `None`: the database
     /// cannot do that.
     async fn states_by_script(
         &self,
@@ -235,7 +241,7 @@ impl<D: Database> MarkerStore<D> {
         let mut found = Vec::new();
         for batch in ids.chunks(IDS_PER_SCRIPT) {
             let sql = script(batch, self.options.lock_timeout);
-            let Some(rows) = self.checks.script_rows::<2, 1>(sql).await? else { return Ok(None) };
+            let rows = self.checks.script_rows::<2, 1>(&sql).await?;
             for RowColumns { bytes: [id, database], numbers: [state] } in rows {
                 if state != MarkerRow::COMMITTED.state && DatabaseId::from_slice(&database) != Some(self.database_id) {
                     return Err(DatabaseError::DatabaseChanged);
@@ -291,7 +297,7 @@ impl<D: Database> MarkerStore<D> {
         is_local: bool,
     ) -> CheckResponse {
         let (markers, group, topic) = (self.clone(), owner.group.to_owned(), owner.topic.to_owned());
-        // This runs as a task, because work that is dropped within a BEGIN leaves a connection inside a transaction.
+        // This runs as a task, so that a panic only fails this checkback.
         // After the timeout the task goes on alone. That does no harm: the response was "unknown", which is right with
         // and without a tombstone.
         let task = mq_process::spawn(async move {

@@ -7,10 +7,12 @@ mod collector;
 use std::{
     collections::HashSet,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
 };
 
 use mq_client::Verdict;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::id::TransactionId;
 #[cfg(feature = "prometheus")]
@@ -45,6 +47,8 @@ pub(crate) struct TxnCounters {
     /// True from a consumer's warning about an outage until its next successful delivery.
     pub(crate) is_outage_logged: AtomicBool,
     pub(crate) consumer_stuck_keys: AtomicU64,
+    /// When the first health check began that has not succeeded. `None`: the last one has, or a delivery since.
+    pub(crate) database_unconfirmed_since: Mutex<Option<Instant>>,
 }
 
 /// The successful reads of a watcher. Each looks for a batch of markers.
@@ -72,6 +76,10 @@ impl Counter {
 }
 
 impl TxnCounters {
+    pub(crate) fn database_downtime(&self) -> Duration {
+        self.database_unconfirmed_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     pub(crate) fn count_check(&self, verdict: Verdict) {
         match verdict {
             Verdict::Commit => &self.check_commit,

@@ -247,12 +247,12 @@ impl<D: Database> TxnProducerBuilder<D> {
             "the marker cleanup task",
             checker.cleaner().run_until(shared.stopped.clone()),
         ));
-        let watcher = MarkerWatcher::new(shared.watched.clone(), &checker)?;
+        let watcher = MarkerWatcher::new(shared.watched.clone(), &checker);
         tokio::spawn(mq_process::essential("the marker watcher", watcher.run_until(shared.stopped.clone())));
         if shared.outbox.is_some() {
             tokio::spawn(mq_process::essential(
                 "the outbox relay",
-                relay(&checker, &shared)?.run_until(shared.stopped.clone()),
+                relay(&checker, &shared).run_until(shared.stopped.clone()),
             ));
         }
         Ok(TxnProducer { shared, checker })
@@ -296,7 +296,7 @@ impl<D: Database> TxnProducer<D> {
         Ok(Self { shared: Arc::new(ProducerState::new(producer, parts)), checker })
     }
 
-    pub(crate) fn new_watcher(&self) -> Result<MarkerWatcher<D>, DatabaseError> {
+    pub(crate) fn new_watcher(&self) -> MarkerWatcher<D> {
         MarkerWatcher::new(self.shared.watched.clone(), &self.checker)
     }
 
@@ -304,7 +304,7 @@ impl<D: Database> TxnProducer<D> {
         self.checker.cleaner()
     }
 
-    pub(crate) fn new_relay(&self) -> Result<Relay<D>, DatabaseError> {
+    pub(crate) fn new_relay(&self) -> Relay<D> {
         relay(&self.checker, &self.shared)
     }
 
@@ -319,9 +319,9 @@ impl<D: Database> TxnProducer<D> {
     }
 }
 
-fn relay<D: Database>(markers: &MarkerStore<D>, shared: &Arc<ProducerState>) -> Result<Relay<D>, DatabaseError> {
-    let maintenance_pool = MaintenancePool::new(markers.database(), 1, RELAY_LOCK_TIMEOUT)?;
-    Ok(Relay::new(maintenance_pool, markers.replication().clone(), shared))
+fn relay<D: Database>(markers: &MarkerStore<D>, shared: &Arc<ProducerState>) -> Relay<D> {
+    let maintenance_pool = MaintenancePool::new(markers.database(), 1, RELAY_LOCK_TIMEOUT);
+    Relay::new(maintenance_pool, markers.replication().clone(), shared)
 }
 
 pub(crate) async fn respond<V: Checker>(

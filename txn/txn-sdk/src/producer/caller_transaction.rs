@@ -9,7 +9,7 @@ use super::{
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
-use crate::database::{self, Database, DatabaseError, Dialect, DurabilityEnforcement, SqlCommitError};
+use crate::database::{self, AnyTransaction, Database, DatabaseError, Dialect, SqlCommitError};
 use crate::failpoints::reach;
 use crate::marker::MarkerInsertError;
 
@@ -20,6 +20,7 @@ impl<D: Database> TxnProducer<D> {
     /// This waits until a broker has stored the half messages, and then inserts their marker. The messages share the fate of
     /// that row: a rollback cancels them, also one to a savepoint. After your commit they are published within a second,
     /// usually within milliseconds. Dropping this future is like dropping that of an INSERT, which may have happened.
+    /// The connection is yours, so put this call under the same timeout as your other statements.
     ///
     /// A message [in commit order](mq_client::Message::in_commit_order) locks its key from this call until the transaction
     /// ends. Transactions that publish to the same keys in opposite orders can deadlock.
@@ -35,7 +36,8 @@ impl<D: Database> TxnProducer<D> {
     /// After an error your rows cannot commit, so pass the error on. On PostgreSQL and SQLite, a rollback to an earlier savepoint
     /// undoes the failure. On MySQL and MariaDB the transaction is rolled back and its connection is closed, so your own
     /// rollback reports a connection error.
-    /// * [`TxnError::ForeignKeysOff`]: this connection of SQLite does not allow the SDK to prevent a commit.
+    /// * [`TxnError::ForeignKeysOff`]: this connection of SQLite does not allow the SDK to prevent a commit, so your rows
+    ///   can still commit. Every call on such a connection fails.
     /// * The errors of [`Transaction::publish`](crate::Transaction::publish).
     /// * [`TxnError::HalfRejected`], [`TxnError::HalfUnknown`], [`TxnError::HalfTimeout`]: no broker stored the half
     ///   message, and it cannot wait in an outbox.
@@ -48,7 +50,7 @@ impl<D: Database> TxnProducer<D> {
         mut tx: D::Handle<'_>,
         messages: impl Into<MessageSet>,
     ) -> Result<PublishReceipt, TxnError> {
-        let dialect = self.database().dialect().map_err(TxnError::Database)?;
+        let dialect = self.database().dialect();
         let published = self.send_and_mark(&mut tx, dialect, messages.into()).await;
         if let Err(error) = &published {
             tracing::warn!(%error, "publish_in failed, so its transaction must be rolled back");
@@ -67,7 +69,10 @@ impl<D: Database> TxnProducer<D> {
         let mut watch = self.shared.watched.reserve();
         let mut publication = Publication::start(&self.shared, messages)?;
         require_foreign_keys::<D>(tx, dialect).await.inspect_err(|_| publication.reject())?;
-        let linked = order::lock_and_send::<D>(tx, dialect, &self.shared, slice::from_mut(&mut publication)).await;
+        let rows = self.checker.order_rows();
+        let linked =
+            order::lock_and_send(AnyTransaction::Caller(tx), rows, &self.shared, slice::from_mut(&mut publication))
+                .await;
         linked.inspect_err(|_| publication.reject())?;
         // The half message comes first, so that a marker never commits without it, whatever the caller does with an error.
         publication.prepare(publication.wait_limit()).await?;
@@ -77,8 +82,7 @@ impl<D: Database> TxnProducer<D> {
             publication.reject();
             return Err(TxnError::NoTransaction);
         }
-        let writer = (dialect.sql_writer)(DurabilityEnforcement::Check);
-        let sql = writer.statements(&publication.writes(true)).join("; ");
+        let sql = dialect.sql_writer.statements(&publication.writes(true)).join("; ");
         let guard = publication.take_guard().expect("the publication is prepared");
         let receipt = guard.receipt();
         let is_half = guard.is_half();

@@ -19,7 +19,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use mq_client::{CheckResponse, ReceivedMessage, Verdict, property};
 
-use crate::database::{Database, MarkerGroupAndTopic};
+use crate::database::{Database, MarkerGroupAndTopic, SdkPool};
 use crate::id::DATABASE_PROPERTY;
 use crate::marker::MarkerStore;
 use crate::metrics::MetricSample;
@@ -145,7 +145,7 @@ impl<D: Database> TxnProducer<D> {
         TxnProducer::builder(name_servers).group(group).database(database.clone()).topics(topics).build().await
     }
 
-    pub(crate) fn database(&self) -> &D {
+    pub(crate) fn database(&self) -> &SdkPool<D> {
         self.checker.database()
     }
 

@@ -8,7 +8,7 @@ use mq_protocol::java;
 
 use super::{error::TxnError, half::ProducerState, publication::Publication};
 use crate::clock;
-use crate::database::{Database, DatabaseError, Dialect, OrderKey, OrderLink, SqlValue, unix_hour};
+use crate::database::{AnyTransaction, Database, OrderKey, OrderLink, OrderRows};
 use crate::id::TransactionId;
 
 /// The last message of a key.
@@ -63,16 +63,16 @@ fn homes_of<'h>(messages: &[Message], last_messages: &'h BTreeMap<OrderKey, Last
 /// Locks the keys of the ordered publications, and starts to send their half messages. Publications of one key follow each
 /// other as they do in the slice.
 pub(super) async fn lock_and_send<D: Database>(
-    tx: &mut D::Handle<'_>,
-    dialect: &Dialect,
+    mut tx: AnyTransaction<'_, '_, D>,
+    rows: &OrderRows<D>,
     shared: &ProducerState,
     publications: &mut [Publication],
 ) -> Result<(), TxnError> {
     // The keys are sorted, so that two commits do not deadlock.
     let keys: BTreeSet<_> = publications.iter().flat_map(Publication::unlinked_messages).filter_map(key_of).collect();
     let mut last_messages = BTreeMap::new();
-    for key in keys {
-        let row = lock::<D>(tx, dialect, shared.producer.group(), &key).await.map_err(TxnError::Database)?;
+    let keys = Vec::from_iter(keys);
+    for (key, row) in rows.lock(&mut tx, shared.producer.group(), &keys).await.map_err(TxnError::Database)? {
         if let Some(last) = parse_row(&key, row)? {
             last_messages.insert(key, last);
         }
@@ -103,26 +103,6 @@ pub(super) async fn lock_and_send<D: Database>(
         publication.send_linked(set);
     }
     Ok(())
-}
-
-/// Locks the row of a key until the transaction ends, and returns its `last_tx_id` and `home`.
-async fn lock<D: Database>(
-    tx: &mut D::Handle<'_>,
-    dialect: &Dialect,
-    group: &str,
-    key: &OrderKey,
-) -> Result<[Vec<u8>; 2], DatabaseError> {
-    let values = [
-        SqlValue::Bytes(group.as_bytes()),
-        SqlValue::Bytes(key.topic.as_bytes()),
-        SqlValue::Bytes(key.key.as_bytes()),
-        SqlValue::Number(unix_hour(clock::now())),
-    ];
-    let mut rows = D::rows_in::<2, 0>(tx, dialect.lock_order, &values).await?;
-    if let Some(select) = dialect.select_order {
-        rows = D::rows_in::<2, 0>(tx, select, &values[..3]).await?;
-    }
-    Ok(rows.pop().ok_or(sqlx::Error::RowNotFound)?.bytes)
 }
 
 /// Returns `None` for a key that has no message yet.

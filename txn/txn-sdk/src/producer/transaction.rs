@@ -19,25 +19,26 @@ use super::{
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
-use crate::database::{Database, DatabaseError, UserTransaction};
+use crate::database::{AnyTransaction, Database, DatabaseError, UserTransaction};
 use crate::decision::CommitOutcome;
 use crate::failpoints::{during, reach};
 use crate::id::TransactionId;
 use crate::marker;
 
-/// Calls of `publish` in one transaction. Each adds a statement to the commit, and a half message that waits for it.
+/// Calls of `publish` in one transaction. Each adds a row to the commit, and a half message that waits for it.
 pub(super) const MAX_PUBLICATIONS: usize = 1000;
 /// After the brokers have been silent for this long, `begin_with` waits for its half message before it takes any lock.
 const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(100);
 
 /// An open database transaction whose messages are published if and only if it commits.
 ///
-/// It dereferences to the connection, like a transaction of sqlx: run statements on `&mut *tx`, or on `&*tx` with
-/// sea-orm. Do not end the transaction with a statement. If it is dropped, it is rolled back and its messages are
+/// It dereferences to the connection, like a transaction of sqlx: run statements on `&mut *tx`. With sea-orm it implements
+/// `ConnectionTrait`, so pass `&tx`, or `tx` in a handler.
+///
+/// Do not end the transaction with a statement. If it is dropped, it is rolled back and its messages are
 /// cancelled.
 #[must_use = "dropped, it is rolled back"]
 pub struct Transaction<D: Database> {
-    // The order of the fields counts: a dropped transaction is rolled back before the broker is told so.
     work: UserTransaction<D>,
     publications: Vec<Publication>,
     /// The first error of `publish`. It prevents the commit.
@@ -230,8 +231,8 @@ impl<D: Database> PendingCommit<D> {
     /// Sends the ordered half messages, and waits until all half messages are stored.
     async fn prepare(&mut self) -> Result<(), TxnError> {
         let Self { work, publications, shared, .. } = self;
-        let dialect = D::dialect_of(&work.tx);
-        let linked = order::lock_and_send::<D>(&mut D::handle(&mut work.tx), dialect, shared, publications).await;
+        let tx = AnyTransaction::Sdk(&mut work.tx);
+        let linked = order::lock_and_send(tx, work.pool.order_rows(), shared, publications).await;
         linked.inspect_err(|_| publications.iter_mut().for_each(Publication::reject))?;
         try_join_all(publications.iter_mut().map(|publication| publication.prepare(publication.wait_limit()))).await?;
         Ok(())
@@ -304,6 +305,40 @@ impl<D: Database> Deref for Transaction<D> {
 impl<D: Database> DerefMut for Transaction<D> {
     fn deref_mut(&mut self) -> &mut D::Connection {
         D::connection_mut(&mut self.work.tx)
+    }
+}
+
+#[cfg(feature = "sea-orm")]
+mod with_sea_orm {
+    use sea_orm::prelude::async_trait::async_trait;
+    use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, ExecResult, QueryResult, Statement};
+
+    use super::Transaction;
+    use crate::database::sealed;
+
+    impl sealed::Transaction for Transaction<DatabaseConnection> {}
+
+    #[async_trait]
+    impl ConnectionTrait for Transaction<DatabaseConnection> {
+        fn get_database_backend(&self) -> DbBackend {
+            self.work.tx.get_database_backend()
+        }
+
+        async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
+            self.work.tx.execute_raw(statement).await
+        }
+
+        async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
+            self.work.tx.execute_unprepared(sql).await
+        }
+
+        async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
+            self.work.tx.query_one_raw(statement).await
+        }
+
+        async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
+            self.work.tx.query_all_raw(statement).await
+        }
     }
 }
 

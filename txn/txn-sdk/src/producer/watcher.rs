@@ -256,8 +256,8 @@ impl<D: Database, W> Clone for MarkerWatcher<D, W> {
 impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
     /// The watcher has a connection for its looks and one for each tombstone, so that a tombstone that waits delays neither
     /// a look nor a checkback.
-    pub(crate) fn new(list: Arc<WatchList<W>>, markers: &MarkerStore<D>) -> Result<Self, DatabaseError> {
-        Ok(Self { list, markers: markers.with_own_connections(1 + u32::from(W::CONCURRENT_FENCES))? })
+    pub(crate) fn new(list: Arc<WatchList<W>>, markers: &MarkerStore<D>) -> Self {
+        Self { list, markers: markers.with_own_connections(1 + u32::from(W::CONCURRENT_FENCES)) }
     }
 
     pub(crate) async fn run_until(self, stopped: CancellationToken) {

@@ -5,7 +5,6 @@
 //! The database outlives simulated processes. The open transactions of a crashed process are rolled back.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,8 +16,8 @@ use tokio::task::{unconstrained, yield_now};
 
 use super::StepFuture;
 use crate::database::{
-    Database, DatabaseError, Dialect, NumberColumns, RowColumns, SdkPoolSize, SqlCommitError, SqlTransactionPurpose,
-    SqlValue, sealed,
+    ConnectionLease, Database, DatabaseError, DriverPool, RowColumns, Session, SqlCommitError, SqlOutput, SqlRequest,
+    SqlTransactionPurpose, SqlValue, sealed,
 };
 
 /// What a service's transaction is about to do, or has done.
@@ -61,7 +60,7 @@ pub struct ObservedDatabase<D: Database> {
 /// A transaction of an [`ObservedDatabase`].
 pub struct ObservedTx<D: Database> {
     slot: Arc<OpenDbTransactionCell<D>>,
-    dialect: &'static Dialect,
+    session: Session,
     /// Watches the steps of the user's transactions. `None` for the SDK's own.
     observer: Option<Arc<dyn StepObserver>>,
 }
@@ -173,16 +172,6 @@ impl<D: Database> ObservedTx<D> {
     }
 }
 
-/// `$work` with the transaction in `$slot`.
-macro_rules! with_tx {
-    ($slot:expr, |$tx:ident| $work:expr) => {
-        match $slot.lock().as_mut() {
-            Some($tx) => run_to_completion($work),
-            None => Err(injected_error()),
-        }
-    };
-}
-
 impl<D: Database> Drop for ObservedTx<D> {
     fn drop(&mut self) {
         roll_back::<D>(self.slot.lock().take());
@@ -193,45 +182,38 @@ impl<D: Database> sealed::Sealed for ObservedDatabase<D> {}
 
 impl<D: Database> Database for ObservedDatabase<D> {
     type Tx = ObservedTx<D>;
-    type Idle = Infallible;
     type Connection = ObservedTx<D>;
     type Handle<'t> = &'t mut ObservedTx<D>;
     /// Zero, because the holder of the writer's permit makes no progress while the simulation runs another task.
     const WRITER_TIMEOUT: Duration = Duration::ZERO;
+    const COMBINES_STATEMENTS: bool = false;
 
-    fn with_own_pool(&self, size: SdkPoolSize) -> Self {
-        Self { database: self.database.with_own_pool(size), ..self.clone() }
+    fn driver_pool(&self) -> Option<DriverPool> {
+        self.database.driver_pool()
     }
 
-    fn dialect(&self) -> Result<&'static Dialect, DatabaseError> {
-        self.database.dialect()
-    }
-
-    fn dialect_of(tx: &ObservedTx<D>) -> &'static Dialect {
-        tx.dialect
-    }
-
-    async fn set_up(&self) -> Result<(), DatabaseError> {
-        self.database.set_up().await
-    }
-
-    async fn begin_as(&self, begin: SqlTransactionPurpose) -> Result<ObservedTx<D>, DatabaseError> {
-        let mut tx = ObservedTx { slot: Arc::default(), dialect: self.database.dialect()?, observer: None };
-        tx.observer = (begin == SqlTransactionPurpose::User).then(|| self.observer.clone());
-        tx.before(TransactionStep::Begin).await?;
+    async fn wrap(
+        &self,
+        purpose: SqlTransactionPurpose,
+        begin: BoxFuture<'_, Result<ConnectionLease, DatabaseError>>,
+    ) -> Result<ObservedTx<D>, DatabaseError> {
+        let observer = (purpose == SqlTransactionPurpose::User).then(|| self.observer.clone());
+        if let Some(observer) = &observer {
+            observer.before(TransactionStep::Begin).await.map_err(|InjectedFailure| injected_error())?;
+        }
         let running = RunningBegin::start();
         // The other tasks run first, however fast the database is.
         yield_now().await;
-        let begun = self.database.begin_as(begin).await?;
+        let begun = self.database.wrap(purpose, begin).await?;
         drop(running);
-        *tx.slot.lock() = Some(begun);
+        let tx = ObservedTx { session: D::session(&begun).clone(), slot: Arc::new(Mutex::new(Some(begun))), observer };
         self.register(&tx.slot);
         tx.after(TransactionStep::Begin).await?;
         Ok(tx)
     }
 
-    async fn begin_with_sql(idle: Infallible, _first: &[String]) -> Result<ObservedTx<D>, DatabaseError> {
-        match idle {}
+    fn session(tx: &ObservedTx<D>) -> &Session {
+        &tx.session
     }
 
     fn connection(tx: &ObservedTx<D>) -> &ObservedTx<D> {
@@ -239,10 +221,6 @@ impl<D: Database> Database for ObservedDatabase<D> {
     }
 
     fn connection_mut(tx: &mut ObservedTx<D>) -> &mut ObservedTx<D> {
-        tx
-    }
-
-    fn handle(tx: &mut Self::Tx) -> Self::Handle<'_> {
         tx
     }
 
@@ -255,52 +233,42 @@ impl<D: Database> Database for ObservedDatabase<D> {
         Box::pin(async move { Self::run_sql(tx, &sql).await })
     }
 
-    async fn execute(tx: &mut ObservedTx<D>, sql: &'static str, values: &[SqlValue<'_>]) -> Result<u64, DatabaseError> {
-        let step = sql.contains("INSERT INTO checkback_inbox (").then_some(TransactionStep::InboxRow);
-        if let Some(step) = step {
-            tx.before(step).await?;
-        }
-        let rows = with_tx!(tx.slot, |tx| D::execute(tx, sql, values))?;
-        if let Some(step) = step {
-            tx.after(step).await?;
-        }
-        Ok(rows)
-    }
-
-    async fn row<const N: usize>(
-        tx: &mut ObservedTx<D>,
-        sql: &'static str,
-        values: &[SqlValue<'_>],
-    ) -> Result<Option<NumberColumns<N>>, DatabaseError> {
-        with_tx!(tx.slot, |tx| D::row(tx, sql, values))
-    }
-
     fn rows_in<'h, const B: usize, const N: usize>(
         tx: &'h mut Self::Handle<'_>,
-        sql: &'static str,
+        sql: &'h str,
         values: &'h [SqlValue<'h>],
     ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>> {
-        let rows = with_tx!(tx.slot, |tx| D::rows::<B, N>(tx, sql, values));
-        Box::pin(std::future::ready(rows))
+        Box::pin(Self::rows(tx, sql, values))
     }
 
-    async fn run_sql(tx: &mut ObservedTx<D>, sql: &str) -> Result<(), DatabaseError> {
-        let marks = sql.contains("checkback_marker");
-        if marks {
-            tx.before(TransactionStep::Marker).await?;
-        }
-        with_tx!(tx.slot, |tx| D::run_sql(tx, sql))?;
-        if marks {
-            tx.after(TransactionStep::Marker).await?;
-        }
-        Ok(())
+    fn run_request<'r>(
+        tx: &'r mut Self::Tx,
+        request: SqlRequest<'r>,
+    ) -> BoxFuture<'r, Result<SqlOutput, DatabaseError>> {
+        let step = match &request {
+            SqlRequest::Script(sql) => sql.contains("checkback_marker").then_some(TransactionStep::Marker),
+            SqlRequest::Statement(sql, _) => {
+                sql.contains("INSERT INTO checkback_inbox (").then_some(TransactionStep::InboxRow)
+            }
+        };
+        Box::pin(async move {
+            if let Some(step) = step {
+                tx.before(step).await?;
+            }
+            let output =
+                run_to_completion(D::run_request(tx.slot.lock().as_mut().ok_or_else(injected_error)?, request))?;
+            if let Some(step) = step {
+                tx.after(step).await?;
+            }
+            Ok(output)
+        })
     }
 
-    async fn commit(tx: ObservedTx<D>) -> Result<(), SqlCommitError> {
+    async fn commit_with(tx: ObservedTx<D>, last: &[&str]) -> Result<(), SqlCommitError> {
         tx.before(TransactionStep::Commit).await.map_err(SqlCommitError::Unknown)?;
         let inner = tx.slot.lock().take();
         let committed = match inner {
-            Some(tx) => run_to_completion(D::commit(tx)),
+            Some(tx) => run_to_completion(D::commit_with(tx, last)),
             None => Err(SqlCommitError::Unknown(injected_error())),
         };
         tx.after(TransactionStep::Commit).await.map_err(SqlCommitError::Unknown)?;
@@ -310,9 +278,5 @@ impl<D: Database> Database for ObservedDatabase<D> {
     async fn rollback(tx: ObservedTx<D>) -> Result<(), DatabaseError> {
         let inner = tx.slot.lock().take();
         inner.map_or(Ok(()), |tx| run_to_completion(D::rollback(tx)))
-    }
-
-    async fn close(&self) {
-        self.database.close().await;
     }
 }

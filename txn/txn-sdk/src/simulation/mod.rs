@@ -41,16 +41,12 @@ impl<D: Database> TxnProducer<D> {
     }
 
     /// Returns the producer's background tasks, which the simulation runs step by step.
-    ///
-    /// # Errors
-    ///
-    /// [`DatabaseError::Unsupported`] if a connection of sea-orm is of another kind than the enabled features.
-    pub fn background_tasks(&self) -> Result<BackgroundTasks<D>, DatabaseError> {
-        Ok(BackgroundTasks {
+    pub fn background_tasks(&self) -> BackgroundTasks<D> {
+        BackgroundTasks {
             cleaner: Arc::new(Mutex::new(self.cleaner())),
-            relay: Arc::new(Mutex::new(self.new_relay()?)),
-            watcher: self.new_watcher()?,
-        })
+            relay: Arc::new(Mutex::new(self.new_relay())),
+            watcher: self.new_watcher(),
+        }
     }
 
     /// Deletes old rows, as the periodic clean-up does.

@@ -1,7 +1,7 @@
 //! Transactions that a service begins and ends itself, with sqlx or with sea-orm.
 //! One trait covers both libraries, so that a test is written once.
 
-use sea_orm::{DatabaseConnection, DatabaseTransaction, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, TransactionTrait};
 use txn_sdk::{Message, PublishReceipt, TxnError, TxnProducer};
 
 use crate::databases::TestDatabase;
@@ -95,7 +95,7 @@ impl CallerDatabase for DatabaseConnection {
 
 impl CallerTransaction<DatabaseConnection> for DatabaseTransaction {
     async fn run(&mut self, sql: &'static str) -> Result<(), String> {
-        <DatabaseConnection as TestDatabase>::run(self, sql).await
+        self.execute_unprepared(sql).await.map(drop).map_err(|error| error.to_string())
     }
 
     async fn publish(

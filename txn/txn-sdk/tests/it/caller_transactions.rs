@@ -186,9 +186,12 @@ async fn a_concurrent_statement_that_ends_the_transaction_publishes_nothing() {
     let (broker, file, pool, txn) = set_up::<DatabaseConnection>(DatabaseEngine::Sqlite).await;
     let tx = begin_order(&pool).await;
     // The statement runs while `publish` waits for the half message.
-    let (published, inserted) =
-        tokio::join!(txn.publish_in(&tx, message("a")), tx.execute_unprepared(SQLITE_ROLLS_BACK));
-    inserted.unwrap_err();
+    broker.on_send(SendBehavior::StoreAndHold(response::SUCCESS));
+    let statement = async {
+        tx.execute_unprepared(SQLITE_ROLLS_BACK).await.unwrap_err();
+        broker.on_send(SendBehavior::Store);
+    };
+    let (published, ()) = tokio::join!(txn.publish_in(&tx, message("a")), statement);
     assert!(matches!(published, Err(TxnError::NoTransaction)), "{published:?}");
     assert_eq!((broker.ends(0).await, file.count(MARKERS).await), (vec![Verdict::Rollback], 0));
 }
@@ -264,7 +267,8 @@ async fn a_half_message_that_is_not_acknowledged_gets_no_marker<D: CallerDatabas
     assert!(matches!(error, TxnError::HalfUnknown(_)), "{error:?}");
     // The caller ignores both errors, and goes on.
     let _ = tx.run(INSERT_ORDER).await;
-    tx.end(TransactionEnd::Commit).await.unwrap_err();
+    let error = tx.end(TransactionEnd::Commit).await.unwrap_err();
+    assert!(engine != DatabaseEngine::Postgres || error.contains("a publish has failed"), "{error}");
     assert_eq!((file.orders().await, file.count(MARKERS).await), (0, 0));
     assert_eq!(broker.settle(0).await, Verdict::Rollback);
 }

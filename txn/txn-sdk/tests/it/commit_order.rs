@@ -27,6 +27,7 @@ on_all_databases!(
     a_message_that_did_not_commit_is_no_predecessor,
     concurrent_commits_have_different_predecessors,
     keys_are_compared_by_their_bytes,
+    each_key_of_a_large_commit_continues_its_own_chain,
     cleanup_deletes_only_expired_keys_of_its_group,
 );
 on_database_servers!(an_old_snapshot_never_gives_a_stale_predecessor);
@@ -107,6 +108,23 @@ async fn concurrent_commits_have_different_predecessors<D: TestDatabase>(engine:
         paid.unwrap();
     }
     assert_eq!(chain(&broker).len(), 17);
+}
+
+async fn each_key_of_a_large_commit_continues_its_own_chain<D: TestDatabase>(engine: DatabaseEngine) {
+    const KEYS: i64 = 39;
+    let (broker, file, _pool, txn) = set_up::<D>(engine).await;
+    for rounds in [["a", "b"], ["c", "d"]] {
+        let mut tx = txn.begin().await.unwrap();
+        for round in rounds {
+            (0..KEYS).for_each(|key| tx.publish(ordered(&format!("{round}{key}"), &key.to_string())).unwrap());
+        }
+        tx.commit().await.unwrap();
+    }
+    assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 4 * KEYS);
+    for key in 0..KEYS {
+        pay(&txn, ordered(&format!("e{key}"), &key.to_string())).await.unwrap();
+        assert_eq!(chain(&broker), ["a", "b", "c", "d", "e"].map(|round| format!("{round}{key}")));
+    }
 }
 
 async fn keys_are_compared_by_their_bytes<D: TestDatabase>(engine: DatabaseEngine) {

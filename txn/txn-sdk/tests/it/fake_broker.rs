@@ -38,8 +38,8 @@ pub(crate) enum SendBehavior {
     Store,
     /// Stored, and no response.
     StoreSilently,
-    /// Stored, and the response waits until the test sets another behaviour. Then it says: not flushed.
-    StoreAndHold,
+    /// Stored, and the response waits until the test sets another behaviour. Then it has this code.
+    StoreAndHold(i32),
     /// Stored, and the response has this code: not flushed, not replicated.
     StoreAndRespond(i32),
     Reject(i32),
@@ -325,11 +325,11 @@ impl FakeBroker {
         };
         let code = match on_send {
             SendBehavior::StoreSilently => return None,
-            SendBehavior::StoreAndHold => {
-                while self.0.state.lock().on_send == SendBehavior::StoreAndHold {
+            SendBehavior::StoreAndHold(code) => {
+                while self.0.state.lock().on_send == SendBehavior::StoreAndHold(code) {
                     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
                 }
-                response::FLUSH_DISK_TIMEOUT
+                code
             }
             SendBehavior::StoreAndRespond(code) => code,
             SendBehavior::CheckFirst => {

@@ -30,6 +30,7 @@ mod inbox;
 mod inbox_batches;
 mod inbox_horizon;
 mod inbox_outages;
+mod lost_connections;
 mod markers;
 mod migrations;
 mod network_cuts;
@@ -41,6 +42,7 @@ mod producer;
 mod publishing_handlers;
 mod recipes;
 mod redis;
+mod sea_orm_savepoints;
 mod security;
 #[cfg(feature = "server-tests")]
 mod standbys;

@@ -12,8 +12,8 @@ use sea_orm::DatabaseConnection;
 use sqlx::SqlitePool;
 use tokio::time::Instant;
 use txn_sdk::{
-    DatabaseError, MarkerGroupAndTopic, MarkerInsertError, MarkerOptions, MarkerStore, SqlCommitError, TransactionId,
-    Verdict,
+    DatabaseError, MarkerGroupAndTopic, MarkerInsertError, MarkerOptions, MarkerStore, SdkPool, SqlCommitError,
+    TransactionId, Verdict,
 };
 
 use crate::databases::{
@@ -65,7 +65,11 @@ async fn settled<D: TestDatabase>(markers: &MarkerStore<D>, id: TransactionId) -
 }
 
 /// One transaction as the producer runs it: marker first, then the business, then the commit.
-async fn transaction<D: TestDatabase>(database: &D, id: TransactionId, commits: bool) -> Result<(), MarkerInsertError> {
+async fn transaction<D: TestDatabase>(
+    database: &SdkPool<D>,
+    id: TransactionId,
+    commits: bool,
+) -> Result<(), MarkerInsertError> {
     let mut tx = database.begin().await?;
     MarkerStore::<D>::mark(&mut tx, id, OWNER).await?;
     D::run(D::connection_mut(&mut tx), INSERT_ORDER).await.unwrap();
@@ -284,7 +288,7 @@ async fn each_group_cleans_its_own_markers<D: TestDatabase>(engine: DatabaseEngi
     // One collation takes their names for the same.
     let ((short, short_owner), (long, long_owner)) = (open("orders", 2).await, open("ORDERS", 30).await);
     let commit = async |owner: MarkerGroupAndTopic<'static>| {
-        let (id, mut tx) = (born(8 * DAY), database.begin().await.unwrap());
+        let (id, mut tx) = (born(8 * DAY), short.database().begin().await.unwrap());
         MarkerStore::<D>::mark(&mut tx, id, owner).await.unwrap();
         D::commit(tx).await.unwrap();
         id
@@ -349,7 +353,7 @@ async fn weak_durability_is_rejected<D: TestDatabase>(engine: DatabaseEngine) {
     let weak = place.open_as::<D>(shape).await;
     let opened = MarkerStore::open(weak.clone(), OWNER.group, options()).await.map(drop);
     assert!(matches!(opened, Err(DatabaseError::NotDurable(_))), "{opened:?}");
-    let mut tx = weak.begin().await.unwrap();
+    let mut tx = SdkPool::new(&weak).unwrap().begin().await.unwrap();
     let marked = MarkerStore::<D>::mark(&mut tx, TransactionId::generate(), OWNER).await;
     assert!(matches!(marked, Err(MarkerInsertError::Database(DatabaseError::NotDurable(_)))), "{marked:?}");
 }
@@ -366,18 +370,17 @@ async fn a_transaction_that_something_has_ended_is_not_committed<D: TestDatabase
     let place = ScratchDatabase::with_orders(engine).await;
     let markers = markers::<D>(&place).await;
     let ends = [("ROLLBACK", Verdict::Rollback), ("COMMIT", Verdict::Commit), ("ROLLBACK; BEGIN", Verdict::Rollback)];
-    for ((ended_by, expected), keep) in ends.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+    for ((ended_by, expected), is_large) in ends.into_iter().flat_map(|end| [(end, false), (end, true)]) {
         let id = born(Duration::from_secs(60));
         let mut tx = markers.database().begin().await.unwrap();
         MarkerStore::<D>::mark(&mut tx, id, OWNER).await.unwrap();
         for statement in ended_by.split("; ") {
             D::run(D::connection_mut(&mut tx), statement).await.unwrap();
         }
-        let committed = match keep {
-            true => D::commit_and_keep(tx, &[]).await.map(drop),
-            false => D::commit_work(tx, &[]).await,
-        };
-        assert!(matches!(committed, Err(SqlCommitError::Ended(_))), "{ended_by}, {keep}: {committed:?}");
+        // A large statement needs a round trip of its own.
+        let last = format!("SELECT 1{}", " ".repeat(if is_large { 2 << 20 } else { 0 }));
+        let committed = D::commit_work(tx, &[last]).await;
+        assert!(matches!(committed, Err(SqlCommitError::Ended(_))), "{ended_by}, {is_large}: {committed:?}");
         assert_eq!(settled(&markers, id).await, expected, "{ended_by}");
     }
 }
@@ -429,7 +432,7 @@ async fn strict_snapshots_make_no_verdict_unknown() {
 #[tokio::test]
 async fn disconnected_sea_orm_is_rejected() {
     let opened = MarkerStore::open(DatabaseConnection::default(), OWNER.group, options()).await;
-    assert!(matches!(opened, Err(DatabaseError::Unsupported(_))));
+    assert!(matches!(opened, Err(DatabaseError::Unsupported)));
 }
 
 #[tokio::test]

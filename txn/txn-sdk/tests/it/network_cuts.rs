@@ -25,7 +25,7 @@ on_all_databases!(
     rows_and_message_agree_wherever_the_cut_falls,
 );
 
-// Each of these tests waits 30 s for the watcher's timeout, which is the same for all databases.
+// Each of these tests waits 10 s until the connection counts as lost, which is the same for all databases.
 mod on_sqlx_only {
     crate::databases::column!(
         postgres,

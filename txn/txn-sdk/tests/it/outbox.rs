@@ -223,7 +223,7 @@ async fn one_transaction_tries_a_silent_broker_again<D: TestDatabase>(engine: Da
     let (broker, file, txn) = set_up::<D>(engine).await;
     broker.on_send(DOWN);
     pay(&txn, 0).await;
-    broker.on_send(SendBehavior::StoreAndHold);
+    broker.on_send(SendBehavior::StoreAndHold(response::FLUSH_DISK_TIMEOUT));
     tokio::time::sleep(Duration::from_millis(250)).await; // retry_broker_after
     let paying = futures_util::future::join_all((1..=12).map(|order| pay(&txn, order)));
     let releasing = async {

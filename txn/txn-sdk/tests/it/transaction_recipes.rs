@@ -123,7 +123,7 @@ async fn own_sqlx_transaction_publishes_all_but_a_rolled_back_savepoint() -> Res
 
 mod with_sea_orm {
     use anyhow::Result;
-    use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, Statement, TransactionTrait};
+    use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, Statement, TransactionTrait};
     use txn_sdk::{Message, TxnProducer};
 
     pub(super) async fn pay(db: &DatabaseConnection, txn: &TxnProducer<DatabaseConnection>, order: i64) -> Result<()> {
@@ -142,12 +142,12 @@ mod with_sea_orm {
         Ok(())
     }
 
-    async fn insert_payment(tx: &DatabaseTransaction, order: i64) -> Result<(), DbErr> {
+    async fn insert_payment(tx: &impl ConnectionTrait, order: i64) -> Result<(), DbErr> {
         let sql = "INSERT INTO payments VALUES (?)";
         tx.execute_raw(Statement::from_sql_and_values(tx.get_database_backend(), sql, [order.into()])).await.map(drop)
     }
 
-    async fn take_gift(tx: &DatabaseTransaction) -> Result<bool, DbErr> {
+    async fn take_gift(tx: &impl ConnectionTrait) -> Result<bool, DbErr> {
         Ok(tx.execute_unprepared(super::TAKE_GIFT).await?.rows_affected() == 1)
     }
 }

@@ -170,7 +170,7 @@ async fn other_writers_go_on_while_begin_with_waits_for_a_silent_broker<D: TestD
     let database = file.open_as::<D>(TestPoolOptions { connections: 1, on_connect: None }).await;
     let txn = producer(&broker, database, LONG).await;
     start_silence(&broker, &txn).await;
-    broker.on_send(SendBehavior::StoreAndHold);
+    broker.on_send(SendBehavior::StoreAndHold(mq_protocol::codes::response::FLUSH_DISK_TIMEOUT));
     let other_writer = async {
         broker.half(1).await;
         let mut tx = txn.begin().await.unwrap();

@@ -54,7 +54,7 @@ async fn the_watcher_looks_less_often_for_an_older_marker() {
         let options = MarkerOptions::default();
         let building = TxnProducer::simulated(broker, "order-service", &["ORDER_PAID"], pool.clone(), options, None);
         let txn = Box::pin(building).await.unwrap();
-        let tasks = txn.background_tasks().unwrap();
+        let tasks = txn.background_tasks();
         let commits_found_at = async |uptime_ms: u64| {
             set_uptime(uptime_ms);
             tasks.run_watcher().await.unwrap();
@@ -79,7 +79,7 @@ async fn the_watcher_trusts_a_tombstone_only_in_its_own_postgres_database() {
     let options = MarkerOptions::default();
     let building = TxnProducer::simulated(broker, "order-service", &["ORDER_PAID"], pool.clone(), options, None);
     let txn = Box::pin(building).await.unwrap();
-    let tasks = txn.background_tasks().unwrap();
+    let tasks = txn.background_tasks();
     let mut tx = pool.begin().await.unwrap();
     txn.publish_in(&mut tx, message()).await.unwrap();
     tx.commit().await.unwrap();

@@ -46,7 +46,14 @@ impl ServiceDatabase {
 
     /// `url_of` returns the URL of one of the server's databases, or of its default one.
     pub(super) async fn create_at(kind: DatabaseKind, url_of: impl Fn(Option<&str>) -> String) -> Self {
-        let name = format!("shop_{:016x}", rand::random::<u64>());
+        Self::create_named(kind, format!("shop_{:016x}", rand::random::<u64>()), url_of).await
+    }
+
+    pub(super) async fn create_named(
+        kind: DatabaseKind,
+        name: String,
+        url_of: impl Fn(Option<&str>) -> String,
+    ) -> Self {
         AnyPool::open(kind, &url_of(None)).execute(&format!("CREATE DATABASE {name}")).await;
         let url = url_of(Some(&name));
         let pool = AnyPool::open(kind, &url);

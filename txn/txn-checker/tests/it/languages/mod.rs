@@ -6,6 +6,7 @@ mod connections;
 mod crash_table;
 mod crashes;
 mod database;
+mod database_faults;
 mod deployment;
 mod examples;
 mod explain;

@@ -116,6 +116,11 @@ impl Driver {
     async fn run_case(&self, case: &str, key: &str, options: &CaseOptions<'_>) -> Result<()> {
         let tx = self.database.begin().await?;
         match case {
+            "read-first" => {
+                tx.execute_unprepared("SELECT count(*) FROM orders").await?;
+                stop(key).await;
+                self.order(&tx, key, options).await?;
+            }
             "twice" => {
                 self.order(&tx, &format!("{key}-1"), options).await?;
                 self.order(&tx, &format!("{key}-2"), options).await?;
@@ -130,10 +135,14 @@ impl Driver {
             _ => self.order(&tx, key, options).await?,
         }
         match options.get("end").copied().unwrap_or(case) {
-            "commit" | "publish" | "twice" | "nested" | "savepoint" | "stop-after-commit" => {}
+            "commit" | "publish" | "read-first" | "twice" | "nested" | "savepoint" | "stop-after-commit" => {}
             // The SDK writes the marker last, so these points are the same.
             "stop" | "stop-after-marker" | "stop-before-commit" => stop(key).await,
             "rollback" | "exception" | "nested-rollback" => bail!("the business logic failed"),
+            "stop-then-rollback" => {
+                stop(key).await;
+                return Ok(tx.rollback().await?);
+            }
             "rollback-only" => return Ok(tx.rollback().await?),
             "flush-fails" => insert(&tx, "orders", key).await?,
             "swallowed-error" => assert!(insert(&tx, "orders", key).await.is_err()),
@@ -214,7 +223,7 @@ fn request_span(options: &CaseOptions<'_>) -> Span {
     span
 }
 
-async fn insert(tx: &DatabaseTransaction, table: &str, key: &str) -> Result<()> {
+async fn insert(tx: &impl ConnectionTrait, table: &str, key: &str) -> Result<()> {
     tx.execute_unprepared(&format!("INSERT INTO {table} (order_key) VALUES ('{key}')")).await?;
     Ok(())
 }

@@ -222,7 +222,7 @@ impl Booking {
         commit_or_roll_back(tx).await
     }
 
-    async fn insert(&self, tx: &DatabaseTransaction, entry: &NewEntry) -> Result<()> {
+    async fn insert(&self, tx: &impl ConnectionTrait, entry: &NewEntry) -> Result<()> {
         let Self { id: booking_id, method, .. } = self;
         let NewEntry { id, account } = entry;
         let sql = format!(

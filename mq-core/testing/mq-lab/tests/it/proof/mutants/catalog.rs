@@ -178,15 +178,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).publishing(),
     mutant("MarkerBeforeGuard", &[edit(
         DATABASE,
-        "&join_statements(verify_guard, last)",
-        "&if MUTANT && !last.is_empty() { [last.join(\"; \"), verify_guard.to_owned()].join(\"; \") }
-        else { join_statements(verify_guard, last) }",
+        "statements.extend(last.iter().map(String::as_str));",
+        "CODE if MUTANT { statements.rotate_left(1); }",
     )]).publishing(),
     mutant("MarkerBeforeHalf", &[edit(
         CALLER,
         "publication.prepare(publication.wait_limit()).await?;",
         "if MUTANT {
-            let sql = (dialect.sql_writer)(DurabilityEnforcement::Check).statements(&publication.writes(true)).join(\"; \");
+            let sql = dialect.sql_writer.statements(&publication.writes(true)).join(\"; \");
             D::run_sql_in(tx, sql).await.map_err(TxnError::Database)?;
             publication.set_written();
         }
