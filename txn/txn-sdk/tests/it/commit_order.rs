@@ -166,12 +166,20 @@ async fn an_old_snapshot_never_gives_a_stale_predecessor<D: CallerDatabase>(engi
 }
 
 async fn concurrent_calls_in_one_transaction_do_not_fork_the_chain(engine: DatabaseEngine) {
-    let (_broker, _file, pool, txn) = set_up::<DatabaseConnection>(engine).await;
+    let (broker, _file, pool, txn) = set_up::<DatabaseConnection>(engine).await;
     let tx = pool.begin_as_caller().await;
-    // sea-orm runs the statements in turn, so both calls lock the key before one of them writes.
-    let results = join_all(["a", "b"].map(|name| txn.publish_in(&tx, ordered(name, "k")))).await;
-    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-    assert!(matches!(errors[..], [TxnError::Database(DatabaseError::OrderKeyChanged)]), "{errors:?}");
+    // The first call pauses when it has read the key's row and sent its half message. The broker runs on this thread.
+    let mut first = Box::pin(txn.publish_in(&tx, ordered("a", "k")));
+    std::future::poll_fn(|context| {
+        if !broker.half_messages().is_empty() {
+            return std::task::Poll::Ready(());
+        }
+        first.as_mut().poll(context).map(|result| panic!("no half message was sent: {result:?}"))
+    })
+    .await;
+    txn.publish_in(&tx, ordered("b", "k")).await.unwrap();
+    let error = first.await.unwrap_err();
+    assert!(matches!(error, TxnError::Database(DatabaseError::OrderKeyChanged)), "{error:?}");
 }
 
 mod concurrent_calls {
