@@ -30,7 +30,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct ConnectionPool {
     pub(super) endpoint: Arc<DatabaseEndpoint>,
-    /// `None`: the connections are for the user's transactions.
+    runs_user_statements: bool,
     lock_timeout: Option<Duration>,
     acquire_timeout: Duration,
     idle_timeout: Duration,
@@ -58,6 +58,7 @@ impl ConnectionPool {
             };
             Arc::new(Self {
                 endpoint: endpoint.clone(),
+                runs_user_statements: matches!(size, SdkPoolSize::Same),
                 lock_timeout,
                 acquire_timeout: options.get_acquire_timeout(),
                 idle_timeout: options.get_idle_timeout().unwrap_or(Duration::MAX),
@@ -66,7 +67,7 @@ impl ConnectionPool {
                 idle: Mutex::default(),
             })
         });
-        tokio::spawn(sweep(Arc::downgrade(&pool)));
+        tokio::spawn(mq_process::essential("the cleanup of idle connections", sweep(Arc::downgrade(&pool))));
         pool
     }
 
@@ -135,7 +136,7 @@ impl ConnectionPool {
         with_timeout(async {
             driver.as_dyn().begin_nested().await?;
             driver.as_dyn().run(SqlRequest::Script("ROLLBACK".to_owned())).await?;
-            Ok(session.set_up(&mut driver, self.lock_timeout.is_none()).await?)
+            Ok(session.set_up(&mut driver, self.runs_user_statements).await?)
         })
         .await?;
         Ok(OpenConnection { driver, session, opened: Instant::now(), released: None })
@@ -293,7 +294,7 @@ impl LeasedConnection {
     }
 
     async fn rollback(&mut self, was_dropped: bool) -> Result<(), DatabaseError> {
-        let result = if was_dropped || self.pool.lock_timeout.is_none() {
+        let result = if was_dropped || self.pool.runs_user_statements {
             // The SDK has not seen the errors of the user's statements, nor those of a cancelled one.
             self.run_and_require_writable(&["ROLLBACK"]).await
         } else {
