@@ -87,6 +87,8 @@ impl ConsumerBuilder {
                 max_batch: DEFAULT_MAX_BATCH,
                 linger: Duration::ZERO,
                 max_retries: None,
+                instance: None,
+                offset_commit_interval: Duration::from_secs(5),
                 is_ordered: false,
             },
             subscriptions: SubscriptionTable::default(),
@@ -120,6 +122,8 @@ struct ConsumerOptions {
     max_batch: usize,
     linger: Duration,
     max_retries: Option<u32>,
+    offset_commit_interval: Duration,
+    instance: Option<String>,
     is_ordered: bool,
 }
 
@@ -204,6 +208,22 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
     /// counts as a minute. [In order](Self::in_order), a message first waits for the earlier batch of its key.
     pub fn linger(mut self, linger: Duration) -> Self {
         self.options.linger = linger.min(LONGEST_LINGER);
+        self
+    }
+
+    /// Names this member of the group, like Kafka's `group.instance.id`. The default is random.
+    ///
+    /// The queues of a consumer [in order](Self::in_order) stay locked for a minute after it is killed. A process with the same name
+    /// and IP address takes them over at once. Two running members must never share both, because each would get the same queues.
+    pub fn instance(mut self, name: impl Into<String>) -> Self {
+        self.options.instance = Some(name.into());
+        self
+    }
+
+    /// Sets how often the consumer reports its offsets, from which the brokers compute the group's lag. The default is five
+    /// seconds. Less than 10 ms counts as 10 ms.
+    pub fn offset_commit_interval(mut self, interval: Duration) -> Self {
+        self.options.offset_commit_interval = interval.max(Duration::from_millis(10));
         self
     }
 

@@ -147,9 +147,8 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                 _ = lease_check.tick() => waiting.retain(PendingDelivery::may_begin),
                 result = &mut membership => return result,
             }
-            while let Ok(delivery) = deliveries.try_recv() {
-                arrived.push(delivery);
-            }
+            // With `try_recv` of tokio 1.54 here, a service hung after a lost wake-up.
+            let _ = futures_util::poll!(pin!(deliveries.recv_many(&mut arrived, usize::MAX)));
             if draining.load(Ordering::Relaxed) {
                 arrived.clear();
                 waiting.retain(|_| false);
@@ -218,7 +217,10 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         // Under a backlog, a full batch waits behind each running one. Each handler needs room to fill a batch.
         let waiting_batches = if max_batch > 1 { self.options.concurrency.max(batch_handlers) } else { 0 };
         let builder = PushConsumer::builder(self.name_servers.as_str())
-            .client_options(|options| options.security.clone_from(&self.security))
+            .client_options(|options| {
+                options.security.clone_from(&self.security);
+                options.instance.clone_from(&self.options.instance);
+            })
             .group(self.group.as_str())
             .consume_from(ConsumeFrom::First)
             .options(|options| {
@@ -227,6 +229,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                 options.batch = if self.options.is_ordered { max_batch } else { 1 };
                 options.max_reconsume_times = self.options.max_retries;
                 options.order_by_key = true;
+                options.commit_interval = self.options.offset_commit_interval;
             });
         let handler = DeliveryForwarder(hand_over);
         let builder = if self.options.is_ordered { builder.orderly(handler) } else { builder.concurrent(handler) };
