@@ -289,7 +289,7 @@ test-names: servers grpc-clients test-build ## Several broker names: an operator
 include txn/clients/clients.mk
 
 .PHONY: test-apache
-test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) test-build ## Stores, replication, the SDK and the shop with Apache's broker
+test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) test-build ## Stores, replication and the SDK with Apache's broker
 	$(call run_part,$(call filterset,$(apache_tests)),,$(with_faults))
 
 .PHONY: test-tier
@@ -427,9 +427,9 @@ soak: redis nginx mariadb test-build ## Load on the whole shop while its process
 	target/debug/shop-lab soak $(ARGS)
 
 .PHONY: bench-shop
-bench-shop: redis nginx postgres ## Orders a second of the whole shop on PostgreSQL, and the CPU share of each process
+bench-shop: redis nginx postgres ## The whole shop on PostgreSQL, with its goals; OTHER=/directory has an older shop for the ratios
 	@$(dist) $(addprefix --bin ,mq order-service flash-sale seckill-demo shop-lab)
-	@target/dist/shop-lab bench $(ARGS)
+	@target/dist/shop-lab bench $(if $(OTHER),--other $(OTHER)) $(ARGS)
 
 .PHONY: soak-cluster
 soak-cluster: hosts test-build ## Random kills, pauses and network partitions on a replica group, as root; ARGS="--rounds 10 --seconds 120 --seed 1"

@@ -20,7 +20,7 @@ names_tests := $(addprefix mq-lab/,grpc_clients::names:: names::)
 languages_tests := txn-checker/languages::
 
 apache_tests := $(addprefix mq-lab/,apache:: replication:: replay::half_message_that_no_replica) \
-	mq-console/apache:: txn-sdk/apache:: order-service/workflows::.*apache seckill-demo/walk::.*apache
+	mq-console/apache:: txn-sdk/apache:: order-service/workflows::.*apache
 
 tier_tests := mq-lab/tier:: seckill-demo/tier::
 

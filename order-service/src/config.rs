@@ -1,13 +1,16 @@
 //! Command line and environment of the binary's processes. Only `main` reads it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use mq_net::Listener;
 use shop_platform::access::AccessControl;
 use shop_platform::arguments::{ListenArgs, ReadinessProbeArgs};
 use shop_platform::clock::Clock;
+use shop_platform::database;
+use shop_platform::http::MerchantKey;
 use shop_platform::publisher::CheckbackOptions;
+use shop_platform::service::ServiceContext;
 use shop_platform::signature::Secret;
 
 use crate::orders::users::PresetUser;
@@ -20,7 +23,7 @@ pub struct Cli {
     #[command(flatten)]
     pub log: shop_platform::process::LogOptions,
     #[command(subcommand)]
-    pub command: ServiceCommand,
+    pub command: ShopCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -30,13 +33,19 @@ pub enum ServiceCommand {
     /// Red packets: gifts of money that paid orders earn and friends open, and the wallets of their finders.
     RedPackets(RedPacketsArgs),
     /// Packs paid orders and hands their parcels to the carrier.
-    Logistics(LogisticsArgs),
+    Logistics(PartnerArgs),
     /// Notifies buyers of their orders' progress by SMS and push message.
-    Notifications(NotificationsArgs),
+    Notifications(PartnerArgs),
     /// The points that users have for their orders.
-    Points(PointsArgs),
-    /// Follows the orders' database and reports daily sales.
+    Points(CommonServiceArgs),
+    /// Publishes the changes of the orders' database, and reports daily sales.
     Analytics(AnalyticsArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ShopCommand {
+    #[command(flatten)]
+    Service(ServiceCommand),
     /// Creates or updates the tables of a service, so that the service can run as a user without CREATE.
     Migrate(MigrateArgs),
     /// Publishes a service's messages since a time again, after a restore of the broker. It is safe to run twice.
@@ -67,6 +76,8 @@ pub struct RepublishArgs {
     /// The time in seconds after which an unpaid order is closed, as for `serve`.
     #[arg(long, env = "CLOSE_AFTER_SECONDS", default_value = "1800", value_parser = clap::value_parser!(u64).range(1..=259_200))]
     pub close_after_seconds: u64,
+    #[command(flatten)]
+    pub checks: CheckbackArgs,
 }
 
 /// A service that publishes messages with its transactions.
@@ -74,23 +85,7 @@ pub struct RepublishArgs {
 pub enum PublishingService {
     Orders,
     Logistics,
-}
-
-/// How a service knows its callers.
-#[derive(Debug, Args)]
-pub struct AccessArgs {
-    /// The key that signs the sessions of users. All services of a shop share it.
-    #[arg(long, env = "SESSION_KEY")]
-    pub session_key: Secret,
-    /// The token of operators and of other services. Without one, nobody has their rights.
-    #[arg(long, env = "ADMIN_TOKEN")]
-    pub admin_token: Option<Secret>,
-}
-
-impl AccessArgs {
-    pub fn access(self) -> Arc<AccessControl> {
-        AccessControl::new(Clock::system(), self.session_key, self.admin_token)
-    }
+    RedPackets,
 }
 
 /// Settings of a service that users call, and that takes part in the shop's messages.
@@ -98,18 +93,48 @@ impl AccessArgs {
 pub struct CommonServiceArgs {
     #[command(flatten)]
     pub listen: ListenArgs,
-    #[command(flatten)]
-    pub access: AccessArgs,
+    /// The service's own database. Default: an SQLite file with the service's name.
+    #[arg(long, env = "DATABASE_URL")]
+    pub database_url: Option<String>,
     #[arg(long, env = "NAMESRV_ADDR", default_value = "127.0.0.1:9876")]
     pub namesrv_addr: String,
+    /// The key that signs the sessions of users. All services of a shop share it.
+    #[arg(long, env = "SESSION_KEY")]
+    pub session_key: Secret,
+    /// The token of operators and of other services. Without one, nobody has their rights.
+    #[arg(long, env = "ADMIN_TOKEN")]
+    pub admin_token: Option<Secret>,
+    /// An order's event becomes a dead letter after this many retries, one each second. Outages use no retries.
+    #[arg(long, env = "MAX_RETRIES", default_value = "3600")]
+    pub max_retries: u32,
+    #[command(flatten)]
+    pub checks: CheckbackArgs,
+}
+
+impl CommonServiceArgs {
+    /// Binds the address, and connects to the database of the service with this name.
+    pub async fn connect(self, name: &str) -> anyhow::Result<(Listener, ServiceContext)> {
+        let listener = self.listen.bind().await?;
+        let url = self.database_url.unwrap_or_else(|| format!("sqlite://{name}.db?mode=rwc"));
+        // Only one process of a host can listen on an address. Containers on different hosts may have the same IP address.
+        let host = std::env::var("HOSTNAME").unwrap_or_default();
+        let context = ServiceContext {
+            instance: format!("{host}-{}", listener.local_addr()?),
+            db: database::connect(&url).await?,
+            clock: Clock::system(),
+            name_servers: self.namesrv_addr,
+            access: AccessControl::new(Clock::system(), self.session_key, self.admin_token),
+            checks: self.checks.into(),
+            max_retries: self.max_retries,
+        };
+        Ok((listener, context))
+    }
 }
 
 #[derive(Debug, Args)]
 pub struct ServeArgs {
     #[command(flatten)]
     pub service: CommonServiceArgs,
-    #[arg(long, env = "DATABASE_URL", default_value = "sqlite://orders.db?mode=rwc")]
-    pub database_url: String,
     /// The payment gateway's URL.
     #[arg(long, env = "GATEWAY_URL", default_value = "http://127.0.0.1:8082")]
     pub gateway_url: String,
@@ -125,8 +150,6 @@ pub struct ServeArgs {
     /// The time in seconds after which an unpaid order is closed.
     #[arg(long, env = "CLOSE_AFTER_SECONDS", default_value = "1800", value_parser = clap::value_parser!(u64).range(1..=259_200))]
     pub close_after_seconds: u64,
-    #[command(flatten)]
-    pub checks: CheckbackArgs,
 }
 
 /// Settings of a service that publishes messages with its transactions.
@@ -151,40 +174,25 @@ impl From<CheckbackArgs> for CheckbackOptions {
 pub struct RedPacketsArgs {
     #[command(flatten)]
     pub service: CommonServiceArgs,
-    #[arg(long, env = "DATABASE_URL", default_value = "sqlite://red-packets.db?mode=rwc")]
-    pub database_url: String,
-    /// The time in seconds after the payment in which friends can open a red packet. RocketMQ's brokers delay a message by
-    /// at most three days.
+    /// The time in seconds in which friends can open a red packet. The broker delays a message by at most three days.
     #[arg(long, env = "PACKET_SECONDS", default_value = "86400", value_parser = clap::value_parser!(u32).range(1..=259_200))]
     pub packet_seconds: u32,
 }
 
 #[derive(Debug, Args)]
-pub struct PointsArgs {
-    #[command(flatten)]
-    pub service: CommonServiceArgs,
-    #[arg(long, env = "DATABASE_URL", default_value = "sqlite://points.db?mode=rwc")]
-    pub database_url: String,
-}
-
-#[derive(Debug, Args)]
 pub struct AnalyticsArgs {
     #[command(flatten)]
-    pub listen: ListenArgs,
+    pub service: CommonServiceArgs,
     /// The orders' database.
     #[arg(long, env = "SOURCE_URL", default_value = "sqlite://orders.db")]
     pub source_url: String,
-    /// The analytics store, a database of its own.
-    #[arg(long, env = "DATABASE_URL", default_value = "sqlite://analytics.db?mode=rwc")]
-    pub database_url: String,
-    /// The token of operators. Without one, nobody can read the reports.
-    #[arg(long, env = "ADMIN_TOKEN")]
-    pub admin_token: Option<Secret>,
 }
 
-/// How a service reaches the carrier and the provider of texts.
+/// Settings of a service that calls the carrier or the provider of texts.
 #[derive(Debug, Args)]
 pub struct PartnerArgs {
+    #[command(flatten)]
+    pub service: CommonServiceArgs,
     /// The partners' URL.
     #[arg(long, env = "PARTNERS_URL", default_value = "http://127.0.0.1:8088")]
     pub partners_url: String,
@@ -193,24 +201,8 @@ pub struct PartnerArgs {
     pub partners_secret: Secret,
 }
 
-#[derive(Debug, Args)]
-pub struct LogisticsArgs {
-    #[command(flatten)]
-    pub service: CommonServiceArgs,
-    #[command(flatten)]
-    pub partner: PartnerArgs,
-    #[command(flatten)]
-    pub checks: CheckbackArgs,
-    #[arg(long, env = "DATABASE_URL", default_value = "sqlite://logistics.db?mode=rwc")]
-    pub database_url: String,
-}
-
-#[derive(Debug, Args)]
-pub struct NotificationsArgs {
-    #[command(flatten)]
-    pub service: CommonServiceArgs,
-    #[command(flatten)]
-    pub partner: PartnerArgs,
-    #[arg(long, env = "DATABASE_URL", default_value = "sqlite://notifications.db?mode=rwc")]
-    pub database_url: String,
+impl PartnerArgs {
+    pub fn merchant(&self) -> MerchantKey {
+        MerchantKey { secret: self.partners_secret.clone(), clock: Clock::system() }
+    }
 }

@@ -3,7 +3,6 @@
 //! Each service has a folder and a database of its own. The crate `shop-platform` has what they share, and the topics through
 //! which they talk. Only `txn-sdk` and `mq-client` connect to the queue.
 
-pub mod analytics;
 pub mod config;
 pub mod interfaces;
 pub mod logistics;

@@ -4,27 +4,28 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use mq_client::{Message, Producer};
 use sea_orm::{
     ColumnTrait, Condition, DatabaseConnection, EntityTrait, ModelTrait, QueryFilter, QueryOrder, QuerySelect,
 };
-use shop_platform::events::{self, OrderClosed, OrderShipped, ParcelSent};
+use shop_platform::events::{self, ParcelSent, ReservationOutcome, tag};
+use shop_platform::service::INBOX_RETENTION;
+use txn_sdk::{Message, TxnProducer};
 
-use crate::logistics::dispatcher;
 use crate::logistics::shipments::{self, Shipment, ShipmentState};
-use crate::orders::closer::close_due;
+use crate::orders::messages;
 use crate::orders::reader::{self, Order};
-use crate::orders::refunds;
 use crate::orders::tables::{OrderState, PaymentState, order, payment, purchase};
 use crate::orders::workflow::WORKFLOW;
+use crate::red_packets::packets::{self, PacketState};
 
-/// The producer group. It is not that of a service, so that no broker sends it a check.
-pub const GROUP: &str = "shop-republish";
-const PAGE_ROWS: u64 = 500;
+/// An inbox must still know the oldest event when its copy arrives, and the broker keeps that copy for three days.
+const MAX_AGE: Duration = INBOX_RETENTION.saturating_sub(Duration::from_secs(4 * 24 * 3600));
+const PAGE_ROWS: u64 = 100;
 
 pub struct Republisher {
     pub db: DatabaseConnection,
-    pub producer: Producer,
+    /// It has the service's own producer group, so the events join the commit order of the running service.
+    pub txn: TxnProducer<DatabaseConnection>,
     /// What has changed at this time or later is published, in Unix milliseconds.
     pub since_ms: i64,
 }
@@ -32,26 +33,31 @@ pub struct Republisher {
 impl Republisher {
     /// Publishes the messages of the order service, and returns their number. An unpaid order gets its whole time to pay again.
     pub async fn orders(&self, close_after: Duration) -> anyhow::Result<u64> {
+        anyhow::ensure!(
+            mq_client::now().0.saturating_sub(self.since_ms) <= MAX_AGE.as_millis() as i64,
+            "--since must be within the last {} hours: the inboxes forget older events, which would have a second effect",
+            MAX_AGE.as_secs() / 3600
+        );
         let created = Condition::any().add(order::Column::CreatedMs.gte(self.since_ms));
         let changed = WORKFLOW.into_iter().fold(created, |any, (_, _, _, at)| any.add(at.gte(self.since_ms)));
         let of_order = async |row: order::Model| {
-            anyhow::Ok(order_messages(&reader::with_items(&self.db, row).await?, self.since_ms, close_after))
+            let order = reader::read_all(&self.db, vec![row.id]).await?.pop();
+            anyhow::Ok(order.map(|order| order_messages(&order, self.since_ms, close_after)).unwrap_or_default())
         };
         let orders = self.publish::<order::Entity>(order::Column::Id, changed, of_order).await?;
 
         let due = Condition::all()
             .add(payment::Column::State.eq(PaymentState::RefundDue))
             .add(payment::Column::UpdatedMs.gte(self.since_ms));
-        let of_payment = async |row: payment::Model| {
-            let paid = reader::find(&self.db, &row.order_id).await?.filter(|order| order.state.was_paid());
-            anyhow::Ok(vec![refunds::due(&row, paid.as_ref().map(|order| &*order.user_id))])
-        };
+        let of_payment = async |row: payment::Model| anyhow::Ok(vec![events::task(events::REFUND_DUE, &row.order_id)]);
         let payments = self.publish::<payment::Entity>(payment::Column::Id, due, of_payment).await?;
 
         let rejected = Condition::all()
             .add(purchase::Column::Rejection.is_not_null())
             .add(purchase::Column::CreatedMs.gte(self.since_ms));
-        let of_purchase = async |row: purchase::Model| anyhow::Ok(vec![rejection_message(row)]);
+        let of_purchase = async |row: purchase::Model| {
+            anyhow::Ok(vec![messages::reservation_end(&row.sale_id, &row.id, ReservationOutcome::Rejected)])
+        };
         let purchases = self.publish::<purchase::Entity>(purchase::Column::Id, rejected, of_purchase).await?;
         Ok(orders + payments + purchases)
     }
@@ -61,6 +67,16 @@ impl Republisher {
         let changed = Condition::all().add(shipments::Column::ChangedMs.gte(self.since_ms));
         let of_shipment = async |row: Shipment| anyhow::Ok(vec![shipment_message(row)]);
         self.publish::<shipments::Entity>(shipments::Column::OrderId, changed, of_shipment).await
+    }
+
+    /// Sets the timers of all open red packets, and returns their number.
+    pub async fn red_packets(&self) -> anyhow::Result<u64> {
+        let open = Condition::all().add(packets::Column::State.eq(PacketState::Open));
+        let of_packet = async |row: packets::Model| {
+            let left = Duration::from_millis((row.expires_ms - mq_client::now().0).try_into().unwrap_or(0));
+            anyhow::Ok(vec![events::task(events::PACKET_DUE, &row.order_id).delay_from_commit(left)])
+        };
+        self.publish::<packets::Entity>(packets::Column::Id, open, of_packet).await
     }
 
     /// Sends the messages of each matching row, and returns their number.
@@ -76,13 +92,14 @@ impl Republisher {
             let rows = E::find().filter(remaining).order_by_asc(key).limit(PAGE_ROWS).all(&self.db).await?;
             let Some(last) = rows.last() else { return Ok(sent) };
             remaining = Condition::all().add(matching.clone()).add(key.gt(last.get(key)));
+            let mut page = Vec::new();
             for row in rows {
-                for message in messages(row).await? {
-                    let result = self.producer.send(message).await;
-                    result.context("a message was not published; run the command again")?;
-                    sent += 1;
-                }
+                page.extend(messages(row).await?);
             }
+            sent += page.len() as u64;
+            let mut tx = self.txn.begin().await?;
+            page.into_iter().try_for_each(|message| tx.publish(message))?;
+            tx.commit().await.context("some messages were not published; run the command again")?;
         }
     }
 }
@@ -90,41 +107,19 @@ impl Republisher {
 fn order_messages(order: &Order, since_ms: i64, close_after: Duration) -> Vec<Message> {
     let row = &order.row;
     let recent = |at_ms: Option<i64>| at_ms.filter(|at_ms| *at_ms >= since_ms);
-    let mut messages = Vec::new();
     if row.state == OrderState::Created {
-        messages.push(close_due(&row.id).delay(close_after));
+        return vec![messages::close_timer(&row.id, close_after)];
     }
-    if let Some(paid_ms) = recent(row.paid_ms) {
-        messages.push(events::message(events::ORDER_PAID, &row.id, &order.paid(paid_ms)));
-    }
-    if let Some(tracking_id) = recent(row.shipped_ms).and_then(|_| row.tracking_id.clone()) {
-        let shipped = OrderShipped { order_id: row.id.clone(), user_id: row.user_id.clone(), tracking_id };
-        messages.push(events::message(events::ORDER_SHIPPED, &row.id, &shipped));
-    }
-    if recent(row.closed_ms).is_some() {
-        let closed = OrderClosed {
-            order_id: row.id.clone(),
-            user_id: row.user_id.clone(),
-            sale_id: row.sale_id.clone(),
-            // The row does not say whether the buyer has cancelled.
-            reason: "unpaid".to_owned(),
-            is_rejection: false,
-        };
-        messages.push(events::message(events::ORDER_CLOSED, &row.id, &closed));
-    }
-    messages.extend(recent(row.refunded_ms).map(|refunded_ms| refunds::refunded(row, refunded_ms)));
-    messages
-}
-
-fn rejection_message(row: purchase::Model) -> Message {
-    let closed = OrderClosed {
-        order_id: row.id,
-        user_id: row.user_id,
-        sale_id: Some(row.sale_id),
-        reason: row.rejection.unwrap_or_default(),
-        is_rejection: true,
-    };
-    events::message(events::ORDER_CLOSED, &closed.order_id, &closed)
+    let outcome = if row.state.was_paid() { ReservationOutcome::Sold } else { ReservationOutcome::Released };
+    let all = [
+        recent(row.paid_ms).map(|at_ms| messages::paid(order, at_ms)),
+        recent(row.closed_ms).and(row.close_reason.as_ref()).map(|reason| messages::closed(row, reason)),
+        recent(row.shipped_ms).and(row.tracking_id.as_ref()).map(|id| messages::shipped(row, id.clone())),
+        recent(row.refunding_ms).map(|at_ms| messages::refund(tag::REFUNDING, row, at_ms)),
+        recent(row.refunded_ms).map(|at_ms| messages::refund(tag::REFUNDED, row, at_ms)),
+        row.sale_id.as_ref().map(|sale_id| messages::reservation_end(sale_id, &row.id, outcome)),
+    ];
+    all.into_iter().flatten().collect()
 }
 
 fn shipment_message(row: Shipment) -> Message {
@@ -133,6 +128,6 @@ fn shipment_message(row: Shipment) -> Message {
             let sent = ParcelSent { order_id: row.order_id, tracking_id };
             events::message(events::PARCEL_SENT, &sent.order_id, &sent)
         }
-        _ => dispatcher::due(&row.order_id),
+        _ => events::task(events::PARCEL_DUE, &row.order_id),
     }
 }

@@ -2,10 +2,12 @@
 //! A service that uses the SDK has the SDK's tables among its migrations, so that one command creates all.
 
 use clap::ValueEnum;
+use shop_platform::refunded_orders;
 use shop_platform::schema::{Migration, Schema};
 use txn_sdk::migrations as sdk;
 
 const MARKERS: (&str, &str) = ("checkback_marker", "created_ms");
+const REFUNDED: (&str, &str) = ("refunded_orders", "order_id");
 const INBOX: (&str, &str) = ("checkback_inbox", "created_ms");
 
 pub static ORDERS: Schema = Schema {
@@ -20,7 +22,9 @@ pub static ORDERS: Schema = Schema {
         ("idempotency_keys", "user_id"),
         ("payments", "id"),
         ("callback_nonces", "nonce"),
+        ("reconciliation_cursor", "id"),
         ("sales", "id"),
+        ("checkback_order", "updated_hour"),
         ("top_ups", "sale_id"),
         ("purchases", "id"),
         MARKERS,
@@ -30,32 +34,41 @@ pub static ORDERS: Schema = Schema {
 
 pub static RED_PACKETS: Schema = Schema {
     service: "red-packets",
-    migrations: &[Migration::Sql(include_str!("../migrations/red-packets/0001_tables.sql")), Migration::Sdk(sdk::V1)],
-    tables: &[("red_packets", "id"), ("wallet_entries", "user_id"), INBOX],
+    migrations: &[
+        Migration::Sql(include_str!("../migrations/red-packets/0001_tables.sql")),
+        refunded_orders::MIGRATION,
+        Migration::Sdk(sdk::V1),
+    ],
+    tables: &[("red_packets", "id"), ("wallet_entries", "user_id"), REFUNDED, MARKERS, INBOX],
 };
 
 pub static LOGISTICS: Schema = Schema {
     service: "logistics",
-    migrations: &[Migration::Sql(include_str!("../migrations/logistics/0001_tables.sql")), Migration::Sdk(sdk::V1)],
-    tables: &[("shipments", "order_id"), MARKERS, INBOX],
+    migrations: &[
+        Migration::Sql(include_str!("../migrations/logistics/0001_tables.sql")),
+        refunded_orders::MIGRATION,
+        Migration::Sdk(sdk::V1),
+    ],
+    tables: &[("shipments", "order_id"), REFUNDED, MARKERS, INBOX],
 };
 
 pub static NOTIFICATIONS: Schema = Schema {
     service: "notifications",
-    migrations: &[Migration::Sql(include_str!("../migrations/notifications/0001_tables.sql"))],
-    tables: &[("notices", "notice_key")],
+    migrations: &[
+        Migration::Sql(include_str!("../migrations/notifications/0001_tables.sql")),
+        refunded_orders::MIGRATION,
+    ],
+    tables: &[("notices", "notice_key"), REFUNDED],
 };
 
 pub static POINTS: Schema = Schema {
     service: "points",
-    migrations: &[Migration::Sql(include_str!("../migrations/points/0001_tables.sql")), Migration::Sdk(sdk::V1)],
-    tables: &[("points_entries", "order_id"), INBOX],
-};
-
-pub static ANALYTICS: Schema = Schema {
-    service: "analytics",
-    migrations: &[Migration::Sql(include_str!("../migrations/analytics/0001_tables.sql"))],
-    tables: &[("seen_orders", "id"), ("seen_items", "order_id"), ("feed_progress", "id")],
+    migrations: &[
+        Migration::Sql(include_str!("../migrations/points/0001_tables.sql")),
+        refunded_orders::MIGRATION,
+        Migration::Sdk(sdk::V1),
+    ],
+    tables: &[("points_entries", "order_id"), REFUNDED, INBOX],
 };
 
 /// A service that has a database.
@@ -77,7 +90,7 @@ impl ServiceName {
             ServiceName::Logistics => &LOGISTICS,
             ServiceName::Notifications => &NOTIFICATIONS,
             ServiceName::Points => &POINTS,
-            ServiceName::Analytics => &ANALYTICS,
+            ServiceName::Analytics => &shop_analytics::SCHEMA,
         }
     }
 }

@@ -42,22 +42,12 @@ pub enum Command {
     Simulator(SimulatorCommand),
     /// Exit with 0 if the simulator at this address is ready: a health check for containers.
     Ready(ReadinessProbeArgs),
-    /// The order service of the replay's naive variant.
+    /// The order service of the replay's rivals.
     #[command(hide = true)]
-    NaiveOrders(NaiveServiceArgs),
-    /// The consumer of the replay's naive variant.
+    RivalOrders(RivalArgs),
+    /// The consumer of the replay's rivals.
     #[command(hide = true)]
-    NaiveRedPackets(NaiveServiceArgs),
-    /// The instance that dies in the replay "refunded before paid".
-    #[command(hide = true)]
-    ReplayPayment {
-        #[arg(long, env = "DATABASE_URL")]
-        database_url: String,
-        #[arg(long, env = "NAMESRV_ADDR")]
-        namesrv_addr: String,
-        #[arg(long)]
-        ordered: bool,
-    },
+    RivalRedPackets(RivalArgs),
 }
 
 #[derive(Debug, Args)]
@@ -71,7 +61,7 @@ pub struct UpArgs {
     /// Try every journey, print the results and stop everything. The exit status is 0 only if all succeeded.
     #[arg(long)]
     pub check: bool,
-    /// Try the journeys on the brokers of this name server, such as Apache RocketMQ's, and leave out the faults. The brokers must
+    /// Try the journeys on the brokers of this name server, and leave out the faults. The brokers must
     /// have no messages of another shop.
     #[arg(long, value_name = "IP:PORT", requires = "check")]
     pub name_server: Option<SocketAddr>,
@@ -113,7 +103,7 @@ pub enum PrepareCommand {
     Topics {
         #[arg(long, env = "NAMESRV_ADDR", default_value_t = loopback(NAME_SERVER_PORT))]
         namesrv_addr: SocketAddr,
-        /// Also limit the orders of flash sales to this rate, unless they have a rate. Apache's brokers have no rates.
+        /// Also limit the orders of flash sales to this rate, unless they have a rate.
         #[arg(long)]
         orders_per_second: Option<u32>,
     },
@@ -131,7 +121,7 @@ pub enum PrepareCommand {
 pub enum ReplayScenario {
     /// Crash at every point where a paid order's red packet can be lost, and count the losses.
     PaidNoRedPacket,
-    /// Crash after one payment and refund it, with and without commit order. --points and --orders do not apply.
+    /// Lose the verdict of one payment, refund it, and show each step. --points and --orders do not apply.
     RefundedBeforePaid,
 }
 
@@ -153,7 +143,9 @@ pub struct ReplayArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct NaiveServiceArgs {
+pub struct RivalArgs {
+    #[arg(long)]
+    pub send_in_transaction: bool,
     #[command(flatten)]
     pub listen: ListenArgs,
     #[arg(long, env = "DATABASE_URL")]

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use flash_sale::admission::proofs;
-use seckill_demo::config::{Cli, Command, NaiveServiceArgs};
-use seckill_demo::replay::{commit_order, naive};
+use seckill_demo::config::{Cli, Command};
+use seckill_demo::replay::rivals;
 use seckill_demo::{faults, replay, stack};
 use shop_platform::{health_check, process};
 
@@ -19,7 +19,11 @@ async fn main() -> ExitCode {
 
 async fn run() -> anyhow::Result<ExitCode> {
     let cli: Cli = process::parse_arguments();
-    process::start(&cli.log);
+    match cli.command {
+        // Its clients would warn about each broker that it kills.
+        Command::Replay(_) => cli.log.init_errors_only(),
+        _ => process::start(&cli.log),
+    }
     // The other commands unwind, so that they remove their temporary files and servers.
     let _guard = matches!(cli.command, Command::Up(_) | Command::Simulator(_)).then(mq_process::exit_on_panic);
     let shutdown = process::shutdown_on_signals()?;
@@ -32,15 +36,8 @@ async fn run() -> anyhow::Result<ExitCode> {
         Command::Replay(args) => return replay::command::run(args, shutdown).await,
         Command::Simulator(simulator) => Box::pin(simulator.run(shutdown)).await?,
         Command::Ready(args) => health_check::check(args.listen).await?,
-        Command::NaiveOrders(NaiveServiceArgs { listen, database_url, namesrv_addr }) => {
-            naive::orders(listen.bind().await?, &database_url, &namesrv_addr, shutdown).await?;
-        }
-        Command::NaiveRedPackets(NaiveServiceArgs { listen, database_url, namesrv_addr }) => {
-            naive::red_packets(listen.bind().await?, &database_url, &namesrv_addr, shutdown).await?;
-        }
-        Command::ReplayPayment { database_url, namesrv_addr, ordered } => {
-            Box::pin(commit_order::pay(&database_url, &namesrv_addr, ordered)).await?;
-        }
+        Command::RivalOrders(args) => Box::pin(rivals::orders(args, shutdown)).await?,
+        Command::RivalRedPackets(args) => Box::pin(rivals::red_packets(args, shutdown)).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -49,10 +49,13 @@ CREATE TABLE orders (
     closed_ms      BIGINT,
     refunding_ms   BIGINT,
     refunded_ms    BIGINT,
+    returning_ms   BIGINT,
+    returned_ms    BIGINT,
+    close_reason   VARCHAR(16),
     PRIMARY KEY (id),
-    UNIQUE (user_id, sale_id)
+    UNIQUE (sale_id, user_id)
 );
-CREATE INDEX orders_sale_id ON orders (sale_id);
+CREATE INDEX orders_user_id ON orders (user_id);
 
 CREATE TABLE order_items (
     order_id         VARCHAR(255) NOT NULL,
@@ -70,6 +73,7 @@ CREATE TABLE idempotency_keys (
     created_ms      BIGINT       NOT NULL,
     PRIMARY KEY (user_id, idempotency_key)
 );
+CREATE INDEX idempotency_keys_created_ms ON idempotency_keys (created_ms);
 
 CREATE TABLE payments (
     id           VARCHAR(255) NOT NULL,
@@ -82,6 +86,13 @@ CREATE TABLE payments (
     updated_ms   BIGINT       NOT NULL,
     PRIMARY KEY (id),
     UNIQUE (order_id)
+);
+CREATE INDEX payments_state ON payments (state);
+
+CREATE TABLE reconciliation_cursor (
+    id       BIGINT NOT NULL,
+    since_ms BIGINT NOT NULL,
+    PRIMARY KEY (id)
 );
 
 CREATE TABLE callback_nonces (
@@ -100,6 +111,7 @@ CREATE TABLE sales (
     initial_units    BIGINT       NOT NULL,
     added_units      BIGINT       NOT NULL,
     left_units       BIGINT       NOT NULL,
+    holds_stock      BOOLEAN      NOT NULL,
     epoch            BIGINT       NOT NULL,
     revision         BIGINT       NOT NULL,
     created_ms       BIGINT       NOT NULL,

@@ -14,9 +14,9 @@ CREATE TABLE red_packets (
     shares_left    BIGINT       NOT NULL,
     earned_ms      BIGINT       NOT NULL,
     expires_ms     BIGINT       NOT NULL,
-    PRIMARY KEY (order_id),
-    UNIQUE (id)
+    PRIMARY KEY (id)
 );
+CREATE INDEX red_packets_order_id ON red_packets (order_id);
 CREATE INDEX red_packets_user_id ON red_packets (user_id);
 
 CREATE TABLE wallet_entries (

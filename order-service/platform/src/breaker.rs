@@ -87,12 +87,8 @@ impl CircuitBreaker {
         let mut inner = self.lock();
         let (state, is_admitted) = inner.state.on_request(self.clock.now_ms());
         inner.state = state;
+        inner.delayed_calls += u64::from(!is_admitted);
         is_admitted
-    }
-
-    /// Counts a call that has to wait.
-    pub fn record_delay(&self) {
-        self.lock().delayed_calls += 1;
     }
 
     pub fn record_result(&self, succeeded: bool) {

@@ -5,10 +5,11 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 pub use mq_http::DatabaseFault;
-use sea_orm::sea_query::{Expr, ExprTrait, Func};
+use sea_orm::sea_query::{CaseStatement, Expr, ExprTrait, Func, OnConflict};
 use sea_orm::{
-    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, EntityTrait,
-    IsolationLevel, RuntimeErr, Schema, SqlErr, SqliteTransactionMode, SqlxError, TransactionOptions, TransactionTrait,
+    ActiveModelTrait, ColumnTrait, ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction,
+    DbBackend, DbErr, EntityTrait, IntoActiveModel, IsolationLevel, RuntimeErr, Schema, SqlErr, SqliteTransactionMode,
+    SqlxError, TransactionOptions, TransactionTrait,
 };
 
 /// How long a writer waits for the lock before the request fails.
@@ -123,6 +124,40 @@ async fn begin_uncancellable(
     let db = db.clone();
     let beginning = tokio::spawn(async move { db.begin_with_options(options).await });
     beginning.await.map_err(|error| DbErr::Custom(format!("the transaction did not begin: {error}")))?
+}
+
+type Row<A> = <<A as ActiveModelTrait>::Entity as EntityTrait>::Model;
+
+/// Inserts the rows with one statement, or with none if there are no rows.
+pub async fn insert_all<A>(db: &impl ConnectionTrait, rows: Vec<Row<A>>) -> Result<(), DbErr>
+where
+    A: ActiveModelTrait + Send,
+    Row<A>: IntoActiveModel<A>,
+{
+    let insert = A::Entity::insert_many(rows.into_iter().map(IntoActiveModel::into_active_model));
+    insert.exec_without_returning(db).await.map(drop)
+}
+
+/// Inserts the rows whose unique `key` is free, with one statement.
+pub async fn insert_missing<A>(
+    db: &impl ConnectionTrait,
+    rows: Vec<Row<A>>,
+    key: <A::Entity as EntityTrait>::Column,
+) -> Result<(), DbErr>
+where
+    A: ActiveModelTrait + Send,
+    Row<A>: IntoActiveModel<A>,
+{
+    let insert = A::Entity::insert_many(rows.into_iter().map(IntoActiveModel::into_active_model));
+    let insert = insert.on_conflict(OnConflict::column(key).do_nothing_on([key]).to_owned());
+    insert.exec_without_returning(db).await.map(drop)
+}
+
+/// An expression that gives each row of an update its own value. It needs at least one `(key, value)`.
+pub fn value_by_key<'v>(key: impl ColumnTrait, values: impl Iterator<Item = (&'v String, &'v String)>) -> Expr {
+    values
+        .fold(CaseStatement::new(), |cases, (id, value)| cases.case(ColumnTrait::eq(&key, id), Expr::value(value)))
+        .into()
 }
 
 /// The sum of integers, or 0 if there are no rows. Without the cast, some databases return a decimal.

@@ -1,46 +1,58 @@
 //! The topics of the shop and their JSON messages. Services import these names, and never the tables of another service.
 
+use std::time::Duration;
+
 use mq_client::Message;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use txn_sdk::{Msg, Subscription};
 
 use crate::http::RequestContext;
 
-/// An order was paid. Published if and only if the payment committed.
-pub const ORDER_PAID: &str = "ORDER_PAID";
-/// An order was closed unpaid, or a purchase was rejected. Its reservation is free again.
-pub const ORDER_CLOSED: &str = "ORDER_CLOSED";
-/// A carrier has a paid order's parcel.
-pub const ORDER_SHIPPED: &str = "ORDER_SHIPPED";
-/// The buyer of a paid order has the money back.
-pub const ORDER_REFUNDED: &str = "ORDER_REFUNDED";
-/// A delayed message from the transaction that placed the order: close this order if it is still unpaid.
+/// The events of each order, in the order of their commits. The [tag] names the event.
+pub const ORDER_EVENTS: &str = "ORDER_EVENTS";
+/// A timer: close this order if it is still unpaid.
 pub const ORDER_CLOSE_DUE: &str = "ORDER_CLOSE_DUE";
-/// A charge has to go back to the buyer.
-pub const REFUND_DUE: &str = "REFUND_DUE";
-/// A message of logistics to itself: the carrier has to take the parcel of an order, or to return it after a refund.
-pub const PARCEL_DUE: &str = "PARCEL_DUE";
-/// Logistics reports that the carrier has the parcel. The order service then publishes `ORDER_SHIPPED`, unless the order is
-/// being refunded.
-pub const PARCEL_SENT: &str = "PARCEL_SENT";
-/// A plain delayed message with the order that was paid: its red packet expires.
+/// A timer: the red packet of this order expires.
 pub const PACKET_DUE: &str = "PACKET_DUE";
+/// A command: the gateway has to refund the charge of this order.
+pub const REFUND_DUE: &str = "REFUND_DUE";
+/// A command: the carrier has to take the parcel of this order, or to return it after a refund.
+pub const PARCEL_DUE: &str = "PARCEL_DUE";
+/// Logistics reports that the carrier has the parcel.
+pub const PARCEL_SENT: &str = "PARCEL_SENT";
 /// A reservation at the flash sale's gate that has to become an order.
 pub const SALE_PURCHASE: &str = "SALE_PURCHASE";
+/// The order service tells the gate what became of a reservation.
+pub const RESERVATION_ENDED: &str = "RESERVATION_ENDED";
+/// The changed rows of the orders' database. The crate `shop-analytics` has its message.
+pub const ORDER_CHANGES: &str = "ORDER_CHANGES";
 
 /// Every topic of the shop.
-pub const TOPICS: [&str; 10] = [
-    ORDER_PAID,
-    ORDER_CLOSED,
-    ORDER_SHIPPED,
-    ORDER_REFUNDED,
+pub const TOPICS: [&str; 9] = [
+    ORDER_EVENTS,
     ORDER_CLOSE_DUE,
+    PACKET_DUE,
     REFUND_DUE,
     PARCEL_DUE,
     PARCEL_SENT,
-    PACKET_DUE,
     SALE_PURCHASE,
+    RESERVATION_ENDED,
+    ORDER_CHANGES,
 ];
+
+/// The tags of [`ORDER_EVENTS`].
+pub mod tag {
+    pub const PAID: &str = "PAID";
+    pub const CLOSED: &str = "CLOSED";
+    pub const SHIPPED: &str = "SHIPPED";
+    /// The shop has begun a refund, which may take hours. A refund by the gateway's own staff skips this event.
+    pub const REFUNDING: &str = "REFUNDING";
+    /// The buyer has the money back.
+    pub const REFUNDED: &str = "REFUNDED";
+}
+
+const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OrderPaid {
@@ -64,14 +76,10 @@ pub struct OrderItem {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OrderClosed {
-    /// The purchase's id if no order was created.
     pub order_id: String,
     pub user_id: String,
-    pub sale_id: Option<String>,
+    /// `unpaid` or `cancelled`.
     pub reason: String,
-    /// The purchase of a flash sale was rejected, and there never was an order.
-    #[serde(default)]
-    pub is_rejection: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -81,42 +89,34 @@ pub struct OrderShipped {
     pub tracking_id: String,
 }
 
+/// The body of both `REFUNDING` and `REFUNDED`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct OrderRefunded {
+pub struct OrderRefund {
     pub order_id: String,
     pub user_id: String,
-    pub sale_id: Option<String>,
     pub amount_minor: i64,
     pub currency: String,
-    pub refunded_ms: i64,
+    /// The time of the event, in Unix milliseconds.
+    pub at_ms: i64,
     /// Whether the order was shipped before its refund began. If not, a parcel that has just left is recalled.
     pub was_shipped: bool,
 }
 
+/// The body of all timers and commands. Their handlers read the rest from their own tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct CloseDue {
+pub struct OrderTask {
     pub order_id: String,
-    /// A delay that the broker could not apply. The consumer sends the message again with this delay.
-    pub pending_delay_ms: Option<u64>,
+    /// How often the gateway has failed this task.
+    pub attempt: u32,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RefundDue {
-    pub order_id: String,
-    pub pay_id: String,
-    /// The buyer, if the order was paid. Then other services have begun to work on it. The charge of a closed order concerns nobody
-    /// else.
-    pub paid_by: Option<String>,
-    pub amount_minor: i64,
-    pub currency: String,
-    /// How often the gateway has failed to refund it.
-    #[serde(default)]
-    pub attempt: u8,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ParcelDue {
-    pub order_id: String,
+impl OrderTask {
+    /// Returns the next attempt. Its delay doubles from a second up to ten minutes, and attempts have no limit.
+    pub fn retry(&self, topic: &'static str) -> Message {
+        let delay = Duration::from_secs(2_u64.saturating_pow(self.attempt)).min(MAX_BACKOFF);
+        let next = OrderTask { order_id: self.order_id.clone(), attempt: self.attempt.saturating_add(1) };
+        message(topic, &self.order_id, &next).delay_from_commit(delay)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -134,6 +134,42 @@ pub struct Purchase {
     pub quantity: i64,
     /// The epoch of the gate that made the reservation.
     pub epoch: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReservationEnd {
+    pub sale_id: String,
+    pub purchase_id: String,
+    pub outcome: ReservationOutcome,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReservationOutcome {
+    Sold,
+    /// The order was closed.
+    Released,
+    /// There never was an order, so the user may try again.
+    Rejected,
+}
+
+/// Returns an event for [`ORDER_EVENTS`]. Only a transaction can publish it.
+pub fn order_event<T: Serialize>(tag: &'static str, order_id: &str, event: &T) -> Message {
+    message(ORDER_EVENTS, order_id, event).tags(tag).in_commit_order(order_id.to_owned())
+}
+
+/// Subscribes to the events with these tags. The broker filters out the others.
+pub fn tagged(tags: &[&str]) -> Subscription {
+    Subscription::tags(ORDER_EVENTS, tags.iter().copied())
+}
+
+/// Returns a command. With [`Message::delay_from_commit`] it is a timer.
+pub fn task(topic: &'static str, order_id: &str) -> Message {
+    message(topic, order_id, &OrderTask { order_id: order_id.to_owned(), attempt: 0 })
+}
+
+pub fn bodies<T>(batch: Vec<Msg<T>>) -> Vec<T> {
+    batch.into_iter().map(|message| message.body).collect()
 }
 
 /// The JSON message of an event, with the order's id as its key. If a request sends it, it names the request.

@@ -35,6 +35,8 @@ pub struct StatementPage {
     pub charges: Vec<ChargeReport>,
     /// `None` at the end.
     pub next: Option<StatementCursor>,
+    /// No change before this time can still appear, in Unix milliseconds of the gateway's clock.
+    pub complete_ms: i64,
 }
 
 /// A merchant's request for a charge. Each `pay_id` is charged once.
@@ -68,7 +70,12 @@ impl GatewayClient {
     }
 
     pub async fn refund(&self, pay_id: &str) -> Result<ChargeReceipt, CallError> {
-        self.0.call(Method::POST, "/refund", json!({ "pay_id": pay_id }).to_string()).await
+        self.0.call_with_breaker(Method::POST, "/refund", json!({ "pay_id": pay_id }).to_string()).await
+    }
+
+    /// Returns the charge of a payment. If there is none, the gateway will never make one.
+    pub async fn cancel(&self, pay_id: &str) -> Result<Option<ChargeReport>, CallError> {
+        self.0.call_with_breaker(Method::POST, "/cancel", json!({ "pay_id": pay_id }).to_string()).await
     }
 
     pub async fn statement(&self, after: &StatementCursor) -> Result<StatementPage, CallError> {

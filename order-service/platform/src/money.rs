@@ -6,8 +6,8 @@ use thiserror::Error;
 /// fits an i64.
 pub const MAX_AMOUNT_MINOR: i64 = 1_000_000_000_000;
 
-/// The limit of units in one order.
-pub const MAX_QUANTITY: i64 = 100_000;
+/// The limit of a product's units in one order. An unpaid order holds them, so one buyer could otherwise empty the shop.
+pub const MAX_QUANTITY: i64 = 100;
 
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum AmountError {
@@ -109,7 +109,7 @@ mod tests {
             (-5, 1, "unit_price_minor must be above zero, got -5"),
             (5, 0, "quantity must be above zero, got 0"),
             (5, -1, "quantity must be above zero, got -1"),
-            (5, i64::MAX, "quantity of 9223372036854775807 is above the limit of 100000"),
+            (5, i64::MAX, "quantity of 9223372036854775807 is above the limit of 100"),
             (i64::MAX, 1, "unit_price_minor of 9223372036854775807 is above the limit of 1000000000000"),
             (MAX_AMOUNT_MINOR, 2, "amount_minor of 2000000000000 is above the limit of 1000000000000"),
             (MAX_AMOUNT_MINOR, 1, "1000000000000"),

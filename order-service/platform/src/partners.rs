@@ -1,14 +1,24 @@
 //! The HTTP interfaces of the carrier and of the SMS provider as a merchant sees them: their requests, and a client for each.
 
+use std::sync::Arc;
+
 use reqwest::Method;
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::breaker::BreakerReport;
+use crate::breaker::CircuitBreaker;
 use crate::http::MerchantKey;
 use crate::third_party::{CallError, ThirdPartyClient};
+
+/// Several requests in one call. It fails if one of them does.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "{T}Batch")]
+#[serde(deny_unknown_fields)]
+pub struct BatchRequest<T> {
+    pub items: Vec<T>,
+}
 
 /// A merchant's request to take a parcel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -53,8 +63,6 @@ pub struct TextMessageRequest {
 #[derive(Clone, Debug, Deserialize)]
 pub struct TextMessageReceipt {
     pub key: String,
-    pub recipient: String,
-    pub text: String,
     pub sent_ms: i64,
 }
 
@@ -64,23 +72,22 @@ pub struct CarrierClient(ThirdPartyClient);
 
 impl CarrierClient {
     pub fn new(base_url: impl Into<String>, merchant: MerchantKey) -> CarrierClient {
-        CarrierClient(ThirdPartyClient::new("carrier", base_url, merchant).with_breaker())
+        CarrierClient(ThirdPartyClient::new("carrier", base_url, merchant))
     }
 
-    /// Hands a parcel over. Repeated calls return the same parcel.
-    pub async fn take(&self, order_id: &str) -> Result<ParcelReceipt, CallError> {
-        let handover = ParcelHandoverRequest { order_id: order_id.to_owned() };
-        self.0.call(Method::POST, "/parcels", json!(handover).to_string()).await
+    /// Hands parcels over. Repeated calls return the same parcels.
+    pub async fn take(&self, items: Vec<ParcelHandoverRequest>) -> Result<Vec<ParcelReceipt>, CallError> {
+        self.0.call_with_breaker(Method::POST, "/parcels", json!(BatchRequest { items }).to_string()).await
     }
 
     /// Gets a parcel back. The carrier does not take it later either.
     pub async fn recall(&self, order_id: &str) -> Result<ParcelReceipt, CallError> {
         // An order's id needs no escaping.
-        self.0.call(Method::DELETE, &format!("/parcels/{order_id}"), String::new()).await
+        self.0.call_with_breaker(Method::DELETE, &format!("/parcels/{order_id}"), String::new()).await
     }
 
-    pub fn report(&self) -> BreakerReport {
-        self.0.report()
+    pub fn breaker(&self) -> Arc<CircuitBreaker> {
+        self.0.breaker.clone()
     }
 }
 
@@ -90,14 +97,14 @@ pub struct NotificationClient(ThirdPartyClient);
 
 impl NotificationClient {
     pub fn new(base_url: impl Into<String>, merchant: MerchantKey) -> NotificationClient {
-        NotificationClient(ThirdPartyClient::new("provider of texts", base_url, merchant).with_breaker())
+        NotificationClient(ThirdPartyClient::new("provider of texts", base_url, merchant))
     }
 
-    pub async fn send(&self, text: &TextMessageRequest) -> Result<TextMessageReceipt, CallError> {
-        self.0.call(Method::POST, "/texts", json!(text).to_string()).await
+    pub async fn send(&self, items: Vec<TextMessageRequest>) -> Result<Vec<TextMessageReceipt>, CallError> {
+        self.0.call_with_breaker(Method::POST, "/texts", json!(BatchRequest { items }).to_string()).await
     }
 
-    pub fn report(&self) -> BreakerReport {
-        self.0.report()
+    pub fn breaker(&self) -> Arc<CircuitBreaker> {
+        self.0.breaker.clone()
     }
 }

@@ -1,11 +1,11 @@
-//! The settings of transactions that publish messages, and their error. It sorts the SDK's errors into the three cases that a
-//! client of the shop has to tell apart.
+//! Connects a service's producer, and sorts the SDK's errors into the three cases that a client of the shop has to tell apart.
 
 use std::time::Duration;
 
-use sea_orm::DbErr;
+use anyhow::Context;
+use sea_orm::{DatabaseConnection, DbErr};
 use thiserror::Error;
-use txn_sdk::{CommitError, DatabaseError, TxnError};
+use txn_sdk::{CommitError, DatabaseError, Message, TxnError, TxnProducer};
 
 /// Settings of checkbacks for undecided transactions.
 #[derive(Clone, Copy, Debug)]
@@ -16,12 +16,32 @@ pub struct CheckbackOptions {
     pub deadline: Duration,
 }
 
+/// Does not fail while the brokers are unreachable.
+pub async fn connect(
+    name_servers: &str,
+    db: &DatabaseConnection,
+    checks: CheckbackOptions,
+    group: &str,
+    topics: &[&'static str],
+) -> anyhow::Result<TxnProducer<DatabaseConnection>> {
+    let builder = TxnProducer::builder(name_servers).group(group).topics(topics.to_vec()).database(db.clone());
+    Ok(Box::pin(builder.check_interval(checks.interval).deadline(checks.deadline).build()).await?)
+}
+
+/// Waits for the brokers. Fails if they are Apache's, which have no commit order and cannot delay a transactional message.
+pub(crate) async fn require_checkback(txn: TxnProducer<DatabaseConnection>, topic: &'static str) -> anyhow::Result<()> {
+    txn.registered().await;
+    txn.producer().check_known_capabilities(&Message::new(topic, "{}").in_commit_order("any")).context(
+        "the shop needs Checkback's broker, and does not run on Apache RocketMQ: start `mq up`, and set NAMESRV_ADDR",
+    )
+}
+
 /// Why a transaction that publishes did not report a commit.
 #[derive(Debug, Error)]
 pub enum PublishError {
     #[error("nothing was changed, because the message about it could not be published; try again: {0}")]
     Queue(String),
-    #[error("the database did not confirm the commit; read the order to find out")]
+    #[error("the database did not confirm the commit; read the order to find out, or repeat the request unchanged")]
     InDoubt,
     #[error(transparent)]
     Database(#[from] DbErr),

@@ -8,7 +8,7 @@ use mq_admin::Admin;
 use mq_client::{ClientError, ClientOptions};
 use sea_orm::{ConnAcquireErr, ConnectionTrait, DatabaseConnection, DbBackend, DbErr};
 use tokio::time::timeout;
-use txn_sdk::ConsumerCounters;
+use txn_sdk::{ConsumerCounters, TxnProducer};
 
 use super::http::Problem;
 use crate::database;
@@ -27,14 +27,6 @@ pub async fn check_database(db: &DatabaseConnection, schema: &Schema) -> Result<
     written.unwrap_or(Err(DbErr::ConnectionAcquire(ConnAcquireErr::Timeout))).map_err(Problem::from)
 }
 
-/// Fails while a consumer cannot use its own connections, which [`check_database`] does not test.
-pub fn check_inbox(consumer: &ConsumerCounters) -> Result<(), Problem> {
-    if consumer.is_database_available() {
-        return Ok(());
-    }
-    Err(DbErr::Custom("the consumer's connections have failed their health check".to_owned()).into())
-}
-
 /// A server checks its mode and the user's rights also for statements that match no row.
 async fn write_no_rows(db: &DatabaseConnection, schema: &Schema) -> Result<(), DbErr> {
     let sql = schema.tables.iter().copied().map(empty_writes).collect::<Vec<_>>().join("; ");
@@ -50,25 +42,50 @@ fn empty_writes((table, column): (&str, &str)) -> String {
     )
 }
 
-#[derive(Clone, Debug)]
-pub struct ConsumerReadiness {
+pub(crate) struct ReadinessCheck {
+    db: DatabaseConnection,
     admin: Admin,
-    group: &'static str,
+    pub(crate) schema: &'static Schema,
+    pub(crate) producer: Option<TxnProducer<DatabaseConnection>>,
+    /// Each consumer with its group.
+    pub(crate) consumers: Vec<(&'static str, ConsumerCounters)>,
+    pub(crate) custom: Vec<Box<dyn Fn() -> Option<Problem> + Send + Sync>>,
 }
 
-impl ConsumerReadiness {
-    pub fn new(name_servers: &str, group: &'static str) -> Result<ConsumerReadiness, ClientError> {
-        Ok(ConsumerReadiness { admin: Admin::new(ClientOptions::new(name_servers))?, group })
+impl ReadinessCheck {
+    pub(crate) fn new(
+        db: DatabaseConnection,
+        schema: &'static Schema,
+        name_servers: &str,
+    ) -> Result<Self, ClientError> {
+        let admin = Admin::new(ClientOptions::new(name_servers))?;
+        Ok(Self { db, admin, schema, producer: None, consumers: Vec::new(), custom: Vec::new() })
     }
 
-    /// The response to `GET /readyz`.
-    pub async fn ready(&self) -> Result<&'static str, Problem> {
-        let not_yet =
-            || Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_consuming", "no broker knows this consumer yet");
-        match self.admin.consumers(self.group).await {
-            Ok(brokers) if brokers.iter().any(|(_, known)| !known.connection_set.is_empty()) => Ok("ok: consuming\n"),
-            Ok(_) => Err(not_yet()),
-            Err(error) => Err(not_yet().because(error)),
+    /// Returns the response to `GET /readyz`.
+    pub(crate) async fn run(&self) -> Result<&'static str, Problem> {
+        let unavailable = |name, detail| Problem::new(StatusCode::SERVICE_UNAVAILABLE, name, detail);
+        check_database(&self.db, self.schema).await?;
+        if let Some(problem) = self.custom.iter().find_map(|check| check()) {
+            return Err(problem);
         }
+        // An inbox has connections of its own.
+        if !self.consumers.iter().all(|(_, counters)| counters.is_database_available()) {
+            return Err(DbErr::Custom("the consumer's connections have failed their health check".to_owned()).into());
+        }
+        if let Some(producer) = &self.producer {
+            if producer.is_registered() {
+                return Ok("ok: registered for checkback\n");
+            }
+            return Err(unavailable("not_registered", "not registered for checkback at the broker"));
+        }
+        let not_consuming = || unavailable("not_consuming", "no broker knows this consumer yet");
+        for (group, _) in &self.consumers {
+            let brokers = self.admin.consumers(group).await.map_err(|error| not_consuming().because(error))?;
+            if brokers.iter().all(|(_, known)| known.connection_set.is_empty()) {
+                return Err(not_consuming());
+            }
+        }
+        Ok("ok: consuming\n")
     }
 }

@@ -12,11 +12,14 @@ pub const PURCHASES_GROUP: &str = "order-service-purchases";
 const WARM_UP_MS: i64 = 60_000;
 
 /// The state of an order. `workflow` has the steps between the states.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumIter, DeriveActiveEnum, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, EnumIter, DeriveActiveEnum, Serialize, Deserialize, JsonSchema,
+)]
 #[sea_orm(rs_type = "String", db_type = "String(StringLen::N(16))")]
 #[serde(rename_all = "snake_case")]
 pub enum OrderState {
     #[sea_orm(string_value = "created")]
+    #[default]
     Created,
     #[sea_orm(string_value = "paid")]
     Paid,
@@ -51,7 +54,7 @@ impl OrderState {
     }
 }
 
-/// Flash sales. Only conditional updates change `left_units`.
+/// Flash sales.
 pub mod sale {
     use schemars::JsonSchema;
     use sea_orm::entity::prelude::*;
@@ -74,6 +77,8 @@ pub mod sale {
         pub added_units: i64,
         #[sea_orm(extra = "CHECK (left_units >= 0)")]
         pub left_units: i64,
+        /// Whether the product has set `left_units` aside. A sale that is stopped or has ended gives them back.
+        pub holds_stock: bool,
         /// The number of the newest gate. Purchases of older gates are rejected.
         pub epoch: i64,
         /// Counts what operators changed, so that an old command does not undo a newer one.
@@ -158,7 +163,7 @@ pub struct StockTopUpRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SaleStats {
     pub initial: i64,
-    /// Units of paid orders. A refunded unit is not sold again.
+    /// Units of paid orders. A refunded unit returns to the product, and not to the sale.
     pub sold: i64,
     /// Units of unpaid orders.
     pub reserved: i64,

@@ -1,12 +1,14 @@
-//! The rows of shipments, and the conditional updates that change their state. Each paid order has one shipment. Knows no
-//! carrier and no queue.
+//! The rows of shipments, and the conditional updates that change their state. Each paid order has one shipment.
 
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
-use sea_orm::sea_query::{Expr, OnConflict};
-use sea_orm::{ConnectionTrait, FromJsonQueryResult, IntoActiveModel};
+use sea_orm::sea_query::Expr;
+use sea_orm::{ConnectionTrait, FromJsonQueryResult, QueryOrder, QuerySelect};
 use serde::{Deserialize, Serialize};
-use shop_platform::events::{OrderItem, OrderPaid};
+use shop_platform::database;
+use shop_platform::events::{OrderItem, OrderPaid, OrderTask};
+use shop_platform::partners::ParcelReceipt;
+use txn_sdk::ReceivedMessage;
 
 /// `due -> sent`, or `due -> cancelled`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, EnumIter, DeriveActiveEnum, Serialize, Deserialize, JsonSchema)]
@@ -47,7 +49,7 @@ impl ActiveModelBehavior for ActiveModel {}
 
 pub type Shipment = Model;
 
-/// What the warehouse puts into the parcel. It is empty if the order was refunded before logistics received it.
+/// What the warehouse puts into the parcel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, FromJsonQueryResult)]
 pub struct PackingList(pub Vec<PackedItem>);
 
@@ -63,38 +65,74 @@ impl From<&OrderItem> for PackedItem {
     }
 }
 
-/// Creates the shipment of a paid order. Returns true if it is due, and false if a refund came first.
-pub async fn pack(tx: &impl ConnectionTrait, paid: &OrderPaid, now_ms: i64) -> Result<bool, DbErr> {
-    let packing_list = PackingList(paid.items.iter().map(PackedItem::from).collect());
-    let shipment = Model { packing_list, ..new(&paid.order_id, &paid.user_id, ShipmentState::Due, now_ms) };
-    insert_if_missing(tx, shipment).await?;
-    Ok(find(tx, &paid.order_id).await?.is_some_and(|shipment| shipment.state == ShipmentState::Due))
+/// Creates the shipments of paid orders.
+pub async fn pack(tx: &impl ConnectionTrait, payments: Vec<OrderPaid>, now_ms: i64) -> Result<(), DbErr> {
+    let shipments = payments.into_iter().map(|paid| Model {
+        order_id: paid.order_id,
+        user_id: paid.user_id,
+        state: ShipmentState::Due,
+        packing_list: PackingList(paid.items.iter().map(PackedItem::from).collect()),
+        tracking_id: None,
+        created_ms: now_ms,
+        changed_ms: now_ms,
+    });
+    database::insert_missing::<ActiveModel>(tx, shipments.collect(), Column::OrderId).await
 }
 
-/// Cancels the shipment of an order whose money goes back, unless the parcel was sent. Returns true if it was due, because then the carrier may have
-/// the parcel already. If logistics receives the refund before the payment, the new row keeps the order from being shipped.
-pub async fn cancel(tx: &impl ConnectionTrait, order_id: &str, user_id: &str, now_ms: i64) -> Result<bool, DbErr> {
-    insert_if_missing(tx, new(order_id, user_id, ShipmentState::Cancelled, now_ms)).await?;
-    change(tx, order_id, [ShipmentState::Due, ShipmentState::Cancelled], None, now_ms).await
+/// Returns false, without a change, if there is no shipment or it is cancelled already.
+pub async fn cancel(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<bool, DbErr> {
+    let update = change(ShipmentState::Cancelled, Expr::value(None::<String>), now_ms)
+        .filter(Column::OrderId.eq(order_id))
+        .filter(Column::State.ne(ShipmentState::Cancelled));
+    Ok(update.exec(tx).await?.rows_affected == 1)
 }
 
-/// Cancels a shipment whose parcel left while its order was refunded as not shipped. Returns true if there is such a parcel.
-pub async fn cancel_sent(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<bool, DbErr> {
-    change(tx, order_id, [ShipmentState::Sent, ShipmentState::Cancelled], None, now_ms).await
+/// Records that the carrier has the parcels. Returns those whose shipments were still due.
+pub async fn mark_sent(
+    tx: &impl ConnectionTrait,
+    mut parcels: Vec<ParcelReceipt>,
+    now_ms: i64,
+) -> Result<Vec<ParcelReceipt>, DbErr> {
+    let locked = select_states(parcels.iter().map(|parcel| &parcel.order_id)).lock_exclusive();
+    let states: Vec<(String, ShipmentState)> = locked.into_tuple().all(tx).await?;
+    parcels.retain(|parcel| states.contains(&(parcel.order_id.clone(), ShipmentState::Due)));
+    if !parcels.is_empty() {
+        let tracking_ids =
+            database::value_by_key(Column::OrderId, parcels.iter().map(|it| (&it.order_id, &it.tracking_id)));
+        let due = Column::OrderId.is_in(parcels.iter().map(|parcel| &parcel.order_id));
+        change(ShipmentState::Sent, tracking_ids, now_ms).filter(due).exec(tx).await?;
+    }
+    Ok(parcels)
 }
 
-/// Records that the carrier has the parcel. Returns false, without a change, if the shipment is no longer due.
-pub async fn sent(tx: &impl ConnectionTrait, order_id: &str, tracking_id: &str, now_ms: i64) -> Result<bool, DbErr> {
-    change(tx, order_id, [ShipmentState::Due, ShipmentState::Sent], Some(tracking_id), now_ms).await
+fn change(state: ShipmentState, tracking_id: Expr, now_ms: i64) -> sea_orm::UpdateMany<Entity> {
+    Entity::update_many()
+        .col_expr(Column::State, Expr::value(state))
+        .col_expr(Column::TrackingId, tracking_id)
+        .col_expr(Column::ChangedMs, Expr::value(now_ms))
+}
+
+pub(super) async fn states(
+    db: &DatabaseConnection,
+    tasks: Vec<OrderTask>,
+) -> Result<Vec<(String, ShipmentState)>, DbErr> {
+    let query = select_states(tasks.iter().map(|task| &task.order_id));
+    query.into_tuple().all(db).await
+}
+
+fn select_states<'i>(order_ids: impl Iterator<Item = &'i String>) -> Select<Entity> {
+    let shipments = Entity::find().filter(Column::OrderId.is_in(order_ids)).order_by_asc(Column::OrderId);
+    shipments.select_only().columns([Column::OrderId, Column::State])
 }
 
 /// Describes the state of an order's shipment for `mq explain`.
-pub async fn describe(db: &impl ConnectionTrait, order_id: &str) -> Option<String> {
-    let shipment = find(db, order_id).await.ok()??;
+pub(super) async fn describe(db: DatabaseConnection, message: ReceivedMessage) -> Option<String> {
+    let order_id = message.keys().next()?;
+    let shipment = find(&db, order_id).await.ok()??;
     Some(match (shipment.state, shipment.tracking_id) {
-        (ShipmentState::Due, _) => "a parcel that waits for the carrier".to_owned(),
-        (ShipmentState::Cancelled, _) => "a cancelled parcel".to_owned(),
-        (ShipmentState::Sent, tracking_id) => format!("a parcel with the carrier: {}", tracking_id.unwrap_or_default()),
+        (ShipmentState::Due, _) => "parcel: packed".to_owned(),
+        (ShipmentState::Cancelled, _) => "parcel: cancelled".to_owned(),
+        (ShipmentState::Sent, tracking_id) => format!("parcel: {}", tracking_id.unwrap_or_default()),
     })
 }
 
@@ -104,41 +142,4 @@ pub async fn find(db: &impl ConnectionTrait, order_id: &str) -> Result<Option<Sh
 
 pub async fn count(db: &impl ConnectionTrait, state: ShipmentState) -> Result<u64, DbErr> {
     Entity::find().filter(Column::State.eq(state)).count(db).await
-}
-
-fn new(order_id: &str, user_id: &str, state: ShipmentState, now_ms: i64) -> Shipment {
-    Model {
-        order_id: order_id.to_owned(),
-        user_id: user_id.to_owned(),
-        state,
-        packing_list: PackingList::default(),
-        tracking_id: None,
-        created_ms: now_ms,
-        changed_ms: now_ms,
-    }
-}
-
-/// A plain insert would end the transaction on PostgreSQL if there is a row. MySQL does not count reliably what was inserted,
-/// so callers look at the row.
-async fn insert_if_missing(tx: &impl ConnectionTrait, shipment: Shipment) -> Result<(), DbErr> {
-    let keeps = OnConflict::column(Column::OrderId).do_nothing_on([Column::OrderId]).to_owned();
-    Entity::insert(shipment.into_active_model()).on_conflict(keeps).exec_without_returning(tx).await.map(drop)
-}
-
-async fn change(
-    tx: &impl ConnectionTrait,
-    order_id: &str,
-    [from, to]: [ShipmentState; 2],
-    tracking_id: Option<&str>,
-    now_ms: i64,
-) -> Result<bool, DbErr> {
-    let moved = Entity::update_many()
-        .col_expr(Column::State, Expr::value(to))
-        .col_expr(Column::TrackingId, Expr::value(tracking_id.map(str::to_owned)))
-        .col_expr(Column::ChangedMs, Expr::value(now_ms))
-        .filter(Column::OrderId.eq(order_id))
-        .filter(Column::State.eq(from))
-        .exec(tx)
-        .await?;
-    Ok(moved.rows_affected == 1)
 }

@@ -1,14 +1,13 @@
 //! Sends each notice by SMS and as a push message, and records what was sent. If the process dies in between, the provider
 //! recognises the repeated request by its key.
 
+use anyhow::Context;
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
-use sea_orm::{DatabaseConnection, IntoActiveModel, QueryOrder, QuerySelect};
+use sea_orm::{DatabaseConnection, QueryOrder, QuerySelect};
 use serde::{Deserialize, Serialize};
 use shop_platform::database;
 use shop_platform::partners::{NotificationChannel, NotificationClient, TextMessageRequest};
-use shop_platform::third_party::CallError;
-use thiserror::Error;
 
 use super::texts::Notice;
 
@@ -26,6 +25,8 @@ pub struct Model {
     pub key: String,
     pub user_id: String,
     pub order_id: String,
+    /// `paid`, `shipped` or `refunded`.
+    pub kind: String,
     pub channel: NotificationChannel,
     pub text: String,
     pub sent_ms: i64,
@@ -38,14 +39,6 @@ impl ActiveModelBehavior for ActiveModel {}
 
 pub type SentNotice = Model;
 
-#[derive(Debug, Error)]
-pub enum NoticeSendError {
-    #[error(transparent)]
-    Provider(#[from] CallError),
-    #[error(transparent)]
-    Database(#[from] DbErr),
-}
-
 #[derive(Clone, Debug)]
 pub struct NoticeSender {
     pub db: DatabaseConnection,
@@ -53,44 +46,47 @@ pub struct NoticeSender {
 }
 
 impl NoticeSender {
-    /// Fails if the message has to be redelivered. What was sent before is not sent again.
-    pub async fn send(self, notice: Notice) -> Result<(), NoticeSendError> {
-        for channel in CHANNELS {
-            let key = format!("{}/{}/{}", notice.order_id, notice.kind, channel.to_value());
-            if Entity::find_by_id(key.clone()).one(&self.db).await?.is_some() {
-                continue;
+    /// Sends the texts of all events with one call. What was sent before is not sent again.
+    pub async fn send(&self, events: Vec<impl Into<Notice>>) -> anyhow::Result<()> {
+        let mut requests = Vec::new();
+        let mut rows = Vec::new();
+        for event in events {
+            let notice: Notice = event.into();
+            for channel in CHANNELS {
+                let Notice { kind, order_id, user_id, text } = notice.clone();
+                let key = format!("{order_id}/{kind}/{}", channel.to_value());
+                requests.push(TextMessageRequest {
+                    key: key.clone(),
+                    channel,
+                    recipient: user_id.clone(),
+                    text: text.clone(),
+                });
+                rows.push(Model { key, user_id, order_id, kind: kind.to_owned(), channel, text, sent_ms: 0 });
             }
-            let text =
-                TextMessageRequest { key, channel, recipient: notice.user_id.clone(), text: notice.text.clone() };
-            let sent = self.provider.send(&text).await?;
-            self.record(Model {
-                key: sent.key,
-                user_id: sent.recipient,
-                order_id: notice.order_id.clone(),
-                channel,
-                text: sent.text,
-                sent_ms: sent.sent_ms,
-            })
-            .await?;
         }
-        Ok(())
-    }
-
-    async fn record(&self, sent: SentNotice) -> Result<(), DbErr> {
-        match sent.into_active_model().insert(&self.db).await {
-            // A parallel delivery of the same message has recorded it.
-            Err(error) if database::is_duplicate(&error) => Ok(()),
-            inserted => inserted.map(drop),
+        // A provider forgets its keys sooner than an operator may republish an event.
+        let in_batch = Entity::find().filter(Column::Key.is_in(rows.iter().map(|row| &row.key)));
+        let known: Vec<String> = in_batch.select_only().column(Column::Key).into_tuple().all(&self.db).await?;
+        requests.retain(|request| !known.contains(&request.key));
+        rows.retain(|row| !known.contains(&row.key));
+        if rows.is_empty() {
+            return Ok(());
         }
+        let receipts = self.provider.send(requests).await?;
+        for row in &mut rows {
+            let receipt = receipts.iter().find(|receipt| receipt.key == row.key);
+            row.sent_ms = receipt.with_context(|| format!("the provider did not confirm text {}", row.key))?.sent_ms;
+        }
+        Ok(database::insert_missing::<ActiveModel>(&self.db, rows, Column::Key).await?)
     }
+}
 
-    /// Returns the last notices of a user, newest first.
-    pub async fn for_user(&self, user_id: &str) -> Result<Vec<SentNotice>, DbErr> {
-        let notices = Entity::find().filter(Column::UserId.eq(user_id));
-        notices.order_by_desc(Column::SentMs).order_by_asc(Column::Key).limit(PAGE_SIZE).all(&self.db).await
-    }
+/// Returns the last notices of a user, newest first.
+pub async fn for_user(db: &DatabaseConnection, user_id: &str) -> Result<Vec<SentNotice>, DbErr> {
+    let notices = Entity::find().filter(Column::UserId.eq(user_id));
+    notices.order_by_desc(Column::SentMs).order_by_asc(Column::Key).limit(PAGE_SIZE).all(db).await
+}
 
-    pub async fn count(&self) -> Result<u64, DbErr> {
-        Entity::find().count(&self.db).await
-    }
+pub async fn count(db: &DatabaseConnection) -> Result<u64, DbErr> {
+    Entity::find().count(db).await
 }

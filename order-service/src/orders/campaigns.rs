@@ -1,15 +1,14 @@
 //! The course of a flash sale: when it opens and ends, and what operators change meanwhile. The database only records the
 //! desired state. The service that runs the gate reads it here and follows. Knows no gate.
 
-use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ColumnTrait, Condition, DatabaseTransaction, DbErr, EntityTrait, ExprTrait, IntoActiveModel, PaginatorTrait,
-    QueryFilter, QueryOrder, Select,
+    ColumnTrait, Condition, DatabaseTransaction, DbErr, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder, Select,
 };
 use shop_platform::sales::{NewSale, SaleStage};
 use shop_platform::{access, database, money};
 
 use super::sales::{self, MAX_UNITS, SaleError, SaleStore};
+use super::stock;
 use super::tables::sale::{Column, Entity, Model};
 use super::tables::top_up;
 
@@ -69,7 +68,7 @@ impl SaleStore {
         .await
     }
 
-    /// Closes the sale until somebody starts it again. Orders stay.
+    /// Closes the sale until somebody starts it again. Orders stay, and the product gets the other units back.
     pub async fn stop(&self, id: &str) -> Result<Model, SaleError> {
         self.change(id, |sale, now_ms| (sale.started_ms, Some(sale.stopped_ms.unwrap_or(now_ms)))).await
     }
@@ -80,29 +79,28 @@ impl SaleStore {
         id: &str,
         wanted: impl Fn(&Model, i64) -> (Option<i64>, Option<i64>),
     ) -> Result<Model, SaleError> {
-        loop {
-            let sale = sales::find(&self.db, id).await?;
-            let now_ms = self.clock.now_ms();
-            if SaleStage::at(&sale, now_ms) == SaleStage::Ended {
-                return Err(SaleError::Ended(sale.id));
-            }
-            let (started_ms, stopped_ms) = wanted(&sale, now_ms);
-            if (started_ms, stopped_ms) == (sale.started_ms, sale.stopped_ms) {
-                return Ok(sale);
-            }
-            let changed = Entity::update_many()
-                .col_expr(Column::StartedMs, Expr::value(started_ms))
-                .col_expr(Column::StoppedMs, Expr::value(stopped_ms))
-                .col_expr(Column::Revision, Expr::value(sale.revision + 1))
-                .filter(Column::Id.eq(id))
-                .filter(Column::Revision.eq(sale.revision))
-                .exec(&self.db)
-                .await?;
-            if changed.rows_affected == 1 {
-                return Ok(Model { started_ms, stopped_ms, revision: sale.revision + 1, ..sale });
-            }
-            // Another operator was faster. Retry.
+        let (tx, before) = self.begin_change(id).await?;
+        self.require_not_ended(&before)?;
+        let (started_ms, stopped_ms) = wanted(&before, self.clock.now_ms());
+        if (started_ms, stopped_ms) == (before.started_ms, before.stopped_ms) {
+            return Ok(before);
         }
+        commit_change(
+            tx,
+            &before,
+            Model { started_ms, stopped_ms, holds_stock: stopped_ms.is_none(), ..before.clone() },
+        )
+        .await
+    }
+
+    /// Gives the units that ended sales have left back to their products.
+    pub async fn release_ended(&self) -> Result<(), SaleError> {
+        let ended = Entity::find().filter(Column::HoldsStock.eq(true)).filter(Column::EndsMs.lte(self.clock.now_ms()));
+        for sale in ended.all(&self.db).await? {
+            let (tx, before) = self.begin_change(&sale.id).await?;
+            commit_change(tx, &before, Model { holds_stock: false, ..before.clone() }).await?;
+        }
+        Ok(())
     }
 
     /// Adds units, once per key.
@@ -110,60 +108,45 @@ impl SaleStore {
         if !access::is_valid_id(key) {
             return Err(SaleError::Key);
         }
-        // No sale has such an id, and its column may be too short for it.
-        if !access::is_valid_id(id) {
-            return Err(SaleError::Unknown(id.to_owned()));
-        }
         money::check_range("units", units, MAX_UNITS)?;
-        let added = top_up::Model {
-            sale_id: id.to_owned(),
-            idempotency_key: key.to_owned(),
-            units,
-            created_ms: self.clock.now_ms(),
-        };
-        let tx = database::begin(&self.db).await?;
-        // Reading the row back would open the transaction's view before the update, and MariaDB would reject the update then.
-        match top_up::Entity::insert(added.into_active_model()).exec_without_returning(&tx).await {
-            Err(error) if database::is_duplicate(&error) => {
-                tx.rollback().await?;
-                self.check_repeated(id, key, units).await?;
-            }
-            Err(error) => return Err(error.into()),
-            Ok(_) => {
-                add_units(&tx, id, units, self.clock.now_ms()).await?;
-                tx.commit().await?;
-            }
+        let (tx, before) = self.begin_change(id).await?;
+        let created_ms = self.clock.now_ms();
+        let added = top_up::Model { sale_id: id.to_owned(), idempotency_key: key.to_owned(), units, created_ms };
+        // A read of the key would take a snapshot, and MariaDB could then reject the product's update.
+        if let Err(error) = database::insert_all::<top_up::ActiveModel>(&tx, vec![added]).await {
+            tx.rollback().await?;
+            let used = top_up::Entity::find_by_id((id.to_owned(), key.to_owned())).one(&self.db).await?.ok_or(error)?;
+            return if used.units == units { Ok(before) } else { Err(SaleError::KeyReused(used.units)) };
         }
-        sales::find(&self.db, id).await
+        self.require_not_ended(&before)?;
+        let mut after = before.clone();
+        after.initial_units += units;
+        after.added_units += units;
+        after.left_units += units;
+        if after.initial_units > MAX_UNITS {
+            return Err(SaleError::TooManyUnits { id: after.id });
+        }
+        commit_change(tx, &before, after).await
     }
 
-    async fn check_repeated(&self, id: &str, key: &str, units: i64) -> Result<(), SaleError> {
-        let used = top_up::Entity::find_by_id((id.to_owned(), key.to_owned())).one(&self.db).await?;
-        match used {
-            Some(used) if used.units != units => Err(SaleError::KeyReused(used.units)),
-            _ => Ok(()),
-        }
+    async fn begin_change(&self, id: &str) -> Result<(DatabaseTransaction, Model), SaleError> {
+        let tx = database::begin(&self.db).await?;
+        let sale = sales::lock(&tx, id).await?.ok_or_else(|| SaleError::Unknown(id.to_owned()))?;
+        Ok((tx, sale))
+    }
+
+    fn require_not_ended(&self, sale: &Model) -> Result<(), SaleError> {
+        let has_ended = SaleStage::at(sale, self.clock.now_ms()) == SaleStage::Ended;
+        if has_ended { Err(SaleError::Ended(sale.id.clone())) } else { Ok(()) }
     }
 }
 
-async fn add_units(tx: &DatabaseTransaction, id: &str, units: i64, now_ms: i64) -> Result<(), SaleError> {
-    let add = |column: Column| Expr::col(column).add(units);
-    let changed = Entity::update_many()
-        .col_expr(Column::InitialUnits, add(Column::InitialUnits))
-        .col_expr(Column::AddedUnits, add(Column::AddedUnits))
-        .col_expr(Column::LeftUnits, add(Column::LeftUnits))
-        .col_expr(Column::Revision, Expr::col(Column::Revision).add(1))
-        .filter(Column::Id.eq(id))
-        .filter(Column::InitialUnits.lte(MAX_UNITS - units))
-        .filter(Condition::any().add(Column::EndsMs.is_null()).add(Column::EndsMs.gt(now_ms)))
-        .exec(tx)
-        .await?;
-    if changed.rows_affected == 1 {
-        return Ok(());
-    }
-    let sale = sales::find(tx, id).await?;
-    match SaleStage::at(&sale, now_ms) {
-        SaleStage::Ended => Err(SaleError::Ended(sale.id)),
-        _ => Err(SaleError::TooManyUnits { id: sale.id }),
-    }
+/// Writes the sale, and takes from its product what it holds more than before. Fails if the product has too few units.
+async fn commit_change(tx: DatabaseTransaction, before: &Model, mut after: Model) -> Result<Model, SaleError> {
+    let held = |sale: &Model| if sale.holds_stock { sale.left_units } else { 0 };
+    after.revision += 1;
+    sales::save(&tx, &after).await?;
+    stock::take(&tx, &after.product, held(&after) - held(before)).await?;
+    tx.commit().await?;
+    Ok(after)
 }

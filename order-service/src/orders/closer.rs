@@ -1,144 +1,89 @@
-//! Closes unpaid orders: after a delayed message, which every unpaid order has, or at the request of the buyer. One transaction
-//! changes the order's state, gives its stock and its coupon back, and publishes ORDER_CLOSED. Repeated messages have no
-//! further effect.
+//! Closes unpaid orders when their timers fire, or at the request of the buyer. One transaction changes their state, gives their
+//! stock and their coupons back, and publishes the events. A repeated timer has no effect.
 
-use std::time::Duration;
+use futures_util::future::join_all;
+use sea_orm::sea_query::Expr;
+use sea_orm::{ColumnTrait, QueryFilter};
+use shop_platform::events::{self, OrderTask, ReservationOutcome};
+use txn_sdk::Message;
 
-use sea_orm::DatabaseConnection;
-use shop_platform::clock::Clock;
-use shop_platform::events::{self, CloseDue, OrderClosed};
-use shop_platform::publisher::PublishError;
-use thiserror::Error;
-use txn_sdk::{Message, TxnProducer};
-
-use super::reader::{self, Order, OrderReader, ReadOrderError};
-use super::tables::OrderState;
+use super::context::OrderContext;
+use super::error::OrderError;
+use super::reader::{self, Order};
+use super::tables::{OrderState, order};
 use super::workflow::{self, OrderTransition};
-use super::{coupons, sales, stock};
+use super::{coupons, messages, payment_rows, payments, sales, stock};
 
-#[derive(Debug, Error)]
-pub enum CloseOrderError {
-    #[error(transparent)]
-    Read(#[from] ReadOrderError),
-    #[error("order {0} is paid: request a refund instead")]
-    Paid(String),
-    #[error(transparent)]
-    Publish(#[from] PublishError),
+/// Closes the orders that nobody was charged for. An order whose charge the gateway cannot rule out gets a new timer.
+pub(super) async fn close_unpaid(context: &OrderContext, timers: Vec<OrderTask>) -> Result<(), OrderError> {
+    let mut orders = reader::read_all(&context.db, timers.iter().map(|timer| timer.order_id.clone()).collect()).await?;
+    orders.retain(|order| order.row.state == OrderState::Created);
+    if orders.is_empty() {
+        return Ok(());
+    }
+    let started = payment_rows::for_orders(&context.db, ids(&orders)).await?;
+    let (paying, others): (Vec<_>, Vec<_>) = orders.into_iter().partition(|order| started.contains_key(&order.row.id));
+    // These do not wait for the gateway, because their buyers could start a payment meanwhile.
+    close(context, others, "unpaid", Vec::new()).await?;
+
+    let requests: Vec<_> = paying.iter().map(|order| context.gateway.cancel(&started[&order.row.id].id)).collect();
+    let mut decided = Vec::new();
+    let mut retries = Vec::new();
+    for (response, order) in join_all(requests).await.into_iter().zip(paying) {
+        match response {
+            // The callback is lost or slow.
+            Ok(Some(charge)) => drop(payments::settle(context, &charge, None).await?),
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(%error, order_id = order.row.id, "the order stays open until the gateway responds");
+                let timer = timers.iter().find(|timer| timer.order_id == order.row.id);
+                retries.extend(timer.map(|timer| timer.retry(events::ORDER_CLOSE_DUE)));
+                continue;
+            }
+        }
+        decided.push(order);
+    }
+    close(context, decided, "unpaid", retries).await
 }
 
-/// The result of a request to close an order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CloseResult {
-    Closed,
-    AlreadyClosed,
-    /// The order was paid, so nothing was changed.
-    Paid,
-    /// There is no such order.
-    Unknown,
+/// Closes the order for its buyer. Succeeds for a closed order, and fails for a paid one. A charge under way is refunded.
+pub(super) async fn cancel(context: &OrderContext, user_id: &str, id: &str) -> Result<Order, OrderError> {
+    close(context, vec![reader::read_own(&context.db, user_id, id).await?], "cancelled", Vec::new()).await?;
+    let order = reader::read(&context.db, id).await?;
+    if order.row.state == OrderState::Closed { Ok(order) } else { Err(OrderError::AlreadyPaid) }
 }
 
-#[derive(Clone)]
-pub struct OrderCloser {
-    db: DatabaseConnection,
-    clock: Clock,
-    txn: TxnProducer<DatabaseConnection>,
-    after: Duration,
-}
-
-impl OrderCloser {
-    /// Unpaid orders are closed `after` this delay.
-    pub fn new(
-        db: DatabaseConnection,
-        clock: Clock,
-        txn: TxnProducer<DatabaseConnection>,
-        after: Duration,
-    ) -> OrderCloser {
-        OrderCloser { db, clock, txn, after }
+/// Closes those of the orders that are still unpaid. The new timers of others commit with it, so a failed batch sets none.
+async fn close(
+    context: &OrderContext,
+    mut orders: Vec<Order>,
+    reason: &str,
+    timers: Vec<Message>,
+) -> Result<(), OrderError> {
+    if orders.is_empty() && timers.is_empty() {
+        return Ok(());
     }
-
-    /// Returns the message that closes the order when its time to pay is over. Publish it in the order's transaction.
-    pub fn due_message(&self, order_id: &str) -> Message {
-        let delayed = close_due(order_id).delay_from_commit(self.after);
-        if self.txn.producer().check_known_capabilities(&delayed).is_ok() {
-            return delayed;
-        }
-        // Apache's brokers cannot delay a transactional message.
-        let due = CloseDue { order_id: order_id.to_owned(), pending_delay_ms: Some(self.after.as_millis() as u64) };
-        events::message(events::ORDER_CLOSE_DUE, order_id, &due)
-    }
-
-    /// Closes an order that is still unpaid when its close is due.
-    pub async fn close_unpaid(&self, due: &CloseDue) -> Result<(), PublishError> {
-        if let Some(delay_ms) = due.pending_delay_ms {
-            let delayed = close_due(&due.order_id).delay(Duration::from_millis(delay_ms));
-            self.txn.producer().send(delayed).await.map_err(|error| PublishError::Queue(error.to_string()))?;
-        } else {
-            self.close(&due.order_id, "unpaid").await?;
-        }
-        Ok(())
-    }
-
-    /// Closes the order for its buyer. Succeeds for a closed order, fails for a paid one.
-    pub async fn cancel(&self, user_id: &str, id: &str) -> Result<Order, CloseOrderError> {
-        let reader = OrderReader::new(self.db.clone());
-        let order = reader.read(user_id, id).await?.row;
-        match self.close(&order.id, "cancelled").await? {
-            CloseResult::Closed | CloseResult::AlreadyClosed => Ok(reader.read(user_id, id).await?),
-            CloseResult::Paid => Err(CloseOrderError::Paid(order.id)),
-            CloseResult::Unknown => Err(ReadOrderError::Unknown(order.id).into()),
-        }
-    }
-
-    pub async fn close(&self, id: &str, reason: &str) -> Result<CloseResult, PublishError> {
-        let Some(order) = reader::find(&self.db, id).await? else {
-            return Ok(CloseResult::Unknown);
-        };
-        if let Some(settled) = settled(order.state) {
-            return Ok(settled);
-        }
-        let order = reader::with_items(&self.db, order).await?;
-        if self.try_close(&order, reason).await? {
-            return Ok(CloseResult::Closed);
-        }
-        let order = reader::find(&self.db, id).await?;
-        Ok(order.and_then(|order| settled(order.state)).unwrap_or(CloseResult::Unknown))
-    }
-
-    /// Returns false, without a change, if the order was paid or closed in the meantime.
-    async fn try_close(&self, order: &Order, reason: &str) -> Result<bool, PublishError> {
-        let row = &order.row;
-        let closed = OrderClosed {
-            order_id: row.id.clone(),
-            user_id: row.user_id.clone(),
-            sale_id: row.sale_id.clone(),
-            reason: reason.to_owned(),
-            is_rejection: false,
-        };
-        let tx = self.txn.begin_with(events::message(events::ORDER_CLOSED, &row.id, &closed)).await?;
-        if !workflow::apply(&*tx, &row.id, OrderTransition::Close, self.clock.now_ms()).await? {
-            return Ok(false);
-        }
+    let mut tx = context.txn.begin().await?;
+    timers.into_iter().try_for_each(|timer| tx.publish(timer))?;
+    let locked = reader::lock_all(&tx, ids(&orders)).await?;
+    orders.retain(|order| locked.iter().any(|row| row.id == order.row.id && row.state == OrderState::Created));
+    let update = workflow::update(OrderTransition::Close, context.clock.now_ms())
+        .col_expr(order::Column::CloseReason, Expr::value(reason))
+        .filter(order::Column::Id.is_in(ids(&orders)));
+    update.exec(&tx).await?;
+    for Order { row, .. } in &orders {
         coupons::release(&tx, row).await?;
-        if row.sale_id.is_some() {
-            sales::return_units(&tx, row).await?;
-        } else {
-            stock::release(&tx, order).await?;
+        tx.publish(messages::closed(row, reason))?;
+        if let Some(sale_id) = &row.sale_id {
+            tx.publish(messages::reservation_end(sale_id, &row.id, ReservationOutcome::Released))?;
         }
-        tx.commit().await?;
-        Ok(true)
     }
+    let others = sales::return_units(&tx, orders).await?;
+    stock::release(&tx, &others).await?;
+    tx.commit().await?;
+    Ok(())
 }
 
-/// Returns a message that closes the order when it is delivered, unless the order is paid.
-pub fn close_due(order_id: &str) -> Message {
-    let due = CloseDue { order_id: order_id.to_owned(), pending_delay_ms: None };
-    events::message(events::ORDER_CLOSE_DUE, order_id, &due)
-}
-
-fn settled(state: OrderState) -> Option<CloseResult> {
-    match state {
-        OrderState::Created => None,
-        OrderState::Closed => Some(CloseResult::AlreadyClosed),
-        _ => Some(CloseResult::Paid),
-    }
+fn ids(orders: &[Order]) -> Vec<String> {
+    orders.iter().map(|order| order.row.id.clone()).collect()
 }

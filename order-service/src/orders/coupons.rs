@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel,
-    QueryFilter, QueryOrder, QuerySelect,
+    ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, QueryFilter, QueryOrder, QuerySelect,
 };
 use shop_platform::events::OrderPaid;
-use shop_platform::money;
-use thiserror::Error;
+use shop_platform::{database, money};
+use txn_sdk::ReceivedMessage;
 use uuid::Uuid;
 
-use super::tables::coupon::{Column, Entity, Model};
+use super::error::OrderError;
+use super::reader;
+use super::tables::coupon::{ActiveModel, Column, Entity, Model};
 use super::tables::order;
 
 /// A coupon is worth a twentieth of the order that earned it.
@@ -21,44 +22,32 @@ const ORDER_PARTS: i64 = 20;
 const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 const LIST_LIMIT: u64 = 100;
 
-#[derive(Debug, Error)]
-pub enum CouponError {
-    #[error("you have no coupon {0}: see GET /coupons")]
-    Unknown(String),
-    #[error("coupon {0} was used or has expired: see GET /coupons")]
-    Spent(String),
-    #[error("coupon {coupon} is in {currency}: use it for products in that currency")]
-    Currency { coupon: String, currency: String },
-    #[error(transparent)]
-    Database(#[from] DbErr),
-}
-
 /// Returns the most that the coupon covers.
-pub async fn discount(
+pub(super) async fn discount(
     db: &impl ConnectionTrait,
     user_id: &str,
     coupon_id: &str,
     currency: &str,
     now_ms: i64,
-) -> Result<i64, CouponError> {
+) -> Result<i64, OrderError> {
     let coupon = Entity::find_by_id(coupon_id.to_owned()).one(db).await?.filter(|coupon| coupon.user_id == user_id);
-    let coupon = coupon.ok_or_else(|| CouponError::Unknown(coupon_id.to_owned()))?;
+    let coupon = coupon.ok_or_else(|| OrderError::UnknownCoupon(coupon_id.to_owned()))?;
     if coupon.order_id.is_some() || coupon.expires_ms <= now_ms {
-        return Err(CouponError::Spent(coupon.id));
+        return Err(OrderError::SpentCoupon(coupon.id));
     }
     if coupon.currency != currency {
-        return Err(CouponError::Currency { coupon: coupon.id, currency: coupon.currency });
+        return Err(OrderError::CouponCurrency { coupon: coupon.id, currency: coupon.currency });
     }
     Ok(coupon.amount_minor)
 }
 
 /// Uses the coupon for the order. Fails if another order was faster.
-pub async fn use_for(
+pub(super) async fn use_for(
     tx: &impl ConnectionTrait,
     coupon_id: &str,
     order: &order::Model,
     now_ms: i64,
-) -> Result<(), CouponError> {
+) -> Result<(), OrderError> {
     let used = Entity::update_many()
         .col_expr(Column::OrderId, Expr::value(order.id.clone()))
         .filter(Column::Id.eq(coupon_id))
@@ -67,11 +56,11 @@ pub async fn use_for(
         .filter(Column::ExpiresMs.gt(now_ms))
         .exec(tx)
         .await?;
-    if used.rows_affected == 1 { Ok(()) } else { Err(CouponError::Spent(coupon_id.to_owned())) }
+    if used.rows_affected == 1 { Ok(()) } else { Err(OrderError::SpentCoupon(coupon_id.to_owned())) }
 }
 
 /// Gives the coupon of an order back to its user. It keeps its expiry.
-pub async fn release(tx: &impl ConnectionTrait, order: &order::Model) -> Result<(), DbErr> {
+pub(super) async fn release(tx: &impl ConnectionTrait, order: &order::Model) -> Result<(), DbErr> {
     if order.coupon_id.is_none() {
         return Ok(());
     }
@@ -83,54 +72,53 @@ pub async fn release(tx: &impl ConnectionTrait, order: &order::Model) -> Result<
 
 /// Takes back the coupon that the order earned, because its money goes back. If another order uses the coupon, that order
 /// keeps its price. The coupon expires then, so that nobody can use it once more.
-pub async fn revoke(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<(), DbErr> {
+pub(super) async fn revoke(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<(), DbErr> {
     let earned_here = || Column::EarnedBy.eq(order_id);
     Entity::delete_many().filter(earned_here()).filter(Column::OrderId.is_null()).exec(tx).await?;
     let expire = Entity::update_many().col_expr(Column::ExpiresMs, Expr::value(now_ms));
     expire.filter(earned_here()).exec(tx).await.map(drop)
 }
 
-/// Returns the order that uses the coupon which this order earned.
-pub async fn used_by(tx: &impl ConnectionTrait, order_id: &str) -> Result<Option<String>, DbErr> {
-    Ok(Entity::find().filter(Column::EarnedBy.eq(order_id)).one(tx).await?.and_then(|coupon| coupon.order_id))
-}
-
-fn worth(paid: &OrderPaid) -> i64 {
-    paid.amount_minor / ORDER_PARTS
+/// Takes back the coupon that the order earned, at its buyer's request. Fails if another order uses it, because the buyer would
+/// keep that discount. The transaction must then be rolled back.
+pub(super) async fn revoke_unused(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<(), OrderError> {
+    revoke(tx, order_id, now_ms).await?;
+    let remaining = Entity::find().filter(Column::EarnedBy.eq(order_id)).lock_exclusive().one(tx).await?;
+    remaining.and_then(|coupon| coupon.order_id).map_or(Ok(()), |used_by| Err(OrderError::CouponUsed(used_by)))
 }
 
 /// Describes for `mq explain` what a paid order earned.
-pub fn describe(paid: &OrderPaid) -> String {
-    match worth(paid) {
-        0 => "no coupon, because the order was too cheap".to_owned(),
-        amount_minor => format!("a coupon of {}", money::display(amount_minor, &paid.currency)),
-    }
+pub(super) async fn describe(db: DatabaseConnection, message: ReceivedMessage) -> Option<String> {
+    let order_id = message.keys().next()?;
+    Some(match Entity::find().filter(Column::EarnedBy.eq(order_id)).one(&db).await.ok()? {
+        Some(coupon) => format!("coupon: {}", money::display(coupon.amount_minor, &coupon.currency)),
+        None => "coupon: none".to_owned(),
+    })
 }
 
-/// Issues the coupon that a paid order earns. An order that a coupon covered completely earns none, and neither does one whose
-/// money goes back.
-pub async fn issue(tx: &impl ConnectionTrait, paid: &OrderPaid, now_ms: i64) -> Result<(), DbErr> {
-    let amount_minor = worth(paid);
+/// Issues the coupons that paid orders earn. An order whose money or goods go back earns none.
+pub(super) async fn issue(tx: &impl ConnectionTrait, payments: Vec<OrderPaid>, now_ms: i64) -> Result<(), DbErr> {
+    let mut coupons = Vec::new();
     // A refund waits for this lock, and then finds the coupon.
-    let order = order::Entity::find_by_id(paid.order_id.clone()).lock_exclusive().one(tx).await?;
-    let keeps_money = order.is_some_and(|order| order.state.was_paid() && !order.state.is_refund());
-    if amount_minor == 0 || !keeps_money {
-        return Ok(());
+    for order in reader::lock_all(tx, payments.into_iter().map(|paid| paid.order_id).collect()).await? {
+        let amount_minor = order.amount_minor / ORDER_PARTS;
+        if amount_minor > 0 && order.state.was_paid() && !order.state.is_refund() && order.returning_ms.is_none() {
+            coupons.push(Model {
+                id: Uuid::now_v7().to_string(),
+                user_id: order.user_id,
+                amount_minor,
+                currency: order.currency,
+                expires_ms: now_ms + VALID_FOR.as_millis() as i64,
+                order_id: None,
+                earned_by: order.id,
+            });
+        }
     }
-    let coupon = Model {
-        id: Uuid::now_v7().to_string(),
-        user_id: paid.user_id.clone(),
-        amount_minor,
-        currency: paid.currency.clone(),
-        expires_ms: now_ms + VALID_FOR.as_millis() as i64,
-        order_id: None,
-        earned_by: paid.order_id.clone(),
-    };
-    coupon.into_active_model().insert(tx).await.map(drop)
+    database::insert_missing::<ActiveModel>(tx, coupons, Column::EarnedBy).await
 }
 
 /// Lists the coupons that the user can use now. The ones that expire first come first.
-pub async fn usable(db: &DatabaseConnection, user_id: &str, now_ms: i64) -> Result<Vec<Model>, DbErr> {
+pub(super) async fn usable(db: &DatabaseConnection, user_id: &str, now_ms: i64) -> Result<Vec<Model>, DbErr> {
     let usable = Entity::find()
         .filter(Column::UserId.eq(user_id))
         .filter(Column::OrderId.is_null())

@@ -2,23 +2,29 @@
 //! which state an order may go to. `routes` only translates requests.
 
 pub mod callbacks;
-pub mod campaigns;
+mod campaigns;
 pub mod catalogue;
-pub mod closer;
-pub mod coupons;
+mod closer;
+mod context;
+mod coupons;
+pub mod error;
+pub mod expiry;
+pub mod messages;
 mod pagination;
-pub mod payments;
+mod pay;
+mod payment_rows;
+mod payments;
 pub mod placement;
 mod problems;
 pub mod purchases;
 pub mod reader;
 pub mod reconciliation;
-pub mod refunds;
+mod refunds;
 pub mod removal;
 pub mod routes;
 pub mod sales;
 pub mod service;
-pub mod shipping;
+mod shipping;
 pub mod stock;
 pub mod tables;
 pub mod users;

@@ -2,25 +2,22 @@
 //! order that a coupon covers completely is paid at once.
 
 use std::collections::HashSet;
+use std::slice;
 
 use schemars::JsonSchema;
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel};
+use sea_orm::{ConnectionTrait, DbErr, EntityTrait};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use shop_platform::clock::Clock;
-use shop_platform::events::{self, OrderItem};
-use shop_platform::money::{self, AmountError};
-use shop_platform::publisher::PublishError;
-use thiserror::Error;
-use txn_sdk::{CommitError, TxnError, TxnProducer};
+use shop_platform::events::OrderItem;
+use shop_platform::{database, money};
 use uuid::Uuid;
 
 use super::catalogue::Catalogue;
-use super::closer::OrderCloser;
-use super::coupons::{self, CouponError};
+use super::context::OrderContext;
+use super::error::OrderError;
 use super::reader::Order;
-use super::stock::{self, HoldStockError};
 use super::tables::{OrderState, idempotency_key, order, order_item};
+use super::{coupons, messages, stock};
 
 /// Different products in one order.
 const MAX_ITEMS: usize = 50;
@@ -49,199 +46,116 @@ fn one() -> i64 {
     1
 }
 
-#[derive(Debug, Error)]
-pub enum PlaceOrderError {
-    #[error(transparent)]
-    Amount(#[from] AmountError),
-    #[error("an order has 1 to {MAX_ITEMS} items, got {0}")]
-    Items(usize),
-    #[error("product {0:?} is listed twice: add the numbers")]
-    Twice(String),
-    #[error("the catalogue has no product {0:?}: see GET /products")]
-    UnknownProduct(String),
-    #[error("product {0:?} has another currency than the rest: place an order of its own for it")]
-    Currency(String),
-    #[error(transparent)]
-    Coupon(#[from] CouponError),
-    #[error("the Idempotency-Key header must have 1 to {MAX_KEY_BYTES} printable ASCII characters")]
-    Key,
-    #[error("this Idempotency-Key was used for another request: choose a new one")]
-    KeyReused,
-    #[error(transparent)]
-    Stock(#[from] HoldStockError),
-    #[error(transparent)]
-    Publish(PublishError),
-    #[error("the database did not confirm the commit; try again with the same Idempotency-Key")]
-    InDoubt,
-    #[error(transparent)]
-    Database(#[from] DbErr),
-}
-
-impl From<TxnError> for PlaceOrderError {
-    fn from(error: TxnError) -> PlaceOrderError {
-        PlaceOrderError::Publish(error.into())
-    }
-}
-
-impl From<CommitError> for PlaceOrderError {
-    fn from(error: CommitError) -> PlaceOrderError {
-        match error {
-            CommitError::RolledBack(error) => error.into(),
-            CommitError::InDoubt(_) => PlaceOrderError::InDoubt,
+/// Places the order. If the key was used within the last day, returns the order as it was placed then.
+pub(super) async fn place(
+    context: &OrderContext,
+    user_id: &str,
+    key: &str,
+    new: &NewOrder,
+) -> Result<Order, OrderError> {
+    validate(key, new)?;
+    // Repeats are rare, so the key is read only after a failure. An earlier request has taken the key, or the coupon.
+    let error = match place_new(context, user_id, key, new).await {
+        Ok(order) => return Ok(order),
+        Err(error) => error,
+    };
+    match idempotency_key::Entity::find_by_id((user_id.to_owned(), key.to_owned())).one(&context.db).await? {
+        Some(used) if used.request_sha256 == fingerprint(new) => {
+            Ok(serde_json::from_str(&used.reply).map_err(|error| DbErr::Json(error.to_string()))?)
         }
+        Some(_) => Err(OrderError::KeyReused),
+        None => Err(error),
     }
 }
 
-/// A request of one user under one key.
-#[derive(Clone, Copy, Debug)]
-struct IdempotentRequest<'r> {
-    user_id: &'r str,
-    key: &'r str,
-    sha256: &'r str,
+async fn place_new(context: &OrderContext, user_id: &str, key: &str, new: &NewOrder) -> Result<Order, OrderError> {
+    let order = price(context, user_id, new).await?;
+    let used = idempotency_key::Model {
+        user_id: user_id.to_owned(),
+        idempotency_key: key.to_owned(),
+        request_sha256: fingerprint(new),
+        reply: serde_json::to_string(&order).expect("an order serializes to JSON"),
+        created_ms: order.row.created_ms,
+    };
+    let message = match order.row.paid_ms {
+        Some(paid_ms) => messages::paid(&order, paid_ms),
+        None => messages::close_timer(&order.row.id, context.close_after),
+    };
+    // The timer's half message travels before the transaction locks the products, which all buyers wait for.
+    let tx = context.txn.begin_with(message).await?;
+    database::insert_all::<idempotency_key::ActiveModel>(&tx, vec![used]).await?;
+    if let Some(coupon) = &order.row.coupon_id {
+        coupons::use_for(&tx, coupon, &order.row, context.clock.now_ms()).await?;
+    }
+    insert(&tx, slice::from_ref(&order)).await?;
+    stock::hold(&tx, &order).await?;
+    tx.commit().await?;
+    Ok(order)
 }
 
-#[derive(Clone)]
-pub struct OrderPlacer {
-    db: DatabaseConnection,
-    clock: Clock,
-    txn: TxnProducer<DatabaseConnection>,
-    catalogue: Catalogue,
-    closer: OrderCloser,
+async fn price(context: &OrderContext, user_id: &str, new: &NewOrder) -> Result<Order, OrderError> {
+    let products = Catalogue::new(context.db.clone()).find(new.items.iter().map(|item| item.product.as_str())).await?;
+    let mut items = Vec::with_capacity(new.items.len());
+    let mut currency = None;
+    for NewItem { product, quantity } in &new.items {
+        let known = products.get(product).ok_or_else(|| OrderError::UnknownProduct(product.clone()))?;
+        if *currency.get_or_insert(&known.currency) != &known.currency {
+            let why = format!("product {product:?} has another currency than the rest: place an order of its own");
+            return Err(OrderError::InvalidItems(why));
+        }
+        items.push(OrderItem { product: product.clone(), quantity: *quantity, unit_price_minor: known.price_minor });
+    }
+    let currency = currency.expect("a valid order has items").clone();
+    let total_minor = money::sum(items.iter().map(|item| (item.unit_price_minor, item.quantity)))?;
+    let discount_minor = match &new.coupon {
+        Some(coupon) => coupons::discount(&context.db, user_id, coupon, &currency, context.clock.now_ms()).await?,
+        None => 0,
+    };
+    let discount_minor = discount_minor.min(total_minor);
+    let amount_minor = total_minor - discount_minor;
+    let now_ms = context.clock.now_ms();
+    let is_free = amount_minor == 0;
+    // The id cannot be guessed: 74 of its bits are random.
+    let id = Uuid::now_v7().to_string();
+    let row = order::Model {
+        coupon_id: new.coupon.clone(),
+        units: items.iter().map(|item| item.quantity).sum(),
+        amount_minor,
+        discount_minor,
+        currency,
+        state: if is_free { OrderState::Paid } else { OrderState::Created },
+        paid_ms: is_free.then_some(now_ms),
+        ..order::Model::created(id, user_id.to_owned(), now_ms)
+    };
+    Ok(Order { row, items })
 }
 
-impl OrderPlacer {
-    pub fn new(
-        db: DatabaseConnection,
-        clock: Clock,
-        txn: TxnProducer<DatabaseConnection>,
-        catalogue: Catalogue,
-        closer: OrderCloser,
-    ) -> OrderPlacer {
-        OrderPlacer { db, clock, txn, catalogue, closer }
-    }
-
-    /// Places the order. If the key was used before, returns the order as it was placed then.
-    pub async fn place(&self, user_id: &str, key: &str, new: &NewOrder) -> Result<Order, PlaceOrderError> {
-        validate(key, new)?;
-        let sha256 = fingerprint(new);
-        let request = IdempotentRequest { user_id, key, sha256: &sha256 };
-        if let Some(reply) = self.stored_response(request).await? {
-            return Ok(reply);
-        }
-        match self.place_new(request, new).await {
-            Ok(order) => Ok(order),
-            // Another request with the same key may have committed meanwhile: it took the key, or the coupon.
-            Err(error) => self.stored_response(request).await?.ok_or(error),
-        }
-    }
-
-    async fn place_new(&self, request: IdempotentRequest<'_>, new: &NewOrder) -> Result<Order, PlaceOrderError> {
-        let order = self.price(request.user_id, new).await?;
-        let message = match order.row.paid_ms {
-            Some(paid_ms) => events::message(events::ORDER_PAID, &order.row.id, &order.paid(paid_ms)),
-            None => self.closer.due_message(&order.row.id),
-        };
-        let tx = self.txn.begin_with(message).await?;
-        write(&tx, request, &order, self.clock.now_ms()).await?;
-        tx.commit().await?;
-        Ok(order)
-    }
-
-    async fn stored_response(&self, request: IdempotentRequest<'_>) -> Result<Option<Order>, PlaceOrderError> {
-        let key = (request.user_id.to_owned(), request.key.to_owned());
-        match idempotency_key::Entity::find_by_id(key).one(&self.db).await? {
-            Some(used) if used.request_sha256 == request.sha256 => {
-                let order = serde_json::from_str(&used.reply).map_err(|e| DbErr::Json(e.to_string()))?;
-                Ok(Some(order))
-            }
-            Some(_) => Err(PlaceOrderError::KeyReused),
-            None => Ok(None),
-        }
-    }
-
-    async fn price(&self, user_id: &str, new: &NewOrder) -> Result<Order, PlaceOrderError> {
-        let products = self.catalogue.find(new.items.iter().map(|item| item.product.as_str())).await?;
-        let mut items = Vec::with_capacity(new.items.len());
-        let mut currency = None;
-        for NewItem { product, quantity } in &new.items {
-            let known = products.get(product).ok_or_else(|| PlaceOrderError::UnknownProduct(product.clone()))?;
-            if *currency.get_or_insert(&known.currency) != &known.currency {
-                return Err(PlaceOrderError::Currency(product.clone()));
-            }
-            items.push(OrderItem {
-                product: product.clone(),
-                quantity: *quantity,
-                unit_price_minor: known.price_minor,
-            });
-        }
-        let currency = currency.ok_or(PlaceOrderError::Items(0))?.clone();
-        let total_minor = money::sum(items.iter().map(|item| (item.unit_price_minor, item.quantity)))?;
-        let discount_minor = match &new.coupon {
-            Some(coupon) => coupons::discount(&self.db, user_id, coupon, &currency, self.clock.now_ms()).await?,
-            None => 0,
-        };
-        let discount_minor = discount_minor.min(total_minor);
-        let amount_minor = total_minor - discount_minor;
-        let now_ms = self.clock.now_ms();
-        let is_free = amount_minor == 0;
-        // The id cannot be guessed: 74 of its bits are random.
-        let id = Uuid::now_v7().to_string();
-        let row = order::Model {
-            coupon_id: new.coupon.clone(),
-            units: items.iter().map(|item| item.quantity).sum(),
-            amount_minor,
-            discount_minor,
-            currency,
-            state: if is_free { OrderState::Paid } else { OrderState::Created },
-            paid_ms: is_free.then_some(now_ms),
-            ..order::Model::created(id, user_id.to_owned(), now_ms)
-        };
-        Ok(Order { row, items })
-    }
-}
-
-fn validate(key: &str, new: &NewOrder) -> Result<(), PlaceOrderError> {
+fn validate(key: &str, new: &NewOrder) -> Result<(), OrderError> {
     if !(1..=MAX_KEY_BYTES).contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(PlaceOrderError::Key);
+        return Err(OrderError::InvalidKey { max_bytes: MAX_KEY_BYTES });
     }
     if !(1..=MAX_ITEMS).contains(&new.items.len()) {
-        return Err(PlaceOrderError::Items(new.items.len()));
+        return Err(OrderError::InvalidItems(format!("an order has 1 to {MAX_ITEMS} items, got {}", new.items.len())));
     }
     let mut seen = HashSet::new();
-    let twice = new.items.iter().find(|item| !seen.insert(&item.product));
-    twice.map_or(Ok(()), |item| Err(PlaceOrderError::Twice(item.product.clone())))
-}
-
-async fn write(
-    tx: &impl ConnectionTrait,
-    request: IdempotentRequest<'_>,
-    order: &Order,
-    now_ms: i64,
-) -> Result<(), PlaceOrderError> {
-    let used = idempotency_key::Model {
-        user_id: request.user_id.to_owned(),
-        idempotency_key: request.key.to_owned(),
-        request_sha256: request.sha256.to_owned(),
-        reply: serde_json::to_string(order).expect("an order serializes to JSON"),
-        created_ms: now_ms,
-    };
-    // Reading the row back would fix what the transaction sees, and the coupon may change while this order waits for it.
-    idempotency_key::Entity::insert(used.into_active_model()).exec_without_returning(tx).await?;
-    if let Some(coupon) = &order.row.coupon_id {
-        coupons::use_for(tx, coupon, &order.row, now_ms).await?;
+    if let Some(NewItem { product, .. }) = new.items.iter().find(|item| !seen.insert(&item.product)) {
+        return Err(OrderError::InvalidItems(format!("product {product:?} is listed twice: add the numbers")));
     }
-    insert(tx, order).await?;
-    Ok(stock::hold(tx, order).await?)
+    Ok(())
 }
 
-/// Writes the order and its items.
-pub async fn insert(tx: &impl ConnectionTrait, order: &Order) -> Result<(), DbErr> {
-    order::Entity::insert(order.row.clone().into_active_model()).exec_without_returning(tx).await?;
-    let rows = order.items.iter().map(|item| {
-        let OrderItem { product, quantity, unit_price_minor } = item.clone();
-        order_item::Model { order_id: order.row.id.clone(), product, quantity, unit_price_minor }.into_active_model()
-    });
-    order_item::Entity::insert_many(rows).exec_without_returning(tx).await.map(drop)
+/// Writes the orders and their items, with one statement for each table.
+pub async fn insert(tx: &impl ConnectionTrait, orders: &[Order]) -> Result<(), DbErr> {
+    let mut rows = Vec::new();
+    let mut item_rows = Vec::new();
+    for Order { row, items } in orders.iter().cloned() {
+        for OrderItem { product, quantity, unit_price_minor } in items {
+            item_rows.push(order_item::Model { order_id: row.id.clone(), product, quantity, unit_price_minor });
+        }
+        rows.push(row);
+    }
+    database::insert_all::<order::ActiveModel>(tx, rows).await?;
+    database::insert_all::<order_item::ActiveModel>(tx, item_rows).await
 }
 
 /// Equal requests have equal fingerprints, whatever the spacing and the order of their fields.

@@ -1,23 +1,17 @@
-//! Turns purchases that passed the flash sale's gate into orders, at the consumer group's rate. The database decides: a
-//! conditional update takes the units, each user gets one order per sale, and each purchase has one outcome. If a
-//! purchase is rejected, ORDER_CLOSED releases its reservation.
+//! Turns purchases that passed the flash sale's gate into orders, at the consumer group's rate. The database decides under the
+//! lock of the sale's row: each user gets one order, and each purchase has one outcome. A batch updates that row once.
 
-use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel,
-    PaginatorTrait, QueryFilter,
-};
-use shop_platform::clock::Clock;
-use shop_platform::events::{self, OrderClosed, OrderItem, Purchase};
-use shop_platform::money;
-use shop_platform::publisher::PublishError;
-use shop_platform::sales::{PurchaseOutcome, PurchaseQuery};
-use txn_sdk::{Message, TxnProducer};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::closer::OrderCloser;
-use super::placement;
+use sea_orm::{ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QuerySelect};
+use shop_platform::database;
+use shop_platform::events::{OrderItem, Purchase, ReservationOutcome};
+
+use super::context::OrderContext;
+use super::error::OrderError;
 use super::reader::Order;
-use super::sales::{self, SaleStore};
 use super::tables::{order, purchase, sale};
+use super::{messages, placement, sales, stock};
 
 /// Why a purchase that passed the gate was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,141 +38,123 @@ impl PurchaseRejectReason {
     }
 }
 
-#[derive(Clone)]
-pub struct PurchaseHandler {
-    db: DatabaseConnection,
-    clock: Clock,
-    txn: TxnProducer<DatabaseConnection>,
-    closer: OrderCloser,
-}
-
-impl PurchaseHandler {
-    pub fn new(
-        db: DatabaseConnection,
-        clock: Clock,
-        txn: TxnProducer<DatabaseConnection>,
-        closer: OrderCloser,
-    ) -> PurchaseHandler {
-        PurchaseHandler { db, clock, txn, closer }
+/// Decides each purchase once, so it may safely run twice.
+pub(super) async fn accept(context: &OrderContext, batch: Vec<Purchase>) -> Result<(), OrderError> {
+    let mut by_sale: BTreeMap<String, Vec<Purchase>> = BTreeMap::new();
+    for purchase in batch {
+        by_sale.entry(purchase.sale_id.clone()).or_default().push(purchase);
     }
-
-    /// Decides a purchase, once. After an error the message must be delivered again.
-    pub async fn accept(&self, purchase: &Purchase) -> Result<PurchaseOutcome, PublishError> {
-        let known = self.outcome(purchase).await?;
-        if let PurchaseOutcome::Rejected { reason } = &known {
-            // The buyer's ticket may have reserved again, at a gate that did not know about the rejection.
-            self.release_again(purchase, reason).await?;
-        }
-        if known != PurchaseOutcome::Pending {
-            return Ok(known);
-        }
-        let decided = match self.create(purchase).await {
-            Ok(Err(rejection)) => self.reject(purchase, rejection).await,
-            created => created.map(drop),
-        };
-        match (decided, self.outcome(purchase).await?) {
-            (Err(again), PurchaseOutcome::Pending) => Err(again),
-            // The purchase was delivered twice at once. The other delivery decided it, so the error does not matter.
-            (_, outcome) => Ok(outcome),
-        }
-    }
-
-    async fn outcome(&self, purchase: &Purchase) -> Result<PurchaseOutcome, DbErr> {
-        let wanted = PurchaseQuery {
-            purchase_id: purchase.purchase_id.clone(),
-            sale_id: purchase.sale_id.clone(),
-            user_id: purchase.user_id.clone(),
-        };
-        SaleStore::new(self.db.clone(), self.clock.clone()).outcome(&wanted).await
-    }
-
-    async fn create(&self, purchase: &Purchase) -> Result<Result<(), PurchaseRejectReason>, PublishError> {
-        let tx = self.txn.begin_with(self.closer.due_message(&purchase.purchase_id)).await?;
-        if let Err(rejection) = place(&tx, purchase, self.clock.now_ms()).await? {
-            tx.rollback().await;
-            return Ok(Err(rejection));
+    for (sale_id, purchases) in by_sale {
+        let mut tx = context.txn.begin().await?;
+        // A known rejection is published again, because the ticket may have reserved at a gate that did not know it.
+        for outcome in place(&tx, &sale_id, &purchases, context.clock.now_ms()).await? {
+            tx.publish(match outcome.rejection {
+                Some(_) => messages::reservation_end(&sale_id, &outcome.id, ReservationOutcome::Rejected),
+                None => messages::close_timer(&outcome.id, context.close_after),
+            })?;
         }
         tx.commit().await?;
-        Ok(Ok(()))
     }
-
-    async fn reject(&self, purchase: &Purchase, rejection: PurchaseRejectReason) -> Result<(), PublishError> {
-        let tx = self.txn.begin_with(released(purchase, rejection.name())).await?;
-        outcome_row(purchase, Some(rejection), self.clock.now_ms()).into_active_model().insert(&*tx).await?;
-        tx.commit().await?;
-        Ok(())
-    }
-
-    /// Publishes a recorded rejection once more. It changes no row.
-    async fn release_again(&self, purchase: &Purchase, reason: &str) -> Result<(), PublishError> {
-        self.txn.begin_with(released(purchase, reason)).await?.commit().await?;
-        Ok(())
-    }
+    Ok(())
 }
 
-/// The message that releases the reservation of a rejected purchase.
-fn released(purchase: &Purchase, reason: &str) -> Message {
-    let closed = OrderClosed {
-        order_id: purchase.purchase_id.clone(),
-        user_id: purchase.user_id.clone(),
-        sale_id: Some(purchase.sale_id.clone()),
-        reason: reason.to_owned(),
-        is_rejection: true,
-    };
-    events::message(events::ORDER_CLOSED, &purchase.purchase_id, &closed)
-}
-
-fn outcome_row(purchase: &Purchase, rejection: Option<PurchaseRejectReason>, now_ms: i64) -> purchase::Model {
-    purchase::Model {
-        id: purchase.purchase_id.clone(),
-        sale_id: purchase.sale_id.clone(),
-        user_id: purchase.user_id.clone(),
-        rejection: rejection.map(|rejection| rejection.name().to_owned()),
-        created_ms: now_ms,
-    }
-}
-
-/// Writes the order of a purchase and takes its units. After a rejection the transaction must be rolled back.
+/// Writes the outcomes and the orders of purchases of one sale, and takes their units. Returns the outcome of each distinct
+/// purchase, also if it was decided before.
 pub async fn place(
     tx: &impl ConnectionTrait,
-    purchase: &Purchase,
+    sale_id: &str,
+    purchases: &[Purchase],
     now_ms: i64,
-) -> Result<Result<(), PurchaseRejectReason>, DbErr> {
-    let row = outcome_row(purchase, None, now_ms).into_active_model();
-    // Nothing is read before the update, not even this row. Otherwise MariaDB rejects the update if another purchase of the
-    // sale has committed since the read.
-    purchase::Entity::insert(row).exec_without_returning(tx).await?;
-    let is_taken = sales::take_units(tx, purchase).await?;
-    let Some(sale) = sale::Entity::find_by_id(purchase.sale_id.clone()).one(tx).await? else {
-        return Ok(Err(PurchaseRejectReason::UnknownSale));
+) -> Result<Vec<purchase::Model>, OrderError> {
+    let sale = sales::lock(tx, sale_id).await?;
+    let available = match &sale {
+        // Purchases that were queued when the sale ended get what the product still has.
+        Some(sale) if !sale.holds_stock => sale.left_units.min(stock::lock(tx, &sale.product).await?),
+        Some(sale) => sale.left_units,
+        None => 0,
     };
-    if purchase.epoch != sale.epoch {
-        return Ok(Err(PurchaseRejectReason::OldGate));
+    let mut outcomes = known_outcomes(tx, purchases).await?;
+    let mut buyers = known_buyers(tx, sale_id, purchases).await?;
+    let mut new_outcomes = Vec::new();
+    let mut orders = Vec::new();
+    let mut taken = 0;
+    for purchase in purchases {
+        if outcomes.contains_key(&purchase.purchase_id) {
+            continue;
+        }
+        let decision = decide(purchase, sale.as_ref(), &buyers, available - taken, now_ms);
+        let rejection = decision.as_ref().err().map(|reason| reason.name().to_owned());
+        if let Ok(order) = decision {
+            taken += purchase.quantity;
+            buyers.insert(purchase.user_id.clone());
+            orders.push(order);
+        }
+        let Purchase { purchase_id: id, sale_id, user_id, .. } = purchase.clone();
+        let outcome = purchase::Model { id, sale_id, user_id, rejection, created_ms: now_ms };
+        outcomes.insert(outcome.id.clone(), outcome.clone());
+        new_outcomes.push(outcome);
     }
-    let amount = money::total(sale.unit_price_minor, purchase.quantity);
-    let Some(amount_minor) = amount.ok().filter(|_| purchase.quantity <= sale.per_user) else {
-        return Ok(Err(PurchaseRejectReason::Quantity));
-    };
-    if has_order(tx, &sale.id, &purchase.user_id).await? {
-        return Ok(Err(PurchaseRejectReason::Limited));
+    database::insert_all::<purchase::ActiveModel>(tx, new_outcomes).await?;
+    placement::insert(tx, &orders).await?;
+    if let Some(mut sale) = sale {
+        sale.left_units -= taken;
+        sales::save(tx, &sale).await?;
+        if !sale.holds_stock {
+            stock::take(tx, &sale.product, taken).await?;
+        }
     }
-    if !is_taken {
-        return Ok(Err(PurchaseRejectReason::SoldOut));
-    }
-    let item =
-        OrderItem { product: sale.product, quantity: purchase.quantity, unit_price_minor: sale.unit_price_minor };
-    let row = order::Model {
-        sale_id: Some(sale.id),
-        units: purchase.quantity,
-        amount_minor,
-        currency: sale.currency,
-        ..order::Model::created(purchase.purchase_id.clone(), purchase.user_id.clone(), now_ms)
-    };
-    placement::insert(tx, &Order { row, items: vec![item] }).await?;
-    Ok(Ok(()))
+    Ok(outcomes.into_values().collect())
 }
 
-async fn has_order(tx: &impl ConnectionTrait, sale_id: &str, user_id: &str) -> Result<bool, DbErr> {
-    let of_sale = order::Entity::find().filter(order::Column::SaleId.eq(sale_id));
-    Ok(of_sale.filter(order::Column::UserId.eq(user_id)).count(tx).await? > 0)
+fn decide(
+    purchase: &Purchase,
+    sale: Option<&sale::Model>,
+    buyers: &HashSet<String>,
+    available: i64,
+    now_ms: i64,
+) -> Result<Order, PurchaseRejectReason> {
+    let sale = sale.ok_or(PurchaseRejectReason::UnknownSale)?;
+    let quantity = purchase.quantity;
+    if purchase.epoch != sale.epoch {
+        return Err(PurchaseRejectReason::OldGate);
+    }
+    if !(1..=sale.per_user).contains(&quantity) {
+        return Err(PurchaseRejectReason::Quantity);
+    }
+    if buyers.contains(&purchase.user_id) {
+        return Err(PurchaseRejectReason::Limited);
+    }
+    if quantity > available {
+        return Err(PurchaseRejectReason::SoldOut);
+    }
+    let item = OrderItem { product: sale.product.clone(), quantity, unit_price_minor: sale.unit_price_minor };
+    let row = order::Model {
+        sale_id: Some(sale.id.clone()),
+        units: quantity,
+        // The sale's creation has checked the price of `per_user` units.
+        amount_minor: sale.unit_price_minor * quantity,
+        currency: sale.currency.clone(),
+        ..order::Model::created(purchase.purchase_id.clone(), purchase.user_id.clone(), now_ms)
+    };
+    Ok(Order { row, items: vec![item] })
+}
+
+async fn known_outcomes(
+    tx: &impl ConnectionTrait,
+    purchases: &[Purchase],
+) -> Result<HashMap<String, purchase::Model>, DbErr> {
+    let in_batch = purchase::Column::Id.is_in(purchases.iter().map(|purchase| &purchase.purchase_id));
+    let rows = purchase::Entity::find().filter(in_batch).all(tx).await?;
+    Ok(rows.into_iter().map(|row| (row.id.clone(), row)).collect())
+}
+
+async fn known_buyers(
+    tx: &impl ConnectionTrait,
+    sale_id: &str,
+    purchases: &[Purchase],
+) -> Result<HashSet<String>, DbErr> {
+    let in_batch = order::Column::UserId.is_in(purchases.iter().map(|purchase| &purchase.user_id));
+    let orders = order::Entity::find().filter(order::Column::SaleId.eq(sale_id)).filter(in_batch);
+    let users: Vec<String> = orders.select_only().column(order::Column::UserId).into_tuple().all(tx).await?;
+    Ok(users.into_iter().collect())
 }

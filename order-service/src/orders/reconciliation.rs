@@ -1,21 +1,19 @@
 //! Compares the payments with the gateway's statement. It finds charges and refunds whose callbacks were lost, and handles them
 //! as the callbacks would have been. It also finds refunds that were never requested from the gateway.
 
-use std::time::Duration;
-
 use schemars::JsonSchema;
+use sea_orm::sea_query::OnConflict;
+use sea_orm::{EntityTrait, IntoActiveModel};
 use serde::{Deserialize, Serialize};
-use shop_platform::clock::Clock;
-use shop_platform::gateway::{GatewayClient, StatementCursor};
-use shop_platform::third_party::CallError;
-use tokio_util::sync::CancellationToken;
+use shop_platform::gateway::{ChargeReport, StatementCursor};
 
-use super::payments::{PaymentProcessor, SettlePaymentError, SettlementResult};
-use super::refunds::RefundProcessor;
+use super::context::OrderContext;
+use super::error::OrderError;
+use super::payments::{self, SettlementResult};
+use super::tables::reconciliation_cursor::{Column, Entity, Model};
+use super::tables::{PaymentState, payment};
+use super::{payment_rows, refunds};
 
-const INTERVAL: Duration = Duration::from_secs(60);
-/// Each run looks back this far behind the last one. A charge appears in the statement some time after it was made.
-const OVERLAP_MS: i64 = 10 * 60 * 1000;
 /// The limit of problems that a result names.
 const MAX_PROBLEMS: usize = 100;
 
@@ -30,81 +28,67 @@ pub struct ReconciliationReport {
     pub refunded: u64,
     /// Refunds whose message was lost, and that are tried again.
     pub repeated: u64,
-    /// Charges and refunds that could not be handled now, because the queue or the database did not respond. The next run compares them again.
-    pub failed: u64,
     /// Charges that do not agree with our payments. A person has to look at them.
     pub problems: Vec<String>,
 }
 
-#[derive(Clone)]
-pub struct PaymentReconciler {
-    clock: Clock,
-    gateway: GatewayClient,
-    payments: PaymentProcessor,
-    refunds: RefundProcessor,
+/// Compares the charges that have changed since the stored cursor, or all of them. A page takes one query, and moves the cursor.
+pub(super) async fn run(context: &OrderContext, from_start: bool) -> Result<ReconciliationReport, OrderError> {
+    let began_ms = context.clock.now_ms();
+    let mut report = ReconciliationReport { repeated: refunds::repeat_lost(context).await?, ..Default::default() };
+    let stored = Entity::find().one(&context.db).await?.map_or(0, |row| row.since_ms);
+    let mut next = Some(StatementCursor { after_ms: if from_start { 0 } else { stored }, after_id: String::new() });
+    let mut complete_ms = i64::MAX;
+    while let Some(cursor) = next {
+        let page = context.gateway.statement(&cursor).await?;
+        let order_ids = page.charges.iter().map(|charge| charge.order_id.clone()).collect();
+        let known = payment_rows::for_orders(&context.db, order_ids).await?;
+        for charge in &page.charges {
+            report.charges += 1;
+            match compare(context, charge, known.get(&charge.order_id).cloned(), began_ms).await {
+                Ok(SettlementResult::AlreadyProcessed) => {}
+                Ok(SettlementResult::Paid | SettlementResult::RefundDue) => report.settled += 1,
+                Ok(SettlementResult::Refunded) => report.refunded += 1,
+                Err(error @ (OrderError::Publish(_) | OrderError::Database(_))) => return Err(error),
+                Err(error) => {
+                    tracing::error!(%error, "a payment differs from the gateway's statement");
+                    report.problems.push(error.to_string());
+                    report.problems.truncate(MAX_PROBLEMS);
+                }
+            }
+        }
+        next = page.next;
+        complete_ms = complete_ms.min(page.complete_ms);
+        let since_ms = next.as_ref().map_or(complete_ms, |next| next.after_ms.min(complete_ms)).max(stored);
+        let replace = OnConflict::column(Column::Id).update_column(Column::SinceMs).to_owned();
+        let save = Entity::insert(Model { id: 1, since_ms }.into_active_model()).on_conflict(replace);
+        save.exec_without_returning(&context.db).await?;
+    }
+    if report.settled + report.refunded + report.repeated > 0 {
+        tracing::warn!(
+            report.settled,
+            report.refunded,
+            report.repeated,
+            "reconciliation found lost callbacks or messages"
+        );
+    }
+    Ok(report)
 }
 
-impl PaymentReconciler {
-    pub fn new(
-        clock: Clock,
-        gateway: GatewayClient,
-        payments: PaymentProcessor,
-        refunds: RefundProcessor,
-    ) -> PaymentReconciler {
-        PaymentReconciler { clock, gateway, payments, refunds }
+/// Settles a charge of a statement that was read after `began_ms`, unless its payment agrees with it.
+async fn compare(
+    context: &OrderContext,
+    charge: &ChargeReport,
+    payment: Option<payment::Model>,
+    began_ms: i64,
+) -> Result<SettlementResult, OrderError> {
+    let payment = payments::match_terms(payment, charge)?;
+    let is_refunded = payment.state == PaymentState::Refunded;
+    if is_refunded && !charge.refunded && payment.updated_ms < began_ms {
+        return Err(OrderError::NotReturned(payment.id));
     }
-
-    /// Compares at the start everything, and from then on what has changed.
-    pub async fn run(self, shutdown: CancellationToken) {
-        let mut since_ms = 0;
-        while shutdown.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
-            let began_ms = self.clock.now_ms();
-            match self.compare(since_ms).await {
-                Ok(report) => {
-                    if report.failed == 0 {
-                        since_ms = began_ms - OVERLAP_MS;
-                    }
-                    if report != (ReconciliationReport { charges: report.charges, ..ReconciliationReport::default() }) {
-                        tracing::warn!(
-                            charges = report.charges,
-                            settled = report.settled,
-                            refunded = report.refunded,
-                            repeated = report.repeated,
-                            failed = report.failed,
-                            problems = report.problems.join("; "),
-                            "reconciliation found differences from the gateway's statement"
-                        );
-                    }
-                }
-                Err(error) => tracing::warn!(%error, "payments could not be compared with the gateway; retrying"),
-            }
-        }
+    if is_refunded || (!charge.refunded && payment.charge_id.as_ref() == Some(&charge.charge_id)) {
+        return Ok(SettlementResult::AlreadyProcessed);
     }
-
-    /// Compares all charges that changed after this time, in Unix milliseconds.
-    pub async fn compare(&self, since_ms: i64) -> Result<ReconciliationReport, CallError> {
-        let began_ms = self.clock.now_ms();
-        let mut report = ReconciliationReport::default();
-        match self.refunds.repeat_lost().await {
-            Ok(repeated) => report.repeated = repeated,
-            Err(_) => report.failed += 1,
-        }
-        let mut next = Some(StatementCursor { after_ms: since_ms, after_id: String::new() });
-        while let Some(cursor) = next {
-            let page = self.gateway.statement(&cursor).await?;
-            for charge in &page.charges {
-                report.charges += 1;
-                match self.payments.compare(charge, began_ms).await {
-                    Ok(SettlementResult::AlreadyProcessed) => {}
-                    Ok(SettlementResult::Paid | SettlementResult::RefundDue) => report.settled += 1,
-                    Ok(SettlementResult::Refunded) => report.refunded += 1,
-                    Err(SettlePaymentError::Publish(_) | SettlePaymentError::Database(_)) => report.failed += 1,
-                    Err(error) if report.problems.len() < MAX_PROBLEMS => report.problems.push(error.to_string()),
-                    Err(_) => {}
-                }
-            }
-            next = page.next;
-        }
-        Ok(report)
-    }
+    payments::settle(context, charge, None).await
 }

@@ -1,248 +1,185 @@
 //! Returns money to buyers. The row of a payment says that a refund is due, and REFUND_DUE is published with it. A consumer calls
 //! the gateway until the gateway agrees. The gateway refunds a payment only once, however often it is called.
 
-use sea_orm::{DatabaseConnection, DbErr};
-use shop_platform::clock::Clock;
-use shop_platform::events::{self, OrderRefunded, RefundDue};
-use shop_platform::gateway::{ChargeReport, GatewayClient};
-use shop_platform::publisher::PublishError;
-use shop_platform::third_party::CallError;
-use thiserror::Error;
-use txn_sdk::{Message, Transaction, TxnProducer};
+use std::slice;
 
-use super::payments::rows;
-use super::reader::{self, Order, OrderReader, ReadOrderError};
+use futures_util::future::join_all;
+use sea_orm::sea_query::Expr;
+use sea_orm::{ColumnTrait, DbErr, EntityTrait, QueryFilter};
+use shop_platform::events::{self, OrderTask, tag};
+use shop_platform::gateway::ChargeReport;
+use shop_platform::service::Transaction;
+
+use super::context::OrderContext;
+use super::error::OrderError;
+use super::reader::{self, Order};
 use super::tables::{OrderState, PaymentState, order, payment};
 use super::workflow::{self, OrderTransition};
-use super::{coupons, stock};
+use super::{coupons, messages, payment_rows, stock};
 
-/// RocketMQ's longest delay level, 2 h. The first one is 1 s.
-const LAST_DELAY_LEVEL: u8 = 18;
-/// A refund that nobody has tried for longer than the longest delay has lost its message.
+/// A refund that nobody has tried for longer than the broker's longest retry delay has lost its message.
 const LOST_AFTER_MS: i64 = 3 * 3600 * 1000;
 /// The limit of lost refunds that are repeated at once.
 const MAX_REPEATED: u64 = 100;
 
-#[derive(Debug, Error)]
-pub enum RefundError {
-    #[error(transparent)]
-    Read(#[from] ReadOrderError),
-    #[error("order {order_id} is {state}: you get a refund while it is paid and not yet shipped; later, ask the shop")]
-    NotPaid { order_id: String, state: OrderState },
-    #[error("order {order_id} is {state}: nobody has paid it")]
-    NeverPaid { order_id: String, state: OrderState },
-    #[error(
-        "order {order_id} earned a coupon that order {used_by} uses: cancel that order first, or refund it if it is paid"
-    )]
-    CouponUsed { order_id: String, used_by: String },
-    #[error(transparent)]
-    Publish(#[from] PublishError),
-    #[error(transparent)]
-    Gateway(#[from] CallError),
-    #[error(transparent)]
-    Database(#[from] DbErr),
+/// Begins the refund of an order for its buyer, unless the parcel was sent. Succeeds if the refund has begun before.
+pub(super) async fn request(context: &OrderContext, user_id: &str, id: &str) -> Result<Order, OrderError> {
+    let now_ms = context.clock.now_ms();
+    let (mut tx, order) = begin(context, reader::read_own(&context.db, user_id, id).await?).await?;
+    if !order.row.state.is_refund() {
+        coupons::revoke_unused(&tx, id, now_ms).await?;
+        start(&mut tx, &order, OrderTransition::Refund, now_ms).await?;
+    }
+    tx.commit().await?;
+    reader::read(&context.db, id).await
 }
 
-#[derive(Clone)]
-pub struct RefundProcessor {
-    db: DatabaseConnection,
-    clock: Clock,
-    gateway: GatewayClient,
-    txn: TxnProducer<DatabaseConnection>,
+/// The buyer of a shipped order announces that the goods come back. The money follows when the warehouse has them.
+pub(super) async fn request_return(context: &OrderContext, user_id: &str, id: &str) -> Result<Order, OrderError> {
+    let now_ms = context.clock.now_ms();
+    let (tx, order) = begin(context, reader::read_own(&context.db, user_id, id).await?).await?;
+    if order.row.returning_ms.is_none() {
+        if !matches!(order.row.state, OrderState::Shipped | OrderState::Completed) {
+            return Err(OrderError::NotShipped(order.row.state));
+        }
+        coupons::revoke_unused(&tx, id, now_ms).await?;
+        set_time(&tx, id, order::Column::ReturningMs, now_ms).await?;
+    }
+    tx.commit().await?;
+    reader::read(&context.db, id).await
 }
 
-impl RefundProcessor {
-    pub fn new(
-        db: DatabaseConnection,
-        clock: Clock,
-        gateway: GatewayClient,
-        txn: TxnProducer<DatabaseConnection>,
-    ) -> RefundProcessor {
-        RefundProcessor { db, clock, gateway, txn }
+/// An operator confirms that the warehouse has the goods. They are for sale again, and the money goes back unless it has
+/// already, whatever became of the coupon that the order earned.
+pub(super) async fn accept_return(context: &OrderContext, id: &str) -> Result<Order, OrderError> {
+    let now_ms = context.clock.now_ms();
+    let (mut tx, order) = begin(context, reader::read(&context.db, id).await?).await?;
+    if !order.row.state.is_refund() {
+        coupons::revoke(&tx, id, now_ms).await?;
+        start(&mut tx, &order, OrderTransition::Return, now_ms).await?;
     }
-
-    /// Begins the refund of an order for its buyer, unless the parcel was sent. Succeeds if the refund has begun before.
-    pub async fn request(&self, user_id: &str, order_id: &str) -> Result<Order, RefundError> {
-        let reader = OrderReader::new(self.db.clone());
-        let order = reader.read(user_id, order_id).await?.row;
-        if order.state == OrderState::Paid
-            && let Some(used_by) = self.begin(&order, OrderTransition::Refund).await?
-        {
-            return Err(RefundError::CouponUsed { order_id: order.id, used_by });
-        }
-        let order = reader.read(user_id, order_id).await?;
-        match order.row.state {
-            state if state.is_refund() => Ok(order),
-            state => Err(RefundError::NotPaid { order_id: order.row.id, state }),
-        }
+    if order.row.shipped_ms.is_some() && order.row.returned_ms.is_none() {
+        set_time(&tx, id, order::Column::ReturnedMs, now_ms).await?;
+        stock::release(&tx, slice::from_ref(&order)).await?;
     }
-
-    /// Begins the refund of a paid order for an operator, whatever became of the parcel and of the coupon that the order earned.
-    pub async fn refund_by_operator(&self, order_id: &str) -> Result<Order, RefundError> {
-        let unknown = || ReadOrderError::Unknown(order_id.to_owned());
-        let order = reader::find(&self.db, order_id).await?.ok_or_else(unknown)?;
-        if order.state.was_paid() && !order.state.is_refund() {
-            self.begin(&order, OrderTransition::Return).await?;
-        }
-        let order = OrderReader::new(self.db.clone()).read(&order.user_id, order_id).await?;
-        match order.row.state {
-            state if state.is_refund() => Ok(order),
-            state => Err(RefundError::NeverPaid { order_id: order.row.id, state }),
-        }
-    }
-
-    /// Takes the step unless the order is in another state by now. Returns the order that has used the coupon which this one
-    /// earned. That prevents a refund for the buyer, who would keep the discount.
-    async fn begin(&self, order: &order::Model, step: OrderTransition) -> Result<Option<String>, PublishError> {
-        let now_ms = self.clock.now_ms();
-        let payment = rows::for_order(&self.db, &order.id).await?;
-        let with_items = reader::with_items(&self.db, order.clone()).await?;
-        let mut tx = self.txn.begin().await?;
-        if !workflow::apply(&*tx, &order.id, step, now_ms).await? {
-            return Ok(None);
-        }
-        let Some(payment) = payment else {
-            // A coupon covered everything, so no money goes back.
-            return commit_refunded(tx, &with_items, None, now_ms).await.map(|_| None);
-        };
-        let is_due = rows::change(&*tx, &payment, &[PaymentState::Paid], PaymentState::RefundDue, now_ms).await?;
-        coupons::revoke(&tx, &order.id, now_ms).await?;
-        let used_by = coupons::used_by(&tx, &order.id).await?;
-        if is_due && (used_by.is_none() || step == OrderTransition::Return) {
-            tx.publish(due(&payment, Some(&order.user_id)))?;
-            tx.commit().await?;
-        }
-        Ok(used_by)
-    }
-
-    /// Returns a charge whose order was closed before it.
-    pub async fn return_late(&self, payment: &payment::Model, charge: &ChargeReport) -> Result<bool, PublishError> {
-        let mut tx = self.txn.begin().await?;
-        if !rows::charged(&*tx, charge, PaymentState::RefundDue, self.clock.now_ms()).await? {
-            return Ok(false);
-        }
-        tx.publish(due(payment, None))?;
-        tx.commit().await?;
-        Ok(true)
-    }
-
-    /// Requests a due refund from the gateway. If the gateway fails, a delayed message retries, for as long as it takes.
-    pub async fn execute(&self, due: &RefundDue) -> Result<(), RefundError> {
-        match rows::find(&self.db, &due.pay_id).await? {
-            Some(payment) if payment.state == PaymentState::RefundDue => match self.gateway.refund(&payment.id).await {
-                Ok(_) => self.finish(&payment).await.map(drop)?,
-                Err(error) => {
-                    tracing::warn!(%error, pay_id = due.pay_id, attempt = due.attempt, "a refund failed; it is tried again");
-                    self.schedule_retry(&payment, due).await?;
-                }
-            },
-            Some(_) => {}
-            None => tracing::warn!(pay_id = due.pay_id, "a refund is due for a payment that does not exist"),
-        }
-        Ok(())
-    }
-
-    async fn schedule_retry(&self, payment: &payment::Model, due: &RefundDue) -> Result<(), PublishError> {
-        let again = RefundDue { attempt: due.attempt.saturating_add(1), ..due.clone() };
-        let level = again.attempt.clamp(1, LAST_DELAY_LEVEL);
-        let message = events::message(events::REFUND_DUE, &due.order_id, &again).delay_level(level);
-        self.publish_again(payment, message).await
-    }
-
-    /// Publishes REFUND_DUE for refunds that nobody tries any more, for example because their message became a dead letter. Returns
-    /// their number.
-    pub async fn repeat_lost(&self) -> Result<u64, PublishError> {
-        let lost = rows::due_since(&self.db, self.clock.now_ms() - LOST_AFTER_MS, MAX_REPEATED).await?;
-        for payment in &lost {
-            let order = self.paid_order(payment).await?;
-            self.publish_again(payment, due(payment, order.as_ref().map(|order| &*order.user_id))).await?;
-        }
-        Ok(lost.len() as u64)
-    }
-
-    /// Also records the time, by which a lost refund is recognised.
-    async fn publish_again(&self, payment: &payment::Model, message: Message) -> Result<(), PublishError> {
-        self.txn.producer().send(message).await.map_err(|e| PublishError::Queue(e.to_string()))?;
-        let due = PaymentState::RefundDue;
-        Ok(rows::change(&self.db, payment, &[due], due, self.clock.now_ms()).await.map(drop)?)
-    }
-
-    /// Records that the gateway has returned the money. Returns false if that was recorded before.
-    pub async fn finish(&self, payment: &payment::Model) -> Result<bool, PublishError> {
-        let now_ms = self.clock.now_ms();
-        let mut order = self.paid_order(payment).await?;
-        if order.is_none() {
-            let unpaid = [PaymentState::Started, PaymentState::RefundDue];
-            if rows::change(&self.db, payment, &unpaid, PaymentState::Refunded, now_ms).await? {
-                return Ok(true);
-            }
-            // A callback about the charge may have paid the order meanwhile.
-            order = self.paid_order(payment).await?;
-        }
-        let Some(order) = order.filter(|order| order.state != OrderState::Refunded) else { return Ok(false) };
-        let order = reader::with_items(&self.db, order).await?;
-        commit_refunded(self.txn.begin().await?, &order, Some(payment), now_ms).await
-    }
-
-    /// Returns the order of a payment if it was ever paid.
-    async fn paid_order(&self, payment: &payment::Model) -> Result<Option<order::Model>, DbErr> {
-        Ok(reader::find(&self.db, &payment.order_id).await?.filter(|order| order.state.was_paid()))
-    }
+    tx.commit().await?;
+    reader::read(&context.db, id).await
 }
 
-/// The event that says that the buyer has the money back.
-pub(crate) fn refunded(order: &order::Model, refunded_ms: i64) -> Message {
-    let refunded = OrderRefunded {
-        order_id: order.id.clone(),
-        user_id: order.user_id.clone(),
-        sale_id: order.sale_id.clone(),
-        amount_minor: order.amount_minor,
-        currency: order.currency.clone(),
-        refunded_ms,
-        was_shipped: order.shipped_ms.is_some(),
-    };
-    events::message(events::ORDER_REFUNDED, &order.id, &refunded)
+/// Begins a transaction that locks the order, and returns the order as it is now.
+async fn begin(context: &OrderContext, order: Order) -> Result<(Transaction, Order), OrderError> {
+    let tx = context.txn.begin().await?;
+    let row = reader::lock(&tx, &order.row.id).await?;
+    Ok((tx, Order { row, ..order }))
 }
 
-pub(crate) fn due(payment: &payment::Model, paid_by: Option<&str>) -> Message {
-    let due = RefundDue {
-        order_id: payment.order_id.clone(),
-        pay_id: payment.id.clone(),
-        paid_by: paid_by.map(str::to_owned),
-        amount_minor: payment.amount_minor,
-        currency: payment.currency.clone(),
-        attempt: 0,
-    };
-    events::message(events::REFUND_DUE, &payment.order_id, &due)
+async fn set_time(tx: &Transaction, id: &str, column: order::Column, now_ms: i64) -> Result<(), DbErr> {
+    let update = order::Entity::update_many().col_expr(column, Expr::value(now_ms));
+    update.filter(order::Column::Id.eq(id)).exec(tx).await.map(drop)
 }
 
-/// Marks the order as refunded, returns its stock, publishes ORDER_REFUNDED, and commits. Returns false, without a change, if the order is
-/// refunded already.
-async fn commit_refunded(
-    mut tx: Transaction<DatabaseConnection>,
-    order: &Order,
-    payment: Option<&payment::Model>,
-    now_ms: i64,
-) -> Result<bool, PublishError> {
+async fn start(tx: &mut Transaction, order: &Order, step: OrderTransition, now_ms: i64) -> Result<(), OrderError> {
     let row = &order.row;
-    if !workflow::apply(&*tx, &row.id, OrderTransition::FinishRefund, now_ms).await? {
+    if !workflow::apply(tx, &row.id, step, now_ms).await? {
+        return Err(OrderError::NotRefundable(row.state));
+    }
+    tx.publish(messages::refund(tag::REFUNDING, row, now_ms))?;
+    if row.amount_minor == 0 {
+        // A coupon covered everything, so no money goes back.
+        return mark_refunded(tx, order, now_ms).await;
+    }
+    payment_rows::change(tx, &row.id, &[PaymentState::Paid], PaymentState::RefundDue, now_ms).await?;
+    Ok(tx.publish(events::task(events::REFUND_DUE, &row.id))?)
+}
+
+/// Refunds a charge whose order was closed before it. Returns false if another request was faster.
+pub(super) async fn return_late_charge(context: &OrderContext, charge: &ChargeReport) -> Result<bool, OrderError> {
+    let mut tx = context.txn.begin().await?;
+    if !payment_rows::record_charge(&tx, charge, PaymentState::RefundDue, context.clock.now_ms()).await? {
         return Ok(false);
     }
-    if let Some(payment) = payment {
-        // The gateway may refund a charge before its callback about the charge has arrived.
-        let any = [PaymentState::Started, PaymentState::Paid, PaymentState::RefundDue];
-        rows::change(&*tx, payment, &any, PaymentState::Refunded, now_ms).await?;
-    }
-    coupons::release(&tx, row).await?;
-    // The gateway's own staff may refund an order whose coupon is used. Then the shop bears it.
-    coupons::revoke(&tx, &row.id, now_ms).await?;
-    // A flash sale does not sell a refunded unit again.
-    if row.sale_id.is_none() {
-        stock::release(&tx, order).await?;
-    }
-    // The event says whether the order was shipped, and that may have happened since the caller read it.
-    let order = reader::find(&*tx, &row.id).await?.ok_or_else(|| DbErr::RecordNotFound(row.id.clone()))?;
-    tx.publish(refunded(&order, now_ms))?;
+    tx.publish(events::task(events::REFUND_DUE, &charge.order_id))?;
     tx.commit().await?;
     Ok(true)
+}
+
+/// Requests the due refunds from the gateway. If the gateway fails, a timer retries, for as long as it takes.
+pub(super) async fn execute(context: &OrderContext, commands: Vec<OrderTask>) -> Result<(), OrderError> {
+    let order_ids = commands.iter().map(|command| command.order_id.clone()).collect();
+    let mut payments = payment_rows::for_orders(&context.db, order_ids).await?;
+    let mut refunds = Vec::new();
+    for command in commands {
+        if let Some(payment) = payments.remove(&command.order_id)
+            && payment.state == PaymentState::RefundDue
+        {
+            refunds.push(async move { (context.gateway.refund(&payment.id).await, payment, command) });
+        }
+    }
+    // Only the calls run at once. The transactions take one connection, and leave the others to buyers.
+    let mut failed = Vec::new();
+    for (response, payment, command) in join_all(refunds).await {
+        if let Err(error) = response {
+            tracing::warn!(%error, payment.id, command.attempt, "a refund failed; it is tried again");
+            failed.push(command);
+        } else {
+            finish(context, &payment).await?;
+        }
+    }
+    retry(context, &failed).await
+}
+
+/// Also records the time, by which a lost refund is recognised.
+async fn retry(context: &OrderContext, commands: &[OrderTask]) -> Result<(), OrderError> {
+    if commands.is_empty() {
+        return Ok(());
+    }
+    let mut tx = context.txn.begin().await?;
+    for command in commands {
+        tx.publish(command.retry(events::REFUND_DUE))?;
+        let due = PaymentState::RefundDue;
+        payment_rows::change(&tx, &command.order_id, &[due], due, context.clock.now_ms()).await?;
+    }
+    tx.commit().await?;
+    Ok(())
+}
+
+/// Retries the refunds that nobody tries any more, for example because their message became a dead letter. Returns their number.
+pub(super) async fn repeat_lost(context: &OrderContext) -> Result<u64, OrderError> {
+    let lost = payment_rows::due_since(&context.db, context.clock.now_ms() - LOST_AFTER_MS, MAX_REPEATED).await?;
+    let lost: Vec<_> = lost.into_iter().map(|payment| OrderTask { order_id: payment.order_id, attempt: 0 }).collect();
+    retry(context, &lost).await?;
+    Ok(lost.len() as u64)
+}
+
+/// Records that the gateway has returned the money. Returns false if that was recorded before.
+pub(super) async fn finish(context: &OrderContext, payment: &payment::Model) -> Result<bool, OrderError> {
+    let now_ms = context.clock.now_ms();
+    // The buyer may have removed a closed order.
+    let order = reader::read_all(&context.db, vec![payment.order_id.clone()]).await?.pop();
+    let mut tx = context.txn.begin().await?;
+    let locked = reader::lock_all(&tx, vec![payment.order_id.clone()]).await?.pop();
+    // The gateway may refund a charge before its callback about the charge has arrived.
+    let any = [PaymentState::Started, PaymentState::Paid, PaymentState::RefundDue];
+    let is_new = payment_rows::change(&tx, &payment.order_id, &any, PaymentState::Refunded, now_ms).await?;
+    if let (Some(order), Some(row)) = (order, locked) {
+        mark_refunded(&mut tx, &Order { row, ..order }, now_ms).await?;
+    }
+    tx.commit().await?;
+    Ok(is_new)
+}
+
+/// Ends the refund of a locked order, unless it was never paid or is refunded already.
+async fn mark_refunded(tx: &mut Transaction, order: &Order, now_ms: i64) -> Result<(), OrderError> {
+    let row = &order.row;
+    if !workflow::apply(tx, &row.id, OrderTransition::FinishRefund, now_ms).await? {
+        return Ok(());
+    }
+    coupons::release(tx, row).await?;
+    // The gateway's own staff may refund an order whose coupon is used. Then the shop bears it.
+    coupons::revoke(tx, &row.id, now_ms).await?;
+    // The units of a shipped order return with its goods, and not with its money.
+    if row.shipped_ms.is_none() {
+        stock::release(tx, slice::from_ref(order)).await?;
+    }
+    Ok(tx.publish(messages::refund(tag::REFUNDED, row, now_ms))?)
 }

@@ -5,46 +5,36 @@ use std::sync::Arc;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{get, post, put};
-use axum::Extension;
 use axum::Json;
 use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
 use axum::response::NoContent;
 use mq_admin::explain::Explanation;
 use schemars::JsonSchema;
-use sea_orm::DatabaseConnection;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use shop_platform::access::AccessControl;
-use shop_platform::clock::Clock;
 use shop_platform::http::{
-    AcceptedResponse, AdminUser, ApiInfo, CreatedResponse, IdempotencyKey, JsonBody, LongPoll, Path, Problem, Query,
-    Reply, SessionUser,
+    AcceptedResponse, AdminUser, ApiInfo, CreatedResponse, IdempotencyKey, JsonBody, LongPoll, MerchantKey, Path,
+    Problem, Query, Reply, SessionUser,
 };
-use shop_platform::readiness::{check_database, check_inbox};
 use shop_platform::sales::{
     GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleWithStats,
     StockTopUpRequest,
 };
-use txn_sdk::TxnProducer;
 
-use super::callbacks::{CallbackVerifier, VerifiedCallback};
+use super::callbacks::{self, VerifiedCallback};
 use super::catalogue::{Catalogue, NewProduct};
-use super::closer::OrderCloser;
-use super::coupons;
+use super::context::OrderContext;
 use super::pagination::{self, OrderFilter, Page, PageCursor};
-use super::payments::{PaymentProcessor, SettlementResult};
-use super::placement::{NewOrder, OrderPlacer};
-use super::problems::gateway_unavailable;
-use super::reader::{Order, OrderReader};
-use super::reconciliation::{PaymentReconciler, ReconciliationReport};
-use super::refunds::RefundProcessor;
-use super::removal::OrderRemover;
+use super::payments::{self, SettlementResult};
+use super::placement::{self, NewOrder};
+use super::reader::{self, Order};
+use super::reconciliation::{self, ReconciliationReport};
 use super::sales::SaleStore;
-use super::shipping::ShipmentTracker;
 use super::stock::{self, ProductStock};
 use super::tables::{OrderState, coupon, order, payment, product, sale};
 use super::users::{LoginRequest, UserStore};
-use crate::schemas;
+use super::{closer, coupons, payment_rows, refunds, removal, shipping};
 
 pub const ABOUT: ApiInfo = ApiInfo {
     title: "Order service",
@@ -64,24 +54,14 @@ impl Deref for AppState {
 }
 
 pub struct AppStateInner {
-    pub db: DatabaseConnection,
-    pub clock: Clock,
-    pub access: Arc<AccessControl>,
-    pub users: UserStore,
-    pub catalogue: Catalogue,
-    pub placer: OrderPlacer,
-    pub reader: OrderReader,
-    pub payments: PaymentProcessor,
-    pub refunds: RefundProcessor,
-    pub remover: OrderRemover,
-    pub reconciliation: PaymentReconciler,
-    pub callbacks: CallbackVerifier,
-    pub closer: OrderCloser,
-    pub shipping: ShipmentTracker,
-    pub sales: SaleStore,
-    pub txn: TxnProducer<DatabaseConnection>,
+    pub(super) orders: OrderContext,
+    pub(super) access: Arc<AccessControl>,
+    pub(super) merchant: MerchantKey,
+    pub(super) users: UserStore,
+    pub(super) catalogue: Catalogue,
+    pub(super) sales: SaleStore,
     /// Queries the brokers about messages.
-    pub admin: mq_admin::Admin,
+    pub(super) admin: mq_admin::Admin,
 }
 
 impl FromRef<AppState> for Arc<AccessControl> {
@@ -90,9 +70,9 @@ impl FromRef<AppState> for Arc<AccessControl> {
     }
 }
 
-impl FromRef<AppState> for CallbackVerifier {
-    fn from_ref(app: &AppState) -> CallbackVerifier {
-        app.callbacks.clone()
+impl FromRef<AppState> for MerchantKey {
+    fn from_ref(app: &AppState) -> MerchantKey {
+        app.merchant.clone()
     }
 }
 
@@ -106,10 +86,12 @@ pub fn routes() -> ApiRouter<AppState> {
         .api_route("/orders/{id}", get(read).delete(remove))
         .api_route("/orders/{id}/timeline", get(timeline))
         .api_route("/orders/{id}/pay", post(pay))
+        .api_route("/orders/{id}/payment", get(read_payment))
         .api_route("/orders/{id}/cancel", post(cancel))
         .api_route("/orders/{id}/complete", post(complete))
         .api_route("/orders/{id}/refund", post(refund))
-        .api_route("/orders/{id}/return", post(refund_by_operator))
+        .api_route("/orders/{id}/return-request", post(request_return))
+        .api_route("/orders/{id}/return", post(accept_return))
         .api_route("/admin/orders", get(all_orders))
         .api_route("/admin/payments", get(all_payments))
         .api_route("/admin/refunds", get(all_refunds))
@@ -124,7 +106,6 @@ pub fn routes() -> ApiRouter<AppState> {
         .api_route("/sales/{id}/top-up", post(top_up_sale))
         .api_route("/sales/{id}/gate-plan", post(gate_plan))
         .api_route("/purchases", get(purchase))
-        .route("/readyz", axum::routing::get(ready))
 }
 
 /// A user's session.
@@ -157,7 +138,7 @@ async fn put_product(
 }
 
 async fn coupons(State(app): State<AppState>, SessionUser(user): SessionUser) -> Reply<Vec<coupon::Model>> {
-    Ok(Json(coupons::usable(&app.db, &user, app.clock.now_ms()).await?))
+    Ok(Json(coupons::usable(&app.orders.db, &user, app.orders.clock.now_ms()).await?))
 }
 
 async fn place(
@@ -166,11 +147,11 @@ async fn place(
     IdempotencyKey(key): IdempotencyKey,
     JsonBody(new): JsonBody<NewOrder>,
 ) -> Result<CreatedResponse<Order>, Problem> {
-    Ok(CreatedResponse(app.placer.place(&user, &key, &new).await?))
+    Ok(CreatedResponse(placement::place(&app.orders, &user, &key, &new).await?))
 }
 
 async fn list(State(app): State<AppState>, SessionUser(user): SessionUser) -> Reply<Vec<Order>> {
-    Ok(Json(app.reader.list(&user).await?))
+    Ok(Json(reader::list(&app.orders.db, &user).await?))
 }
 
 /// With `?wait`, responds once the order is paid or closed.
@@ -181,13 +162,13 @@ async fn read(
     wait: LongPoll,
 ) -> Reply<Order> {
     let is_decided = |order: &Order| order.row.state != OrderState::Created;
-    Ok(Json(wait.until(is_decided, || app.reader.read(&user, &id)).await?))
+    Ok(Json(wait.until(is_decided, || reader::read_own(&app.orders.db, &user, &id)).await?))
 }
 
 /// What became of the order's messages, as `mq explain` shows it: the requests, the transactions, and each service's effect.
 /// The last eight digits of the id are enough.
 async fn timeline(State(app): State<AppState>, _: AdminUser, Path(id): Path<String>) -> Reply<Explanation> {
-    let id = app.reader.expand_id(id).await?;
+    let id = reader::expand_id(&app.orders.db, id).await?;
     let unavailable = |error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, "queue_unavailable", error);
     Ok(Json(app.admin.explain(&id, None).await.map_err(unavailable)?))
 }
@@ -198,7 +179,7 @@ async fn all_orders(
     Query(filter): Query<OrderFilter>,
     Query(cursor): Query<PageCursor>,
 ) -> Reply<Page<order::Model>> {
-    Ok(Json(pagination::orders(&app.db, filter, cursor).await?))
+    Ok(Json(pagination::orders(&app.orders.db, filter, cursor).await?))
 }
 
 async fn all_payments(
@@ -206,7 +187,7 @@ async fn all_payments(
     _: AdminUser,
     Query(cursor): Query<PageCursor>,
 ) -> Reply<Page<payment::Model>> {
-    Ok(Json(pagination::payments(&app.db, cursor).await?))
+    Ok(Json(pagination::payments(&app.orders.db, cursor).await?))
 }
 
 async fn all_refunds(
@@ -214,11 +195,11 @@ async fn all_refunds(
     _: AdminUser,
     Query(cursor): Query<PageCursor>,
 ) -> Reply<Page<payment::Model>> {
-    Ok(Json(pagination::refunds(&app.db, cursor).await?))
+    Ok(Json(pagination::refunds(&app.orders.db, cursor).await?))
 }
 
 async fn all_stock(State(app): State<AppState>, _: AdminUser) -> Reply<Vec<ProductStock>> {
-    Ok(Json(stock::count(&app.db).await?))
+    Ok(Json(stock::count(&app.orders.db).await?))
 }
 
 /// Removes a closed order.
@@ -227,7 +208,7 @@ async fn remove(
     SessionUser(user): SessionUser,
     Path(id): Path<String>,
 ) -> Result<NoContent, Problem> {
-    app.remover.remove(&user, &id).await?;
+    removal::remove(&app.orders.db, &user, &id).await?;
     Ok(NoContent)
 }
 
@@ -245,17 +226,27 @@ async fn pay(
     SessionUser(user): SessionUser,
     Path(id): Path<String>,
 ) -> Result<AcceptedResponse<PaymentResponse>, Problem> {
-    let payment = app.payments.start(&user, &id).await?;
+    let payment = payments::start(&app.orders, &user, &id).await?;
     let (amount_minor, currency) = (payment.amount_minor, payment.currency);
     Ok(AcceptedResponse(PaymentResponse { pay_id: payment.id, order_id: payment.order_id, amount_minor, currency }))
 }
 
+/// The payment of an order, or `null`. A closed order has one if its charge came too late and goes back.
+async fn read_payment(
+    State(app): State<AppState>,
+    SessionUser(user): SessionUser,
+    Path(id): Path<String>,
+) -> Reply<Option<payment::Model>> {
+    reader::read_own(&app.orders.db, &user, &id).await?;
+    Ok(Json(payment_rows::for_order(&app.orders.db, &id).await?))
+}
+
 async fn cancel(State(app): State<AppState>, SessionUser(user): SessionUser, Path(id): Path<String>) -> Reply<Order> {
-    Ok(Json(app.closer.cancel(&user, &id).await?))
+    Ok(Json(closer::cancel(&app.orders, &user, &id).await?))
 }
 
 async fn complete(State(app): State<AppState>, SessionUser(user): SessionUser, Path(id): Path<String>) -> Reply<Order> {
-    Ok(Json(app.shipping.complete(&user, &id).await?))
+    Ok(Json(shipping::complete(&app.orders, &user, &id).await?))
 }
 
 async fn refund(
@@ -263,16 +254,24 @@ async fn refund(
     SessionUser(user): SessionUser,
     Path(id): Path<String>,
 ) -> Result<AcceptedResponse<Order>, Problem> {
-    Ok(AcceptedResponse(app.refunds.request(&user, &id).await?))
+    Ok(AcceptedResponse(refunds::request(&app.orders, &user, &id).await?))
 }
 
-/// The money of any paid order goes back, for example because the buyer has sent the goods back.
-async fn refund_by_operator(
+async fn request_return(
+    State(app): State<AppState>,
+    SessionUser(user): SessionUser,
+    Path(id): Path<String>,
+) -> Reply<Order> {
+    Ok(Json(refunds::request_return(&app.orders, &user, &id).await?))
+}
+
+/// The warehouse has the goods of a paid order. They are for sale again, and the money goes back.
+async fn accept_return(
     State(app): State<AppState>,
     _: AdminUser,
     Path(id): Path<String>,
 ) -> Result<AcceptedResponse<Order>, Problem> {
-    Ok(AcceptedResponse(app.refunds.refund_by_operator(&id).await?))
+    Ok(AcceptedResponse(refunds::accept_return(&app.orders, &id).await?))
 }
 
 /// What became of a callback.
@@ -281,13 +280,29 @@ struct CallbackResponse {
     result: SettlementResult,
 }
 
-async fn callback(State(app): State<AppState>, VerifiedCallback(charge): VerifiedCallback) -> Reply<CallbackResponse> {
-    Ok(Json(CallbackResponse { result: app.payments.settle(&charge).await? }))
+async fn callback(State(app): State<AppState>, callback: VerifiedCallback) -> Reply<CallbackResponse> {
+    let result = payments::settle(&app.orders, &callback.charge, Some(&callback.nonce)).await;
+    // A payment spends the nonce in its own transaction, which saves a commit.
+    if !matches!(result, Ok(SettlementResult::Paid)) {
+        callbacks::spend_nonce(&app.orders.db, &callback.nonce, app.orders.clock.now_ms()).await?;
+    }
+    Ok(Json(CallbackResponse { result: result? }))
 }
 
-/// Compares all payments with the gateway's statement now.
-async fn reconcile(State(app): State<AppState>, _: AdminUser) -> Reply<ReconciliationReport> {
-    Ok(Json(app.reconciliation.compare(0).await.map_err(gateway_unavailable)?))
+#[derive(Deserialize, JsonSchema)]
+struct ReconciliationQuery {
+    /// Also compares the charges that earlier runs have compared.
+    #[serde(default)]
+    all: bool,
+}
+
+/// Compares the payments with the gateway's statement now.
+async fn reconcile(
+    State(app): State<AppState>,
+    _: AdminUser,
+    Query(query): Query<ReconciliationQuery>,
+) -> Reply<ReconciliationReport> {
+    Ok(Json(reconciliation::run(&app.orders, query.all).await?))
 }
 
 async fn create_sale(
@@ -345,16 +360,4 @@ async fn purchase(
     Query(wanted): Query<PurchaseQuery>,
 ) -> Reply<PurchaseOutcome> {
     Ok(Json(app.sales.outcome(&wanted).await?))
-}
-
-async fn ready(
-    State(app): State<AppState>,
-    Extension(consumer): Extension<txn_sdk::ConsumerCounters>,
-) -> Result<&'static str, Problem> {
-    check_database(&app.db, &schemas::ORDERS).await?;
-    check_inbox(&consumer)?;
-    if app.txn.is_registered() {
-        return Ok("ok: registered for checkback\n");
-    }
-    Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_registered", "not registered for checkback at the broker"))
 }

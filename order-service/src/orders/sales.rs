@@ -1,13 +1,14 @@
 //! Flash sales in order-service's database, which decides how many units are left. The gate in front of a sale is
 //! built from it and never overrules it. Knows neither Redis nor the queue.
 
+use std::collections::BTreeMap;
+
 use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, FromQueryResult,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, FromQueryResult,
     IntoActiveModel, JoinType, QueryFilter, QuerySelect,
 };
 use shop_platform::clock::Clock;
-use shop_platform::events::Purchase;
 use shop_platform::money::{self, AmountError};
 use shop_platform::sales::{
     GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleOrder, SaleStats,
@@ -16,11 +17,12 @@ use shop_platform::sales::{
 use shop_platform::{access, database};
 use thiserror::Error;
 
-use super::campaigns;
 use super::catalogue::Catalogue;
-use super::reader;
-use super::tables::sale::{Column, Entity, Model};
+use super::error::OrderError;
+use super::reader::Order;
+use super::tables::sale::{ActiveModel, Column, Entity, Model};
 use super::tables::{OrderState, order, purchase};
+use super::{campaigns, stock};
 
 pub const MAX_UNITS: i64 = 10_000_000;
 /// The limit of sales that are not over. The service in front of them looks at each of them several times a second.
@@ -52,6 +54,8 @@ pub enum SaleError {
     NewerGate(String),
     #[error("sale {id} would have more than {MAX_UNITS} units")]
     TooManyUnits { id: String },
+    #[error(transparent)]
+    Stock(#[from] OrderError),
     #[error(transparent)]
     Database(#[from] DbErr),
 }
@@ -85,7 +89,7 @@ impl SaleStore {
         SaleStore { db, clock }
     }
 
-    /// Creates the sale. Succeeds if it exists with the same terms.
+    /// Creates the sale, and takes its units from the product. Succeeds if it exists with the same terms.
     pub async fn create(&self, new: &NewSale) -> Result<Model, SaleError> {
         validate(new)?;
         if let Some(existing) = Entity::find_by_id(new.id.clone()).one(&self.db).await? {
@@ -100,11 +104,19 @@ impl SaleStore {
         if self.count_running().await? >= MAX_SALES {
             return Err(SaleError::TooMany);
         }
-        match row(new, now_ms).into_active_model().insert(&self.db).await {
+        let sale = row(new, now_ms);
+        let tx = database::begin(&self.db).await?;
+        match database::insert_all::<ActiveModel>(&tx, vec![sale.clone()]).await {
             // Somebody else created it at the same moment.
-            Err(error) if database::is_duplicate(&error) => same_terms(find(&self.db, &new.id).await?, new),
-            inserted => Ok(inserted?),
+            Err(error) if database::is_duplicate(&error) => {
+                tx.rollback().await?;
+                return same_terms(find(&self.db, &new.id).await?, new);
+            }
+            inserted => inserted?,
         }
+        stock::take(&tx, &sale.product, sale.left_units).await?;
+        tx.commit().await?;
+        Ok(sale)
     }
 
     pub async fn with_stats(&self, id: &str) -> Result<SaleWithStats, SaleError> {
@@ -172,33 +184,41 @@ impl SaleStore {
         if let Some(reason) = purchase.rejection {
             return Ok(PurchaseOutcome::Rejected { reason });
         }
-        let order = reader::find(&self.db, purchase_id).await?;
+        let order = order::Entity::find_by_id(purchase_id.clone()).one(&self.db).await?;
         let order = order.ok_or_else(|| DbErr::RecordNotFound(format!("order of purchase {purchase_id}")))?;
         Ok(PurchaseOutcome::Ordered { order_id: order.id, order_state: order.state })
     }
 }
 
-/// Takes the units of a purchase from its sale. Returns false, without a change, if fewer are left, or if a newer gate has
-/// replaced the one that admitted the purchase.
-pub async fn take_units(tx: &impl ConnectionTrait, purchase: &Purchase) -> Result<bool, DbErr> {
-    let taken = Entity::update_many()
-        .col_expr(Column::LeftUnits, Expr::col(Column::LeftUnits).sub(purchase.quantity))
-        .filter(Column::Id.eq(&purchase.sale_id))
-        .filter(Column::Epoch.eq(purchase.epoch))
-        .filter(Column::LeftUnits.gte(purchase.quantity))
-        .exec(tx)
-        .await?;
-    Ok(taken.rows_affected == 1)
+/// Locks a sale until the transaction ends. Orders are locked before it, and products after it.
+pub(super) async fn lock(tx: &impl ConnectionTrait, id: &str) -> Result<Option<Model>, DbErr> {
+    Entity::find_by_id(id.to_owned()).lock_exclusive().one(tx).await
 }
 
-/// Returns the units of a closed order. The same transaction closes the order, so they return only once.
-pub(crate) async fn return_units(tx: &impl ConnectionTrait, order: &order::Model) -> Result<(), DbErr> {
-    Entity::update_many()
-        .col_expr(Column::LeftUnits, Expr::col(Column::LeftUnits).add(order.units))
-        .filter(Column::Id.eq(order.sale_id.as_deref()))
-        .exec(tx)
-        .await
-        .map(drop)
+/// Writes a sale that the transaction has locked.
+pub(super) async fn save(tx: &impl ConnectionTrait, sale: &Model) -> Result<(), DbErr> {
+    let update = Entity::update_many().set(sale.clone().into_active_model().reset_all());
+    update.filter(Column::Id.eq(&sale.id)).exec(tx).await.map(drop)
+}
+
+/// Gives the units of closed orders back to their sales. Returns the orders whose units go back to the product, because
+/// they have no sale that still holds stock.
+pub(super) async fn return_units(tx: &impl ConnectionTrait, mut orders: Vec<Order>) -> Result<Vec<Order>, DbErr> {
+    let mut units_by_sale: BTreeMap<String, i64> = BTreeMap::new();
+    for Order { row, .. } in &orders {
+        if let Some(sale_id) = &row.sale_id {
+            *units_by_sale.entry(sale_id.clone()).or_default() += row.units;
+        }
+    }
+    for (id, units) in units_by_sale {
+        let mut sale = lock(tx, &id).await?.ok_or_else(|| DbErr::RecordNotFound(format!("sale {id}")))?;
+        sale.left_units += units;
+        save(tx, &sale).await?;
+        if sale.holds_stock {
+            orders.retain(|order| order.row.sale_id.as_ref() != Some(&id));
+        }
+    }
+    Ok(orders)
 }
 
 pub(super) async fn find(db: &impl ConnectionTrait, id: &str) -> Result<Model, SaleError> {
@@ -229,15 +249,12 @@ fn row(new: &NewSale, now_ms: i64) -> Model {
         currency: new.currency.clone(),
         per_user: new.per_user,
         initial_units: new.units,
-        added_units: 0,
         left_units: new.units,
-        epoch: 0,
-        revision: 0,
+        holds_stock: true,
         created_ms: now_ms,
         starts_ms: new.starts_ms,
         ends_ms: new.ends_ms,
-        started_ms: None,
-        stopped_ms: None,
+        ..Model::default()
     }
 }
 

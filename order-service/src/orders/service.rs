@@ -1,197 +1,106 @@
 //! The process order-service: tables, transactional producer, HTTP interface, and the consumers that move orders on.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
-use mq_process::BoxFuture;
-use sea_orm::DatabaseConnection;
-use shop_platform::access::AccessControl;
-use shop_platform::clock::Clock;
-use shop_platform::consumer::EventConsumer;
-use shop_platform::events::{self, CloseDue, OrderPaid, ParcelSent, Purchase, RefundDue};
+use shop_platform::events::{self, bodies, tag};
 use shop_platform::gateway::GatewayClient;
 use shop_platform::http::{self, MerchantKey};
-use shop_platform::publisher::CheckbackOptions;
 use shop_platform::sales::PURCHASES_GROUP;
+use shop_platform::service::{Service, ServiceContext};
 use shop_platform::signature::Secret;
-use tokio_util::sync::CancellationToken;
-use txn_sdk::{Consumer, DedupeKey, Inbox, Msg, ReceivedMessage, TxnProducer};
 
-use super::callbacks::CallbackVerifier;
 use super::catalogue::Catalogue;
-use super::closer::OrderCloser;
-use super::coupons;
-use super::payments::PaymentProcessor;
-use super::placement::OrderPlacer;
-use super::purchases::PurchaseHandler;
-use super::reader::OrderReader;
-use super::reconciliation::PaymentReconciler;
-use super::refunds::RefundProcessor;
-use super::removal::OrderRemover;
+use super::context::OrderContext;
 use super::routes::{self, AppState, AppStateInner};
 use super::sales::SaleStore;
-use super::shipping::ShipmentTracker;
 use super::users::{PresetUser, UserStore};
+use super::{closer, coupons, expiry, purchases, reconciliation, refunds, shipping};
 use crate::schemas;
 
 /// The producer group. Every instance of the service can handle the checkbacks of the others.
 pub const GROUP: &str = "order-service";
-/// The group that closes unpaid orders and records sent parcels. Its handlers may safely run twice.
-const WORKFLOW_GROUP: &str = "order-service-workflow";
-/// The group that requests refunds from the gateway. A gateway that hangs holds up nothing else.
-const REFUNDS_GROUP: &str = "order-service-refunds";
+pub const PUBLISHED_TOPICS: &[&str] =
+    &[events::ORDER_EVENTS, events::ORDER_CLOSE_DUE, events::REFUND_DUE, events::RESERVATION_ENDED];
+/// The group that records sent parcels.
+const SHIPPING_GROUP: &str = "order-service-shipping";
+/// The group that closes unpaid orders and requests refunds. A gateway that hangs holds up nothing else.
+const PAYMENTS_GROUP: &str = "order-service-payments";
 /// The group that issues coupons for paid orders.
 pub const COUPONS_GROUP: &str = "order-service-coupons";
+/// The buyer of a flash sale waits for the order.
+const PURCHASE_LINGER: Duration = Duration::from_millis(20);
+const RECONCILIATION_INTERVAL: Duration = Duration::from_secs(60);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub struct OrderServiceOptions {
-    pub db: DatabaseConnection,
-    pub clock: Clock,
-    pub name_servers: String,
     pub gateway_url: String,
     /// The key that the service shares with the gateway.
     pub gateway_secret: Secret,
     /// The URL for the gateway's callbacks to this service.
     pub callback_url: String,
-    pub access: Arc<AccessControl>,
     pub preset_users: Vec<PresetUser>,
     /// The delay after which an unpaid order is closed.
     pub close_after: Duration,
-    pub checks: CheckbackOptions,
 }
 
-pub struct OrderService {
-    app: AppState,
-    purchases: PurchaseHandler,
-    name_servers: String,
+pub async fn open(context: ServiceContext, options: OrderServiceOptions) -> anyhow::Result<Service> {
+    let mut service = Service::open(&context, &schemas::ORDERS).await?;
+    let ServiceContext { db, clock, access, .. } = context;
+    let OrderServiceOptions { gateway_url, gateway_secret, callback_url, preset_users, close_after } = options;
+    let users = UserStore::new(db.clone(), clock.clone(), access.clone());
+    users.preset(preset_users).await?;
+    let txn = service.producer(GROUP, PUBLISHED_TOPICS).await?;
+    let merchant = MerchantKey { secret: gateway_secret, clock: clock.clone() };
+    let gateway = GatewayClient::new(gateway_url, merchant.clone());
+    let shared = AppStateInner {
+        access,
+        merchant,
+        users,
+        catalogue: Catalogue::new(db.clone()),
+        sales: SaleStore::new(db.clone(), clock.clone()),
+        admin: mq_admin::Admin::with_client(txn.producer().client().clone()),
+        orders: OrderContext { db, clock, txn, gateway, callback_url, close_after },
+    };
+    let app = AppState(shared.into());
+    add_consumers(&mut service, &app)?;
+    service.add_job("reconciliation", RECONCILIATION_INTERVAL, app.clone(), |app| async move {
+        Ok(reconciliation::run(&app.orders, false).await.map(drop)?)
+    });
+    service.add_job("the expiry of sales and rows", EXPIRY_INTERVAL, app.clone(), |app| async move {
+        app.sales.release_ended().await?;
+        Ok(expiry::delete_expired_rows(&app.orders.db, app.orders.clock.now_ms()).await?)
+    });
+    Ok(service.with_router(http::api_router(routes::ABOUT, routes::routes(), app)))
 }
 
-impl OrderService {
-    pub fn open(options: OrderServiceOptions) -> BoxFuture<'static, anyhow::Result<OrderService>> {
-        Box::pin(async move {
-            let OrderServiceOptions { db, clock, name_servers, access, .. } = options;
-            schemas::ORDERS.migrate(&db).await?;
-            let users = UserStore::new(db.clone(), clock.clone(), access.clone());
-            users.preset(options.preset_users).await?;
-            let txn = TxnProducer::builder(&name_servers)
-                .group(GROUP)
-                .topics([
-                    events::ORDER_PAID,
-                    events::ORDER_CLOSE_DUE,
-                    events::ORDER_CLOSED,
-                    events::ORDER_SHIPPED,
-                    events::ORDER_REFUNDED,
-                    events::REFUND_DUE,
-                ])
-                .check_interval(options.checks.interval)
-                .database(db.clone())
-                .deadline(options.checks.deadline)
-                .build()
-                .await?;
-            let merchant = MerchantKey { secret: options.gateway_secret.clone(), clock: clock.clone() };
-            let gateway = GatewayClient::new(options.gateway_url, merchant);
-            let catalogue = Catalogue::new(db.clone());
-            let closer = OrderCloser::new(db.clone(), clock.clone(), txn.clone(), options.close_after);
-            let refunds = RefundProcessor::new(db.clone(), clock.clone(), gateway.clone(), txn.clone());
-            let payments = PaymentProcessor::new(
-                db.clone(),
-                clock.clone(),
-                gateway.clone(),
-                txn.clone(),
-                refunds.clone(),
-                options.callback_url,
-            );
-            let purchases = PurchaseHandler::new(db.clone(), clock.clone(), txn.clone(), closer.clone());
-            let shared = AppStateInner {
-                access,
-                users,
-                placer: OrderPlacer::new(db.clone(), clock.clone(), txn.clone(), catalogue.clone(), closer.clone()),
-                catalogue,
-                reader: OrderReader::new(db.clone()),
-                reconciliation: PaymentReconciler::new(clock.clone(), gateway, payments.clone(), refunds.clone()),
-                payments,
-                refunds,
-                remover: OrderRemover::new(db.clone()),
-                callbacks: CallbackVerifier::new(db.clone(), clock.clone(), options.gateway_secret),
-                closer,
-                shipping: ShipmentTracker::new(db.clone(), clock.clone(), txn.clone()),
-                sales: SaleStore::new(db.clone(), clock.clone()),
-                admin: mq_admin::Admin::with_client(txn.producer().client().clone()),
-                txn,
-                db,
-                clock,
-            };
-            Ok(OrderService { app: AppState(shared.into()), purchases, name_servers })
-        })
-    }
+fn add_consumers(service: &mut Service, app: &AppState) -> anyhow::Result<()> {
+    let [buying, sending, closing, refunding] = [(); 4].map(|()| app.clone());
+    let consumer = service
+        .idempotent_consumer(PURCHASES_GROUP, None)?
+        .linger(PURCHASE_LINGER)
+        .on_batch(events::SALE_PURCHASE, async move |batch| purchases::accept(&buying.orders, bodies(batch)).await);
+    service.add_task(consumer.run_until(service.shutdown()));
 
-    /// Serves until shutdown. Then finishes running work, sends the pending verdicts, and handles checkbacks until the end.
-    pub fn run(
-        self,
-        listener: mq_net::Listener,
-        shutdown: CancellationToken,
-    ) -> BoxFuture<'static, anyhow::Result<()>> {
-        Box::pin(async move {
-            let OrderService { app, purchases, name_servers } = self;
-            let txn = app.txn.clone();
-            let buying = EventConsumer::new(&name_servers, PURCHASES_GROUP)
-                .wait_for_database(app.db.clone(), &schemas::ORDERS)
-                .on(events::SALE_PURCHASE, move |purchase: Purchase| {
-                    let purchases = purchases.clone();
-                    async move { purchases.accept(&purchase).await.map(drop) }
-                });
-            let workflow = workflow(&app, &name_servers);
-            let refunds = app.refunds.clone();
-            let refunding = EventConsumer::new(&name_servers, REFUNDS_GROUP)
-                .wait_for_database(app.db.clone(), &schemas::ORDERS)
-                .on(events::REFUND_DUE, move |due: RefundDue| {
-                    let refunds = refunds.clone();
-                    async move { refunds.execute(&due).await }
-                });
-            let coupons =
-                Consumer::builder(&name_servers)
-                    .group(COUPONS_GROUP)
-                    .inbox(Inbox::new(app.db.clone()).dedupe_by(DedupeKey::Business).described_by(
-                        async |paid: ReceivedMessage| paid.json().ok().map(|paid| coupons::describe(&paid)),
-                    ))
-                    .on(events::ORDER_PAID, {
-                        let clock = app.clock.clone();
-                        async move |tx, paid: Msg<OrderPaid>| coupons::issue(tx, &paid.body, clock.now_ms()).await
-                    });
-            let (reconciliation, callbacks) = (app.reconciliation.clone(), app.callbacks.clone());
-            let router = routes::routes().layer(Extension(coupons.counters()));
-            // If one of them fails, all end, because a service that cannot consume must not look ready.
-            let result = tokio::try_join!(
-                async {
-                    http::serve_api(listener, (routes::ABOUT, router), app, shutdown.clone()).await;
-                    Ok(())
-                },
-                async {
-                    tokio::join!(reconciliation.run(shutdown.clone()), callbacks.run(shutdown.clone()));
-                    Ok(())
-                },
-                buying.run_until(shutdown.clone()),
-                workflow.run_until(shutdown.clone()),
-                refunding.run_until(shutdown.clone()),
-                async { Ok(coupons.run_until(shutdown.clone().cancelled_owned()).await?) },
-            );
-            txn.shutdown().await;
-            result.map(drop)
-        })
-    }
-}
+    let consumer = service
+        .idempotent_consumer(SHIPPING_GROUP, None)?
+        .on_batch(events::PARCEL_SENT, async move |batch| shipping::ship(&sending.orders, bodies(batch)).await);
+    service.add_task(consumer.run_until(service.shutdown()));
 
-fn workflow(app: &AppState, name_servers: &str) -> EventConsumer {
-    let (closer, shipping) = (app.closer.clone(), app.shipping.clone());
-    EventConsumer::new(name_servers, WORKFLOW_GROUP)
-        .wait_for_database(app.db.clone(), &schemas::ORDERS)
-        .on(events::ORDER_CLOSE_DUE, move |due: CloseDue| {
-            let closer = closer.clone();
-            async move { closer.close_unpaid(&due).await }
+    let consumer = service
+        .idempotent_consumer(PAYMENTS_GROUP, None)?
+        .on_batch(events::ORDER_CLOSE_DUE, async move |batch| {
+            closer::close_unpaid(&closing.orders, bodies(batch)).await
         })
-        .on(events::PARCEL_SENT, move |parcel: ParcelSent| {
-            let shipping = shipping.clone();
-            async move { shipping.sent(&parcel).await }
-        })
+        .on_batch(events::REFUND_DUE, async move |batch| refunds::execute(&refunding.orders, bodies(batch)).await);
+    service.add_task(consumer.run_until(service.shutdown()));
+
+    let clock = app.orders.clock.clone();
+    let consumer = service
+        .event_consumer(COUPONS_GROUP, coupons::describe)?
+        .on_batch(events::tagged(&[tag::PAID]), async move |tx, batch| {
+            coupons::issue(tx, bodies(batch), clock.now_ms()).await
+        });
+    service.add_task(consumer.run_until(service.shutdown()));
+    Ok(())
 }

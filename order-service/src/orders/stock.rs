@@ -1,78 +1,82 @@
-//! The stock of the catalogue's products. A flash sale has units of its own (`sales`).
+//! The stock of the catalogue's products. Orders and flash sales take their units from it.
 //!
-//! A product's row counts the units that orders have. The state of an order says whether its units are held or sold, so a
+//! A product's row counts the units that are taken. The state of an order says whether its units are held or sold, so a
 //! payment deducts them without a lock on that row.
 //!
 //! All buyers of a product wait for its row. So a transaction changes products after all other rows, and in the order of their
 //! ids, which also prevents deadlocks. It reads nothing before, because MariaDB rejects the update of a row that has changed
 //! since the transaction's first read.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use schemars::JsonSchema;
 use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, JoinType, QueryFilter,
-    QuerySelect, UpdateMany,
+    ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, JoinType, QueryFilter, QuerySelect,
 };
 use serde::{Deserialize, Serialize};
 use shop_platform::database;
-use shop_platform::events::OrderItem;
-use thiserror::Error;
 
 use super::catalogue;
+use super::error::OrderError;
 use super::reader::Order;
 use super::tables::product::{Column, Entity};
-use super::tables::{OrderState, order, order_item};
-
-#[derive(Debug, Error)]
-pub enum HoldStockError {
-    #[error("product {product:?} has fewer than {quantity} units left: see GET /products")]
-    SoldOut { product: String, quantity: i64 },
-    #[error(transparent)]
-    Database(#[from] DbErr),
-}
+use super::tables::{OrderState, order, order_item, sale};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProductStock {
     pub product: String,
     /// The units of unpaid orders.
     pub held: i64,
-    /// The units of paid orders that were not refunded.
+    /// The units that flash sales have set aside, and that nobody has ordered yet.
+    pub in_sales: i64,
+    /// The units of paid orders, and of refunded ones whose goods have not come back.
     pub sold: i64,
     /// Below zero if an operator has set the total below what orders have.
     pub left: i64,
 }
 
 /// Holds the units of a new order. After an error the transaction must be rolled back.
-pub(super) async fn hold(tx: &impl ConnectionTrait, order: &Order) -> Result<(), HoldStockError> {
-    for item in in_lock_order(order) {
-        let left = Expr::col(Column::TotalUnits).sub(Expr::col(Column::OrderedUnits));
-        let held = add_ordered(&item.product, item.quantity).filter(left.gte(item.quantity)).exec(tx).await?;
-        if held.rows_affected == 0 {
-            return Err(HoldStockError::SoldOut { product: item.product.clone(), quantity: item.quantity });
-        }
+pub(super) async fn hold(tx: &impl ConnectionTrait, order: &Order) -> Result<(), OrderError> {
+    for (product, units) in units_by_product(std::slice::from_ref(order)) {
+        take(tx, &product, units).await?;
     }
     Ok(())
 }
 
-/// Returns the units of an order to its products. The same transaction closes or refunds the order, so they return only once.
-pub(super) async fn release(tx: &impl ConnectionTrait, order: &Order) -> Result<(), DbErr> {
-    for item in in_lock_order(order) {
-        add_ordered(&item.product, -item.quantity).exec(tx).await?;
+/// Returns the units of orders to their products. The same transaction changes the orders, so they return only once.
+pub(super) async fn release(tx: &impl ConnectionTrait, orders: &[Order]) -> Result<(), OrderError> {
+    for (product, units) in units_by_product(orders) {
+        take(tx, &product, -units).await?;
     }
     Ok(())
 }
 
-fn in_lock_order(order: &Order) -> Vec<&OrderItem> {
-    let mut items: Vec<&OrderItem> = order.items.iter().collect();
-    items.sort_by_key(|&item| item.product.as_str());
-    items
+/// Takes units of a product if enough are left. A negative quantity gives units back.
+pub(super) async fn take(tx: &impl ConnectionTrait, product: &str, quantity: i64) -> Result<(), OrderError> {
+    let ordered = Expr::col(Column::OrderedUnits).add(quantity);
+    let mut update = Entity::update_many().col_expr(Column::OrderedUnits, ordered).filter(Column::Id.eq(product));
+    if quantity > 0 {
+        update = update.filter(Expr::col(Column::TotalUnits).sub(Expr::col(Column::OrderedUnits)).gte(quantity));
+    }
+    if quantity != 0 && update.exec(tx).await?.rows_affected == 0 {
+        return Err(OrderError::SoldOut { product: product.to_owned(), quantity });
+    }
+    Ok(())
 }
 
-fn add_ordered(product: &str, units: i64) -> UpdateMany<Entity> {
-    let ordered = Expr::col(Column::OrderedUnits).add(units);
-    Entity::update_many().col_expr(Column::OrderedUnits, ordered).filter(Column::Id.eq(product))
+/// Locks a product, and returns how many units are left.
+pub(super) async fn lock(tx: &impl ConnectionTrait, product: &str) -> Result<i64, DbErr> {
+    let product = Entity::find_by_id(product.to_owned()).lock_exclusive().one(tx).await?;
+    Ok(product.map_or(0, |product| product.total_units - product.ordered_units))
+}
+
+fn units_by_product(orders: &[Order]) -> BTreeMap<String, i64> {
+    let mut units = BTreeMap::new();
+    for item in orders.iter().flat_map(|order| &order.items) {
+        *units.entry(item.product.clone()).or_default() += item.quantity;
+    }
+    units
 }
 
 /// Counts the stock of the listed products at one moment. It scans the orders, so it is for operators.
@@ -83,7 +87,6 @@ pub(super) async fn count(db: &DatabaseConnection) -> Result<Vec<ProductStock>, 
     let held: Vec<(String, i64)> = order_item::Entity::find()
         .join(JoinType::InnerJoin, orders.into())
         .filter(order::Column::State.eq(OrderState::Created))
-        .filter(order::Column::SaleId.is_null())
         .select_only()
         .column(order_item::Column::Product)
         .column_as(database::sum(db, Expr::col(order_item::Column::Quantity)), "held")
@@ -91,14 +94,17 @@ pub(super) async fn count(db: &DatabaseConnection) -> Result<Vec<ProductStock>, 
         .into_tuple()
         .all(&snapshot)
         .await?;
+    let sales = sale::Entity::find().filter(sale::Column::HoldsStock.eq(true)).all(&snapshot).await?;
     snapshot.rollback().await?;
     let held: HashMap<String, i64> = held.into_iter().collect();
     let stock = products.into_iter().map(|row| {
         let held = held.get(&row.id).copied().unwrap_or_default();
+        let in_sales = sales.iter().filter(|sale| sale.product == row.id).map(|sale| sale.left_units).sum();
         ProductStock {
             product: row.id,
             held,
-            sold: row.ordered_units - held,
+            in_sales,
+            sold: row.ordered_units - held - in_sales,
             left: row.total_units - row.ordered_units,
         }
     });

@@ -30,7 +30,7 @@ pub mod order {
 
     use super::OrderState;
 
-    #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel, Serialize, Deserialize, JsonSchema)]
+    #[derive(Clone, Debug, Default, PartialEq, Eq, DeriveEntityModel, Serialize, Deserialize, JsonSchema)]
     #[schemars(rename = "OrderRow")]
     #[sea_orm(table_name = "orders")]
     pub struct Model {
@@ -58,30 +58,18 @@ pub mod order {
         pub closed_ms: Option<i64>,
         pub refunding_ms: Option<i64>,
         pub refunded_ms: Option<i64>,
+        /// When the buyer announced that the goods come back.
+        pub returning_ms: Option<i64>,
+        /// When the warehouse received the goods of a shipped order.
+        pub returned_ms: Option<i64>,
+        /// `unpaid` or `cancelled`.
+        pub close_reason: Option<String>,
     }
 
     impl Model {
         /// An order without items, which costs nothing yet.
         pub fn created(id: String, user_id: String, created_ms: i64) -> Model {
-            Model {
-                id,
-                user_id,
-                sale_id: None,
-                coupon_id: None,
-                units: 0,
-                amount_minor: 0,
-                discount_minor: 0,
-                currency: String::new(),
-                state: OrderState::Created,
-                tracking_id: None,
-                created_ms,
-                paid_ms: None,
-                shipped_ms: None,
-                completed_ms: None,
-                closed_ms: None,
-                refunding_ms: None,
-                refunded_ms: None,
-            }
+            Model { id, user_id, created_ms, ..Model::default() }
         }
     }
 
@@ -128,7 +116,7 @@ pub mod product {
         pub currency: String,
         /// All units that the shop has ever stocked, including the sold ones.
         pub total_units: i64,
-        /// The units of orders that are neither closed nor refunded.
+        /// The units that orders and flash sales have taken, and not given back.
         pub ordered_units: i64,
     }
 
@@ -289,6 +277,24 @@ pub mod purchase {
         pub user_id: String,
         pub rejection: Option<String>,
         pub created_ms: i64,
+    }
+
+    #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
+    pub enum Relation {}
+
+    impl ActiveModelBehavior for ActiveModel {}
+}
+
+/// One row: reconciliation has compared all changes of the gateway before `since_ms`.
+pub mod reconciliation_cursor {
+    use sea_orm::entity::prelude::*;
+
+    #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
+    #[sea_orm(table_name = "reconciliation_cursor")]
+    pub struct Model {
+        #[sea_orm(primary_key, auto_increment = false)]
+        pub id: i64,
+        pub since_ms: i64,
     }
 
     #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]

@@ -2,7 +2,7 @@
 //! one of them win. Knows no payments, stock or queue.
 
 use sea_orm::sea_query::Expr;
-use sea_orm::{ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter};
+use sea_orm::{ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, UpdateMany};
 
 use super::tables::OrderState::{self, Closed, Completed, Created, Paid, Refunded, Refunding, Shipped};
 use super::tables::order::{Column, Entity};
@@ -39,13 +39,14 @@ pub async fn apply(
     step: OrderTransition,
     now_ms: i64,
 ) -> Result<bool, DbErr> {
+    Ok(update(step, now_ms).filter(Column::Id.eq(order_id)).exec(db).await?.rows_affected == 1)
+}
+
+/// Returns the update of a step, to which the caller adds the ids and further columns.
+pub(super) fn update(step: OrderTransition, now_ms: i64) -> UpdateMany<Entity> {
     let (_, from, to, at) = WORKFLOW.into_iter().find(|row| row.0 == step).expect("the workflow has every step");
-    let taken = Entity::update_many()
+    Entity::update_many()
         .col_expr(Column::State, Expr::value(to))
         .col_expr(at, Expr::value(now_ms))
-        .filter(Column::Id.eq(order_id))
         .filter(Column::State.is_in(from.iter().copied()))
-        .exec(db)
-        .await?;
-    Ok(taken.rows_affected == 1)
 }

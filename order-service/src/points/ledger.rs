@@ -1,13 +1,14 @@
-//! The ledger of points. An order's payment and its refund have an entry each, which never changes. The balance is the sum of
-//! the entries, so it does not matter which of them comes first.
+//! The ledger of points. An order's payment and its refund have an entry each, which never changes. The balance is their sum.
 
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
-use sea_orm::{DatabaseConnection, IntoActiveModel, QueryOrder, QuerySelect, Select};
+use sea_orm::{DatabaseConnection, QueryOrder, QuerySelect, Select};
 use serde::{Deserialize, Serialize};
-use shop_platform::database;
-use shop_platform::events::{self, OrderPaid, OrderRefunded};
-use txn_sdk::ReceivedMessage;
+use shop_platform::events::{OrderPaid, OrderRefund, tag};
+use shop_platform::service::Transaction;
+use shop_platform::{database, refunded_orders};
+use txn_sdk::{Msg, ReceivedMessage};
+use uuid::Uuid;
 
 /// The minor units that earn a point.
 const POINT_MINOR: i64 = 100;
@@ -29,8 +30,8 @@ pub enum PointsReason {
 #[sea_orm(table_name = "points_entries")]
 pub struct Model {
     #[sea_orm(primary_key, auto_increment = false)]
+    pub id: String,
     pub order_id: String,
-    #[sea_orm(primary_key, auto_increment = false)]
     pub reason: PointsReason,
     pub user_id: String,
     /// Below zero for a refund.
@@ -46,7 +47,6 @@ impl ActiveModelBehavior for ActiveModel {}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PointsAccount {
-    /// Below zero for a moment if the refund event arrives before the payment event.
     pub balance: i64,
     /// The newest entries.
     pub entries: Vec<Model>,
@@ -60,32 +60,42 @@ pub struct PointsTotals {
     pub lost: i64,
 }
 
-impl Model {
-    pub fn paid(paid: OrderPaid) -> Model {
-        let points = paid.amount_minor / POINT_MINOR;
-        let OrderPaid { order_id, user_id, paid_ms: since_ms, .. } = paid;
-        Model { order_id, reason: PointsReason::Paid, user_id, points, since_ms }
-    }
+/// Gives each buyer the points of the order.
+pub(super) async fn credit(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>) -> Result<(), DbErr> {
+    let payments = refunded_orders::exclude(tx, batch).await?;
+    let entries = payments.into_iter().map(|paid| Model {
+        id: Uuid::now_v7().to_string(),
+        order_id: paid.order_id,
+        reason: PointsReason::Paid,
+        user_id: paid.user_id,
+        points: paid.amount_minor / POINT_MINOR,
+        since_ms: paid.paid_ms,
+    });
+    database::insert_all::<ActiveModel>(tx, entries.collect()).await
+}
 
-    pub fn refunded(refunded: OrderRefunded) -> Model {
-        let points = -(refunded.amount_minor / POINT_MINOR);
-        let OrderRefunded { order_id, user_id, refunded_ms: since_ms, .. } = refunded;
-        Model { order_id, reason: PointsReason::Refunded, user_id, points, since_ms }
+/// Takes back the points that each order has earned.
+pub(super) async fn debit(tx: &mut Transaction, batch: Vec<Msg<OrderRefund>>) -> Result<(), DbErr> {
+    let mut entries = Vec::new();
+    for OrderRefund { order_id, user_id, at_ms: since_ms, .. } in refunded_orders::record(tx, batch).await? {
+        let points = -sum(tx, of_order(&user_id, &order_id, PointsReason::Paid)).await?;
+        let id = Uuid::now_v7().to_string();
+        entries.push(Model { id, order_id, reason: PointsReason::Refunded, user_id, points, since_ms });
     }
+    database::insert_all::<ActiveModel>(tx, entries).await
 }
 
 /// Describes for `mq explain` what a message changed.
-pub fn describe(message: &ReceivedMessage) -> Option<String> {
-    let entry = match &*message.topic {
-        events::ORDER_PAID => Model::paid(message.json().ok()?),
-        _ => Model::refunded(message.json().ok()?),
-    };
-    Some(format!("{:+} points", entry.points))
+pub(super) async fn describe(db: DatabaseConnection, message: ReceivedMessage) -> Option<String> {
+    let event: serde_json::Value = message.json().ok()?;
+    let reason = if message.tags() == Some(tag::PAID) { PointsReason::Paid } else { PointsReason::Refunded };
+    let entries = of_order(event["user_id"].as_str()?, event["order_id"].as_str()?, reason);
+    Some(format!("points: {:+}", sum(&db, entries).await.ok()?))
 }
 
-pub async fn record(tx: &impl ConnectionTrait, entries: Vec<Model>) -> Result<(), DbErr> {
-    let rows: Vec<ActiveModel> = entries.into_iter().map(IntoActiveModel::into_active_model).collect();
-    Entity::insert_many(rows).exec_without_returning(tx).await.map(drop)
+fn of_order(user_id: &str, order_id: &str, reason: PointsReason) -> Select<Entity> {
+    let own = Entity::find().filter(Column::UserId.eq(user_id));
+    own.filter(Column::OrderId.eq(order_id)).filter(Column::Reason.eq(reason))
 }
 
 pub async fn account(db: &DatabaseConnection, user_id: &str) -> Result<PointsAccount, DbErr> {

@@ -1,15 +1,14 @@
 //! The table of red packets. A packet begins with the payment of an order, and ends when it expires or the order is refunded.
 //! Then its rest returns to the shop. Knows no wallets.
 
-use std::time::Duration;
-
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
-use sea_orm::sea_query::{Expr, OnConflict};
-use sea_orm::{DatabaseConnection, IntoActiveModel, QueryOrder, QuerySelect, UpdateMany};
+use sea_orm::sea_query::Expr;
+use sea_orm::{DatabaseConnection, QueryOrder, QuerySelect, UpdateMany};
 use serde::{Deserialize, Serialize};
-use shop_platform::events::{OrderPaid, OrderRefunded, RefundDue};
+use shop_platform::events::{OrderPaid, OrderTask};
 use shop_platform::money;
+use txn_sdk::ReceivedMessage;
 use uuid::Uuid;
 
 /// A packet is worth one percent of the order, and at least one minor unit.
@@ -36,9 +35,9 @@ pub enum PacketState {
 #[schemars(rename = "RedPacket")]
 #[sea_orm(table_name = "red_packets")]
 pub struct Model {
-    #[sea_orm(primary_key, auto_increment = false)]
     pub order_id: String,
     /// Anyone who knows this id can open a share. The buyer gives it to friends.
+    #[sea_orm(primary_key, auto_increment = false)]
     pub id: String,
     pub user_id: String,
     pub state: PacketState,
@@ -54,7 +53,7 @@ pub struct Model {
     pub owed_minor: i64,
     /// The number of shares that nobody has opened.
     pub shares_left: i64,
-    /// When the order was paid. If the refund event arrived first, when it was refunded.
+    /// When the order was paid.
     pub earned_ms: i64,
     pub expires_ms: i64,
 }
@@ -64,112 +63,46 @@ pub enum Relation {}
 
 impl ActiveModelBehavior for ActiveModel {}
 
-/// What a packet follows from. Each message about an order has it, because any of them may be the first to arrive.
-#[derive(Clone, Debug)]
-pub struct RedPacketOrderFields {
-    order_id: String,
-    user_id: String,
-    order_minor: i64,
-    currency: String,
-    earned_ms: i64,
-    expires_ms: i64,
-}
-
-impl RedPacketOrderFields {
-    pub fn from_payment(paid: OrderPaid, open_for: Duration) -> RedPacketOrderFields {
-        let OrderPaid { order_id, user_id, amount_minor: order_minor, currency, paid_ms: earned_ms, .. } = paid;
-        RedPacketOrderFields {
-            order_id,
-            user_id,
-            order_minor,
-            currency,
-            earned_ms,
-            expires_ms: expires_ms(earned_ms, open_for),
-        }
-    }
-
-    pub fn from_refund(refunded: OrderRefunded) -> RedPacketOrderFields {
-        let OrderRefunded { order_id, user_id, amount_minor: order_minor, currency, refunded_ms, .. } = refunded;
-        RedPacketOrderFields {
-            order_id,
-            user_id,
-            order_minor,
-            currency,
-            earned_ms: refunded_ms,
-            expires_ms: refunded_ms,
-        }
-    }
-
-    /// `None`: the order was closed before its charge, so it has no packet.
-    pub fn from_refund_due(due: RefundDue, now_ms: i64) -> Option<RedPacketOrderFields> {
-        let RefundDue { order_id, paid_by, amount_minor: order_minor, currency, .. } = due;
-        Some(RedPacketOrderFields {
-            order_id,
-            user_id: paid_by?,
-            order_minor,
-            currency,
-            earned_ms: now_ms,
-            expires_ms: now_ms,
-        })
-    }
-}
-
-/// Returns when the packet of an order expires that was paid at `paid_ms`.
-pub fn expires_ms(paid_ms: i64, open_for: Duration) -> i64 {
-    paid_ms.saturating_add(i64::try_from(open_for.as_millis()).unwrap_or(i64::MAX))
-}
-
-/// Issues the packet of each order with one statement, unless the order has one or was free.
-pub async fn issue(tx: &impl ConnectionTrait, mut orders: Vec<RedPacketOrderFields>) -> Result<(), DbErr> {
-    orders.retain(|order| order.order_minor > 0);
-    let packets: Vec<ActiveModel> = orders.into_iter().map(|order| new_packet(order).into_active_model()).collect();
-    let keeps = OnConflict::column(Column::OrderId).do_nothing_on([Column::OrderId]).to_owned();
-    Entity::insert_many(packets).on_conflict(keeps).exec_without_returning(tx).await.map(drop)
-}
-
-fn new_packet(terms: RedPacketOrderFields) -> Model {
-    let amount_minor = (terms.order_minor / ORDER_PARTS).max(1);
+/// Returns the packet that a payment earns.
+pub fn for_payment(paid: OrderPaid, expires_ms: i64) -> Model {
+    let amount_minor = (paid.amount_minor / ORDER_PARTS).max(1);
     Model {
-        order_id: terms.order_id,
+        order_id: paid.order_id,
         // A random id, because the order's id is known to others.
         id: Uuid::new_v4().to_string(),
-        user_id: terms.user_id,
+        user_id: paid.user_id,
         state: PacketState::Open,
         amount_minor,
-        currency: terms.currency,
+        currency: paid.currency,
         opened_minor: 0,
         left_minor: amount_minor,
         returned_minor: 0,
         owed_minor: 0,
         shares_left: amount_minor.min(SHARES),
-        earned_ms: terms.earned_ms,
-        expires_ms: terms.expires_ms,
+        earned_ms: paid.paid_ms,
+        expires_ms,
     }
 }
 
-/// Ends the packet of an order when it expires.
-pub async fn expire(tx: &impl ConnectionTrait, terms: RedPacketOrderFields) -> Result<(), DbErr> {
-    let order_id = terms.order_id.clone();
-    issue(tx, vec![terms]).await?;
-    let open = end(PacketState::Expired).filter(Column::State.eq(PacketState::Open));
-    open.filter(Column::OrderId.eq(order_id)).exec(tx).await.map(drop)
+/// Ends the packets that are still open when their timers fire.
+pub(super) async fn expire(db: &DatabaseConnection, timers: Vec<OrderTask>) -> Result<(), DbErr> {
+    let due = Column::OrderId.is_in(timers.into_iter().map(|timer| timer.order_id));
+    end(PacketState::Expired).filter(Column::State.eq(PacketState::Open)).filter(due).exec(db).await.map(drop)
 }
 
 /// Ends the packet of an order whose money goes back, also if it has expired before. Returns the packet if its buyer now owes
-/// what friends have opened. A missing packet is issued first, so that a late ORDER_PAID finds it ended.
-pub async fn refund(tx: &impl ConnectionTrait, terms: RedPacketOrderFields) -> Result<Option<Model>, DbErr> {
-    let order_id = terms.order_id.clone();
-    issue(tx, vec![terms]).await?;
+/// what friends have opened.
+pub(super) async fn revoke(tx: &impl ConnectionTrait, order_id: &str) -> Result<Vec<Model>, DbErr> {
     let ended = end(PacketState::Refunded)
         .col_expr(Column::OwedMinor, Expr::col(Column::OpenedMinor))
         .filter(Column::State.ne(PacketState::Refunded))
-        .filter(Column::OrderId.eq(&order_id))
+        .filter(Column::OrderId.eq(order_id))
         .exec(tx)
         .await?;
     if ended.rows_affected == 0 {
-        return Ok(None);
+        return Ok(Vec::new());
     }
-    Ok(Entity::find_by_id(order_id).one(tx).await?.filter(|packet| packet.owed_minor > 0))
+    Entity::find().filter(Column::OrderId.eq(order_id)).filter(Column::OwedMinor.gt(0)).all(tx).await
 }
 
 /// Returns the rest to the shop.
@@ -183,15 +116,16 @@ fn end(state: PacketState) -> UpdateMany<Entity> {
 }
 
 /// Describes for `mq explain` what became of an order's packet.
-pub async fn describe(db: &DatabaseConnection, order_id: &str) -> Option<String> {
-    let packet = Entity::find_by_id(order_id.to_owned()).one(db).await.ok()??;
+pub(super) async fn describe(db: DatabaseConnection, message: ReceivedMessage) -> Option<String> {
+    let order_id = message.keys().next()?;
+    let packet = Entity::find().filter(Column::OrderId.eq(order_id)).one(&db).await.ok()??;
     let amounts = [packet.amount_minor, packet.opened_minor, packet.left_minor, packet.returned_minor];
     let [amount, opened, left, returned] = amounts.map(|minor| money::display(minor, &packet.currency));
-    Some(format!("a red packet of {amount}: {opened} opened, {left} left, {returned} returned"))
+    Some(format!("red packet: {amount}, opened: {opened}, left: {left}, returned: {returned}"))
 }
 
 pub async fn for_order(db: &DatabaseConnection, user_id: &str, order_id: &str) -> Result<Option<Model>, DbErr> {
-    let packet = Entity::find_by_id(order_id.to_owned()).one(db).await?;
+    let packet = Entity::find().filter(Column::OrderId.eq(order_id)).one(db).await?;
     Ok(packet.filter(|packet| packet.user_id == user_id))
 }
 

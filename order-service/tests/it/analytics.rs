@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use mq_test_support::{eventually, matching, test_seed};
-use order_service::analytics::report::DailyReport;
-use order_service::analytics::{AnalyticsOptions, AnalyticsService, ChangeFeedProgress, tables};
+use mq_testkit::cluster::{Cluster, create_topics};
 use order_service::orders::placement;
 use order_service::orders::reader::Order;
-use order_service::orders::removal::OrderRemover;
+use order_service::orders::removal;
 use order_service::orders::tables::{order, order_item};
 use order_service::orders::workflow::{self, OrderTransition};
 use order_service::schemas;
@@ -16,21 +15,20 @@ use rand::{RngExt, SeedableRng};
 use reqwest::header::ACCEPT;
 use reqwest::{Client, Response};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, EntityTrait, QueryOrder, Statement, TransactionTrait};
-use shop_platform::access::AccessControl;
+use shop_analytics::report::DailyReport;
+use shop_analytics::{ChangeFeedProgress, FeedInterruption, tables};
 use shop_platform::clock::Clock;
 use shop_platform::database;
-use shop_platform::events::OrderItem;
+use shop_platform::events::{ORDER_CHANGES, OrderItem};
 use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
-use shop_platform::signature::Secret;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::shop::{ADMIN, status_and_name};
-use crate::support::{DatabaseEngine, EmptyDatabase};
+use crate::shop::{ADMIN, cluster, status_and_name};
+use crate::support::{DatabaseEngine, EmptyDatabase, context};
 
 /// 2026-12-22 and 2026-12-23 have payments.
 const DAYS: [(&str, i64); 2] = [("2026-12-22", 1_797_897_600_000), ("2026-12-23", 1_797_984_000_000)];
@@ -39,7 +37,7 @@ macro_rules! on_each_database {
     ($($name:ident: $engine:ident),+) => {$(
         #[tokio::test(flavor = "multi_thread")]
         async fn $name() {
-            walk(DatabaseEngine::$engine).await;
+            Box::pin(walk(DatabaseEngine::$engine)).await;
         }
     )+};
 }
@@ -51,7 +49,8 @@ on_each_database! {
 }
 
 async fn walk(engine: DatabaseEngine) {
-    let (source, store) = (EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await);
+    let source = EmptyDatabase::new(engine).await;
+    let mut store = TestStore::new(engine).await;
     let orders = source.connect().await;
     schemas::ORDERS.migrate(&orders).await.unwrap();
     let mut customers = OrderGenerator::new(orders.clone());
@@ -66,7 +65,7 @@ async fn walk(engine: DatabaseEngine) {
     while !shopping.is_finished() {
         let running = AnalyticsProcess::start(&source.url, &store).await;
         sleep(Duration::from_millis(rng.random_range(0..400))).await;
-        running.feed.abort();
+        running.kill(&mut store).await;
     }
     let mut customers = shopping.await.unwrap();
 
@@ -75,7 +74,7 @@ async fn walk(engine: DatabaseEngine) {
     running.compare(engine, &orders, &store).await;
 
     // A source that has dropped the changes, for example because the feed was down for too long, is copied again.
-    running.kill().await;
+    running.kill(&mut store).await;
     customers.act(20).await;
     drop_changes(engine, &orders).await;
     customers.act(20).await;
@@ -83,6 +82,26 @@ async fn walk(engine: DatabaseEngine) {
     running.compare(engine, &orders, &store).await;
     running.serves_only_operators().await;
     running.feed.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_that_missed_the_last_message_gets_a_copy_from_one_of_two_feeds() {
+    let source = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
+    let mut store = TestStore::new(DatabaseEngine::Sqlite).await;
+    let orders = source.connect().await;
+    schemas::ORDERS.migrate(&orders).await.unwrap();
+    OrderGenerator::new(orders.clone()).act(20).await;
+    let running = AnalyticsProcess::start(&source.url, &store).await;
+    running.wait_until_complete().await;
+    running.kill(&mut store).await;
+
+    // This is what a lost message leaves: its number is used, and the store has outdated rows.
+    let loss = "UPDATE feed_progress SET last_sequence = last_sequence + 1; UPDATE seen_orders SET id = id || '-gone'";
+    store.database.connect().await.execute_unprepared(loss).await.unwrap();
+    let first = AnalyticsProcess::start(&source.url, &store).await;
+    let second = AnalyticsProcess::start(&source.url, &store).await;
+    first.compare_rows(&orders, &store).await;
+    second.compare_rows(&orders, &store).await;
 }
 
 /// Makes the database lose the changes that the feed has not read.
@@ -123,7 +142,7 @@ impl OrderGenerator {
                 }
                 (9, Some((user, id))) => {
                     workflow::apply(&self.db, &id, OrderTransition::Close, now_ms).await.unwrap();
-                    if OrderRemover::new(self.db.clone()).remove(&user, &id).await.is_ok() {
+                    if removal::remove(&self.db, &user, &id).await.is_ok() {
                         self.orders.swap_remove(any);
                     }
                     continue;
@@ -158,35 +177,42 @@ impl OrderGenerator {
         let tx = database::begin(&self.db).await.unwrap();
         // A savepoint that is rolled back leaves nothing, and the transaction goes on.
         let attempt = TransactionTrait::begin(&tx).await.unwrap();
-        placement::insert(&attempt, &placed).await.unwrap();
+        placement::insert(&attempt, std::slice::from_ref(&placed)).await.unwrap();
         attempt.rollback().await.unwrap();
-        placement::insert(&tx, &placed).await.unwrap();
+        placement::insert(&tx, std::slice::from_ref(&placed)).await.unwrap();
         tx.commit().await.unwrap();
         self.orders.push((user, placed.row.id));
+    }
+}
+
+/// A store's database, and the broker between its feed and its consumer.
+pub(crate) struct TestStore {
+    pub(crate) database: EmptyDatabase,
+    cluster: Cluster,
+}
+
+impl TestStore {
+    pub(crate) async fn new(engine: DatabaseEngine) -> TestStore {
+        let cluster = Box::pin(cluster()).await;
+        Box::pin(create_topics(&cluster.name_servers(), &[ORDER_CHANGES], 1)).await.unwrap();
+        TestStore { database: EmptyDatabase::new(engine).await, cluster }
     }
 }
 
 /// The analytics process.
 pub(crate) struct AnalyticsProcess {
     feed: JoinHandle<anyhow::Result<()>>,
-    interruption: watch::Receiver<Option<String>>,
+    interruption: FeedInterruption,
     url: String,
     http: Client,
 }
 
 impl AnalyticsProcess {
-    pub(crate) async fn start(source_url: &str, store: &EmptyDatabase) -> AnalyticsProcess {
+    pub(crate) async fn start(source_url: &str, store: &TestStore) -> AnalyticsProcess {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let clock = Clock::system();
-        let options = AnalyticsOptions {
-            source_url: source_url.to_owned(),
-            db: store.connect().await,
-            access: AccessControl::without_users(clock.clone(), Some(Secret::new(ADMIN))),
-            clock,
-        };
-        let analytics = AnalyticsService::open(options).await.unwrap();
-        let interruption = analytics.interruption();
+        let context = context(&store.database, &store.cluster.name_servers()).await;
+        let (analytics, interruption) = Box::pin(shop_analytics::open(context, source_url.to_owned())).await.unwrap();
         let feed = tokio::spawn(analytics.run(listener.into(), CancellationToken::new()));
         AnalyticsProcess { feed, interruption, url, http: http_client() }
     }
@@ -195,9 +221,11 @@ impl AnalyticsProcess {
         self.http.get(format!("{}/{path}", self.url)).header(ADMIN_HEADER, ADMIN).send().await.unwrap()
     }
 
-    pub(crate) async fn kill(self) {
+    /// Also restarts the broker, which would keep the dead consumer's queue locks for a minute.
+    pub(crate) async fn kill(self, store: &mut TestStore) {
         self.feed.abort();
         let _ = self.feed.await;
+        Box::pin(store.cluster.restart()).await.unwrap();
     }
 
     pub(crate) async fn position(&self) -> ChangeFeedProgress {
@@ -236,9 +264,9 @@ impl AnalyticsProcess {
     }
 
     /// Once the process says that it has all changes, the store has the rows of the source.
-    pub(crate) async fn compare_rows(&self, orders: &DatabaseConnection, store: &EmptyDatabase) {
+    pub(crate) async fn compare_rows(&self, orders: &DatabaseConnection, store: &TestStore) {
         self.wait_until_complete().await;
-        let store = store.connect().await;
+        let store = store.database.connect().await;
         let (rows, items) = source_rows(orders).await;
         assert_eq!(
             tables::order::Entity::find().order_by_asc(tables::order::Column::Id).all(&store).await.unwrap(),
@@ -249,7 +277,7 @@ impl AnalyticsProcess {
     }
 
     /// Also compares the reports with the sums of the source.
-    async fn compare(&self, engine: DatabaseEngine, orders: &DatabaseConnection, store: &EmptyDatabase) {
+    async fn compare(&self, engine: DatabaseEngine, orders: &DatabaseConnection, store: &TestStore) {
         self.compare_rows(orders, store).await;
         for (day, start_ms) in DAYS {
             let report: DailyReport = self.get(&format!("reports/daily?day={day}")).await.json().await.unwrap();

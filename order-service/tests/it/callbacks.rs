@@ -1,8 +1,9 @@
 //! Which callbacks are accepted.
 
-use order_service::orders::callbacks::{CallbackError, CallbackVerifier};
-use sea_orm::{ConnectionTrait, TransactionTrait};
+use order_service::orders::{callbacks, error::OrderError, expiry::delete_expired_rows};
+use sea_orm::{ConnectionTrait, DatabaseConnection, TransactionTrait};
 use shop_platform::signature::{RequestSignature, Secret, SignatureError};
+use shop_platform::{clock::Clock, http::MerchantKey};
 use tokio::task::JoinSet;
 
 use crate::support::{DatabaseEngine, ManualClock, TestDatabase};
@@ -10,13 +11,27 @@ use crate::support::{DatabaseEngine, ManualClock, TestDatabase};
 const NOW_S: i64 = 1_800_000_000;
 const BODY: &[u8] = br#"{"pay_id":"p"}"#;
 
-fn named(outcome: &Result<(), CallbackError>) -> &'static str {
+#[derive(Clone)]
+struct CallbackVerifier(DatabaseConnection, MerchantKey);
+
+impl CallbackVerifier {
+    fn new(db: DatabaseConnection, clock: Clock, secret: Secret) -> Self {
+        Self(db, MerchantKey { secret, clock })
+    }
+
+    async fn authenticate(&self, signed: RequestSignature<'_>, body: &[u8]) -> Result<(), OrderError> {
+        callbacks::verify(&self.1, signed, body)?;
+        callbacks::spend_nonce(&self.0, signed.nonce, self.1.clock.now_ms()).await
+    }
+}
+
+fn named(outcome: &Result<(), OrderError>) -> &'static str {
     match outcome {
         Ok(()) => "accepted",
-        Err(CallbackError::Signature(SignatureError::Forged)) => "forged",
-        Err(CallbackError::Signature(SignatureError::Stale)) => "stale",
-        Err(CallbackError::Replayed) => "replayed",
-        Err(CallbackError::Database(_)) => "database",
+        Err(OrderError::Signature(SignatureError::Forged)) => "forged",
+        Err(OrderError::Signature(SignatureError::Stale)) => "stale",
+        Err(OrderError::ReplayedCallback) => "replayed",
+        Err(_) => "database",
     }
 }
 
@@ -65,7 +80,7 @@ async fn a_spent_nonce_is_kept_until_its_timestamp_is_stale_for_every_clock() {
     let mut outcomes = Vec::new();
     for step_ms in [0, 299_000, 301_999, 1] {
         clock.advance_ms(step_ms);
-        callbacks.delete_expired_nonces().await.unwrap();
+        delete_expired_rows(&database.db, clock.clock().now_ms()).await.unwrap();
         outcomes.push(named(&callbacks.authenticate(signed, BODY).await));
     }
     assert_eq!(outcomes, ["accepted", "replayed", "replayed", "stale"]);
@@ -112,13 +127,12 @@ async fn expired_nonces_are_deleted_beside_an_open_transaction_on_every_database
     for engine in [DatabaseEngine::MariaDb, DatabaseEngine::MySql, DatabaseEngine::Postgres] {
         let database = TestDatabase::on(engine).await;
         let clock = ManualClock::at_ms(NOW_S * 1000);
-        let callbacks = CallbackVerifier::new(database.db.clone(), clock.clock(), Secret::new("shared"));
         let expired = "INSERT INTO callback_nonces (nonce, seen_ms) VALUES ('a', 1), ('c', 1)";
         database.db.execute_unprepared(expired).await.unwrap();
         let open = database.db.begin().await.unwrap();
         let fresh = format!("INSERT INTO callback_nonces (nonce, seen_ms) VALUES ('b', {})", NOW_S * 1000);
         open.execute_unprepared(&fresh).await.unwrap();
-        callbacks.delete_expired_nonces().await.unwrap();
+        delete_expired_rows(&database.db, clock.clock().now_ms()).await.unwrap();
         open.commit().await.unwrap();
         database.db.execute_unprepared(expired).await.expect("the keys are free again");
     }

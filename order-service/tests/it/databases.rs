@@ -13,19 +13,18 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, Statement};
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
-use shop_platform::consumer::EventConsumer;
 use shop_platform::database;
 use shop_platform::http::http_client;
+use shop_platform::service::{Service, ServiceContext};
 use shop_platform::signature::Secret;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::support::{fill_catalogue, free_address, on_servers};
+use crate::support::{DatabaseEngine, EmptyDatabase, context, fill_catalogue, free_address, on_servers};
 
 const KEY: &str = "a key of more than sixteen bytes";
 const RIGHTS: &str = "SELECT, INSERT, UPDATE, DELETE";
@@ -98,7 +97,7 @@ impl ShopDatabase {
     }
 }
 
-fn program(database_url: &str) -> Command {
+pub(crate) fn program(database_url: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_order-service"));
     command.envs([("DATABASE_URL", database_url), ("SESSION_KEY", KEY), ("GATEWAY_SECRET", KEY)]);
     command.stdin(Stdio::null()).kill_on_drop(true);
@@ -240,21 +239,17 @@ async fn event_uses_no_retry_while_the_database_is_read_only() {
     producer.send(Message::new("EVENT", "{}")).await.unwrap();
 
     let (log, successes) = watch::channel(Vec::<bool>::new());
+    let unused = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
+    let context = ServiceContext { db: db.clone(), ..context(&unused, &cluster.name_servers()).await };
+    let mut service = Service::open(&context, &schemas::ORDERS).await.unwrap();
     let consumer =
-        EventConsumer::new(&cluster.name_servers(), "test-outage").wait_for_database(db.clone(), &schemas::ORDERS);
-    let consumer = consumer.on("EVENT", move |_: Value| {
-        let db = db.clone();
-        let log = log.clone();
-        async move {
+        service.idempotent_consumer("test-outage", None).unwrap().on("EVENT", async move |_: txn_sdk::Msg<Value>| {
             let result = db.execute_unprepared("DELETE FROM orders").await.map(drop);
             log.send_modify(|successes| successes.push(result.is_ok()));
             result
-        }
-    });
-    let shutdown = CancellationToken::new();
-    tokio::spawn(consumer.run_until(shutdown.clone()));
+        });
+    tokio::spawn(consumer.run_until(service.shutdown()));
     eventually("a second attempt", async || successes.borrow().starts_with(&[false, false])).await;
-    shutdown.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread")]

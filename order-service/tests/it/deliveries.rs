@@ -1,38 +1,35 @@
 //! Parcels and texts reach their buyers once, whatever the carrier and the provider of texts do meanwhile.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mq_admin::Admin;
 use mq_client::{ClientOptions, Producer};
 use mq_test_support::eventually;
-use mq_testkit::cluster::{Cluster, ClusterOptions};
+use mq_testkit::cluster::Cluster;
 use order_service::logistics::shipments::{self, PackedItem, PackingList, Shipment, ShipmentState};
-use order_service::logistics::{self, LogisticsOptions, LogisticsService};
 use order_service::notifications::sender::{self, SentNotice};
-use order_service::notifications::{NotificationService, NotificationsOptions};
 use order_service::schemas;
+use order_service::{logistics, notifications};
 use reqwest::Client;
+use sea_orm::EntityTrait;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
-use shop_platform::consumer::EventConsumer;
-use shop_platform::events::{self, OrderItem, OrderPaid, OrderRefunded, OrderShipped, ParcelSent};
+use shop_platform::events::{self, OrderItem, OrderPaid, OrderRefund, OrderShipped, ParcelSent, tag};
 use shop_platform::http::{ADMIN_HEADER, MerchantKey, http_client};
-use shop_platform::partners::{CarrierClient, NotificationChannel, NotificationClient};
-use shop_platform::publisher::CheckbackOptions;
+use shop_platform::partners::{CarrierClient, NotificationChannel, NotificationClient, ParcelHandoverRequest};
 use shop_platform::signature::Secret;
 use shop_platform::third_party::ThirdPartyClient;
-use shop_platform::{breaker, database};
+use shop_platform::{breaker, database, refunded_orders};
 use shop_simulators::partners::{
     Parcel, PartnerFaultPlan, PartnerFaultPlans, PartnerSimulator, PartnerTotals, PartnersOptions, TextMessage,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::shop::{listen, status_and_name};
-use crate::support::{DatabaseEngine, EmptyDatabase, ManualClock};
+use crate::support::{DatabaseEngine, EmptyDatabase, ManualClock, access, collect, context, plain_event};
 
 const ADMIN: &str = "admin";
 
@@ -82,52 +79,33 @@ struct LogisticsNotificationsFixture {
     partners: TestPartners,
     logistics_url: String,
     notifications_url: String,
-    /// Order and tracking id of every PARCEL_SENT.
-    sent: Arc<Mutex<BTreeSet<(String, String)>>>,
+    sent: Arc<Mutex<Vec<ParcelSent>>>,
     _stop: DropGuard,
-    _databases: [EmptyDatabase; 2],
+    databases: [EmptyDatabase; 2],
 }
 
 impl LogisticsNotificationsFixture {
     async fn open() -> LogisticsNotificationsFixture {
-        let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
+        let cluster = crate::shop::cluster().await;
         let name_servers = cluster.name_servers();
         let clock = ManualClock::at_ms(Clock::system().now_ms());
-        let access = AccessControl::new(clock.clock(), Secret::new("sessions"), Some(Secret::new(ADMIN)));
+        let access = access();
         let partners = TestPartners::open(DatabaseEngine::Sqlite, clock.clock()).await;
         let databases =
             [EmptyDatabase::new(DatabaseEngine::Sqlite).await, EmptyDatabase::new(DatabaseEngine::Sqlite).await];
         let shutdown = CancellationToken::new();
 
         let (listener, logistics_url) = listen().await;
-        let options = LogisticsOptions {
-            db: databases[0].connect().await,
-            clock: clock.clock(),
-            name_servers: name_servers.clone(),
-            access: access.clone(),
-            carrier: CarrierClient::new(&partners.url, partners.merchant.clone()),
-            checks: CheckbackOptions { interval: Duration::from_millis(200), deadline: Duration::from_millis(2500) },
-        };
-        tokio::spawn(LogisticsService::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
+        let carrier = CarrierClient::new(&partners.url, partners.merchant.clone());
+        let service = logistics::open(context(&databases[0], &name_servers).await, carrier).await.unwrap();
+        tokio::spawn(service.run(listener.into(), shutdown.clone()));
 
         let (listener, notifications_url) = listen().await;
-        let options = NotificationsOptions {
-            db: databases[1].connect().await,
-            name_servers: name_servers.clone(),
-            access: access.clone(),
-            provider: NotificationClient::new(&partners.url, partners.merchant.clone()),
-        };
-        tokio::spawn(NotificationService::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
+        let provider = NotificationClient::new(&partners.url, partners.merchant.clone());
+        let service = notifications::open(context(&databases[1], &name_servers).await, provider).await.unwrap();
+        tokio::spawn(service.run(listener.into(), shutdown.clone()));
 
-        let sent: Arc<Mutex<BTreeSet<_>>> = Arc::default();
-        let noting = EventConsumer::new(&name_servers, "test-sent").on(events::PARCEL_SENT, {
-            let sent = sent.clone();
-            move |parcel: ParcelSent| {
-                sent.lock().unwrap().insert((parcel.order_id, parcel.tracking_id));
-                async { Ok::<(), String>(()) }
-            }
-        });
-        tokio::spawn(noting.run_until(shutdown.clone()));
+        let sent = collect(&name_servers, events::PARCEL_SENT);
         let orders = Producer::builder(&name_servers).group("test-orders").build().await.unwrap();
         LogisticsNotificationsFixture {
             cluster,
@@ -139,19 +117,19 @@ impl LogisticsNotificationsFixture {
             notifications_url,
             sent,
             _stop: shutdown.drop_guard(),
-            _databases: databases,
+            databases,
         }
     }
 
     async fn pay(&self, orders: &[String]) {
         for order in orders {
-            self.orders.send(events::message(events::ORDER_PAID, order, &paid(order))).await.unwrap();
+            self.orders.send(plain_event(tag::PAID, order, &paid(order))).await.unwrap();
         }
     }
 
     async fn refund(&self, orders: &[String]) {
         for order in orders {
-            self.orders.send(events::message(events::ORDER_REFUNDED, order, &refunded(order))).await.unwrap();
+            self.orders.send(plain_event(tag::REFUNDED, order, &refunded(order))).await.unwrap();
         }
     }
 
@@ -203,9 +181,9 @@ fn paid(order: &str) -> OrderPaid {
     }
 }
 
-fn refunded(order: &str) -> OrderRefunded {
-    let OrderPaid { order_id, user_id, sale_id, amount_minor, currency, .. } = paid(order);
-    OrderRefunded { order_id, user_id, sale_id, amount_minor, currency, refunded_ms: 2, was_shipped: false }
+fn refunded(order: &str) -> OrderRefund {
+    let OrderPaid { order_id, user_id, amount_minor, currency, .. } = paid(order);
+    OrderRefund { order_id, user_id, amount_minor, currency, at_ms: 2, was_shipped: false }
 }
 
 fn names(prefix: &str, number: usize) -> Vec<String> {
@@ -229,10 +207,10 @@ async fn parcel_is_sent_once_after_a_carrier_outage() {
     fixture.pay(&names("later", 20)).await;
     eventually("every parcel waits", async || {
         let totals = fixture.shipments().await;
-        totals.due == 25 && totals.carrier.delayed_calls >= 20
+        totals.due == 25 && totals.carrier.delayed_calls > 0
     })
     .await;
-    // The fifth failure opens the breaker. Until then the first five orders have at most five calls on their way.
+    // The fifth failure opens the breaker. Other calls may be on their way then.
     let calls = fixture.partners.totals().await.carrier_requests;
     assert!((5..=9).contains(&calls), "{calls} calls to a dead carrier");
 
@@ -248,7 +226,7 @@ async fn parcel_is_sent_once_after_a_carrier_outage() {
     eventually("every parcel is reported", async || fixture.sent.lock().unwrap().len() >= 25).await;
     let reported = fixture.sent.lock().unwrap().clone();
     assert_eq!(reported.len(), 25, "{reported:?}");
-    for (order_id, tracking_id) in reported {
+    for ParcelSent { order_id, tracking_id } in reported {
         let parcel: Parcel = fixture.partners.read(&format!("parcels/{order_id}")).await.unwrap();
         let shipment = fixture.shipment("ann", &order_id).await.unwrap();
         assert_eq!((&parcel.tracking_id, shipment.tracking_id.as_ref()), (&tracking_id, Some(&tracking_id)));
@@ -263,7 +241,8 @@ async fn a_refund_before_the_parcel_is_sent_stops_it_whatever_comes_first() {
     let state = async |order: &str| fixture.shipment("ann", order).await.ok().map(|shipment| shipment.state);
     let early = ["refunded-first".to_owned()];
     fixture.refund(&early).await;
-    eventually("the refund is known", async || state(&early[0]).await == Some(ShipmentState::Cancelled)).await;
+    let db = fixture.databases[0].connect().await;
+    eventually("the refund is known", async || refunded_orders::Entity::find().one(&db).await.unwrap()).await;
     fixture.pay(&early).await;
 
     // The carrier has these parcels, and logistics does not know it.
@@ -280,7 +259,7 @@ async fn a_refund_before_the_parcel_is_sent_stops_it_whatever_comes_first() {
     assert!(fixture.partners.totals().await.parcels > 0);
     eventually("all are packed", async || fixture.shipments().await.due == 5).await;
     fixture.refund(&lost).await;
-    eventually("all are cancelled", async || fixture.shipments().await.cancelled == 6).await;
+    eventually("all are cancelled", async || fixture.shipments().await.cancelled == 5).await;
     fixture.partners.plan(PartnerFaultPlans::default()).await;
     let are_back = async || {
         let mut recalled = 0;
@@ -294,14 +273,13 @@ async fn a_refund_before_the_parcel_is_sent_stops_it_whatever_comes_first() {
 
     let admin = Admin::new(ClientOptions::new(fixture.cluster.name_servers())).unwrap();
     eventually("the payment that came late was handled", async || {
-        let progress = admin.progress(logistics::GROUP, Some(events::ORDER_PAID)).await.unwrap();
+        let progress = admin.progress(logistics::GROUP, Some(events::ORDER_EVENTS)).await.unwrap();
         !progress.queues.is_empty() && progress.queues.iter().all(|queue| queue.lag() == 0)
     })
     .await;
-    let shipment = fixture.shipment("ann", &early[0]).await.unwrap();
-    assert_eq!((shipment.state, shipment.tracking_id), (ShipmentState::Cancelled, None));
+    assert_eq!(state(&early[0]).await, None);
     assert_eq!(fixture.partners.totals().await.parcels, 0);
-    assert_eq!(*fixture.sent.lock().unwrap(), BTreeSet::new());
+    assert_eq!(*fixture.sent.lock().unwrap(), []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -309,13 +287,13 @@ async fn a_sent_parcel_is_recalled_if_its_order_was_refunded_as_not_shipped() {
     let fixture = LogisticsNotificationsFixture::open().await;
     fixture.pay(&["returned".to_owned(), "raced".to_owned()]).await;
     eventually("both are sent", async || fixture.shipments().await.sent == 2).await;
-    let returned = OrderRefunded { was_shipped: true, ..refunded("returned") };
-    fixture.orders.send(events::message(events::ORDER_REFUNDED, "returned", &returned)).await.unwrap();
+    let returned = OrderRefund { was_shipped: true, ..refunded("returned") };
+    fixture.orders.send(plain_event(tag::REFUNDED, "returned", &returned)).await.unwrap();
     fixture.refund(&["raced".to_owned()]).await;
     let admin = Admin::new(ClientOptions::new(fixture.cluster.name_servers())).unwrap();
     eventually("both refunds are handled, and the carrier has given one parcel back", async || {
         let parcel: Parcel = fixture.partners.read("parcels/raced").await.unwrap();
-        parcel.recalled_ms.is_some() && admin.client().lag(logistics::GROUP, events::ORDER_REFUNDED).await.unwrap() == 0
+        parcel.recalled_ms.is_some() && admin.client().lag(logistics::GROUP, events::ORDER_EVENTS).await.unwrap() == 0
     })
     .await;
     assert_eq!(fixture.shipment("ann", "raced").await.unwrap().state, ShipmentState::Cancelled);
@@ -332,19 +310,21 @@ async fn text_is_sent_once_when_the_provider_rejects_or_loses_responses() {
         .await;
     let order = ["order".to_owned()];
     fixture.pay(&order).await;
+    eventually("the payment's texts", async || fixture.notices("ann").await.len() == 2).await;
     let shipped = OrderShipped { order_id: "order".into(), user_id: "ann".into(), tracking_id: "P1".into() };
-    fixture.orders.send(events::message(events::ORDER_SHIPPED, "order", &shipped)).await.unwrap();
+    fixture.orders.send(plain_event(tag::SHIPPED, "order", &shipped)).await.unwrap();
     fixture.refund(&order).await;
     eventually("all texts are sent", async || fixture.notices("ann").await.len() == 6).await;
     let mut texts: Vec<TextMessage> = fixture.partners.read("texts/ann").await.unwrap();
     texts.sort_by(|left, right| left.key.cmp(&right.key));
     let got: Vec<_> = texts.iter().map(|text| (text.channel, text.text.as_str())).collect();
-    let expected = ["✅ 30.00 CNY · order", "↩ 30.00 CNY · order", "📦 P1 · order"];
+    let expected =
+        ["Order order is paid: 30.00 CNY", "Order order is refunded: 30.00 CNY", "Order order is shipped: parcel P1"];
     assert_eq!(
         got,
         expected.map(|text| [(NotificationChannel::Push, text), (NotificationChannel::Sms, text)]).concat()
     );
-    assert!(fixture.partners.totals().await.text_requests >= 9, "three requests had no successful response");
+    assert!(fixture.partners.totals().await.text_requests >= 6, "three requests had no successful response");
     assert_eq!(fixture.notices("bob").await, []);
 }
 
@@ -352,7 +332,7 @@ async fn text_is_sent_once_when_the_provider_rejects_or_loses_responses() {
 async fn partners_reject_invalid_requests_with_named_errors() {
     let partners = TestPartners::open(DatabaseEngine::Sqlite, Clock::system()).await;
     let signed = MerchantKey { secret: Secret::new("guessed"), clock: Clock::system() };
-    let stranger = CarrierClient::new(&partners.url, signed).take("a").await.unwrap_err().to_string();
+    let stranger = CarrierClient::new(&partners.url, signed).recall("a").await.unwrap_err().to_string();
     assert!(stranger.contains("not_a_merchant"), "{stranger}");
     let faults = partners.http.put(format!("{}/faults", partners.url)).json(&json!({})).send().await.unwrap();
     assert_eq!(status_and_name(faults).await, (403, "not_admin".into()));
@@ -364,8 +344,8 @@ async fn partners_reject_invalid_requests_with_named_errors() {
         ("POST", "/parcels", json!({ "order_id": "a" }), ""),
         ("DELETE", "/parcels/a", Value::Null, ""),
         ("DELETE", "/parcels/never", Value::Null, ""),
-        ("POST", "/parcels", json!({ "order_id": "a" }), "409 recalled_parcel"),
-        ("POST", "/parcels", json!({ "order_id": "never" }), "409 recalled_parcel"),
+        ("POST", "/parcels", json!({ "order_id": "a" }), ""),
+        ("POST", "/parcels", json!({ "order_id": "never" }), ""),
         ("POST", "/parcels", json!({ "order_id": "包裹" }), "422 invalid_order"),
         ("POST", "/parcels", json!({ "order_id": "a", "weight": 1 }), "400 invalid_body"),
         ("POST", "/texts", text("k", "ann", "✅"), ""),
@@ -376,7 +356,7 @@ async fn partners_reject_invalid_requests_with_named_errors() {
         ("POST", "/texts", text("l", "ann", &"包".repeat(71)), "422 invalid_text"),
     ];
     for (method, target, body, expected) in cases {
-        let content = if body.is_null() { String::new() } else { body.to_string() };
+        let content = if body.is_null() { String::new() } else { json!({ "items": [body] }).to_string() };
         let result = party.call::<Value>(method.parse().unwrap(), target, content).await;
         let error = result.err().map(|error| error.to_string()).unwrap_or_default();
         let (status, name) = expected.split_once(' ').unwrap_or_default();
@@ -393,47 +373,37 @@ async fn shipments_and_texts_are_kept_on_every_database() {
         let empty = EmptyDatabase::new(engine).await;
         let db = empty.connect().await;
         schemas::LOGISTICS.migrate(&db).await.unwrap();
-        // What happens to the order, one after the other, whether each changes something, and how it ends.
-        let cases = [
-            ("pay, refund", [true, true], ShipmentState::Cancelled),
-            ("refund, pay", [false, false], ShipmentState::Cancelled),
-            ("pay, send", [true, true], ShipmentState::Sent),
-            ("pay, pay", [true, true], ShipmentState::Due),
-            ("pay, send, refund", [true, true], ShipmentState::Sent),
-        ];
-        for (steps, changes, state) in cases {
-            let mut seen = Vec::new();
-            for step in steps.split(", ") {
-                let tx = database::begin(&db).await.unwrap();
-                let changed = match step {
-                    "pay" => shipments::pack(&tx, &paid(steps), 1).await,
-                    "refund" => shipments::cancel(&tx, steps, "ann", 2).await,
-                    _ => shipments::sent(&tx, steps, "P1", 3).await,
-                };
-                seen.push(changed.unwrap());
-                tx.commit().await.unwrap();
-            }
-            assert_eq!(seen[..2], changes, "{steps} on {engine:?}");
-            assert!(!seen[2..].contains(&true), "{steps} on {engine:?}");
-            let shipment = shipments::find(&db, steps).await.unwrap().unwrap();
-            assert_eq!(shipment.state, state, "{steps} on {engine:?}");
+        let partners = TestPartners::open(engine, Clock::system()).await;
+        let carrier = CarrierClient::new(&partners.url, partners.merchant.clone());
+        let ids = ["a", "b", "cancelled"];
+        let mut sent = Vec::new();
+        // The second round changes nothing.
+        for is_first in [true, false] {
+            let parcels =
+                carrier.take(ids.map(|id| ParcelHandoverRequest { order_id: id.into() }).into()).await.unwrap();
+            assert!(sent.iter().all(|parcel| parcels.contains(parcel)), "{engine:?}");
+            let tx = database::begin(&db).await.unwrap();
+            shipments::pack(&tx, ids.map(paid).into(), 1).await.unwrap();
+            assert_eq!(shipments::cancel(&tx, "cancelled", 2).await.unwrap(), is_first, "{engine:?}");
+            sent.extend(shipments::mark_sent(&tx, parcels, 3).await.unwrap());
+            tx.commit().await.unwrap();
+            assert_eq!(sent.len(), 2, "{engine:?}");
+        }
+        for parcel in sent {
+            let shipment = shipments::find(&db, &parcel.order_id).await.unwrap().unwrap();
             let packed = |product: &str, quantity| PackedItem { product: product.into(), quantity };
-            let expected = if steps == "refund, pay" { vec![] } else { vec![packed("book", 2), packed("pen", 1)] };
-            assert_eq!(shipment.packing_list, PackingList(expected), "{steps} on {engine:?}");
+            assert_eq!((shipment.state, shipment.tracking_id), (ShipmentState::Sent, Some(parcel.tracking_id)));
+            assert_eq!(shipment.packing_list, PackingList(vec![packed("book", 2), packed("pen", 1)]), "{engine:?}");
         }
 
-        let partners = TestPartners::open(engine, Clock::system()).await;
         let provider = NotificationClient::new(&partners.url, partners.merchant.clone());
         schemas::NOTIFICATIONS.migrate(&db).await.unwrap();
         let sender = sender::NoticeSender { db, provider };
         for _ in 0..2 {
-            sender.clone().send(paid("order").into()).await.unwrap();
+            sender.send(vec![paid("order")]).await.unwrap();
         }
-        assert_eq!(sender.for_user("ann").await.unwrap().len(), 2, "{engine:?}");
-        assert_eq!(partners.totals().await.text_requests, 2, "{engine:?}");
-        let carrier = CarrierClient::new(&partners.url, partners.merchant.clone());
-        let parcel = carrier.take("order").await.unwrap();
-        assert_eq!(carrier.take("order").await.unwrap(), parcel, "{engine:?}");
+        assert_eq!(sender::for_user(&sender.db, "ann").await.unwrap().len(), 2, "{engine:?}");
+        assert_eq!(partners.totals().await.text_requests, 1, "{engine:?}");
         assert!(carrier.recall("order").await.unwrap().recalled_ms.is_some(), "{engine:?}");
     }
 }

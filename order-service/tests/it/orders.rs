@@ -2,8 +2,8 @@
 
 use mq_test_support::eventually;
 use order_service::orders::reader::Order;
-use order_service::orders::removal::{OrderRemover, RemoveOrderError};
 use order_service::orders::tables::{OrderState, order};
+use order_service::orders::{error::OrderError, expiry, removal};
 use reqwest::Method;
 use sea_orm::{ActiveModelTrait, IntoActiveModel};
 use serde_json::{Value, json};
@@ -19,8 +19,9 @@ async fn invalid_orders_are_rejected_without_side_effects() {
     let cases = [
         ("k", item("book", 0), 422, "invalid_amount", "quantity must be above zero, got 0"),
         ("k", item("book", -1), 422, "invalid_amount", "quantity must be above zero, got -1"),
-        ("k", item("book", i64::MAX), 422, "invalid_amount", "is above the limit of 100000"),
-        ("k", item("phone", 100_000), 201, "-", ""),
+        ("k", item("book", i64::MAX), 422, "invalid_amount", "is above the limit of 100"),
+        ("k", item("book", 100_000), 422, "invalid_amount", "is above the limit of 100"),
+        ("k", item("phone", 100), 201, "-", ""),
         ("k2", item("'; DROP TABLE orders; --", 1), 422, "unknown_product", "see GET /products"),
         ("k2", item("te\u{0}a", 1), 400, "invalid_body", "leave it out"),
         ("k2", item("\\u0000", 1), 422, "unknown_product", "see GET /products"),
@@ -138,8 +139,8 @@ async fn flash_sale_order_cannot_be_removed() {
         ..order::Model::created("o1".into(), "ann".into(), 0)
     };
     row.into_active_model().insert(db).await.unwrap();
-    let rejected = OrderRemover::new(db.clone()).remove("ann", "o1").await;
-    assert!(matches!(rejected, Err(RemoveOrderError::OfSale(_))), "{rejected:?}");
+    let rejected = removal::remove(db, "ann", "o1").await;
+    assert!(matches!(rejected, Err(OrderError::OrderOfSale)), "{rejected:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,5 +160,28 @@ async fn a_login_needs_the_password_and_cannot_be_guessed_quickly() {
     while status_and_name(log_in("nobody", "guess").await).await.1 != "too_many_logins" {
         rejected += 1;
         assert!(rejected < 100, "a guesser is slowed down");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_expires_after_a_day() {
+    let shop = TestShop::open().await;
+    let first = shop.place("ann", "k").await;
+    for (age_ms, is_known) in [(86_400_000, true), (86_400_001, false)] {
+        expiry::delete_expired_rows(&shop.orders_db, first.row.created_ms + age_ms).await.unwrap();
+        assert_eq!(shop.place("ann", "k").await == first, is_known);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_count_requests_transactions_and_deliveries() {
+    let shop = TestShop::open().await;
+    shop.callback(&shop.order_to_pay("ann").await).await;
+    for line in [
+        r#"http_request_duration_seconds_count{route="/orders/{id}/pay",status="202"} 1"#,
+        r#"txn_outcome_total{group="order-service",outcome="committed"} 2"#,
+        r#"consumer_handled_total{group="order-service-coupons"} 1"#,
+    ] {
+        eventually(line, async || shop.get("", "metrics").await.text().await.unwrap().contains(line)).await;
     }
 }

@@ -1,16 +1,19 @@
 //! Payments from the callback to the red packet, with a real broker in this process.
 
 use mq_admin::Admin;
-use mq_client::{ClientOptions, Producer};
+use mq_client::ClientOptions;
 use mq_test_support::eventually;
 use order_service::orders::reader::Order;
 use order_service::orders::tables::OrderState;
+use sea_orm::ConnectionTrait;
 use serde_json::json;
-use shop_platform::events::{self, OrderRefunded, ParcelSent};
-use shop_platform::gateway::ChargeReport;
+use shop_platform::events::{self, OrderRefund, OrderTask, tag};
+use shop_platform::gateway::{ChargeReport, ChargeRequest};
+use shop_simulators::gateway::GatewayFaultPlan;
 use tokio::task::JoinSet;
 
-use crate::shop::{SignatureParts, TestShop};
+use crate::shop::{NO_CALLBACKS, SignatureParts, TestShop};
+use crate::support::{DatabaseEngine, collect};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callback_takes_effect_once_when_authentic() {
@@ -163,20 +166,20 @@ async fn callback_fails_until_the_broker_is_available() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refund_event_says_whether_the_order_was_shipped() {
     let shop = TestShop::open().await;
-    let logistics = Producer::builder(shop.cluster.name_servers()).group("test-logistics").build().await.unwrap();
     let admin = Admin::new(ClientOptions::new(shop.cluster.name_servers())).unwrap();
     for is_shipped in [false, true] {
         let charge = shop.order_to_pay("ann").await;
         let id = &charge.order_id;
         assert_eq!(shop.callback(&charge).await.1, "paid");
         if is_shipped {
-            let parcel = ParcelSent { order_id: id.clone(), tracking_id: "T-1".into() };
-            logistics.send(events::message(events::PARCEL_SENT, id, &parcel)).await.unwrap();
-            shop.until_state("ann", id, OrderState::Shipped).await;
+            shop.ship("ann", id).await;
         }
         assert_eq!(shop.post("op", &format!("orders/{id}/return"), &json!({})).await.status().as_u16(), 202);
-        let published = async || admin.all_messages_by_key(events::ORDER_REFUNDED, id, 9).await.ok()?.pop();
-        let refunded: OrderRefunded = eventually("ORDER_REFUNDED", published).await.json().unwrap();
+        let published = async || {
+            let all = admin.all_messages_by_key(events::ORDER_EVENTS, id, 9).await.ok()?;
+            all.into_iter().find(|event| event.tags() == Some(tag::REFUNDED))
+        };
+        let refunded: OrderRefund = eventually("the event", published).await.json().unwrap();
         assert_eq!(refunded.was_shipped, is_shipped);
     }
 }
@@ -196,11 +199,11 @@ async fn the_timeline_of_an_order_leads_from_the_request_to_the_effects() {
     let expected = [
         ("cause", "POST /orders"),
         ("cause", "POST /gateway/callback"),
-        ("half", "half message 1 for ORDER_PAID"),
+        ("half", "half message 1 for ORDER_EVENTS"),
         ("verdict", "committed"),
-        ("visible", "of ORDER_PAID"),
-        ("inbox", "a coupon of 0.50 CNY"),
-        ("inbox", "a red packet of 0.10 CNY"),
+        ("visible", "of ORDER_EVENTS"),
+        ("inbox", "coupon: 0.50 CNY"),
+        ("inbox", "red packet: 0.10 CNY"),
     ];
     eventually("every step", async || {
         let steps = steps().await;
@@ -215,4 +218,82 @@ async fn the_timeline_of_an_order_leads_from_the_request_to_the_effects() {
     assert_eq!(shop.get("ann", "orders/00000000/timeline").await.status().as_u16(), 404);
     let buyers = shop.request(reqwest::Method::GET, "ann", &path).send().await.unwrap();
     assert_eq!(buyers.status().as_u16(), 403, "the timeline names groups and errors that are not for buyers");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unpaid_order_is_closed_by_its_timer() {
+    let shop = TestShop::closing_after(DatabaseEngine::Sqlite, std::time::Duration::from_secs(1)).await;
+    shop.until_state("ann", &shop.place("ann", "k").await.row.id, OrderState::Closed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timer_pays_a_charged_order_whose_callback_is_lost() {
+    let shop = TestShop::open().await;
+    let id = shop.order_to_pay("ann").await.order_id;
+    shop.fire_close_timer(&id).await;
+    eventually("a decision", async || shop.state("ann", &id).await != OrderState::Created).await;
+    assert_eq!(shop.state("ann", &id).await, OrderState::Paid);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn order_stays_open_until_the_gateway_has_cancelled_its_payment() {
+    let shop = TestShop::open().await;
+    let timers = collect::<OrderTask>(&shop.cluster.name_servers(), events::ORDER_CLOSE_DUE);
+    shop.plan_faults(GatewayFaultPlan { reject_charges: 1, reject_cancellations: u32::MAX, ..NO_CALLBACKS }).await;
+    let id = shop.place("ann", "k").await.row.id;
+    assert_eq!(shop.act("ann", &format!("orders/{id}/pay")).await.1, "gateway_unavailable");
+    shop.fire_close_timer(&id).await;
+    eventually("a second retry", async || {
+        assert_eq!(shop.state("ann", &id).await, OrderState::Created);
+        timers.lock().unwrap().iter().any(|timer| timer.attempt == 2)
+    })
+    .await;
+
+    shop.plan_faults(NO_CALLBACKS).await;
+    shop.until_state("ann", &id, OrderState::Closed).await;
+    let payment: serde_json::Value = shop.get("ann", &format!("orders/{id}/payment")).await.json().await.unwrap();
+    let delayed = ChargeRequest {
+        pay_id: payment["id"].as_str().unwrap().into(),
+        order_id: id,
+        amount_minor: 1_000,
+        currency: "CNY".into(),
+        callback_url: shop.url().into(),
+    };
+    assert!(shop.charges.charge(&delayed).await.unwrap_err().to_string().ends_with("was cancelled"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buyer_cannot_return_an_order_whose_coupon_is_spent() {
+    let shop = TestShop::open().await;
+    let charge = shop.order_to_pay("ann").await;
+    shop.callback(&charge).await;
+    shop.ship("ann", &charge.order_id).await;
+    let usable = async || shop.get("ann", "coupons").await.json::<Vec<serde_json::Value>>().await.unwrap().pop();
+    let coupon = eventually("the coupon", &usable).await;
+    let using = shop.place_items("ann", "k", json!({ "items": [{ "product": "book" }], "coupon": coupon["id"] })).await;
+    let request = format!("orders/{}/return-request", charge.order_id);
+    assert_eq!(shop.act("bob", &request).await.1, "unknown_order");
+    assert_eq!(shop.act("ann", &request).await.1, "coupon_used");
+
+    shop.act("ann", &format!("orders/{}/cancel", using.row.id)).await;
+    assert_eq!(usable().await, Some(coupon));
+    assert_eq!(shop.act("ann", &request).await.0, 200);
+    assert_eq!(usable().await, None);
+    assert_eq!(shop.state("ann", &charge.order_id).await, OrderState::Shipped, "the money waits for the goods");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reconciliation_reads_a_page_with_one_query_from_its_stored_cursor() {
+    let shop = TestShop::open().await;
+    for _ in 0..20 {
+        shop.callback(&shop.order_to_pay("ann").await).await;
+    }
+    shop.gateway_db.execute_unprepared("UPDATE charges SET changed_ms = 1000").await.unwrap();
+    let compared = async |path| {
+        shop.post("op", path, &json!({})).await.json::<serde_json::Value>().await.unwrap()["charges"].take()
+    };
+    assert_eq!(compared("reconciliation?all=true").await, 20);
+    // A run also looks for lost refunds, and the periodic one may have run, too.
+    assert!((2..10).contains(&shop.payment_reads.load(std::sync::atomic::Ordering::Relaxed)));
+    assert_eq!(compared("reconciliation").await, 0);
 }

@@ -1,9 +1,12 @@
 //! The stock of ordinary products, over HTTP.
 
+use mq_test_support::eventually;
 use order_service::orders::stock::ProductStock;
 use order_service::orders::tables::OrderState;
 use reqwest::Method;
+use sea_orm::ConnectionTrait;
 use serde_json::json;
+use shop_platform::events::Purchase;
 use shop_platform::http::ADMIN_HEADER;
 use tokio::task::JoinSet;
 
@@ -68,4 +71,76 @@ async fn racing_orders_hold_all_of_their_items_or_none() {
         assert_eq!(stock(&shop, "book").await, [7, 0, 3], "{engine:?}");
         assert_eq!(stock(&shop, "sticker").await, [7, 0, 0], "{engine:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shipped_unit_is_restocked_with_its_goods_and_not_with_its_refund() {
+    let shop = TestShop::open().await;
+    set_total(&shop, "book", 1).await;
+    let charge = shop.order_to_pay("ann").await;
+    shop.callback(&charge).await;
+    shop.ship("ann", &charge.order_id).await;
+    shop.callback(&shop.charges.refund(&charge.pay_id).await.unwrap().report()).await;
+    assert_eq!(shop.state("ann", &charge.order_id).await, OrderState::Refunded);
+    assert_eq!(stock(&shop, "book").await, [0, 1, 0]);
+    for _ in 0..2 {
+        assert_eq!(shop.act("op", &format!("orders/{}/return", charge.order_id)).await.0, 202);
+        assert_eq!(stock(&shop, "book").await, [0, 0, 1]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sale_takes_its_units_from_the_product_and_returns_the_rest() {
+    let shop = TestShop::open().await;
+    let sale = json!({ "id": "s", "product": "book", "unit_price_minor": 1, "units": 3 });
+    set_total(&shop, "book", 1).await;
+    shop.callback(&shop.order_to_pay("ann").await).await;
+    // The step, its rejection, and the units that are held, sold and left afterwards.
+    for (step, rejection, expected) in [
+        ("create", "sold_out", [0, 1, 0]),
+        ("total 5", "-", [0, 1, 4]),
+        ("create", "-", [0, 1, 1]),
+        ("create", "-", [0, 1, 1]),
+        ("top-up first", "-", [0, 1, 0]),
+        ("top-up second", "sold_out", [0, 1, 0]),
+        ("buy bob", "-", [1, 1, 0]),
+        ("buy cat", "-", [2, 1, 0]),
+        ("cancel bob", "-", [1, 1, 0]),
+        ("stop", "-", [1, 1, 3]),
+        ("cancel cat", "-", [0, 1, 4]),
+        ("buy dan", "-", [1, 1, 3]),
+        ("total 2", "-", [1, 1, 0]),
+        ("buy eve", "sold_out", [1, 1, 0]),
+        ("start", "sold_out", [1, 1, 0]),
+        ("total 5", "-", [1, 1, 3]),
+        ("start", "-", [1, 1, 0]),
+    ] {
+        let seen = match step.split_once(' ').unwrap_or((step, "")) {
+            ("create", _) => status_and_name(shop.post("op", "sales", &sale).await).await.1,
+            ("total", units) => {
+                set_total(&shop, "book", units.parse().unwrap()).await;
+                "-".to_owned()
+            }
+            ("top-up", key) => {
+                let request = shop.request(Method::POST, "", "sales/s/top-up").header(ADMIN_HEADER, ADMIN);
+                let request = request.header("idempotency-key", key).json(&json!({ "units": 1 }));
+                status_and_name(request.send().await.unwrap()).await.1
+            }
+            ("buy", user) => {
+                let purchase = Purchase {
+                    purchase_id: user.into(),
+                    sale_id: "s".into(),
+                    user_id: user.into(),
+                    quantity: 1,
+                    epoch: 0,
+                };
+                crate::stock::place(&shop.orders_db, &purchase).await.unwrap_or("-".into())
+            }
+            ("cancel", user) => shop.act(user, &format!("orders/{user}/cancel")).await.1,
+            (action, _) => shop.act("op", &format!("sales/s/{action}")).await.1,
+        };
+        assert_eq!((seen.as_str(), stock(&shop, "book").await), (rejection, expected), "{step}");
+    }
+    shop.orders_db.execute_unprepared("UPDATE sales SET ends_ms = 1").await.unwrap();
+    eventually("the ended sale returns its units", async || stock(&shop, "book").await == [1, 1, 3]).await;
 }

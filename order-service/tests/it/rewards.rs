@@ -7,30 +7,30 @@ use std::time::Duration;
 
 use mq_admin::{Admin, OffsetResetTarget};
 use mq_client::{ClientOptions, Producer, UnixMillis, property};
-use mq_protocol::{body::SubscriptionGroupConfig, topic};
+use mq_protocol::topic;
 use mq_test_support::{eventually, matching};
-use mq_testkit::cluster::{Cluster, ClusterOptions};
+use mq_testkit::cluster::Cluster;
+use order_service::points;
 use order_service::points::ledger::{self, PointsAccount};
-use order_service::points::{PointsOptions, PointsService};
 use order_service::red_packets::packets::{self, PacketState, SHARES};
 use order_service::red_packets::totals::RedPacketTotals;
 use order_service::red_packets::wallet::{self, Wallet};
-use order_service::red_packets::{GROUP, RedPacketOptions, RedPacketService};
+use order_service::red_packets::{self, GROUP};
 use reqwest::{Client, Method};
 use sea_orm::ConnectionTrait;
 use serde::de::DeserializeOwned;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
-use shop_platform::events::{self, OrderPaid, OrderRefunded, RefundDue};
+use shop_platform::events::{self, OrderPaid, OrderRefund, tag};
 use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
-use shop_platform::signature::Secret;
+use shop_platform::service::ServiceContext;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use txn_sdk::{Consumer, Inbox};
 
 use crate::shop::status_and_name;
-use crate::support::{DatabaseEngine, EmptyDatabase};
+use crate::support::{DatabaseEngine, EmptyDatabase, access, context, plain_event};
 
 const ADMIN: &str = "admin";
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -48,21 +48,19 @@ struct RewardsFixture {
 
 impl RewardsFixture {
     async fn open(engine: DatabaseEngine, open_for: Duration) -> RewardsFixture {
-        let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
+        let cluster = crate::shop::cluster().await;
         let (name_servers, shutdown) = (cluster.name_servers(), CancellationToken::new());
         let databases = [EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await];
-        let clock = Clock::system();
-        let access = AccessControl::new(clock.clone(), Secret::new("sessions"), Some(Secret::new(ADMIN)));
+        let access = access();
         let orders = Producer::builder(&name_servers).group("orders").build().await.unwrap();
 
         let (listener, packets_url) = listen().await;
-        let (db, servers) = (databases[0].connect().await, name_servers.clone());
-        let options = RedPacketOptions { db, clock, name_servers: servers, access: access.clone(), open_for };
-        tokio::spawn(RedPacketService::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
+        let options = ServiceContext { max_retries: 3, ..context(&databases[0], &name_servers).await };
+        tokio::spawn(red_packets::open(options, open_for).await.unwrap().run(listener.into(), shutdown.clone()));
 
         let (listener, points_url) = listen().await;
-        let options = PointsOptions { db: databases[1].connect().await, name_servers, access: access.clone() };
-        tokio::spawn(PointsService::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
+        let options = context(&databases[1], &name_servers).await;
+        tokio::spawn(points::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
 
         let (http, _stop) = (http_client(), shutdown.drop_guard());
         let rewards = RewardsFixture { http, access, orders, packets_url, points_url, _stop, databases, cluster };
@@ -86,34 +84,26 @@ impl RewardsFixture {
             currency: "CNY".into(),
             paid_ms: Clock::system().now_ms(),
         };
-        self.orders.send(events::message(events::ORDER_PAID, order_id, &paid).born_at(born)).await.unwrap();
+        self.orders.send(plain_event(tag::PAID, order_id, &paid).born_at(born)).await.unwrap();
     }
 
-    /// The user has requested a refund.
-    async fn request_refund(&self, order_id: &str, user_id: &str, amount_minor: i64) {
-        let due = RefundDue {
+    async fn refund(&self, tag: &'static str, order_id: &str) {
+        let refund = OrderRefund {
             order_id: order_id.into(),
-            pay_id: format!("payment of {order_id}"),
-            paid_by: Some(user_id.into()),
-            amount_minor,
+            user_id: "ann".into(),
+            amount_minor: 100_000,
             currency: "CNY".into(),
-            attempt: 0,
-        };
-        self.orders.send(events::message(events::REFUND_DUE, order_id, &due)).await.unwrap();
-    }
-
-    /// The user has the money for the order back.
-    async fn refund(&self, order_id: &str, user_id: &str, amount_minor: i64) {
-        let refunded = OrderRefunded {
-            order_id: order_id.into(),
-            user_id: user_id.into(),
-            sale_id: None,
-            amount_minor,
-            currency: "CNY".into(),
-            refunded_ms: Clock::system().now_ms(),
+            at_ms: Clock::system().now_ms(),
             was_shipped: false,
         };
-        self.orders.send(events::message(events::ORDER_REFUNDED, order_id, &refunded)).await.unwrap();
+        self.orders.send(plain_event(tag, order_id, &refund)).await.unwrap();
+    }
+
+    async fn until_consumed(&self) {
+        for group in [GROUP, points::GROUP] {
+            eventually(group, async || self.orders.client().lag(group, events::ORDER_EVENTS).await.ok() == Some(0))
+                .await;
+        }
     }
 
     /// Returns the response, or the problem's name.
@@ -228,7 +218,7 @@ on_each_database! {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refund_takes_back_points_and_unopened_shares_in_any_order_of_the_messages() {
+async fn payment_that_is_sent_again_after_its_refund_has_no_effect() {
     let rewards = RewardsFixture::open(DatabaseEngine::Sqlite, DAY).await;
     rewards.pay("early", "ann", 100_000).await;
     let packet = rewards.packet("ann", "early").await.unwrap();
@@ -239,33 +229,29 @@ async fn a_refund_takes_back_points_and_unopened_shares_in_any_order_of_the_mess
     );
 
     // The gateway takes its time, and the packet is closed meanwhile. The buyer pays for what friends have opened.
-    rewards.request_refund("early", "ann", 100_000).await;
+    rewards.refund(tag::REFUNDING, "early").await;
     rewards.until_ended("ann", "early", PacketState::Refunded).await;
     assert_eq!(rewards.wallet("ann").await.balances[0].amount_minor, -found);
     assert_eq!(rewards.points("ann").await.balance, 1_000);
 
-    rewards.refund("early", "ann", 100_000).await;
-    rewards.refund("late", "ann", 20_099).await;
+    rewards.refund(tag::REFUNDED, "early").await;
+    rewards.refund(tag::REFUNDED, "late").await;
     let ended = rewards.until_ended("ann", "early", PacketState::Refunded).await;
     assert_eq!((ended.opened_minor, ended.left_minor, ended.returned_minor), (found, 0, 1_000 - found));
-    let late = rewards.until_ended("ann", "late", PacketState::Refunded).await;
-    eventually("both refunds", async || matching(rewards.points("ann").await, |it| it.balance == -200)).await;
+    rewards.until_consumed().await;
+    assert_eq!(rewards.points("ann").await.balance, 0);
 
-    rewards.pay("late", "ann", 20_099).await;
-    eventually("the late payment", async || matching(rewards.points("ann").await, |it| it.balance == 0)).await;
-    let unread = async || rewards.orders.client().lag(GROUP, events::ORDER_PAID).await.unwrap();
-    eventually("the late payment is handled", async || matching(unread().await, |messages| *messages == 0)).await;
-    assert_eq!(rewards.packet("ann", "late").await.unwrap(), late, "the late payment opens nothing");
-
-    for id in [&packet.id, &late.id] {
-        assert_eq!(rewards.open_share("bob", id).await.unwrap_err(), "packet_refunded");
-    }
+    // The services have handled the first payment before. The second one was lost, or was a dead letter.
+    rewards.pay("early", "ann", 100_000).await;
+    rewards.pay("late", "ann", 100_000).await;
+    rewards.until_consumed().await;
+    assert_eq!(rewards.open_share("bob", &packet.id).await.unwrap_err(), "packet_refunded");
     assert_eq!(rewards.open_share("eve", &packet.id).await.unwrap().amount_minor, found, "opened shares stay");
     let totals = rewards.totals().await;
-    assert_eq!((totals.packets, totals.returned_minor, totals.owed_minor), (2, 1_000 - found + 200, found));
+    assert_eq!((totals.packets, totals.returned_minor, totals.owed_minor), (1, 1_000 - found, found));
     let url = format!("{}/points/totals", rewards.points_url);
     let points: ledger::PointsTotals = rewards.request(Method::GET, "", url).await.unwrap();
-    assert_eq!(points, ledger::PointsTotals { earned: 1_200, lost: 1_200 });
+    assert_eq!(points, ledger::PointsTotals { earned: 1_000, lost: 1_000 });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -280,7 +266,7 @@ async fn an_expired_packet_returns_what_nobody_opened_and_a_refund_takes_the_res
     assert_eq!(rewards.open_share("bob", &packet.id).await.unwrap_err(), "packet_expired");
     assert_eq!(rewards.totals().await.returned_minor, 1_000 - found);
 
-    rewards.refund("order", "ann", 100_000).await;
+    rewards.refund(tag::REFUNDED, "order").await;
     rewards.until_ended("ann", "order", PacketState::Refunded).await;
     let wallet = rewards.wallet("ann").await;
     assert_eq!((wallet.balances[0].amount_minor, wallet.entries.len()), (0, 2));
@@ -290,10 +276,9 @@ async fn an_expired_packet_returns_what_nobody_opened_and_a_refund_takes_the_res
 #[tokio::test]
 async fn a_service_that_no_broker_knows_is_not_ready() {
     let empty = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
-    let access = AccessControl::without_users(Clock::system(), None);
-    let options = PointsOptions { db: empty.connect().await, name_servers: "127.0.0.1:1".into(), access };
+    let options = context(&empty, "127.0.0.1:1").await;
     let (listener, url) = listen().await;
-    tokio::spawn(PointsService::open(options).await.unwrap().run(listener.into(), CancellationToken::new()));
+    tokio::spawn(points::open(options).await.unwrap().run(listener.into(), CancellationToken::new()));
     let rejected = http_client().get(format!("{url}/readyz")).send().await.unwrap();
     assert_eq!(status_and_name(rejected).await, (503, "not_consuming".into()));
 }
@@ -311,13 +296,9 @@ async fn replay_after_the_inbox_was_cleaned_issues_no_second_packet() {
     let cleaner =
         Consumer::builder("no broker").group(GROUP).inbox(Inbox::new(db.clone()).delete_delay(Duration::ZERO));
     assert_eq!(cleaner.clean(mq_client::now().plus(7 * DAY)).await.unwrap(), 1);
-    // Without its row, the table's own key cannot prevent a second packet.
-    db.execute_unprepared("DELETE FROM red_packets WHERE order_id = 'old'").await.unwrap();
     let before = rewards.totals().await.amount_minor;
 
-    let group = SubscriptionGroupConfig { group_name: GROUP.into(), retry_max_times: 0, ..Default::default() };
-    admin.put_group(&group).await.unwrap();
-    admin.reset(GROUP, events::ORDER_PAID, OffsetResetTarget::Time(UnixMillis(1))).await.unwrap();
+    admin.reset(GROUP, events::ORDER_EVENTS, OffsetResetTarget::Time(UnixMillis(1))).await.unwrap();
     let dead_letter = eventually("the old message is a dead letter", async || {
         admin.messages_by_key(&topic::dead_letter_topic(GROUP), "old", false).await.ok()?.pop()
     })

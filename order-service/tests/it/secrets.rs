@@ -21,6 +21,7 @@ fn help_errors_and_logs_contain_no_password() {
         let output = Command::new(env!("CARGO_BIN_EXE_order-service"))
             .args(arguments.split(' '))
             .envs([("RUST_LOG", "trace"), ("LISTEN", "127.0.0.1:0"), ("GATEWAY_SECRET", long_enough)])
+            .env("SESSION_KEY", long_enough)
             .env(variable, &value)
             .output()
             .unwrap();

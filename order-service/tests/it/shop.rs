@@ -1,41 +1,43 @@
 //! A complete shop in this process: broker, gateway, order service and red packets.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use mq_client::Producer;
 use mq_test_support::eventually;
 use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
 use order_service::orders::reader::Order;
-use order_service::orders::service::{OrderService, OrderServiceOptions};
+use order_service::orders::service::{self, OrderServiceOptions};
 use order_service::orders::tables::OrderState;
+use order_service::red_packets;
 use order_service::red_packets::totals::RedPacketTotals;
-use order_service::red_packets::{RedPacketOptions, RedPacketService};
 use reqwest::{Client, Method, RequestBuilder, Response};
 use sea_orm::DatabaseConnection;
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
+use shop_platform::events::{self, ParcelSent};
 use shop_platform::gateway::ChargeReport;
 use shop_platform::http::{ADMIN_HEADER, http_client};
-use shop_platform::publisher::CheckbackOptions;
 use shop_platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP_HEADER};
 use shop_simulators::gateway::{ChargeStore, GatewayFaultPlan, GatewaySimulator, GatewaySimulatorOptions};
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use uuid::Uuid;
 
-use crate::support::{DatabaseEngine, EmptyDatabase, fill_catalogue};
+use crate::support::{DatabaseEngine, EmptyDatabase, access, context, fill_catalogue};
 
 pub(crate) const ADMIN: &str = "admin";
-/// How long red packets are open.
-const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Every callback of the gateway is lost, so that a test can send its own.
-const NO_CALLBACKS: GatewayFaultPlan = GatewayFaultPlan {
+pub(crate) const NO_CALLBACKS: GatewayFaultPlan = GatewayFaultPlan {
     reject_charges: 0,
     hang_charges: 0,
     reject_refunds: 0,
     hang_refunds: 0,
+    reject_cancellations: 0,
     lose_callbacks: u32::MAX,
     repeat_callbacks: 0,
     drop_callbacks: 0,
@@ -44,11 +46,16 @@ const NO_CALLBACKS: GatewayFaultPlan = GatewayFaultPlan {
 /// The services of a shop. The broker belongs to the test.
 pub(crate) struct ShopServices {
     pub(crate) http: Client,
+    /// Sends what timers and other services would.
+    pub(crate) producer: Producer,
     pub(crate) access: Arc<AccessControl>,
     /// The gateway's table of charges.
     pub(crate) charges: ChargeStore,
     /// The order service's database.
     pub(crate) orders_db: DatabaseConnection,
+    /// Counts the order service's queries of payments.
+    pub(crate) payment_reads: Arc<AtomicUsize>,
+    pub(crate) gateway_db: DatabaseConnection,
     orders_url: String,
     pub(crate) packets_url: String,
     pub(crate) gateway_url: String,
@@ -84,66 +91,91 @@ impl TestShop {
 
     /// Opens a shop on this engine whose test sends the gateway's callbacks.
     pub(crate) async fn on(engine: DatabaseEngine) -> TestShop {
-        let shop = TestShop::with(engine).await;
-        shop.plan_faults(NO_CALLBACKS).await;
-        shop
+        TestShop::closing_after(engine, DAY).await
     }
 
-    /// Opens a shop whose gateway calls back.
-    pub(crate) async fn with(engine: DatabaseEngine) -> TestShop {
+    pub(crate) async fn closing_after(engine: DatabaseEngine, close_after: Duration) -> TestShop {
         let cluster = cluster().await;
-        let services = ShopServices::open(engine, &cluster.name_servers()).await;
-        TestShop { cluster, services }
+        let services = ShopServices::open(engine, &cluster.name_servers(), close_after).await;
+        let shop = TestShop { cluster, services };
+        shop.plan_faults(NO_CALLBACKS).await;
+        shop
     }
 }
 
 impl ShopServices {
-    pub(crate) async fn open(engine: DatabaseEngine, name_servers: &str) -> ShopServices {
+    pub(crate) async fn open(engine: DatabaseEngine, name_servers: &str, close_after: Duration) -> ShopServices {
         let shutdown = CancellationToken::new();
         let clock = Clock::system();
-        let access = AccessControl::new(clock.clone(), Secret::new("sessions"), Some(Secret::new(ADMIN)));
+        let access = access();
         let databases =
             [EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await];
 
         let (listener, gateway_url) = listen().await;
         let (db, secret) = (databases[0].connect().await, Secret::new("shared"));
+        let gateway_db = db.clone();
         let charges = ChargeStore::open(db.clone(), clock.clone()).await.unwrap();
         let admin_token = Some(Secret::new(ADMIN));
-        let gateway = GatewaySimulator::open(GatewaySimulatorOptions { db, clock: clock.clone(), secret, admin_token })
-            .await
-            .unwrap();
+        let gateway = GatewaySimulator::open(GatewaySimulatorOptions { db, clock, secret, admin_token }).await.unwrap();
         tokio::spawn(gateway.run(listener.into(), shutdown.clone()));
 
         let (listener, orders_url) = listen().await;
         let orders_db = databases[1].connect().await;
         let options = OrderServiceOptions {
-            db: orders_db.clone(),
-            clock: clock.clone(),
-            name_servers: name_servers.to_owned(),
             gateway_url: gateway_url.clone(),
             gateway_secret: Secret::new("shared"),
             callback_url: format!("{orders_url}/gateway/callback"),
-            access: access.clone(),
             preset_users: vec!["ann:in the open".parse().unwrap()],
-            // This leaves a busy machine time to pay.
-            close_after: Duration::from_secs(20),
-            checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
+            close_after,
         };
-        let orders = OrderService::open(options).await.unwrap();
+        let mut counted = context(&databases[1], name_servers).await;
+        let payment_reads = Arc::new(AtomicUsize::new(0));
+        let reads = payment_reads.clone();
+        counted.db.set_metric_callback(move |query| {
+            reads.fetch_add(query.statement.sql.contains(r#"FROM "payments""#).into(), Ordering::Relaxed);
+        });
+        let orders = service::open(counted, options).await.unwrap();
         fill_catalogue(&orders_db).await;
         tokio::spawn(orders.run(listener.into(), shutdown.clone()));
 
         let (listener, packets_url) = listen().await;
-        let (db, name_servers) = (databases[2].connect().await, name_servers.to_owned());
-        let options = RedPacketOptions { db, clock, name_servers, access: access.clone(), open_for: DAY };
-        tokio::spawn(RedPacketService::open(options).await.unwrap().run(listener.into(), shutdown.clone()));
+        let packets = red_packets::open(context(&databases[2], name_servers).await, DAY).await.unwrap();
+        tokio::spawn(packets.run(listener.into(), shutdown.clone()));
 
         let (http, _stop) = (http_client(), shutdown.drop_guard());
         let _databases = databases;
-        let shop =
-            ShopServices { http, access, charges, orders_db, orders_url, packets_url, gateway_url, _stop, _databases };
+        let producer = Producer::builder(name_servers).group("test").build().await.unwrap();
+        let shop = ShopServices {
+            payment_reads,
+            gateway_db,
+            producer,
+            http,
+            access,
+            charges,
+            orders_db,
+            orders_url,
+            packets_url,
+            gateway_url,
+            _stop,
+            _databases,
+        };
         eventually("order-service is ready", async || shop.get("ann", "readyz").await.status().is_success()).await;
         shop
+    }
+
+    pub(crate) async fn fire_close_timer(&self, order_id: &str) {
+        self.producer.send(events::task(events::ORDER_CLOSE_DUE, order_id)).await.unwrap();
+    }
+
+    pub(crate) async fn ship(&self, user: &str, order_id: &str) {
+        let parcel = ParcelSent { order_id: order_id.to_owned(), tracking_id: "T-1".into() };
+        self.producer.send(events::message(events::PARCEL_SENT, order_id, &parcel)).await.unwrap();
+        self.until_state(user, order_id, OrderState::Shipped).await;
+    }
+
+    /// Posts without a body, and returns the status and the problem's name.
+    pub(crate) async fn act(&self, user: &str, path: &str) -> (u16, String) {
+        status_and_name(self.post(user, path, &json!({})).await).await
     }
 
     pub(crate) fn url(&self) -> &str {

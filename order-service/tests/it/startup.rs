@@ -23,13 +23,14 @@ async fn service_restarts_when_its_database_is_lost_during_startup() {
     let connections = Arc::new(AtomicUsize::new(0));
     tokio::spawn(lose_some(UnixListener::bind(&before_it).unwrap(), socket.to_owned(), connections.clone()));
 
-    // Analytics is the service that needs no broker.
+    let cluster = crate::shop::cluster().await;
     let source = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
     order_service::schemas::ORDERS.migrate(&source.connect().await).await.unwrap();
     let listen = crate::support::free_address();
     let mut service = Command::new(env!("CARGO_BIN_EXE_order-service"))
         .args(["analytics", "--listen", &listen.to_string(), "--source-url", &source.url])
         .args(["--database-url", &format!("{address}?socket={}", before_it.display())])
+        .args(["--namesrv-addr", &cluster.name_servers(), "--session-key", "a key of more than sixteen bytes"])
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .spawn()

@@ -1,6 +1,6 @@
 //! The database decides how many units of a sale are left.
 
-use order_service::orders::purchases::{self, PurchaseRejectReason};
+use order_service::orders::purchases;
 use order_service::orders::sales::{SaleError, SaleStore};
 use sea_orm::DatabaseConnection;
 use shop_platform::clock::Clock;
@@ -29,15 +29,12 @@ fn purchase(user: &str, quantity: i64, epoch: i64) -> Purchase {
     Purchase { purchase_id, sale_id: "s1".into(), user_id: user.into(), quantity, epoch }
 }
 
-async fn place(db: &DatabaseConnection, purchase: &Purchase) -> Result<(), PurchaseRejectReason> {
+/// Returns the reason of a rejection.
+pub(crate) async fn place(db: &DatabaseConnection, purchase: &Purchase) -> Option<String> {
     let tx = database::begin(db).await.unwrap();
-    let placed = purchases::place(&tx, purchase, 0).await.unwrap();
-    if placed.is_ok() {
-        tx.commit().await.unwrap()
-    } else {
-        tx.rollback().await.unwrap()
-    }
-    placed
+    let mut outcomes = purchases::place(&tx, &purchase.sale_id, std::slice::from_ref(purchase), 0).await.unwrap();
+    tx.commit().await.unwrap();
+    outcomes.remove(0).rejection
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,8 +55,8 @@ async fn race_for_the_last_units(engine: DatabaseEngine) {
         buyers.spawn(async move { place(&db, &purchase(&format!("u{buyer}"), 1, epoch)).await });
     }
     let outcomes = buyers.join_all().await;
-    assert_eq!(outcomes.iter().filter(|it| it.is_ok()).count(), 7, "{engine:?}");
-    assert_eq!(outcomes.iter().filter(|it| **it == Err(PurchaseRejectReason::SoldOut)).count(), 93);
+    assert_eq!(outcomes.iter().filter(|it| it.is_none()).count(), 7, "{engine:?}");
+    assert_eq!(outcomes.iter().filter(|it| it.as_deref() == Some("sold_out")).count(), 93);
     let stats = sales.stats("s1").await.unwrap();
     assert_eq!((stats.sold, stats.reserved, stats.left, stats.orders), (0, 7, 0, 7));
 }
@@ -72,22 +69,22 @@ async fn invalid_purchases_are_rejected_with_the_reason() {
     sales.plan_gate("s1", GateStockSnapshotRequest { epoch: 0 }).await.unwrap();
     assert!(matches!(sales.plan_gate("s1", GateStockSnapshotRequest { epoch: 0 }).await, Err(SaleError::NewerGate(_))));
     let epoch = sales.plan_gate("s1", GateStockSnapshotRequest { epoch: 1 }).await.unwrap().sale.epoch;
-    let elsewhere = Purchase { sale_id: "s2".into(), ..purchase("a", 1, epoch) };
+    let elsewhere = Purchase { sale_id: "s2".into(), ..purchase("z", 1, epoch) };
     let cases = [
-        (elsewhere, Err(PurchaseRejectReason::UnknownSale)),
-        (purchase("a", 1, epoch - 1), Err(PurchaseRejectReason::OldGate)),
-        (purchase("a", 1, epoch + 1), Err(PurchaseRejectReason::OldGate)),
-        (purchase("a", 3, epoch), Err(PurchaseRejectReason::Quantity)),
-        (purchase("a", 0, epoch), Err(PurchaseRejectReason::Quantity)),
-        (purchase("a", -1, epoch), Err(PurchaseRejectReason::Quantity)),
-        (purchase("a", 2, epoch), Ok(())),
-        (purchase("a", 1, epoch), Err(PurchaseRejectReason::Limited)),
-        (purchase("b", 1, epoch), Ok(())),
-        (purchase("c", 2, epoch), Err(PurchaseRejectReason::SoldOut)),
-        (purchase("c", 1, epoch), Ok(())),
+        (elsewhere, Some("unknown_sale")),
+        (purchase("a", 1, epoch - 1), Some("old_gate")),
+        (purchase("a", 1, epoch + 1), Some("old_gate")),
+        (purchase("a", 3, epoch), Some("invalid_quantity")),
+        (purchase("a", 0, epoch), Some("invalid_quantity")),
+        (purchase("a", -1, epoch), Some("invalid_quantity")),
+        (purchase("a", 2, epoch), None),
+        (purchase("a", 1, epoch), Some("limited")),
+        (purchase("b", 1, epoch), None),
+        (purchase("c", 2, epoch), Some("sold_out")),
+        (purchase("c", 1, epoch), None),
     ];
     for (purchase, expect) in cases {
-        assert_eq!(place(&database.db, &purchase).await, expect, "{purchase:?}");
+        assert_eq!(place(&database.db, &purchase).await.as_deref(), expect, "{purchase:?}");
         let stats = sales.stats("s1").await.unwrap();
         assert_eq!(stats.sold + stats.reserved + stats.left, stats.initial, "{purchase:?}");
     }
@@ -113,4 +110,17 @@ async fn a_sale_is_created_once_with_its_terms() {
     ] {
         assert!(matches!(sales.create(&broken).await, Err(SaleError::Amount(_) | SaleError::Id)), "{broken:?}");
     }
+}
+
+#[tokio::test]
+async fn purchases_of_one_batch_see_each_other() {
+    let database = TestDatabase::new().await;
+    let sales = SaleStore::new(database.db.clone(), Clock::system());
+    sales.create(&sale(3, 2)).await.unwrap();
+    let batch = [("a", 2), ("a", 2), ("a", 1), ("b", 2), ("c", 1)].map(|(user, quantity)| purchase(user, quantity, 0));
+    let mut outcomes = purchases::place(&database.db, "s1", &batch, 0).await.unwrap();
+    outcomes.sort_by(|one, other| one.id.cmp(&other.id));
+    let rejections: Vec<_> = outcomes.iter().map(|outcome| outcome.rejection.as_deref()).collect();
+    assert_eq!(rejections, [Some("limited"), None, Some("sold_out"), None]);
+    assert_eq!(sales.stats("s1").await.unwrap().left, 0);
 }

@@ -1,15 +1,24 @@
 //! Databases of their own for tests, on each engine, and a clock that only the test moves.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
 use order_service::orders::catalogue::{Catalogue, NewProduct};
 use order_service::schemas;
 use sea_orm::{ConnectionTrait, Database, DatabaseConnection};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::database;
+use shop_platform::events;
+use shop_platform::publisher::CheckbackOptions;
+use shop_platform::service::ServiceContext;
+use shop_platform::signature::Secret;
 use tempfile::TempDir;
+use txn_sdk::{Consumer, Message};
 
 /// Makes a module with one test for each of these servers. Each test passes its [`DatabaseKind`] to the function `$claim`.
 macro_rules! on_servers {
@@ -147,4 +156,39 @@ impl ManualClock {
 pub(crate) fn free_address() -> std::net::SocketAddr {
     let [port] = mq_testkit::process::free_ports().unwrap();
     (std::net::Ipv4Addr::LOCALHOST, port).into()
+}
+
+pub(crate) fn access() -> Arc<AccessControl> {
+    AccessControl::new(Clock::system(), Secret::new("sessions"), Some(Secret::new(crate::shop::ADMIN)))
+}
+
+/// The settings suit the broker of [`crate::shop::cluster`].
+pub(crate) async fn context(database: &EmptyDatabase, name_servers: &str) -> ServiceContext {
+    ServiceContext {
+        db: database.connect().await,
+        clock: Clock::system(),
+        name_servers: name_servers.to_owned(),
+        instance: uuid::Uuid::new_v4().to_string(),
+        access: access(),
+        checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
+        max_retries: 3600,
+    }
+}
+
+/// An order's event for a plain producer. It has no commit order, so the test waits between two events of an order.
+pub(crate) fn plain_event(tag: &'static str, order_id: &str, body: &impl Serialize) -> Message {
+    events::message(events::ORDER_EVENTS, order_id, body).tags(tag)
+}
+
+/// Collects the bodies of a topic until the test ends.
+pub(crate) fn collect<T: DeserializeOwned + Send + 'static>(name_servers: &str, topic: &str) -> Arc<Mutex<Vec<T>>> {
+    let bodies = Arc::<Mutex<Vec<T>>>::default();
+    let received = bodies.clone();
+    let consumer = Consumer::builder(name_servers).group(format!("test-{topic}")).at_least_once();
+    let consumer = consumer.on_batch(topic.to_owned(), async move |batch| {
+        received.lock().unwrap().extend(events::bodies::<T>(batch));
+        anyhow::Ok(())
+    });
+    tokio::spawn(consumer.run_until(std::future::pending()));
+    bodies
 }

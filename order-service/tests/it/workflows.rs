@@ -1,18 +1,17 @@
-//! Every workflow of an order, on every database, and once with Apache RocketMQ's own broker.
+//! Every workflow of an order, on every database.
 
-use mq_client::Producer;
 use mq_test_support::eventually;
 use mq_testkit::apache::ApacheCluster;
 use order_service::orders::tables::{OrderState, PaymentState, coupon, payment};
 use sea_orm::sea_query::Expr;
 use sea_orm::{ColumnTrait, EntityTrait, QueryFilter};
 use serde_json::{Value, json};
-use shop_platform::events::{self, ParcelSent};
+use shop_platform::events;
 use shop_simulators::gateway::GatewayFaultPlan;
 use tokio::task::JoinSet;
 
 use crate::shop::{ShopServices, status_and_name};
-use crate::support::DatabaseEngine;
+use crate::support::{DatabaseEngine, EmptyDatabase};
 
 macro_rules! on_each_database {
     ($($name:ident: $engine:ident),+) => {$(
@@ -31,28 +30,28 @@ on_each_database! {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_workflow_ends_as_it_should_with_apaches_broker() {
-    const CONFIGURATION: &str = "\
-        mappedFileSizeCommitLog=67108864\n\
-        messageDelayLevel=1s 1s 1s 1s 1s 1s 2s 2s 2s 3s 3s 4s 4s 5s 5s 6s 6s 20s\n\
-        transactionTimeOut=1000\ntransactionCheckInterval=1000\n";
-    let apache = ApacheCluster::start(CONFIGURATION, &events::TOPICS).await.unwrap();
-    walk(DatabaseEngine::Sqlite, &apache.name_server.to_string()).await;
+async fn service_says_that_it_does_not_run_on_apaches_broker() {
+    let apache = ApacheCluster::start("mappedFileSizeCommitLog=67108864\n", &events::TOPICS).await.unwrap();
+    let database = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
+    let mut program = crate::databases::program(&database.url);
+    program.args(["serve", "--listen", "127.0.0.1:0", "--namesrv-addr", &apache.name_server.to_string()]);
+    let output = tokio::time::timeout(mq_test_support::TIMEOUT, program.output()).await.unwrap().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success() && error.contains("the shop needs Checkback's broker"), "{error}");
 }
 
 async fn walk(engine: DatabaseEngine, name_servers: &str) {
-    let shop = ShopServices::open(engine, name_servers).await;
-    let logistics = Producer::builder(name_servers).group("test-logistics").build().await.unwrap();
-    // The close of this order comes while the others are on their way.
+    let shop = ShopServices::open(engine, name_servers, crate::shop::DAY).await;
     let forgotten = shop.place("cat", "forgotten").await.row.id;
     let bought = buy(&shop).await;
     spend_the_coupon(&shop, &bought).await;
-    ship_and_complete(&shop, &logistics, &bought).await;
+    ship_and_complete(&shop, &bought).await;
     refund_with_every_fault(&shop, &bought).await;
     refund_what_earned_a_coupon_in_use(&shop).await;
     find_lost_refunds(&shop).await;
     submit_fifty_times(&shop).await;
     pay_and_cancel_at_once(&shop).await;
+    shop.fire_close_timer(&forgotten).await;
     shop.until_state("cat", &forgotten, OrderState::Closed).await;
     money_in_is_money_out(&shop).await;
     only_operators_list_everything(&shop, &forgotten, &bought).await;
@@ -89,10 +88,8 @@ async fn buy(shop: &ShopServices) -> String {
     id
 }
 
-async fn ship_and_complete(shop: &ShopServices, logistics: &Producer, id: &str) {
-    let parcel = ParcelSent { order_id: id.to_owned(), tracking_id: "T-1".into() };
-    logistics.send(events::message(events::PARCEL_SENT, id, &parcel)).await.unwrap();
-    shop.until_state("ann", id, OrderState::Shipped).await;
+async fn ship_and_complete(shop: &ShopServices, id: &str) {
+    shop.ship("ann", id).await;
     assert!(shop.post("ann", &format!("orders/{id}/complete"), &json!({})).await.status().is_success());
     let order = shop.order("ann", id).await.row;
     assert_eq!((order.state, order.tracking_id.as_deref()), (OrderState::Completed, Some("T-1")));

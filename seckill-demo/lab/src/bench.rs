@@ -1,25 +1,32 @@
-//! `shop-lab bench`: how many orders a second the whole shop places, pays and rewards with a red packet, on PostgreSQL.
+//! `shop-lab bench`: measures the whole shop on PostgreSQL against its goals. Its requests and queries also work on an older shop.
 
-use std::io::Write;
+use std::collections::HashMap;
+use std::io::{Write, stdout};
+use std::ops::RangeBounds;
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use mq_admin::Admin;
+use mq_client::Producer;
 use mq_testkit::database::{self, DatabaseServer};
-use order_service::red_packets::packets;
-use sea_orm::{ConnectionTrait, DatabaseConnection, EntityTrait, PaginatorTrait};
+use mq_testkit::postgres_counter::CountingProxy;
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement};
 use seckill_demo::stack::api_client::ApiClient;
 use seckill_demo::stack::control::SupervisorHandle;
 use seckill_demo::stack::database::{DATABASES, DatabaseKind, SERVICE_PLACEHOLDER};
 use seckill_demo::stack::process::LogSink;
 use seckill_demo::stack::programs::StackAddresses;
-use seckill_demo::stack::shop::until;
 use seckill_demo::stack::up::{BrokerNodeCount, ShopProcessStack, StackOptions, TimeToPay};
-use serde_json::Value;
+use serde_json::{Value, json};
 use shop_platform::database::connect;
+use shop_platform::events::{self, Purchase};
 use shop_platform::http::http_client;
+use shop_platform::sales::PURCHASES_GROUP;
 use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
 
 use crate::config::BenchArgs;
 
@@ -28,9 +35,77 @@ const WARMUP_ORDERS: u64 = 200;
 /// Enough to keep every pool of connections busy.
 const CONCURRENT_BUYERS: usize = 64;
 const PRODUCTS: [&str; 3] = ["tea", "book", "phone"];
+const SIMULATORS: &[&str] = &["gateway", "partners"];
+const LATENCY_SAMPLES: usize = 21;
+/// The unit of CPU times in /proc.
+const TICK_MS: f64 = 10.0;
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// One query is polled at a time, and only after the buyers are done, so polling takes little CPU from the shop.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A database, and a query that counts orders in it.
+type CountQuery = (&'static str, &'static str);
+const REWARDED: CountQuery = ("red-packets", "SELECT count(*) FROM red_packets");
+const EXPIRED: CountQuery = ("red-packets", "SELECT count(*) FROM red_packets WHERE state = 'expired'");
+const PURCHASED: CountQuery = ("orders", "SELECT initial_units - left_units FROM sales");
+const COMPLETE: [CountQuery; 6] = [
+    REWARDED,
+    ("points", "SELECT count(*) FROM points_entries"),
+    ("orders", "SELECT count(*) FROM coupons"),
+    ("orders", "SELECT count(*) FROM orders WHERE state = 'shipped'"),
+    ("partners", "SELECT count(*) / 4 FROM texts"),
+    ("analytics", "SELECT count(*) FROM seen_orders WHERE state = 'shipped'"),
+];
 
 pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCode> {
-    let postgres = start_postgres().await?;
+    let pass = |directory, is_counting| Box::pin(run_pass(directory, is_counting, args.orders, &shutdown));
+    writeln!(stdout(), "This shop:")?;
+    let [orders, purchases, latency_ms] = pass(None, false).await?;
+    let [commits, statements, round_trips] = pass(None, true).await?;
+    let other = if let Some(directory) = &args.other {
+        writeln!(stdout(), "\nThe shop in {}:", directory.display())?;
+        Some(pass(Some(directory.clone()), false).await?)
+    } else {
+        None
+    };
+    writeln!(stdout(), "\nGoals:")?;
+    print_goal(commits, 0.0..=5.0, "commits for each order, at most 5")?;
+    print_goal(statements, 0.0..=35.0, "statements for each order, at most 35")?;
+    print_goal(round_trips, 0.0..=25.0, "round trips for each order, at most 25")?;
+    if let Some([other_orders, other_purchases, other_latency_ms]) = other {
+        print_goal(orders / other_orders, 6.0.., "times the complete orders a second, at least 6")?;
+        print_goal(purchases / other_purchases, 10.0.., "times the purchases a second, at least 10")?;
+        print_goal(latency_ms - other_latency_ms, ..=50.0, "ms more from payment to red packet, at most 50")?;
+    } else {
+        writeln!(stdout(), "The goals for the rates and the latency need an older shop in OTHER=/directory.")?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_goal(value: f64, goal: impl RangeBounds<f64>, text: &str) -> std::io::Result<()> {
+    writeln!(stdout(), "{value:8.1}  {text}: {}", if goal.contains(&value) { "met" } else { "MISSED" })
+}
+
+/// Starts a new shop, and returns the results of [`Shop::count_database_work`] or of [`Shop::measure_speed`].
+async fn run_pass(
+    program_directory: Option<PathBuf>,
+    is_counting: bool,
+    orders: u64,
+    shutdown: &CancellationToken,
+) -> Result<[f64; 3]> {
+    // Analytics reads a replication slot.
+    let start = || DatabaseServer::start(database::DatabaseKind::Postgres, &[("wal_level", "logical")]);
+    let postgres = tokio::task::spawn_blocking(start).await??;
+    let root = connect(&postgres.url(None)).await?;
+    let mut databases = HashMap::new();
+    for name in DATABASES {
+        root.execute_unprepared(&format!("CREATE DATABASE \"{name}\"")).await?;
+        databases.insert(name, connect(&postgres.url(Some(name))).await?);
+    }
+    let url = postgres.url(Some(SERVICE_PLACEHOLDER));
+    let proxy = CountingProxy::start(&url, SIMULATORS)?;
+    // Only the counts include an order's two timers.
+    let (url, timer_seconds) = if is_counting { (proxy.url.clone(), 10) } else { (url, 86_400) };
     let data = tempfile::Builder::new().prefix("checkback-bench-").tempdir()?;
     let options = StackOptions {
         is_exposed: false,
@@ -39,78 +114,139 @@ pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCod
         nodes: BrokerNodeCount::One,
         brokers: 1,
         broker_settings: String::new(),
-        program_directory: None,
+        program_directory,
         database: DatabaseKind::default(),
-        database_url: Some(postgres.url(Some(SERVICE_PLACEHOLDER))),
-        time_to_pay: TimeToPay::FOR_PEOPLE,
-        packet_seconds: None,
+        database_url: Some(url),
+        time_to_pay: TimeToPay { seconds: timer_seconds },
+        packet_seconds: Some(timer_seconds),
         log: LogSink::Terminal,
     };
     let mut stack = Box::pin(ShopProcessStack::start(data.path(), options)).await?;
-    let packets_db = connect(&stack.programs.database_url("red-packets")).await?;
-    let measuring = Box::pin(measure(stack.at, stack.control.clone(), packets_db, args.orders));
+    let mut shop = Shop { at: stack.at, control: stack.control.clone(), databases, paid: 0 };
+    let measuring = Box::pin(async {
+        shop.complete_orders(WARMUP_ORDERS).await?;
+        if is_counting { shop.count_database_work(&proxy, orders).await } else { shop.measure_speed(orders).await }
+    });
     let measured = tokio::select! {
         measured = measuring => measured,
-        ended = stack.run_until(&shutdown) => match ended {
+        ended = stack.run_until(shutdown) => match ended {
             Ok(()) => bail!("the benchmark was stopped before its end"),
             Err(error) => Err(error),
         },
     };
     stack.stop().await?;
-    measured.map(|()| ExitCode::SUCCESS)
+    measured
 }
 
-async fn start_postgres() -> Result<DatabaseServer> {
-    // Analytics reads a replication slot.
-    let start = || DatabaseServer::start(database::DatabaseKind::Postgres, &[("wal_level", "logical")]);
-    let server = tokio::task::spawn_blocking(start).await??;
-    let db = connect(&server.url(None)).await?;
-    for name in DATABASES {
-        db.execute_unprepared(&format!("CREATE DATABASE \"{name}\"")).await?;
-    }
-    Ok(server)
-}
-
-async fn measure(
+struct Shop {
     at: StackAddresses,
     control: SupervisorHandle,
-    packets_db: DatabaseConnection,
-    orders: u64,
-) -> Result<()> {
-    buy(at, &packets_db, WARMUP_ORDERS).await?;
-    let before = cpu_ticks(&control)?;
-    let started = Instant::now();
-    buy(at, &packets_db, orders).await?;
-    let rate = orders as f64 / started.elapsed().as_secs_f64();
-    let after = cpu_ticks(&control)?;
-
-    let mut out = std::io::stdout();
-    writeln!(
-        out,
-        "{rate:.0} orders a second are placed, paid and have their red packet.\n\nShares of all processors:"
-    )?;
-    let used: Vec<_> = after.iter().zip(before).map(|((name, after), (_, before))| (name, after - before)).collect();
-    let total: f64 = used.iter().map(|(_, ticks)| ticks).sum();
-    for (name, ticks) in used {
-        writeln!(out, "{:5.1} %  {name}", 100.0 * ticks / total)?;
-    }
-    Ok(())
+    /// These connections bypass the counting proxy.
+    databases: HashMap<&'static str, DatabaseConnection>,
+    paid: u64,
 }
 
-/// Places and pays the orders, and waits for their red packets.
-async fn buy(at: StackAddresses, packets_db: &DatabaseConnection, orders: u64) -> Result<()> {
-    let expected = packets::Entity::find().count(packets_db).await? + orders;
-    let http = http_client();
-    let purchases = (0..orders).zip(PRODUCTS.into_iter().cycle()).map(|(number, product)| {
-        let buyer = ApiClient::user(&http, &format!("buyer-{number}"));
-        async move {
-            let order = buyer.place(at.orders, product).await?;
-            buyer.post(at.orders, &format!("/orders/{order}/pay"), &Value::Null).await.map(drop)
+impl Shop {
+    /// Returns the commits, statements and round trips for each order, up to its last timer.
+    async fn count_database_work(&mut self, proxy: &CountingProxy, orders: u64) -> Result<[f64; 3]> {
+        self.wait_for(&[EXPIRED], self.paid, POLL_INTERVAL).await?;
+        proxy.take_counts();
+        self.complete_orders(orders).await?;
+        self.wait_for(&[EXPIRED], self.paid, POLL_INTERVAL).await?;
+        Ok(proxy.take_counts().map(|count| count as f64 / orders as f64))
+    }
+
+    /// Prints and returns the orders a second, the purchases a second, and the milliseconds until a red packet.
+    async fn measure_speed(&mut self, orders: u64) -> Result<[f64; 3]> {
+        let latency_ms = self.median_packet_latency().await?.as_secs_f64() * 1000.0;
+        let before = cpu_ticks(&self.control)?;
+        let started = Instant::now();
+        self.complete_orders(orders).await?;
+        let rate = orders as f64 / started.elapsed().as_secs_f64();
+        let after = cpu_ticks(&self.control)?;
+        let purchases = orders as f64 / Box::pin(self.drain_purchases(orders)).await?.as_secs_f64();
+        writeln!(stdout(), "{rate:8.0}  complete orders a second\n{purchases:8.0}  purchases a second become orders")?;
+        writeln!(stdout(), "{latency_ms:8.0}  ms from payment to red packet on the idle shop (median)")?;
+        for (title, is_simulator) in [("CPU for each order", false), ("CPU of the simulators", true)] {
+            writeln!(stdout(), "{title}:")?;
+            for ((name, after), (_, before)) in after.iter().zip(&before) {
+                if SIMULATORS.contains(name) == is_simulator {
+                    writeln!(stdout(), "{:8.2}  ms  {name}", (after - before) * TICK_MS / orders as f64)?;
+                }
+            }
         }
-    });
-    stream::iter(purchases).buffer_unordered(CONCURRENT_BUYERS).try_collect::<()>().await?;
-    let all_issued = || async { (packets::Entity::find().count(packets_db).await.ok()? == expected).then_some(()) };
-    until("the red packets", all_issued).await
+        Ok([rate, purchases, latency_ms])
+    }
+
+    async fn complete_orders(&mut self, orders: u64) -> Result<()> {
+        let http = http_client();
+        let at = self.at.orders;
+        let purchases = (0..orders).zip(PRODUCTS.into_iter().cycle()).map(|(number, product)| {
+            let buyer = ApiClient::user(&http, &format!("buyer-{number}"));
+            async move {
+                let order = buyer.place(at, product).await?;
+                buyer.post(at, &format!("/orders/{order}/pay"), &Value::Null).await.map(drop)
+            }
+        });
+        stream::iter(purchases).buffer_unordered(CONCURRENT_BUYERS).try_collect::<()>().await?;
+        self.paid += orders;
+        self.wait_for(&COMPLETE, self.paid, POLL_INTERVAL).await
+    }
+
+    async fn median_packet_latency(&mut self) -> Result<Duration> {
+        let buyer = ApiClient::user(&http_client(), "ada");
+        let mut samples = Vec::new();
+        for _ in 0..LATENCY_SAMPLES {
+            let order = buyer.place(self.at.orders, "tea").await?;
+            // A random pause keeps the samples out of step with the services' timers.
+            tokio::time::sleep(Duration::from_millis(fastrand::u64(..250))).await;
+            let started = Instant::now();
+            buyer.post(self.at.orders, &format!("/orders/{order}/pay"), &Value::Null).await?;
+            self.paid += 1;
+            self.wait_for(&[REWARDED], self.paid, Duration::from_millis(2)).await?;
+            samples.push(started.elapsed());
+            self.wait_for(&COMPLETE, self.paid, POLL_INTERVAL).await?;
+        }
+        samples.sort();
+        Ok(samples[LATENCY_SAMPLES / 2])
+    }
+
+    /// Returns the time in which a backlog of purchases becomes orders. The sale never opens, so it keeps epoch 0.
+    async fn drain_purchases(&self, units: u64) -> Result<Duration> {
+        let sale = json!({"id": "bench", "product": "phone", "unit_price_minor": 79_900, "units": units});
+        ApiClient::operator(&http_client()).post(self.at.orders, "/sales", &sale).await?;
+        let producer = Producer::builder(self.at.name_server.to_string()).group("bench").build().await?;
+        Box::pin(Admin::with_client(producer.client().clone()).clear_group_rate(PURCHASES_GROUP)).await?;
+        let sends = stream::iter(0..units).map(|number| {
+            let purchase_id = Uuid::now_v7().to_string();
+            let user_id = format!("buyer-{number}");
+            let purchase = Purchase { purchase_id, sale_id: "bench".into(), user_id, quantity: 1, epoch: 0 };
+            producer.send(events::message(events::SALE_PURCHASE, &purchase.purchase_id, &purchase))
+        });
+        let sending = sends.buffer_unordered(CONCURRENT_BUYERS).err_into::<anyhow::Error>().try_collect::<Vec<_>>();
+        self.control.while_paused("orders", sending).await?;
+        let started = Instant::now();
+        self.wait_for(&[PURCHASED], units, Duration::from_millis(10)).await?;
+        let elapsed = started.elapsed();
+        producer.client().close();
+        Ok(elapsed)
+    }
+
+    async fn wait_for(&self, queries: &[CountQuery], expected: u64, interval: Duration) -> Result<()> {
+        let started = Instant::now();
+        for &(name, sql) in queries {
+            loop {
+                let row = self.databases[name].query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?;
+                let count: i64 = row.context("the count has no row")?.try_get_by_index(0)?;
+                if count == expected.cast_signed() {
+                    break;
+                }
+                ensure!(started.elapsed() < TIMEOUT, "`{sql}` returns {count}, and not {expected}");
+                tokio::time::sleep(interval).await;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Splits the time of all processors since the machine's start by its use. `man 5 proc` describes the fields.

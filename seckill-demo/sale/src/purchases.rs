@@ -107,7 +107,7 @@ pub struct PurchaseProcessor {
     gate: RedisStockGate,
     order_client: OrderClient,
     overviews: OverviewCache,
-    txn: TxnProducer<CustomChecker>,
+    pub(crate) txn: TxnProducer<CustomChecker>,
 }
 
 impl PurchaseProcessor {

@@ -3,16 +3,18 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use mq_process::BoxFuture;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
-use shop_platform::consumer::EventConsumer;
-use shop_platform::events::{self, OrderClosed, OrderPaid};
-use shop_platform::http::serve_api;
+use shop_platform::events::{self, ReservationEnd};
+use shop_platform::http::{api_router, serve};
+use shop_platform::metrics::{self, Registry};
 use shop_platform::signature::Secret;
 use thiserror::Error;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use txn_sdk::Consumer;
 
 use crate::admission::AdmissionOptions;
 use crate::admission::limits::RequestRateLimiters;
@@ -20,7 +22,7 @@ use crate::admission::proofs::ProofOfWorkVerifier;
 use crate::admission::sold_out::SoldOutCache;
 use crate::admission::tickets::TicketIssuer;
 use crate::connection::RedisConnection;
-use crate::gate::{GateError, RedisStockGate, ReservationOutcome, SettleReservationResult};
+use crate::gate::{GateError, RedisStockGate, SettleReservationResult};
 use crate::http::{self, AppState, AppStateHandle};
 use crate::order_client::OrderClient;
 use crate::overview::OverviewCache;
@@ -98,25 +100,26 @@ impl FlashSaleService {
             let FlashSaleService { app, gate, name_servers } = self;
             let purchases = app.purchases.clone();
             let reconciler = app.sales.reconciler();
-            let paid_gate = gate.clone();
-            let closed_gate = gate.clone();
+            let settled_gate = gate.clone();
             let probed_gate = gate.clone();
-            let settling = EventConsumer::new(&name_servers, SETTLING_GROUP)
+            let settling = Consumer::builder(&name_servers)
+                .group(SETTLING_GROUP)
+                .at_least_once()
                 .postpone_if(move || {
                     let gate = probed_gate.clone();
                     async move { gate.probe().await.is_err() }
                 })
-                .on(events::ORDER_PAID, move |paid: OrderPaid| {
-                    settle(paid_gate.clone(), paid.sale_id, paid.order_id, ReservationOutcome::Sold)
-                })
-                .on(events::ORDER_CLOSED, move |closed: OrderClosed| {
-                    let end =
-                        if closed.is_rejection { ReservationOutcome::Rejected } else { ReservationOutcome::Released };
-                    settle(closed_gate.clone(), closed.sale_id, closed.order_id, end)
+                .on_batch(events::RESERVATION_ENDED, async move |batch| {
+                    let scripts = events::bodies(batch).into_iter().map(|end| settle(settled_gate.clone(), end));
+                    try_join_all(scripts).await.map(drop)
                 });
+            let registry = Registry::new();
+            settling.register_metrics(&registry)?;
+            purchases.txn.register_metrics(&registry)?;
+            let router = metrics::instrument(api_router(http::ABOUT, http::routes(), app), registry)?;
             let result = tokio::try_join!(
                 async {
-                    serve_api(listener, (http::ABOUT, http::routes()), app, shutdown.clone()).await;
+                    serve(listener, router, shutdown.clone()).await;
                     Ok(())
                 },
                 async {
@@ -124,7 +127,7 @@ impl FlashSaleService {
                     reconciler.run(shutdown.clone()).await;
                     Ok(())
                 },
-                settling.run_until(shutdown.clone()),
+                async { anyhow::Ok(settling.run_until(shutdown.cancelled()).await?) },
             );
             purchases.shutdown().await;
             result.map(drop)
@@ -141,16 +144,11 @@ async fn report_misconfiguration(gate: &RedisStockGate) {
     }
 }
 
-/// Ends the reservation of an order at the gate. Orders without a sale have none.
-async fn settle(
-    gate: RedisStockGate,
-    sale_id: Option<String>,
-    order_id: String,
-    end: ReservationOutcome,
-) -> Result<(), SettleReservationError> {
-    let Some(sale_id) = sale_id else { return Ok(()) };
+/// Ends a reservation at the gate. The script does so once, so this may safely run twice.
+async fn settle(gate: RedisStockGate, end: ReservationEnd) -> Result<(), SettleReservationError> {
+    let ReservationEnd { sale_id, purchase_id, outcome } = end;
     for _ in 0..MAX_ATTEMPTS {
-        match gate.settle(&sale_id, &order_id, end).await? {
+        match gate.settle(&sale_id, &purchase_id, outcome).await? {
             SettleReservationResult::Applied
             | SettleReservationResult::AlreadyApplied
             | SettleReservationResult::Unknown => return Ok(()),

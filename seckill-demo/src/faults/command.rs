@@ -9,7 +9,7 @@ use comfy_table::{ContentArrangement, Table, presets};
 use serde_json::Value;
 use shop_platform::http::http_client;
 
-use super::{Fault, FaultOutcome, FaultSwitchDescription};
+use super::{Fault, FaultError, FaultOutcome, FaultSwitchDescription};
 use crate::config::FaultArgs;
 use crate::stack::api_client::ApiClient;
 
@@ -18,6 +18,13 @@ pub async fn run(args: FaultArgs) -> Result<ExitCode> {
     let mut out = std::io::stdout();
     let Some(fault) = args.name else {
         writeln!(out, "{}", list())?;
+        // The list also works without a running demo.
+        let switches = ApiClient::operator(&http_client()).get(args.at, "/faults").await.unwrap_or_default();
+        for switch in switches.as_array().into_iter().flatten() {
+            if let Some(reason) = serde_json::from_value::<Option<FaultError>>(switch["unavailable"].clone())? {
+                writeln!(out, "{} is unavailable: {reason}", switch["name"])?;
+            }
+        }
         return Ok(ExitCode::SUCCESS);
     };
     let outcome = request_fault(fault, args.at).await?;

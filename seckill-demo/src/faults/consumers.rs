@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use mq_admin::{OffsetResetTarget, QueueOffsetReset};
+use mq_admin::OffsetResetTarget;
 use mq_client::UnixMillis;
 use order_service::red_packets;
-use shop_platform::events::ORDER_PAID;
+use shop_platform::events::ORDER_EVENTS;
 
 use super::context::FaultContext;
 use crate::stack::shop::{number, until};
@@ -19,18 +19,18 @@ pub(super) async fn paused(ctx: &FaultContext) -> Result<String> {
         let (order, _) = shop.buy_now(&max, "tea").await?;
         let others = || async {
             let effects = ctx.effects(&order).await.ok()?;
-            [effects.points, effects.parcels, effects.coupons].iter().all(|count| *count > 0).then_some(effects)
+            (effects.points > 0 && effects.has_parcel && effects.has_coupon).then_some(effects)
         };
         let effects = until("all other effects of the payment", others).await?;
         let took = started.elapsed();
-        let waiting = ctx.admin.client().lag(red_packets::GROUP, ORDER_PAID).await?;
-        ensure!(waiting > 0 && effects.red_packets == 0, "{waiting} messages wait for the paused service: {effects}");
-        Ok((order, took, waiting))
+        let waiting = ctx.admin.client().lag(red_packets::GROUP, ORDER_EVENTS).await?;
+        ensure!(waiting > 0 && effects.packet_minor == 0, "{waiting} messages wait for the paused service: {effects}");
+        Ok((order, took))
     };
-    let (order, took, waiting) = ctx.control.while_paused("red-packets", buying).await?;
+    let (order, took) = ctx.control.while_paused("red-packets", buying).await?;
     ctx.check_each_effect_once(&[order]).await?;
     let ms = took.as_millis();
-    Ok(format!("{waiting} message waited; everything else was done after {ms} ms; each effect happened once"))
+    Ok(format!("its message waited; everything else was done after {ms} ms; each effect happened once"))
 }
 
 /// Sets the offsets of all groups back to the payment, so that the broker delivers its messages again.
@@ -44,13 +44,11 @@ pub(super) async fn delivered_twice(ctx: &FaultContext) -> Result<String> {
     // The half message, and so the visible one, may be stored a little before the order's time.
     let since = OffsetResetTarget::Time(UnixMillis(number(&paid, "created_ms")?));
     let groups = ctx.consumer_groups().await?;
-    let mut again = 0;
     for group in &groups {
-        again +=
-            admin.plan_reset(group, ORDER_PAID, since).await?.iter().map(QueueOffsetReset::redelivered).sum::<u64>();
-        admin.reset(group, ORDER_PAID, since).await?;
+        let plan = admin.plan_reset(group, ORDER_EVENTS, since).await?;
+        ensure!(plan.iter().any(|queue| queue.redelivered() > 0), "{group} would get no message again");
+        admin.reset(group, ORDER_EVENTS, since).await?;
     }
-    ensure!(again >= groups.len() as u64, "only {again} messages were delivered again to {} groups", groups.len());
     ctx.check_each_effect_once(&orders).await?;
-    Ok(format!("{} groups got {again} messages again; each effect happened once", groups.len()))
+    Ok(format!("{} groups got the payment again; the order still has {}", groups.len(), ctx.effects(&orders[0]).await?))
 }

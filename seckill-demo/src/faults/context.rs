@@ -7,13 +7,13 @@ use anyhow::{Result, ensure};
 use mq_admin::Admin;
 use mq_client::ClientOptions;
 use serde_json::json;
-use shop_platform::events::ORDER_PAID;
+use shop_platform::events::{ORDER_EVENTS, tag};
 use shop_simulators::gateway::GatewayFaultPlan;
 
-use super::effects::{PaymentEffectCounts, PaymentEffectRows};
+use super::effects::{PaymentEffectRows, PaymentEffects};
 use crate::stack::control::SupervisorHandle;
 use crate::stack::group::ReplicaGroup;
-use crate::stack::shop::{ShopDriver, until};
+use crate::stack::shop::{ShopDriver, retry, until};
 use crate::stack::storage::ShopDatabases;
 use crate::stack::up::ShopProcessStack;
 
@@ -52,7 +52,7 @@ impl FaultContext {
         self.shop.operator().put(self.shop.at.gateway, "/faults", &json!(GatewayFaultPlan::default())).await.map(drop)
     }
 
-    pub(super) async fn effects(&self, order: &str) -> Result<PaymentEffectCounts> {
+    pub(super) async fn effects(&self, order: &str) -> Result<PaymentEffects> {
         Ok(PaymentEffectRows::read(&self.databases).await?.effects(order))
     }
 
@@ -64,29 +64,35 @@ impl FaultContext {
         };
         until("all effects of the payments", are_complete).await?;
         // An effect that happens twice would come with a message that is still in the queue.
-        until("all messages to be read", || async { (self.unread().await.ok()? == 0).then_some(()) }).await?;
+        for order in orders {
+            retry("the payment to be read", || self.check_payment_consumed(order)).await?;
+        }
         let tables = PaymentEffectRows::read(&self.databases).await?;
         for order in orders {
             let effects = tables.effects(order);
-            ensure!(effects.are_single(), "order {order} has {effects}");
+            ensure!(effects.are_single(), "an effect of order {order} did not happen exactly once: {effects}");
         }
         Ok(())
     }
 
-    /// The messages about payments that some group has not handled yet.
-    async fn unread(&self) -> Result<u64> {
-        let mut unread = 0;
-        for group in self.consumer_groups().await? {
-            unread += self.admin.client().lag(&group, ORDER_PAID).await?;
+    /// Fails until every group has acknowledged the payment. A group's lag would also count events that its filter skips.
+    async fn check_payment_consumed(&self, order: &str) -> Result<()> {
+        let mut events = self.admin.messages_by_key(ORDER_EVENTS, order, false).await?;
+        events.retain(|event| event.tags() == Some(tag::PAID));
+        let ends: Vec<_> = events.iter().map(|paid| ((*paid.queue).clone(), paid.queue_offset.plus(1))).collect();
+        let groups = self.consumer_groups().await?;
+        ensure!(!ends.is_empty() && !groups.is_empty(), "the broker lacks the payment or its consumers");
+        for group in groups {
+            ensure!(self.admin.client().lag_before(&group, &ends).await? == 0, "{group} has not acknowledged it");
         }
-        Ok(unread)
+        Ok(())
     }
 
     /// The groups that read about payments.
     pub(super) async fn consumer_groups(&self) -> Result<BTreeSet<String>> {
         let mut groups = BTreeSet::new();
         for broker in self.admin.masters().await? {
-            groups.extend(self.admin.groups_of(&broker, ORDER_PAID).await?);
+            groups.extend(self.admin.groups_of(&broker, ORDER_EVENTS).await?);
         }
         Ok(groups)
     }

@@ -31,47 +31,44 @@ impl PaymentEffectRows {
         })
     }
 
-    pub(super) fn effects(&self, order: &str) -> PaymentEffectCounts {
-        PaymentEffectCounts {
-            charges: self.charges.iter().filter(|it| it.order_id == order).count(),
-            red_packets: self.packets.iter().filter(|it| it.order_id == order).count(),
-            points: self.points.iter().filter(|it| it.order_id == order).count(),
-            parcels: self.shipments.iter().filter(|it| it.order_id == order).count(),
-            coupons: self.coupons.iter().filter(|it| it.earned_by == order).count(),
+    pub(super) fn effects(&self, order: &str) -> PaymentEffects {
+        let charges: Vec<_> = self.charges.iter().filter(|it| it.order_id == order && !it.is_cancelled).collect();
+        PaymentEffects {
+            price_minor: charges.first().map_or(0, |it| it.amount_minor),
+            charged_minor: charges.iter().map(|it| it.amount_minor).sum(),
+            packet_minor: self.packets.iter().filter(|it| it.order_id == order).map(|it| it.amount_minor).sum(),
+            points: self.points.iter().filter(|it| it.order_id == order).map(|it| it.points).sum(),
+            has_parcel: self.shipments.iter().any(|it| it.order_id == order),
+            has_coupon: self.coupons.iter().any(|it| it.earned_by == order),
         }
     }
 }
 
+/// A repeated effect changes a sum. Parcels and coupons have a unique key on the order, so they can only be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PaymentEffectCounts {
-    pub(super) charges: usize,
-    pub(super) red_packets: usize,
-    /// Entries in the ledger of points.
-    pub(super) points: usize,
-    pub(super) parcels: usize,
-    pub(super) coupons: usize,
+pub(super) struct PaymentEffects {
+    price_minor: i64,
+    charged_minor: i64,
+    pub(super) packet_minor: i64,
+    pub(super) points: i64,
+    pub(super) has_parcel: bool,
+    pub(super) has_coupon: bool,
 }
 
-impl PaymentEffectCounts {
-    fn counts(self) -> [usize; 5] {
-        [self.charges, self.red_packets, self.points, self.parcels, self.coupons]
-    }
-
+impl PaymentEffects {
     pub(super) fn is_complete(self) -> bool {
-        !self.counts().contains(&0)
+        self.packet_minor > 0 && self.points > 0 && self.has_parcel && self.has_coupon
     }
 
     pub(super) fn are_single(self) -> bool {
-        self.counts() == [1; 5]
+        let one_percent = self.price_minor / 100;
+        self.charged_minor == self.price_minor && self.packet_minor == one_percent && self.points == one_percent
     }
 }
 
-impl fmt::Display for PaymentEffectCounts {
+impl fmt::Display for PaymentEffects {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { charges, red_packets, points, parcels, coupons } = self;
-        write!(
-            f,
-            "{charges} charges, {red_packets} red packets, {points} entries of points, {parcels} parcels, {coupons} coupons"
-        )
+        let Self { charged_minor, packet_minor, points, .. } = self;
+        write!(f, "{packet_minor} cents in red packets and {points} points for {charged_minor} cents charged")
     }
 }

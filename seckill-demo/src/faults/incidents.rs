@@ -7,7 +7,7 @@ use order_service::red_packets;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use shop_platform::events::{ORDER_PAID, PARCEL_DUE};
+use shop_platform::events::{ORDER_EVENTS, PARCEL_DUE};
 
 use super::context::FaultContext;
 use crate::stack::shop::until;
@@ -44,7 +44,7 @@ impl IncidentKind {
 async fn wait_for_first_commit(ctx: &FaultContext) -> Result<()> {
     let has_committed = || async {
         let progress = ctx.admin.progress(red_packets::GROUP, None).await.ok()?;
-        progress.queues.iter().any(|row| row.queue.topic == ORDER_PAID).then_some(())
+        progress.queues.iter().any(|row| row.queue.topic == ORDER_EVENTS).then_some(())
     };
     until("the red-packet service to commit an offset", has_committed).await
 }

@@ -56,6 +56,15 @@ impl Fault {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
+    fn check_available(self, ctx: &FaultContext) -> Result<(), FaultError> {
+        match self {
+            Self::KillOrderService if !failpoints::ARE_BUILT => Err(FaultError::NoCrashPoints),
+            Self::FlushRedis if ctx.own_redis.is_none() => Err(FaultError::SharedRedis),
+            Self::KillMaster if ctx.group.is_none() => Err(FaultError::NoGroup),
+            _ => Ok(()),
+        }
+    }
+
     #[must_use]
     pub fn switch(self) -> FaultSwitchDescription {
         let (happens, expected) = match self {
@@ -87,7 +96,7 @@ impl Fault {
             ),
             Self::FlushRedis => (
                 "Redis loses everything in the middle of a sale",
-                "the sale closes within 1 s, is rebuilt and reopens; it sells exactly what there was",
+                "the sale is rebuilt and reopens; it sells exactly what there was",
             ),
         };
         FaultSwitchDescription { name: self, happens, expected }
@@ -107,6 +116,8 @@ pub struct FaultSwitchDescription {
 pub struct FaultSwitchStatus {
     #[serde(flatten)]
     switch: FaultSwitchDescription,
+    /// Why this demo cannot use the switch. `null` if it can.
+    unavailable: Option<FaultError>,
     is_running: bool,
     /// `null` before the first run, and during a run.
     outcome: Option<FaultOutcome>,
@@ -122,7 +133,8 @@ pub struct FaultOutcome {
 }
 
 /// Why a fault was not switched on.
-#[derive(Clone, Copy, Debug, Error)]
+#[derive(Clone, Copy, Debug, Error, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum FaultError {
     #[error("another fault or a load is running: try again when it is over")]
     Busy,
@@ -133,6 +145,7 @@ pub enum FaultError {
     #[error("the shop did not start this Redis by itself, so others may have data there: start it without --redis-url")]
     SharedRedis,
     #[error("this switch needs a replica group, and the shop has one broker: start it with `make demo NODES=3`")]
+    #[serde(rename = "no_replica_group")]
     NoGroup,
 }
 
@@ -147,10 +160,15 @@ pub struct FaultInjector {
 
 impl FaultInjector {
     pub async fn new(stack: &ShopProcessStack) -> Result<Self> {
-        let idle =
-            Fault::ALL.map(|fault| FaultSwitchStatus { switch: fault.switch(), is_running: false, outcome: None });
+        let ctx = FaultContext::new(stack).await?;
+        let idle = Fault::ALL.map(|fault| FaultSwitchStatus {
+            switch: fault.switch(),
+            unavailable: fault.check_available(&ctx).err(),
+            is_running: false,
+            outcome: None,
+        });
         let statuses = watch::Sender::new(idle.to_vec());
-        Ok(Self { ctx: Arc::new(FaultContext::new(stack).await?), lock: Arc::default(), statuses })
+        Ok(Self { ctx: Arc::new(ctx), lock: Arc::default(), statuses })
     }
 
     #[must_use]
@@ -197,12 +215,7 @@ impl FaultInjector {
     /// It runs to completion even if the caller disconnects.
     pub async fn inject(&self, fault: Fault) -> Result<FaultOutcome, FaultError> {
         let lock = self.try_lock()?;
-        match fault {
-            Fault::KillOrderService if !failpoints::ARE_BUILT => return Err(FaultError::NoCrashPoints),
-            Fault::FlushRedis if self.ctx.own_redis.is_none() => return Err(FaultError::SharedRedis),
-            Fault::KillMaster if self.ctx.group.is_none() => return Err(FaultError::NoGroup),
-            _ => {}
-        }
+        fault.check_available(&self.ctx)?;
         self.record(fault, None);
         let faults = self.clone();
         let running = mq_process::spawn(async move {

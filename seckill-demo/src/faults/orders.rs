@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use mq_admin::explain::Stage;
-use shop_platform::events::ORDER_PAID;
+use shop_platform::events::ORDER_EVENTS;
 use shop_simulators::gateway::GatewayFaultPlan;
 
 use super::context::FaultContext;
@@ -33,11 +33,13 @@ pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<String> {
         };
         until("the payment", paid).await?;
         ctx.check_each_effect_once(std::slice::from_ref(&order)).await?;
-        let explained = admin.explain(&order, Some(ORDER_PAID)).await?;
-        let at = |stage| explained.timeline.iter().find(|step| step.stage == stage).map(|step| step.at.0);
-        // Only a transaction that did not end by itself has a check.
-        if let (Some(half), Some(check)) = (at(Stage::Half), at(Stage::Check)) {
-            let seconds = (check - half) as f64 / 1000.0;
+        let explained = admin.explain(&order, Some(ORDER_EVENTS)).await?;
+        let first = |stage| explained.timeline.iter().find(|step| step.stage == stage);
+        // Only a transaction that did not end by itself has a check. The payment is the order's first event.
+        if let (Some(half), Some(check)) = (first(Stage::Half), first(Stage::Check))
+            && half.message == check.message
+        {
+            let seconds = (check.at.0 - half.at.0) as f64 / 1000.0;
             return Ok(format!(
                 "order-service died after the commit; the checkback published the message after {seconds:.1} s; the order has one \
                  red packet"

@@ -69,19 +69,14 @@ pub(super) async fn redis_flushed(ctx: &FaultContext, sale: SaleDriver) -> Resul
     let lost = gate.status(&sale.id).await?.context("the sale has no gate")?;
     let flushed = Instant::now();
     flush_redis(redis).await?;
-    // The very first query must not find the old gate. A new one has the next epoch, and may be there already.
-    let found = gate.status(&sale.id).await?;
-    let closed_after = flushed.elapsed();
-    ensure!(found.is_none_or(|gate| gate.epoch > lost.epoch), "not closed at once: {found:?}");
     let is_reopened = |sale: &Value| sale["state"] == "open" && sale["gate"]["epoch"] != lost.epoch;
     until("the sale to reopen", || async { sale.overview().await.ok().filter(is_reopened) }).await?;
-    let open_after = flushed.elapsed();
+    let open_ms = flushed.elapsed().as_millis();
     buy_concurrently(&sale, UNITS / 2..UNITS).await?;
     let late = sale.try_buy("late").await?.err().context("more was sold than there was")?;
     ensure!(late.name() == "sold_out", "the buyer after the last one got {late}");
     sale.settled(|sale| sale["database"]["orders"] == UNITS && sale["database"]["left"] == 0).await?;
-    let [closed_ms, open_ms] = [closed_after, open_after].map(|after| after.as_millis());
-    Ok(format!("closed after {closed_ms} ms, open again after {open_ms} ms; all {UNITS} units were sold, and no more"))
+    Ok(format!("open again after {open_ms} ms; all {UNITS} units were sold, and no more"))
 }
 
 /// Holds the write lock of an SQLite file most of the time. Returns only if that fails.

@@ -79,11 +79,14 @@ async fn buy(
     SessionUser(user_id): SessionUser,
     Path(sale_id): Path<String>,
 ) -> Reply<Value> {
-    let purchase = Purchase { purchase_id: Uuid::now_v7().to_string(), sale_id, user_id, quantity: 1, epoch: 0 };
+    let purchase =
+        Purchase { purchase_id: Uuid::now_v7().to_string(), sale_id: sale_id.clone(), user_id, quantity: 1, epoch: 0 };
     let tx = database::begin(&app.db).await?;
-    if let Err(rejection) = purchases::place(&tx, &purchase, Clock::system().now_ms()).await? {
+    let outcomes = purchases::place(&tx, &sale_id, &[purchase], Clock::system().now_ms()).await?;
+    // Each buyer of a load comes once, so only the stock can reject a purchase.
+    if outcomes.iter().any(|outcome| outcome.rejection.is_some()) {
         tx.rollback().await?;
-        return Err(Problem::new(StatusCode::CONFLICT, rejection.name(), "the database rejected the purchase"));
+        return Err(Problem::new(StatusCode::CONFLICT, "sold_out", "the database rejected the purchase"));
     }
     tx.commit().await?;
     Ok(Json(json!({"state": "ordered"})))

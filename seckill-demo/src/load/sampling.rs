@@ -16,14 +16,14 @@ use super::report::LoadReport;
 use super::sale::DatabaseStock;
 use super::{LoadOptions, PreparedLoad, PurchaseResponseKind};
 
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A moment of a load. Rates are per second. Rates and percentiles cover the time since the previous sample.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct LoadSample {
     /// Seconds since the first buyer came.
     at_s: f64,
-    responses: f64,
+    arrivals: f64,
     accepted: f64,
     sold_out: f64,
     /// Requests with any other response, or with none.
@@ -39,7 +39,7 @@ pub(crate) struct LoadSample {
     left: u64,
 }
 
-/// Passes on a sample twice a second, and one at the end.
+/// Passes on a sample each second, and one at the end.
 pub(crate) async fn run(options: LoadOptions, on_sample: impl Fn(LoadSample)) -> Result<LoadReport> {
     let mut sampler = LoadSampler { buyers: options.buyers as u64, rate: options.rate, ..LoadSampler::default() };
     let load = PreparedLoad::prepare(options).await?;
@@ -96,14 +96,16 @@ impl LoadSampler {
     fn sample(&mut self, at: Duration, stock: DatabaseStock) -> LoadSample {
         let RecentResponseStats { accepted, sold_out, failed, times } = take(&mut self.recent);
         let seconds = (at - self.sampled_at).as_secs_f64();
+        let arrived = |at: Duration| self.buyers.min((at.as_secs_f64() * f64::from(self.rate)).ceil() as u64);
+        let came = arrived(at);
+        let arrivals = came - arrived(self.sampled_at);
         self.sampled_at = at;
         let orders = stock.orders.saturating_sub(self.sampled_orders);
         self.sampled_orders = stock.orders;
         let responses = accepted + sold_out + failed;
-        let came = self.buyers.min((at.as_secs_f64() * f64::from(self.rate)).ceil() as u64);
         LoadSample {
             at_s: at.as_secs_f64(),
-            responses: f64::from(responses) / seconds,
+            arrivals: arrivals as f64 / seconds,
             accepted: f64::from(accepted) / seconds,
             sold_out: f64::from(sold_out) / seconds,
             failed: f64::from(failed) / seconds,
@@ -133,10 +135,10 @@ mod tests {
         }
         let with_orders = |orders| DatabaseStock { units: 2, sold: 0, reserved: orders, orders };
         let first = sampler.sample(Duration::from_millis(500), with_orders(1));
-        assert_eq!([first.responses, first.accepted, first.sold_out, first.failed], [8.0, 4.0, 2.0, 2.0]);
+        assert_eq!([first.arrivals, first.accepted, first.sold_out, first.failed], [10.0, 4.0, 2.0, 2.0]);
         assert_eq!((first.waiting, first.left, first.p99_ms), (2, 1, Some(1.0)));
         let second = sampler.sample(Duration::from_secs(2), with_orders(2));
-        assert_eq!((second.responses, second.waiting, second.left, second.p99_ms), (0.0, 4, 0, None));
+        assert_eq!((second.arrivals, second.waiting, second.left, second.p99_ms), (2.0, 4, 0, None));
         assert_eq!([first.orders, second.orders], [2.0, 1.0 / 1.5]);
     }
 }

@@ -1,14 +1,17 @@
 //! The command `seckill-demo replay`.
 
-use std::io::Write;
+use std::fmt::Display;
+use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
+use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use txn_sdk::failpoints;
 
 use super::commit_order::refunded_before_paid;
+use super::outcome::Claim;
 use super::{CrashPointComparison, CrashReplayOptions, paid_no_red_packet};
 use crate::config::{ReplayArgs, ReplayScenario};
 
@@ -35,39 +38,36 @@ pub async fn run(args: ReplayArgs, shutdown: CancellationToken) -> Result<ExitCo
 
 /// Returns true if the scenario's claims hold.
 async fn replay_and_print(args: &ReplayArgs, data: PathBuf) -> Result<bool> {
-    let mut out = std::io::stdout();
     match args.scenario {
         ReplayScenario::PaidNoRedPacket => {
             let options = CrashReplayOptions { points: args.points.clone(), orders: args.orders, data };
             let report = paid_no_red_packet(options, show_progress).await;
-            eprint("\r");
+            eprint(&format!("\r{:20}\r", ""));
             let report = report?;
-            if args.json {
-                writeln!(out, "{}", serde_json::to_string_pretty(&report)?)?;
-            } else {
-                writeln!(out, "{}", report.table())?;
-                for sentence in report.proof.sentences() {
-                    writeln!(out, "{sentence}")?;
-                }
-            }
-            Ok(report.proof.holds())
+            print_report(&report, &report.claims, args.json)
         }
         ReplayScenario::RefundedBeforePaid => {
-            let report = refunded_before_paid(&data).await?;
-            let text = if args.json { serde_json::to_string_pretty(&report)? } else { report.table() };
-            writeln!(out, "{text}")?;
-            Ok(report.holds())
+            let report = Box::pin(refunded_before_paid(&data)).await?;
+            print_report(&report, &report.claims, args.json)
         }
     }
 }
 
+fn print_report(report: &(impl Display + Serialize), claims: &[Claim], as_json: bool) -> Result<bool> {
+    let text = if as_json { serde_json::to_string_pretty(report)? } else { report.to_string() };
+    writeln!(std::io::stdout(), "{text}")?;
+    Ok(claims.iter().all(|claim| claim.holds))
+}
+
 fn show_progress(rows: &[CrashPointComparison]) {
-    let done = rows.iter().filter(|row| row.pending.is_empty()).count();
+    let done = rows.iter().filter(|row| row.results.iter().all(|result| result.audit.is_some())).count();
     eprint(&format!("\r{done}/{} crash points", rows.len()));
 }
 
 /// Prints progress for people. Errors are ignored.
 fn eprint(text: &str) {
     let mut err = std::io::stderr();
-    let _ = write!(err, "{text}").and_then(|()| err.flush());
+    if err.is_terminal() {
+        let _ = write!(err, "{text}").and_then(|()| err.flush());
+    }
 }

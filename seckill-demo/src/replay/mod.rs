@@ -3,12 +3,11 @@
 
 mod case;
 pub mod command;
-pub mod commit_order;
-mod drain;
-pub mod naive;
+mod commit_order;
 mod outcome;
 mod points;
 mod processes;
+pub mod rivals;
 mod tables;
 
 use std::path::PathBuf;
@@ -19,8 +18,8 @@ use futures_util::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-pub use outcome::{CrashPointComparison, CrashReplayAssertions, CrashReplayReport, RedPacketAuditCounts};
-pub use points::{CrashKind, CrashPoint, CrashTarget, Failpoint, POINTS, ShopVariant, select};
+pub use outcome::{CrashPointComparison, CrashReplayReport, RedPacketAudit, VariantResult};
+pub use points::{CrashKind, CrashPoint, CrashTarget, POINTS, ShopVariant, select};
 
 /// Cases that run in parallel. Each has four processes, or seven with a replica group, which mostly wait.
 const PARALLEL_CASES: usize = 4;
@@ -35,7 +34,7 @@ pub struct CrashReplayOptions {
     pub data: PathBuf,
 }
 
-/// Replays every selected point in both variants. `progress` gets all rows at the start and after each case.
+/// Replays every selected point in each variant. `progress` gets all rows at the start and after each case.
 pub async fn paid_no_red_packet(
     options: CrashReplayOptions,
     progress: impl Fn(&[CrashPointComparison]),
@@ -47,7 +46,7 @@ pub async fn paid_no_red_packet(
     let mut cases = JoinSet::new();
     let permits = Arc::new(Semaphore::new(PARALLEL_CASES));
     for (index, point) in points.into_iter().enumerate() {
-        for &variant in &rows[index].pending {
+        for (column, &VariantResult { variant, .. }) in rows[index].results.iter().enumerate() {
             let permits = permits.clone();
             let orders = options.orders;
             let dir = options.data.join(format!("{index:02}-{variant:?}").to_lowercase());
@@ -55,7 +54,7 @@ pub async fn paid_no_red_packet(
                 async move {
                     let _permit = permits.acquire_owned().await?;
                     let outcome = case::run(point, variant, orders, &dir).await;
-                    outcome.map(|outcome| (index, variant, outcome))
+                    outcome.map(|outcome| (index, column, outcome))
                 }
                 .boxed(),
             );
@@ -63,9 +62,9 @@ pub async fn paid_no_red_packet(
     }
     progress(&rows);
     while let Some(result) = cases.join_next().await {
-        let (index, variant, outcome) = result??;
-        rows[index].put(variant, outcome);
+        let (index, column, outcome) = result??;
+        rows[index].results[column].audit = Some(outcome);
         progress(&rows);
     }
-    Ok(CrashReplayReport::new("paid-no-red-packet", options.orders, rows))
+    Ok(CrashReplayReport::new(options.orders, rows))
 }

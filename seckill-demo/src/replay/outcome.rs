@@ -1,267 +1,193 @@
-//! Evaluates the tables after a run, and the whole replay. Pure: takes counts and returns a verdict and text.
+//! Evaluates the tables after a run, and the whole replay. Pure: takes amounts and returns a verdict and text.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
+use comfy_table::{ContentArrangement, Table, presets};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::points::{CrashKind, CrashPoint, CrashTarget, POINTS, ShopVariant};
+use super::points::{
+    AFTER_COMMIT, ASYNC_FLUSH, BEFORE_ACK, CrashKind, CrashPoint, CrashTarget, NEVER_PAID, ShopVariant,
+};
 
-/// Counts of orders and packets from the gateway's and the red packets' tables.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
-pub struct RedPacketAuditCounts {
-    /// Orders that the gateway charged.
-    pub paid: usize,
-    pub packets: usize,
-    /// Paid orders without a packet.
-    pub lost: usize,
-    /// Surplus packets of paid orders.
-    pub duplicate: usize,
-    /// Packets of unpaid orders.
-    pub ghost: usize,
-    /// The time from the crash until every paid order had its packet. `None` if that never happened.
-    pub heal_seconds: Option<f64>,
+/// The price of each order.
+pub(super) const PRICE_MINOR: i64 = 8_800;
+pub(super) const PACKET_MINOR: i64 = PRICE_MINOR / 100;
+const MAX_COLUMNS: u16 = 100;
+
+/// The harm that a rival must show at a point. Otherwise the crash or the audit does not work, and a clean result proves nothing.
+const CONTROLS: [(&str, ShopVariant, &str); 4] = [
+    (NEVER_PAID, ShopVariant::SendInTransaction, "invented"),
+    (AFTER_COMMIT, ShopVariant::CommitThenSend, "lost"),
+    (ASYNC_FLUSH, ShopVariant::SendInTransaction, "lost"),
+    (BEFORE_ACK, ShopVariant::WorkThenAck, "doubled"),
+];
+
+/// Compares the money in red packets with the gateway's charges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct RedPacketAudit {
+    /// The money that paid orders lack.
+    pub lost_minor: i64,
+    /// The money that paid orders have in excess.
+    pub doubled_minor: i64,
+    /// The money of unpaid orders.
+    pub invented_minor: i64,
 }
 
-impl RedPacketAuditCounts {
-    /// `packets` maps each order to the number of its red packets.
-    #[must_use]
-    pub fn count(paid: &[String], packets: &BTreeMap<String, usize>, heal_seconds: Option<f64>) -> Self {
-        let packets_of = |order: &String| packets.get(order).copied().unwrap_or(0);
-        let lost = paid.iter().filter(|order| packets_of(order) == 0).count();
+impl RedPacketAudit {
+    /// `issued` maps each order to the money in its red packets.
+    pub(super) fn new(paid: &[String], issued: &BTreeMap<String, i64>) -> Self {
+        let excess = || paid.iter().map(|order| issued.get(order).copied().unwrap_or(0) - PACKET_MINOR);
         Self {
-            paid: paid.len(),
-            packets: packets.values().sum(),
-            lost,
-            duplicate: paid.iter().map(|order| packets_of(order).saturating_sub(1)).sum(),
-            ghost: packets.iter().filter(|(order, _)| !paid.contains(order)).map(|(_, count)| count).sum(),
-            heal_seconds: heal_seconds.filter(|_| lost == 0),
+            lost_minor: excess().map(|minor| (-minor).max(0)).sum(),
+            doubled_minor: excess().map(|minor| minor.max(0)).sum(),
+            invented_minor: issued.iter().filter(|(order, _)| !paid.contains(order)).map(|(_, minor)| minor).sum(),
         }
     }
 
-    #[must_use]
-    pub fn is_clean(&self) -> bool {
-        self.lost == 0 && self.duplicate == 0 && self.ghost == 0
+    fn harms(self) -> impl Iterator<Item = (&'static str, i64)> {
+        let all = [("lost", self.lost_minor), ("doubled", self.doubled_minor), ("invented", self.invented_minor)];
+        all.into_iter().filter(|(_, minor)| *minor != 0)
+    }
+
+    fn cell(self) -> String {
+        let harms: Vec<_> = self.harms().map(|(harm, minor)| format!("{harm} {minor}")).collect();
+        if harms.is_empty() { "ok".to_owned() } else { harms.join("\n") }
     }
 }
 
-/// One crash point with the results of both variants.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct VariantResult {
+    pub variant: ShopVariant,
+    /// `null` until the variant has been replayed.
+    pub audit: Option<RedPacketAudit>,
+}
+
+/// One crash point with the results of the variants that have it.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct CrashPointComparison {
     pub target: CrashTarget,
     pub point: &'static str,
     pub crash: CrashKind,
-    /// The variants that have yet to be replayed.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub pending: Vec<ShopVariant>,
-    /// `None` if the variant is pending, or has no such point.
-    pub naive: Option<RedPacketAuditCounts>,
-    pub transactional: Option<RedPacketAuditCounts>,
+    pub results: Vec<VariantResult>,
 }
 
 impl CrashPointComparison {
     #[must_use]
     pub fn new(point: &CrashPoint) -> Self {
-        let mut pending = vec![ShopVariant::Naive, ShopVariant::Transactional];
-        pending.retain(|variant| point.failpoint(*variant).is_some());
-        Self { target: point.target, point: point.name, crash: point.crash, pending, naive: None, transactional: None }
+        let variants = ShopVariant::ALL.into_iter().filter(|variant| point.failpoint(*variant).is_some());
+        let results = variants.map(|variant| VariantResult { variant, audit: None }).collect();
+        Self { target: point.target, point: point.name, crash: point.crash, results }
     }
 
-    pub fn put(&mut self, variant: ShopVariant, outcome: RedPacketAuditCounts) {
-        self.pending.retain(|other| *other != variant);
-        match variant {
-            ShopVariant::Naive => self.naive = Some(outcome),
-            ShopVariant::Transactional => self.transactional = Some(outcome),
-        }
+    fn audit(&self, variant: ShopVariant) -> Option<RedPacketAudit> {
+        self.results.iter().find(|result| result.variant == variant)?.audit
+    }
+
+    fn title(&self) -> String {
+        let how = if self.crash == CrashKind::PowerCut { ", power cut" } else { "" };
+        format!("{}: {}{how}", self.target, self.point)
+    }
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Claim {
+    pub(super) holds: bool,
+    pub(super) text: String,
+}
+
+impl fmt::Display for Claim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", if self.holds { "yes" } else { " NO" }, self.text)
     }
 }
 
 #[derive(Clone, Debug, Serialize)]
 pub struct CrashReplayReport {
-    pub scenario: &'static str,
-    pub orders_per_point: usize,
-    pub rows: Vec<CrashPointComparison>,
-    pub proof: CrashReplayAssertions,
-}
-
-/// Whether the run proves its claims. The transactional variant must be clean at all points, and the naive one must
-/// lose packets on both sides. A side is judged only if all its points were replayed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct CrashReplayAssertions {
-    pub transactional_clean: bool,
-    pub naive_lost_at_producer: Option<bool>,
-    pub naive_lost_at_consumer: Option<bool>,
-}
-
-impl CrashReplayAssertions {
-    #[must_use]
-    pub fn from_rows(rows: &[CrashPointComparison]) -> Self {
-        let naive_lost_at = |target: CrashTarget| {
-            let points = POINTS.iter().filter(|point| point.target == target).count();
-            let replayed: Vec<&CrashPointComparison> = rows.iter().filter(|row| row.target == target).collect();
-            let has_lost = |row: &&CrashPointComparison| row.naive.as_ref().is_some_and(|outcome| outcome.lost > 0);
-            (replayed.len() == points).then(|| replayed.iter().any(has_lost))
-        };
-        Self {
-            transactional_clean: rows
-                .iter()
-                .filter_map(|row| row.transactional.as_ref())
-                .all(RedPacketAuditCounts::is_clean)
-                && rows.iter().any(|row| row.transactional.is_some()),
-            naive_lost_at_producer: naive_lost_at(CrashTarget::Producer),
-            naive_lost_at_consumer: naive_lost_at(CrashTarget::Consumer),
-        }
-    }
-
-    #[must_use]
-    pub fn holds(&self) -> bool {
-        self.claims().iter().all(|(held, _)| *held)
-    }
-
-    /// One sentence per claim, for people.
-    pub fn sentences(&self) -> impl Iterator<Item = String> {
-        self.claims().into_iter().map(|(held, claim)| format!("{} {claim}", if held { "yes" } else { " NO" }))
-    }
-
-    /// The judged claims, each with its result.
-    fn claims(&self) -> Vec<(bool, &'static str)> {
-        let claims = [
-            (
-                Some(self.transactional_clean),
-                "the transactional variant lost, duplicated and invented no packet at any point",
-            ),
-            (self.naive_lost_at_producer, "commit-then-send lost a paid order's packet at the producer"),
-            (self.naive_lost_at_consumer, "acknowledge-then-work lost one at the consumer"),
-        ];
-        claims.into_iter().filter_map(|(held, claim)| Some((held?, claim))).collect()
-    }
+    orders_per_point: usize,
+    rows: Vec<CrashPointComparison>,
+    pub(super) claims: Vec<Claim>,
 }
 
 impl CrashReplayReport {
-    #[must_use]
-    pub fn new(scenario: &'static str, orders_per_point: usize, rows: Vec<CrashPointComparison>) -> Self {
-        let proof = CrashReplayAssertions::from_rows(&rows);
-        Self { scenario, orders_per_point, rows, proof }
-    }
-
-    #[must_use]
-    pub fn table(&self) -> String {
-        let mut table = Table::new();
-        table.load_preset(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Disabled);
-        table.set_header([
-            "crash point",
-            "as",
-            "naive: paid",
-            "packets",
-            "lost",
-            "double",
-            "ghost",
-            "heal s",
-            "transactional: paid",
-            "packets",
-            "lost",
-            "double",
-            "ghost",
-            "heal s",
-        ]);
-        for row in &self.rows {
-            let mut cells = vec![Cell::new(format!("{}: {}", row.target, row.point)), Cell::new(row.crash)];
-            cells.extend(outcome_cells(row.naive.as_ref()));
-            cells.extend(outcome_cells(row.transactional.as_ref()));
-            table.add_row(cells);
-        }
-        for column in 2..14 {
-            if let Some(column) = table.column_mut(column) {
-                column.set_cell_alignment(CellAlignment::Right);
+    pub(super) fn new(orders_per_point: usize, rows: Vec<CrashPointComparison>) -> Self {
+        let shows = |row: &CrashPointComparison, variant: ShopVariant, harm: &str| {
+            row.audit(variant).is_some_and(|audit| audit.harms().any(|(name, _)| name == harm))
+        };
+        let mut claims = Vec::new();
+        for (point, variant, harm) in CONTROLS {
+            if let Some(row) = rows.iter().find(|row| row.point == point) {
+                let text = format!("{:?} {harm} money ({})", variant.title(), row.title());
+                claims.push(Claim { holds: shows(row, variant, harm), text });
             }
         }
-        table.to_string()
+        for harm in ["lost", "doubled", "invented"] {
+            let holds = !rows.iter().any(|row| shows(row, ShopVariant::Transactional, harm));
+            claims.push(Claim { holds, text: format!("Checkback {harm} nothing") });
+        }
+        Self { orders_per_point, rows, claims }
     }
 }
 
-fn outcome_cells(outcome: Option<&RedPacketAuditCounts>) -> Vec<Cell> {
-    let Some(outcome) = outcome else {
-        return std::iter::once(Cell::new("n/a")).chain((0..5).map(|_| Cell::new(""))).collect();
-    };
-    let heal = outcome.heal_seconds.map_or("never".into(), |seconds| format!("{seconds:.1}"));
-    let counts = [outcome.paid, outcome.packets, outcome.lost, outcome.duplicate, outcome.ghost];
-    counts.into_iter().map(Cell::new).chain([Cell::new(heal)]).collect()
+impl fmt::Display for CrashReplayReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let titles = ShopVariant::ALL.map(|variant| variant.title().replace(", ", ",\n"));
+        let mut table = new_table();
+        table.set_header(["crash point".to_owned()].into_iter().chain(titles));
+        for row in &self.rows {
+            let cells = ShopVariant::ALL.map(|variant| row.audit(variant).map_or("-".to_owned(), RedPacketAudit::cell));
+            table.add_row([row.title()].into_iter().chain(cells));
+        }
+        let orders = self.orders_per_point;
+        writeln!(
+            f,
+            "Paid, but no red packet: {orders} orders earn {PACKET_MINOR} cents each. A process dies during the second."
+        )?;
+        writeln!(f, "The rivals retry each send until the broker acknowledges it.\n{table}")?;
+        self.claims.iter().try_for_each(|claim| writeln!(f, "{claim}"))
+    }
+}
+
+/// Returns a table that wraps its cells to fit a terminal.
+pub(super) fn new_table() -> Table {
+    let mut table = Table::new();
+    table.load_preset(presets::UTF8_FULL_CONDENSED);
+    table.set_content_arrangement(ContentArrangement::Dynamic).set_width(MAX_COLUMNS);
+    table
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replay::POINTS;
 
-    fn counted(paid: &[&str], packets: &[(&str, usize)]) -> RedPacketAuditCounts {
-        let paid: Vec<String> = paid.iter().map(|order| (*order).to_owned()).collect();
-        RedPacketAuditCounts::count(
-            &paid,
-            &packets.iter().map(|(order, n)| ((*order).to_owned(), *n)).collect(),
-            Some(1.0),
-        )
+    const HARMFUL: RedPacketAudit = RedPacketAudit { lost_minor: 88, doubled_minor: 88, invented_minor: 88 };
+
+    fn report(rivals: RedPacketAudit, ours: RedPacketAudit) -> CrashReplayReport {
+        let mut rows: Vec<_> = POINTS.iter().map(CrashPointComparison::new).collect();
+        for result in rows.iter_mut().flat_map(|row| &mut row.results) {
+            result.audit = Some(if result.variant == ShopVariant::Transactional { ours } else { rivals });
+        }
+        CrashReplayReport::new(3, rows)
     }
 
     #[test]
-    fn losses_doubles_and_ghosts_are_counted_from_the_tables() {
-        for (paid, packets, lost, duplicate, ghost) in [
-            (&["a", "b"][..], &[("a", 1), ("b", 1)][..], 0, 0, 0),
-            (&["a", "b"], &[("a", 1)], 1, 0, 0),
-            (&["a", "b"], &[("a", 3), ("b", 1)], 0, 2, 0),
-            (&["a"], &[("a", 1), ("x", 2)], 0, 0, 2),
-            (&[], &[], 0, 0, 0),
-        ] {
-            let outcome = counted(paid, packets);
-            assert_eq!(
-                (outcome.lost, outcome.duplicate, outcome.ghost),
-                (lost, duplicate, ghost),
-                "{paid:?} {packets:?}"
-            );
-            assert_eq!(outcome.heal_seconds.is_some(), lost == 0);
-        }
+    fn excess_of_one_order_does_not_hide_the_loss_of_another() {
+        let issued = [("a", 88), ("c", 176), ("unpaid", 88)].map(|(order, minor)| (order.to_owned(), minor));
+        assert_eq!(RedPacketAudit::new(&["a", "b", "c"].map(String::from), &issued.into()), HARMFUL);
     }
 
     #[test]
-    fn claims_hold_only_when_naive_variant_loses_and_transactional_does_not() {
-        let clean = counted(&["a"], &[("a", 1)]);
-        let lossy = counted(&["a"], &[]);
-        let rows = |target: CrashTarget,
-                    naive: &RedPacketAuditCounts,
-                    transactional: &RedPacketAuditCounts|
-         -> Vec<CrashPointComparison> {
-            let naive = Some(naive.clone());
-            let transactional = Some(transactional.clone());
-            let points = POINTS.iter().filter(|point| point.target == target);
-            points
-                .map(|point| CrashPointComparison {
-                    naive: naive.clone(),
-                    transactional: transactional.clone(),
-                    ..CrashPointComparison::new(point)
-                })
-                .collect()
-        };
-        for (producer, consumer, ours, holds) in [
-            (&lossy, &lossy, &clean, true),
-            (&clean, &lossy, &clean, false),
-            (&lossy, &clean, &clean, false),
-            (&lossy, &lossy, &lossy, false),
-        ] {
-            // Packets that the naive variant loses at the broker prove nothing about either side.
-            let broker = rows(CrashTarget::Broker, &lossy, &clean);
-            let all =
-                [rows(CrashTarget::Producer, producer, ours), broker, rows(CrashTarget::Consumer, consumer, &clean)]
-                    .concat();
-            assert_eq!(CrashReplayAssertions::from_rows(&all).holds(), holds);
-        }
-        let consumer = rows(CrashTarget::Consumer, &lossy, &clean);
-        assert!(
-            CrashReplayAssertions::from_rows(&consumer).holds(),
-            "the producer was not replayed, so nothing is said of it"
-        );
-        assert!(
-            CrashReplayAssertions::from_rows(&rows(CrashTarget::Consumer, &clean, &clean)[..1]).holds(),
-            "one point says nothing of the naive variant"
-        );
-        assert!(!CrashReplayAssertions::from_rows(&[]).holds());
+    fn every_claim_can_fail() {
+        let verdicts = |report: CrashReplayReport| report.claims.iter().map(|claim| claim.holds).collect::<Vec<_>>();
+        assert_eq!(verdicts(report(HARMFUL, RedPacketAudit::default())), [true; 7]);
+        assert_eq!(verdicts(report(RedPacketAudit::default(), HARMFUL)), [false; 7]);
+    }
+
+    #[test]
+    fn report_of_all_points_fits_100_columns() {
+        let text = report(HARMFUL, HARMFUL).to_string();
+        assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
     }
 }

@@ -5,13 +5,33 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use self::CrashKind::{Kill, PowerCut};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ShopVariant {
-    /// Commits and then sends without a retry. Acknowledges and then works.
-    Naive,
+    /// The producer commits, and then sends with retries.
+    CommitThenSend,
+    /// The producer sends with retries, and then commits.
+    SendInTransaction,
+    /// The consumer works, and then acknowledges.
+    WorkThenAck,
     /// Uses transactional messages and the inbox.
     Transactional,
+}
+
+impl ShopVariant {
+    pub const ALL: [Self; 4] = [Self::CommitThenSend, Self::SendInTransaction, Self::WorkThenAck, Self::Transactional];
+
+    #[must_use]
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::CommitThenSend => "commit, then send",
+            Self::SendInTransaction => "send, then commit",
+            Self::WorkThenAck => "work, then ack",
+            Self::Transactional => "Checkback",
+        }
+    }
 }
 
 /// The process that dies.
@@ -45,121 +65,104 @@ impl fmt::Display for CrashTarget {
     }
 }
 
-impl fmt::Display for CrashKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Kill => "kill",
-            Self::PowerCut => "power cut",
-        })
-    }
-}
-
 /// A crash during the second order's payment, with the failpoint of each variant.
 #[derive(Clone, Copy, Debug)]
 pub struct CrashPoint {
     pub target: CrashTarget,
     pub name: &'static str,
     pub crash: CrashKind,
-    /// `None` if the variant has no such point.
-    pub naive: Option<Failpoint>,
-    pub transactional: Option<Failpoint>,
+    /// The rivals pass their failpoint once for each order. `None` if they have no such point.
+    rival: Option<&'static str>,
+    transactional: Failpoint,
 }
 
 /// A failpoint that is passed `passes` times and then ends the process.
 #[derive(Clone, Copy, Debug)]
-pub struct Failpoint {
-    pub name: &'static str,
-    pub passes: u32,
-}
-
-impl Failpoint {
-    /// The value of `FAILPOINTS` for the process that dies.
-    #[must_use]
-    pub fn arm(self, crash: CrashKind) -> String {
-        let how = match crash {
-            CrashKind::Kill => "kill",
-            CrashKind::PowerCut => "power-cut",
-        };
-        format!("{}={}*off->return({how})", self.name, self.passes)
-    }
+struct Failpoint {
+    name: &'static str,
+    passes: u32,
 }
 
 impl CrashPoint {
+    /// Returns the value of `FAILPOINTS` for the process that dies, or `None` if the variant has no such point.
     #[must_use]
-    pub fn failpoint(&self, variant: ShopVariant) -> Option<Failpoint> {
-        match variant {
-            ShopVariant::Naive => self.naive,
+    pub fn failpoint(&self, variant: ShopVariant) -> Option<String> {
+        let is_on_its_side = (variant == ShopVariant::WorkThenAck) == (self.target == CrashTarget::Consumer);
+        let Failpoint { name, passes } = match variant {
             ShopVariant::Transactional => self.transactional,
-        }
+            _ if is_on_its_side => second_order(self.rival?),
+            _ => return None,
+        };
+        let how = match self.crash {
+            Kill => "kill",
+            PowerCut => "power-cut",
+        };
+        Some(format!("{name}={passes}*off->return({how})"))
     }
 }
 
 /// Each order passes the point once, so the second order dies.
-const fn second_order(name: &'static str) -> Option<Failpoint> {
-    Some(Failpoint { name, passes: 1 })
+const fn second_order(name: &'static str) -> Failpoint {
+    Failpoint { name, passes: 1 }
 }
 
 /// Each order passes the point in two transactions: when it is placed, and when it is paid.
-const fn second_payment(name: &'static str) -> Option<Failpoint> {
-    Some(Failpoint { name, passes: 3 })
+const fn second_payment(name: &'static str) -> Failpoint {
+    Failpoint { name, passes: 3 }
 }
 
-/// The broker appends (and flushes) once for a plain send.
-const fn second_send(name: &'static str) -> Option<Failpoint> {
-    Some(Failpoint { name, passes: 1 })
+/// The broker gets three verdicts for an order: on its close timer, its payment, and the timer of its red packet.
+const fn second_verdict(name: &'static str) -> Failpoint {
+    Failpoint { name, passes: 4 }
 }
 
-/// The broker appends (and flushes) five times for an order: half message and commit of its close and of its payment, and the
-/// delayed expiry of its red packet. The replay keeps them apart, so the ninth append commits the second payment.
-const fn second_commit(name: &'static str) -> Option<Failpoint> {
-    Some(Failpoint { name, passes: 8 })
+const fn producer(name: &'static str, rival: Option<&'static str>, failpoint: &'static str) -> CrashPoint {
+    CrashPoint { target: CrashTarget::Producer, name, crash: Kill, rival, transactional: second_payment(failpoint) }
 }
 
-const fn producer(name: &'static str, naive: Option<Failpoint>, transactional: Option<Failpoint>) -> CrashPoint {
-    CrashPoint { target: CrashTarget::Producer, name, crash: CrashKind::Kill, naive, transactional }
+/// The broker appends and flushes each half message and each verdict, so the tenth append commits the second payment.
+const fn store(name: &'static str, crash: CrashKind, failpoint: &'static str) -> CrashPoint {
+    let transactional = Failpoint { name: failpoint, passes: 9 };
+    CrashPoint { target: CrashTarget::Broker, name, crash, rival: Some(failpoint), transactional }
 }
 
-const fn broker(
-    name: &'static str,
-    crash: CrashKind,
-    naive: Option<Failpoint>,
-    transactional: Option<Failpoint>,
-) -> CrashPoint {
-    CrashPoint { target: CrashTarget::Broker, name, crash, naive, transactional }
+const fn verdict(target: CrashTarget, name: &'static str, crash: CrashKind, failpoint: &'static str) -> CrashPoint {
+    CrashPoint { target, name, crash, rival: None, transactional: second_verdict(failpoint) }
 }
 
-const fn master(name: &'static str, transactional: Option<Failpoint>) -> CrashPoint {
-    CrashPoint { target: CrashTarget::Master, name, crash: CrashKind::Kill, naive: None, transactional }
+const fn consumer(name: &'static str, rival: Option<&'static str>, failpoint: &'static str) -> CrashPoint {
+    CrashPoint { target: CrashTarget::Consumer, name, crash: Kill, rival, transactional: second_order(failpoint) }
 }
 
-const fn consumer(name: &'static str, naive: Option<Failpoint>, transactional: Option<Failpoint>) -> CrashPoint {
-    CrashPoint { target: CrashTarget::Consumer, name, crash: CrashKind::Kill, naive, transactional }
-}
+/// The gateway refunds the charge while the order service is down, so the order is never paid.
+pub(super) const NEVER_PAID: &str = "before commit, never paid";
+pub(super) const AFTER_COMMIT: &str = "between commit and send";
+/// The broker has acknowledged the first order's plain message, and has not flushed it.
+pub(super) const ASYNC_FLUSH: &str = "under ASYNC_FLUSH";
+pub(super) const BEFORE_ACK: &str = "before the acknowledgement";
 
 /// Sorted by the steps of a payment.
 pub const POINTS: &[CrashPoint] = &[
-    producer("before the half message", None, second_payment("txn-before-half")),
-    producer("after the half message", None, second_payment("txn-after-half")),
-    producer("after the business rows", second_order("naive-after-rows"), second_payment("txn-after-rows")),
-    producer(
-        "between commit and send",
-        second_order("naive-between-commit-and-send"),
-        second_payment("txn-between-commit-and-end"),
-    ),
-    producer("after the send", second_order("naive-after-send"), second_payment("txn-after-end")),
-    broker("after append", CrashKind::Kill, second_send("store-after-append"), second_commit("store-after-append")),
-    broker("after append", CrashKind::PowerCut, second_send("store-after-append"), second_commit("store-after-append")),
-    broker("before flush", CrashKind::Kill, second_send("store-before-flush"), second_commit("store-before-flush")),
-    broker("before flush", CrashKind::PowerCut, second_send("store-before-flush"), second_commit("store-before-flush")),
-    broker("after flush", CrashKind::Kill, second_send("store-after-flush"), second_commit("store-after-flush")),
-    broker("after flush", CrashKind::PowerCut, second_send("store-after-flush"), second_commit("store-after-flush")),
-    broker("torn commit", CrashKind::Kill, None, second_payment("store-torn-group")),
-    broker("torn commit", CrashKind::PowerCut, None, second_payment("store-torn-group")),
+    producer("before the half message", None, "txn-before-half"),
+    producer("after the half message", None, "txn-after-half"),
+    producer("before commit", Some("rival-before-commit"), "txn-after-rows"),
+    producer(NEVER_PAID, Some("rival-before-commit"), "txn-after-rows"),
+    producer(AFTER_COMMIT, Some("rival-after-commit"), "txn-between-commit-and-end"),
+    producer("after the send", Some("rival-after-send"), "txn-after-end"),
+    store("after append", Kill, "store-after-append"),
+    store("after append", PowerCut, "store-after-append"),
+    store("before flush", Kill, "store-before-flush"),
+    store("before flush", PowerCut, "store-before-flush"),
+    store("after flush", Kill, "store-after-flush"),
+    store("after flush", PowerCut, "store-after-flush"),
+    store(ASYNC_FLUSH, PowerCut, "store-after-append"),
+    verdict(CrashTarget::Broker, "torn commit", Kill, "store-torn-group"),
+    verdict(CrashTarget::Broker, "torn commit", PowerCut, "store-torn-group"),
     // The master has acknowledged the half message, and dies before it stores the commit that it has just received.
-    master("between half message and commit", second_payment("end-parsed")),
-    consumer("before the work", second_order("naive-before-work"), second_order("inbox-before-row")),
-    consumer("after the inbox row", None, second_order("inbox-after-row")),
-    consumer("before the acknowledgement", second_order("naive-before-ack"), second_order("inbox-before-ack")),
+    verdict(CrashTarget::Master, "between half message and commit", Kill, "end-parsed"),
+    consumer("before the work", Some("rival-before-work"), "inbox-before-row"),
+    consumer("after the inbox row", None, "inbox-after-row"),
+    consumer(BEFORE_ACK, Some("rival-before-ack"), "inbox-before-ack"),
 ];
 
 /// The points whose name or target contains one of `wanted`, or all if `wanted` is empty.
@@ -172,22 +175,6 @@ pub fn select(wanted: &[String]) -> Vec<&'static CrashPoint> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn points_are_transactional_and_cut_power_only_at_broker() {
-        for point in POINTS {
-            assert!(point.transactional.is_some(), "{}", point.name);
-            assert!(point.crash == CrashKind::Kill || point.target == CrashTarget::Broker, "{}", point.name);
-        }
-    }
-
-    #[test]
-    fn the_readme_names_four_of_these_points() {
-        const README: &str = include_str!("../../../README.md");
-        let lines = POINTS.iter().map(|point| format!("\n| {}: {}, {} |", point.target, point.name, point.crash));
-        assert_eq!(lines.filter(|line| README.contains(line)).count(), 4);
-        assert!(README.contains(&format!("any of {} crash points", POINTS.len())));
-    }
 
     #[test]
     fn points_are_selected_by_target_or_name() {

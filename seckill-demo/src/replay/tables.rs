@@ -1,50 +1,43 @@
-//! Reads the tables that the processes of a replay leave. A replay counts nothing else.
+//! Reads the tables that the processes of a replay leave.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use anyhow::{Context, Result};
-use sea_orm::{ConnectOptions, ConnectionTrait, DatabaseConnection, DbBackend, Statement};
+use anyhow::Result;
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, DbBackend, FromQueryResult, QueryResult, Statement};
+use shop_simulators::gateway::Charge;
 
-/// Reads the databases of the gateway and the red packets.
-#[derive(Clone, Debug)]
-pub(super) struct RedPacketAuditor {
-    gateway: DatabaseConnection,
-    red_packets: DatabaseConnection,
+use super::outcome::RedPacketAudit;
+use crate::stack::programs::ProcessSpecFactory;
+use crate::stack::shop::retry;
+
+/// Compares the money in each order's packets with the charges that the gateway has kept.
+pub(super) async fn audit(programs: &ProcessSpecFactory) -> Result<RedPacketAudit> {
+    let charges = charges(programs).await?;
+    let paid: Vec<_> = charges.into_iter().filter(|it| it.refunded_ms.is_none()).map(|it| it.order_id).collect();
+    let mut issued = BTreeMap::<String, i64>::new();
+    for row in query(programs, "red-packets", "SELECT order_id, amount_minor FROM red_packets").await? {
+        *issued.entry(row.try_get_by_index(0)?).or_default() += row.try_get_by_index::<i64>(1)?;
+    }
+    Ok(RedPacketAudit::new(&paid, &issued))
 }
 
-impl RedPacketAuditor {
-    /// Opens both databases. Both services must have created their tables.
-    pub(super) async fn open(gateway: &Path, red_packets: &Path) -> Result<Self> {
-        let open = async |path: &Path| {
-            let mut options = ConnectOptions::new(format!("sqlite://{}?mode=ro", path.display()));
-            options.sqlx_logging(false);
-            sea_orm::Database::connect(options).await.with_context(|| format!("cannot read {}", path.display()))
-        };
-        Ok(Self { gateway: open(gateway).await?, red_packets: open(red_packets).await? })
-    }
-
-    /// Orders that the gateway charged.
-    pub(super) async fn paid(&self) -> Result<Vec<String>> {
-        column(&self.gateway, "SELECT order_id FROM charges ORDER BY charged_ms").await
-    }
-
-    /// Returns true if the merchant has acknowledged the callback of every charge.
-    pub(super) async fn all_acknowledged(&self) -> Result<bool> {
-        Ok(column(&self.gateway, "SELECT order_id FROM charges WHERE acknowledged_ms IS NULL").await?.is_empty())
-    }
-
-    /// The number of red packets of each order.
-    pub(super) async fn packets(&self) -> Result<BTreeMap<String, usize>> {
-        let mut packets = BTreeMap::new();
-        for order in column(&self.red_packets, "SELECT order_id FROM red_packets").await? {
-            *packets.entry(order).or_default() += 1;
-        }
-        Ok(packets)
-    }
+/// Returns the gateway's charges, oldest first.
+pub(super) async fn charges(programs: &ProcessSpecFactory) -> Result<Vec<Charge>> {
+    let rows = query(programs, "gateway", "SELECT * FROM charges WHERE NOT is_cancelled ORDER BY rowid").await?;
+    rows.iter().map(|row| Ok(Charge::from_query_result(row, "")?)).collect()
 }
 
-pub(super) async fn column(db: &DatabaseConnection, sql: &str) -> Result<Vec<String>> {
-    let rows = db.query_all_raw(Statement::from_string(DbBackend::Sqlite, sql)).await?;
-    rows.iter().map(|row| Ok(row.try_get_by_index(0)?)).collect()
+pub(super) async fn numbers(programs: &ProcessSpecFactory, service: &str, sql: &str) -> Result<Vec<i64>> {
+    query(programs, service, sql).await?.iter().map(|row| Ok(row.try_get_by_index::<i64>(0)?)).collect()
+}
+
+/// Retries, because a service that restarts locks its file for a moment.
+async fn query(programs: &ProcessSpecFactory, service: &str, sql: &str) -> Result<Vec<QueryResult>> {
+    let read = || async {
+        let mut options = ConnectOptions::new(format!("sqlite://{}?mode=ro", programs.database(service).display()));
+        options.sqlx_logging(false);
+        let db = Database::connect(options).await?;
+        anyhow::Ok(db.query_all_raw(Statement::from_string(DbBackend::Sqlite, sql)).await?)
+    };
+    retry(&format!("the database of {service}"), read).await
 }

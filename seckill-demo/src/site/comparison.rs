@@ -27,8 +27,10 @@ const MAX_UNITS: u32 = 5_000;
 const MAX_SECONDS: u32 = 60;
 /// With this many addresses, none of them meets the limit of requests.
 const ADDRESSES: u16 = 200;
+/// Buyers, shop and broker share the machine, unoptimised. A faster crowd would measure the wait for a processor.
+const ARRIVALS_PER_CORE: u32 = 60;
 
-#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LoadRequest {
     /// Each user tries to buy one unit, once.
@@ -82,6 +84,13 @@ impl From<LoadReport> for LoadTotals {
 }
 
 impl LoadRequest {
+    /// Returns a crowd that arrives for eight seconds. Half of it gets a unit.
+    pub(super) fn for_this_machine() -> Self {
+        let rate =
+            ARRIVALS_PER_CORE * std::thread::available_parallelism().map_or(1, |cores| cores.get().min(8) as u32);
+        Self { users: 8 * rate, rate, units: 4 * rate }
+    }
+
     pub(super) fn check(self) -> Result<()> {
         let Self { users, rate, units } = self;
         for (name, value, max) in [("users", users, MAX_USERS), ("rate", rate, MAX_RATE), ("units", units, MAX_UNITS)] {

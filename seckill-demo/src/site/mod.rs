@@ -22,11 +22,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
-use shop_platform::http::serve_api;
+use shop_platform::http::{api_router, serve};
 use shop_platform::signature::Secret;
 use tokio_util::sync::CancellationToken;
 
-use self::comparison::LoadComparison;
+use self::comparison::{LoadComparison, LoadRequest};
 use self::consumers::ConsumerMonitor;
 use self::job::BackgroundJob;
 use crate::faults::FaultInjector;
@@ -64,6 +64,7 @@ struct DemoPageSettings {
     buying_commands: String,
     /// The address of the management console.
     console_url: String,
+    suggested_load: LoadRequest,
 }
 
 impl DemoSite {
@@ -77,6 +78,7 @@ impl DemoSite {
             paying_commands: commands.payment(),
             buying_commands: commands.flash_sale(),
             console_url: format!("http://{console}/"),
+            suggested_load: LoadRequest::for_this_machine(),
         };
         let admin = Admin::new(ClientOptions::new(stack.at.name_server.to_string()))?;
         Ok(Self {
@@ -94,6 +96,6 @@ impl DemoSite {
 
     /// Serves until shutdown.
     pub async fn serve(self, listener: Listener, shutdown: CancellationToken) {
-        serve_api(listener, (http::ABOUT, http::routes()), self, shutdown).await;
+        serve(listener, api_router(http::ABOUT, http::routes(), self), shutdown).await;
     }
 }

@@ -3,11 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::database;
 use super::nginx;
-use super::process::ProcessSpec;
+use super::process::{ProcessSpec, child_command};
 use super::ready::ReadinessProbe;
 
 /// The secrets that the services of one stack share. Only for a demo on loopback.
@@ -92,7 +92,7 @@ pub fn loopback(port: u16) -> SocketAddr {
 #[derive(Clone, Debug)]
 pub struct ProcessSpecFactory {
     /// The directory of the programs: `mq`, `order-service`, `flash-sale`, and `seckill-demo` for the simulators and the
-    /// replay's naive services.
+    /// replay's rivals.
     bin: PathBuf,
     data: PathBuf,
     at: StackAddresses,
@@ -191,6 +191,16 @@ impl ProcessSpecFactory {
         ])
     }
 
+    /// Lets the launcher beside the services create their topics, because the benchmark also runs other versions.
+    pub(super) async fn prepare_topics(&self, orders_per_second: u32) -> Result<()> {
+        let mut command = child_command(self.bin.join("seckill-demo"));
+        command.args(["prepare", "topics", "--orders-per-second", &orders_per_second.to_string()]);
+        command.env("NAMESRV_ADDR", self.at.name_server.to_string()).kill_on_drop(true);
+        let output = command.output().await.context("cannot start seckill-demo")?;
+        ensure!(output.status.success(), "cannot create the topics: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    }
+
     pub(super) fn console(&self, port: u16) -> ProcessSpec {
         let console =
             self.mq("console").args(["console", "-n", &self.at.name_server.to_string(), "--port", &port.to_string()]);
@@ -263,22 +273,15 @@ impl ProcessSpecFactory {
         self.service("analytics", "order-service", "analytics", self.at.analytics).env("SOURCE_URL", source)
     }
 
-    /// The instance that commits the payment in the replay "refunded before paid".
+    /// The order service that sends plain messages. Only the replay uses it.
     #[must_use]
-    pub fn replay_payment(&self, is_ordered: bool) -> ProcessSpec {
-        let payment = self.service("orders", "seckill-demo", "replay-payment", self.at.orders);
-        if is_ordered { payment.args(["--ordered"]) } else { payment }
+    pub fn rival_orders(&self) -> ProcessSpec {
+        self.service("orders", "seckill-demo", "rival-orders", self.at.orders)
     }
 
-    /// The order service that commits and then sends. Only the replay uses it.
+    /// The consumer without an inbox. Only the replay uses it.
     #[must_use]
-    pub fn naive_orders(&self) -> ProcessSpec {
-        self.service("orders", "seckill-demo", "naive-orders", self.at.orders)
-    }
-
-    /// The consumer that acknowledges and then works. Only the replay uses it.
-    #[must_use]
-    pub fn naive_red_packets(&self) -> ProcessSpec {
-        self.service("red-packets", "seckill-demo", "naive-red-packets", self.at.red_packets)
+    pub fn rival_red_packets(&self) -> ProcessSpec {
+        self.service("red-packets", "seckill-demo", "rival-red-packets", self.at.red_packets)
     }
 }

@@ -25,7 +25,7 @@ impl ExampleCommandContext {
     }
 
     /// Places and pays an order, and kills the order service as soon as the order is paid. Then explains the order's
-    /// message, once every group has handled it.
+    /// events, once every group has handled them.
     #[must_use]
     pub fn payment(&self) -> String {
         let StackAddresses { orders, red_packets, name_server, .. } = self.at;
@@ -43,7 +43,7 @@ curl -sS -X POST "http://{orders}/orders/$ORDER/pay" -H "$ADA"; echo
 curl -sS "http://{orders}/orders/$ORDER?wait=60" -H "$ADA"; echo
 kill -9 "$(cat '{pid}')"
 curl -sS "http://{red_packets}/packets/$ORDER?wait=60" -H "$ADA"; echo
-'{mq}' explain "$ORDER" --topic ORDER_PAID --wait 60{elsewhere}
+'{mq}' explain "$ORDER" --topic ORDER_EVENTS --wait 60{elsewhere}
 "#
         )
     }

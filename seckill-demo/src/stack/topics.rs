@@ -27,7 +27,7 @@ pub async fn create(name_server: SocketAddr, topics: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Limits how many purchases a second become orders. A rate that was set before stays. Fails on Apache's brokers.
+/// Limits how many purchases a second become orders. A rate that was set before stays.
 pub async fn init_order_rate(name_servers: &str, per_second: u32) -> Result<()> {
     let admin = Admin::new(ClientOptions::new(name_servers.to_owned()))?;
     if !admin.groups().await?.contains_key(PURCHASES_GROUP) {

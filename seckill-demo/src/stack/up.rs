@@ -11,7 +11,6 @@ use clap::ValueEnum;
 use futures_util::FutureExt;
 use rustix::process::Signal;
 use shop_platform::clock::Clock;
-use shop_platform::events;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -27,7 +26,6 @@ use super::programs::{
 };
 use super::ready::ReadinessProbe;
 use super::shell_commands::ExampleCommandContext;
-use super::topics;
 
 const BROKER_SETTINGS: &str = "brokerName=broker-a\nmappedFileSizeCommitLog=67108864\n";
 /// The broker names after the first. Each is also the name of its part and of its store.
@@ -37,8 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of outages that are kept for each part.
 const MAX_OUTAGES: usize = 16;
 const CONSOLE_PORT: u16 = 9886;
-/// The rate of flash-sale orders. It is low, because the demo is compiled without optimisation.
-const ORDERS_PER_SECOND: u32 = 100;
+/// The rate of flash-sale orders. It is below the arrivals that the load page suggests, so that there is a peak to shave.
+const ORDERS_PER_SECOND: u32 = 50;
 
 #[derive(Debug)]
 pub struct StackOptions {
@@ -84,7 +82,7 @@ pub struct TimeToPay {
 impl TimeToPay {
     /// Short enough to wait for, and long enough to pay on a busy machine.
     pub const FOR_PROGRAMS: Self = Self { seconds: 30 };
-    /// Long enough to read the page, and for a reconciliation to find a lost callback.
+    /// Long enough to read the page.
     pub const FOR_PEOPLE: Self = Self { seconds: 120 };
 }
 
@@ -205,11 +203,7 @@ impl ShopProcessStack {
         if !other_brokers.is_empty() {
             Box::pin(stack.add_brokers(other_brokers)).await?;
         }
-        topics::create(at.name_server, &events::TOPICS).await?;
-        // Somebody else's brokers may be Apache's, which have no rates.
-        if name_server.is_none() {
-            Box::pin(topics::init_order_rate(&at.name_server.to_string(), ORDERS_PER_SECOND)).await?;
-        }
+        Box::pin(stack.programs.prepare_topics(ORDERS_PER_SECOND)).await?;
         stack.add_services(packet_seconds).await?;
         Ok(stack)
     }

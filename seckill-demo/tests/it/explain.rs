@@ -113,7 +113,7 @@ impl ShopProcessFixture {
         let explain = async || {
             let mut mq = tokio::process::Command::new(mq_binary().unwrap());
             // Other topics have messages that are delivered much later, such as the one that closes an unpaid order.
-            mq.args(["explain", "--key", order, "--topic", events::ORDER_PAID]);
+            mq.args(["explain", "--key", order, "--topic", events::ORDER_EVENTS]);
             mq.args(["--namesrv", &self.mq.name_server.to_string()]);
             mq.env("COLUMNS", "1000"); // Sentences stay on one line.
             let output = mq.output().await.unwrap();

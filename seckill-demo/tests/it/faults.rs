@@ -19,6 +19,10 @@ async fn the_shop_does_what_each_fault_switch_expects() {
     let shop = shop.restart().await;
     assert_eq!(shop.sale_ids().await, sales, "a restart adds no sales");
     shop.has_logged_no_warning();
+    let list = Command::new(&shop.program).args(["fault", "--at", &shop.at.to_string()]).output().unwrap();
+    let list = String::from_utf8(list.stdout).unwrap();
+    let unavailable: Vec<_> = list.lines().filter_map(|line| Some(line.split_once(" is unavailable")?.0)).collect();
+    assert_eq!(unavailable, ["\"kill-master\""], "{list}");
     let faults = Fault::ALL.into_iter().filter(|fault| *fault != Fault::KillMaster);
     let seen: String = faults.map(|fault| shop.survives(fault)).collect();
     let (holds, text) = shop.switch_on(Fault::KillMaster);

@@ -3,45 +3,50 @@
 use std::process::Command;
 
 use mq_testkit::process::shop_launcher;
+use seckill_demo::replay::POINTS;
 use serde_json::{Value, json};
 
-/// Runs a replay and returns its report. A failure shows the log of `case`.
-fn run_replay(arguments: &[&str], case: &str) -> Value {
-    let program = shop_launcher("seckill-demo").unwrap();
-    let directory = tempfile::tempdir().unwrap();
-    let mut replay = Command::new(program);
-    replay.arg("replay").args(arguments).args(["--json", "--data"]).arg(directory.path());
-    let output = replay.output().unwrap();
-    let log = std::fs::read_to_string(directory.path().join(case).join("log")).unwrap_or_default();
-    let [report, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
-    assert!(output.status.success(), "{report}\n{errors}\n{log}");
-    serde_json::from_str(&report).unwrap()
-}
+const README: &str = include_str!("../../../README.md");
 
-/// Replays one crash point, and returns its row of the report.
-fn replay(point: &str) -> Value {
-    run_replay(&["paid-no-red-packet", "--points", point], "00-transactional")["rows"][0].take()
+/// Runs a replay whose claims must hold, and which must log nothing. Returns what it prints.
+fn replay(arguments: &[&str]) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let mut replay = Command::new(shop_launcher("seckill-demo").unwrap());
+    replay.arg("replay").args(arguments).arg("--data").arg(directory.path()).env_remove("RUST_LOG");
+    let output = replay.output().unwrap();
+    let cases = std::fs::read_dir(directory.path()).unwrap();
+    let logs: String =
+        cases.filter_map(|case| std::fs::read_to_string(case.unwrap().path().join("log")).ok()).collect();
+    let [report, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(output.status.success() && errors.is_empty(), "{report}\n{errors}\n{logs}");
+    report.into_owned()
 }
 
 #[test]
-fn only_the_naive_shop_loses_a_red_packet_when_the_producer_dies_between_commit_and_send() {
-    let row = replay("between commit and send");
-    assert_eq!([&row["naive"]["paid"], &row["naive"]["packets"]], [3, 2], "{row}");
-    assert_eq!([&row["transactional"]["paid"], &row["transactional"]["packets"]], [3, 3], "{row}");
+fn readme_shows_what_the_replay_measures() {
+    let report = replay(&["paid-no-red-packet", "--points", "never paid,commit and send,ASYNC_FLUSH,acknowledgement"]);
+    let rows: Vec<_> = report.lines().filter(|line| line.starts_with('│') && line.contains(':')).collect();
+    assert_eq!(rows.len(), 4, "{report}");
+    for row in rows {
+        let row = row.replace(['│', '┆'], "|").split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(README.contains(&row), "README.md lacks {row}");
+    }
+    assert!(README.contains(&format!("any of {} crash points", POINTS.len())));
 }
 
 #[test]
 fn no_red_packet_is_lost_when_the_master_dies_between_half_message_and_commit() {
-    let row = replay("master");
-    assert_eq!(row["point"], "between half message and commit");
-    assert_eq!([&row["transactional"]["paid"], &row["transactional"]["packets"]], [3, 3], "{row}");
+    let report: Value = serde_json::from_str(&replay(&["paid-no-red-packet", "--points", "master", "--json"])).unwrap();
+    let clean = json!({"lost_minor": 0, "doubled_minor": 0, "invented_minor": 0});
+    assert_eq!(report["rows"][0]["results"], json!([{"variant": "transactional", "audit": clean}]));
 }
 
 #[test]
-fn refund_overtakes_a_crashed_payment_only_without_an_order_key() {
-    let expected = json!({
-        "unordered": { "committed": ["paid", "refunded"], "consumed": ["refunded", "paid"] },
-        "ordered": { "committed": ["paid", "refunded"], "consumed": ["paid", "refunded"] },
-    });
-    assert_eq!(run_replay(&["refunded-before-paid"], "ordered"), expected);
+fn refund_follows_a_payment_whose_verdict_was_lost() {
+    let report = replay(&["refunded-before-paid"]);
+    assert!(report.lines().all(|line| line.chars().count() <= 100), "{report}");
+    let (claims, steps) = report.split_once("this order, step by step").unwrap();
+    assert!(claims.contains("PAID, REFUNDING, REFUNDED") && claims.contains("[88, -88]"), "{report}");
+    assert!(["PAID", "REFUNDING", "REFUNDED", "committed"].iter().all(|word| steps.contains(word)), "{report}");
+    assert!(steps.ends_with("┘\n"), "the steps come last: {report}");
 }

@@ -60,4 +60,5 @@ test("an unpaid order holds a unit of its product", async ({ page }) => {
   await orderTea(page);
   await page.goto("/#/admin/stock");
   await expect(cells(row(panel(page, "Products"), "tea"), "Reserved")).toHaveText(/^[1-9]/);
+  await expect(cells(row(panel(page, "Products"), "book"), "In flash sales")).toHaveText(/^[1-9]/);
 });

@@ -10,7 +10,9 @@ test("an order without a red packet shows its missing step, and a button repairs
   await expect(missing).toBeVisible();
   await inspect(page, "explain");
   await press(missing, "Start the service");
-  await expect(page.getByText("the inbox of red-packet has its row")).toBeVisible();
+  await expect(page.getByText(/^red packet: /)).toBeVisible();
+  await page.getByLabel("Show technical details").check();
+  await expect(page.getByText("the inbox of red-packet has its row").first()).toBeVisible();
   await expect(page.getByText("Nothing is missing")).toBeVisible();
 });
 
@@ -30,6 +32,6 @@ test("a dead letter gets another try, and its parcel leaves", async ({ page }) =
   await page.getByLabel("Order id").fill(`…${order}`);
   await page.getByLabel("Order id").press("Enter");
   await expect(page).toHaveURL(timeline);
-  await expect(page.getByText("ORDER_SHIPPED", { exact: true })).toBeVisible();
+  await expect(page.getByText("Order shipped", { exact: true })).toBeVisible();
   await expect(page.getByText("Nothing is missing")).toBeVisible();
 });

@@ -7,10 +7,13 @@ test("each fault switch observes what it expects", async ({ page }) => {
   const switches = page.getByRole("region").filter({ hasText: "Switch on" });
   await expect(switches).toHaveCount(8);
   for (const one of await switches.all()) {
+    if (NODES === "1" && (await one.innerText()).includes("Kill the master")) {
+      await expect(one.getByRole("button", { name: "Switch on" })).toBeDisabled();
+      await expect(one.getByRole("status")).toContainText("This switch needs three replicas");
+      continue;
+    }
     await press(one, "Switch on");
-    const isRejected = NODES === "1" && (await one.innerText()).includes("Kill the master");
-    if (isRejected) await expect(one.getByRole("alert")).toContainText("This switch needs three replicas");
-    else await expect(one.getByRole("status")).toContainText("As expected");
+    await expect(one.getByRole("status")).toContainText("As expected");
   }
   await page.reload();
   await expect(page.getByText("As expected ·")).toHaveCount(NODES === "1" ? 7 : 8);

@@ -29,7 +29,7 @@ test("the keyboard leads from the heading into the shop, and copies a command", 
 test("the header links to the console of the shop's broker", async ({ page, request }) => {
   await page.goto("/");
   const address = await page.getByRole("link", { name: "Console" }).getAttribute("href");
-  expect(await (await request.get(`${address}api/topics`)).text()).toContain("ORDER_PAID");
+  expect(await (await request.get(`${address}api/topics`)).text()).toContain("ORDER_EVENTS");
 });
 
 test("the browser remembers language and theme", async ({ page }) => {

@@ -4,12 +4,15 @@ import { inspect, test } from "./shop";
 
 test("a load sells exactly its stock in both ways, and its orders fill several pages", async ({ page }) => {
   await page.goto("/#/load");
+  await expect(page.getByLabel("Buyers", { exact: true })).toHaveValue(/^[1-9]/);
+  const value = (label: string) => page.getByLabel(label, { exact: true }).inputValue();
+  const suggested = await Promise.all([value("Buyers"), value("Arrivals per second"), value("Units for sale")]);
   await page.getByLabel("Arrivals per second").fill("1");
   await press(page, "Send the crowd");
   await expect(page.getByRole("alert")).toContainText("choose a rate of at least");
   // A picture shows the load that the page suggests.
-  const [users, rate, units] = process.env.PICTURES ? ["2000", "400", "1000"] : ["150", "50", "50"];
-  await page.getByLabel("Buyers").fill(users);
+  const [users, rate, units] = process.env.PICTURES ? suggested : ["150", "50", "50"];
+  await page.getByLabel("Buyers", { exact: true }).fill(users);
   await page.getByLabel("Arrivals per second").fill(rate);
   await page.getByLabel("Units for sale").fill(units);
   await press(page, "Send the crowd");
@@ -19,6 +22,8 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
   await expect(cells(closing, "Oversold")).toHaveText(["0", "0"]);
   await expect(page.getByRole("img", { name: /queue p99: at most [1-9].*database p99: at most [1-9]/ })).toBeVisible();
   await expect(page.getByRole("img", { name: /queue orders written: at most [1-9]/ })).toBeVisible();
+  await expect(page.getByText(/the database wrote [1-9]\d* orders a second instead of [1-9]/)).toBeVisible();
+  await expect(page.getByText(/^Chosen rate: [1-9]/)).toBeVisible();
   await inspect(page, "load");
 
   await page.goto("/#/admin/orders");
@@ -33,8 +38,8 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
 test("the slider sets the rate of orders at the broker", async ({ page }) => {
   await page.goto("/#/load");
   await page.getByRole("slider").press("ArrowRight");
-  await expect(panel(page, "Peak shaving")).toContainText("Orders per second: 110");
+  await expect(panel(page, "Peak shaving")).toContainText("Orders per second: 60");
   await page.reload();
   await page.getByRole("slider").press("ArrowLeft");
-  await expect(panel(page, "Peak shaving")).toContainText("Orders per second: 100");
+  await expect(panel(page, "Peak shaving")).toContainText("Orders per second: 50");
 });

@@ -25,12 +25,14 @@ test("a buyer in a flash sale gets one red packet although order-service dies du
   await expectState(page, "Shipped");
   await expect(page.getByText("Nothing is missing")).toBeVisible();
   const steps = panel(page, "Timeline").getByRole("listitem");
-  await expect(steps.filter({ hasText: /died|restarted|was sent check 1\b/ })).toContainText([
+  await expect(steps.filter({ hasText: /died|restarted|asked the shop/ })).toContainText([
     "order-service died",
     "order-service was restarted",
-    "order-service was sent check",
+    "The broker asked the shop",
   ]);
-  await expect(steps.filter({ hasText: "a red packet of 4.99 CNY" })).toBeVisible();
+  await expect(steps.filter({ hasText: "red packet: 4.99 CNY" })).toBeVisible();
+  await expect(page.getByText("points: +499", { exact: true })).toBeVisible();
+  await expect(panel(page, "Texts to you")).toContainText("is paid: 499.00 CNY");
   await expect(
     panel(page, "Timeline")
       .locator(".message-timeline")
@@ -50,7 +52,7 @@ test("a buyer in a flash sale gets one red packet although order-service dies du
   await expect(page.getByRole("alert")).toContainText("Each user buys once");
 });
 
-test("a payment that the gateway rejected can be made again, and earns a coupon for the next order", async ({
+test("a payment that the gateway rejected can be made again, and earns a coupon whose use prevents a return", async ({
   page,
 }) => {
   await page.goto("/#/shop");
@@ -61,6 +63,7 @@ test("a payment that the gateway rejected can be made again, and earns a coupon 
   await pay(page, "The gateway works");
   await press(page, "I have the parcel");
   await expectState(page, "Completed");
+  const earning = page.url();
 
   await page.goto("/#/shop/checkout/book");
   await expect(stat(page, "Total")).toHaveText("¥45.00");
@@ -71,6 +74,12 @@ test("a payment that the gateway rejected can be made again, and earns a coupon 
   expect(total).not.toBe("¥45.00");
   await press(page, "Place the order");
   await expect(stat(panel(page, "Summary"), "Total")).toHaveText(total);
+  const spending = page.url();
+  await page.goto(earning);
+  await press(page, "Return it for a refund");
+  await expect(page.getByRole("alert")).toContainText("Another order uses the coupon");
+  await expect(page.getByRole("button", { name: "Confirm that the goods are back" })).toHaveCount(0);
+  await page.goto(spending);
   await press(page, "Cancel the order");
   await follow(page, "My orders");
   await expect(cells(page, "State")).toHaveText(["Closed", "Completed"]);
@@ -82,9 +91,30 @@ test("an order is paid although the gateway times out, and its buyer gets a refu
   const response = page.waitForResponse("**/pay");
   await pay(page, "The gateway times out");
   await press(page, "Return it for a refund");
+  await press(page, "Confirm that the goods are back");
   await expectState(page, "Refunded");
   await expect(panel(page, "Red packet")).toContainText("Refunded");
   expect((await response).status()).toBe(502);
+  await press(page, "中文");
+  await expect(page.getByText("积分: +88", { exact: true })).toBeVisible();
+});
+
+test("a buyer sees the refund of an order that was charged and closed", async ({ page }) => {
+  await orderTea(page);
+  // The periodic reconciliation may pay the order before it is cancelled. Then the test needs another order.
+  for (;;) {
+    const charged = page.waitForResponse("**/pay");
+    await pay(page, "The gateway loses its callback");
+    const request = (await charged).request();
+    const headers = { authorization: `${await request.headerValue("authorization")}` };
+    if ((await page.request.post(request.url().replace(/pay$/, "cancel"), { headers })).status() !== 409) break;
+    await orderTea(page);
+  }
+  const order = page.url();
+  await page.goto("/#/admin/payments");
+  await press(panel(page, "Reconciliation"), "Reconcile now");
+  await page.goto(order);
+  await expect(panel(page, "Summary")).toContainText(/You were charged ¥88.00.*You have the money back/);
 });
 
 test("a buyer sees the position in the queue while the database is locked, also without a stream", async ({

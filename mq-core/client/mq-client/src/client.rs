@@ -5,6 +5,7 @@
 mod cluster;
 mod failover;
 mod inbound;
+mod outages;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::Future;
@@ -132,6 +133,9 @@ pub(crate) struct ClientInner {
     /// The brokers that denied the last heartbeat. They do not know this client's groups.
     denied_heartbeats: Mutex<HashMap<ByteString, CallError>>,
     reconnecting: Mutex<BTreeSet<ByteString>>,
+    /// The brokers whose outage is logged, and whose recovery is not.
+    unreachable: Mutex<BTreeSet<ByteString>>,
+    failure_log: mq_net::LogThrottle,
     /// Wakes the task that asks the name servers for the masters of replica groups.
     master_refresh: Arc<Notify>,
     me: Weak<ClientInner>,
@@ -213,6 +217,8 @@ impl Client {
                 capabilities: Mutex::default(),
                 denied_heartbeats: Mutex::default(),
                 reconnecting: Mutex::default(),
+                unreachable: Mutex::default(),
+                failure_log: mq_net::LogThrottle::default(),
                 master_refresh: Arc::default(),
                 me: me.clone(),
                 closed: CancellationToken::new(),
@@ -509,8 +515,8 @@ impl ClientInner {
             Err(error) if error.is_denied() => self.on_heartbeat_denied(connection.address(), &error),
             Err(CallError::Rejected(error)) => tracing::warn!(%error, "a broker rejected the heartbeat"),
             Err(error) => {
-                tracing::warn!(%error, "a broker did not respond to the heartbeat; the connection is closed");
                 connection.close();
+                self.report_outage(connection.address(), &error);
             }
         }
     }
@@ -548,10 +554,13 @@ impl ClientInner {
                 _ = self.routes.next_leader(&address, leader.as_ref()) => continue,
             };
             match connected {
-                Ok(_) => tracing::info!(%address, "connected again"),
+                Ok(_) => tracing::debug!(%address, "connected again"),
                 // The next heartbeat or request tries again.
                 Err(error @ RequestError::Security { .. }) => self.on_heartbeat_denied(&address, &error.into()),
-                Err(_) => continue,
+                Err(error) => {
+                    self.report_outage(&address, &error);
+                    continue;
+                }
             }
             break;
         }

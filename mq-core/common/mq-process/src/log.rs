@@ -53,6 +53,11 @@ impl LogOptions {
         self.init_with_default(Level::WARN);
     }
 
+    /// Like [`Self::init`], but logs only errors unless a level is given.
+    pub fn init_errors_only(&self) {
+        self.init_with_default(Level::ERROR);
+    }
+
     fn init_with_default(&self, default: Level) {
         ACTIVE.get_or_init(|| self.clone());
         let wanted = self.log_level.clone().or_else(|| std::env::var("RUST_LOG").ok()?.parse().ok());

@@ -41,8 +41,10 @@ interface Props<R> {
     waiting: (Entry & { what: string })[];
     missing: (Entry & { why: string; fix: string; remedy?: R | null })[];
   };
-  /** Whether the timeline of this topic is open at first. */
-  isOpen: (topic?: string) => boolean;
+  /** The language of the steps, if the page has translated them. */
+  lang?: string;
+  /** Whether the timeline of this message is open at first. */
+  isOpen: (message: string) => boolean;
   /** The button that carries out a remedy. Without one, the timeline says what to do. */
   renderRemedy: (remedy: R) => ReactNode;
 }
@@ -74,6 +76,7 @@ export function Verdict({ missing }: { missing?: number }) {
 function MessageTimeline<R extends Remedy>({
   message,
   of: all,
+  lang = "en",
   isOpen: beginsOpen,
   renderRemedy,
 }: Props<R> & { message: string }) {
@@ -85,7 +88,7 @@ function MessageTimeline<R extends Remedy>({
   const isIncomplete = missing.some(({ stage }) => stage === "search");
   const untitled = isIncomplete ? t("Incomplete", "结果不完整") : t("No message", "没有消息");
   // A timeline that lacked a step stays open, so that the visitor sees the step arrive.
-  const [isOpen, setOpen] = useState(beginsOpen(topic));
+  const [isOpen, setOpen] = useState(beginsOpen(message));
   if (missing.length > 0 && !isOpen) setOpen(true);
   const [start, end] = span(all.timeline);
   const [first, last] = span(steps);
@@ -104,10 +107,10 @@ function MessageTimeline<R extends Remedy>({
       </summary>
       <ol>
         {steps.map(({ key, at, stage, what, client }) => (
-          <Step key={key} when={`+${duration(at - start)}`} stage={stage} what={what} client={client} />
+          <Step key={key} when={`+${duration(at - start)}`} stage={stage} what={what} client={client} lang={lang} />
         ))}
         {all.waiting.filter(isOwn).map(({ stage, what }) => (
-          <Step key={what} when={t("waiting", "等待中")} stage={stage} what={what} />
+          <Step key={what} when={t("waiting", "等待中")} stage={stage} what={what} lang={lang} />
         ))}
         {missing.map(({ key, stage, why, fix, remedy }) => (
           <li key={key} className="missing">
@@ -127,7 +130,9 @@ function MessageTimeline<R extends Remedy>({
   );
 }
 
-function Step({ when, stage, what, client }: { when: string; stage: Stage; what: string; client?: string | null }) {
+type StepProps = { when: string; stage: Stage; what: string; client?: string | null; lang: string };
+
+function Step({ when, stage, what, client, lang }: StepProps) {
   const t = useText();
   const [tone, name]: [Tone, Text] = STAGES[stage];
   // Only a page adds these steps, and it translates them.
@@ -136,7 +141,7 @@ function Step({ when, stage, what, client }: { when: string; stage: Stage; what:
     <li className={isOutage ? "outage" : undefined}>
       <span className="muted">{when}</span>
       <Pill tone={tone}>{t(...name)}</Pill>
-      <div lang={isOutage ? undefined : "en"} title={client ?? undefined}>
+      <div lang={isOutage ? undefined : lang} title={client ?? undefined}>
         {what}
       </div>
     </li>

@@ -163,7 +163,7 @@ impl ProxyState {
     }
 }
 
-fn socket_path(url: &str) -> Result<PathBuf> {
+pub(crate) fn socket_path(url: &str) -> Result<PathBuf> {
     let option = |name: &str| url.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)).map(PathBuf::from);
     let path = option("socket=").or_else(|| Some(option("host=")?.join(".s.PGSQL.5432")));
     path.with_context(|| format!("{url} names no Unix socket"))

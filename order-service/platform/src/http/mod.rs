@@ -49,15 +49,10 @@ const MAX_CONNECTIONS: usize = 10_000;
 /// Eighths of the process's file descriptors for these connections. The rest is for databases, brokers and services.
 const CONNECTIONS_SHARE: u64 = 4;
 
-/// Serves a service's routes, its document, and `GET /livez`, until shutdown.
-pub async fn serve_api<S: Clone + Send + Sync + 'static>(
-    listener: Listener,
-    (about, routes): (ApiInfo, ApiRouter<S>),
-    state: S,
-    shutdown: CancellationToken,
-) {
+/// Returns a service's routes with its document and `GET /livez`.
+pub fn api_router<S: Clone + Send + Sync + 'static>(about: ApiInfo, routes: ApiRouter<S>, state: S) -> Router {
     let (router, _) = documented(about, routes);
-    serve(listener, router.route("/livez", get(alive)).with_state(state), shutdown).await;
+    router.route("/livez", get(alive)).with_state(state)
 }
 
 /// Serves until shutdown, then finishes running requests.

@@ -1,9 +1,12 @@
 //! The HTTP request that the running task serves, so that messages can name it as their cause, and the log of failed requests.
 
+use std::sync::LazyLock;
+
 use axum::extract;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use mq_client::UnixMillis;
+use mq_net::LogThrottle;
 use tokio::task_local;
 
 use super::Problem;
@@ -45,6 +48,11 @@ pub(super) async fn with_context(request: extract::Request, next: Next) -> Respo
 }
 
 fn log_server_error(problem: &Problem) {
+    // A broker outage fails every request in the same way.
+    static QUEUE_FAILURES: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
+    if problem.name() == "queue_unavailable" && QUEUE_FAILURES.count().is_none() {
+        return;
+    }
     if problem.cause().is_some() || !NOT_READY.contains(&problem.name()) {
         tracing::warn!(
             problem = problem.name(),

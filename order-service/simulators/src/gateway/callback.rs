@@ -10,7 +10,7 @@ use shop_platform::clock::Clock;
 use shop_platform::http::http_client;
 use shop_platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP_HEADER};
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -18,11 +18,13 @@ use super::charges::{Charge, ChargeStore};
 use super::faults::{FaultInjector, GatewayFault};
 
 /// The limit of callbacks under way.
-const MAX_CALLS: usize = 128;
+const MAX_CALLS: usize = 256;
 /// The limit for one address. A merchant that never responds leaves room for the callbacks of others.
-const MAX_CALLS_PER_ADDRESS: usize = 32;
-/// How often the table is checked for new charges and due retries.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const MAX_CALLS_PER_ADDRESS: usize = 64;
+/// How often an idle gateway looks for due retries. A new charge wakes it at once.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after each round, so that a busy gateway reads and acknowledges many callbacks with one statement.
+const ROUND_INTERVAL: Duration = Duration::from_millis(40);
 /// A merchant's time to respond. The merchant may be waiting for its broker.
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -76,63 +78,59 @@ impl CallbackSender {
     pub async fn run(self, shutdown: CancellationToken) {
         let mut calls = JoinSet::new();
         let mut in_flight = InFlightCallbacks::default();
-        let mut polls = tokio::time::interval(POLL_INTERVAL);
-        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                Some(done) = calls.join_next() => {
-                    in_flight.end(&done.expect("a call does not panic"));
-                }
-                _ = polls.tick() => {
-                    if let Err(error) = self.start_due(&mut calls, &mut in_flight).await {
-                        tracing::warn!(%error, "the pending callbacks cannot be read; retrying");
-                    }
-                }
+        while !shutdown.is_cancelled() {
+            if let Err(error) = self.run_round(&mut calls, &mut in_flight).await {
+                tracing::warn!(%error, "the pending callbacks cannot be read or saved; retrying");
+            }
+            sleep(ROUND_INTERVAL).await;
+            if calls.is_empty() {
+                let _ = timeout(RETRY_INTERVAL, self.charges.changed.notified()).await;
             }
         }
     }
 
-    async fn start_due(&self, calls: &mut JoinSet<Charge>, in_flight: &mut InFlightCallbacks) -> Result<(), DbErr> {
-        let mut has_started = true;
-        // The oldest charges may all be of one merchant. Once it reaches its limit, the next query finds those of others.
-        while has_started {
-            has_started = false;
-            for charge in self.charges.due(MAX_CALLS as u64, &in_flight.busy()).await? {
-                if in_flight.begin(&charge) {
-                    has_started = true;
-                    let sender = self.clone();
-                    calls.spawn(async move {
-                        if let Err(error) = sender.call(&charge).await {
-                            tracing::warn!(%error, "the result of a callback cannot be saved; the gateway will call again");
-                        }
-                        charge
-                    });
-                }
+    /// Saves the results of the calls that have ended, and starts the due ones.
+    async fn run_round(
+        &self,
+        calls: &mut JoinSet<(bool, Charge)>,
+        in_flight: &mut InFlightCallbacks,
+    ) -> Result<(), DbErr> {
+        let mut accepted = Vec::new();
+        while let Some(ended) = calls.try_join_next() {
+            let (is_accepted, charge) = ended.expect("a call does not panic");
+            in_flight.end(&charge);
+            if is_accepted {
+                accepted.push(charge);
+            } else {
+                self.charges.retry_later(&charge).await?;
+            }
+        }
+        self.charges.acknowledge(&accepted).await?;
+        // The oldest charges may all be of one merchant. Once it reaches its limit, the next round finds those of others.
+        for charge in self.charges.due(2 * MAX_CALLS_PER_ADDRESS as u64, &in_flight.busy()).await? {
+            if in_flight.begin(&charge) {
+                let sender = self.clone();
+                calls.spawn(async move { (sender.call(&charge).await, charge) });
             }
         }
         Ok(())
     }
 
-    async fn call(&self, charge: &Charge) -> Result<(), DbErr> {
+    /// Returns true if the merchant needs no further call.
+    async fn call(&self, charge: &Charge) -> bool {
         if self.faults.hits(GatewayFault::LoseCallback) {
-            return self.charges.acknowledge(charge).await;
+            return true;
         }
         if self.faults.hits(GatewayFault::DropCallback) {
-            return self.charges.retry_later(charge).await;
+            return false;
         }
         if self.faults.hits(GatewayFault::RepeatCallback) {
             // The second call decides, as if the first one had no response.
             let _ignored = self.post(charge).await;
         }
-        match self.post(charge).await {
-            Ok(status) if status == reqwest::StatusCode::OK => self.charges.acknowledge(charge).await,
-            outcome => {
-                let outcome = outcome.map_or_else(|error| error.to_string(), |status| status.to_string());
-                tracing::debug!(pay_id = charge.pay_id, outcome, "a callback was not accepted; retrying");
-                self.charges.retry_later(charge).await
-            }
-        }
+        let outcome = self.post(charge).await;
+        tracing::debug!(pay_id = charge.pay_id, ?outcome, "a callback has ended");
+        outcome.is_ok_and(|status| status == reqwest::StatusCode::OK)
     }
 
     async fn post(&self, charge: &Charge) -> Result<reqwest::StatusCode, reqwest::Error> {

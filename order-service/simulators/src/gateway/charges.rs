@@ -1,12 +1,13 @@
 //! The gateway's table of charges, refunds and unacknowledged callbacks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::Url;
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
 use sea_orm::sea_query::Expr;
-use sea_orm::{DatabaseConnection, ExprTrait, IntoActiveModel, QueryOrder, QuerySelect};
+use sea_orm::{DatabaseConnection, ExprTrait, QueryOrder, QuerySelect};
 use serde::{Deserialize, Serialize};
 use shop_platform::access::is_valid_id;
 use shop_platform::clock::Clock;
@@ -14,16 +15,19 @@ use shop_platform::database;
 use shop_platform::gateway::{ChargeReport, ChargeRequest, StatementCursor, StatementPage};
 use shop_platform::money::{self, AmountError};
 use thiserror::Error;
+use tokio::sync::Notify;
 use uuid::Uuid;
 
 /// Charges in a page of the statement.
 const PAGE_SIZE: u64 = 500;
 /// The length of a column of text on MySQL and MariaDB.
 const MAX_URL_BYTES: usize = 255;
+/// A change is committed within this time after its timestamp.
+const COMMIT_WITHIN_MS: i64 = 60_000;
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-#[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, DeriveEntityModel, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Charge")]
 #[sea_orm(table_name = "charges")]
 pub struct Model {
@@ -31,6 +35,8 @@ pub struct Model {
     pub id: String,
     #[sea_orm(unique)]
     pub pay_id: String,
+    /// The merchant cancelled the payment before any charge. The row only blocks its `pay_id`.
+    pub is_cancelled: bool,
     pub order_id: String,
     pub amount_minor: i64,
     pub currency: String,
@@ -88,6 +94,8 @@ pub enum ChargeError {
     CallbackUrl,
     #[error("payment {0} was charged with other terms")]
     OtherTerms(String),
+    #[error("payment {0} was cancelled")]
+    Cancelled(String),
     #[error("no charge of payment {0}")]
     Unknown(String),
     #[error(transparent)]
@@ -98,13 +106,15 @@ pub enum ChargeError {
 pub struct ChargeStore {
     db: DatabaseConnection,
     clock: Clock,
+    /// Signals that a callback has become due.
+    pub(super) changed: Arc<Notify>,
 }
 
 impl ChargeStore {
     /// Opens the table. Creates it if it is missing.
     pub async fn open(db: DatabaseConnection, clock: Clock) -> Result<ChargeStore, DbErr> {
         database::create_table(&db, Entity).await?;
-        Ok(ChargeStore { db, clock })
+        Ok(ChargeStore { db, clock, changed: Arc::default() })
     }
 
     pub async fn charge(&self, request: &ChargeRequest) -> Result<Charge, ChargeError> {
@@ -125,16 +135,27 @@ impl ChargeStore {
             callback_url: request.callback_url.clone(),
             callback_address,
             charged_ms: now,
-            refunded_ms: None,
             changed_ms: now,
-            acknowledged_ms: None,
-            attempts: 0,
             next_attempt_ms: now,
+            ..Model::default()
         };
-        match charge.into_active_model().insert(&self.db).await {
-            Err(error) if database::is_duplicate(&error) => self.charged_before(request).await,
-            inserted => Ok(inserted?),
+        match database::insert_all::<ActiveModel>(&self.db, vec![charge.clone()]).await {
+            Err(error) if database::is_duplicate(&error) => return self.charged_before(request).await,
+            inserted => inserted?,
         }
+        self.changed.notify_one();
+        Ok(charge)
+    }
+
+    /// Returns the charge of a payment, or prevents it.
+    pub async fn cancel(&self, pay_id: &str) -> Result<Option<ChargeReport>, ChargeError> {
+        if !is_valid_id(pay_id) {
+            return Err(ChargeError::Id("pay_id"));
+        }
+        let id = Uuid::now_v7().to_string();
+        let row = Model { id, pay_id: pay_id.into(), is_cancelled: true, acknowledged_ms: Some(0), ..Model::default() };
+        database::insert_missing::<ActiveModel>(&self.db, vec![row], Column::PayId).await?;
+        Ok(charges().filter(Column::PayId.eq(pay_id)).one(&self.db).await?.as_ref().map(Model::report))
     }
 
     async fn charged_before(&self, request: &ChargeRequest) -> Result<Charge, ChargeError> {
@@ -147,7 +168,8 @@ impl ChargeStore {
 
     pub async fn for_payment(&self, pay_id: &str) -> Result<Charge, ChargeError> {
         let charge = Entity::find().filter(Column::PayId.eq(pay_id)).one(&self.db).await?;
-        charge.ok_or_else(|| ChargeError::Unknown(pay_id.to_owned()))
+        let charge = charge.ok_or_else(|| ChargeError::Unknown(pay_id.to_owned()))?;
+        if charge.is_cancelled { Err(ChargeError::Cancelled(charge.pay_id)) } else { Ok(charge) }
     }
 
     /// Refunds the charge, once. The merchant gets a callback about the refund.
@@ -162,16 +184,18 @@ impl ChargeStore {
             .col_expr(Column::NextAttemptMs, Expr::value(now_ms))
             .filter(Column::PayId.eq(pay_id))
             .filter(Column::RefundedMs.is_null())
+            .filter(Column::IsCancelled.eq(false))
             .exec(&self.db)
             .await?;
+        self.changed.notify_one();
         self.for_payment(pay_id).await
     }
 
     pub async fn totals(&self) -> Result<ChargeTotals, DbErr> {
         Ok(ChargeTotals {
-            charges: Entity::find().count(&self.db).await?,
-            acknowledged: Entity::find().filter(Column::AcknowledgedMs.is_not_null()).count(&self.db).await?,
-            refunded: Entity::find().filter(Column::RefundedMs.is_not_null()).count(&self.db).await?,
+            charges: charges().count(&self.db).await?,
+            acknowledged: charges().filter(Column::AcknowledgedMs.is_not_null()).count(&self.db).await?,
+            refunded: charges().filter(Column::RefundedMs.is_not_null()).count(&self.db).await?,
         })
     }
 
@@ -179,13 +203,14 @@ impl ChargeStore {
     pub async fn statement(&self, after: &StatementCursor) -> Result<StatementPage, DbErr> {
         let later = Column::ChangedMs.gt(after.after_ms);
         let next = Column::ChangedMs.eq(after.after_ms).and(Column::Id.gt(&after.after_id));
-        let found = Entity::find().filter(later.or(next));
+        let complete_ms = self.clock.now_ms() - COMMIT_WITHIN_MS;
+        let found = charges().filter(Column::ChangedMs.gte(after.after_ms)).filter(later.or(next));
         let found =
             found.order_by_asc(Column::ChangedMs).order_by_asc(Column::Id).limit(PAGE_SIZE).all(&self.db).await?;
         let is_full = found.len() as u64 == PAGE_SIZE;
         let last = found.last().filter(|_| is_full);
         let next = last.map(|last| StatementCursor { after_ms: last.changed_ms, after_id: last.id.clone() });
-        Ok(StatementPage { charges: found.iter().map(Model::report).collect(), next })
+        Ok(StatementPage { charges: found.iter().map(Model::report).collect(), next, complete_ms })
     }
 
     /// Charges with an unacknowledged callback whose next attempt is due, oldest first. Addresses that are `busy` are left out.
@@ -196,12 +221,17 @@ impl ChargeStore {
         due.order_by_asc(Column::NextAttemptMs).limit(limit).all(&self.db).await
     }
 
-    pub(super) async fn acknowledge(&self, charge: &Charge) -> Result<(), DbErr> {
-        let now = self.clock.now_ms();
-        let update = Entity::update_many().col_expr(Column::AcknowledgedMs, Expr::value(now));
+    pub(super) async fn acknowledge(&self, reported: &[Charge]) -> Result<(), DbErr> {
+        if reported.is_empty() {
+            return Ok(());
+        }
         // A refund during the callback needs a callback of its own.
-        let unchanged = update.filter(Column::Id.eq(&charge.id)).filter(Column::ChangedMs.eq(charge.changed_ms));
-        unchanged.exec(&self.db).await.map(drop)
+        let refunds: Vec<_> = reported.iter().filter(|charge| charge.refunded_ms.is_some()).map(|it| &it.id).collect();
+        let update = Entity::update_many()
+            .col_expr(Column::AcknowledgedMs, Expr::value(self.clock.now_ms()))
+            .filter(Column::Id.is_in(reported.iter().map(|charge| &charge.id)))
+            .filter(Column::RefundedMs.is_null().or(Column::Id.is_in(refunds)));
+        update.exec(&self.db).await.map(drop)
     }
 
     pub(super) async fn retry_later(&self, charge: &Charge) -> Result<(), DbErr> {
@@ -212,6 +242,10 @@ impl ChargeStore {
             .col_expr(Column::NextAttemptMs, Expr::value(next));
         update.filter(Column::Id.eq(&charge.id)).exec(&self.db).await.map(drop)
     }
+}
+
+fn charges() -> Select<Entity> {
+    Entity::find().filter(Column::IsCancelled.eq(false))
 }
 
 /// Returns scheme, host and port of an `http` URL that fits its column.

@@ -14,7 +14,7 @@ use sea_orm::DatabaseConnection;
 use serde::Deserialize;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
-use shop_platform::gateway::{ChargeRequest, StatementCursor, StatementPage};
+use shop_platform::gateway::{ChargeReport, ChargeRequest, StatementCursor, StatementPage};
 use shop_platform::http::{
     self, AdminUser, ApiInfo, JsonBody, MerchantKey, Path, Problem, Query, Reply, SignedJson, SignedRequest,
 };
@@ -77,7 +77,7 @@ impl GatewaySimulator {
 
     pub async fn run(self, listener: Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
         let calling = tokio::spawn(self.sender.run(shutdown.clone()));
-        http::serve_api(listener, (ABOUT, routes()), self.app, shutdown).await;
+        http::serve(listener, http::api_router(ABOUT, routes(), self.app), shutdown).await;
         Ok(calling.await?)
     }
 }
@@ -91,6 +91,7 @@ pub fn routes() -> ApiRouter<AppState> {
     ApiRouter::new()
         .api_route("/charge", post(charge))
         .api_route("/refund", post(refund))
+        .api_route("/cancel", post(cancel))
         .api_route("/statement", get(statement))
         .api_route("/charges", get(totals))
         .api_route("/charges/{pay_id}", get(read))
@@ -100,7 +101,7 @@ pub fn routes() -> ApiRouter<AppState> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct RefundRequest {
+struct PaymentReference {
     pay_id: String,
 }
 
@@ -108,9 +109,23 @@ async fn charge(State(app): State<AppState>, SignedJson(request): SignedJson<Cha
     with_faults(&app.faults, [GatewayFault::RejectCharge, GatewayFault::HangCharge], app.charges.charge(&request)).await
 }
 
-async fn refund(State(app): State<AppState>, SignedJson(refund): SignedJson<RefundRequest>) -> Reply<Charge> {
+async fn refund(State(app): State<AppState>, SignedJson(refund): SignedJson<PaymentReference>) -> Reply<Charge> {
     with_faults(&app.faults, [GatewayFault::RejectRefund, GatewayFault::HangRefund], app.charges.refund(&refund.pay_id))
         .await
+}
+
+async fn cancel(
+    State(app): State<AppState>,
+    SignedJson(payment): SignedJson<PaymentReference>,
+) -> Reply<Option<ChargeReport>> {
+    if app.faults.hits(GatewayFault::RejectCancellation) {
+        return Err(overloaded());
+    }
+    Ok(Json(app.charges.cancel(&payment.pay_id).await?))
+}
+
+fn overloaded() -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", "try again later")
 }
 
 /// An injected rejection happens before the money moves, and an injected hang after it.
@@ -120,7 +135,7 @@ async fn with_faults(
     moving: impl Future<Output = Result<Charge, ChargeError>>,
 ) -> Reply<Charge> {
     if faults.hits(reject) {
-        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", "try again later"));
+        return Err(overloaded());
     }
     let charge = moving.await?;
     if faults.hits(hang) {
@@ -172,6 +187,7 @@ impl From<ChargeError> for Problem {
             ChargeError::Id(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_id"),
             ChargeError::CallbackUrl => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_callback_url"),
             ChargeError::OtherTerms(_) => (StatusCode::CONFLICT, "charged_with_other_terms"),
+            ChargeError::Cancelled(_) => (StatusCode::CONFLICT, "cancelled_payment"),
             ChargeError::Unknown(_) => (StatusCode::NOT_FOUND, "unknown_payment"),
         };
         Problem::new(status, name, error)

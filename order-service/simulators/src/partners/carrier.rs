@@ -3,7 +3,6 @@
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
 use sea_orm::sea_query::Expr;
-use sea_orm::{DatabaseConnection, IntoActiveModel};
 use serde::{Deserialize, Serialize};
 use shop_platform::access::is_valid_id;
 use shop_platform::clock::Clock;
@@ -36,8 +35,6 @@ pub type Parcel = Model;
 pub enum CarrierError {
     #[error("an order's id has 1 to 64 printable characters, got {0:?}")]
     Id(String),
-    #[error("the parcel of order {0} was recalled: do not send it")]
-    Recalled(String),
     #[error("no parcel of order {0}")]
     Unknown(String),
     #[error(transparent)]
@@ -56,38 +53,32 @@ impl ParcelStore {
         Ok(ParcelStore { db, clock })
     }
 
-    pub(super) async fn take(&self, handover: &ParcelHandoverRequest) -> Result<Parcel, CarrierError> {
-        let parcel = self.insert(&handover.order_id, Some(self.clock.now_ms()), None).await?;
-        match parcel.recalled_ms {
-            Some(_) => Err(CarrierError::Recalled(parcel.order_id)),
-            None => Ok(parcel),
-        }
+    /// Takes the parcels, except for those that were recalled before.
+    pub(super) async fn take(&self, handovers: Vec<ParcelHandoverRequest>) -> Result<Vec<Parcel>, CarrierError> {
+        let ids: Vec<String> = handovers.into_iter().map(|handover| handover.order_id).collect();
+        self.insert(&ids, Some(self.clock.now_ms())).await?;
+        Ok(Entity::find().filter(Column::OrderId.is_in(ids)).all(&self.db).await?)
     }
 
     /// Returns the parcel to the merchant. If the carrier does not have it, it will not take it any more.
     pub(super) async fn recall(&self, order_id: &str) -> Result<Parcel, CarrierError> {
         let now_ms = self.clock.now_ms();
-        self.insert(order_id, None, Some(now_ms)).await?;
+        self.insert(&[order_id.to_owned()], None).await?;
         let recall = Entity::update_many().col_expr(Column::RecalledMs, Expr::value(now_ms));
         recall.filter(Column::OrderId.eq(order_id)).filter(Column::RecalledMs.is_null()).exec(&self.db).await?;
         self.for_order(order_id).await
     }
 
-    /// Returns the row of the order. An earlier one stays as it is.
-    async fn insert(
-        &self,
-        order_id: &str,
-        taken_ms: Option<i64>,
-        recalled_ms: Option<i64>,
-    ) -> Result<Parcel, CarrierError> {
-        if !is_valid_id(order_id) {
-            return Err(CarrierError::Id(order_id.to_owned()));
+    /// An earlier row of an order stays as it is.
+    async fn insert(&self, order_ids: &[String], taken_ms: Option<i64>) -> Result<(), CarrierError> {
+        let mut parcels = Vec::new();
+        for order_id in order_ids {
+            if !is_valid_id(order_id) {
+                return Err(CarrierError::Id(order_id.clone()));
+            }
+            parcels.push(Model { order_id: order_id.clone(), tracking_id: tracking_id(), taken_ms, recalled_ms: None });
         }
-        let parcel = Model { order_id: order_id.to_owned(), tracking_id: tracking_id(), taken_ms, recalled_ms };
-        match parcel.into_active_model().insert(&self.db).await {
-            Err(error) if database::is_duplicate(&error) => self.for_order(order_id).await,
-            inserted => Ok(inserted?),
-        }
+        Ok(database::insert_missing::<ActiveModel>(&self.db, parcels, Column::OrderId).await?)
     }
 
     pub(super) async fn for_order(&self, order_id: &str) -> Result<Parcel, CarrierError> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aide::axum::ApiRouter;
 use aide::axum::routing::{delete, get, post, put};
 use axum::Json;
-use axum::extract::{FromRef, State};
+use axum::extract::{DefaultBodyLimit, FromRef, State};
 use axum::http::StatusCode;
 use mq_net::Listener;
 use schemars::JsonSchema;
@@ -16,13 +16,16 @@ use shop_platform::clock::Clock;
 use shop_platform::http::{
     self, AdminUser, ApiInfo, JsonBody, MerchantKey, Path, Problem, Reply, SignedJson, SignedRequest,
 };
-use shop_platform::partners::{ParcelHandoverRequest, TextMessageRequest};
+use shop_platform::partners::{BatchRequest, ParcelHandoverRequest, TextMessageRequest};
 use shop_platform::signature::Secret;
 use tokio_util::sync::CancellationToken;
 
 use super::carrier::{CarrierError, Parcel, ParcelStore};
 use super::faults::{FaultInjector, PartnerFaultPlans};
 use super::texts::{TextMessage, TextMessageError, TextMessageStore};
+
+/// Enough for a few hundred texts.
+const MAX_BATCH_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Debug)]
 pub struct PartnersOptions {
@@ -76,7 +79,7 @@ impl PartnerSimulator {
     }
 
     pub async fn run(self, listener: Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
-        http::serve_api(listener, (ABOUT, routes()), self.app, shutdown).await;
+        http::serve(listener, http::api_router(ABOUT, routes(), self.app), shutdown).await;
         Ok(())
     }
 }
@@ -96,10 +99,14 @@ pub fn routes() -> ApiRouter<AppState> {
         .api_route("/totals", get(totals))
         .api_route("/faults", put(plan_faults))
         .route("/readyz", axum::routing::get(http::alive))
+        .layer(DefaultBodyLimit::max(MAX_BATCH_BYTES))
 }
 
-async fn take(State(app): State<AppState>, SignedJson(handover): SignedJson<ParcelHandoverRequest>) -> Reply<Parcel> {
-    app.carrier_faults.inject(async { Ok(Json(app.parcels.take(&handover).await?)) }).await
+async fn take(
+    State(app): State<AppState>,
+    SignedJson(batch): SignedJson<BatchRequest<ParcelHandoverRequest>>,
+) -> Reply<Vec<Parcel>> {
+    app.carrier_faults.inject(async { Ok(Json(app.parcels.take(batch.items).await?)) }).await
 }
 
 async fn recall(State(app): State<AppState>, Path(order): Path<String>, _: SignedRequest) -> Reply<Parcel> {
@@ -110,8 +117,11 @@ async fn parcel(State(app): State<AppState>, _: AdminUser, Path(order): Path<Str
     Ok(Json(app.parcels.for_order(&order).await?))
 }
 
-async fn send(State(app): State<AppState>, SignedJson(text): SignedJson<TextMessageRequest>) -> Reply<TextMessage> {
-    app.text_faults.inject(async { Ok(Json(app.texts.send(text).await?)) }).await
+async fn send(
+    State(app): State<AppState>,
+    SignedJson(batch): SignedJson<BatchRequest<TextMessageRequest>>,
+) -> Reply<Vec<TextMessage>> {
+    app.text_faults.inject(async { Ok(Json(app.texts.send(batch.items).await?)) }).await
 }
 
 /// The last texts of a user, newest first, as the user's phone has them.
@@ -154,7 +164,6 @@ impl From<CarrierError> for Problem {
         let (status, name) = match error {
             CarrierError::Database(error) => return error.into(),
             CarrierError::Id(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_order"),
-            CarrierError::Recalled(_) => (StatusCode::CONFLICT, "recalled_parcel"),
             CarrierError::Unknown(_) => (StatusCode::NOT_FOUND, "unknown_parcel"),
         };
         Problem::new(status, name, error)

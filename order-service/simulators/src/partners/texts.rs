@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
-use sea_orm::{DatabaseConnection, IntoActiveModel, QueryOrder, QuerySelect};
+use sea_orm::{DatabaseConnection, QueryOrder, QuerySelect};
 use serde::{Deserialize, Serialize};
 use shop_platform::access::is_valid_id;
 use shop_platform::clock::Clock;
@@ -63,7 +63,24 @@ impl TextMessageStore {
         Ok(TextMessageStore { db, clock })
     }
 
-    pub(super) async fn send(&self, new: TextMessageRequest) -> Result<TextMessage, TextMessageError> {
+    pub(super) async fn send(&self, requests: Vec<TextMessageRequest>) -> Result<Vec<TextMessage>, TextMessageError> {
+        let texts: Vec<Model> = requests.into_iter().map(|new| self.validate(new)).collect::<Result<_, _>>()?;
+        match database::insert_all::<ActiveModel>(&self.db, texts.clone()).await {
+            Err(error) if database::is_duplicate(&error) => {}
+            inserted => return Ok(inserted.map(|()| texts)?),
+        }
+        database::insert_missing::<ActiveModel>(&self.db, texts.clone(), Column::Key).await?;
+        let in_batch = Column::Key.is_in(texts.iter().map(|text| &text.key));
+        let stored = Entity::find().filter(in_batch).all(&self.db).await?;
+        for text in texts {
+            if !stored.iter().any(|sent| *sent == Model { sent_ms: sent.sent_ms, ..text.clone() }) {
+                return Err(TextMessageError::KeyReused(text.key));
+            }
+        }
+        Ok(stored)
+    }
+
+    fn validate(&self, new: TextMessageRequest) -> Result<TextMessage, TextMessageError> {
         let characters = new.text.encode_utf16().count();
         if !(1..=MAX_CHARACTERS).contains(&characters) {
             return Err(TextMessageError::Length(characters));
@@ -75,21 +92,7 @@ impl TextMessageStore {
             return Err(TextMessageError::Recipient(new.recipient));
         }
         let TextMessageRequest { key, channel, recipient, text } = new;
-        let text = Model { key, channel, recipient, text, sent_ms: self.clock.now_ms() };
-        match text.clone().into_active_model().insert(&self.db).await {
-            Err(error) if database::is_duplicate(&error) => self.sent_before(text).await,
-            inserted => Ok(inserted?),
-        }
-    }
-
-    async fn sent_before(&self, text: TextMessage) -> Result<TextMessage, TextMessageError> {
-        let sent = Entity::find_by_id(text.key.clone()).one(&self.db).await?;
-        let sent = sent.ok_or_else(|| DbErr::RecordNotFound(text.key.clone()))?;
-        if (Model { sent_ms: sent.sent_ms, ..text }) == sent {
-            Ok(sent)
-        } else {
-            Err(TextMessageError::KeyReused(sent.key))
-        }
+        Ok(Model { key, channel, recipient, text, sent_ms: self.clock.now_ms() })
     }
 
     /// Returns the last texts of a user, newest first.

@@ -2,8 +2,8 @@
 
 use mq_testkit::certificate::TestCertificate;
 use mq_testkit::database::DatabaseKind;
-use order_service::analytics::tables::order;
 use sea_orm::{ConnectionTrait, DbBackend, EntityTrait, Statement};
+use shop_analytics::tables::order;
 
 use super::{CREDENTIALS, FIRST_ORDERS, OrderServer, execute, new_store, place_orders};
 use crate::analytics::AnalyticsProcess;
@@ -20,13 +20,13 @@ async fn feed_resumes_with_tls(kind: DatabaseKind) {
         execute(&source.db, &["ALTER USER feed REQUIRE SSL"]).await;
         ("ssl-mode=required", "ssl-mode=verify_identity&ssl-ca")
     };
-    let store = new_store().await;
+    let mut store = new_store().await;
     let feed = AnalyticsProcess::start(&format!("{url}?{required}"), &store).await;
     feed.compare_rows(&source.db, &store).await;
-    feed.kill().await;
+    feed.kill(&mut store).await;
 
     // Another copy would remove this mark.
-    let seen = store.connect().await;
+    let seen = store.database.connect().await;
     execute(&seen, &["UPDATE seen_orders SET currency = 'XXX'"]).await;
     let trusted = format!("?{verified}={}", source.server.tcp().tls.authority.display());
     let queries = [format!("?{required}"), trusted, String::new()];
@@ -39,7 +39,7 @@ async fn feed_resumes_with_tls(kind: DatabaseKind) {
             let row = source.db.query_one_raw(Statement::from_string(DbBackend::Postgres, encrypted)).await.unwrap();
             assert!(row.unwrap().try_get_by::<bool, _>(0).unwrap(), "{query}");
         }
-        feed.kill().await;
+        feed.kill(&mut store).await;
     }
     let orders = order::Entity::find().all(&seen).await.unwrap();
     let marked = orders.iter().filter(|order| order.currency == "XXX").count();
@@ -61,21 +61,21 @@ async fn feed_names_what_its_user_lacks(kind: DatabaseKind) {
         DatabaseKind::MariaDb | DatabaseKind::MySql => ("ssl-mode=disabled", "Access denied for user 'feed'"),
     };
     let url = format!("{}?{plain}", source.create_feed_user().await);
-    let store = new_store().await;
+    let mut store = new_store().await;
     let feed = AnalyticsProcess::start(&url.replace(CREDENTIALS, "feed:wrong"), &store).await;
     feed.wait_until_interrupted(denied).await;
     assert_eq!(feed.position().await.complete_ms, 0);
-    feed.kill().await;
+    feed.kill(&mut store).await;
 
     for [revoke, grant, cause] in rights(kind) {
         execute(&source.db, &[&revoke]).await;
-        let store = new_store().await;
+        let mut store = new_store().await;
         let feed = AnalyticsProcess::start(&url, &store).await;
         feed.wait_until_interrupted(&cause).await;
         assert_eq!(feed.position().await.complete_ms, 0, "{revoke}");
         execute(&source.db, &[&grant]).await;
         feed.compare_rows(&source.db, &store).await;
-        feed.kill().await;
+        feed.kill(&mut store).await;
     }
 }
 

@@ -11,8 +11,8 @@ use order_service::schemas;
 use sea_orm::{ConnectionTrait, Database, DatabaseConnection, EntityTrait};
 use shop_platform::database;
 
-use crate::analytics::OrderGenerator;
-use crate::support::{DatabaseEngine, EmptyDatabase, feed_settings};
+use crate::analytics::{OrderGenerator, TestStore};
+use crate::support::{DatabaseEngine, feed_settings};
 
 const DATABASE: &str = "shop";
 /// The user of the feed, with its password.
@@ -111,8 +111,8 @@ fn log_updates_setting(kind: DatabaseKind) -> &'static str {
     if kind == DatabaseKind::MariaDb { "log_slave_updates" } else { "log_replica_updates" }
 }
 
-async fn new_store() -> EmptyDatabase {
-    EmptyDatabase::new(DatabaseEngine::Sqlite).await
+async fn new_store() -> TestStore {
+    TestStore::new(DatabaseEngine::Sqlite).await
 }
 
 async fn place_orders(db: &DatabaseConnection, count: usize) {

@@ -4,18 +4,15 @@
 mod openapi;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use mq_test_support::{assert_golden_text, eventually};
-use order_service::analytics::{AnalyticsOptions, AnalyticsService};
 use order_service::interfaces;
-use order_service::logistics::{LogisticsOptions, LogisticsService};
+use order_service::logistics;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use shop_platform::clock::Clock;
 use shop_platform::http::{ADMIN_HEADER, MerchantKey, Problem};
 use shop_platform::partners::CarrierClient;
-use shop_platform::publisher::CheckbackOptions;
 use shop_platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP_HEADER};
 use shop_simulators::partners::{PartnerSimulator, PartnersOptions};
 use tokio_util::sync::CancellationToken;
@@ -116,27 +113,22 @@ async fn start_others(
     [own, source]: &[EmptyDatabase; 2],
     stop: &CancellationToken,
 ) -> BTreeMap<&'static str, String> {
-    let (db, clock, access) = (own.connect().await, Clock::system(), shop.access.clone());
+    let db = own.connect().await;
+    let clock = Clock::system();
     let (listener, partners) = listen().await;
     let admin_token = Some(Secret::new(ADMIN));
-    let options = PartnersOptions { db: db.clone(), clock: clock.clone(), secret: merchant_key(), admin_token };
+    let options = PartnersOptions { db, clock: clock.clone(), secret: merchant_key(), admin_token };
     tokio::spawn(PartnerSimulator::open(options).await.unwrap().run(listener.into(), stop.clone()));
 
     let (listener, logistics) = listen().await;
-    let options = LogisticsOptions {
-        db: db.clone(),
-        clock: clock.clone(),
-        name_servers: shop.cluster.name_servers(),
-        access: access.clone(),
-        carrier: CarrierClient::new(&partners, MerchantKey { secret: merchant_key(), clock: clock.clone() }),
-        checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
-    };
-    tokio::spawn(LogisticsService::open(options).await.unwrap().run(listener.into(), stop.clone()));
+    let carrier = CarrierClient::new(&partners, MerchantKey { secret: merchant_key(), clock });
+    let context = crate::support::context(own, &shop.cluster.name_servers()).await;
+    tokio::spawn(logistics::open(context.clone(), carrier).await.unwrap().run(listener.into(), stop.clone()));
 
     let (listener, analytics) = listen().await;
     order_service::schemas::ORDERS.migrate(&source.connect().await).await.unwrap();
-    let options = AnalyticsOptions { source_url: source.url.clone(), db, clock, access };
-    tokio::spawn(AnalyticsService::open(options).await.unwrap().run(listener.into(), stop.clone()));
+    let (service, _) = shop_analytics::open(context, source.url.clone()).await.unwrap();
+    tokio::spawn(service.run(listener.into(), stop.clone()));
     BTreeMap::from([
         ("orders", shop.url().to_owned()),
         ("gateway", shop.gateway_url.clone()),

@@ -1,6 +1,8 @@
 //! What buyers do with an order that they have placed.
 
 use fastrand::Rng;
+use reqwest::Method;
+use serde_json::Value;
 
 use super::client::ShopClient;
 
@@ -57,7 +59,7 @@ impl BuyerAction {
                 buyer.get(orders, &format!("{path}?wait=4")).await;
                 // Once the parcel is sent, only an operator can return the money.
                 if buyer.post(orders, &refund).await.is_none() {
-                    buyer.post_as_operator(orders, &format!("{path}/return")).await;
+                    buyer.operate(Method::POST, orders, &format!("{path}/return"), &Value::Null).await;
                 }
             }
         }

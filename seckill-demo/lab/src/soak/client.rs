@@ -54,10 +54,21 @@ impl ShopClient {
         .await
     }
 
-    /// Lets an operator do something for this user.
-    pub(super) async fn post_as_operator(&self, at: SocketAddr, path: &str) -> Option<Value> {
-        let request = || self.http.post(format!("http://{at}{path}")).header(ADMIN_HEADER, ADMIN_TOKEN);
-        retry_until_response(|| try_send(request())).await.ok()
+    /// Sends a request as an operator, and ignores a rejection.
+    pub(super) async fn operate(&self, method: Method, at: SocketAddr, path: &str, body: &Value) {
+        let request = || self.http.request(method.clone(), format!("http://{at}{path}")).json(body);
+        let _ = retry_until_response(|| try_send(request().header(ADMIN_HEADER, ADMIN_TOKEN))).await;
+    }
+
+    /// Returns `None` if the order does not reach the state soon, for example because a callback was lost.
+    pub(super) async fn wait_for_state(&self, order: &str, state: &str) -> Option<()> {
+        let polling = async {
+            while self.get(self.at.orders, &format!("/orders/{order}")).await?["state"] != state {
+                sleep(RETRY_INTERVAL).await;
+            }
+            Some(())
+        };
+        timeout(RESPONSE_TIMEOUT, polling).await.ok()?
     }
 
     /// Buys in a flash sale. Posts the same ticket until there is a response, so this makes one purchase at most.

@@ -42,6 +42,7 @@ pub(super) async fn kill(
         let mut some = || rng.u32(..=MAX_FAULTS);
         let faults = GatewayFaultPlan {
             reject_refunds: some(),
+            reject_cancellations: some(),
             hang_refunds: some().min(1),
             lose_callbacks: some(),
             repeat_callbacks: some(),

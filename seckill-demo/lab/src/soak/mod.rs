@@ -26,6 +26,9 @@ use tokio_util::sync::CancellationToken;
 use self::checker::InvariantResult;
 use self::snapshot::ShopSnapshot;
 
+/// Even in a short soak, the closer meets most lost callbacks before a reconciliation does.
+const SECONDS_TO_PAY: u32 = 10;
+
 #[derive(Clone, Debug)]
 pub struct SoakReport {
     /// How often each part was killed, by name.
@@ -64,7 +67,7 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
         program_directory: None,
         database,
         database_url: None,
-        time_to_pay: TimeToPay::FOR_PROGRAMS,
+        time_to_pay: TimeToPay { seconds: SECONDS_TO_PAY },
         packet_seconds: None,
         log,
     };

@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 use flash_sale::gate::GateStatus;
-use order_service::analytics::tables::order as analytics_order;
 use order_service::logistics::shipments::Shipment;
 use order_service::orders::tables::{coupon, idempotency_key, order, order_item, payment, product, purchase};
 use order_service::points::ledger;
 use order_service::red_packets::{packets, wallet};
 use seckill_demo::stack::storage::{ShopDatabases, all_rows};
+use shop_analytics::tables::order as analytics_order;
 use shop_platform::sales::sale;
 use shop_simulators::gateway::Charge;
 use shop_simulators::partners::{Parcel, TextMessage};
@@ -56,7 +56,8 @@ impl ShopSnapshot {
         let (wallets, packets) = (all_rows(&databases.red_packets).await?, all_rows(&databases.red_packets).await?);
         let points = all_rows(&databases.points).await?;
         let shipments = all_rows(&databases.logistics).await?;
-        let charges = all_rows(&databases.gateway).await?;
+        let mut charges: Vec<Charge> = all_rows(&databases.gateway).await?;
+        charges.retain(|charge| !charge.is_cancelled);
         let orders = &databases.orders;
         Ok(Self {
             receipts,

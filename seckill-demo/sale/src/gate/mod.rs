@@ -17,6 +17,7 @@ use mq_client::Verdict;
 use redis::Cmd;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use shop_platform::events::ReservationOutcome;
 use thiserror::Error;
 
 pub use builder::{GateBuildError, GateBuildLock};
@@ -58,15 +59,6 @@ pub enum GateRejection {
     SoldOut,
     /// A checkback rolled this purchase back before its reservation arrived.
     Fenced,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReservationOutcome {
-    Sold,
-    /// The order was closed. The user had the one chance.
-    Released,
-    /// The purchase became no order. The user may try again.
-    Rejected,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

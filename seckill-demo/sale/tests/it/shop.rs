@@ -16,8 +16,7 @@ use mq_test_support::try_eventually;
 use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
 use mq_testkit::redis::RedisServer;
 use order_service::orders::catalogue::{Catalogue, NewProduct};
-use order_service::orders::closer::close_due;
-use order_service::orders::service::{OrderService, OrderServiceOptions};
+use order_service::orders::service::{self, OrderServiceOptions};
 use order_service::orders::tables::order;
 use reqwest::{Client, RequestBuilder, Response};
 use sea_orm::{DatabaseConnection, EntityTrait};
@@ -25,9 +24,11 @@ use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::database;
+use shop_platform::events;
 use shop_platform::http::{ADMIN_HEADER, http_client};
 use shop_platform::publisher::CheckbackOptions;
 use shop_platform::sales::SaleStats;
+use shop_platform::service::ServiceContext;
 use shop_platform::signature::Secret;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -90,22 +91,27 @@ impl TestSaleShop {
         let dir = tempfile::tempdir().unwrap();
         let shutdown = CancellationToken::new();
         let (listener, order_service_url) = listen().await;
-        let options = OrderServiceOptions {
+        let context = ServiceContext {
+            instance: "test".into(),
             db: database::connect(&database::sqlite_url(&dir.path().join("orders.db"))).await.unwrap(),
             clock: Clock::system(),
             name_servers: cluster.name_servers(),
+            access: access(),
+            checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
+            max_retries: 3600,
+        };
+        let options = OrderServiceOptions {
             gateway_url: "http://127.0.0.1:9".into(),
             gateway_secret: Secret::new("unused"),
             callback_url: "http://127.0.0.1:9".into(),
-            access: access(),
             preset_users: Vec::new(),
             close_after,
-            checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
         };
-        let orders_db = options.db.clone();
+        let orders_db = context.db.clone();
         let catalogue = Catalogue::new(orders_db.clone());
-        let orders = OrderService::open(options).await.unwrap();
-        let phone = NewProduct { name: "A phone".into(), price_minor: 99_900, currency: "CNY".into(), total_units: 1 };
+        let orders = Box::pin(service::open(context, options)).await.unwrap();
+        let phone =
+            NewProduct { name: "A phone".into(), price_minor: 99_900, currency: "CNY".into(), total_units: 1_000_000 };
         catalogue.put("phone", phone).await.unwrap();
         tokio::spawn(orders.run(listener.into(), shutdown.clone()));
         let (listener, url) = listen().await;
@@ -199,7 +205,7 @@ impl TestSaleShop {
     pub(crate) async fn close_unpaid(&self) {
         let producer = Producer::builder(self.cluster.name_servers()).group("test-closing").build().await.unwrap();
         for order in order::Entity::find().all(&self.orders_db).await.unwrap() {
-            producer.send(close_due(&order.id)).await.unwrap();
+            producer.send(events::task(events::ORDER_CLOSE_DUE, &order.id)).await.unwrap();
         }
     }
 

@@ -32,10 +32,10 @@ use tokio_util::sync::CancellationToken;
 
 const PAGE: &str = include_str!("../../../../docs/how-to/backup.md");
 /// The parts of the shop that talk to brokers.
-const CLIENTS: [&str; 6] = ["orders", "red-packets", "flash-sale", "points", "logistics", "notifications"];
+const CLIENTS: [&str; 7] = ["orders", "red-packets", "flash-sale", "points", "logistics", "notifications", "analytics"];
 /// One transaction publishes each of these on an order's way from its placement to its shipment.
 const TOPICS_OF_AN_ORDER: [&str; 5] =
-    [events::ORDER_CLOSE_DUE, events::ORDER_PAID, events::PARCEL_DUE, events::PARCEL_SENT, events::ORDER_SHIPPED];
+    [events::ORDER_CLOSE_DUE, events::ORDER_EVENTS, events::PARCEL_DUE, events::PARCEL_SENT, events::ORDER_EVENTS];
 const ORDERS_PER_BATCH: usize = 3;
 
 /// Returns the page's command lines that begin with this text.
@@ -172,13 +172,13 @@ impl Shop {
     }
 
     async fn republish(&self) {
-        for service in ["orders", "logistics"] {
+        for service in ["orders", "logistics", "red-packets"] {
             let command = commands(&format!("order-service republish {service}"))[0];
             assert!(self.run(command, service, "").await.status.success());
         }
         let admin = self.admin();
         eventually("the red packets' group has read everything", async || {
-            let progress = admin.progress(red_packets::GROUP, Some(events::ORDER_PAID)).await.ok()?;
+            let progress = admin.progress(red_packets::GROUP, Some(events::ORDER_EVENTS)).await.ok()?;
             (!progress.queues.is_empty() && progress.queues.iter().all(|queue| queue.lag() == 0)).then_some(())
         })
         .await;

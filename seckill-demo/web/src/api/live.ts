@@ -24,6 +24,7 @@ export function usePostCommand(path: string) {
   return data && `curl -X POST '${location.origin}${path}' -H 'x-admin-token: ${data.admin_token}'`;
 }
 
+export const useOrderRate = () => usePolled(["order-rate"], () => visitor.GET("/demo/order-rate"));
 export const useSales = () => usePolled(["sales"], () => visitor.GET("/sales"));
 export const useProducts = () => usePolled(["products"], () => visitor.GET("/products"), 0);
 

@@ -5,11 +5,16 @@ export const PROBLEMS: Record<string, Text> = {
   ambiguous_order_number: ["Several orders have this short number.", "有多笔订单使用这个短订单号。"],
   busy: ["Another experiment is running. Try again when it is over.", "另一个实验正在进行，请稍后再试。"],
   closed: ["The sale is not open.", "活动未开放。"],
+  coupon_used: ["Another order uses the coupon that this order earned.", "这笔订单获得的优惠券已用于另一笔订单。"],
   gateway_unavailable: [
     "The gateway did not confirm the payment. Paying again never charges twice.",
     "网关未确认支付。再次支付不会重复扣款。",
   ],
   limited: ["Each user buys once in a sale. Choose another user.", "每人限购一次，请切换用户。"],
+  no_crash_points: [
+    "This build has no crash points. Start the shop with `make demo`.",
+    "此构建不含崩溃点。请用 `make demo` 启动商城。",
+  ],
   no_response: ["The shop does not respond. Is `make demo` still running?", "商城没有响应。`make demo` 还在运行吗？"],
   no_replica_group: [
     "This switch needs three replicas. Start the shop with `make demo NODES=3`.",
@@ -17,6 +22,10 @@ export const PROBLEMS: Record<string, Text> = {
   ],
   not_started: ["The sale has not started.", "活动尚未开始。"],
   packet_empty: ["All shares are taken.", "红包已被领完。"],
+  shared_redis: [
+    "Others may have data in this Redis. Start the shop without `--redis-url`.",
+    "这个 Redis 中可能有其他数据。请不带 `--redis-url` 启动商城。",
+  ],
   sold_out: ["Sold out. Unpaid units may come back.", "已售罄。未支付的库存可能会回补。"],
   unavailable: ["A service does not respond right now.", "有服务暂时没有响应。"],
   unknown_order: ["This user has no such order.", "当前用户没有这笔订单。"],

@@ -1,4 +1,4 @@
-// A loyalty service for the shop. For each ORDER_PAID it adds points once, and publishes LOYALTY_POINTS_ADDED in the same
+// A loyalty service for the shop. For each paid order it adds points once, and publishes LOYALTY_POINTS_ADDED in the same
 // transaction.
 package main
 
@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	orderPaidTopic   = "ORDER_PAID"
+	orderEventsTopic = "ORDER_EVENTS"
 	pointsAddedTopic = "LOYALTY_POINTS_ADDED"
 	// A buyer gets one point for each whole unit of the currency.
 	minorUnitsPerPoint = 100
@@ -28,7 +28,7 @@ var (
 	databaseURL   = flag.String("database", "", "postgres://user@host:port/db or mysql://user@host:port/db")
 	brokerAddress = flag.String("broker", "127.0.0.1:8081", "the broker's gRPC address")
 	group         = flag.String("group", "loyalty", "the checker's --group")
-	consumerGroup = flag.String("consumer-group", "loyalty", "the group that consumes "+orderPaidTopic)
+	consumerGroup = flag.String("consumer-group", "loyalty", "the group that consumes "+orderEventsTopic)
 	_             = flag.String("nameserver", "", "not used: a gRPC client needs only the broker")
 )
 
@@ -99,7 +99,7 @@ func run(ctx context.Context) error {
 	defer publisher.Close()
 
 	inbox := checkback.NewInbox(db, dialect, checkback.InboxConfig{Group: *consumerGroup})
-	consumer, err := checkback.NewConsumer(ctx, inbox, checkback.ConsumerConfig{Broker: broker, Topic: orderPaidTopic})
+	consumer, err := checkback.NewConsumer(ctx, inbox, checkback.ConsumerConfig{Broker: broker, Topic: orderEventsTopic, Tags: "PAID"})
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-"""A loyalty service: adds points for each ORDER_PAID of the shop, once, and publishes LOYALTY_POINTS_ADDED."""
+"""A loyalty service: adds points for each paid order of the shop, once, and publishes LOYALTY_POINTS_ADDED."""
 
 import argparse
 import json
@@ -41,6 +41,8 @@ def main() -> None:
     publisher = Publisher(arguments.group, broker)
 
     def add_points(session: Session, message: Message) -> None:
+        if message.tag != "PAID":
+            return
         paid = json.loads(message.body)
         award = {"order_id": paid["order_id"], "user_id": paid["user_id"], "points": paid["amount_minor"] // 100}
         session.add(Award(**award))
@@ -50,7 +52,7 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stop.set())
     inbox = Inbox(sessionmaker(engine).begin, arguments.consumer_group)
-    with publisher, Consumer(inbox, {"ORDER_PAID": add_points}, broker=broker):
+    with publisher, Consumer(inbox, {"ORDER_EVENTS": add_points}, broker=broker):
         print("ready", flush=True)
         stop.wait()
 

@@ -256,7 +256,9 @@ fn stage_after_send(
         }
         (Err(TxnError::ShuttingDown), _) => Err(TxnError::ShuttingDown),
         (Err(error), Some((outbox, message))) if decision::goes_to_outbox(true, classify_fault(&error)) => {
-            tracing::warn!(%id, %error, "no broker takes half messages: messages wait in the outbox");
+            if !outbox.is_broker_down() {
+                tracing::warn!(%id, %error, "no broker takes half messages: messages wait in the outbox");
+            }
             outbox.broker_is_down();
             outbox_stage(shared, id, OutboxedMessage { message, has_sent_half: true })
         }

@@ -63,6 +63,7 @@ pub(super) fn analyze(facts: &MessageKeyFacts) -> Explanation {
     Explanation {
         key: facts.key.clone(),
         topics: facts.topics_of_messages(),
+        tags: facts.messages.iter().filter_map(|one| Some((one.id.clone(), one.tag.clone()?))).collect(),
         timeline: builder.steps,
         waiting: builder.waiting,
         missing: builder.missing,
@@ -92,14 +93,17 @@ struct ExplanationBuilder<'f> {
 impl ExplanationBuilder<'_> {
     fn step(&mut self, message: &str, at: UnixMillis, stage: Stage, source: StepSource, what: impl Into<String>) {
         let message = message.to_owned();
-        self.steps.push(TimelineStep { at, stage, message, what: what.into(), client: None, until: None, source });
+        let what = what.into();
+        self.steps.push(TimelineStep { at, stage, message, what, effect: None, client: None, until: None, source });
     }
 
     /// Names the client that caused the last step.
     fn by_client(&mut self, client: Option<&str>) {
-        if let Some(step) = self.steps.last_mut() {
-            step.client = client.map(str::to_owned);
-        }
+        self.last_step().client = client.map(str::to_owned);
+    }
+
+    fn last_step(&mut self) -> &mut TimelineStep {
+        self.steps.last_mut().expect("the caller has just added a step")
     }
 
     fn add_missing(&mut self, message: &str, stage: Stage, why: impl Into<String>, fix: impl Into<SuggestedFix>) {
@@ -135,19 +139,9 @@ impl ExplanationBuilder<'_> {
 
     fn delayed(&mut self, delayed: &DelayedMessageFacts, is_published: bool) {
         let DelayedMessageFacts { id, topic, due, .. } = delayed;
-        let message = id.clone();
         let what = format!("stored, to be delivered to {topic} later");
-        let at = delayed.stored_at;
-        let until = *due;
-        self.steps.push(TimelineStep {
-            at,
-            stage: Stage::Delayed,
-            message,
-            what,
-            client: None,
-            until,
-            source: StepSource::Log,
-        });
+        self.step(id, delayed.stored_at, Stage::Delayed, StepSource::Log, what);
+        self.last_step().until = *due;
         for (at, broker) in &delayed.moves {
             self.step(id, *at, Stage::Delayed, StepSource::Log, format!("moved to {broker} by a drain"));
         }

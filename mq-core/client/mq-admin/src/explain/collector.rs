@@ -444,6 +444,7 @@ impl<'a> FactCollector<'a> {
             id: message.message_id.to_string(),
             fingerprint: message.fingerprint(),
             topic: message.topic.to_string(),
+            tag: message.tags().map(str::to_owned),
             broker: message.queue.broker_name.clone(),
             queue: message.queue.queue_id,
             offset: message.queue_offset.0,

@@ -109,6 +109,7 @@ pub(super) struct MessageFacts {
     /// Distinguishes messages with the same id.
     pub(super) fingerprint: MessageContentHash,
     pub(super) topic: String,
+    pub(super) tag: Option<String>,
     pub(super) broker: String,
     pub(super) queue: u32,
     pub(super) offset: u64,

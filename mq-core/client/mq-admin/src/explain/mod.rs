@@ -26,6 +26,9 @@ pub struct Explanation {
     pub key: String,
     /// The topic of each message, by its unique key.
     pub topics: BTreeMap<String, String>,
+    /// The tag of each visible message that has one, by its unique key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
     /// Past events, ordered by time.
     pub timeline: Vec<TimelineStep>,
     /// Events that will happen without an operator, now or later.
@@ -44,6 +47,9 @@ pub struct TimelineStep {
     /// The message's unique key.
     pub message: String,
     pub what: String,
+    /// The consumer's own description of what it has committed. `what` includes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub effect: Option<String>,
     /// The id or address of the client that acted, if the broker reports it. `what` names the client's group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,

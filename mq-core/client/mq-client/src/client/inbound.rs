@@ -121,17 +121,19 @@ impl InboundHandler for ClientInner {
     }
 
     fn on_connect(&self, connection: Connection) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
-        Box::pin(async move { self.heartbeat(&connection).await })
+        Box::pin(async move {
+            self.heartbeat(&connection).await;
+            if !connection.is_closed() && self.unreachable.lock().remove(connection.address()) {
+                tracing::info!(address = %connection.address(), "the broker is reachable again");
+            }
+        })
     }
 
     fn closed(&self, address: &ByteString) {
         if self.closed.is_cancelled() {
             return;
         }
-        // The client itself closes the idle connections that no route names.
-        if self.routes.addresses(true).contains(address) {
-            tracing::info!(%address, "connection lost");
-        }
+        tracing::debug!(%address, "connection lost");
         self.request_master_refresh();
         if let Some(me) = self.me.upgrade() {
             let address = address.clone();

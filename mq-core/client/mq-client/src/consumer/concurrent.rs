@@ -86,10 +86,12 @@ impl PushConsumerInner {
         let mut not_accepted = Vec::new();
         for message in batch {
             if let Err(error) = self.send_back(message, delay_level, error).await {
-                tracing::warn!(
-                    group = %self.name, message_id = %message.message_id, %error,
-                    "no broker accepted a failed message for a retry; this client retries it"
-                );
+                if !self.inner().has_outage() {
+                    tracing::warn!(
+                        group = %self.name, message_id = %message.message_id, %error,
+                        "no broker accepted a failed message for a retry; this client retries it"
+                    );
+                }
                 not_accepted.push(message.clone());
             }
         }

@@ -149,7 +149,9 @@ impl PushConsumerInner {
         if self.broadcast.is_some() || assigned.is_locked() {
             return !self.has_ended(assigned);
         }
-        tracing::warn!(group = %self.name, queue = %assigned.queue, "this consumer lost the lock of a queue and waits for it");
+        if !self.inner().has_outage() {
+            tracing::warn!(group = %self.name, queue = %assigned.queue, "this consumer lost the lock of a queue and waits for it");
+        }
         tokio::select! {
             () = self.ended(assigned) => return false,
             () = assigned.wait_for_lock() => {}
@@ -265,7 +267,9 @@ impl PushConsumerInner {
             Ok(granted) => granted,
             Err(error) => {
                 // The broker may still hold the locks, so their leases stay as they are.
-                tracing::warn!(group = %self.name, %error, "a broker did not grant the locks of its queues");
+                if self.inner().record_failure(error.clone()) {
+                    tracing::warn!(group = %self.name, %error, "a broker did not grant the locks of its queues");
+                }
                 return Vec::new();
             }
         };

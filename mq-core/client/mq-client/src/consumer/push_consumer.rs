@@ -161,7 +161,9 @@ impl PushConsumerInner {
                     if is_idle && began.elapsed() < MIN_HOLD_TIME { NOT_HELD_BACKOFF } else { Duration::ZERO }
                 }
                 Err(error) => {
-                    tracing::warn!(group = %self.name, queue = %assigned.queue, %error, "pull failed");
+                    if self.inner().record_failure(error.clone()) {
+                        tracing::warn!(group = %self.name, queue = %assigned.queue, %error, "pull failed");
+                    }
                     *broker_id = 0;
                     let topic = assigned.queue.topic.as_str().into();
                     let _ = self.inner().routes.refresh(&topic).await;
@@ -319,6 +321,7 @@ impl PushConsumerInner {
             Err(ClientError::Call(error)) if error.code() == Some(response::ILLEGAL_OPERATION) => {
                 tracing::debug!(group = %self.name, %error, "a stale offset was not committed");
             }
+            Err(error) if !self.inner().record_failure(error.clone()) => {}
             Err(error) => tracing::warn!(group = %self.name, %error, "an offset could not be committed"),
         }
     }

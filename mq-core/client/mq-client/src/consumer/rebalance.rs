@@ -150,7 +150,9 @@ impl PushConsumerInner {
         let position = match self.position(&queue).await {
             Ok(position) => position,
             Err(error) => {
-                tracing::warn!(group = %self.name, %queue, %error, "the start offset of a queue could not be read or committed");
+                if self.inner().record_failure(error.clone()) {
+                    tracing::warn!(group = %self.name, %queue, %error, "the start offset of a queue could not be read or committed");
+                }
                 return false;
             }
         };

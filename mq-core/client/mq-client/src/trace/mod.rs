@@ -204,7 +204,9 @@ impl TraceBatch {
             return;
         }
         let message = Message::new(topic.clone(), text).property(name::KEYS, keys);
-        if let Err(error) = producer.send(message).await {
+        if let Err(error) = producer.send(message).await
+            && !producer.client().0.has_outage()
+        {
             tracing::warn!(%topic, records, %error, "traces are lost");
         }
     }

@@ -15,6 +15,8 @@ use mq_protocol::header::{OffsetResponse, PullMessage, UpdateConsumerOffset};
 use mq_protocol::ids::QueueOffset;
 use mq_test_support::{ScriptedServer, eventually};
 use parking_lot::Mutex;
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, Level};
 
 use crate::cluster::{Cluster, HandlerLog, TEST_TIMEOUT, body, unique};
 use crate::scripted_brokers::{replica, silence, stored};
@@ -429,4 +431,38 @@ async fn a_consumer_stops_while_its_broker_is_away() {
         tokio::time::timeout(TEST_TIMEOUT, consumer.shut_down()).await.expect("stops without its broker");
     };
     cluster.restart_broker(stopping).await;
+}
+
+#[tokio::test]
+async fn outage_logs_one_line_at_each_end() {
+    let Some(cluster) = Cluster::start_local().await else { return };
+    let producer = cluster.producer().await;
+    let topic = cluster.topic("outage", &producer).await;
+    let consumer = PushConsumer::builder("")
+        .client(producer.client().clone())
+        .group(unique("g"))
+        .subscribe(&topic, Filter::all())
+        .options(|options| options.commit_interval = Duration::from_millis(100))
+        .options(|options| options.lock_interval = Duration::from_millis(100))
+        .orderly(|_: Vec<ReceivedMessage>| std::future::ready(ConsumeAction::Ack));
+    let consumer = consumer.start().await.expect("valid");
+    eventually("several queues", async || consumer.queues().len() > 1).await;
+
+    // While only one subscriber exists, tracing disables a log statement that another test's thread reaches first.
+    let _second = Dispatch::new(NoSubscriber::default());
+    let file = tempfile::NamedTempFile::new().expect("created");
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_max_level(Level::DEBUG);
+    let _logging = tracing::subscriber::set_default(subscriber.with_writer(file.reopen().expect("opened")).finish());
+    let log = || std::fs::read_to_string(file.path()).expect("readable");
+    let count = |text: &str| log().lines().filter(|line| line.contains("mq_client") && line.contains(text)).count();
+
+    let retrying = async || {
+        eventually("many failed requests", async || count("was not reached") >= 12).await;
+    };
+    let _cluster = cluster.restart_broker(retrying).await;
+    eventually("the recovery", async || count("is reachable again") > 0).await;
+    // A stopping broker may reject a request before it closes the connection.
+    let warnings = log().lines().filter(|line| line.contains("WARN mq_client") && !line.contains("rejected")).count();
+    assert_eq!([warnings, count("is unreachable"), count("is reachable again")], [1, 1, 1], "{}", log());
+    consumer.shut_down().await;
 }

@@ -225,6 +225,7 @@ mod tests {
             stage: Stage::Visible,
             message,
             what,
+            effect: None,
             client: None,
             until: None,
             source: StepSource::Log,

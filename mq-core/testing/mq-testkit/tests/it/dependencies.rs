@@ -64,7 +64,11 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
     ("txn-checker", &["mq-protocol", "mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("shop-platform", &["mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("shop-simulators", &["mq-net", "shop-platform"]),
-    ("order-service", &["mq-protocol", "mq-process", "mq-net", "mq-client", "mq-admin", "txn-sdk", "shop-platform"]),
+    ("shop-analytics", &["mq-process", "txn-sdk", "shop-platform"]),
+    (
+        "order-service",
+        &["mq-protocol", "mq-process", "mq-net", "mq-client", "mq-admin", "txn-sdk", "shop-platform", "shop-analytics"],
+    ),
     ("flash-sale", &["mq-process", "mq-net", "mq-client", "mq-admin", "txn-sdk", "shop-platform"]),
     (
         "seckill-demo",
@@ -87,6 +91,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
         &[
             "mq-client",
             "mq-admin",
+            "shop-analytics",
             "shop-platform",
             "shop-simulators",
             "order-service",

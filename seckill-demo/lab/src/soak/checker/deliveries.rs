@@ -36,7 +36,7 @@ pub(super) fn parcels_were_sent(snapshot: &ShopSnapshot) -> InvariantResult {
 }
 
 pub(super) fn buyers_were_notified(snapshot: &ShopSnapshot) -> InvariantResult {
-    let invariant = "every buyer was notified once on each channel that his order was paid, shipped or refunded";
+    let invariant = "every buyer was notified on each channel that his order was paid, shipped or refunded";
     let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for TextMessage { key, .. } in &snapshot.texts {
         let mut parts = key.split('/');

@@ -3,8 +3,9 @@
 use order_service::orders::tables::PaymentState;
 use shop_simulators::gateway::Charge;
 
-use super::orders::is_revenue;
+use super::orders::{by_id, is_revenue};
 use super::{InvariantResult, full_join};
+use crate::soak::SECONDS_TO_PAY;
 use crate::soak::snapshot::ShopSnapshot;
 
 pub(super) fn payments_agree_with_charges(snapshot: &ShopSnapshot) -> InvariantResult {
@@ -13,7 +14,7 @@ pub(super) fn payments_agree_with_charges(snapshot: &ShopSnapshot) -> InvariantR
     InvariantResult::check_rows(invariant, both, |(id, both)| {
         let (payment, charge) = match (both.left.as_slice(), both.right.as_slice()) {
             ([payment], [charge]) => (payment, charge),
-            // The gateway was never reached, and nobody was charged.
+            // The gateway was never reached, or the closer cancelled the payment.
             ([payment], []) if payment.state == PaymentState::Started => return None,
             (payments, charges) => {
                 return Some(format!("payment {id} has {} rows and {} charges", payments.len(), charges.len()));
@@ -27,6 +28,16 @@ pub(super) fn payments_agree_with_charges(snapshot: &ShopSnapshot) -> InvariantR
         let agree = (&payment.order_id, payment.amount_minor, &payment.currency)
             == (&charge.order_id, charge.amount_minor, &charge.currency);
         (!agree).then(|| format!("payment {id} does not match its charge: {payment:?}, {charge:?}"))
+    })
+}
+
+pub(super) fn timely_charges_prevent_closing(snapshot: &ShopSnapshot) -> InvariantResult {
+    let orders = by_id(snapshot);
+    InvariantResult::check_rows("no order that was charged in time is closed as unpaid", &snapshot.charges, |charge| {
+        let order = orders.get(charge.order_id.as_str())?;
+        let after_ms = charge.charged_ms - order.created_ms;
+        (after_ms < i64::from(SECONDS_TO_PAY) * 1000 && order.close_reason.as_deref() == Some("unpaid"))
+            .then(|| format!("order {} was charged after {after_ms} ms, and closed as unpaid", order.id))
     })
 }
 

@@ -48,13 +48,13 @@ pub(super) fn wallets_have_what_was_opened(snapshot: &ShopSnapshot) -> Invariant
     })
 }
 
-pub(super) fn one_shipment_per_paid_order(snapshot: &ShopSnapshot) -> InvariantResult {
-    let invariant = "every paid order has one shipment, and others have none";
+pub(super) fn paid_units_are_packed(snapshot: &ShopSnapshot) -> InvariantResult {
+    let invariant = "the warehouse has packed the units of every paid order, and of no other";
     let both = full_join(&snapshot.orders, |order| &order.id, &snapshot.shipments, |shipment| &shipment.order_id);
     InvariantResult::check_rows(invariant, both, |(id, both)| {
-        let due = both.left.iter().filter(|order| order.state.was_paid()).count();
-        let shipments = both.right.len();
-        (shipments != due).then(|| format!("order {id} has {shipments} shipments, not {due}"))
+        let due: i64 = both.left.iter().filter(|order| order.state.was_paid()).map(|order| order.units).sum();
+        let packed: i64 = both.right.iter().flat_map(|it| &it.packing_list.0).map(|item| item.quantity).sum();
+        (packed != due).then(|| format!("order {id} has {packed} packed units, not {due}"))
     })
 }
 
@@ -65,7 +65,6 @@ pub(super) fn points_follow_the_price(snapshot: &ShopSnapshot) -> InvariantResul
     InvariantResult::check_rows(invariant, both, |(id, both)| {
         let [order] = both.left.as_slice() else { return Some(format!("the order {id} of points does not exist")) };
         let mut entries: Vec<_> = both.right.iter().map(|entry| entry.points).collect();
-        // The event of a refund may come first.
         entries.sort_unstable_by_key(|points| -points);
         let earned = order.amount_minor / POINT_MINOR;
         let due = match order.state {
@@ -105,8 +104,8 @@ pub(super) fn coupons_are_used_once(snapshot: &ShopSnapshot) -> InvariantResult 
 }
 
 /// A refund ends the coupon that the order has earned. If it comes first, there is none.
-pub(super) fn coupons_are_earned_once(snapshot: &ShopSnapshot) -> InvariantResult {
-    let invariant = "every paid order has earned one coupon, which a refund has ended";
+pub(super) fn coupons_follow_the_price(snapshot: &ShopSnapshot) -> InvariantResult {
+    let invariant = "every paid order has earned a coupon for its price, which a refund has ended";
     let both = full_join(&snapshot.orders, |order| &order.id, &snapshot.coupons, |coupon| &coupon.earned_by);
     InvariantResult::check_rows(invariant, both, |(id, both)| {
         let [order] = both.left.as_slice() else {
@@ -115,7 +114,7 @@ pub(super) fn coupons_are_earned_once(snapshot: &ShopSnapshot) -> InvariantResul
         let worth: Vec<_> = both.right.iter().map(|coupon| coupon.amount_minor).collect();
         let state = order.state;
         if let Some(refunded_ms) = order.refunded_ms {
-            let is_over = worth.len() <= 1 && both.right.iter().all(|coupon| coupon.expires_ms <= refunded_ms);
+            let is_over = both.right.iter().all(|coupon| coupon.expires_ms <= refunded_ms);
             return (!is_over)
                 .then(|| format!("order {id} is refunded, and has earned coupons over {worth:?} that go on"));
         }

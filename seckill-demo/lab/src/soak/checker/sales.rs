@@ -12,7 +12,7 @@ use crate::soak::snapshot::ShopSnapshot;
 /// The units of a sale by the state of their orders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct StockCounts {
-    /// The units of paid orders. A refunded unit is not sold again.
+    /// The units of paid orders. A refunded unit returns to the product, and not to the sale.
     sold: i64,
     /// The units of unpaid orders.
     reserved: i64,

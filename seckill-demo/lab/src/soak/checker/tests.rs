@@ -1,6 +1,5 @@
 use flash_sale::gate::{GatePhase, GateStatus};
-use order_service::analytics::tables::order as analytics_order;
-use order_service::logistics::shipments::{PackingList, Shipment, ShipmentState};
+use order_service::logistics::shipments::{PackedItem, PackingList, Shipment, ShipmentState};
 use order_service::orders::reader::Order;
 use order_service::orders::tables::{
     PaymentState, coupon, idempotency_key, order, order_item, payment, product, purchase,
@@ -9,6 +8,7 @@ use order_service::points::ledger::{self, PointsReason};
 use order_service::red_packets::packets::{self, PacketState};
 use order_service::red_packets::wallet;
 use sea_orm::ActiveEnum;
+use shop_analytics::tables::order as analytics_order;
 use shop_platform::events::OrderItem;
 use shop_platform::partners::NotificationChannel;
 use shop_platform::sales::{OrderState, sale};
@@ -86,14 +86,8 @@ impl ShopSnapshot {
             order_id: id.into(),
             amount_minor: PRICE,
             currency: "CNY".into(),
-            callback_url: String::new(),
-            callback_address: String::new(),
-            charged_ms: 0,
             refunded_ms: is_refunded.then_some(0),
-            changed_ms: 0,
-            acknowledged_ms: Some(0),
-            attempts: 0,
-            next_attempt_ms: 0,
+            ..Charge::default()
         });
         self.packets.push(packets::Model {
             order_id: id.into(),
@@ -114,7 +108,7 @@ impl ShopSnapshot {
             order_id: id.into(),
             user_id: "ann".into(),
             state: if is_refunded { ShipmentState::Cancelled } else { ShipmentState::Sent },
-            packing_list: PackingList::default(),
+            packing_list: PackingList(vec![PackedItem { product: "tea".into(), quantity: 2 }]),
             tracking_id: (!is_refunded).then(|| format!("parcel of {id}")),
             created_ms: 0,
             changed_ms: 0,
@@ -143,7 +137,8 @@ impl ShopSnapshot {
             [(PointsReason::Paid, 80), (PointsReason::Refunded, -80)].into_iter().take(1 + usize::from(is_refunded))
         {
             let (order_id, user_id) = (id.into(), "ann".into());
-            self.points.push(ledger::Model { order_id, reason, user_id, points, since_ms: 0 });
+            let id = format!("{points} of {id}");
+            self.points.push(ledger::Model { id, order_id, reason, user_id, points, since_ms: 0 });
         }
         self.coupons.push(coupon::Model {
             id: format!("coupon of {id}"),
@@ -161,6 +156,7 @@ impl ShopSnapshot {
 fn sell_the_last(snapshot: &mut ShopSnapshot) {
     let order = snapshot.orders.last_mut().unwrap();
     (order.sale_id, order.units) = (Some("rush".into()), 1);
+    snapshot.shipments.last_mut().unwrap().packing_list.0[0].quantity = 1;
     // Purchases have no idempotency key.
     snapshot.keys.pop();
     let (id, user_id, sale_id) = (order.id.clone(), order.user_id.clone(), "rush".into());
@@ -174,6 +170,7 @@ fn sell_the_last(snapshot: &mut ShopSnapshot) {
         currency: "CNY".into(),
         per_user: 1,
         initial_units: 1,
+        holds_stock: true,
         epoch: 1,
         ..sale::Model::default()
     });
@@ -195,7 +192,7 @@ fn settled() -> ShopSnapshot {
         price_minor: PRICE / 2,
         currency: "CNY".into(),
         total_units: 9,
-        ordered_units: 4,
+        ordered_units: 6,
     });
     snapshot
 }
@@ -208,6 +205,7 @@ fn invariants_hold_when_shop_has_settled() {
 
 /// Each case changes the rows as a bug would, and names a part of the sentence that has to say so.
 #[test]
+#[expect(clippy::too_many_lines, reason = "it is one table")]
 fn every_kind_of_violation_is_found_and_names_its_row() {
     type Corruption = fn(&mut ShopSnapshot);
     let cases: &[(&str, Corruption)] = &[
@@ -217,9 +215,22 @@ fn every_kind_of_violation_is_found_and_names_its_row() {
         ("has a receipt for order paid, which does not exist", |snapshot| drop(snapshot.orders.remove(0))),
         ("made the orders paid and closed", |snapshot| snapshot.receipts[1].order_id = "closed".into()),
         ("order closed has 1 rows, and the keys []", |snapshot| drop(snapshot.keys.remove(2))),
-        ("product tea counts 6 of 9 units as ordered", |snapshot| snapshot.products[0].ordered_units = 6),
-        ("product tea counts 4 of 3 units as ordered", |snapshot| snapshot.products[0].total_units = 3),
-        ("order paid has 2 rows", |snapshot| snapshot.orders.push(snapshot.orders[0].clone())),
+        ("product tea counts 8 of 9 units as ordered", |snapshot| snapshot.products[0].ordered_units = 8),
+        ("product tea counts 6 of 3 units as ordered", |snapshot| snapshot.products[0].total_units = 3),
+        ("its orders have 6, and its sales 1", |snapshot| snapshot.sales[0].left_units = 1),
+        ("its orders have 8", |snapshot| snapshot.orders[1].shipped_ms = Some(1)),
+        ("its orders have 4", |snapshot| snapshot.orders[0].returned_ms = Some(1)),
+        ("8 units of product tea are shipped, and only 6 exist", |snapshot| {
+            snapshot.products[0].total_units = 6;
+            snapshot.parcels[1].recalled_ms = None;
+        }),
+        ("order refunded was charged after 0 ms, and closed as unpaid", |snapshot| {
+            snapshot.orders[1].close_reason = Some("unpaid".into());
+        }),
+        ("order paid is Shipped and has the points [80, 80], not [80]", |snapshot| {
+            snapshot.points.push(ledger::Model { id: "second".into(), ..snapshot.points[0].clone() });
+        }),
+        ("order refunded was refunded as not shipped", |snapshot| snapshot.shipments[1].state = ShipmentState::Sent),
         ("the items of order paid cost 16000, and the order 8000", |snapshot| snapshot.items[0].quantity = 4),
         ("payment of paid of order paid is Started", |snapshot| snapshot.payments[0].state = PaymentState::Started),
         ("payment of paid has 1 rows and 2 charges", |snapshot| snapshot.charges.push(snapshot.charges[0].clone())),
@@ -232,7 +243,7 @@ fn every_kind_of_violation_is_found_and_names_its_row() {
             snapshot.charges[0].refunded_ms = Some(0);
         }),
         ("order paid is Shipped and has 2 red packets, not 1", |snapshot| {
-            snapshot.packets.push(snapshot.packets[0].clone())
+            snapshot.packets.push(packets::Model { id: "second".into(), ..snapshot.packets[0].clone() });
         }),
         ("order paid is Shipped and has 0 red packets, not 1", |snapshot| drop(snapshot.packets.remove(0))),
         ("order closed is Closed and has 1 red packets, not 0", |snapshot| {
@@ -248,7 +259,7 @@ fn every_kind_of_violation_is_found_and_names_its_row() {
             drop(snapshot.wallets.remove(2))
         }),
         ("packet packet of paid over 80 has [30, 49, 0]", |snapshot| snapshot.packets[0].left_minor -= 1),
-        ("order paid has 0 shipments, not 1", |snapshot| drop(snapshot.shipments.remove(0))),
+        ("order paid has 0 packed units, not 2", |snapshot| drop(snapshot.shipments.remove(0))),
         ("order paid is Shipped and has the points [], not [80]", |snapshot| drop(snapshot.points.remove(0))),
         ("order refunded is Refunded and has the points [80], not [80, -80]", |snapshot| {
             drop(snapshot.points.remove(2))
@@ -261,8 +272,8 @@ fn every_kind_of_violation_is_found_and_names_its_row() {
             snapshot.orders[2].state = OrderState::Paid;
         }),
         ("coupon coupon of paid of ann covers 401", |snapshot| snapshot.orders[3].discount_minor += 1),
-        ("order done is Completed and has earned coupons over [400, 400], not [400]", |snapshot| {
-            snapshot.coupons.push(snapshot.coupons[2].clone());
+        ("order done is Completed and has earned coupons over [800], not [400]", |snapshot| {
+            snapshot.coupons[2].amount_minor *= 2;
         }),
         ("order done is Completed and has earned coupons over [], not [400]", |snapshot| {
             drop(snapshot.coupons.remove(2))

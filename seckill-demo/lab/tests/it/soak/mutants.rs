@@ -1,5 +1,5 @@
-//! Mutation tests of the soak. Each mutant has to make the checker exit with 1. The mutants are built into a copy of
-//! the sources, and `PROOF_MUTANT` switches one on.
+//! Mutation tests of the soak, the replay and the fault switches. Each mutant has to make a check fail. The mutants are
+//! built into a copy of the sources, and `PROOF_MUTANT` switches one on.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,58 +16,49 @@ struct Mutant {
     found: &'static str,
 }
 
-const SERVICE: &str = "order-service/src/orders/service.rs";
+const SERVICE: &str = "order-service/platform/src/service.rs";
 const CLOSING: &str = "order-service/src/orders/closer.rs";
 const WORKFLOW: &str = "order-service/src/orders/workflow.rs";
-const TABLES: &str = "order-service/migrations/orders/0001_tables.sql";
+const REFUNDS: &str = "order-service/src/orders/refunds.rs";
 const CHARGES: &str = "order-service/simulators/src/gateway/charges.rs";
 const ACCEPTING: &str = "order-service/src/orders/purchases.rs";
 const BUYING: &str = "seckill-demo/sale/src/purchases.rs";
 const GATE: &str = "seckill-demo/sale/src/gate/mod.rs";
 const SETTLING: &str = "seckill-demo/sale/src/serve.rs";
 
-const MUTANTS: [Mutant; 7] = [
+const MUTANTS: [Mutant; 9] = [
     Mutant {
         name: "CloseKeepsStock",
-        edits: &[SourceEdit { file: CLOSING, code: "stock::release(&tx, order).await?;", change: "if !MUTANT { CODE }" }],
+        edits: &[SourceEdit { file: CLOSING, code: "stock::release(&tx, &others).await?;", change: "if !MUTANT { CODE }" }],
         found: "units as ordered, and its orders have",
     },
-    // A message that comes again issues another coupon.
+    // The inbox takes each delivery for a new message.
     Mutant {
-        name: "EffectOutsideInbox",
-        edits: &[
-            SourceEdit {
-                file: SERVICE,
-                code: "let (reconciliation, callbacks) = (app.reconciliation.clone(), app.callbacks.clone());",
-                change: "let (db, clock) = (app.db.clone(), app.clock.clone());
-        let bare = EventConsumer::new(&name_servers, COUPONS_GROUP).on(events::ORDER_PAID, move |paid: OrderPaid| {
-            let (db, clock) = (db.clone(), clock.clone());
-            async move {
-                let tx = shop_platform::database::begin(&db).await?;
-                coupons::issue(&tx, &paid, clock.now_ms()).await?;
-                tx.commit().await
-            }
-        });
-        CODE",
-            },
-            SourceEdit {
-                file: SERVICE,
-                code: "async { Ok(coupons.run_until(shutdown.clone().cancelled_owned()).await?) },",
-                change: "async {
-                if MUTANT {
-                    return bare.run_until(shutdown.clone()).await;
-                }
-                Ok(coupons.run_until(shutdown.clone().cancelled_owned()).await?)
-            },",
-            },
-            // The table would reject the second coupon, too.
-            SourceEdit {
-                file: TABLES,
-                code: "UNIQUE (earned_by)",
-                change: "CHECK (1 = 1)",
-            },
-        ],
-        found: "has earned coupons over",
+        name: "InboxForgets",
+        edits: &[SourceEdit {
+            file: SERVICE,
+            code: "DedupeKey::Business",
+            change: "if MUTANT {
+            DedupeKey::by(|_| Some(std::time::UNIX_EPOCH.elapsed().ok()?.as_nanos().to_string()))
+        } else {
+            CODE
+        }",
+        }],
+        found: "has 2 red packets",
+    },
+    Mutant {
+        name: "RefundRestocksShipped",
+        edits: &[SourceEdit { file: REFUNDS, code: "row.shipped_ms.is_none()", change: "MUTANT || CODE" }],
+        found: "are shipped, and only",
+    },
+    Mutant {
+        name: "CloseSkipsGateway",
+        edits: &[SourceEdit {
+            file: CLOSING,
+            code: "started.contains_key(&order.row.id)",
+            change: "!MUTANT && CODE",
+        }],
+        found: "ms, and closed as unpaid",
     },
     // The shop retries a refund until it has a response. The gateway pays for each request.
     Mutant {
@@ -82,7 +73,7 @@ const MUTANTS: [Mutant; 7] = [
         if MUTANT && charge.refunded_ms != Some(now_ms) {
             let [id, pay_id] = [(); 2].map(|()| Uuid::now_v7().to_string());
             let again = Model { id, pay_id, acknowledged_ms: Some(now_ms), ..charge };
-            again.into_active_model().insert(&self.db).await?;
+            database::insert_all::<ActiveModel>(&self.db, vec![again]).await?;
         }
         CODE",
         }],
@@ -93,13 +84,18 @@ const MUTANTS: [Mutant; 7] = [
         edits: &[
             SourceEdit {
                 file: CLOSING,
-                code: "if let Some(settled) = settled(order.state) {",
-                change: "if let Some(settled) = settled(order.state).filter(|it| !MUTANT || *it != CloseResult::Paid) {",
+                code: "order.row.state == OrderState::Created",
+                change: "CODE || (MUTANT && order.row.state == OrderState::Shipped)",
+            },
+            SourceEdit {
+                file: CLOSING,
+                code: "&& row.state == OrderState::Created",
+                change: "&& (row.state == OrderState::Created || (MUTANT && row.state == OrderState::Shipped))",
             },
             SourceEdit {
                 file: WORKFLOW,
                 code: ".filter(Column::State.is_in(from.iter().copied()))",
-                change: ".filter(Column::State.is_in(if MUTANT && step == OrderTransition::Close { &[Created, Paid][..] } else { from }.iter().copied()))",
+                change: ".filter(Column::State.is_in(if MUTANT && step == OrderTransition::Close { &[Created, Shipped][..] } else { from }.iter().copied()))",
             },
         ],
         found: "is Closed and has the points",
@@ -147,16 +143,16 @@ CODE",
         edits: &[
             SourceEdit {
                 file: SETTLING,
-                code: "match gate.settle(&sale_id, &order_id, end).await? {",
-                change: "let settled = gate.settle(&sale_id, &order_id, end).await?;
-    if MUTANT && settled == SettleReservationResult::Applied && end == ReservationOutcome::Released {
+                code: "match gate.settle(&sale_id, &purchase_id, outcome).await? {",
+                change: "let settled = gate.settle(&sale_id, &purchase_id, outcome).await?;
+    if MUTANT && settled == SettleReservationResult::Applied && outcome == events::ReservationOutcome::Released {
         release(&sale_id).await.map_err(|error| GateError::Unexpected(error.to_string()))?;
     }
     match settled {",
             },
             SourceEdit {
                 file: SETTLING,
-                code: "/// Ends the reservation of an order at the gate.",
+                code: "/// Ends a reservation at the gate.",
                 change: "async fn release(sale_id: &str) -> redis::RedisResult<()> {
     let client = redis::Client::open(std::env::var(\"REDIS_URL\").unwrap_or_default())?;
     let mut redis = client.get_multiplexed_async_connection().await?;
@@ -183,14 +179,56 @@ CODE",
                 code: ".arg(purchase.quantity)",
                 change: ".arg(if MUTANT { 1 } else { purchase.quantity })",
             },
-            SourceEdit { file: ACCEPTING, code: "purchase.quantity <= sale.per_user", change: "MUTANT || CODE" },
+            SourceEdit { file: ACCEPTING, code: "!(1..=sale.per_user).contains(&quantity)", change: "!MUTANT && CODE" },
         ],
         found: "has 2 units of sale",
     },
 ];
 
+/// The mutants that only a replay or a switch has to catch.
+const DEMO_MUTANTS: [(&str, SourceEdit); 3] = [
+    (
+        "CheckbackLies",
+        SourceEdit {
+            file: "txn/txn-sdk/src/producer/builder.rs",
+            code: "reach(\"check-decided\");",
+            change: "if MUTANT && verdict != Verdict::Unknown {
+        return (if verdict == Verdict::Commit { Verdict::Rollback } else { Verdict::Commit }).into();
+    }
+    CODE",
+        },
+    ),
+    (
+        "NoCommitOrder",
+        SourceEdit {
+            file: "order-service/platform/src/events.rs",
+            code: ".in_commit_order(order_id.to_owned())",
+            change: ".in_commit_order(if MUTANT { [order_id, tag].concat() } else { order_id.to_owned() })",
+        },
+    ),
+    (
+        "RebuildForgetsOrders",
+        SourceEdit {
+            file: "seckill-demo/sale/src/gate/builder.rs",
+            code: ".arg(sale.left_units)",
+            change: ".arg(if MUTANT { sale.initial_units } else { sale.left_units })",
+        },
+    ),
+];
+
+/// A mutant, the arguments of `seckill-demo`, and the failures that this command has to print.
+const DEMO_CHECKS: [(&str, &str, &[&str]); 6] = [
+    ("InboxForgets", "replay paid-no-red-packet --points acknowledgement", &["NO Checkback doubled"]),
+    ("CheckbackLies", "replay paid-no-red-packet --points never,send", &["NO Checkback lost", "NO Checkback invented"]),
+    ("NoCommitOrder", "replay refunded-before-paid", &["NO the events", "NO the points", "NO one red packet"]),
+    ("InboxForgets", "fault deliver-twice", &["did not happen exactly once"]),
+    ("CheckbackLies", "fault kill-order-service", &["for all effects of the payments"]),
+    ("RebuildForgetsOrders", "fault flush-redis", &["more was sold than there was"]),
+];
+
 fn mutated_files() -> BTreeMap<String, String> {
-    mutation::mutated_files(MUTANTS.iter().flat_map(|mutant| mutant.edits.iter().map(|edit| (mutant.name, edit))))
+    let edits = MUTANTS.iter().flat_map(|mutant| mutant.edits.iter().map(|edit| (mutant.name, edit)));
+    mutation::mutated_files(edits.chain(DEMO_MUTANTS.iter().map(|(name, edit)| (*name, edit))))
 }
 
 #[test]
@@ -200,6 +238,10 @@ fn every_mutant_applies_to_the_sources() {
 
 mod proof {
     use std::path::Path;
+    use std::process::{Command, Output};
+
+    use seckill_demo::stack::process::{LogSink, ProcessSpec};
+    use seckill_demo::stack::shop::until;
 
     use super::*;
 
@@ -221,6 +263,26 @@ mod proof {
         panic!("{} is not found:\n{texts}", mutant.name);
     }
 
+    /// Runs a replay, or uses a switch of a new shop.
+    #[tokio::main]
+    async fn run_demo(program: &Path, mutant: &str, arguments: &str) -> Output {
+        let mut command = Command::new(program);
+        command.args(arguments.split(' ')).env(MUTANT_VARIABLE, mutant);
+        if arguments.starts_with("replay") {
+            return command.output().unwrap();
+        }
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let up = ProcessSpec::new("up", program).args(["up"]).env(MUTANT_VARIABLE, mutant);
+        let shop = up.start(LogSink::file(log.path())).unwrap();
+        let address = || async {
+            let text = fs::read_to_string(log.path()).ok()?;
+            Some(text.split_once("The shop is open: http://")?.1.split_once('\n')?.0.to_owned())
+        };
+        let output = command.arg("--at").arg(until("the shop", address).await.unwrap()).output().unwrap();
+        shop.stop().await.unwrap();
+        output
+    }
+
     #[test]
     #[ignore = "`make test-mutants`: it compiles a copy of the sources"]
     fn the_checker_exits_with_1_for_every_mutant() {
@@ -237,10 +299,17 @@ mod proof {
         for program in &programs {
             fs::copy(program, directory.join(program.file_name().unwrap())).unwrap();
         }
+        for (mutant, arguments, failures) in DEMO_CHECKS {
+            let output = run_demo(&directory.join("seckill-demo"), mutant, arguments);
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            let is_caught = output.status.code() == Some(1) && failures.iter().all(|failure| text.contains(failure));
+            assert!(is_caught, "`{arguments}` does not catch {mutant}:\n{text}");
+            println!("{mutant:<21} {arguments}");
+        }
         let mut table = Vec::new();
         for mutant in &MUTANTS {
             let (seed, violation) = first_violation(&directory.join("shop-lab"), mutant);
-            table.push(format!("{:<19} seed {seed}: {violation}", mutant.name));
+            table.push(format!("{:<21} seed {seed}: {violation}", mutant.name));
         }
         println!("{}\n{} of {} mutants caught by the soak", table.join("\n"), table.len(), MUTANTS.len());
     }

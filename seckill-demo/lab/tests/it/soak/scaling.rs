@@ -7,10 +7,10 @@ use mq_testkit::names::NamesCluster;
 use mq_testkit::process::shop_launcher;
 use mq_testkit::scaling::{self, BROKER_A, BROKER_B, BROKER_C};
 use mq_testkit::security::TestSecurity;
-use shop_platform::events::ORDER_PAID;
+use shop_platform::events::ORDER_EVENTS;
 
-/// A name has to store this many payments between two steps.
-const PAYMENTS: u64 = 10;
+/// A name has to store this many events between two steps.
+const EVENTS: u64 = 20;
 /// The drain waits for the half messages and the retries that killed services leave.
 const SHORT_TIMES: [&str; 3] = [
     "transactionCheckInterval=2000",
@@ -46,14 +46,14 @@ fn invariants_hold_while_a_group_is_replaced() {
 
 fn replace_first_group(cluster: &mut NamesCluster) -> Result<()> {
     for name in [BROKER_A, BROKER_B] {
-        scaling::wait_for_messages(cluster, name, ORDER_PAID, PAYMENTS)?;
+        scaling::wait_for_messages(cluster, name, ORDER_EVENTS, EVENTS)?;
         scaling::fail_over(cluster, name)?;
     }
     scaling::add(cluster, BROKER_C)?;
-    scaling::wait_for_messages(cluster, BROKER_C, ORDER_PAID, PAYMENTS)?;
+    scaling::wait_for_messages(cluster, BROKER_C, ORDER_EVENTS, EVENTS)?;
     scaling::remove_under_kills(cluster, BROKER_A, BROKER_C)?;
     for name in [BROKER_B, BROKER_C] {
-        scaling::wait_for_messages(cluster, name, ORDER_PAID, PAYMENTS)?;
+        scaling::wait_for_messages(cluster, name, ORDER_EVENTS, EVENTS)?;
         scaling::wait_for_archive(cluster, name)?;
     }
     Ok(())

@@ -49,7 +49,6 @@ function Reconciliation() {
               [t("Charges compared", "已核对"), result.charges],
               [t("Lost charges found", "补记扣款"), result.settled],
               [t("Lost refunds found", "补记退款"), result.refunded + result.repeated],
-              [t("Left for the next run", "留待下次"), result.failed],
               [t("Differences", "差异"), result.problems.length],
             ]}
           />

@@ -25,6 +25,7 @@ function ProductStock() {
             [t("Product", "商品"), ({ product }) => <code>{product}</code>],
             [t("Sold", "已售"), ({ sold }) => sold, "right"],
             [t("Reserved", "预留"), ({ held }) => held, "right"],
+            [t("In flash sales", "秒杀占用"), ({ in_sales }) => in_sales, "right"],
             [t("Left", "剩余"), ({ left }) => left, "right"],
           ]}
         />

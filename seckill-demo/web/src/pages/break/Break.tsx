@@ -2,6 +2,7 @@ import { duration, Page, Panel, Pill, ProblemAlert, type Text, useAction, useTex
 import { Button } from "antd";
 import { operator, visitor } from "../../api/clients";
 import { usePolled, usePostCommand } from "../../api/live";
+import { PROBLEMS } from "../../api/problems";
 import type { Demo } from "../../api/types";
 import { Processes } from "./Processes";
 
@@ -45,7 +46,7 @@ const FAULTS: Record<Demo["Fault"], { title: Text; happens: string; expected: st
   "flush-redis": {
     title: ["Flush Redis", "清空 Redis"],
     happens: "秒杀进行中，Redis 丢失全部数据",
-    expected: "活动在 1 秒内关闭，重建后重新开放；不超卖，也不少卖",
+    expected: "活动重建后重新开放；不超卖，也不少卖",
   },
 };
 
@@ -71,20 +72,22 @@ export default function Break() {
   );
 }
 
-function FaultSwitch({ name, happens, expected, is_running, outcome }: Demo["FaultSwitchStatus"]) {
+function FaultSwitch({ name, happens, expected, unavailable, is_running, outcome }: Demo["FaultSwitchStatus"]) {
   const t = useText();
   const texts = FAULTS[name];
   const command = usePostCommand(`/faults/${name}`);
   const switching = useAction(() => operator.POST("/faults/{name}", { params: { path: { name } } }));
   const { run, problem } = switching;
   const isRunning = switching.isRunning || is_running;
+  const reason = unavailable ? PROBLEMS[unavailable] : undefined;
+  const idle = reason ? t(...reason) : t("nothing yet", "尚未触发");
   const result = isRunning ? undefined : outcome;
   return (
     <Panel
       title={t(...texts.title)}
       command={command}
       extra={
-        <Button danger loading={isRunning} onClick={() => run()}>
+        <Button danger disabled={Boolean(unavailable)} loading={isRunning} onClick={() => run()}>
           {t("Switch on", "触发")}
         </Button>
       }
@@ -106,7 +109,7 @@ function FaultSwitch({ name, happens, expected, is_running, outcome }: Demo["Fau
               </Pill>
             </div>
           ) : (
-            <p className="muted">{isRunning ? t("watching the shop…", "观察中…") : t("nothing yet", "尚未触发")}</p>
+            <p className="muted">{isRunning ? t("watching the shop…", "观察中…") : idle}</p>
           )}
         </div>
       </div>

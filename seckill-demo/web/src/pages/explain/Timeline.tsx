@@ -1,4 +1,4 @@
-// What became of each message of an order. The sentences are those of `mq explain`, which speaks English.
+// What became of each message of an order. The technical details are those of `mq explain`, which speaks English.
 import { LivePanel, MessageTimelines, useText, Verdict } from "@checkback/ui";
 import { Checkbox } from "antd";
 import { useState } from "react";
@@ -6,8 +6,9 @@ import { Redirect } from "wouter";
 import { operator, visitor } from "../../api/clients";
 import { usePolled } from "../../api/live";
 import { shortId } from "../../ui/format";
-import { outageSteps, PAYMENT_TOPIC } from "./outages";
+import { outageSteps, paymentMessage } from "./outages";
 import { RemedyButton } from "./RemedyButton";
+import { inWords, TITLES } from "./words";
 
 export function Timeline({ order }: { order: string }) {
   const t = useText();
@@ -15,7 +16,7 @@ export function Timeline({ order }: { order: string }) {
     operator.GET("/orders/{id}/timeline", { params: { path: { id: order } } }),
   );
   const parts = usePolled(["parts"], () => visitor.GET("/demo/parts")).data ?? [];
-  const [showsDeliveries, setShowsDeliveries] = useState(false);
+  const [showsDetails, setShowsDetails] = useState(false);
   const missing = live.data?.missing.length;
   // The service has expanded a short order number.
   if (live.data && live.data.key !== order) return <Redirect to={`/explain/${live.data.key}`} replace />;
@@ -25,23 +26,34 @@ export function Timeline({ order }: { order: string }) {
       of={live}
       extra={
         <div className="row">
-          <Checkbox checked={showsDeliveries} onChange={(event) => setShowsDeliveries(event.target.checked)}>
-            {t("Show each delivery", "显示每次投递")}
+          <Checkbox checked={showsDetails} onChange={(event) => setShowsDetails(event.target.checked)}>
+            {t("Show technical details", "显示技术细节")}
           </Checkbox>
           <Verdict missing={missing} />
         </div>
       }
     >
       {(explanation) => {
-        const shown = explanation.timeline.filter(({ stage }) => showsDeliveries || stage !== "delivery");
+        const topics = { ...explanation.topics };
+        for (const [message, topic] of Object.entries(topics)) {
+          topics[message] = t(...(TITLES[explanation.tags?.[message] ?? topic] ?? [topic, topic]));
+        }
+        const waiting = explanation.waiting
+          .filter(({ stage }) => stage === "visible")
+          .map((step) => ({ ...step, what: t("The message comes later.", "消息稍后送达。") }));
         const timeline = [
-          ...shown.map((step) => ({ ...step, what: step.what.replaceAll(order, shortId(order)) })),
+          ...explanation.timeline.flatMap((step) => {
+            if (showsDetails) return [{ ...step, what: step.what.replaceAll(order, shortId(order)) }];
+            const words = inWords(step);
+            return words ? [{ ...step, what: t(...words) }] : [];
+          }),
           ...outageSteps(explanation, parts).map(({ text, ...step }) => ({ ...step, what: t(...text) })),
         ].sort((one, other) => one.at - other.at);
         return (
           <MessageTimelines
-            of={{ ...explanation, timeline }}
-            isOpen={(topic) => topic === PAYMENT_TOPIC}
+            of={{ ...explanation, timeline, ...(!showsDetails && { topics, waiting }) }}
+            lang={showsDetails ? "en" : t("en", "zh")}
+            isOpen={(message) => message === paymentMessage(explanation)}
             renderRemedy={(remedy) => <RemedyButton key={remedy.action} remedy={remedy} />}
           />
         );

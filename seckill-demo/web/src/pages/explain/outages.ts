@@ -2,15 +2,20 @@
 import type { Text } from "@checkback/ui";
 import type { Demo, Orders } from "../../api/types";
 
-export const PAYMENT_TOPIC = "ORDER_PAID";
+/** An event has no tag until it is visible. The first event of a paid order is its payment. */
+export const paymentMessage = ({ timeline, topics, tags }: Orders["Explanation"]) =>
+  (
+    timeline.findLast(({ message }) => tags?.[message] === "PAID") ??
+    timeline.find(({ message }) => topics[message] === "ORDER_EVENTS")
+  )?.message;
 
 /** The parts that a timeline knows by another name. */
 const SERVICES: Record<string, string> = { orders: "order-service", "red-packets": "red-packet" };
 
 /** Returns the steps of each outage that overlaps the life of the payment's message. */
 export function outageSteps(explanation: Orders["Explanation"], parts: Demo["ProcessStatus"][]) {
-  const { timeline, waiting, missing, topics } = explanation;
-  const message = timeline.findLast((step) => topics[step.message] === PAYMENT_TOPIC)?.message;
+  const { timeline, waiting, missing } = explanation;
+  const message = paymentMessage(explanation);
   if (!message) return [];
   const times = timeline.filter((step) => step.message === message).map((step) => step.at);
   const isInProgress = [...waiting, ...missing].some((step) => step.message === message);

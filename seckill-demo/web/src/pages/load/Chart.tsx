@@ -28,10 +28,12 @@ interface Props {
   title: Text;
   measures: Measure[];
   isLogarithmic?: boolean;
+  /** The chosen rate of orders, which is drawn as a level line. */
+  rate?: number | null;
   comparison: Demo["LoadComparison"];
 }
 
-export function Chart({ title, measures, isLogarithmic = false, comparison }: Props) {
+export function Chart({ title, measures, isLogarithmic = false, rate, comparison }: Props) {
   const t = useText();
   const [theme] = useTheme();
   const frame = useRef<HTMLDivElement>(null);
@@ -53,8 +55,9 @@ export function Chart({ title, measures, isLogarithmic = false, comparison }: Pr
       samples.map((sample) => sample.at_s),
       ...measures.map(({ field }) => samples.map((sample) => sample[field])),
     ];
-    plot?.setData(uPlot.join(MODES.map(({ mode }) => table(comparison[mode]))));
-  }, [plot, measures, comparison]);
+    const [times, ...lines] = uPlot.join(MODES.map(({ mode }) => table(comparison[mode])));
+    plot?.setData([times, ...lines, Array.from(times, () => rate ?? null)] as uPlot.AlignedData);
+  }, [plot, measures, rate, comparison]);
   const peaks = MODES.flatMap(({ mode, name }) =>
     measures.map((measure) => {
       const peak = Math.round(Math.max(0, ...comparison[mode].samples.map((sample) => sample[measure.field] ?? 0)));
@@ -79,6 +82,7 @@ export function Chart({ title, measures, isLogarithmic = false, comparison }: Pr
               </span>
             ),
         )}
+        {rate && <b className="good">{t(`Chosen rate: ${rate}`, `设定速率：${rate}`)}</b>}
       </figcaption>
     </figure>
   );
@@ -111,6 +115,6 @@ function options(theme: string, measures: Measure[], isLogarithmic: boolean, wid
       { ...axis, size: 28, values: (_plot, ticks) => ticks.map((tick) => `${tick} s`) },
       { ...axis, size: 60, ...(isLogarithmic && { splits: powersOfTen }) },
     ],
-    series: [{}, ...lines],
+    series: [{}, ...lines, { stroke: palette.good, points: { show: false } }],
   };
 }

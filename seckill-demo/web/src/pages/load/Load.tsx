@@ -13,20 +13,18 @@ import {
 } from "@checkback/ui";
 import { Button, Form } from "antd";
 import { operator, visitor } from "../../api/clients";
-import { useEvents } from "../../api/live";
+import { useEvents, useOrderRate, useSetup } from "../../api/live";
 import type { Demo } from "../../api/types";
 import { JobFailure } from "../../ui/JobFailure";
 import { Chart, type Measure, MODES } from "./Chart";
 import { OrderRate } from "./OrderRate";
-
-const SUGGESTED: Demo["LoadRequest"] = { users: 2_000, rate: 400, units: 1_000 };
 
 const CHARTS: { title: Text; measures: Measure[]; isLogarithmic?: boolean }[] = [
   {
     title: ["Peak and database, per second", "每秒请求峰值与数据库写入"],
     measures: [
       { field: "orders", name: ["orders written", "写入的订单"] },
-      { field: "responses", name: ["responses", "响应"] },
+      { field: "arrivals", name: ["buyers arriving", "到达的买家"] },
     ],
   },
   { title: ["Backlog", "积压"], measures: [{ field: "waiting" }] },
@@ -53,6 +51,8 @@ export default function Load() {
   const t = useText();
   const job = useEvents<Demo["Job_of_LoadComparison"]>((stream) => visitor.GET("/demo/load/events", stream));
   const starting = useAction((request: Demo["LoadRequest"]) => operator.POST("/demo/load", { body: request }));
+  const suggested = useSetup().data?.suggested_load;
+  const rate = useOrderRate().data?.per_second;
   const running = job.data?.state === "running" && job.data.progress;
   return (
     <Page
@@ -63,7 +63,13 @@ export default function Load() {
       )}
     >
       <Panel title={t("The crowd", "压测参数")}>
-        <Form layout="vertical" requiredMark={false} initialValues={SUGGESTED} onFinish={starting.run}>
+        <Form
+          key={suggested?.rate}
+          layout="vertical"
+          requiredMark={false}
+          initialValues={suggested}
+          onFinish={starting.run}
+        >
           <div className="fields">
             <NumberField name="users" label={t("Buyers", "用户数")} />
             <NumberField name="rate" label={t("Arrivals per second", "每秒到达人数")} />
@@ -86,9 +92,12 @@ export default function Load() {
         {({ state, progress }) => {
           if (state === "idle")
             return <p className="empty">{t("Send the crowd to see the charts.", "开始压测后，这里会显示图表。")}</p>;
-          const charts = CHARTS.map((chart) => <Chart key={chart.title[0]} {...chart} comparison={progress} />);
+          const charts = CHARTS.map((chart, index) => (
+            <Chart key={chart.title[0]} {...chart} rate={index === 0 ? rate : null} comparison={progress} />
+          ));
           return (
             <>
+              {state === "done" && <b>{t(...conclusion(progress))}</b>}
               <div className="two-columns">{charts.slice(0, 2)}</div>
               <div className="thirds">{charts.slice(2)}</div>
               <p className="muted">
@@ -109,6 +118,17 @@ export default function Load() {
 function stage({ queued }: Demo["LoadComparison"]): Text {
   if (queued.samples.length === 0) return ["The buyers solve their proofs of work…", "用户正在完成工作量证明…"];
   return queued.totals ? ["Now straight to the database…", "正在直连数据库…"] : ["With the queue…", "正在经过队列…"];
+}
+
+function conclusion({ queued, direct }: Demo["LoadComparison"]): Text {
+  // The average up to the last order, because a single sample depends on where a batch falls.
+  const rate = ({ totals, samples }: Demo["LoadRun"]) =>
+    Math.round((totals?.database.orders ?? 0) / (samples.findLast(({ orders }) => orders > 0)?.at_s ?? 1));
+  const median = ({ totals }: Demo["LoadRun"]) => duration(totals?.responses.p50_ms ?? 0);
+  return [
+    `With the queue, the database wrote ${rate(queued)} orders a second instead of ${rate(direct)}, and the median response took ${median(queued)} instead of ${median(direct)}.`,
+    `经过队列时，数据库每秒写入 ${rate(queued)} 笔订单（直连为 ${rate(direct)} 笔），响应时间中位数为 ${median(queued)}（直连为 ${median(direct)}）。`,
+  ];
 }
 
 function Results({ comparison, command }: { comparison: Demo["LoadComparison"]; command?: string }) {

@@ -1,7 +1,7 @@
 import { LivePanel, ProblemAlert, useAction, useText } from "@checkback/ui";
 import { Slider } from "antd";
-import { operator, visitor } from "../../api/clients";
-import { usePolled } from "../../api/live";
+import { operator } from "../../api/clients";
+import { useOrderRate } from "../../api/live";
 
 /** At the lowest rate, the largest load takes about four minutes. */
 const MIN_RATE = 20;
@@ -9,7 +9,7 @@ const MAX_RATE = 500;
 
 export function OrderRate() {
   const t = useText();
-  const rate = usePolled(["order-rate"], () => visitor.GET("/demo/order-rate"));
+  const rate = useOrderRate();
   const setting = useAction((per_second: number) => operator.PUT("/demo/order-rate", { body: { per_second } }));
   return (
     <LivePanel title={t("Peak shaving", "削峰填谷")} of={rate}>

@@ -1,6 +1,6 @@
 import { Action, LivePanel, Page, Pill, Rows, StatList, type Text, useText } from "@checkback/ui";
 import { Radio } from "antd";
-import { useState } from "react";
+import { type ReactNode, useState } from "react";
 import { operator, visitor } from "../../api/clients";
 import { useEvents } from "../../api/live";
 import type { Demo } from "../../api/types";
@@ -14,15 +14,28 @@ const TARGETS: Record<Demo["CrashTarget"], Text> = {
   master: ["Master", "主节点"],
   consumer: ["Consumer", "消费者"],
 };
+const VARIANTS: [Demo["ShopVariant"], Text][] = [
+  ["commit_then_send", ["Commit, then send", "先提交，再发送"]],
+  ["send_in_transaction", ["Send, then commit", "先发送，再提交"]],
+  ["work_then_ack", ["Work, then ack", "先处理，再确认"]],
+  ["transactional", ["Checkback", "Checkback"]],
+];
+const HARMS: [keyof Demo["RedPacketAudit"], Text][] = [
+  ["lost_minor", ["lost", "漏发"]],
+  ["doubled_minor", ["doubled", "重发"]],
+  ["invented_minor", ["invented", "错发"]],
+];
 const CHINESE_POINTS: Record<string, string> = {
   "before the half message": "发送半消息之前",
   "after the half message": "发送半消息之后",
-  "after the business rows": "写入业务数据之后",
+  "before commit": "提交之前",
+  "before commit, never paid": "提交之前，订单最终未支付",
   "between commit and send": "提交之后、发送之前",
   "after the send": "发送之后",
   "after append": "追加日志之后",
   "before flush": "刷盘之前",
   "after flush": "刷盘之后",
+  "under ASYNC_FLUSH": "异步刷盘期间",
   "torn commit": "提交只写了一半",
   "between half message and commit": "半消息之后、提交之前",
   "before the work": "处理业务之前",
@@ -44,8 +57,8 @@ export default function Replay() {
     <Page
       title={t("Replay: paid, but no red packet", "回放：已支付，却没有红包")}
       lead={t(
-        "At each crash point a small shop of real processes pays three orders, and one process dies during the second. The naive shop commits and then sends, and acknowledges before it works. The other one uses Checkback.",
-        "在每个崩溃点，一个由真实进程组成的小商城支付三笔订单，其中一个进程在第二笔时崩溃。朴素实现先提交再发送、先确认再处理；另一个使用 Checkback。",
+        "At each crash point a small shop of real processes pays three orders, and one process dies during the second. Each paid order earns a red packet of 88 cents. Three usual designs are compared with Checkback, and they retry each send until it is acknowledged.",
+        "在每个崩溃点，一个由真实进程组成的小商城支付三笔订单，其中一个进程在第二笔时崩溃。每笔已支付订单应得 88 分的红包。三种常见做法与 Checkback 对比，它们都会重试发送，直到收到确认。",
       )}
     >
       <div className="row">
@@ -75,8 +88,10 @@ export default function Replay() {
                 [t("Who dies", "崩溃的进程"), (row) => t(...TARGETS[row.target])],
                 [t("Where", "崩溃点"), ({ point }) => t(point, CHINESE_POINTS[point] ?? point)],
                 [t("How", "方式"), (row) => (row.crash === "kill" ? "kill -9" : t("power cut", "断电"))],
-                [t("Naive", "朴素实现"), (row) => <Count row={row} variant="naive" isRunning={state === "running"} />],
-                ["Checkback", (row) => <Count row={row} variant="transactional" isRunning={state === "running"} />],
+                ...VARIANTS.map(([variant, name]): [string, (row: Row) => ReactNode] => [
+                  t(...name),
+                  (row) => <Audit row={row} variant={variant} isRunning={state === "running"} />,
+                ]),
               ]}
             />
           </>
@@ -86,38 +101,35 @@ export default function Replay() {
   );
 }
 
-/** The red packets that are lost, doubled, or issued without a payment. */
-const mistakes = (outcome?: Demo["RedPacketAuditCounts"] | null) =>
-  outcome ? outcome.lost + outcome.duplicate + outcome.ghost : 0;
-
 function Totals({ rows }: { rows: Row[] }) {
   const t = useText();
-  const done = rows.filter((row) => !row.pending?.length).length;
+  const done = rows.filter((row) => row.results.every((result) => result.audit)).length;
   const total = (variant: Demo["ShopVariant"]) => {
-    const wrong = rows.reduce((sum, row) => sum + mistakes(row[variant]), 0);
-    return <span className={wrong > 0 ? "bad" : "good"}>{wrong}</span>;
+    const results = rows.flatMap((row) => row.results).filter((result) => result.variant === variant);
+    const amounts = results.flatMap(({ audit }) => HARMS.map(([harm]) => audit?.[harm] ?? 0));
+    const wrong = amounts.reduce((sum, cents) => sum + cents, 0);
+    return <span className={wrong > 0 ? "bad" : "good"}>{results.length > 0 ? wrong : "–"}</span>;
   };
   return (
     <StatList
       of={[
         [t("Crash points done", "已完成的崩溃点"), `${done} / ${rows.length}`],
-        [t("Naive: lost or wrong", "朴素实现：丢失或错发"), total("naive")],
-        [t("Checkback: lost or wrong", "Checkback：丢失或错发"), total("transactional")],
+        ...VARIANTS.map(([variant, name]): [string, ReactNode] => [
+          t(...name) + t(": wrong cents", "：差错（分）"),
+          total(variant),
+        ]),
       ]}
     />
   );
 }
 
-function Count({ row, variant, isRunning }: { row: Row; variant: Demo["ShopVariant"]; isRunning: boolean }) {
+function Audit({ row, variant, isRunning }: { row: Row; variant: Demo["ShopVariant"]; isRunning: boolean }) {
   const t = useText();
-  const outcome = row[variant];
-  if (row.pending?.includes(variant))
+  const result = row.results.find((one) => one.variant === variant);
+  if (!result) return <span className="muted">–</span>;
+  const { audit } = result;
+  if (!audit)
     return <span className="muted">{isRunning ? t("running…", "进行中…") : t("not run yet", "尚未运行")}</span>;
-  if (!outcome) return <span className="muted">{t("has no such step", "没有这一步")}</span>;
-  const { packets, paid } = outcome;
-  return (
-    <Pill tone={mistakes(outcome) > 0 ? "bad" : "good"}>
-      {t(`${packets} of ${paid} red packets`, `${packets} / ${paid} 个红包`)}
-    </Pill>
-  );
+  const harms = HARMS.filter(([harm]) => audit[harm] > 0).map(([harm, name]) => `${t(...name)} ${audit[harm]}`);
+  return <Pill tone={harms.length > 0 ? "bad" : "good"}>{harms.join(", ") || t("ok", "正确")}</Pill>;
 }

@@ -1,4 +1,4 @@
-import { Action, LivePanel, Page, StatList, useText } from "@checkback/ui";
+import { Action, LivePanel, Page, Panel, Rows, StatList, useText } from "@checkback/ui";
 import { Steps } from "antd";
 import { buyer, operator } from "../../api/clients";
 import { usePolled } from "../../api/live";
@@ -26,12 +26,21 @@ export function Order({ id }: { id: string }) {
           {(shown) => (
             <>
               <Summary order={shown} />
+              {shown.state === "closed" && <LateCharge order={shown} />}
               <Choices order={shown} />
             </>
           )}
         </LivePanel>
         {order?.state === "created" && <Payment order={order} />}
         {order?.paid_ms && order.amount_minor > 0 && <RedPacket order={id} />}
+        {order?.paid_ms && <Texts order={order} />}
+        {order?.shipped_ms && !order.returned_ms && (order.returning_ms || order.refunded_ms) && (
+          <Panel title={t("Warehouse (you act as the operator)", "仓库（你现在是运营人员）")}>
+            <Action act={() => operator.POST("/orders/{id}/return", { params: { path: { id } } })}>
+              {t("Confirm that the goods are back", "确认退货已入库")}
+            </Action>
+          </Panel>
+        )}
       </div>
       {order?.paid_ms && <Timeline order={id} />}
     </Page>
@@ -63,10 +72,47 @@ function Summary({ order }: { order: Orders["Order"] }) {
   );
 }
 
-function Choices({ order: { id, state, user_id } }: { order: Orders["Order"] }) {
+function LateCharge({ order: { id, user_id } }: { order: Orders["Order"] }) {
+  const t = useText();
+  const { money } = useFormat();
+  const request = { params: { path: { id } } };
+  const { data } = usePolled(["payment", id], () => buyer(user_id).GET("/orders/{id}/payment", request));
+  if (!data || data.state === "started") return null;
+  const amount = money(data.amount_minor, data.currency);
+  return (
+    <p>
+      {t(`You were charged ${amount}, but the order is closed. `, `已扣款 ${amount}，但订单已关闭。`)}
+      {data.state === "refunded" ? t("You have the money back.", "款项已退回。") : t("A refund follows.", "即将退款。")}
+    </p>
+  );
+}
+
+function Texts({ order: { id, user_id } }: { order: Orders["Order"] }) {
+  const t = useText();
+  const notices = usePolled(["notices", user_id], () => buyer(user_id).GET("/notices"));
+  const chinese = (kind: string) => `订单 ${shortId(id)} ${STATES[kind as Orders["OrderState"]][1][1]}`;
+  return (
+    <LivePanel title={t("Texts to you", "发给你的通知")} of={notices}>
+      {(rows) => (
+        <Rows
+          rows={rows.filter(({ order_id }) => order_id === id)}
+          id={({ key }) => key}
+          columns={[
+            [t("Channel", "渠道"), ({ channel }) => (channel === "sms" ? t("SMS", "短信") : t("Push", "推送"))],
+            [t("Text", "内容"), ({ text, kind }) => t(text, chinese(kind))],
+          ]}
+        />
+      )}
+    </LivePanel>
+  );
+}
+
+function Choices({ order: { id, state, user_id, returning_ms } }: { order: Orders["Order"] }) {
   const t = useText();
   const request = { params: { path: { id } } };
   const owner = buyer(user_id);
+  const isSent = state === "shipped" || state === "completed";
+  if (isSent && returning_ms) return <p>{t("The refund follows when the goods are back.", "退货入库后即退款。")}</p>;
   return (
     <div className="row">
       {state === "created" && (
@@ -78,9 +124,8 @@ function Choices({ order: { id, state, user_id } }: { order: Orders["Order"] }) 
       {state === "shipped" && (
         <Action act={() => owner.POST("/orders/{id}/complete", request)}>{t("I have the parcel", "确认收货")}</Action>
       )}
-      {/* Only an operator refunds what was sent. The demo's visitor plays that part too. */}
-      {(state === "shipped" || state === "completed") && (
-        <Action act={() => operator.POST("/orders/{id}/return", request)}>
+      {isSent && (
+        <Action act={() => owner.POST("/orders/{id}/return-request", request)}>
           {t("Return it for a refund", "退货退款")}
         </Action>
       )}

@@ -22,7 +22,7 @@ use super::rust_driver;
 
 pub(super) const GROUP: &str = "orders";
 pub(super) const CONSUMER_GROUP: &str = "loyalty";
-pub(super) const TOPIC: &str = shop_platform::events::ORDER_PAID;
+pub(super) const TOPIC: &str = shop_platform::events::ORDER_EVENTS;
 /// The examples publish to this topic.
 pub(super) const POINTS_TOPIC: &str = "LOYALTY_POINTS_ADDED";
 const QUEUES: u32 = 4;

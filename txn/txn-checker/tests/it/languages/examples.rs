@@ -30,7 +30,8 @@ async fn example_publishes_points_for_the_shops_order_paid(variant: Variant, kin
         currency: "CNY".into(),
         paid_ms: mq_client::now().0,
     };
-    deployment.send(events::message(events::ORDER_PAID, ORDER, &paid)).await;
+    deployment.send(events::message(events::ORDER_EVENTS, "other", &paid).tags(events::tag::REFUNDED)).await;
+    deployment.send(events::message(events::ORDER_EVENTS, ORDER, &paid).tags(events::tag::PAID)).await;
 
     deployment.wait_for_message(POINTS_TOPIC, ORDER).await;
     eventually("all half messages are decided", async || deployment.ensure_all_decided().await).await;

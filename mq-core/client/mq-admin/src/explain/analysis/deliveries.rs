@@ -29,12 +29,13 @@ impl ExplanationBuilder<'_> {
         let id = &message.id;
         let group = &facts.group;
         if let Some(InboxStatus::Done { key, at, effect }) = &facts.inbox {
-            let effect = effect.as_ref().map(|effect| format!(": {effect}")).unwrap_or_default();
+            let suffix = effect.as_ref().map(|effect| format!(": {effect}")).unwrap_or_default();
             let what = format!(
-                "the inbox of {group} has its row{}: the effect is committed{effect}",
+                "the inbox of {group} has its row{}: the effect is committed{suffix}",
                 row_key_text(key, id, ", ")
             );
             self.step(id, *at, Stage::Inbox, StepSource::Consumer, what);
+            self.last_step().effect = effect.as_ref().map(ToString::to_string);
         }
         for retry in &facts.retries {
             let what = match retry.state {

@@ -51,6 +51,7 @@ fn consumed_transaction() -> MessageKeyFacts {
         id: "K1".into(),
         fingerprint: Default::default(),
         topic: "PAID".into(),
+        tag: None,
         broker: "a".into(),
         queue: 3,
         offset: 4,

@@ -28,7 +28,7 @@ public class Loyalty {
     }
 
     /** The inbox row, the points and the new message commit together. */
-    @InboxListener(topic = "ORDER_PAID", group = "${loyalty.consumer-group}")
+    @InboxListener(topic = "ORDER_EVENTS", tags = "PAID", group = "${loyalty.consumer-group}")
     void addPoints(OrderPaid paid) {
         var added = new PointsAdded(paid.orderId(), paid.userId(), paid.amountMinor() / 100);
         jdbc.update("INSERT INTO loyalty_points (order_id, user_id, points) VALUES (?, ?, ?)",

@@ -1,5 +1,5 @@
-//! Follows PostgreSQL by logical replication. A publication names the tables, and a replication slot keeps the log until the store
-//! has the changes.
+//! Follows PostgreSQL by logical replication. A publication names the tables, and a replication slot keeps the log until the feed
+//! has published the changes.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,20 +9,20 @@ use pg_walstream::{ColumnInfo, LogicalReplicationMessage as Message, LogicalRepl
 use pgwire_replication::{Lsn, PgWireError, ReplicationClient, ReplicationConfig, ReplicationEvent};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, FromQueryResult, Statement};
 use shop_platform::database;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::postgres_settings::{PUBLICATION, PostgresSettings, SETTINGS_QUERY};
 use super::server::{DatabaseUrlParts, TlsMode};
 use super::{postgres_tunnel, rows};
-use crate::analytics::cells::{self, CellValue};
-use crate::analytics::changes::{ChangeBatch, RowChange, SourceTable};
-use crate::analytics::feed::{ChangeSource, FeedError};
-use crate::analytics::store::{AnalyticsStore, SnapshotWriter};
+use crate::cells::{self, CellValue};
+use crate::changes::{ChangeBatch, RowChange, SourceTable};
+use crate::feed::{ChangeSource, FeedError};
+use crate::publisher::ChangePublisher;
 
 const PORT: u16 = 5432;
 /// Another connection reads the replication slot.
 const SLOT_IS_IN_USE: &str = "SQLSTATE 55006";
-/// How long `next` waits for an event.
+/// How long `next` waits for a transaction. Keepalives do not extend it, because gathered changes wait meanwhile.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Changes, and transactions, that one batch joins if they are there already.
 const MAX_BATCH_SIZE: usize = 1000;
@@ -84,7 +84,7 @@ impl ChangeSource for PostgresSource {
         })
     }
 
-    async fn copy(&mut self, store: &AnalyticsStore) -> Result<(SnapshotWriter, String), FeedError> {
+    async fn copy(&mut self, publisher: &mut ChangePublisher) -> Result<String, FeedError> {
         self.client = None;
         let slot = &self.config.slot;
         let drop = format!(
@@ -104,9 +104,9 @@ impl ChangeSource for PostgresSource {
         let (position, snapshot) = (text(1)?, text(2)?);
         let tx = database::snapshot(&self.db).await?;
         tx.execute_unprepared(&format!("SET TRANSACTION SNAPSHOT '{snapshot}'")).await?;
-        let copy = rows::copy(&tx, store).await?;
+        rows::copy(&tx, publisher).await?;
         tx.rollback().await?;
-        Ok((copy, format!("{position};{}", self.settings.version())))
+        Ok(format!("{position};{}", self.settings.version()))
     }
 
     async fn follow(&mut self, position: &str) -> Result<(), FeedError> {
@@ -144,11 +144,12 @@ impl ChangeSource for PostgresSource {
     async fn next(&mut self) -> Result<ChangeBatch, FeedError> {
         let mut changes = Vec::new();
         let mut finished = 0;
+        let deadline = Instant::now() + IDLE_TIMEOUT;
         while finished < MAX_BATCH_SIZE && changes.len() < MAX_BATCH_SIZE {
             let client = self.client.as_mut().ok_or_else(closed)?;
             // Only the first transaction is worth a wait.
             let event = if finished == 0 {
-                timeout(IDLE_TIMEOUT, client.recv()).await.ok()
+                timeout_at(deadline, client.recv()).await.ok()
             } else {
                 client.recv().now_or_never()
             };

@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
 
-use crate::analytics::changes::SourceTable;
-use crate::analytics::feed::FeedError;
+use crate::changes::SourceTable;
+use crate::feed::FeedError;
 
 /// With other values the log lacks rows, columns or their names, or loses its end in a power cut.
 const REQUIRED: [(&str, &str); 5] = [

@@ -3,27 +3,31 @@
 use sea_orm::sea_query::{Expr, ExprTrait, Query, SelectStatement};
 use sea_orm::{ConnectionTrait, DbErr, EntityTrait, FromQueryResult, Iterable};
 
-use crate::analytics::changes::SourceTable;
-use crate::analytics::store::{AnalyticsStore, SnapshotWriter};
-use crate::analytics::tables::{item, order};
+use crate::changes::{RowChange, SourceTable};
+use crate::feed::FeedError;
+use crate::publisher::ChangePublisher;
+use crate::tables::{item, order};
 
-/// Orders in one page of a copy, with at most 50 items each. SQLite takes 32,766 values in one statement, and an item has 4.
+/// Orders in one page of a copy, with at most 50 items each.
 const PAGE_SIZE: u64 = 100;
 
-/// Copies all rows, page by page. The store's transaction begins here and not earlier, because PostgreSQL's replication slots wait
-/// for the end of every transaction, and the store may be on the same server.
-pub(super) async fn copy(db: &impl ConnectionTrait, store: &AnalyticsStore) -> Result<SnapshotWriter, DbErr> {
-    let copy = store.begin_copy().await?;
+/// Publishes all rows, page by page.
+pub(super) async fn copy(db: &impl ConnectionTrait, publisher: &mut ChangePublisher) -> Result<(), FeedError> {
     let mut last = String::new();
     loop {
         let mut page = select::<order::Entity>(SourceTable::Orders);
         page.and_where(Expr::col("id").gt(last)).order_by("id", sea_orm::Order::Asc).limit(PAGE_SIZE);
         let orders: Vec<order::Model> = read(db, &page).await?;
-        let Some(end) = orders.last() else { return Ok(copy) };
+        let Some(end) = orders.last() else { return Ok(()) };
         last = end.id.clone();
         let ids: Vec<String> = orders.iter().map(|order| order.id.clone()).collect();
         let items = items_for_orders(db, &ids).await?;
-        copy.add(orders, items).await?;
+        let mut changes = Vec::new();
+        changes.extend(orders.iter().map(|row| RowChange::new(SourceTable::Orders, &[&row.id], Some(row))));
+        changes.extend(
+            items.iter().map(|row| RowChange::new(SourceTable::Items, &[&row.order_id, &row.product], Some(row))),
+        );
+        publisher.publish(changes, None).await?;
     }
 }
 

@@ -4,7 +4,7 @@
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 
-use crate::analytics::feed::FeedError;
+use crate::feed::FeedError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DatabaseUrlParts {

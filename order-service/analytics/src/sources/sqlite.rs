@@ -1,17 +1,17 @@
 //! Follows an SQLite file. Triggers record the key of each changed row in a table, in the transaction of the change. The feed reads
-//! that table by number, looks up the present rows, and deletes what the store has.
+//! that table by number, looks up the present rows, and deletes what it has published.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbErr, IntoActiveModel, Statement};
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbErr, Statement};
 use shop_platform::database;
 use tokio::time::{Instant, sleep};
 
 use super::rows;
-use crate::analytics::changes::{ChangeBatch, RowChange};
-use crate::analytics::feed::{ChangeSource, FeedError};
-use crate::analytics::store::{AnalyticsStore, SnapshotWriter};
+use crate::changes::{ChangeBatch, RowChange, SourceTable};
+use crate::feed::{ChangeSource, FeedError};
+use crate::publisher::ChangePublisher;
 
 /// The pause between two polls of the file. A poll without changes costs a few microseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -80,16 +80,16 @@ impl ChangeSource for SqliteSource {
         Ok(SqliteSource { db, number: 0, read_all: None })
     }
 
-    async fn copy(&mut self, store: &AnalyticsStore) -> Result<(SnapshotWriter, String), FeedError> {
+    async fn copy(&mut self, publisher: &mut ChangePublisher) -> Result<String, FeedError> {
         self.db.execute_unprepared(TABLE).await?;
         for trigger in TRIGGERS {
             self.db.execute_unprepared(trigger).await?;
         }
         let tx = database::snapshot(&self.db).await?;
         let number = last_number(&tx).await?;
-        let copy = rows::copy(&tx, store).await?;
+        rows::copy(&tx, publisher).await?;
         tx.rollback().await?;
-        Ok((copy, number.to_string()))
+        Ok(number.to_string())
     }
 
     async fn follow(&mut self, position: &str) -> Result<(), FeedError> {
@@ -172,17 +172,10 @@ async fn look_up(tx: &impl ConnectionTrait, logged: &[ChangeLogRow]) -> Result<V
     let items = rows::items_for_orders(tx, &ids).await?.into_iter();
     let mut items: HashMap<_, _> = items.map(|item| ((item.order_id.clone(), item.product.clone()), item)).collect();
     let keys: BTreeSet<_> = logged.iter().map(|logged| (&logged.order_id, &logged.product)).collect();
-    let changes = keys.into_iter().map(|(order_id, product)| match product.clone() {
-        None => match orders.remove(order_id) {
-            Some(order) => RowChange::Order(order.into_active_model()),
-            None => RowChange::OrderDeleted { id: order_id.clone() },
-        },
+    let changes = keys.into_iter().map(|(order_id, product)| match product {
+        None => RowChange::new(SourceTable::Orders, &[order_id], orders.remove(order_id)),
         Some(product) => {
-            let key = (order_id.clone(), product);
-            match items.remove(&key) {
-                Some(item) => RowChange::Item(item.into_active_model()),
-                None => RowChange::ItemDeleted { order_id: key.0, product: key.1 },
-            }
+            RowChange::new(SourceTable::Items, &[order_id, product], items.remove(&(order_id.clone(), product.clone())))
         }
     });
     Ok(changes.collect())

@@ -1,9 +1,11 @@
 //! Makes changes out of rows whose values are text with column names, which is how replication protocols send them.
 
-use sea_orm::{ActiveModelTrait, ColumnTrait, ColumnType, EntityTrait, IdenStatic, Iterable, Value};
+use sea_orm::{ColumnTrait, ColumnType, EntityTrait, IdenStatic, Iterable};
+use serde_json::{Map, Value};
 
 use super::changes::{RowChange, SourceTable};
 use super::feed::FeedError;
+use super::tables::{item, order};
 
 /// A value of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,10 +22,11 @@ pub(super) fn upsert_change(
     table: SourceTable,
     cell: impl Fn(&str) -> Option<CellValue>,
 ) -> Result<RowChange, FeedError> {
-    Ok(match table {
-        SourceTable::Orders => RowChange::Order(row(table, cell)?),
-        SourceTable::Items => RowChange::Item(row(table, cell)?),
-    })
+    let columns = match table {
+        SourceTable::Orders => row::<order::Entity>(table, &cell)?,
+        SourceTable::Items => row::<item::Entity>(table, &cell)?,
+    };
+    Ok(RowChange { columns: Some(columns), ..delete_change(table, cell)? })
 }
 
 /// Returns the change for a deleted row, whose key is enough.
@@ -35,27 +38,31 @@ pub(super) fn delete_change(
         Some(CellValue::Text(text)) => Ok(text),
         _ => Err(schema_mismatch(table, column, "the key is missing")),
     };
-    Ok(match table {
-        SourceTable::Orders => RowChange::OrderDeleted { id: text("id")? },
-        SourceTable::Items => RowChange::ItemDeleted { order_id: text("order_id")?, product: text("product")? },
-    })
+    let key = match table {
+        SourceTable::Orders => vec![text("id")?],
+        SourceTable::Items => vec![text("order_id")?, text("product")?],
+    };
+    Ok(RowChange { table, key, columns: None })
 }
 
-fn row<A: ActiveModelTrait>(table: SourceTable, cell: impl Fn(&str) -> Option<CellValue>) -> Result<A, FeedError> {
-    let mut row = <A as ActiveModelTrait>::default();
-    for column in <A::Entity as EntityTrait>::Column::iter() {
+fn row<E: EntityTrait>(
+    table: SourceTable,
+    cell: impl Fn(&str) -> Option<CellValue>,
+) -> Result<Map<String, Value>, FeedError> {
+    let mut row = Map::new();
+    for column in E::Column::iter() {
         let name = column.as_str();
         let is_number = matches!(column.def().get_column_type(), ColumnType::BigInteger);
         let value = match cell(name).ok_or_else(|| schema_mismatch(table, name, "there is no such column"))? {
             CellValue::Unchanged => continue,
-            CellValue::Null if is_number => Value::BigInt(None),
-            CellValue::Null => Value::String(None),
-            CellValue::Text(text) if is_number => Value::BigInt(Some(
-                text.parse().map_err(|_| schema_mismatch(table, name, "the value is not an integer"))?,
-            )),
-            CellValue::Text(text) => Value::String(Some(text)),
+            CellValue::Null if column.def().is_null() => Value::Null,
+            CellValue::Null => return Err(schema_mismatch(table, name, "the value is NULL")),
+            CellValue::Text(text) if is_number => {
+                text.parse::<i64>().map_err(|_| schema_mismatch(table, name, "the value is not an integer"))?.into()
+            }
+            CellValue::Text(text) => text.into(),
         };
-        row.try_set(column, value).map_err(|error| schema_mismatch(table, name, &error.to_string()))?;
+        row.insert(name.to_owned(), value);
     }
     Ok(row)
 }
@@ -69,10 +76,9 @@ fn schema_mismatch(table: SourceTable, column: &str, why: &str) -> FeedError {
 
 #[cfg(test)]
 mod tests {
-    use sea_orm::ActiveValue::{NotSet, Set};
+    use serde_json::json;
 
     use super::*;
-    use crate::analytics::tables::item;
 
     #[test]
     fn a_row_of_text_becomes_a_change_or_names_the_column_that_does_not_fit() {
@@ -86,15 +92,11 @@ mod tests {
                 other => panic!("{other} is not a column of an item"),
             })
         };
-        let expected = item::ActiveModel {
-            order_id: Set("o1".into()),
-            product: Set("book".into()),
-            quantity: Set(2),
-            unit_price_minor: Set(500),
-        };
-        assert_eq!(item(text("2")).unwrap(), RowChange::Item(expected.clone()));
-        let unchanged = item::ActiveModel { quantity: NotSet, ..expected };
-        assert_eq!(item(Some(CellValue::Unchanged)).unwrap(), RowChange::Item(unchanged));
+        let change = |row: &Value| RowChange::new(SourceTable::Items, &["o1", "book"], Some(row));
+        let mut expected = json!({ "order_id": "o1", "product": "book", "unit_price_minor": 500 });
+        assert_eq!(item(Some(CellValue::Unchanged)).unwrap(), change(&expected));
+        expected["quantity"] = json!(2);
+        assert_eq!(item(text("2")).unwrap(), change(&expected));
         for quantity in [None, text("two"), Some(CellValue::Null)] {
             let error = item(quantity).unwrap_err().to_string();
             assert!(error.starts_with("order_items.quantity is not"), "{error}");

@@ -1,4 +1,5 @@
--- The tables of the analytics store. src/analytics/tables.rs describes their columns.
+-- The tables of the analytics store. src/tables.rs describes their columns.
+-- is_stale marks the rows that a running copy has not written yet.
 
 CREATE TABLE seen_orders (
     id             VARCHAR(255) NOT NULL,
@@ -11,6 +12,7 @@ CREATE TABLE seen_orders (
     created_ms     BIGINT       NOT NULL,
     paid_ms        BIGINT,
     refunded_ms    BIGINT,
+    is_stale       BOOLEAN      NOT NULL DEFAULT FALSE,
     PRIMARY KEY (id)
 );
 CREATE INDEX seen_orders_paid_ms ON seen_orders (paid_ms);
@@ -20,15 +22,24 @@ CREATE TABLE seen_items (
     product          VARCHAR(255) NOT NULL,
     quantity         BIGINT       NOT NULL,
     unit_price_minor BIGINT       NOT NULL,
+    is_stale         BOOLEAN      NOT NULL DEFAULT FALSE,
     PRIMARY KEY (order_id, product)
 );
 
 CREATE TABLE feed_progress (
-    id          INTEGER      NOT NULL,
-    reader      VARCHAR(255) NOT NULL,
-    source      TEXT         NOT NULL,
-    position    TEXT,
-    complete_ms BIGINT       NOT NULL,
-    version     BIGINT       NOT NULL,
+    id            INTEGER      NOT NULL,
+    reader        VARCHAR(255) NOT NULL,
+    source        TEXT         NOT NULL,
+    position      TEXT,
+    complete_ms   BIGINT       NOT NULL,
+    version       BIGINT       NOT NULL,
+    last_sequence BIGINT       NOT NULL,
+    PRIMARY KEY (id)
+);
+
+CREATE TABLE store_progress (
+    id            INTEGER NOT NULL,
+    last_sequence BIGINT  NOT NULL,
+    has_gap       BOOLEAN NOT NULL,
     PRIMARY KEY (id)
 );

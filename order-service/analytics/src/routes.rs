@@ -14,18 +14,16 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
-use sea_orm::DatabaseConnection;
+use sea_orm::{DatabaseConnection, EntityTrait};
 use serde::{Deserialize, Serialize};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::http::{AdminUser, ApiInfo, Problem, Reply};
-use shop_platform::readiness::check_database;
-use tokio::sync::watch;
 
 use super::feed::FeedTimeWatermark;
 use super::report::{self, DailyReport, Day};
-use super::store::AnalyticsStore;
-use crate::schemas;
+use super::store::only_row;
+use super::tables::progress;
 
 pub const ABOUT: ApiInfo = ApiInfo {
     title: "Analytics",
@@ -37,9 +35,7 @@ pub struct AppState {
     pub(super) db: DatabaseConnection,
     pub(super) clock: Clock,
     pub(super) access: Arc<AccessControl>,
-    pub(super) store: AnalyticsStore,
     pub(super) watermark: FeedTimeWatermark,
-    pub(super) interruption: watch::Receiver<Option<String>>,
 }
 
 impl FromRef<AppState> for Arc<AccessControl> {
@@ -49,20 +45,7 @@ impl FromRef<AppState> for Arc<AccessControl> {
 }
 
 pub fn routes() -> ApiRouter<AppState> {
-    ApiRouter::new()
-        .api_route("/reports/daily", get(daily))
-        .api_route("/position", get(position))
-        .route("/readyz", axum::routing::get(ready))
-}
-
-async fn ready(State(app): State<AppState>) -> Result<&'static str, Problem> {
-    check_database(&app.db, &schemas::ANALYTICS).await?;
-    if app.interruption.borrow().is_none() {
-        return Ok("ok: following\n");
-    }
-    // Anybody may ask, and the cause can name the database's user and host. The feed has logged it.
-    let detail = "the feed has not caught up with the orders' database; the log names any error";
-    Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_following", detail))
+    ApiRouter::new().api_route("/reports/daily", get(daily)).api_route("/position", get(position))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -126,7 +109,7 @@ pub struct ChangeFeedProgress {
 }
 
 async fn position(State(app): State<AppState>, _: AdminUser) -> Reply<ChangeFeedProgress> {
-    let saved = app.store.progress().await?;
+    let saved = only_row(&app.db, progress::Entity::find()).await?;
     let complete_ms = app.watermark.ms().max(saved.complete_ms);
     let behind_ms = (app.clock.now_ms() - complete_ms).max(0);
     Ok(Json(ChangeFeedProgress { position: saved.position, complete_ms, behind_ms }))

@@ -18,9 +18,9 @@ use super::gtids::Gtids;
 use super::mysql_settings::MySqlSettings;
 use super::rows;
 use super::server::{DatabaseUrlParts, TlsMode, TlsSettings};
-use crate::analytics::changes::{ChangeBatch, SourceTable};
-use crate::analytics::feed::{ChangeSource, FeedError};
-use crate::analytics::store::{AnalyticsStore, SnapshotWriter};
+use crate::changes::{ChangeBatch, SourceTable};
+use crate::feed::{ChangeSource, FeedError};
+use crate::publisher::ChangePublisher;
 
 const PORT: u16 = 3306;
 /// The log does not have the requested position (any more).
@@ -74,7 +74,7 @@ impl ChangeSource for MySqlSource {
         Ok(source)
     }
 
-    async fn copy(&mut self, store: &AnalyticsStore) -> Result<(SnapshotWriter, String), FeedError> {
+    async fn copy(&mut self, publisher: &mut ChangePublisher) -> Result<String, FeedError> {
         let start = self.end().await?;
         // The log has a transaction a moment before others can read its rows. A lock waits until every transaction that has changed
         // the table is over, so the copy misses none from before the position. What it reads beyond the position is repeated.
@@ -84,9 +84,9 @@ impl ChangeSource for MySqlSource {
                 self.connection.query_drop(statement).await.map_err(|error| denied(error, "LOCK TABLES"))?;
             }
         }
-        let copy = rows::copy(&self.db, store).await?;
+        rows::copy(&self.db, publisher).await?;
         let copied = self.end().await?;
-        Ok((copy, position_text(&start, &copied)))
+        Ok(position_text(&start, &copied))
     }
 
     async fn follow(&mut self, position: &str) -> Result<(), FeedError> {

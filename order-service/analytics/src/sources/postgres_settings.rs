@@ -4,9 +4,9 @@
 use sea_orm::{IdenStatic, Iterable};
 use serde::Deserialize;
 
-use crate::analytics::changes::SourceTable;
-use crate::analytics::feed::FeedError;
-use crate::analytics::tables::{item, order};
+use crate::changes::SourceTable;
+use crate::feed::FeedError;
+use crate::tables::{item, order};
 
 pub(super) const PUBLICATION: &str = "checkback_analytics";
 

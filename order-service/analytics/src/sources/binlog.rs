@@ -10,9 +10,9 @@ use mysql_async::binlog::value::BinlogValue;
 use uuid::Uuid;
 
 use super::gtids::{DomainGtid, Gtids};
-use crate::analytics::cells::{self, CellValue};
-use crate::analytics::changes::{RowChange, SourceTable};
-use crate::analytics::feed::FeedError;
+use crate::cells::{self, CellValue};
+use crate::changes::{RowChange, SourceTable};
+use crate::feed::FeedError;
 
 /// Changes of orders in one transaction, which stay in memory until it ends. A copy of all orders costs less than more of them.
 const MAX_TRANSACTION_ROWS: usize = 100_000;

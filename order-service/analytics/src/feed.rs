@@ -1,5 +1,5 @@
-//! Keeps the store equal to the orders' database: one full copy, then every change from the saved position on. Knows no
-//! database. A crash at any point is safe, because the store saves the position together with the rows.
+//! Publishes the orders' database: one full copy, then every change from the saved position on. Knows no database.
+//! It reads the store's progress to tell how complete the store is, and publishes another copy if the store has missed a message.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -7,21 +7,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use sea_orm::DbErr;
+use sea_orm::{DatabaseConnection, DbErr, EntityTrait};
 use shop_platform::clock::Clock;
+use shop_platform::publisher::PublishError;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
+use txn_sdk::TxnProducer;
 
-use super::changes::ChangeBatch;
-use super::store::{AnalyticsStore, SnapshotWriter};
-use super::tables::progress;
+use super::changes::{ChangeBatch, CopyBoundary};
+use super::publisher::{ChangePublisher, MAX_ROWS};
+use super::store::only_row;
+use super::tables::{progress, store_progress};
 
+/// Changes are gathered for this long, so that many orders share the cost of a message.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
+/// Another process may be copying. Within this time it publishes a page, which keeps this one from starting over.
+const COPY_TAKEOVER_DELAY: Duration = Duration::from_secs(1);
 /// The pause after an error. It doubles up to the longest one.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// How often the feed queries the end of the source's log. `GET /position` is as exact as this.
+/// How often the feed queries the end of the source's log, and the store's progress.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A source that does not respond, or has newer changes but sends nothing, for so long has lost the connection without an error.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,18 +40,15 @@ pub(super) trait ChangeSource: Sized + Send {
     /// The end of the source's log at one moment.
     type End: Send;
 
-    /// Connects, and rejects a server whose settings would lose changes. `reader` names the store.
+    /// Connects, and rejects a server whose settings would lose changes. `reader` names the feed.
     fn connect(url: &str, reader: &str) -> impl Future<Output = Result<Self, FeedError>> + Send;
-    /// Copies all rows. Returns the copy, and a position from which the changes lead to the source's present rows.
-    fn copy(
-        &mut self,
-        store: &AnalyticsStore,
-    ) -> impl Future<Output = Result<(SnapshotWriter, String), FeedError>> + Send;
+    /// Publishes all rows. Returns a position from which the changes lead to the source's present rows.
+    fn copy(&mut self, publisher: &mut ChangePublisher) -> impl Future<Output = Result<String, FeedError>> + Send;
     /// Continues at a position. Fails with [`FeedError::PositionLost`] if the source no longer has all changes after it.
     fn follow(&mut self, position: &str) -> impl Future<Output = Result<(), FeedError>> + Send;
     /// Returns the next transactions, or after a moment without any an empty batch.
     fn next(&mut self) -> impl Future<Output = Result<ChangeBatch, FeedError>> + Send;
-    /// The store has everything up to this position, so that the source may drop it.
+    /// Everything up to this position is published, so that the source may drop it.
     fn release(&mut self, position: &str) -> impl Future<Output = Result<(), FeedError>> + Send;
     /// Returns the end of the log. It checks the source's settings again, because they can change at any time.
     fn end(&mut self) -> impl Future<Output = Result<Self::End, FeedError>> + Send;
@@ -66,6 +70,8 @@ pub(super) enum FeedError {
     Stream(String),
     #[error(transparent)]
     Database(#[from] DbErr),
+    #[error(transparent)]
+    Publish(#[from] PublishError),
 }
 
 impl FeedError {
@@ -90,23 +96,25 @@ impl FeedTimeWatermark {
     }
 }
 
-#[derive(Clone, Debug)]
 pub(super) struct ChangeFeed {
     /// The URL of the orders' database.
     pub url: String,
-    pub store: AnalyticsStore,
+    /// The store's database.
+    pub db: DatabaseConnection,
+    pub txn: TxnProducer<DatabaseConnection>,
     pub clock: Clock,
     pub watermark: FeedTimeWatermark,
-    /// Why the store does not follow the source. It is `None` once the feed has caught up, and until its next error.
+    /// Why the feed does not follow the source. It is `None` once the feed has caught up, and until its next error.
     pub interruption: watch::Sender<Option<String>>,
 }
 
-/// The end of the source's log at one time. Once the feed reaches it, the store has all earlier changes.
+/// The end of the source's log at one time.
 struct FeedCatchUpTarget<E> {
     started: Instant,
     started_ms: i64,
     end: E,
-    is_reached: bool,
+    /// The messages up to this one have all earlier changes. It is `None` until they are published.
+    sequence: Option<i64>,
 }
 
 impl ChangeFeed {
@@ -115,7 +123,7 @@ impl ChangeFeed {
         let mut backoff = MIN_BACKOFF;
         loop {
             let began = Instant::now();
-            let Err(error) = self.connect::<S>().await;
+            let Err(error) = Box::pin(self.connect::<S>()).await;
             let interruption = match error {
                 FeedError::Fatal(_) => return Err(error),
                 // In a rolling deployment, the old process only ends once the new one is ready.
@@ -133,69 +141,103 @@ impl ChangeFeed {
     }
 
     async fn connect<S: ChangeSource>(&self) -> Result<Infallible, FeedError> {
-        let mut progress = self.store.progress().await?;
+        let mut progress = only_row(&self.db, progress::Entity::find()).await?;
         let source = without_secrets(&self.url);
         if progress.source != source {
             progress = progress::Model { source, position: None, complete_ms: 0, ..progress };
         }
         self.watermark.advance_to(progress.complete_ms);
-        let Err(error) = self.resume::<S>(&mut progress).await;
+        let mut publisher = ChangePublisher { txn: self.txn.clone(), progress };
+        let Err(error) = Box::pin(self.resume::<S>(&mut publisher)).await;
         // The source may accept the position later, for example when a setting is corrected. The changes stay missing.
-        if matches!(error, FeedError::PositionLost(_)) && progress.position.is_some() {
-            self.store.forget_position(progress).await?;
+        if matches!(error, FeedError::PositionLost(_)) && publisher.progress.position.is_some() {
+            publisher.save_position(None).await?;
         }
         Err(error)
     }
 
-    async fn resume<S: ChangeSource>(&self, progress: &mut progress::Model) -> Result<Infallible, FeedError> {
-        let mut source = S::connect(&self.url, &progress.reader).await?;
-        let position = match progress.position.clone() {
+    async fn resume<S: ChangeSource>(&self, publisher: &mut ChangePublisher) -> Result<Infallible, FeedError> {
+        let mut source = S::connect(&self.url, &publisher.progress.reader).await?;
+        let position = match publisher.progress.position.clone() {
             Some(position) => position,
-            None => self.copy(&mut source, progress).await?,
+            None => self.copy(&mut source, publisher).await?,
         };
-        self.follow(&mut source, progress, &position).await
+        self.follow(&mut source, publisher, &position).await
     }
 
     /// A copy does not move the watermark. The store is complete only when the feed has also read the log.
-    async fn copy<S: ChangeSource>(&self, source: &mut S, progress: &mut progress::Model) -> Result<String, FeedError> {
+    async fn copy<S: ChangeSource>(
+        &self,
+        source: &mut S,
+        publisher: &mut ChangePublisher,
+    ) -> Result<String, FeedError> {
         info!("copying all orders to the analytics store");
-        let (copy, position) = source.copy(&self.store).await?;
-        *progress = copy.finish(progress::Model { position: Some(position.clone()), ..progress.clone() }).await?;
+        if publisher.progress.last_sequence > 0 {
+            sleep(COPY_TAKEOVER_DELAY).await;
+        }
+        // After a restore of this database, the store can get messages whose numbers the feed has forgotten.
+        let applied = only_row(&self.db, store_progress::Entity::find()).await?;
+        publisher.progress.last_sequence = publisher.progress.last_sequence.max(applied.last_sequence);
+        publisher.mark_copy(CopyBoundary::Begin, None).await?;
+        let position = Box::pin(source.copy(publisher)).await?;
+        publisher.mark_copy(CopyBoundary::End, Some(position.clone())).await?;
         Ok(position)
     }
 
     async fn follow<S: ChangeSource>(
         &self,
         source: &mut S,
-        progress: &mut progress::Model,
+        publisher: &mut ChangePublisher,
         position: &str,
     ) -> Result<Infallible, FeedError> {
         source.follow(position).await?;
         let mut saved = Instant::now();
+        let mut checked = Instant::now();
         let mut probe = self.start_probe(source).await?;
+        let mut is_store_behind = false;
         loop {
-            let batch = source.next().await?;
-            let is_idle = batch.changes.is_empty();
-            let has_moved = progress.position.as_ref() != Some(&batch.position);
-            if !is_idle || (has_moved && saved.elapsed() > SAVE_INTERVAL) {
-                let position = batch.position.clone();
-                progress.complete_ms = self.watermark.ms();
-                self.store.apply(progress, batch).await?;
+            let ChangeBatch { changes, position } = gather(source).await?;
+            let is_idle = changes.is_empty();
+            let has_moved = publisher.progress.position.as_ref() != Some(&position);
+            if !is_idle || ((has_moved || is_store_behind) && saved.elapsed() > SAVE_INTERVAL) {
+                publisher.progress.complete_ms = self.watermark.ms();
+                // The store only notices a lost message when it gets a later one, which may be empty.
+                if !is_idle || is_store_behind {
+                    publisher.publish(changes, Some(position.clone())).await?;
+                } else {
+                    publisher.save_position(Some(position.clone())).await?;
+                }
                 source.release(&position).await?;
                 saved = Instant::now();
             }
-            if !probe.is_reached && source.has_reached(&probe.end) {
-                self.watermark.advance_to(probe.started_ms);
+            if probe.sequence.is_none() && source.has_reached(&probe.end) {
+                probe.sequence = Some(publisher.progress.last_sequence);
                 self.interruption.send_replace(None);
-                probe.is_reached = true;
             }
-            if probe.is_reached && probe.started.elapsed() > PROBE_INTERVAL {
-                probe = self.start_probe(source).await?;
+            if let Some(sequence) = probe.sequence
+                && checked.elapsed() > PROBE_INTERVAL
+            {
+                checked = Instant::now();
+                is_store_behind = !self.is_applied(sequence).await?;
+                if !is_store_behind {
+                    self.watermark.advance_to(probe.started_ms);
+                    probe = self.start_probe(source).await?;
+                }
             }
-            if !probe.is_reached && is_idle && probe.started.elapsed() > STALL_TIMEOUT {
+            if probe.sequence.is_none() && is_idle && probe.started.elapsed() > STALL_TIMEOUT {
                 return Err(FeedError::Stream("the source has newer changes and sends nothing".to_owned()));
             }
         }
+    }
+
+    /// Returns true if the store has all messages up to this one. A gap counts only then, because a copy may be on its way.
+    async fn is_applied(&self, sequence: i64) -> Result<bool, FeedError> {
+        let applied = only_row(&self.db, store_progress::Entity::find()).await?;
+        let has_arrived = applied.last_sequence >= sequence;
+        if has_arrived && applied.has_gap {
+            return Err(FeedError::PositionLost("the store has missed changes".to_owned()));
+        }
+        Ok(has_arrived)
     }
 
     async fn start_probe<S: ChangeSource>(&self, source: &mut S) -> Result<FeedCatchUpTarget<S::End>, FeedError> {
@@ -204,8 +246,20 @@ impl ChangeFeed {
         let end = timeout(STALL_TIMEOUT, Box::pin(source.end())).await;
         let end =
             end.map_err(|_| FeedError::Stream(format!("the source did not respond within {STALL_TIMEOUT:?}")))??;
-        Ok(FeedCatchUpTarget { started, started_ms, end, is_reached: false })
+        Ok(FeedCatchUpTarget { started, started_ms, end, sequence: None })
     }
+}
+
+/// Reads for one interval, or until a message is full.
+async fn gather(source: &mut impl ChangeSource) -> Result<ChangeBatch, FeedError> {
+    let began = Instant::now();
+    let mut batch = source.next().await?;
+    while began.elapsed() < PUBLISH_INTERVAL && batch.changes.len() < MAX_ROWS {
+        let next = source.next().await?;
+        batch.changes.extend(next.changes);
+        batch.position = next.position;
+    }
+    Ok(batch)
 }
 
 /// Removes the user, the password and the settings of a URL.

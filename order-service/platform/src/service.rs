@@ -1,0 +1,216 @@
+//! Sets up the SDK for a service, and runs its consumers beside its HTTP interface, with `/readyz` and `/metrics`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::FromRef;
+use axum::routing::get;
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use mq_net::Listener;
+use sea_orm::DatabaseConnection;
+use tokio::task::JoinSet;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use txn_sdk::{AtLeastOnce, Consumer, DedupeKey, DeliveryMode, Inbox, NoHandler, ReceivedMessage, TxnProducer};
+
+use crate::access::AccessControl;
+use crate::breaker::CircuitBreaker;
+use crate::clock::Clock;
+use crate::http;
+use crate::metrics::{self, Registry};
+use crate::publisher::{self, CheckbackOptions};
+use crate::readiness::{ReadinessCheck, check_database};
+use crate::schema::Schema;
+
+/// How long an inbox recognises the copy of an event.
+pub const INBOX_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long a message waits for others of its batch. A consumer that buyers wait for sets a shorter time.
+const LINGER: Duration = Duration::from_millis(150);
+const MAX_BATCH: usize = 64;
+/// Batches of one group that run at once. They leave most connections to requests.
+const CONCURRENCY: usize = 3;
+/// A lost gate is rebuilt only after the committed offsets cover all purchases, and the pages show each group's lag.
+const OFFSET_COMMIT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The transaction of a handler or of a producer.
+pub type Transaction = txn_sdk::Transaction<DatabaseConnection>;
+
+/// What every service is given. It can be the state of a service's routes.
+#[derive(Clone, Debug)]
+pub struct ServiceContext {
+    pub db: DatabaseConnection,
+    pub clock: Clock,
+    pub name_servers: String,
+    /// Names this process, and stays the same after a restart, so that it gets its locked queues back at once.
+    pub instance: String,
+    pub access: Arc<AccessControl>,
+    pub checks: CheckbackOptions,
+    /// An order's event becomes a dead letter after this many retries, one each second.
+    pub max_retries: u32,
+}
+
+impl FromRef<ServiceContext> for Arc<AccessControl> {
+    fn from_ref(context: &ServiceContext) -> Arc<AccessControl> {
+        context.access.clone()
+    }
+}
+
+#[must_use = "nothing happens until it runs"]
+pub struct Service {
+    context: ServiceContext,
+    readiness: ReadinessCheck,
+    registry: Registry,
+    router: Router,
+    tasks: Vec<BoxFuture<'static, anyhow::Result<()>>>,
+    stopping: CancellationToken,
+}
+
+impl Service {
+    /// Runs the pending migrations.
+    pub async fn open(context: &ServiceContext, schema: &'static Schema) -> anyhow::Result<Service> {
+        Box::pin(schema.migrate(&context.db)).await?;
+        Ok(Service {
+            context: context.clone(),
+            readiness: ReadinessCheck::new(context.db.clone(), schema, &context.name_servers)?,
+            registry: Registry::new(),
+            router: Router::new().route("/livez", get(http::alive)),
+            tasks: Vec::new(),
+            stopping: CancellationToken::new(),
+        })
+    }
+
+    /// Connects the service's one producer. The handlers of an [`Self::event_consumer`] that is made later may publish.
+    pub async fn producer(
+        &mut self,
+        group: &str,
+        topics: &[&'static str],
+    ) -> anyhow::Result<TxnProducer<DatabaseConnection>> {
+        let ServiceContext { db, name_servers, checks, .. } = &self.context;
+        let txn = publisher::connect(name_servers, db, *checks, group, topics).await?;
+        txn.register_metrics(&self.registry)?;
+        let checking =
+            self.stopping.clone().run_until_cancelled_owned(publisher::require_checkback(txn.clone(), topics[0]));
+        self.add_task(async { checking.await.unwrap_or(Ok(())) });
+        self.readiness.producer = Some(txn.clone());
+        Ok(txn)
+    }
+
+    /// Returns a consumer whose handlers change the database once for each order and tag, in commit order. `describe` tells
+    /// `mq explain` what a message has changed.
+    pub fn event_consumer<F: Future<Output = Option<String>> + Send + 'static>(
+        &mut self,
+        group: &'static str,
+        describe: fn(DatabaseConnection, ReceivedMessage) -> F,
+    ) -> anyhow::Result<Consumer<Inbox<DatabaseConnection>, NoHandler>> {
+        let db = self.context.db.clone();
+        let inbox = self.readiness.producer.as_ref().map_or_else(|| Inbox::new(db.clone()), Inbox::for_producer);
+        // A republished event has a new message id, so the inbox compares the order's id.
+        let inbox = inbox.dedupe_by(DedupeKey::Business).retention(INBOX_RETENTION);
+        let inbox = inbox.described_by(move |message| describe(db.clone(), message));
+        let consumer = Consumer::builder(&self.context.name_servers).group(group).inbox(inbox);
+        self.register(group, consumer.in_order().max_retries(self.context.max_retries))
+    }
+
+    /// Returns a consumer for handlers that may safely run twice. Its messages use no retries while the database is
+    /// unavailable, or while the breaker of a `partner` is open.
+    pub fn idempotent_consumer(
+        &mut self,
+        group: &'static str,
+        partner: Option<Arc<CircuitBreaker>>,
+    ) -> anyhow::Result<Consumer<AtLeastOnce, NoHandler>> {
+        let db = self.context.db.clone();
+        let schema = self.readiness.schema;
+        let consumer =
+            Consumer::builder(&self.context.name_servers).group(group).at_least_once().postpone_if(move || {
+                let is_partner_down = partner.as_ref().is_some_and(|breaker| breaker.report().is_open);
+                let db = db.clone();
+                async move { is_partner_down || check_database(&db, schema).await.is_err() }
+            });
+        self.register(group, consumer)
+    }
+
+    /// Gives a consumer the shop's batch settings, and adds it to the metrics and to the readiness check.
+    pub fn register<M: DeliveryMode>(
+        &mut self,
+        group: &'static str,
+        consumer: Consumer<M, NoHandler>,
+    ) -> anyhow::Result<Consumer<M, NoHandler>> {
+        consumer.register_metrics(&self.registry)?;
+        self.readiness.consumers.push((group, consumer.counters()));
+        let consumer = consumer.linger(LINGER).max_batch(MAX_BATCH).concurrency(CONCURRENCY);
+        let consumer = consumer.instance(format!("{group}-{}", self.context.instance));
+        Ok(consumer.offset_commit_interval(OFFSET_COMMIT_INTERVAL))
+    }
+
+    /// Makes `/readyz` fail while `check` returns a problem.
+    pub fn add_readiness_check(&mut self, check: impl Fn() -> Option<http::Problem> + Send + Sync + 'static) {
+        self.readiness.custom.push(Box::new(check));
+    }
+
+    /// Completes when the service stops.
+    pub fn shutdown(&self) -> WaitForCancellationFutureOwned {
+        self.stopping.clone().cancelled_owned()
+    }
+
+    /// Adds a task that ends after [`Self::shutdown`]. Its failure stops the service.
+    pub fn add_task<E: Into<anyhow::Error> + 'static>(
+        &mut self,
+        task: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) {
+        self.tasks.push(Box::pin(task.err_into()));
+    }
+
+    /// Adds a job that runs after each `interval`. Its errors are logged, and a shutdown cancels it.
+    pub fn add_job<S, F>(&mut self, name: &'static str, interval: Duration, state: S, job: fn(S) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        F: Future<Output = anyhow::Result<()>> + Send + 'static,
+    {
+        let repeating = self.stopping.clone().run_until_cancelled_owned(async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                if let Err(error) = Box::pin(job(state.clone())).await {
+                    tracing::warn!(%error, "{name} failed; retrying");
+                }
+            }
+        });
+        self.add_task(async {
+            repeating.await;
+            anyhow::Ok(())
+        });
+    }
+
+    /// Sets the HTTP interface, which [`http::api_router`] makes.
+    pub fn with_router(self, router: Router) -> Service {
+        Service { router, ..self }
+    }
+
+    /// Serves until shutdown. Then finishes running work, and sends the pending verdicts.
+    pub fn run(self, listener: Listener, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            let Service { readiness, registry, router, mut tasks, stopping, .. } = self;
+            let producer = readiness.producer.clone();
+            let readiness = Arc::new(readiness);
+            let router = metrics::instrument(router, registry)?
+                .route("/readyz", get(move || async move { readiness.run().await }));
+            tasks.push(Box::pin(async move {
+                http::serve(listener, router, shutdown).await;
+                stopping.cancel();
+                Ok(())
+            }));
+            let mut running = JoinSet::from_iter(tasks);
+            let mut result = Ok(());
+            while result.is_ok()
+                && let Some(ended) = running.join_next().await
+            {
+                result = ended?;
+            }
+            running.shutdown().await;
+            if let Some(producer) = producer {
+                producer.shutdown().await;
+            }
+            result
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! The errors of operations on orders, with the name and the status that clients see.
+
+use axum::http::StatusCode;
+use sea_orm::DbErr;
+use shop_platform::http::Problem;
+use shop_platform::money::AmountError;
+use shop_platform::publisher::PublishError;
+use shop_platform::signature::SignatureError;
+use shop_platform::third_party::CallError;
+use thiserror::Error;
+use txn_sdk::{CommitError, TxnError};
+
+use super::tables::OrderState;
+
+#[derive(Debug, Error)]
+pub enum OrderError {
+    #[error("you have no order {0}")]
+    UnknownOrder(String),
+    #[error("no order id ends with {0}")]
+    UnknownNumber(String),
+    #[error("several orders have this short number, among them {0} and {1}: use the whole id")]
+    AmbiguousNumber(String, String),
+    #[error("{0}")]
+    InvalidItems(String),
+    #[error("the catalogue has no product {0:?}: see GET /products")]
+    UnknownProduct(String),
+    #[error("product {product:?} has fewer than {quantity} units left: see GET /products")]
+    SoldOut { product: String, quantity: i64 },
+    #[error("the Idempotency-Key header must have 1 to {max_bytes} printable ASCII characters")]
+    InvalidKey { max_bytes: usize },
+    #[error("this Idempotency-Key was used for another request: choose a new one")]
+    KeyReused,
+    #[error("you have no coupon {0}: see GET /coupons")]
+    UnknownCoupon(String),
+    #[error("coupon {0} was used or has expired: see GET /coupons")]
+    SpentCoupon(String),
+    #[error("coupon {coupon} is in {currency}: use it for products in that currency")]
+    CouponCurrency { coupon: String, currency: String },
+    #[error("this order earned a coupon that order {0} uses: cancel that order first, or refund it if it is paid")]
+    CouponUsed(String),
+    #[error("the order is {0}: only an unpaid order can be paid")]
+    NotPayable(OrderState),
+    #[error("the gateway has cancelled or refunded this order's payment: place a new order")]
+    PaymentEnded,
+    #[error("the order is paid: request a refund instead")]
+    AlreadyPaid,
+    #[error("the order is {0}: only a shipped order can be completed or sent back")]
+    NotShipped(OrderState),
+    #[error("the order is {0}: only a paid order can be refunded, and a shipped one must be sent back first")]
+    NotRefundable(OrderState),
+    #[error("the order is {0}: only a closed order can be removed")]
+    NotClosed(OrderState),
+    #[error("the order belongs to a flash sale, which gives each user one order: it stays")]
+    OrderOfSale,
+    #[error("this callback was received before")]
+    ReplayedCallback,
+    #[error("no payment {pay_id} of order {order_id}")]
+    UnknownPayment { pay_id: String, order_id: String },
+    #[error("amount mismatch for payment {pay_id}: expected {expected}, got {got}")]
+    WrongAmount { pay_id: String, expected: i64, got: i64 },
+    #[error("currency mismatch for payment {pay_id}: expected {expected}, got {got:?}")]
+    WrongCurrency { pay_id: String, expected: String, got: String },
+    #[error("charge_id must have 1 to 64 printable ASCII characters without spaces")]
+    InvalidChargeId,
+    #[error("payment {0} was settled by another charge")]
+    AnotherCharge(String),
+    #[error("payment {0} is refunded here, but the gateway says that it still has the money")]
+    NotReturned(String),
+    #[error(transparent)]
+    Amount(#[from] AmountError),
+    #[error(transparent)]
+    Signature(#[from] SignatureError),
+    #[error(transparent)]
+    Gateway(#[from] CallError),
+    #[error(transparent)]
+    Publish(PublishError),
+    #[error(transparent)]
+    Database(#[from] DbErr),
+}
+
+impl From<TxnError> for OrderError {
+    fn from(error: TxnError) -> OrderError {
+        OrderError::Publish(error.into())
+    }
+}
+
+impl From<CommitError> for OrderError {
+    fn from(error: CommitError) -> OrderError {
+        OrderError::Publish(error.into())
+    }
+}
+
+impl From<OrderError> for Problem {
+    fn from(error: OrderError) -> Problem {
+        let (status, name) = match error {
+            OrderError::UnknownOrder(..) => (StatusCode::NOT_FOUND, "unknown_order"),
+            OrderError::UnknownNumber(..) => (StatusCode::NOT_FOUND, "unknown_order_number"),
+            OrderError::AmbiguousNumber(..) => (StatusCode::CONFLICT, "ambiguous_order_number"),
+            OrderError::InvalidItems(..) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_items"),
+            OrderError::UnknownProduct(..) => (StatusCode::UNPROCESSABLE_ENTITY, "unknown_product"),
+            OrderError::SoldOut { .. } => (StatusCode::CONFLICT, "sold_out"),
+            OrderError::InvalidKey { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_idempotency_key"),
+            OrderError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
+            OrderError::UnknownCoupon(..) => (StatusCode::UNPROCESSABLE_ENTITY, "unknown_coupon"),
+            OrderError::SpentCoupon(..) => (StatusCode::CONFLICT, "spent_coupon"),
+            OrderError::CouponCurrency { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_coupon"),
+            OrderError::CouponUsed(..) => (StatusCode::CONFLICT, "coupon_used"),
+            OrderError::NotPayable(..) => (StatusCode::CONFLICT, "not_payable"),
+            OrderError::PaymentEnded => (StatusCode::CONFLICT, "not_payable"),
+            OrderError::AlreadyPaid => (StatusCode::CONFLICT, "already_paid"),
+            OrderError::NotShipped(..) => (StatusCode::CONFLICT, "not_shipped"),
+            OrderError::NotRefundable(..) => (StatusCode::CONFLICT, "not_paid"),
+            OrderError::NotClosed(..) => (StatusCode::CONFLICT, "not_closed"),
+            OrderError::OrderOfSale => (StatusCode::CONFLICT, "order_of_sale"),
+            OrderError::ReplayedCallback => (StatusCode::CONFLICT, "replayed_callback"),
+            OrderError::UnknownPayment { .. } => (StatusCode::NOT_FOUND, "unknown_order"),
+            OrderError::WrongAmount { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "wrong_amount"),
+            OrderError::WrongCurrency { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "wrong_currency"),
+            OrderError::InvalidChargeId => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_charge_id"),
+            OrderError::AnotherCharge(..) => (StatusCode::CONFLICT, "settled_by_another_charge"),
+            OrderError::NotReturned(..) => (StatusCode::CONFLICT, "not_returned"),
+            OrderError::Amount(..) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
+            OrderError::Signature(SignatureError::Forged) => (StatusCode::UNAUTHORIZED, "forged_callback"),
+            OrderError::Signature(SignatureError::Stale) => (StatusCode::UNAUTHORIZED, "stale_callback"),
+            OrderError::Publish(PublishError::InDoubt) => (StatusCode::SERVICE_UNAVAILABLE, "in_doubt"),
+            OrderError::Publish(PublishError::Queue(cause)) => {
+                let detail = "nothing was changed, because the queue does not respond; try again";
+                return Problem::new(StatusCode::SERVICE_UNAVAILABLE, "queue_unavailable", detail).because(cause);
+            }
+            OrderError::Gateway(cause) => {
+                let detail = "the payment gateway does not respond, or rejects the request; try again";
+                return Problem::new(StatusCode::BAD_GATEWAY, "gateway_unavailable", detail).because(cause);
+            }
+            OrderError::Database(error) | OrderError::Publish(PublishError::Database(error)) => return error.into(),
+        };
+        Problem::new(status, name, error)
+    }
+}

@@ -1,0 +1,112 @@
+//! What an engineer writes without transactional messages and an inbox. Only the replay starts these two services.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use mq_client::{ConsumeFrom, Producer, PullConsumer};
+use order_service::red_packets::GROUP;
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement};
+use shop_platform::events::{self, ORDER_EVENTS, tag};
+use shop_platform::gateway::ChargeReport;
+use shop_platform::{database, http};
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+use txn_sdk::failpoints::reach;
+
+use super::outcome::PACKET_MINOR;
+use crate::config::RivalArgs;
+use crate::stack::shop::retry;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+struct RivalOrders {
+    db: DatabaseConnection,
+    producer: Producer,
+    send_in_transaction: bool,
+}
+
+/// Serves the gateway's callback until shutdown.
+pub async fn orders(args: RivalArgs, shutdown: CancellationToken) -> Result<()> {
+    let db = database::connect(&args.database_url).await?;
+    db.execute_unprepared("CREATE TABLE IF NOT EXISTS paid_orders (order_id TEXT PRIMARY KEY)").await?;
+    let producer = Producer::builder(args.namesrv_addr.as_str()).group("rival-orders").build().await?;
+    let orders = RivalOrders { db, producer, send_in_transaction: args.send_in_transaction };
+    let router = Router::new().route("/gateway/callback", post(callback)).route("/readyz", get(http::alive));
+    http::serve(args.listen.bind().await?, router.with_state(Arc::new(Mutex::new(orders))), shutdown).await;
+    Ok(())
+}
+
+async fn callback(State(orders): State<Arc<Mutex<RivalOrders>>>, Json(charge): Json<ChargeReport>) -> StatusCode {
+    // The retries continue if the gateway disconnects, and its next callback waits for them.
+    let paying = mq_process::spawn(async move { Box::pin(orders.lock().await.pay(&charge)).await });
+    if let Err(error) = paying.await.unwrap_or_else(|panic| Err(panic.into())) {
+        tracing::warn!(%error, "a callback failed; the gateway will retry it");
+        return StatusCode::INTERNAL_SERVER_ERROR;
+    }
+    StatusCode::OK
+}
+
+impl RivalOrders {
+    async fn pay(&self, charge: &ChargeReport) -> Result<()> {
+        let tx = database::begin(&self.db).await?;
+        let insert = statement("INSERT OR IGNORE INTO paid_orders VALUES (?)", charge);
+        if charge.refunded || tx.execute_raw(insert).await?.rows_affected() == 0 {
+            return Ok(tx.rollback().await?);
+        }
+        if self.send_in_transaction {
+            self.send_with_retries(charge).await?;
+        }
+        reach("rival-before-commit");
+        tx.commit().await?;
+        reach("rival-after-commit");
+        if !self.send_in_transaction {
+            self.send_with_retries(charge).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_with_retries(&self, charge: &ChargeReport) -> Result<()> {
+        let send = || async {
+            self.producer.send(events::message(ORDER_EVENTS, &charge.order_id, charge).tags(tag::PAID)).await?;
+            anyhow::Ok(())
+        };
+        retry("the broker's acknowledgement", send).await?;
+        reach("rival-after-send");
+        Ok(())
+    }
+}
+
+/// Issues the packet of each message, and then acknowledges the message.
+pub async fn red_packets(args: RivalArgs, shutdown: CancellationToken) -> Result<()> {
+    let db = database::connect(&args.database_url).await?;
+    db.execute_unprepared("CREATE TABLE IF NOT EXISTS red_packets (order_id TEXT, amount_minor BIGINT)").await?;
+    let insert = format!("INSERT INTO red_packets VALUES (?, {PACKET_MINOR})");
+    let builder = PullConsumer::builder(args.namesrv_addr.as_str()).group(GROUP);
+    let consumer = builder.consume_from(ConsumeFrom::First).build().await?;
+    let assign = || async { anyhow::Ok(consumer.assign(consumer.queues(ORDER_EVENTS).await?).await?) };
+    retry("the queues", assign).await?;
+    let router = Router::new().route("/readyz", get(http::alive));
+    let serving = mq_process::spawn(http::serve(args.listen.bind().await?, router, shutdown.clone()));
+    while !shutdown.is_cancelled() {
+        for message in retry("a pull", || async { anyhow::Ok(consumer.poll(POLL_INTERVAL).await?) }).await? {
+            let charge: ChargeReport = message.json()?;
+            reach("rival-before-work");
+            db.execute_raw(statement(&insert, &charge)).await?;
+            reach("rival-before-ack");
+            let next = message.queue_offset.plus(1);
+            retry("the offset commit", || async { anyhow::Ok(consumer.commit_at(&message.queue, next).await?) })
+                .await?;
+        }
+    }
+    consumer.close().await;
+    Ok(serving.await?)
+}
+
+fn statement(sql: &str, charge: &ChargeReport) -> Statement {
+    Statement::from_sql_and_values(DbBackend::Sqlite, sql, [charge.order_id.as_str().into()])
+}

@@ -1,0 +1,56 @@
+// Says the steps of `mq explain` in a buyer's words.
+import type { Text } from "@checkback/ui";
+import type { Orders } from "../../api/types";
+
+/** The name of a message, by its tag or else by its topic. */
+export const TITLES: Record<string, Text> = {
+  ORDER_EVENTS: ["Order changed", "订单变更"],
+  PAID: ["Order paid", "订单已支付"],
+  CLOSED: ["Order closed", "订单已关闭"],
+  SHIPPED: ["Order shipped", "订单已发货"],
+  REFUNDING: ["Refund begun", "开始退款"],
+  REFUNDED: ["Order refunded", "订单已退款"],
+  ORDER_CLOSE_DUE: ["Time to pay", "支付时限"],
+  PACKET_DUE: ["Packet expiry", "红包有效期"],
+  REFUND_DUE: ["Money back", "退回款项"],
+  PARCEL_DUE: ["Carrier called", "通知承运商"],
+  PARCEL_SENT: ["Parcel collected", "包裹已揽收"],
+  SALE_PURCHASE: ["Purchase", "抢购"],
+  RESERVATION_ENDED: ["Reservation ended", "预留结束"],
+};
+
+/** The services describe their effects as `name: value`, with these words. */
+const CHINESE: Record<string, string> = {
+  points: "积分",
+  coupon: "优惠券",
+  none: "无",
+  "red packet": "红包",
+  opened: "已领取",
+  left: "剩余",
+  returned: "已退回",
+  parcel: "包裹",
+  packed: "已打包",
+  cancelled: "已取消",
+};
+
+const STEPS: Partial<Record<Orders["Stage"], Text>> = {
+  half: ["The shop announced the message.", "商城预发了消息。"],
+  operator: ["An operator stepped in.", "运维人员已介入。"],
+  parked: ["The message waits for an operator.", "消息等待人工处理。"],
+  delayed: ["A timer was set.", "已设置定时器。"],
+  visible: ["The services can read the message.", "各服务可以读取消息了。"],
+  retry: ["A service tries again.", "有服务正在重试。"],
+  inbox: ["A service saved its part.", "有服务已完成处理。"],
+  deadLetter: ["A service gave up.", "有服务已放弃处理。"],
+};
+
+/** Returns nothing for a step that only an operator needs. */
+export function inWords({ stage, source, what, effect }: Orders["TimelineStep"]): Text | undefined {
+  if (source === "trace") return undefined;
+  if (effect) return [effect, effect.replace(/[a-z][a-z ]+/g, (word) => CHINESE[word] ?? word)];
+  if (what.includes("was sent check")) return ["The broker asked the shop what happened.", "消息代理向商城回查结果。"];
+  if (stage !== "verdict") return STEPS[stage];
+  return what.startsWith("committed")
+    ? ["The change is saved.", "变更已保存。"]
+    : ["It was withdrawn.", "消息已撤回。"];
+}
