@@ -87,7 +87,6 @@ CREATE TABLE payments (
     PRIMARY KEY (id),
     UNIQUE (order_id)
 );
-CREATE INDEX payments_state ON payments (state);
 
 CREATE TABLE reconciliation_cursor (
     id       BIGINT NOT NULL,

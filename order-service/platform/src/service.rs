@@ -26,7 +26,7 @@ use crate::schema::Schema;
 /// How long an inbox recognises the copy of an event.
 pub const INBOX_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a message waits for others of its batch. A consumer that buyers wait for sets a shorter time.
-const LINGER: Duration = Duration::from_millis(150);
+const LINGER: Duration = Duration::from_millis(400);
 const MAX_BATCH: usize = 64;
 /// Batches of one group that run at once. They leave most connections to requests.
 const CONCURRENCY: usize = 3;
