@@ -6,7 +6,7 @@ use sea_orm::entity::prelude::*;
 use sea_orm::sea_query::Expr;
 use sea_orm::{DatabaseConnection, QueryOrder, QuerySelect, UpdateMany};
 use serde::{Deserialize, Serialize};
-use shop_platform::events::{OrderPaid, OrderTask};
+use shop_platform::events::{OrderPaid, OrderTask, tag};
 use shop_platform::money;
 use txn_sdk::ReceivedMessage;
 use uuid::Uuid;
@@ -119,6 +119,9 @@ fn end(state: PacketState) -> UpdateMany<Entity> {
 pub(super) async fn describe(db: DatabaseConnection, message: ReceivedMessage) -> Option<String> {
     let order_id = message.keys().next()?;
     let packet = Entity::find().filter(Column::OrderId.eq(order_id)).one(&db).await.ok()??;
+    if message.tags() == Some(tag::PAID) {
+        return Some(format!("red packet: {}", money::display(packet.amount_minor, &packet.currency)));
+    }
     let amounts = [packet.amount_minor, packet.opened_minor, packet.left_minor, packet.returned_minor];
     let [amount, opened, left, returned] = amounts.map(|minor| money::display(minor, &packet.currency));
     Some(format!("red packet: {amount}, opened: {opened}, left: {left}, returned: {returned}"))

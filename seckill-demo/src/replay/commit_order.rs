@@ -114,7 +114,11 @@ async fn read_steps(admin: &Admin, order: &str) -> Result<Vec<OrderStep>> {
     let start_ms = timeline.first().map_or(0, |step| step.at.0);
     let steps = timeline.into_iter().map(|step| {
         let event = tags.get(&step.message).cloned().unwrap_or_default();
-        OrderStep { after_ms: step.at.0 - start_ms, event, what: step.effect.unwrap_or(step.what) }
+        let what = match step.stage {
+            Stage::Half => "stored as a half message, which no consumer sees".to_owned(),
+            _ => step.effect.unwrap_or(step.what),
+        };
+        OrderStep { after_ms: step.at.0 - start_ms, event, what }
     });
     Ok(steps.collect())
 }

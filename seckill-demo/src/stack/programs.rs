@@ -116,7 +116,9 @@ impl ProcessSpecFactory {
     }
 
     fn program(&self, name: &'static str, file: &str) -> ProcessSpec {
-        ProcessSpec::new(name, self.bin.join(file)).env("RUST_LOG", std::env::var("RUST_LOG").unwrap_or("warn".into()))
+        // That module reports the end of a broker's outage.
+        let levels = std::env::var("RUST_LOG").unwrap_or("warn,mq_client::client::inbound=info".into());
+        ProcessSpec::new(name, self.bin.join(file)).env("RUST_LOG", levels)
     }
 
     /// A service of the shop. All services get the same secrets and addresses, and each has a database of its own.

@@ -6,7 +6,8 @@ test("an order without a red packet shows its missing step, and a button repairs
   await page.goto("/#/explain");
   await inspect(page, "incidents");
   await press(panel(page, "Paid, but no red packet"), "Make such an order");
-  const missing = page.getByRole("listitem").filter({ hasText: "red-packet has no consumer online" });
+  // No broker knows the tags of a group that is offline, so the order's later events wait for it, too.
+  const missing = page.getByRole("listitem").filter({ hasText: "red-packet has no consumer online" }).first();
   await expect(missing).toBeVisible();
   await inspect(page, "explain");
   await press(missing, "Start the service");

@@ -121,13 +121,11 @@ function stage({ queued }: Demo["LoadComparison"]): Text {
 }
 
 function conclusion({ queued, direct }: Demo["LoadComparison"]): Text {
-  // The average up to the last order, because a single sample depends on where a batch falls.
-  const rate = ({ totals, samples }: Demo["LoadRun"]) =>
-    Math.round((totals?.database.orders ?? 0) / (samples.findLast(({ orders }) => orders > 0)?.at_s ?? 1));
-  const median = ({ totals }: Demo["LoadRun"]) => duration(totals?.responses.p50_ms ?? 0);
+  const peak = ({ samples }: Demo["LoadRun"]) => Math.round(Math.max(0, ...samples.map(({ orders }) => orders)));
+  const p99 = ({ totals }: Demo["LoadRun"]) => duration(totals?.responses.p99_ms ?? 0);
   return [
-    `With the queue, the database wrote ${rate(queued)} orders a second instead of ${rate(direct)}, and the median response took ${median(queued)} instead of ${median(direct)}.`,
-    `经过队列时，数据库每秒写入 ${rate(queued)} 笔订单（直连为 ${rate(direct)} 笔），响应时间中位数为 ${median(queued)}（直连为 ${median(direct)}）。`,
+    `With the queue, the load on the database peaked at ${peak(queued)} orders a second instead of ${peak(direct)}, and 99 % of the buyers had a response within ${p99(queued)} instead of ${p99(direct)}.`,
+    `经过队列时，数据库的峰值负载为每秒 ${peak(queued)} 笔订单（直连为 ${peak(direct)} 笔），99% 的买家在 ${p99(queued)} 内得到响应（直连为 ${p99(direct)}）。`,
   ];
 }
 

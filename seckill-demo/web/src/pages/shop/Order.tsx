@@ -33,7 +33,6 @@ export function Order({ id }: { id: string }) {
         </LivePanel>
         {order?.state === "created" && <Payment order={order} />}
         {order?.paid_ms && order.amount_minor > 0 && <RedPacket order={id} />}
-        {order?.paid_ms && <Texts order={order} />}
         {order?.shipped_ms && !order.returned_ms && (order.returning_ms || order.refunded_ms) && (
           <Panel title={t("Warehouse (you act as the operator)", "仓库（你现在是运营人员）")}>
             <Action act={() => operator.POST("/orders/{id}/return", { params: { path: { id } } })}>
@@ -43,6 +42,7 @@ export function Order({ id }: { id: string }) {
         )}
       </div>
       {order?.paid_ms && <Timeline order={id} />}
+      {order?.paid_ms && <Texts order={order} />}
     </Page>
   );
 }
