@@ -6,9 +6,13 @@ test("an order without a red packet shows its missing step, and a button repairs
   await page.goto("/#/explain");
   await inspect(page, "incidents");
   await press(panel(page, "Paid, but no red packet"), "Make such an order");
-  // No broker knows the tags of a group that is offline, so the order's later events wait for it, too.
-  const missing = page.getByRole("listitem").filter({ hasText: "red-packet has no consumer online" }).first();
+  // The stopped group does not subscribe to this event, so it misses only the payment.
+  await expect(page.getByText("Order shipped", { exact: true })).toBeVisible();
+  const missing = page.getByRole("listitem").filter({ hasText: "red-packet has no consumer online" });
   await expect(missing).toBeVisible();
+  await press(page, "中文");
+  await expect(page.getByText("red-packet 没有在线的消费者。")).toBeVisible();
+  await press(page, "English");
   await inspect(page, "explain");
   await press(missing, "Start the service");
   await expect(page.getByText(/^red packet: /)).toBeVisible();

@@ -118,10 +118,10 @@ function MessageTimeline<R extends Remedy>({
             <Pill tone="bad">{t(...STAGES[stage][1])}</Pill>
             <div className="action">
               {remedy && <b className="bad">{t(...REASONS[remedy.action])}</b>}
-              <span className="bad" lang="en">
+              <span className="bad" lang={lang}>
                 {why}
               </span>
-              {(remedy && renderRemedy(remedy)) || <span lang="en">{fix}</span>}
+              {(remedy && renderRemedy(remedy)) || <span lang={lang}>{fix}</span>}
             </div>
           </li>
         ))}

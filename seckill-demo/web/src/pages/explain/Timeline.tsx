@@ -8,7 +8,8 @@ import { usePolled } from "../../api/live";
 import { shortId } from "../../ui/format";
 import { outageSteps, paymentMessage } from "./outages";
 import { RemedyButton } from "./RemedyButton";
-import { inWords, TITLES } from "./words";
+import { missingSteps } from "./subscriptions";
+import { inWords, reasonInWords, TITLES } from "./words";
 
 export function Timeline({ order }: { order: string }) {
   const t = useText();
@@ -17,7 +18,7 @@ export function Timeline({ order }: { order: string }) {
   );
   const parts = usePolled(["parts"], () => visitor.GET("/demo/parts")).data ?? [];
   const [showsDetails, setShowsDetails] = useState(false);
-  const missing = live.data?.missing.length;
+  const missingCount = live.data && missingSteps(live.data).length;
   // The service has expanded a short order number.
   if (live.data && live.data.key !== order) return <Redirect to={`/explain/${live.data.key}`} replace />;
   return (
@@ -29,7 +30,7 @@ export function Timeline({ order }: { order: string }) {
           <Checkbox checked={showsDetails} onChange={(event) => setShowsDetails(event.target.checked)}>
             {t("Show technical details", "显示技术细节")}
           </Checkbox>
-          <Verdict missing={missing} />
+          <Verdict missing={missingCount} />
         </div>
       }
     >
@@ -41,6 +42,10 @@ export function Timeline({ order }: { order: string }) {
         const waiting = explanation.waiting
           .filter(({ stage }) => stage === "visible")
           .map((step) => ({ ...step, what: t("The message comes later.", "消息稍后送达。") }));
+        const missing = missingSteps(explanation).map((step) => {
+          if (showsDetails) return step;
+          return { ...step, why: t(...reasonInWords(step)), fix: step.fix && t(step.fix, "处理方法见技术细节。") };
+        });
         const timeline = [
           ...explanation.timeline.flatMap((step) => {
             if (showsDetails) return [{ ...step, what: step.what.replaceAll(order, shortId(order)) }];
@@ -51,7 +56,7 @@ export function Timeline({ order }: { order: string }) {
         ].sort((one, other) => one.at - other.at);
         return (
           <MessageTimelines
-            of={{ ...explanation, timeline, ...(!showsDetails && { topics, waiting }) }}
+            of={{ ...explanation, timeline, missing, ...(!showsDetails && { topics, waiting }) }}
             lang={showsDetails ? "en" : t("en", "zh")}
             isOpen={(message) => message === paymentMessage(explanation)}
             renderRemedy={(remedy) => <RemedyButton key={remedy.action} remedy={remedy} />}

@@ -54,3 +54,18 @@ export function inWords({ stage, source, what, effect }: Orders["TimelineStep"])
     ? ["The change is saved.", "变更已保存。"]
     : ["It was withdrawn.", "消息已撤回。"];
 }
+
+const CHINESE_REASONS: Partial<Record<Orders["Stage"], string>> = {
+  half: "没有找到这个订单的消息。",
+  verdict: "还不知道变更是否已保存。",
+  visible: "各服务还读不到这条消息。",
+  delivery: "有服务尚未处理完这条消息。",
+  inbox: "没有查到某个服务的处理结果。",
+  search: "部分消息暂时无法查找，结果不完整。",
+};
+
+export function reasonInWords({ stage, why, remedy }: Orders["MissingStep"]): Text {
+  if (remedy?.action === "startConsumer") return [why, `${remedy.group} 没有在线的消费者。`];
+  if (remedy?.action === "resend") return [why, `${remedy.group} 每次处理都失败了。`];
+  return [why, CHINESE_REASONS[stage] ?? why];
+}

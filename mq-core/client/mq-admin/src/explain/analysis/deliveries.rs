@@ -290,7 +290,9 @@ impl ExplanationBuilder<'_> {
         } else if let Some(cause) = self.throttle_cause(facts) {
             cause
         } else if *consumers == 0 {
-            let why = format!("{group} has no consumer online");
+            // A broker forgets a group's subscription when its last consumer leaves.
+            let condition = message.tag.as_ref().map(|tag| format!("; this matters only if it subscribes to {tag}"));
+            let why = format!("{group} has no consumer online{}", condition.unwrap_or_default());
             (why, format!("start one; `mq admin group clients {group}` shows them"))
         } else if let Some(committed) = committed {
             let why = match message.offset - committed {

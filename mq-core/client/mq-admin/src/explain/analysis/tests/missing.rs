@@ -9,7 +9,7 @@ use super::*;
 fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
     type FactsChange = fn(&mut MessageKeyFacts);
     type ExpectedStep = (Stage, &'static str, &'static str);
-    let table: [(&str, FactsChange, Option<ExpectedStep>); 59] = [
+    let table: [(&str, FactsChange, Option<ExpectedStep>); 60] = [
         ("all there", |_| {}, None),
         ("rolled back", |facts| status(open(facts)).state = TxnState::RolledBack, None),
         (
@@ -229,6 +229,11 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             "no consumer",
             |facts| unread(facts).consumers = 0,
             Some((Stage::Delivery, "packets has no consumer online", "mq admin group clients packets")),
+        ),
+        (
+            "no consumer, so its tags are unknown",
+            |facts| (unread(facts).consumers, facts.messages[0].tag) = (0, Some("SHIPPED".into())),
+            Some((Stage::Delivery, "no consumer online; this matters only if it subscribes to SHIPPED", "start one")),
         ),
         (
             "no consumer, after one had it in flight",
