@@ -88,7 +88,7 @@ impl ConsumerBuilder {
                 linger: Duration::ZERO,
                 max_retries: None,
                 instance: None,
-                offset_commit_interval: Duration::from_secs(5),
+                offset_commit_interval: mq_client::PushOptions::default().commit_interval,
                 is_ordered: false,
             },
             subscriptions: SubscriptionTable::default(),

@@ -83,7 +83,7 @@ impl PendingDelivery {
                     continue;
                 }
                 DeliveryResult::RetryLater(error) => self.finish(ConsumeAction::FailedAt { index, error }),
-                DeliveryResult::Postponed(reason) => self.finish(ConsumeAction::PostponeFrom { index, reason }),
+                DeliveryResult::Postponed(reason) => self.finish(ConsumeAction::Postpone { index, reason }),
             }
             return None;
         }
@@ -106,7 +106,7 @@ impl Drop for PendingDelivery {
     fn drop(&mut self) {
         if self.result.is_some() {
             let reason = "the consumer is shutting down or has lost the queue".to_owned();
-            self.finish(ConsumeAction::PostponeFrom { index: self.done, reason });
+            self.finish(ConsumeAction::Postpone { index: self.done, reason });
         }
     }
 }

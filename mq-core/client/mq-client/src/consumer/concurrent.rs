@@ -56,7 +56,7 @@ impl PushConsumerInner {
                 ConsumeAction::FailedAt { index, error } => {
                     self.return_failed(&batch[index.min(batch.len() - 1)..], 0, Some(&error)).await
                 }
-                ConsumeAction::Postpone(_) | ConsumeAction::PostponeFrom { .. } => {
+                ConsumeAction::Postpone { .. } => {
                     if !self.pause(&assigned, POSTPONE_DELAY).await {
                         return;
                     }

@@ -83,8 +83,7 @@ impl RegisteredConsumer for PushConsumerInner {
                 ConsumeAction::Ack => (DirectResult::Success, None),
                 ConsumeAction::Failed(error)
                 | ConsumeAction::FailedAt { error, .. }
-                | ConsumeAction::PostponeFrom { reason: error, .. }
-                | ConsumeAction::Postpone(error) => (DirectResult::Later, Some(error)),
+                | ConsumeAction::Postpone { reason: error, .. } => (DirectResult::Later, Some(error)),
                 ConsumeAction::RetryLater | ConsumeAction::RetryAfterLevel(_) => (DirectResult::Later, None),
             };
             ConsumeDirectlyResult {

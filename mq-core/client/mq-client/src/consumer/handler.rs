@@ -30,11 +30,9 @@ pub enum ConsumeAction {
         /// The text of the error.
         error: String,
     },
-    /// The handler cannot work at present, for example because its database is down. The consumer keeps the batch, and
-    /// handles it again after a short pause. This uses no retry. The text says why.
-    Postpone(String),
-    /// Orderly consumers acknowledge the messages before `index`, and postpone the others. Concurrent ones postpone all.
-    PostponeFrom {
+    /// The handler cannot work at present, for example because its database is down. The consumer handles the messages again
+    /// after a short pause, which uses no retry. Orderly consumers acknowledge those before `index`. Concurrent ones postpone all.
+    Postpone {
         /// The position of the first postponed message. A position beyond the end means the last message.
         index: usize,
         /// Why the handler cannot work at present.

@@ -55,8 +55,7 @@ impl KeyWorker {
                     self.isolate(&mut batch, *index);
                     Some(&**error)
                 }
-                ConsumeAction::Postpone(_) => continue,
-                ConsumeAction::PostponeFrom { index, .. } => {
+                ConsumeAction::Postpone { index, .. } => {
                     self.isolate(&mut batch, *index);
                     continue;
                 }
