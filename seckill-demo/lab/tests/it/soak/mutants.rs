@@ -84,7 +84,7 @@ const MUTANTS: [Mutant; 9] = [
         edits: &[
             SourceEdit {
                 file: CLOSING,
-                code: "order.row.state == OrderState::Created",
+                code: "|order| order.row.state == OrderState::Created",
                 change: "CODE || (MUTANT && order.row.state == OrderState::Shipped)",
             },
             SourceEdit {
@@ -186,7 +186,7 @@ CODE",
 ];
 
 /// The mutants that only a replay or a switch has to catch.
-const DEMO_MUTANTS: [(&str, SourceEdit); 3] = [
+const DEMO_MUTANTS: [(&str, SourceEdit); 6] = [
     (
         "CheckbackLies",
         SourceEdit {
@@ -214,16 +214,60 @@ const DEMO_MUTANTS: [(&str, SourceEdit); 3] = [
             change: ".arg(if MUTANT { sale.initial_units } else { sale.left_units })",
         },
     ),
+    (
+        "CallbackRetryCharges",
+        SourceEdit {
+            file: CHARGES,
+            code: "let attempts = charge.attempts.saturating_add(1);",
+            change: "if MUTANT {
+            let [id, pay_id] = [(); 2].map(|()| Uuid::now_v7().to_string());
+            let again = Model { id, pay_id, acknowledged_ms: Some(0), ..charge.clone() };
+            database::insert_all::<ActiveModel>(&self.db, vec![again]).await?;
+        }
+        CODE",
+        },
+    ),
+    (
+        "BuyerWaitsForOrder",
+        SourceEdit {
+            file: BUYING,
+            code: "pending.commit().await;",
+            change: "CODE
+                while MUTANT {
+                    let progress = Box::pin(self.progress(&purchase.sale_id, &purchase.user_id, &purchase.purchase_id)).await;
+                    let queue = self.queue();
+                    let lag = Box::pin(queue.lag(shop_platform::sales::PURCHASES_GROUP, events::SALE_PURCHASE)).await;
+                    if matches!((progress, lag), (Ok(PurchaseProgress::Ordered(_)), Ok(0))) {
+                        break;
+                    }
+                    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+                }",
+        },
+    ),
+    // This one does harm without a fault, because a pause or a killed broker does not always cause a redelivery.
+    (
+        "PointsDoubled",
+        SourceEdit {
+            file: "order-service/src/points/ledger.rs",
+            code: "paid.amount_minor / POINT_MINOR",
+            change: "CODE * (if MUTANT { 2 } else { 1 })",
+        },
+    ),
 ];
 
 /// A mutant, the arguments of `seckill-demo`, and the failures that this command has to print.
-const DEMO_CHECKS: [(&str, &str, &[&str]); 6] = [
+const DEMO_CHECKS: [(&str, &str, &[&str]); 11] = [
     ("InboxForgets", "replay paid-no-red-packet --points acknowledgement", &["NO Checkback doubled"]),
     ("CheckbackLies", "replay paid-no-red-packet --points never,send", &["NO Checkback lost", "NO Checkback invented"]),
     ("NoCommitOrder", "replay refunded-before-paid", &["NO the events", "NO the points", "NO one red packet"]),
     ("InboxForgets", "fault deliver-twice", &["did not happen exactly once"]),
     ("CheckbackLies", "fault kill-order-service", &["for all effects of the payments"]),
     ("RebuildForgetsOrders", "fault flush-redis", &["more was sold than there was"]),
+    ("CallbackRetryCharges", "fault drop-callback", &["did not happen exactly once"]),
+    ("BuyerWaitsForOrder", "fault slow-database", &["when all purchases had an order already"]),
+    ("PointsDoubled", "fault pause-consumer", &["did not happen exactly once"]),
+    ("PointsDoubled", "fault restart-broker", &["did not happen exactly once"]),
+    ("PointsDoubled", "fault kill-master", &["did not happen exactly once"]),
 ];
 
 fn mutated_files() -> BTreeMap<String, String> {
@@ -239,7 +283,10 @@ fn every_mutant_applies_to_the_sources() {
 mod proof {
     use std::path::Path;
     use std::process::{Command, Output};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::thread;
 
+    use anyhow::{Context, Result, bail, ensure};
     use seckill_demo::stack::process::{LogSink, ProcessSpec};
     use seckill_demo::stack::shop::until;
 
@@ -247,40 +294,72 @@ mod proof {
 
     /// Some mutants only do harm if a kill hits between two steps, which not every half minute has.
     const SEEDS: u32 = 6;
+    /// The cases mostly wait. Each shop claims its own ports and has its own directory.
+    const PARALLEL_CASES: usize = 3;
 
     /// Soaks until the checker names the harm of this mutant. Returns the seed and the checker's line.
-    fn first_violation(program: &Path, mutant: &Mutant) -> (u32, String) {
+    fn first_violation(program: &Path, mutant: &Mutant) -> Result<String> {
         let mut texts = String::new();
         for seed in 1..=SEEDS {
             let arguments = ["--minutes", "0.5", "--seed", &seed.to_string(), "--settle-minutes", "1"];
             let (output, text) = soak(program, &arguments, &[(MUTANT_VARIABLE, mutant.name)]);
             if let Some(violation) = text.lines().find(|line| line.contains(mutant.found)) {
-                assert_eq!(output.status.code(), Some(1), "{text}");
-                return (seed, violation.trim().to_owned());
+                ensure!(output.status.code() == Some(1), "the soak has ended with {}:\n{text}", output.status);
+                return Ok(format!("seed {seed}: {}", violation.trim()));
             }
             texts += &text;
         }
-        panic!("{} is not found:\n{texts}", mutant.name);
+        bail!("no soak prints {:?}:\n{texts}", mutant.found)
     }
 
     /// Runs a replay, or uses a switch of a new shop.
     #[tokio::main]
-    async fn run_demo(program: &Path, mutant: &str, arguments: &str) -> Output {
+    async fn run_demo(program: &Path, mutant: &str, arguments: &str) -> Result<Output> {
         let mut command = Command::new(program);
         command.args(arguments.split(' ')).env(MUTANT_VARIABLE, mutant);
         if arguments.starts_with("replay") {
-            return command.output().unwrap();
+            return Ok(command.output()?);
         }
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let up = ProcessSpec::new("up", program).args(["up"]).env(MUTANT_VARIABLE, mutant);
-        let shop = up.start(LogSink::file(log.path())).unwrap();
+        let log = tempfile::NamedTempFile::new()?;
+        let nodes = if arguments == "fault kill-master" { "3" } else { "1" };
+        let up = ProcessSpec::new("up", program).args(["up", "--nodes", nodes]).env(MUTANT_VARIABLE, mutant);
+        let shop = up.start(LogSink::file(log.path()))?;
         let address = || async {
             let text = fs::read_to_string(log.path()).ok()?;
             Some(text.split_once("The shop is open: http://")?.1.split_once('\n')?.0.to_owned())
         };
-        let output = command.arg("--at").arg(until("the shop", address).await.unwrap()).output().unwrap();
-        shop.stop().await.unwrap();
-        output
+        let address = until("the shop", address).await;
+        let address = address.with_context(|| fs::read_to_string(log.path()).unwrap_or_default())?;
+        let output = command.arg("--at").arg(address).output()?;
+        shop.stop().await?;
+        Ok(output)
+    }
+
+    fn check_demo(program: &Path, mutant: &str, arguments: &str, failures: &[&str]) -> Result<String> {
+        let output = run_demo(program, mutant, arguments).with_context(|| format!("`{arguments}` did not run"))?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        let is_caught = output.status.code() == Some(1) && failures.iter().all(|failure| text.contains(failure));
+        ensure!(is_caught, "`{arguments}` does not fail with {failures:?}:\n{text}");
+        Ok(arguments.to_owned())
+    }
+
+    /// Runs the rows of `DEMO_CHECKS` and then of `MUTANTS` that no other thread has taken. Returns the uncaught ones.
+    fn run_cases(directory: &Path, next: &AtomicUsize) -> Vec<String> {
+        let mut uncaught = Vec::new();
+        loop {
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let (name, result) = if let Some(&(name, arguments, failures)) = DEMO_CHECKS.get(index) {
+                (name, check_demo(&directory.join("seckill-demo"), name, arguments, failures))
+            } else if let Some(mutant) = MUTANTS.get(index - DEMO_CHECKS.len()) {
+                (mutant.name, first_violation(&directory.join("shop-lab"), mutant))
+            } else {
+                return uncaught;
+            };
+            println!("{name:<21} {}", result.as_deref().unwrap_or("NOT CAUGHT"));
+            if let Err(error) = result {
+                uncaught.push(format!("{name}: {error:#}"));
+            }
+        }
     }
 
     #[test]
@@ -299,18 +378,11 @@ mod proof {
         for program in &programs {
             fs::copy(program, directory.join(program.file_name().unwrap())).unwrap();
         }
-        for (mutant, arguments, failures) in DEMO_CHECKS {
-            let output = run_demo(&directory.join("seckill-demo"), mutant, arguments);
-            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            let is_caught = output.status.code() == Some(1) && failures.iter().all(|failure| text.contains(failure));
-            assert!(is_caught, "`{arguments}` does not catch {mutant}:\n{text}");
-            println!("{mutant:<21} {arguments}");
-        }
-        let mut table = Vec::new();
-        for mutant in &MUTANTS {
-            let (seed, violation) = first_violation(&directory.join("shop-lab"), mutant);
-            table.push(format!("{:<21} seed {seed}: {violation}", mutant.name));
-        }
-        println!("{}\n{} of {} mutants caught by the soak", table.join("\n"), table.len(), MUTANTS.len());
+        let next = AtomicUsize::new(0);
+        let uncaught = thread::scope(|scope| {
+            let workers = [(); PARALLEL_CASES].map(|()| scope.spawn(|| run_cases(&directory, &next)));
+            workers.map(|worker| worker.join().unwrap()).concat()
+        });
+        assert!(uncaught.is_empty(), "{} cases are not caught:\n{}", uncaught.len(), uncaught.join("\n\n"));
     }
 }
