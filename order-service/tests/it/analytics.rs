@@ -50,7 +50,7 @@ on_each_database! {
 
 async fn walk(engine: DatabaseEngine) {
     let source = EmptyDatabase::new(engine).await;
-    let mut store = TestStore::new(engine).await;
+    let store = TestStore::new(engine).await;
     let orders = source.connect().await;
     schemas::ORDERS.migrate(&orders).await.unwrap();
     let mut customers = OrderGenerator::new(orders.clone());
@@ -65,7 +65,7 @@ async fn walk(engine: DatabaseEngine) {
     while !shopping.is_finished() {
         let running = AnalyticsProcess::start(&source.url, &store).await;
         sleep(Duration::from_millis(rng.random_range(0..400))).await;
-        running.kill(&mut store).await;
+        running.kill().await;
     }
     let mut customers = shopping.await.unwrap();
 
@@ -74,7 +74,7 @@ async fn walk(engine: DatabaseEngine) {
     running.compare(engine, &orders, &store).await;
 
     // A source that has dropped the changes, for example because the feed was down for too long, is copied again.
-    running.kill(&mut store).await;
+    running.kill().await;
     customers.act(20).await;
     drop_changes(engine, &orders).await;
     customers.act(20).await;
@@ -87,13 +87,13 @@ async fn walk(engine: DatabaseEngine) {
 #[tokio::test(flavor = "multi_thread")]
 async fn store_that_missed_the_last_message_gets_a_copy_from_one_of_two_feeds() {
     let source = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
-    let mut store = TestStore::new(DatabaseEngine::Sqlite).await;
+    let store = TestStore::new(DatabaseEngine::Sqlite).await;
     let orders = source.connect().await;
     schemas::ORDERS.migrate(&orders).await.unwrap();
     OrderGenerator::new(orders.clone()).act(20).await;
     let running = AnalyticsProcess::start(&source.url, &store).await;
     running.wait_until_complete().await;
-    running.kill(&mut store).await;
+    running.kill().await;
 
     // This is what a lost message leaves: its number is used, and the store has outdated rows.
     let loss = "UPDATE feed_progress SET last_sequence = last_sequence + 1; UPDATE seen_orders SET id = id || '-gone'";
@@ -211,7 +211,9 @@ impl AnalyticsProcess {
     pub(crate) async fn start(source_url: &str, store: &TestStore) -> AnalyticsProcess {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let context = context(&store.database, &store.cluster.name_servers()).await;
+        let mut context = context(&store.database, &store.cluster.name_servers()).await;
+        // Under another name it would wait a minute for the queue locks of a killed process.
+        context.instance = "analytics".to_owned();
         let (analytics, interruption) = Box::pin(shop_analytics::open(context, source_url.to_owned())).await.unwrap();
         let feed = tokio::spawn(analytics.run(listener.into(), CancellationToken::new()));
         AnalyticsProcess { feed, interruption, url, http: http_client() }
@@ -221,11 +223,9 @@ impl AnalyticsProcess {
         self.http.get(format!("{}/{path}", self.url)).header(ADMIN_HEADER, ADMIN).send().await.unwrap()
     }
 
-    /// Also restarts the broker, which would keep the dead consumer's queue locks for a minute.
-    pub(crate) async fn kill(self, store: &mut TestStore) {
+    pub(crate) async fn kill(self) {
         self.feed.abort();
         let _ = self.feed.await;
-        Box::pin(store.cluster.restart()).await.unwrap();
     }
 
     pub(crate) async fn position(&self) -> ChangeFeedProgress {

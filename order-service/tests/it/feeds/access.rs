@@ -20,10 +20,10 @@ async fn feed_resumes_with_tls(kind: DatabaseKind) {
         execute(&source.db, &["ALTER USER feed REQUIRE SSL"]).await;
         ("ssl-mode=required", "ssl-mode=verify_identity&ssl-ca")
     };
-    let mut store = new_store().await;
+    let store = new_store().await;
     let feed = AnalyticsProcess::start(&format!("{url}?{required}"), &store).await;
     feed.compare_rows(&source.db, &store).await;
-    feed.kill(&mut store).await;
+    feed.kill().await;
 
     // Another copy would remove this mark.
     let seen = store.database.connect().await;
@@ -39,7 +39,7 @@ async fn feed_resumes_with_tls(kind: DatabaseKind) {
             let row = source.db.query_one_raw(Statement::from_string(DbBackend::Postgres, encrypted)).await.unwrap();
             assert!(row.unwrap().try_get_by::<bool, _>(0).unwrap(), "{query}");
         }
-        feed.kill(&mut store).await;
+        feed.kill().await;
     }
     let orders = order::Entity::find().all(&seen).await.unwrap();
     let marked = orders.iter().filter(|order| order.currency == "XXX").count();
@@ -61,21 +61,21 @@ async fn feed_names_what_its_user_lacks(kind: DatabaseKind) {
         DatabaseKind::MariaDb | DatabaseKind::MySql => ("ssl-mode=disabled", "Access denied for user 'feed'"),
     };
     let url = format!("{}?{plain}", source.create_feed_user().await);
-    let mut store = new_store().await;
+    let store = new_store().await;
     let feed = AnalyticsProcess::start(&url.replace(CREDENTIALS, "feed:wrong"), &store).await;
     feed.wait_until_interrupted(denied).await;
     assert_eq!(feed.position().await.complete_ms, 0);
-    feed.kill(&mut store).await;
+    feed.kill().await;
 
     for [revoke, grant, cause] in rights(kind) {
         execute(&source.db, &[&revoke]).await;
-        let mut store = new_store().await;
+        let store = new_store().await;
         let feed = AnalyticsProcess::start(&url, &store).await;
         feed.wait_until_interrupted(&cause).await;
         assert_eq!(feed.position().await.complete_ms, 0, "{revoke}");
         execute(&source.db, &[&grant]).await;
         feed.compare_rows(&source.db, &store).await;
-        feed.kill(&mut store).await;
+        feed.kill().await;
     }
 }
 

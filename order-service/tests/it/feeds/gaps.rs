@@ -106,10 +106,10 @@ async fn feed_is_interrupted_while_a_replica_misses_changes(kind: DatabaseKind) 
 
 /// The statements change orders while the feed is down, and leave neither rows in the log nor a wrong setting.
 async fn assert_copied_again(url: &str, db: &DatabaseConnection, statements: &[&str]) {
-    let mut store = new_store().await;
+    let store = new_store().await;
     let feed = AnalyticsProcess::start(url, &store).await;
     feed.wait_until_complete().await;
-    feed.kill(&mut store).await;
+    feed.kill().await;
     execute(db, statements).await;
     AnalyticsProcess::start(url, &store).await.compare_rows(db, &store).await;
 }
@@ -148,12 +148,12 @@ async fn feed_drops_orders_that_a_failover_lost(kind: DatabaseKind) {
     let primary = OrderServer::start(kind, &[]).await;
     let promoted = primary.start_replica("ON").await;
     execute(&promoted.db, &["STOP REPLICA", "RESET REPLICA ALL"]).await;
-    let mut store = new_store().await;
+    let store = new_store().await;
     let feed = AnalyticsProcess::start(&primary.url(), &store).await;
     feed.wait_until_complete().await;
     place_orders(&primary.db, 2).await;
     feed.compare_rows(&primary.db, &store).await;
-    feed.kill(&mut store).await;
+    feed.kill().await;
 
     // The new primary makes more transactions than it has lost, so that its numbers are not behind.
     place_orders(&promoted.db, 5).await;
