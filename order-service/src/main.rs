@@ -13,6 +13,10 @@ use shop_platform::partners::{CarrierClient, NotificationClient};
 use shop_platform::service::Service;
 use shop_platform::{database, health_check, process, publisher};
 
+/// sea-orm builds each statement from many small allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     run().map_or_else(|error| process::fail(&error), |()| ExitCode::SUCCESS)
 }
@@ -26,7 +30,7 @@ async fn run() -> anyhow::Result<()> {
     let interrupted = "the command was interrupted; run it again";
     match cli.command {
         ShopCommand::Service(command) => {
-            // `open` waits for unreachable brokers.
+            // `open` can wait long for the database, or for the migration of another instance.
             let result = match shutdown.run_until_cancelled(Box::pin(open(command))).await {
                 Some(Ok((listener, service))) => service.run(listener, shutdown.clone()).await,
                 Some(Err(error)) => Err(error),

@@ -46,7 +46,6 @@ pub(crate) struct ReadinessCheck {
     db: DatabaseConnection,
     admin: Admin,
     pub(crate) schema: &'static Schema,
-    pub(crate) producer: Option<TxnProducer<DatabaseConnection>>,
     /// Each consumer with its group.
     pub(crate) consumers: Vec<(&'static str, ConsumerCounters)>,
     pub(crate) custom: Vec<Box<dyn Fn() -> Option<Problem> + Send + Sync>>,
@@ -59,11 +58,11 @@ impl ReadinessCheck {
         name_servers: &str,
     ) -> Result<Self, ClientError> {
         let admin = Admin::new(ClientOptions::new(name_servers))?;
-        Ok(Self { db, admin, schema, producer: None, consumers: Vec::new(), custom: Vec::new() })
+        Ok(Self { db, admin, schema, consumers: Vec::new(), custom: Vec::new() })
     }
 
     /// Returns the response to `GET /readyz`.
-    pub(crate) async fn run(&self) -> Result<&'static str, Problem> {
+    pub(crate) async fn run(&self, producer: Option<TxnProducer<DatabaseConnection>>) -> Result<&'static str, Problem> {
         let unavailable = |name, detail| Problem::new(StatusCode::SERVICE_UNAVAILABLE, name, detail);
         check_database(&self.db, self.schema).await?;
         if let Some(problem) = self.custom.iter().find_map(|check| check()) {
@@ -73,7 +72,7 @@ impl ReadinessCheck {
         if !self.consumers.iter().all(|(_, counters)| counters.is_database_available()) {
             return Err(DbErr::Custom("the consumer's connections have failed their health check".to_owned()).into());
         }
-        if let Some(producer) = &self.producer {
+        if let Some(producer) = producer {
             if producer.is_registered() {
                 return Ok("ok: registered for checkback\n");
             }

@@ -59,6 +59,7 @@ impl FromRef<ServiceContext> for Arc<AccessControl> {
 #[must_use = "nothing happens until it runs"]
 pub struct Service {
     context: ServiceContext,
+    producer: Option<TxnProducer<DatabaseConnection>>,
     readiness: ReadinessCheck,
     registry: Registry,
     router: Router,
@@ -72,6 +73,7 @@ impl Service {
         Box::pin(schema.migrate(&context.db)).await?;
         Ok(Service {
             context: context.clone(),
+            producer: None,
             readiness: ReadinessCheck::new(context.db.clone(), schema, &context.name_servers)?,
             registry: Registry::new(),
             router: Router::new().route("/livez", get(http::alive)),
@@ -92,7 +94,7 @@ impl Service {
         let checking =
             self.stopping.clone().run_until_cancelled_owned(publisher::require_checkback(txn.clone(), topics[0]));
         self.add_task(async { checking.await.unwrap_or(Ok(())) });
-        self.readiness.producer = Some(txn.clone());
+        self.producer = Some(txn.clone());
         Ok(txn)
     }
 
@@ -104,7 +106,7 @@ impl Service {
         describe: fn(DatabaseConnection, ReceivedMessage) -> F,
     ) -> anyhow::Result<Consumer<Inbox<DatabaseConnection>, NoHandler>> {
         let db = self.context.db.clone();
-        let inbox = self.readiness.producer.as_ref().map_or_else(|| Inbox::new(db.clone()), Inbox::for_producer);
+        let inbox = self.producer.as_ref().map_or_else(|| Inbox::new(db.clone()), Inbox::for_producer);
         // A republished event has a new message id, so the inbox compares the order's id.
         let inbox = inbox.dedupe_by(DedupeKey::Business).retention(INBOX_RETENTION);
         let inbox = inbox.described_by(move |message| describe(db.clone(), message));
@@ -131,7 +133,7 @@ impl Service {
     }
 
     /// Gives a consumer the shop's batch settings, and adds it to the metrics and to the readiness check.
-    pub fn register<M: DeliveryMode>(
+    fn register<M: DeliveryMode>(
         &mut self,
         group: &'static str,
         consumer: Consumer<M, NoHandler>,
@@ -189,11 +191,11 @@ impl Service {
     /// Serves until shutdown. Then finishes running work, and sends the pending verdicts.
     pub fn run(self, listener: Listener, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
         Box::pin(async move {
-            let Service { readiness, registry, router, mut tasks, stopping, .. } = self;
-            let producer = readiness.producer.clone();
+            let Service { producer, readiness, registry, router, mut tasks, stopping, .. } = self;
+            let checked_producer = producer.clone();
             let readiness = Arc::new(readiness);
             let router = metrics::instrument(router, registry)?
-                .route("/readyz", get(move || async move { readiness.run().await }));
+                .route("/readyz", get(move || async move { readiness.run(checked_producer).await }));
             tasks.push(Box::pin(async move {
                 http::serve(listener, router, shutdown).await;
                 stopping.cancel();

@@ -48,8 +48,11 @@ pub(super) async fn close_unpaid(context: &OrderContext, timers: Vec<OrderTask>)
 
 /// Closes the order for its buyer. Succeeds for a closed order, and fails for a paid one. A charge under way is refunded.
 pub(super) async fn cancel(context: &OrderContext, user_id: &str, id: &str) -> Result<Order, OrderError> {
-    close(context, vec![reader::read_own(&context.db, user_id, id).await?], "cancelled", Vec::new()).await?;
-    let order = reader::read(&context.db, id).await?;
+    let mut order = reader::read_own(&context.db, user_id, id).await?;
+    if order.row.state == OrderState::Created {
+        close(context, vec![order], "cancelled", Vec::new()).await?;
+        order = reader::read(&context.db, id).await?;
+    }
     if order.row.state == OrderState::Closed { Ok(order) } else { Err(OrderError::AlreadyPaid) }
 }
 

@@ -32,7 +32,7 @@ pub(super) enum SettlementResult {
 
 /// Requests a charge for the order. A repeated request continues the same payment, so nobody is charged twice.
 pub(super) async fn start(context: &OrderContext, user_id: &str, order_id: &str) -> Result<Model, OrderError> {
-    let order = reader::read_own(&context.db, user_id, order_id).await?.row;
+    let order = reader::read_own_row(&context.db, user_id, order_id).await?;
     if order.state != OrderState::Created {
         return Err(OrderError::NotPayable(order.state));
     }

@@ -59,6 +59,12 @@ pub(super) async fn read_own(db: &DatabaseConnection, user_id: &str, id: &str) -
     if order.row.user_id == user_id { Ok(order) } else { Err(OrderError::UnknownOrder(id.to_owned())) }
 }
 
+/// Like [`read_own`], without the items.
+pub(super) async fn read_own_row(db: &DatabaseConnection, user_id: &str, id: &str) -> Result<order::Model, OrderError> {
+    let row = Entity::find_by_id(id).one(db).await?;
+    row.filter(|row| row.user_id == user_id).ok_or_else(|| OrderError::UnknownOrder(id.to_owned()))
+}
+
 /// Locks the orders that exist until the transaction ends. All transactions lock in the same order.
 pub(super) async fn lock_all(tx: &impl ConnectionTrait, ids: Vec<String>) -> Result<Vec<order::Model>, DbErr> {
     Entity::find().filter(Column::Id.is_in(ids)).order_by_asc(Column::Id).lock_exclusive().all(tx).await
