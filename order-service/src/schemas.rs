@@ -2,12 +2,12 @@
 //! A service that uses the SDK has the SDK's tables among its migrations, so that one command creates all.
 
 use clap::ValueEnum;
-use shop_platform::refunded_orders;
+use shop_platform::refund_flags;
 use shop_platform::schema::{Migration, Schema};
 use txn_sdk::migrations as sdk;
 
 const MARKERS: (&str, &str) = ("checkback_marker", "created_ms");
-const REFUNDED: (&str, &str) = ("refunded_orders", "order_id");
+const REFUND_FLAGS: (&str, &str) = ("refund_flags", "order_id");
 const INBOX: (&str, &str) = ("checkback_inbox", "created_ms");
 
 pub static ORDERS: Schema = Schema {
@@ -36,39 +36,36 @@ pub static RED_PACKETS: Schema = Schema {
     service: "red-packets",
     migrations: &[
         Migration::Sql(include_str!("../migrations/red-packets/0001_tables.sql")),
-        refunded_orders::MIGRATION,
+        refund_flags::MIGRATION,
         Migration::Sdk(sdk::V1),
     ],
-    tables: &[("red_packets", "id"), ("wallet_entries", "user_id"), REFUNDED, MARKERS, INBOX],
+    tables: &[("red_packets", "id"), ("wallet_entries", "user_id"), REFUND_FLAGS, MARKERS, INBOX],
 };
 
 pub static LOGISTICS: Schema = Schema {
     service: "logistics",
     migrations: &[
         Migration::Sql(include_str!("../migrations/logistics/0001_tables.sql")),
-        refunded_orders::MIGRATION,
+        refund_flags::MIGRATION,
         Migration::Sdk(sdk::V1),
     ],
-    tables: &[("shipments", "order_id"), REFUNDED, MARKERS, INBOX],
+    tables: &[("shipments", "order_id"), REFUND_FLAGS, MARKERS, INBOX],
 };
 
 pub static NOTIFICATIONS: Schema = Schema {
     service: "notifications",
-    migrations: &[
-        Migration::Sql(include_str!("../migrations/notifications/0001_tables.sql")),
-        refunded_orders::MIGRATION,
-    ],
-    tables: &[("notices", "notice_key"), REFUNDED],
+    migrations: &[Migration::Sql(include_str!("../migrations/notifications/0001_tables.sql")), refund_flags::MIGRATION],
+    tables: &[("notices", "notice_key"), REFUND_FLAGS],
 };
 
 pub static POINTS: Schema = Schema {
     service: "points",
     migrations: &[
         Migration::Sql(include_str!("../migrations/points/0001_tables.sql")),
-        refunded_orders::MIGRATION,
+        refund_flags::MIGRATION,
         Migration::Sdk(sdk::V1),
     ],
-    tables: &[("points_entries", "order_id"), REFUNDED, INBOX],
+    tables: &[("points_entries", "order_id"), REFUND_FLAGS, INBOX],
 };
 
 /// A service that has a database.

@@ -87,6 +87,8 @@ CREATE TABLE payments (
     PRIMARY KEY (id),
     UNIQUE (order_id)
 );
+-- Each reconciliation looks for the few refunds that are due.
+CREATE INDEX payments_state ON payments (state);
 
 CREATE TABLE reconciliation_cursor (
     id       BIGINT NOT NULL,

@@ -18,7 +18,7 @@ pub mod process;
 pub mod publisher;
 pub mod rate_limit;
 pub mod readiness;
-pub mod refunded_orders;
+pub mod refund_flags;
 pub mod sales;
 pub mod schema;
 pub mod service;

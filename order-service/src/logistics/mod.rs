@@ -17,7 +17,7 @@ use shop_platform::breaker::{BreakerReport, CircuitBreaker};
 use shop_platform::events::{self, OrderPaid, OrderRefund, tag};
 use shop_platform::http::{self, AdminUser, ApiInfo, LongPoll, Path, Problem, Reply, SessionUser};
 use shop_platform::partners::CarrierClient;
-use shop_platform::refunded_orders;
+use shop_platform::refund_flags;
 use shop_platform::service::{Service, ServiceContext, Transaction};
 use txn_sdk::Msg;
 
@@ -56,7 +56,7 @@ pub async fn open(context: ServiceContext, carrier: CarrierClient) -> anyhow::Re
 }
 
 async fn pack(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>, now_ms: i64) -> anyhow::Result<()> {
-    let payments = refunded_orders::exclude(tx, batch).await?;
+    let payments = refund_flags::exclude_refunded(tx, batch).await?;
     for paid in &payments {
         tx.publish(events::task(events::PARCEL_DUE, &paid.order_id))?;
     }
@@ -65,7 +65,7 @@ async fn pack(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>, now_ms: i64) -> 
 
 /// Cancels the parcels of orders that were not shipped. The carrier may have just taken one, so it is told.
 async fn cancel(tx: &mut Transaction, batch: Vec<Msg<OrderRefund>>, now_ms: i64) -> anyhow::Result<()> {
-    for refund in refunded_orders::record(tx, batch).await? {
+    for refund in refund_flags::record(tx, batch).await? {
         if !refund.was_shipped && shipments::cancel(tx, &refund.order_id, now_ms).await? {
             tx.publish(events::task(events::PARCEL_DUE, &refund.order_id))?;
         }

@@ -16,7 +16,7 @@ use shop_platform::breaker::{BreakerReport, CircuitBreaker};
 use shop_platform::events::{self, OrderShipped, tag};
 use shop_platform::http::{self, AdminUser, ApiInfo, Reply, SessionUser};
 use shop_platform::partners::NotificationClient;
-use shop_platform::refunded_orders;
+use shop_platform::refund_flags;
 use shop_platform::service::{Service, ServiceContext};
 
 use self::sender::{NoticeSender, SentNotice};
@@ -36,13 +36,13 @@ pub async fn open(context: ServiceContext, provider: NotificationClient) -> anyh
         .in_order()
         .max_retries(context.max_retries)
         .on_batch(events::tagged(&[tag::PAID]), async move |batch| {
-            paid.send(refunded_orders::exclude(&paid.db, batch).await?).await
+            paid.send(refund_flags::exclude_refunded(&paid.db, batch).await?).await
         })
         .on_batch(events::tagged(&[tag::SHIPPED]), async move |batch| {
             shipped.send(events::bodies::<OrderShipped>(batch)).await
         })
         .on_batch(events::tagged(&[tag::REFUNDED]), async move |batch| {
-            refunded.send(refunded_orders::record(&refunded.db, batch).await?).await
+            refunded.send(refund_flags::record(&refunded.db, batch).await?).await
         });
     service.add_task(consumer.run_until(service.shutdown()));
     Ok(service.with_router(http::api_router(ABOUT, routes(), context).layer(Extension(breaker))))

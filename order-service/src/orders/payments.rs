@@ -93,7 +93,8 @@ pub(super) async fn settle(
         }
         payment = match_terms(payment_rows::for_order(&context.db, &charge.order_id).await?, charge)?;
     }
-    if payment.charge_id.as_ref() != Some(&charge.charge_id) {
+    // A payment has no charge id if the report of its refund came first.
+    if payment.charge_id.is_some_and(|id| id != charge.charge_id) {
         return Err(OrderError::AnotherCharge(payment.id));
     }
     Ok(SettlementResult::AlreadyProcessed)

@@ -6,7 +6,7 @@ use sea_orm::{DatabaseConnection, QueryOrder, QuerySelect, Select};
 use serde::{Deserialize, Serialize};
 use shop_platform::events::{OrderPaid, OrderRefund, tag};
 use shop_platform::service::Transaction;
-use shop_platform::{database, refunded_orders};
+use shop_platform::{database, refund_flags};
 use txn_sdk::{Msg, ReceivedMessage};
 use uuid::Uuid;
 
@@ -62,7 +62,7 @@ pub struct PointsTotals {
 
 /// Gives each buyer the points of the order.
 pub(super) async fn credit(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>) -> Result<(), DbErr> {
-    let payments = refunded_orders::exclude(tx, batch).await?;
+    let payments = refund_flags::exclude_refunded(tx, batch).await?;
     let entries = payments.into_iter().map(|paid| Model {
         id: Uuid::now_v7().to_string(),
         order_id: paid.order_id,
@@ -77,8 +77,10 @@ pub(super) async fn credit(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>) -> 
 /// Takes back the points that each order has earned.
 pub(super) async fn debit(tx: &mut Transaction, batch: Vec<Msg<OrderRefund>>) -> Result<(), DbErr> {
     let mut entries = Vec::new();
-    for OrderRefund { order_id, user_id, at_ms: since_ms, .. } in refunded_orders::record(tx, batch).await? {
-        let points = -sum(tx, of_order(&user_id, &order_id, PointsReason::Paid)).await?;
+    for OrderRefund { order_id, user_id, at_ms: since_ms, .. } in refund_flags::record(tx, batch).await? {
+        // On MySQL only a locking read sees a payment that this refund has just waited for.
+        let earned = of_order(&user_id, &order_id, PointsReason::Paid).lock_exclusive().all(tx).await?;
+        let points = earned.iter().map(|entry| -entry.points).sum();
         let id = Uuid::now_v7().to_string();
         entries.push(Model { id, order_id, reason: PointsReason::Refunded, user_id, points, since_ms });
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use shop_platform::events::{self, OrderPaid, OrderRefund, tag};
 use shop_platform::service::{Service, ServiceContext, Transaction};
-use shop_platform::{database, http, refunded_orders};
+use shop_platform::{database, http, refund_flags};
 use txn_sdk::Msg;
 
 use crate::schemas;
@@ -54,7 +54,7 @@ async fn issue(
     lifetime: Duration,
 ) -> anyhow::Result<()> {
     let mut issued = Vec::new();
-    for paid in refunded_orders::exclude(tx, batch).await? {
+    for paid in refund_flags::exclude_refunded(tx, batch).await? {
         if paid.amount_minor > 0 {
             tx.publish(events::task(events::PACKET_DUE, &paid.order_id).delay_from_commit(lifetime))?;
             issued.push(packets::for_payment(paid, now_ms + lifetime.as_millis() as i64));
@@ -65,7 +65,7 @@ async fn issue(
 
 /// Ends the packets of orders whose money goes back, and lets their buyers pay what friends had opened.
 async fn revoke(tx: &mut Transaction, batch: Vec<Msg<OrderRefund>>) -> anyhow::Result<()> {
-    for refund in refunded_orders::record(tx, batch).await? {
+    for refund in refund_flags::record(tx, batch).await? {
         for packet in packets::revoke(tx, &refund.order_id).await? {
             wallet::pay_back(tx, packet, refund.at_ms).await?;
         }

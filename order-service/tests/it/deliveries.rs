@@ -22,7 +22,7 @@ use shop_platform::http::{ADMIN_HEADER, MerchantKey, http_client};
 use shop_platform::partners::{CarrierClient, NotificationChannel, NotificationClient, ParcelHandoverRequest};
 use shop_platform::signature::Secret;
 use shop_platform::third_party::ThirdPartyClient;
-use shop_platform::{breaker, database, refunded_orders};
+use shop_platform::{breaker, database, refund_flags};
 use shop_simulators::partners::{
     Parcel, PartnerFaultPlan, PartnerFaultPlans, PartnerSimulator, PartnerTotals, PartnersOptions, TextMessage,
 };
@@ -242,7 +242,7 @@ async fn a_refund_before_the_parcel_is_sent_stops_it_whatever_comes_first() {
     let early = ["refunded-first".to_owned()];
     fixture.refund(&early).await;
     let db = fixture.databases[0].connect().await;
-    eventually("the refund is known", async || refunded_orders::Entity::find().one(&db).await.unwrap()).await;
+    eventually("the refund is known", async || refund_flags::Entity::find().one(&db).await.unwrap()).await;
     fixture.pay(&early).await;
 
     // The carrier has these parcels, and logistics does not know it.

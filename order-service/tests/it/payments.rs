@@ -297,3 +297,12 @@ async fn reconciliation_reads_a_page_with_one_query_from_its_stored_cursor() {
     assert!((2..10).contains(&shop.payment_reads.load(std::sync::atomic::Ordering::Relaxed)));
     assert_eq!(compared("reconciliation").await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callback_that_its_refund_has_overtaken_is_accepted_without_effect() {
+    let shop = TestShop::open().await;
+    let charge = shop.order_to_pay("ann").await;
+    assert_eq!(shop.callback(&ChargeReport { refunded: true, ..charge.clone() }).await.0, 200);
+    assert_eq!(shop.callback(&charge).await.0, 200);
+    assert_eq!(shop.state("ann", &charge.order_id).await, OrderState::Created);
+}

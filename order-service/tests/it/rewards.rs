@@ -17,7 +17,7 @@ use order_service::red_packets::totals::RedPacketTotals;
 use order_service::red_packets::wallet::{self, Wallet};
 use order_service::red_packets::{self, GROUP};
 use reqwest::{Client, Method};
-use sea_orm::ConnectionTrait;
+use sea_orm::{ConnectionTrait, DbBackend, Statement, TransactionTrait};
 use serde::de::DeserializeOwned;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
@@ -252,6 +252,26 @@ async fn payment_that_is_sent_again_after_its_refund_has_no_effect() {
     let url = format!("{}/points/totals", rewards.points_url);
     let points: ledger::PointsTotals = rewards.request(Method::GET, "", url).await.unwrap();
     assert_eq!(points, ledger::PointsTotals { earned: 1_000, lost: 1_000 });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn payment_that_is_handled_during_its_refund_leaves_no_points_on_postgres() {
+    let rewards = RewardsFixture::open(DatabaseEngine::Postgres, DAY).await;
+    let db = rewards.databases[1].connect().await;
+    let blocked_handlers = async || {
+        let sql = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        db.query_all_raw(Statement::from_string(DbBackend::Postgres, sql)).await.unwrap().len()
+    };
+    // The handlers can read entries, but not write them. Their messages go to different queues, like a resent one.
+    let lock = db.begin().await.unwrap();
+    lock.execute_unprepared("LOCK TABLE points_entries IN SHARE MODE").await.unwrap();
+    rewards.pay("order", "ann", 100_000).await;
+    eventually("the payment waits", async || blocked_handlers().await >= 1).await;
+    rewards.refund(tag::REFUNDED, "order").await;
+    eventually("the refund waits", async || blocked_handlers().await >= 2).await;
+    lock.rollback().await.unwrap();
+    rewards.until_consumed().await;
+    assert_eq!(rewards.points("ann").await.balance, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
