@@ -2,7 +2,7 @@
 //!
 //! Tools send a group's settings only to the brokers that exist at that time. So a master without consumer groups
 //! copies the groups of the other masters of its cluster. For a new topic it also asks them which groups consume it.
-//! These groups start at the topic's first message here, wherever their clients would start.
+//! These groups get an offset here at once, wherever their clients would start.
 //! Without a controller, a new master also copies the users.
 
 use std::collections::{BTreeSet, HashSet};
@@ -46,10 +46,12 @@ enum MetadataCopyError {
 }
 
 /// What has to be copied from the other masters.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct MetadataCopyScope {
     is_new_broker: bool,
     new_topics: HashSet<String>,
+    /// For these topics, only the groups without any offset here are copied.
+    existing_topics: HashSet<String>,
 }
 
 /// The tables of another master.
@@ -75,9 +77,18 @@ pub(crate) fn run(broker: Arc<Broker>, stop: CancellationToken) -> impl Future<O
 pub(crate) async fn copy_groups_once(broker: &Arc<Broker>) {
     let new_topics = &user_topics(&broker.settings.config, &broker.metadata.topics) - &broker.metadata.offsets.topics();
     if !new_topics.is_empty() {
-        let scope = MetadataCopyScope { is_new_broker: false, new_topics };
+        let scope = MetadataCopyScope { new_topics, ..MetadataCopyScope::default() };
         let _ = timeout(STARTUP_COPY_TIMEOUT, copy_from_cluster(broker, &scope, &mut HashSet::new())).await;
     }
+}
+
+/// Gives an offset to each group that has read a topic only at other masters. Returns false unless a name server and all
+/// registered masters have responded.
+pub(crate) async fn copy_missing_readers(broker: &Arc<Broker>) -> bool {
+    let existing_topics = user_topics(&broker.settings.config, &broker.metadata.topics);
+    let scope = MetadataCopyScope { existing_topics, ..MetadataCopyScope::default() };
+    let mut failing = HashSet::new();
+    copy_from_cluster(broker, &scope, &mut failing).await && failing.is_empty()
 }
 
 /// Gives a new master outside a replica group the users of another master. It is new while it has no topic, and no user
@@ -137,7 +148,7 @@ async fn watch_topics(broker: &Arc<Broker>, mut is_new_broker: bool, mut known: 
     loop {
         changes.mark_unchanged();
         let topics = user_topics(&broker.settings.config, &broker.metadata.topics);
-        let scope = MetadataCopyScope { is_new_broker, new_topics: topics.difference(&known).cloned().collect() };
+        let scope = MetadataCopyScope { is_new_broker, new_topics: &topics - &known, ..MetadataCopyScope::default() };
         if (is_new_broker || !scope.new_topics.is_empty()) && !copy_from_cluster(broker, &scope, &mut failing).await {
             sleep(RETRY_INTERVAL).await;
             continue;
@@ -231,7 +242,10 @@ fn apply(
     let consumed: BTreeSet<(&str, &str)> = offsets
         .offsets()
         .map(|(group, topic, ..)| (group, topic))
-        .filter(|(_, topic)| scope.new_topics.contains(*topic))
+        .filter(|(group, topic)| {
+            scope.new_topics.contains(*topic)
+                || (scope.existing_topics.contains(*topic) && metadata.offsets.queue_offsets(group, topic).is_empty())
+        })
         .collect();
     let covers = |topic: &str| scope.is_new_broker || scope.new_topics.contains(topic);
     if !scope.is_new_broker {

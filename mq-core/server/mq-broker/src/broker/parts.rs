@@ -8,13 +8,14 @@ use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::lite::LiteGroupSettings;
 use mq_protocol::topic;
 use mq_protocol::unique_key::UniqueKeyGenerator;
+use mq_store::BoundaryType;
 use parking_lot::Mutex;
 use tracing::warn;
 
-use super::Log;
 use super::role::initial_registration_role;
 use super::timer_state::TimerState;
 use super::topic_copy::TopicSyncOffsetFile;
+use super::{Log, LogRead};
 use crate::config::BrokerConfig;
 use crate::delivery::delayed_retries::DelayedRetries;
 use crate::delivery::lite::LiteParents;
@@ -33,7 +34,7 @@ use crate::stats::{BrokerMetricInstruments, Stats};
 use crate::tables::assignment::MessageRequestModeTable;
 use crate::tables::audit::AuditLog;
 use crate::tables::cluster::ClusterTable;
-use crate::tables::groups::GroupTable;
+use crate::tables::groups::{ConsumeStart, GroupTable};
 use crate::tables::offsets::OffsetTable;
 use crate::tables::topics::TopicTable;
 use crate::tables::users::DurableUserTable;
@@ -86,20 +87,31 @@ impl MetadataTables {
         self.groups.get(name).and_then(|group| LiteGroupSettings::from_group(&group))
     }
 
-    /// Starts a group that already consumes the topic at the first message of each queue from `first_added` on. Its
-    /// clients would start at the end, and skip what arrived before they saw the queue.
+    /// Gives a group that already consumes the topic an offset in each queue from `first_added` on: where `consume.from`
+    /// says, or else at the first message. Without one it would have no lag there, and its clients might start at the end.
     pub(crate) fn begin_added_queues(&self, log: &Log, group: &str, topic: &str, first_added: u32) {
-        // The attribute `consume.from` applies to added queues, too.
-        let Some(config) = self.topics.get(topic).filter(|_| self.groups.start_of(group).is_none()) else { return };
+        let Some(config) = self.topics.get(topic) else { return };
         for queue in (first_added..config.read_queue_nums).map(QueueId) {
             if let Err(error) = self.offsets.admit(group, topic, queue) {
                 warn!(group, topic, %error, "a group may skip the first messages of an added queue");
                 return;
             }
-            // Offset 0 skips nothing: the first read moves it to the queue's first message.
-            let first = log.queue_bounds(topic, queue).map_or(QueueOffset::ZERO, |bounds| bounds.min);
-            self.offsets.begin(group, topic, queue, first);
+            if self.offsets.get(group, topic, queue).is_none() {
+                self.offsets.begin(group, topic, queue, self.added_queue_start(log, group, topic, queue));
+            }
         }
+    }
+
+    /// A search that fails or is pending yields the first message, so that the group skips nothing.
+    fn added_queue_start(&self, log: &Log, group: &str, topic: &str, queue: QueueId) -> QueueOffset {
+        if let Some(ConsumeStart::Last(time) | ConsumeStart::Time(time)) = self.groups.start_of(group)
+            && !topic::is_retry(topic)
+            && let Ok(LogRead::Local(offset)) = log.offset_by_time(topic, queue, time, BoundaryType::Lower)
+        {
+            return offset;
+        }
+        // Offset 0 skips nothing: the first read moves it to the queue's first message.
+        log.queue_bounds(topic, queue).map_or(QueueOffset::ZERO, |bounds| bounds.min)
     }
 }
 

@@ -120,7 +120,7 @@ async fn offsets_are_saved_by_the_clock_and_at_the_stop() {
 }
 
 /// Sets the group's start and returns the response code.
-async fn start_at(client: &mut Client, group: &str, key: &str, from: &str) -> i32 {
+pub(crate) async fn start_at(client: &mut Client, group: &str, key: &str, from: &str) -> i32 {
     let attributes = [(key.to_owned(), from.to_owned())].into();
     let config = SubscriptionGroupConfig { group_name: group.into(), attributes, ..SubscriptionGroupConfig::default() };
     let command = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(body::to_json(&config));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mq_protocol::body::{self, KvTable};
+use mq_protocol::body::{self, ConsumeStats, KvTable};
 use mq_protocol::cluster::{MOVING, NameState, ORDER_NAMESPACE};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -16,12 +16,14 @@ use mq_test_support::{TIMEOUT, equal, eventually, matching};
 use mq_testkit::cluster::TestNameServer;
 use tokio::time::{Instant, timeout};
 
+use crate::consumer_offsets::start_at;
 use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, TestBroker, commit_offset, end};
 use crate::lite::{ADD, GROUP, LiteClient};
 use crate::pop::call_ok;
 use crate::retries::back;
 use crate::timers::{delivered, recall};
 use crate::topics_and_groups::{create, group};
+use crate::users::command;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -75,6 +77,25 @@ impl TestMaster {
     async fn consume_all(&mut self) {
         let end = self.client.max_offset("T", 0).await;
         call_ok(&mut self.client, commit_offset("g", "T", 0, end.cast_signed())).await;
+    }
+
+    /// Sends five messages, which only `g` consumes.
+    async fn send_five(&mut self) {
+        for _ in 0..5 {
+            self.client.send(SendBuilder::to("T")).await;
+        }
+        self.consume_all().await;
+    }
+
+    async fn lag(&mut self, group: &str) -> u64 {
+        let request = command(request::GET_CONSUME_STATS, &[("consumerGroup", group)]);
+        let response = call_ok(&mut self.client, request).await;
+        body::from_json::<ConsumeStats>("progress", &response.body).unwrap().lag()
+    }
+
+    async fn assert_removal_is_rejected(&mut self) {
+        assert_eq!(self.client.call(change(&DrainCommand::Remove)).await.code, response::ILLEGAL_OPERATION);
+        assert_eq!(self.report().await.count(RemainderKind::Lag), 5);
     }
 
     /// Returns false if the fence has rejected the send.
@@ -183,6 +204,34 @@ async fn removal_is_rejected_until_a_dead_letter_is_given_up() {
     let options = DrainOptions { successor: Some("b".into()), ignored_groups: vec!["g".into()], ..Default::default() };
     call_ok(&mut a.client, change(&DrainCommand::Start(options))).await;
     call_ok(&mut a.client, change(&DrainCommand::Remove)).await;
+}
+
+#[tokio::test]
+async fn stopped_group_with_a_start_has_lag_at_an_added_broker() {
+    for from in ["first", "timestamp:0"] {
+        let (name_server, mut a, _b) = cluster().await;
+        assert_eq!(start_at(&mut a.client, "stopped", "+consume.from", from).await, response::SUCCESS);
+        assert_eq!(a.client.offset("stopped", "T", 0, None).await, Ok(0));
+        let mut added = Box::pin(TestMaster::start("c", BrokerEnv::new(), &name_server)).await;
+        for request in [create("T", 1, 6, ""), group("g", 3)] {
+            call_ok(&mut added.client, request).await;
+        }
+        added.send_five().await;
+        eventually("the group has lag", async || equal(added.lag("stopped").await, 5_u64)).await;
+        call_ok(&mut added.client, drain_to("a")).await;
+        added.assert_removal_is_rejected().await;
+    }
+}
+
+#[tokio::test]
+async fn removal_is_rejected_for_a_group_that_has_read_only_at_another_broker() {
+    let (_name_server, mut a, mut b) = cluster().await;
+    a.send_five().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    assert_eq!(start_at(&mut b.client, "late", "+consume.from", "first").await, response::SUCCESS);
+    assert_eq!(b.client.offset("late", "T", 0, None).await, Ok(0));
+    a.assert_removal_is_rejected().await;
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use mq_store::Store;
 
 use crate::background::drain::successor::{self, SuccessorRequirements};
 use crate::background::drain::{commit, rejection, report, timers};
+use crate::background::expansion::copy_missing_readers;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::peers::connection::Connection;
@@ -35,6 +36,15 @@ impl Service {
                     && let Some(name) = &options.successor
                 {
                     successor::prepare(&broker, name, options.clone()).await?;
+                }
+                if own.state == NameState::Moved
+                    && matches!(command, DrainCommand::Remove)
+                    && !Box::pin(copy_missing_readers(&broker)).await
+                {
+                    let name = &own.name;
+                    return Err(rejection(format!(
+                        "{name} cannot ask every master which groups read its topics; see its log, and try again"
+                    )));
                 }
                 Ok(Completion::blocking(&broker, move |broker| apply(broker, &by, command).and_then(ready)))
             }))
