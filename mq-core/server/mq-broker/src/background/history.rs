@@ -11,7 +11,6 @@ use mq_protocol::topic::is_system_group;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::unread::still_subscribed;
 use crate::broker::Broker;
 use crate::stats::Activities;
 
@@ -49,7 +48,7 @@ fn step_of(time: UnixMillis) -> i64 {
 fn measure(broker: &Broker) -> Activities {
     let mut activities = broker.metrics.stats.take_activities();
     for group in broker.metadata.groups.names() {
-        let topics = still_subscribed(&broker.peers.clients, &group, broker.topics_of(&group));
+        let topics = broker.topics_of(&group).into_iter();
         let mut lags: Vec<(u64, String)> = topics.map(|topic| (lag_in(broker, &group, &topic), topic)).collect();
         lags.extend(broker.lite_backlog(&group).map(|(parent, backlog)| (backlog.lag, parent)));
         for (lag, topic) in lags {

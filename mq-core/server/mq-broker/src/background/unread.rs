@@ -1,12 +1,11 @@
 //! Finds unread messages and open dead letters that expire, so that operators are warned before and after that. They
 //! expire with their topic's retention, or with their file unless it is archived.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
-use mq_protocol::pop::normal_topic;
 use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic;
 use mq_store::DiskError;
@@ -15,7 +14,6 @@ use tracing::{error, warn};
 use crate::broker::retention_state::{LastUnreadScan, warning_period};
 use crate::broker::topic_expiry::TopicExpiry;
 use crate::broker::{Broker, Log, MetadataTables};
-use crate::peers::clients::Clients;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Limit of the log lines in one round. The metrics include all groups.
@@ -47,23 +45,6 @@ pub(crate) fn dead_letters(log: &Log, metadata: &MetadataTables, group: &str) ->
         count.open += bounds.max.0.saturating_sub(closed.max(bounds.min).0);
     }
     count
-}
-
-/// Returns the topics to which the group still subscribes. Offsets of other topics are old, unless no member is
-/// connected.
-pub(crate) fn still_subscribed(
-    clients: &Clients,
-    group: &str,
-    mut topics: Vec<String>,
-) -> impl Iterator<Item = String> {
-    let subscribed: BTreeSet<String> = clients
-        .consumer(group, |group| group.subscriptions().map(|subscription| subscription.topic.clone()).collect())
-        .unwrap_or_default();
-    // A group that pops a topic reads its retry topic without subscribing to it.
-    topics.retain(|topic| {
-        subscribed.is_empty() || subscribed.contains(topic) || subscribed.contains(normal_topic(topic, group))
-    });
-    topics.into_iter()
 }
 
 /// Returns the end of the files that have expired or will do so within the [`warning_period`]. With a tier, no message
@@ -118,14 +99,14 @@ pub(super) fn lite_below(broker: &Broker, end: LogOffset) -> Vec<UnreadMessageCo
     broker.metadata.groups.names().iter().filter_map(|group| lite_in_group(broker, group, end)).collect()
 }
 
-/// A slave reports no unread messages, because it does not know the subscriptions.
+/// A slave reports no unread messages, because its master does.
 fn for_group(broker: &Broker, group: &str, count_from: CountFrom<'_>) -> Result<Vec<UnreadMessageCount>, DiskError> {
-    let Broker { replication, metadata, peers, .. } = broker;
+    let Broker { replication, metadata, .. } = broker;
     let mut unread = Vec::new();
     if replication.is_slave() || topic::is_system_group(group) {
         return Ok(unread);
     }
-    let subscribed = still_subscribed(&peers.clients, group, broker.topics_of(group)).map(|name| (group, name));
+    let subscribed = broker.topics_of(group).into_iter().map(|name| (group, name));
     for (reader, name) in subscribed.chain([(topic::TOOLS_GROUP, topic::dead_letter_topic(group))]) {
         let Some(config) = metadata.topics.get(&name) else { continue };
         let offsets = metadata.offsets.queue_offsets(reader, &name);

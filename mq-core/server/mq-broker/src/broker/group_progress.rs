@@ -12,6 +12,9 @@ use crate::error::BrokerError;
 
 impl Broker {
     /// Returns the topics in which a group has an offset, and the retry topics with messages that it has not begun.
+    ///
+    /// Lag, metrics, the expiry warning and the drain all ask here which topics a group reads. The connected members do
+    /// not matter, because the member for a topic may be stopped.
     pub(crate) fn topics_of(&self, group: &str) -> Vec<String> {
         let mut topics = self.metadata.offsets.topics_of(group);
         for retry in self.retry_topics(group) {

@@ -235,6 +235,17 @@ async fn removal_is_rejected_for_a_group_that_has_read_only_at_another_broker() 
 }
 
 #[tokio::test]
+async fn group_has_lag_in_a_topic_whose_member_is_stopped() {
+    let (_name_server, mut a, _b) = cluster().await;
+    a.client.heartbeat("client", &[], &[("both", "Other", "*")]).await;
+    call_ok(&mut a.client, commit_offset("both", "T", 0, 0)).await;
+    a.send_five().await;
+    assert_eq!(a.lag("both").await, 5);
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.assert_removal_is_rejected().await;
+}
+
+#[tokio::test]
 async fn two_names_cannot_drain_to_each_other() {
     let (_name_server, mut a, mut b) = cluster().await;
     call_ok(&mut a.client, drain_to("b")).await;

@@ -12,7 +12,7 @@ use mq_protocol::topic;
 
 use super::successor::usable_queues;
 use crate::background::expansion::user_topics;
-use crate::background::unread::{dead_letters, still_subscribed};
+use crate::background::unread::dead_letters;
 use crate::broker::Broker;
 use crate::delivery::lite::{LiteParent, LiteProgress};
 use crate::error::BrokerError;
@@ -74,11 +74,12 @@ pub(super) fn groups_by_topic(broker: &Broker, options: &DrainOptions) -> BTreeM
     let mut topics: BTreeMap<String, Vec<String>> =
         names.filter(|name| !options.ignored_topics.contains(name)).map(|name| (name, Vec::new())).collect();
     for group in user_groups(broker) {
+        // A consumer that broadcasts, or has just started, has no offset.
         let mut consumed: BTreeSet<String> = peers
             .clients
             .consumer(&group, |group| group.subscriptions().map(|subscription| subscription.topic.clone()).collect())
             .unwrap_or_default();
-        consumed.extend(still_subscribed(&peers.clients, &group, metadata.offsets.topics_of(&group)));
+        consumed.extend(broker.topics_of(&group));
         consumed.extend(metadata.lite_group(&group).map(|settings| settings.parent));
         for topic in consumed {
             if let Some(groups) = topics.get_mut(&topic) {

@@ -13,7 +13,6 @@ use mq_protocol::header;
 use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_store::ReadError;
 
-use crate::background::unread::still_subscribed;
 use crate::broker::{Broker, Log, LogRead, Target};
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
@@ -47,7 +46,7 @@ impl Service {
         })
     }
 
-    /// Returns a group's progress in the requested topics, or in all that it subscribes to.
+    /// Returns a group's progress in the requested topics, or in all that it reads.
     pub fn consume_stats(&self, from: &Connection, header: header::ConsumeStats) -> PendingResult<'_, ConsumeStats> {
         let caller = from.clone();
         self.begin(from, Operation::DescribeGroup, [Target::Group(&header.consumer_group)]).run_blocking(
@@ -66,13 +65,9 @@ impl Service {
                 let mut topics: BTreeSet<String> = match named {
                     _ if !listed.is_empty() => listed.into_iter().map(Into::into).collect(),
                     Some(topic) => {
-                        let mut topics = broker.pop_retry_topics(group, topic);
-                        topics.push(topic.to_owned());
-                        still_subscribed(&broker.peers.clients, group, topics).collect()
+                        broker.pop_retry_topics(group, topic).into_iter().chain([topic.to_owned()]).collect()
                     }
-                    None => still_subscribed(&broker.peers.clients, group, consumed.clone())
-                        .chain(lite_parent.clone())
-                        .collect(),
+                    None => consumed.iter().cloned().chain(lite_parent.clone()).collect(),
                 };
                 // A request may name any topic, and the result has its offsets.
                 let is_listed = list_filter(broker, &caller);
@@ -101,7 +96,7 @@ impl Service {
             let mut all = BrokerConsumeStats { broker_addr: broker.log.store_host.to_string(), ..Default::default() };
             for group in broker.metadata.groups.snapshot().subscription_group_table.into_keys() {
                 let mut topics = Vec::new();
-                for topic in still_subscribed(&broker.peers.clients, &group, broker.topics_of(&group)) {
+                for topic in broker.topics_of(&group) {
                     let Some(config) = broker.metadata.topics.get(&topic) else { continue };
                     if header.is_order == Some(true) && !config.order {
                         continue;

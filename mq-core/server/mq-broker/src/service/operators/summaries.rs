@@ -8,7 +8,7 @@ use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic;
 
-use crate::background::unread::{self, still_subscribed};
+use crate::background::unread;
 use crate::broker::{Broker, StoreOrder, Target};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
@@ -91,7 +91,7 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     if let Some(config) = broker.metadata.groups.get(name) {
         summary.is_throttled = GroupThrottle::from_group(&config, broker.clock.now()).is_active();
     }
-    let topics = still_subscribed(&broker.peers.clients, name, broker.topics_of(name));
+    let topics = broker.topics_of(name).into_iter();
     let lite = broker.lite_backlog(name).map(|(_, backlog)| backlog).unwrap_or_default();
     summary.lag = lite.lag;
     summary.in_flight = lite.in_flight;

@@ -77,7 +77,7 @@ fn throttles(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now: UnixMil
         rate.push(labels(), u64::from(limit.per_second));
         let topics = match broker.metadata.lite_group(group) {
             Some(lite) => vec![lite.parent],
-            None => unread::still_subscribed(&broker.peers.clients, group, broker.topics_of(group)).collect(),
+            None => broker.topics_of(group),
         };
         let in_topics = topics.iter().filter_map(|topic| backlogs.get(&format!("{topic}@{group}")));
         if let Some(time) = throttle.drain_time(in_topics.map(|backlog| backlog.unconsumed).sum(), now) {
@@ -89,10 +89,10 @@ fn throttles(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now: UnixMil
 
 /// Has one row for each group, so that an alert needs no row for each topic.
 fn oldest_unconsumed(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now: UnixMillis) -> MetricFamily {
-    let mut waiting: BTreeMap<&str, BTreeMap<String, UnixMillis>> = BTreeMap::new();
+    let mut waiting: BTreeMap<&str, Vec<UnixMillis>> = BTreeMap::new();
     for (key, backlog) in backlogs {
-        if let Some(((topic, group), since)) = key.split_once('@').zip(backlog.unconsumed_since) {
-            waiting.entry(group).or_default().insert(topic.to_owned(), since);
+        if let Some(((_, group), since)) = key.split_once('@').zip(backlog.unconsumed_since) {
+            waiting.entry(group).or_default().push(since);
         }
     }
     let mut family = gauge_family(
@@ -100,9 +100,7 @@ fn oldest_unconsumed(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now:
         "Age of the oldest message that a group has not consumed, in all its topics",
     );
     for group in &user_groups(broker) {
-        let topics = waiting.remove(&**group).unwrap_or_default();
-        let subscribed = unread::still_subscribed(&broker.peers.clients, group, topics.keys().cloned().collect());
-        let oldest = subscribed.filter_map(|topic| topics.get(&topic).copied()).min();
+        let oldest = waiting.remove(&**group).unwrap_or_default().into_iter().min();
         family.push(vec![label("consumer_group", group)], oldest.map_or(0, |since| now.since(since).as_secs()));
     }
     family
