@@ -111,6 +111,12 @@ impl Admin {
         self.define(&Command::request_with(request::DELETE_SUBSCRIPTIONGROUP, &header)).await
     }
 
+    /// Deletes a group's offsets in one topic on every broker. Only Checkback's brokers support this.
+    pub async fn unsubscribe_group(&self, group: &str, topic: &str) -> Result<(), ClientError> {
+        let header = header::UnsubscribeGroup { group: group.into(), topic: topic.into() };
+        self.send_to(self.masters().await?, &Command::request_with(request::UNSUBSCRIBE_GROUP, &header)).await
+    }
+
     /// Returns the progress of a group, in one topic or in all that it consumes.
     pub async fn progress(&self, group: &str, topic: Option<&str>) -> Result<GroupProgress, ClientError> {
         let header =

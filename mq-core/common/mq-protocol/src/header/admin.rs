@@ -74,6 +74,12 @@ headers! {
         readable: Option<bool> = "readable",
     }
 
+    /// UNSUBSCRIBE_GROUP (7029).
+    UnsubscribeGroup {
+        group: ByteString = "group",
+        topic: ByteString = "topic",
+    }
+
     /// GET_CONSUMER_CONNECTION_LIST (203).
     ConsumerConnectionList {
         consumer_group: ByteString = "consumerGroup",

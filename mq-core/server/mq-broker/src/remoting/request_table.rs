@@ -82,6 +82,7 @@ fn find(code: i32) -> Option<RequestTableRow> {
         UPDATE_AND_GET_GROUP_FORBIDDEN => single(ChangeGroup, admin::set_readable),
         SET_MESSAGE_REQUEST_MODE => single(ChangeGroup, admin::set_request_mode),
         INVOKE_BROKER_TO_RESET_OFFSET => single(ResetOffsets, admin::reset_offsets),
+        UNSUBSCRIBE_GROUP => single(ResetOffsets, admin::unsubscribe_group),
         CLONE_GROUP_OFFSET => single(ChangeGroup, admin::clone_offsets),
         CONSUME_MESSAGE_DIRECTLY => single(ConsumeDirectly, admin::consume_directly),
         UPDATE_BROKER_CONFIG => single(ChangeSettings, admin::change_settings),

@@ -37,6 +37,23 @@ async fn a_new_group_starts_at_the_first_message_of_a_young_queue() {
 }
 
 #[tokio::test]
+async fn operator_unsubscribes_a_group_from_a_topic_that_no_member_reads() {
+    let broker = BrokerEnv::new().start().await;
+    let mut client = broker.connect().await;
+    client.heartbeat("c", &[], &[("g", "orders", "*")]).await;
+    for (topic, code, offset) in
+        [("orders", response::ILLEGAL_OPERATION, Ok(0)), ("former", response::SUCCESS, Err(response::QUERY_NOT_FOUND))]
+    {
+        client.send(SendBuilder::to(topic)).await;
+        assert_eq!(client.call(commit_offset("g", topic, 0, 0)).await.code, response::SUCCESS);
+        let header = header::UnsubscribeGroup { group: "g".into(), topic: topic.into() };
+        assert_eq!(client.call(Command::request_with(request::UNSUBSCRIBE_GROUP, &header)).await.code, code);
+        assert_eq!(client.offset("g", topic, 0, Some(false)).await, offset, "{topic}");
+    }
+    assert_eq!(query(&mut client, "g", Some(false)).await, Ok(0), "other topics keep their offsets");
+}
+
+#[tokio::test]
 async fn commits_of_unknown_groups_topics_and_queues_are_rejected() {
     let broker = BrokerEnv::new().start().await;
     let mut client = broker.connect().await;

@@ -47,6 +47,13 @@ pub(super) enum GroupSubcommand {
         #[command(flatten)]
         confirmation: ConfirmationFlag,
     },
+    /// Deletes a group's offsets in a topic that it no longer reads, so that it has no lag there.
+    Unsubscribe {
+        group: String,
+        topic: String,
+        #[command(flatten)]
+        confirmation: ConfirmationFlag,
+    },
     /// Limits the messages a second that the whole group gets. Without a rate, shows the limit and the time until the backlog
     /// is drained.
     Rate {
@@ -128,6 +135,7 @@ impl GroupSubcommand {
             self,
             Self::Create { .. }
                 | Self::Delete { .. }
+                | Self::Unsubscribe { .. }
                 | Self::Import { .. }
                 | Self::Mode { .. }
                 | Self::Rate { per_second: Some(_), .. }
@@ -169,6 +177,9 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
             // Offsets of an unknown group may still exist.
             admin.delete_group(group).await?;
             Ok(OutputTable::deleted(format!("group {group}"), existed))
+        }
+        GroupSubcommand::Unsubscribe { group, topic, confirmation } => {
+            unsubscribe(admin, group, topic, confirmation).await
         }
         GroupSubcommand::Rate { group, per_second, unlimited } => {
             if let Some(per_second) = per_second {
@@ -215,6 +226,13 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
             Ok(OutputTable::done(format!("group {group} {does} {topic}")))
         }
     }
+}
+
+async fn unsubscribe(admin: &Admin, group: &str, topic: &str, confirmation: &ConfirmationFlag) -> Result<OutputTable> {
+    confirmation.wait_for(&format!("group {group} will lose its offsets and unread messages in {topic}"), group)?;
+    let existed = admin.progress(group, None).await?.queues.iter().any(|row| row.queue.topic == topic);
+    admin.unsubscribe_group(group, topic).await?;
+    Ok(OutputTable::deleted(format!("the subscription of group {group} to {topic}"), existed))
 }
 
 async fn show(admin: &Admin, group: &str) -> Result<OutputTable> {

@@ -260,6 +260,8 @@ fn manual_operations(cli: &AdminCli, directory: &Path) {
         (column(&rates, "group"), column(&rates, "lag")),
         (vec![json!("drivers"), json!("heirs")], vec![json!(0); 2])
     );
+    cli.json("group unsubscribe heirs parcels --yes");
+    assert_eq!(column(&cli.json("topic rates parcels"), "group"), vec![json!("drivers")]);
     cli.json("group mode drivers parcels pop --share 1");
     assert!(cli.expect_error("group mode drivers nowhere pop").contains("nowhere"));
 

@@ -68,6 +68,10 @@ pub(crate) fn reset_offsets(service: &Service, from: &Connection, request: &Comm
     service.reset_offsets(from, request.header()?, request.header()?).and_then(json_with_object_keys)
 }
 
+pub(crate) fn unsubscribe_group(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.unsubscribe_group(from, request.header()?).and_then(empty)
+}
+
 pub(crate) fn clone_offsets(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     service.clone_offsets(from, request.header()?).and_then(empty)
 }

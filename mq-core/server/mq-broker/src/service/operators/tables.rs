@@ -12,13 +12,13 @@ use mq_protocol::body::{
 };
 use mq_protocol::catalog::{Definition, DefinitionKind};
 use mq_protocol::header::{
-    CreateTopic, DeleteSubscriptionGroup, GetAllSubscriptionGroup, GetAllTopicConfig, GroupForbidden,
+    CreateTopic, DeleteSubscriptionGroup, GetAllSubscriptionGroup, GetAllTopicConfig, GroupForbidden, UnsubscribeGroup,
 };
 use serde_json::json;
 
 use crate::broker::role::RoleState;
 use crate::broker::{Broker, Requirement, Target};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, ErrorKind};
 use crate::peers::clients::RegisteredClient;
 use crate::peers::connection::Connection;
 use crate::service::access::list_filter;
@@ -26,6 +26,7 @@ use crate::service::barrier::once_routed;
 use crate::service::catalog::{self, GroupDefinition};
 use crate::service::completion::ready;
 use crate::service::{Completion, CompletionResult, Operation, PendingResult, Service};
+use crate::tables::audit::AuditEntry;
 use crate::tables::topics::{CreateTopicRequest, check_deletable};
 
 /// A table with only the rows of one page.
@@ -136,6 +137,14 @@ impl Service {
             }
             ready(())
         })
+    }
+
+    /// Deletes a group's offsets and pops in one topic, so that its messages no longer count as unread.
+    pub fn unsubscribe_group(&self, from: &Connection, header: UnsubscribeGroup) -> PendingResult<'_, ()> {
+        let UnsubscribeGroup { group, topic } = header;
+        let by = from.audit_name();
+        self.begin(from, Operation::ResetOffsets, [Target::GroupAndTopic(&group, &topic)])
+            .run_blocking(move |broker| unsubscribe(broker, &by, &group, &topic).and_then(ready))
     }
 
     /// Returns all groups, or a page of them.
@@ -255,6 +264,37 @@ pub(crate) fn delete_group(broker: &Broker, group: &str, with_offsets: bool) -> 
         delete_topics(broker, &broker.retry_topics(group))?;
         broker.metadata.offsets.forget_group(group);
     }
+    Ok(())
+}
+
+fn unsubscribe(broker: &Broker, by: &str, group: &str, topic: &str) -> Result<(), BrokerError> {
+    let reject = |reason: &str| {
+        BrokerError::new(ErrorKind::FailedPrecondition, format!("group {group} still reads {topic}: {reason}"))
+    };
+    let config = &broker.settings.config;
+    if mq_protocol::topic::is_internal(topic, &config.cluster_name, &config.broker_name) {
+        return Err(reject("the broker needs the offsets of an internal topic"));
+    }
+    if broker.lite_binding(group, topic).is_some() {
+        return Err(reject("it is bound to this topic; delete the group instead"));
+    }
+    if broker.peers.clients.subscription(group, topic).is_some() {
+        return Err(reject("a connected consumer subscribes to it; stop that consumer first"));
+    }
+    let offsets = &broker.metadata.offsets;
+    if offsets.queue_offsets(group, topic).is_empty() {
+        return Ok(());
+    }
+    let entry = AuditEntry::new("unsubscribe group", group).with_change(topic);
+    broker.audit(by, &entry).map_err(|error| BrokerError::not_audited(&error))?;
+    broker.discard_pops(group, topic)?;
+    delete_topics(broker, &broker.pop_retry_topics(group, topic))?;
+    // Otherwise a restart would derive the offsets again from the records of recent pops.
+    broker.delivery.pops.note_progress(offsets);
+    for queue in offsets.queue_offsets(group, topic).into_keys() {
+        offsets.forget(group, topic, queue);
+    }
+    offsets.write_journal_blocking();
     Ok(())
 }
 

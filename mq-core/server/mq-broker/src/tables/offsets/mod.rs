@@ -292,9 +292,11 @@ impl OffsetTable {
         self.table.lock().offsets.get(group).and_then(|topics| topics.get(topic)).cloned().unwrap_or_default()
     }
 
-    /// Deletes one offset on a slave, whose master no longer has it.
+    /// Deletes one offset with its unconfirmed reset.
     pub(crate) fn forget(&self, group: &str, topic: &str, queue: QueueId) {
-        self.table.lock().change(OffsetChange::OffsetDeleted { group, topic, queue });
+        let mut table = self.table.lock();
+        table.change(OffsetChange::OffsetDeleted { group, topic, queue });
+        table.resets.remove(group, topic, queue);
     }
 
     pub(crate) fn forget_topic(&self, topic: &str) {

@@ -120,6 +120,7 @@ pub(super) const BROKER: &[Sample] = &[
     (SET_MESSAGE_REQUEST_MODE, UPDATE_SPARE, "", r#"{"consumerGroup":"spare","topic":"orders","mode":"POP"}"#),
     (CLONE_GROUP_OFFSET, CLONE, "srcGroup=packers&destGroup=spare", ""),
     (INVOKE_BROKER_TO_RESET_OFFSET, RESET_OFFSETS, "group=packers&topic=orders&timestamp=-1&isForce=true", ""),
+    (UNSUBSCRIBE_GROUP, RESET_OFFSETS, "group=packers&topic=orders", ""),
     (RESUME_CHECK_HALF_MESSAGE, Rights(&[("Topic:orders", &["Update"])]), "msgId=$id", ""),
 
     (GET_ALL_TOPIC_CONFIG, ANY_USER, "", ""),
