@@ -30,7 +30,7 @@ pub enum OffsetCommitAckMode {
 impl Service {
     /// Returns a group's offset in a queue. A group without one starts where its settings say. Without such a setting
     /// it starts at the queue's first message if that is still young, whatever the consumer asks for, so that messages
-    /// sent during its setup are not skipped.
+    /// sent during its setup are not skipped. In an empty queue it starts at the next message.
     pub fn fetch_offset(&self, from: &Connection, header: QueryConsumerOffset) -> PendingResult<'_, QueueOffset> {
         self.begin(from, Operation::FetchOffset, [Target::GroupAndTopic(&header.consumer_group, &header.topic)])
             .run(|broker| fetch(broker, from, header))
@@ -102,6 +102,13 @@ fn fetch(broker: &Arc<Broker>, from: &Connection, header: QueryConsumerOffset) -
             })
         }
         None => {
+            // Otherwise the client would ask for the queue's end, and skip a message that arrives in between.
+            if has_queue(&broker.metadata.topics, &topic, queue_id)
+                && let Ok(bounds) = broker.log.queue_bounds(&topic, queue_id)
+                && bounds.min == bounds.max
+            {
+                return ready(bounds.max);
+            }
             let start = young_queue_start(&broker.log, &topic, queue_id)?;
             ready(start.ok_or_else(|| BrokerError::no_offset(&group, &topic))?)
         }

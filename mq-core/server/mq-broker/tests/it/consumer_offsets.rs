@@ -20,8 +20,9 @@ async fn query(client: &mut Client, group: &str, set_zero_if_not_found: Option<b
 async fn a_new_group_starts_at_the_first_message_of_a_young_queue() {
     let broker = BrokerEnv::new().start().await;
     let mut client = broker.connect().await;
-    assert_eq!(query(&mut client, "g", None).await, Err(response::QUERY_NOT_FOUND), "an empty queue has no first");
+    assert_eq!(query(&mut client, "g", None).await, Err(response::QUERY_NOT_FOUND), "the topic does not exist");
     client.send(SendBuilder::to("orders")).await;
+    assert_eq!(client.offset("g", "orders", 1, None).await, Ok(0), "an empty queue names its start");
     for (flag, response) in [(None, Ok(0)), (Some(true), Ok(0)), (Some(false), Err(response::QUERY_NOT_FOUND))] {
         assert_eq!(query(&mut client, "g", flag).await, response, "{flag:?}");
     }

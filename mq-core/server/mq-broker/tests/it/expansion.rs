@@ -106,7 +106,7 @@ async fn a_group_that_consumes_a_topic_starts_at_the_first_message_of_an_added_q
         call_ok(&mut client, request).await;
     }
     assert_eq!(client.offset("g", "T", 2, None).await, Ok(0));
-    assert_eq!(client.offset("g", "T", 1, None).await, Err(response::QUERY_NOT_FOUND), "this queue is not new");
+    assert_eq!(client.offset("g", "T", 1, Some(false)).await, Err(response::QUERY_NOT_FOUND), "this queue is not new");
 }
 
 #[tokio::test]

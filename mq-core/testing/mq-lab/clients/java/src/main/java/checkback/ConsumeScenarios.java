@@ -28,12 +28,15 @@ import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.selector.SelectMessageQueueByHash;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageConst;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
+import org.apache.rocketmq.remoting.RPCHook;
+import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /** Push consumers: filters, order, sharing, broadcast, retry and the dead-letter topic. */
 final class ConsumeScenarios {
@@ -50,6 +53,7 @@ final class ConsumeScenarios {
         all.put("consume-orderly-dead-letter", ConsumeScenarios::orderlyDeadLetter);
         all.put("consume-long-poll", ConsumeScenarios::longPoll);
         all.put("consume-before-topic", ConsumeScenarios::beforeTopic);
+        all.put("consume-empty-queue", ConsumeScenarios::emptyQueue);
     }
 
     private static TreeSet<String> send(Fixture fixture, String prefix, int count) throws Exception {
@@ -72,6 +76,49 @@ final class ConsumeScenarios {
         send(fixture, "m", 1);
         eventuallySame("messages", List.of("m0"), () -> bodies(seen));
         System.out.printf("consume-before-topic: the first message came after %d ms%n", (System.nanoTime() - sending) / 1_000_000);
+    }
+
+    /** A message arrives in each queue right after the offset query of a new group that starts at the end. */
+    private static void emptyQueue(Fixture fixture) throws Exception {
+        var producer = fixture.producer();
+        isOk(producer.send(message(fixture.topic(), "tag", "creates-the-topic")));
+        var queues = new ConcurrentHashMap<String, MessageQueue>();
+        Fixture.persistently(() -> producer.fetchPublishMessageQueues(fixture.topic()))
+                .forEach(queue -> queues.put(Integer.toString(queue.getQueueId()), queue));
+        var hook = new RPCHook() {
+            @Override
+            public void doBeforeRequest(String address, RemotingCommand request) {
+                if (Fixture.USER != null) {
+                    Fixture.USER.doBeforeRequest(address, request);
+                }
+            }
+
+            @Override
+            public void doAfterResponse(String address, RemotingCommand request, RemotingCommand response) {
+                if (request.getCode() != OffsetQueryReader.QUERY_CONSUMER_OFFSET) {
+                    return;
+                }
+                request.makeCustomHeaderToNet();
+                if (fixture.topic().equals(request.getExtFields().get("topic"))) {
+                    String id = request.getExtFields().get("queueId");
+                    try {
+                        isOk(producer.send(message(fixture.topic(), "tag", id), queues.get(id)));
+                    } catch (Exception failed) {
+                        throw new IllegalStateException(failed);
+                    }
+                }
+            }
+        };
+        var seen = new ConcurrentLinkedQueue<MessageExt>();
+        var consumer = new DefaultMQPushConsumer(fixture.group("new"), hook, new AllocateMessageQueueAveragely());
+        fixture.prepare(consumer);
+        // The hook blocks a thread of this client, so the producer must not share it.
+        consumer.setInstanceName(fixture.group("new"));
+        consumer.subscribe(fixture.topic(), "*");
+        consumer.registerMessageListener(listener(seen::add));
+        fixture.atEnd(consumer::shutdown);
+        consumer.start();
+        eventually("a message from each queue", () -> bodies(seen).containsAll(queues.keySet()));
     }
 
     private static void tags(Fixture fixture) throws Exception {

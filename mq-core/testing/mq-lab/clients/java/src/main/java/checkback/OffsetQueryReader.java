@@ -12,7 +12,7 @@ import org.apache.rocketmq.remoting.protocol.RemotingCommand;
  */
 final class OffsetQueryReader {
     /** 4.9 and 5 have this constant in different packages. */
-    private static final int QUERY_CONSUMER_OFFSET = 14;
+    static final int QUERY_CONSUMER_OFFSET = 14;
 
     private OffsetQueryReader() {
     }
