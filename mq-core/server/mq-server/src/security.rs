@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mq_auth::AuthenticationMode;
-use mq_broker::{BrokerConfig, Host, Security, SecurityError, SecuritySettings, read_user_table};
+use mq_broker::{BrokerConfig, Host, Security, SecuritySettings, read_user_table};
 use mq_net::TlsMode;
 
 use crate::arguments::{InsecureFlag, UpOptions};
@@ -91,7 +91,7 @@ pub(crate) fn up_exposure(options: &UpOptions, config: &BrokerConfig, has_users:
 /// Checks a server that shares its cluster with other processes. A self-signed certificate cannot identify it to them.
 pub(crate) fn require_ca(settings: &SecuritySettings, has_users: bool) -> Result<()> {
     let (_, tls_mode) = settings.modes(has_users)?;
-    ensure!(settings.ca.is_some() || !tls_mode.connects_with_tls(), SecurityError::NoCa(tls_mode));
+    ensure!(settings.ca.is_some() || !tls_mode.connects_with_tls(), settings.missing_ca_error());
     Ok(())
 }
 

@@ -20,7 +20,7 @@ impl Security {
             return Err(SecurityError::UsersBeforeTls);
         }
         if config.needs_other_brokers() && tls_mode.connects_with_tls() && settings.ca.is_none() {
-            return Err(SecurityError::NoCa(tls_mode));
+            return Err(settings.missing_ca_error());
         }
         let hosts = config.advertised_host.iter().chain([&config.bind_address]);
         settings.resolve(!users.is_empty(), &config.tls_directory(), hosts)

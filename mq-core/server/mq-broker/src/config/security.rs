@@ -87,10 +87,10 @@ pub enum SecurityError {
     #[error("enforcing authentication needs tlsMode=preferred or enforcing, not {0}: nodes identify each other by TLS")]
     NodesNeedTls(TlsMode),
     #[error(
-        "with tlsMode {0} this server has to verify other nodes: set tlsCaPath, tlsCertPath and tlsKeyPath (`mq cert` \
+        "with {0} this server has to verify other nodes: set tlsCaPath, tlsCertPath and tlsKeyPath (`mq cert` \
          makes the files)"
     )]
-    NoCa(TlsMode),
+    NoCa(String),
     #[error(
         "with users and permissive authentication, only nodes may copy the log: first restart every server with \
          tlsMode=preferred. If there are users already, keep authenticationMode=disabled until then"
@@ -116,14 +116,35 @@ impl SecuritySettings {
             return Err(SecurityError::NodesNeedTls(tls));
         }
         if tls.connects_with_tls() && self.certificate.is_some() && self.ca.is_none() {
-            return Err(SecurityError::NoCa(tls));
+            return Err(self.missing_ca_error());
         }
         Ok((authentication, tls))
     }
 
+    /// Returns the error of a server that lacks a CA. It names what the operator has set, because `tlsMode` is usually
+    /// derived.
+    #[must_use]
+    pub fn missing_ca_error(&self) -> SecurityError {
+        SecurityError::NoCa(match (self.tls_mode, self.authentication_mode, self.enabled_switch()) {
+            (Some(mode), _, _) => format!("tlsMode={mode}"),
+            (None, Some(mode), _) => format!("authenticationMode={mode}"),
+            (None, None, Some(key)) => format!("{key}=true"),
+            (None, None, None) => "users".to_owned(),
+        })
+    }
+
+    /// Returns the key of a RocketMQ switch that turns authentication on.
+    fn enabled_switch(&self) -> Option<&'static str> {
+        let switches = [
+            ("authenticationEnabled", self.authentication_enabled),
+            ("authorizationEnabled", self.authorization_enabled),
+            ("aclEnable", self.acl_enabled),
+        ];
+        switches.into_iter().find(|(_, value)| *value == Some(true)).map(|(key, _)| key)
+    }
+
     fn automatic_authentication(&self, has_users: bool) -> AuthenticationMode {
-        let is_requested =
-            [self.authentication_enabled, self.authorization_enabled, self.acl_enabled].contains(&Some(true));
+        let is_requested = self.enabled_switch().is_some();
         let is_prepared = has_users || self.initial_user.is_some() || self.ca.is_some();
         if is_requested || (is_prepared && self.authentication_enabled != Some(false)) {
             AuthenticationMode::Enforcing
@@ -191,7 +212,7 @@ mod tests {
             ("authorizationEnabled=false\naclEnable=false", true, "enforcing enforcing"),
             (r#"initAuthenticationUser={"username":"a","password":"b"}"#, false, "enforcing enforcing"),
             ("tlsMode=permissive", true, "enforcing authentication needs tlsMode=preferred or enforcing"),
-            ("tlsCertPath=c\ntlsKeyPath=k", true, "with tlsMode enforcing this server has to verify other nodes"),
+            ("tlsCertPath=c\ntlsKeyPath=k", true, "with users this server has to verify other nodes"),
             ("tlsCaPath=a", false, "tlsCertPath and tlsKeyPath belong together"),
             ("tlsCertPath=c", false, "tlsCertPath and tlsKeyPath belong together"),
         ] {

@@ -51,3 +51,13 @@ fn unknown_settings_warn_with_the_nearest_name() {
     let (_, output) = run_mq_for_stderr(&arguments.concat());
     assert!(output.contains("unknown key flushDiskTyp; did you mean flushDiskType?"), "{output}");
 }
+
+#[test]
+fn missing_ca_error_names_the_setting_that_needs_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().to_str().unwrap();
+    for setting in ["aclEnable=true", "authenticationMode=enforcing", "tlsMode=preferred"] {
+        let (success, error) = run_mq_for_stderr(&["broker", "--store", store, "-n", "127.0.0.1:1", "--set", setting]);
+        assert!(!success && error.contains(&format!("with {setting} this server")), "{error}");
+    }
+}
