@@ -30,3 +30,16 @@ async fn keys_reach_an_added_name_only_when_they_are_spread() {
     assert_eq!(segments().await, [2, 2]);
     assert!(admin.topic_configs("T").await.unwrap().iter().all(|(_, config)| perm::writable(config.perm)));
 }
+
+#[tokio::test]
+async fn topic_of_a_lone_broker_shrinks_only_after_its_keys_have_moved() {
+    let cluster = Cluster::start(ClusterOptions::default()).await.unwrap();
+    let admin = Admin::new(ClientOptions::new(cluster.name_servers())).unwrap();
+    let resize = |queues| Box::pin(admin.create_topic("T", TopicSettings::with_queues(queues)));
+    resize(4).await.unwrap();
+    admin.pin_topic("T").await.unwrap();
+    let error = resize(3).await.unwrap_err().to_string();
+    assert!(error.contains("mq admin topic order"), "{error}");
+    Box::pin(admin.place_keys("T", Some("broker-a:3"))).await.unwrap();
+    resize(3).await.unwrap();
+}

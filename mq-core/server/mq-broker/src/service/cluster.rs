@@ -94,16 +94,7 @@ impl Service {
     /// Returns the result of [`Service::key_placement`] without a wait, if the topic is pinned. It authorizes nobody.
     #[must_use]
     pub fn pinned_placement(&self, topic: &str) -> Option<Arc<KeyPlacement>> {
-        let metadata = &self.broker.metadata;
-        let mut placement = metadata.cluster.placement(topic)?;
-        // With one segment only the owner's hash counts, so it can follow the topic as on Apache's broker.
-        if let [(_, pinned)] = placement.segments[..] {
-            let queues = write_queues(metadata, topic);
-            if queues != pinned && queues > 0 {
-                Arc::make_mut(&mut placement).segments[0].1 = queues;
-            }
-        }
-        Some(placement)
+        self.broker.metadata.cluster.placement(topic)
     }
 
     /// Pins the topics that remoting sends ask for. It runs until it is dropped.

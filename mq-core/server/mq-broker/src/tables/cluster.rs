@@ -242,8 +242,7 @@ impl ClusterTable {
         let Some(placement) = self.placement(topic) else { return Ok(()) };
         let view = self.view();
         let loses_keys = |(name, used): &(String, u32)| view.resolve(name) == self.name && queues < i64::from(*used);
-        // A placement with one segment follows the topic.
-        if placement.segments.len() > 1 && placement.segments.iter().any(loses_keys) {
+        if placement.segments.iter().any(loses_keys) {
             let reason = format!(
                 "the keys of topic {topic} use the queues {placement}; first give them fewer with `mq admin topic order \
                  {topic} --set`"

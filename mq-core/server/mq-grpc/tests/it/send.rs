@@ -80,6 +80,17 @@ async fn message_group_or_priority_chooses_the_queue() {
 }
 
 #[tokio::test]
+async fn message_group_keeps_its_queue_when_the_topic_grows() {
+    let cluster = Cluster::start().await;
+    let mut client = cluster.client("p").await;
+    for (id, queues) in [("A", 1), ("B", 8)] {
+        cluster.create_topic("steps", queues, "FIFO").await;
+        send_one(&mut client, message("steps", id, |system| system.message_group = Some("order-3".into()))).await;
+        assert_eq!(visible(&cluster, "steps", id).await[0].queue.queue_id, 0, "{id}");
+    }
+}
+
+#[tokio::test]
 async fn messages_of_one_call_keep_their_order_and_get_an_entry_each() {
     let cluster = Cluster::start().await;
     cluster.create_topic("orders", 8, "NORMAL").await;

@@ -149,7 +149,11 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             let configs = admin.topic_configs(topic).await?;
             let retention = configs.first().map(|(_, config)| format!("; retention: {}", retention_text(config)));
             let retention = retention.unwrap_or_default();
-            Ok(OutputTable::done(format!("topic {topic} has {queues} queues on every broker{retention}")))
+            let mut lines = vec![format!("topic {topic} has {queues} queues on every broker{retention}")];
+            if (1..queues).contains(&before) && admin.placements(topic).await.is_ok_and(|found| !found.is_empty()) {
+                lines.push(format!("its keys keep their queues until you run `mq admin topic order {topic} --spread`"));
+            }
+            Ok(OutputTable::done(lines.join("\n")))
         }
         TopicSubcommand::Delete { topic, confirmation } => {
             confirmation.wait_for(&format!("topic {topic} and all its messages will be deleted"), topic)?;
