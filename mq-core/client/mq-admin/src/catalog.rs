@@ -100,6 +100,13 @@ impl Admin {
         Ok(plan)
     }
 
+    /// Plans a change through the first master that responds and has a catalog. The plan waits for no other name.
+    pub(crate) async fn plan_early_change(&self) -> Option<ChangePlan> {
+        let command = Command::request(request::GET_CLUSTER_VIEW);
+        let (master, _) = self.read_first::<ClusterView>(&command, |view| view.catalog.is_some()).await?;
+        Some(ChangePlan { recipients: vec![master], followers: Vec::new(), has_catalog: true })
+    }
+
     /// Changes topics or groups on every broker name.
     pub(crate) async fn define(&self, command: &Command) -> Result<(), ClientError> {
         self.define_with(self.plan_change().await?, |_| command.clone()).await

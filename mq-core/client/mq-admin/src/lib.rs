@@ -33,6 +33,7 @@ mod topics;
 mod transactions;
 mod users;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use mq_client::{CallError, Client, ClientError, ClientOptions, RawClient};
 use mq_protocol::ByteString;
 use mq_protocol::body::{self, BrokerData, ClusterInfo, MASTER_ID};
@@ -150,6 +151,28 @@ impl Admin {
             Some(error) if responses.is_empty() => Err(error.into()),
             _ => Ok(responses),
         }
+    }
+
+    /// Asks all masters concurrently, and returns the first wanted response. A master that hangs does not delay it.
+    async fn read_first<T: DeserializeOwned>(
+        &self,
+        command: &Command,
+        is_wanted: fn(&T) -> bool,
+    ) -> Option<(Master, T)> {
+        let masters = self.masters().await.ok()?;
+        let mut reads = FuturesUnordered::new();
+        for master in masters {
+            reads.push(async move {
+                let response = self.read::<T>(&master, command.clone()).await.ok()?;
+                is_wanted(&response).then_some((master, response))
+            });
+        }
+        while let Some(found) = reads.next().await {
+            if found.is_some() {
+                return found;
+            }
+        }
+        None
     }
 
     /// Returns the JSON body of the first name server that responds.

@@ -7,12 +7,18 @@ use mq_client::ClientError;
 use mq_protocol::body::{SubscriptionGroupConfig, to_json};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
+use mq_protocol::header::GroupName;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::throttle::{GroupThrottle, PAUSED, Pause, RATE, SHARE, SHARES};
 use mq_protocol::topic;
+use tokio::time::timeout;
 
+use crate::catalog::ChangePlan;
 use crate::groups::none_if;
 use crate::{Admin, GroupProgress, Master, QueueProgress};
+
+/// Operators pause a group in an incident, so the healthy brokers wait only this long for a master that hangs.
+const SLOW_MASTER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The rate and the pause of a group on all broker names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -174,14 +180,53 @@ impl Admin {
         Ok(counts)
     }
 
-    /// Sends each master the changes for its name. A master that lacks the group gets it, because a consumer would
-    /// otherwise create it there without a limit.
+    /// Changes a group on every broker name. With a catalog, a master that hangs does not delay the others.
     async fn change_attributes(
         &self,
         group: &str,
         changes: impl Fn(&str) -> Vec<(String, String)>,
     ) -> Result<(), ClientError> {
-        let configs = self.existing_group(group).await?;
+        let timely = timeout(SLOW_MASTER_TIMEOUT, Box::pin(self.plan_change())).await;
+        if let Ok(plan) = timely {
+            return Box::pin(self.send_attributes(plan?, group, &changes)).await;
+        }
+        if let Some(plan) = self.plan_early_change().await {
+            // The change is idempotent. The complete plan repeats it, and reports the names that lack it.
+            let _ = Box::pin(self.send_attributes(plan, group, &changes)).await;
+        }
+        let plan = self.plan_change().await?;
+        Box::pin(self.send_attributes(plan, group, &changes)).await
+    }
+
+    /// Returns the settings of a group on these masters, or else on another one. The list is never empty.
+    async fn group_on(
+        &self,
+        masters: &[Master],
+        group: &str,
+    ) -> Result<Vec<(Master, SubscriptionGroupConfig)>, ClientError> {
+        let command = Command::request_with(request::GET_SUBSCRIPTIONGROUP_CONFIG, &GroupName { group: group.into() });
+        let mut configs = Vec::new();
+        for master in masters {
+            match self.read::<SubscriptionGroupConfig>(master, command.clone()).await {
+                Err(ClientError::Call(error)) if error.code() == Some(response::SUBSCRIPTION_GROUP_NOT_EXIST) => {}
+                config => configs.push((master.clone(), config?)),
+            }
+        }
+        if configs.is_empty() {
+            configs.extend(self.read_first::<SubscriptionGroupConfig>(&command, |_| true).await);
+        }
+        if configs.is_empty() { self.existing_group(group).await } else { Ok(configs) }
+    }
+
+    /// Sends each recipient the changes for its name. A master that lacks the group gets it, because a consumer would
+    /// otherwise create it there without a limit.
+    async fn send_attributes(
+        &self,
+        plan: ChangePlan,
+        group: &str,
+        changes: &impl Fn(&str) -> Vec<(String, String)>,
+    ) -> Result<(), ClientError> {
+        let configs = self.group_on(&plan.recipients, group).await?;
         let command_for = |master: &Master| {
             let own = configs.iter().find(|(known, _)| known.name == master.name);
             let mut config = own.unwrap_or(&configs[0]).1.clone();
@@ -192,7 +237,7 @@ impl Admin {
             config.attributes.extend(changes(&master.name));
             Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(to_json(&config))
         };
-        self.define_with(self.plan_change().await?, command_for).await
+        self.define_with(plan, command_for).await
     }
 }
 

@@ -3,10 +3,10 @@
 use mq_admin::{Admin, SubscriptionGroupConfig, TopicSettings};
 use mq_broker::Security;
 use mq_client::{ClientOptions, RawClient};
-use mq_protocol::body::{Password, UserInfo};
+use mq_protocol::body::{Password, UserInfo, from_json};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::header::TopicName;
+use mq_protocol::header::{GroupName, TopicName};
 use mq_protocol::throttle::{PAUSED, SHARE};
 use mq_test_support::{ServerThread, TIMEOUT, eventually};
 use mq_testkit::replica::{MemoryReplica, start_controller};
@@ -59,6 +59,33 @@ async fn pause_keeps_the_shares_of_a_rate() {
     let stored: Vec<_> =
         configs.iter().map(|(_, it)| (it.attributes[SHARE].as_str(), it.attributes[PAUSED].as_str())).collect();
     assert_eq!(stored, [("2.5", "true"); 2]);
+}
+
+#[tokio::test]
+async fn pause_reaches_the_healthy_name_while_a_master_hangs() {
+    let cluster = Box::pin(grown_cluster()).await;
+    let healthy = cluster.admin.masters().await.unwrap().remove(1);
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let (hangs, hanging) = tokio::sync::oneshot::channel();
+    // The replica's runtime has one thread, which this task blocks.
+    cluster.names[0].thread().runtime.spawn(async move {
+        hangs.send(()).unwrap();
+        let _ = released.recv();
+    });
+    hanging.await.unwrap();
+    let client = RawClient::new(cluster.admin.client().clone());
+    let observer = async {
+        eventually("the pause", async || {
+            let read = Command::request_with(request::GET_SUBSCRIPTIONGROUP_CONFIG, &GroupName { group: "g".into() });
+            let response = client.call_broker(&healthy.address, read, TIMEOUT).await.unwrap();
+            let config: SubscriptionGroupConfig = from_json("group", &response.body).unwrap();
+            config.attributes.contains_key(PAUSED)
+        })
+        .await;
+        drop(release);
+    };
+    let (paused, ()) = tokio::join!(Box::pin(cluster.admin.pause_group("g", None)), Box::pin(observer));
+    paused.unwrap();
 }
 
 #[tokio::test]
