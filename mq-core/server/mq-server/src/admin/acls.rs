@@ -77,13 +77,14 @@ struct EntryArguments {
 
 pub(crate) async fn acl(command: &AclCommand) -> Result<()> {
     let target = command.target.open().await?;
-    let table = match &command.command {
-        AclSubcommand::Allow(entries) => return put(&target, entries, Effect::Allow).await,
-        AclSubcommand::Deny(entries) => return put(&target, entries, Effect::Deny).await,
+    let output = command.target.output;
+    match &command.command {
+        AclSubcommand::Allow(entries) => put(&target, entries, Effect::Allow).await?,
+        AclSubcommand::Deny(entries) => put(&target, entries, Effect::Deny).await?,
         AclSubcommand::Remove { user, resource, default, .. } => {
-            return remove(&target, user, resource.as_deref(), policy_type(*default)).await;
+            remove(&target, user, resource.as_deref(), policy_type(*default)).await?;
         }
-        AclSubcommand::List { user } => list(&target, user.as_deref()).await?,
+        AclSubcommand::List { user } => return list(&target, user.as_deref()).await?.print(output),
         AclSubcommand::Explain { user, actions, resource, source_ip } => {
             let query = ExplainAccess {
                 username: user.as_str().into(),
@@ -91,11 +92,11 @@ pub(crate) async fn acl(command: &AclCommand) -> Result<()> {
                 actions: actions.as_str().into(),
                 source_ip: source_ip.map(|ip| ip.to_string().into()),
             };
-            explain(&target, &query).await?
+            return explain(&target, &query).await?.print(output);
         }
-        AclSubcommand::Import { file } => import(&target, file).await?,
-    };
-    table.print(command.target.output)
+        AclSubcommand::Import { file } => import(&target, file).await?.print(output)?,
+    }
+    target.ensure_complete().await
 }
 
 fn policy_type(is_default: bool) -> &'static str {

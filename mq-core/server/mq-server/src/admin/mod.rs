@@ -185,6 +185,27 @@ impl AdminSubcommand {
             Self::Namesrv(command) => !matches!(command, name_servers::NamesrvSubcommand::Config { .. }),
         }
     }
+
+    /// True if the command is complete only when every broker name has its change.
+    fn changes_every_broker(&self) -> bool {
+        use brokers::BrokerSubcommand::{Clean, Set};
+        match self {
+            Self::Topic(_) | Self::Group(_) => self.is_mutating(),
+            Self::Offset(command) => command.changes_every_broker(),
+            Self::Broker(Set { broker, .. } | Clean { broker, .. }) => broker.is_none(),
+            _ => false,
+        }
+    }
+}
+
+/// Fails if a change has missed broker names. A master that only the name servers have lost still serves its clients.
+fn ensure_none_absent(brokers: &[String]) -> Result<()> {
+    ensure!(
+        brokers.is_empty(),
+        "the change has not reached {}, which has no registered master: if clients still reach that broker, stop it",
+        brokers.join(", ")
+    );
+    Ok(())
 }
 
 pub(crate) async fn run(options: &AdminOptions) -> Result<()> {
@@ -203,13 +224,9 @@ pub(crate) async fn run(options: &AdminOptions) -> Result<()> {
         let result = execute(&admin, &options.command).await;
         let table = result.map_err(|error| options.common.with_hint(error))?;
         table.print(options.common.output)?;
-        if options.command.is_mutating()
-            && matches!(options.command, AdminSubcommand::Topic(_) | AdminSubcommand::Group(_))
-        {
+        if options.command.changes_every_broker() {
             // The change has been made, so a failure to read the names is no failure of the command.
-            for name in admin.brokers_without_master().await.unwrap_or_default() {
-                let _ = writeln!(std::io::stderr(), "broker {name} has no master, so it lacks this change for now");
-            }
+            ensure_none_absent(&admin.brokers_without_master().await.unwrap_or_default())?;
         }
         let Some(seconds) = options.watch else { return table.outcome() };
         if let Err(failure) = table.outcome() {

@@ -68,6 +68,10 @@ impl OffsetSubcommand {
         | Self::Clone { apply, .. }) = self;
         *apply
     }
+
+    pub(super) fn changes_every_broker(&self) -> bool {
+        self.is_mutating() && !matches!(self, Self::SkipOne { .. })
+    }
 }
 
 pub(super) async fn offset(admin: &Admin, command: &OffsetSubcommand) -> Result<OutputTable> {

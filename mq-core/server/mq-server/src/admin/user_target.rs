@@ -15,6 +15,7 @@ use mq_protocol::body::{AccessExplanation, AclInfo, ImportedUsers, UserChange, U
 use mq_protocol::header::ExplainAccess;
 use mq_protocol::ids::UnixMillis;
 
+use super::ensure_none_absent;
 use crate::arguments::BrokerConfigOptions;
 use crate::credentials::{ClientSecurityFlags, with_credentials_hint};
 use crate::endpoint::{EndpointAddress, StoreEndpoint};
@@ -66,9 +67,24 @@ enum UserBackend {
         description: String,
         /// The broker names whose authentication is disabled.
         open_brokers: Vec<String>,
-        /// The broker names without a registered master.
-        absent_brokers: Vec<String>,
+        /// `None`: the command is for one broker.
+        cluster: Option<ClusterMasters>,
     },
+}
+
+/// The masters of several broker names, all of which a change has to reach.
+struct ClusterMasters {
+    admin: Admin,
+    /// The broker names that had no registered master before the change.
+    absent: Vec<String>,
+}
+
+impl ClusterMasters {
+    async fn read(admin: Admin) -> Result<Option<Self>> {
+        let has_several = admin.masters().await.is_ok_and(|masters| masters.len() > 1);
+        let absent = admin.brokers_without_master().await?;
+        Ok((has_several || !absent.is_empty()).then_some(Self { admin, absent }))
+    }
 }
 
 /// Prints a line on stderr, so that stdout has nothing but a secret or a table.
@@ -126,9 +142,8 @@ impl UserTargetOptions {
         let users = admin.users(self.broker.as_deref()).await.map_err(|error| with_credentials_hint(error.into()));
         let users = users.with_context(|| format!("cannot find the brokers at {addresses}, so nothing was done"))?;
         let description = format!("in the cluster at {addresses}");
-        let absent_brokers = admin.brokers_without_master().await?;
-        let backend =
-            UserBackend::Brokers { open_brokers: users.open_brokers().await, absent_brokers, users, description };
+        let cluster = if self.broker.is_none() { ClusterMasters::read(admin).await? } else { None };
+        let backend = UserBackend::Brokers { open_brokers: users.open_brokers().await, cluster, users, description };
         Ok(UserTarget { backend, credentials_store })
     }
 
@@ -141,12 +156,12 @@ impl UserTargetOptions {
             _ => self.security.resolve(address).await?,
         };
         let admin = Admin::new(ClientOptions::new(address).security(security))?;
-        let (users, absent_brokers) = match endpoint.address {
-            EndpointAddress::Broker(_) => (admin.users_at(address), Vec::new()),
-            EndpointAddress::NameServers(_) => (admin.users(None).await?, admin.brokers_without_master().await?),
+        let (users, cluster) = match endpoint.address {
+            EndpointAddress::Broker(_) => (admin.users_at(address), None),
+            EndpointAddress::NameServers(_) => (admin.users(None).await?, ClusterMasters::read(admin).await?),
         };
         let description = format!("through the running server on {}", store.display());
-        Ok(UserBackend::Brokers { open_brokers: users.open_brokers().await, absent_brokers, users, description })
+        Ok(UserBackend::Brokers { open_brokers: users.open_brokers().await, cluster, users, description })
     }
 }
 
@@ -207,6 +222,14 @@ impl UserTarget {
         }
     }
 
+    /// Fails if a broker name has missed the changes. A command calls this last, so that a new secret is not lost.
+    pub(super) async fn ensure_complete(&self) -> Result<()> {
+        let UserBackend::Brokers { cluster: Some(cluster), .. } = &self.backend else { return Ok(()) };
+        ensure_none_absent(&cluster.absent)?;
+        // A master may have left meanwhile. A caller that has changed its own secret can no longer ask.
+        ensure_none_absent(&cluster.admin.brokers_without_master().await.unwrap_or_default())
+    }
+
     /// Says where the commands act.
     pub(super) fn description(&self) -> String {
         match &self.backend {
@@ -216,16 +239,11 @@ impl UserTarget {
     }
 
     fn report<T>(&self, done: &str, brokers: &[(String, T)]) {
-        let UserBackend::Brokers { open_brokers, absent_brokers, .. } = &self.backend else {
+        let UserBackend::Brokers { open_brokers, .. } = &self.backend else {
             return note(format_args!("{done} {}", self.description()));
         };
         let names: Vec<&str> = brokers.iter().map(|(name, _)| name.as_str()).collect();
         note(format_args!("{done} {} (broker {})", self.description(), names.join(", ")));
-        for broker in absent_brokers {
-            note(format_args!(
-                "broker {broker} has no registered master and lacks the change until it has one: if clients still reach it, stop it"
-            ));
-        }
         for broker in open_brokers {
             note(format_args!(
                 "broker {broker} was started with authentication disabled and stays open: users and access lists apply \

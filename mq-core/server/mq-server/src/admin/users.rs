@@ -103,7 +103,7 @@ pub(crate) async fn user(command: &UserCommand) -> Result<()> {
     match &command.command {
         UserSubcommand::Add { name, is_super, secret } => add(&target, name, *is_super, secret, output).await,
         UserSubcommand::Apply { file, keep } => user_manifest::apply(&target, file, keep.unwrap_or_default()).await,
-        UserSubcommand::List => list(&target).await?.print(output),
+        UserSubcommand::List => return list(&target).await?.print(output),
         UserSubcommand::Disable { name } => set_status(&target, name, UserStatus::Disabled, "disabled").await,
         UserSubcommand::Enable { name } => set_status(&target, name, UserStatus::Enabled, "enabled").await,
         UserSubcommand::Rotate { name, keep, secret } => {
@@ -122,7 +122,8 @@ pub(crate) async fn user(command: &UserCommand) -> Result<()> {
             let change = UserChange { username: name.clone(), quotas, ..UserChange::default() };
             target.edit(&UserEdit::Change(change), &format!("the quotas of {name} are changed")).await
         }
-    }
+    }?;
+    target.ensure_complete().await
 }
 
 async fn add(

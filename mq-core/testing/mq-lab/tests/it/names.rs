@@ -58,7 +58,7 @@ fn a_name_that_was_down_never_serves_a_user_who_was_disabled_meanwhile() {
     assert_eq!(send(&user, broker, "orders").unwrap(), SUCCESS);
     cluster.kill_name("broker-b").unwrap();
     cluster.wait_for_views().unwrap();
-    cluster.mq(&["user", "disable", NamesCluster::USER]).unwrap();
+    cluster.mq(&["user", "disable", NamesCluster::USER]).unwrap_err();
 
     // The user tries throughout the start, until the broker serves others.
     std::thread::scope(|scope| {
@@ -72,6 +72,23 @@ fn a_name_that_was_down_never_serves_a_user_who_was_disabled_meanwhile() {
         cluster.start_name("broker-b").unwrap();
     });
     assert_eq!(send(&user, broker, "orders").unwrap(), NO_PERMISSION);
+}
+
+#[test]
+fn a_change_that_misses_a_name_exits_with_an_error() {
+    let mut cluster = start(1);
+    cluster.kill_name("broker-b").unwrap();
+    cluster.wait_for_views().unwrap();
+    for command in [
+        &["user", "disable", NamesCluster::USER][..],
+        &["acl", "deny", NamesCluster::USER, "Pub", "Topic:orders"][..],
+        &["admin", "group", "create", "packers"][..],
+        &["admin", "broker", "set", "transactionCheckMax=7"][..],
+    ] {
+        let error = cluster.mq(command).unwrap_err().to_string();
+        assert!(error.contains("has not reached broker-b"), "{error}");
+    }
+    cluster.mq(&["user", "list"]).unwrap();
 }
 
 #[test]
