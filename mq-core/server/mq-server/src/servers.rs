@@ -163,6 +163,7 @@ impl OpenBroker {
         };
         let node = opened.context("opening the store panicked")?.with_context(|| format!("cannot start on {store}"))?;
         let handle = node.handle();
+        handle.config().save_names();
         StoreEndpoint::save(handle.config(), EndpointAddress::Broker(dialable(ports.main_address()).to_string()));
         ports.print_banner(handle.config());
         Ok(Self { node, grpc: GrpcServer::new(handle), ports })

@@ -26,7 +26,7 @@ pub(crate) fn load_with_name_servers(
     options: &BrokerConfigOptions,
     name_servers: Option<&str>,
 ) -> Result<BrokerConfig> {
-    let mut config = BrokerConfig::default();
+    let mut config = BrokerConfig::unnamed();
     if let Some(path) = &options.config {
         let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         let warnings = config.apply(&text).with_context(|| format!("{}", path.display()))?;
@@ -47,6 +47,7 @@ pub(crate) fn load_with_name_servers(
     }
     reject_incompatible_store(&config.store_root)?;
     config.apply_changed()?;
+    config.resolve_names()?;
     if let Some(host) = &options.bind {
         config.bind_address = host.clone();
     }

@@ -29,6 +29,7 @@ macro_rules! fields {
 pub(crate) mod delay_levels;
 mod host;
 mod hours;
+mod identity;
 mod keys;
 mod kinds;
 mod live;
@@ -51,6 +52,7 @@ use mq_store::IndexOptions;
 use delay_levels::DelayLevels;
 pub use host::{Host, HostError};
 pub(crate) use hours::DeleteHours;
+pub use identity::StoredNameError;
 pub(crate) use keys::{change_of, scope_of};
 pub use keys::{is_secret, key_of_variable};
 pub use live::LiveConfig;

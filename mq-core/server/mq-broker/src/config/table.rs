@@ -62,12 +62,12 @@ const PERCENTAGE: FnCodec<u8> = FnCodec {
 };
 
 const NAME_AND_ADDRESSES: &[Setting] = &[
-    setting("brokerClusterName", "DefaultCluster", NextStart, &ConfigField(|c| &mut c.cluster_name, NAME))
+    setting("brokerClusterName", "DefaultCluster", Never, &ConfigField(|c| &mut c.cluster_name, NAME))
         .shared(Identical)
-        .help("The cluster that the broker belongs to."),
-    setting("brokerName", "$HOSTNAME", NextStart, &ConfigField(|c| &mut c.broker_name, NAME))
+        .help("The cluster that the broker belongs to. The store remembers it, and rejects another."),
+    setting("brokerName", "$HOSTNAME", Never, &ConfigField(|c| &mut c.broker_name, NAME))
         .shared(Identical)
-        .help("Name servers and clients know the broker by this name."),
+        .help("Name servers and clients know the broker by this name. The store remembers it, and rejects another."),
     setting("bindAddress", "127.0.0.1", Never, &ConfigField(|c| &mut c.bind_address, HOST))
         .help("The broker listens on this address; RocketMQ listens on all addresses."),
     setting("listenPort", "10911", Never, &ConfigField(|c| &mut c.listen_port, PORT)).help(

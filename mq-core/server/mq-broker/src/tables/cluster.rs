@@ -38,7 +38,7 @@ pub(crate) struct ClusterFile {
 }
 
 impl ClusterFile {
-    /// Lets a lone broker keep its keys under another name. The default name is that of the host, which may change.
+    /// Lets a lone broker keep its keys when an operator renames it.
     fn with_name(mut self, name: &str) -> Self {
         if self.name != name && self.names.is_empty() {
             for (owner, _) in self.placements.values_mut().flat_map(|it| &mut Arc::make_mut(it).segments) {

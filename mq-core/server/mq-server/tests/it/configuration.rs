@@ -46,6 +46,21 @@ fn tools_cannot_override_a_flag() {
 }
 
 #[test]
+fn store_keeps_the_names_of_its_first_start() {
+    let directory = tempfile::tempdir().unwrap();
+    for flags in [&["--set", "brokerName=old-host", "--set", "brokerClusterName=C"][..], &[][..]] {
+        let mq = MqProcess::up(directory.path(), flags);
+        assert!(mq.stdout_lines.iter().any(|line| line.ends_with("(old-host of C)")), "{:?}", mq.stdout_lines);
+        assert!(mq.stop().success());
+    }
+    let store = directory.path().to_str().unwrap();
+    for setting in ["brokerName=other", "brokerClusterName=other"] {
+        let (success, _, error) = run_mq(&["broker", "--store", store, "--port", "0", "--set", setting]);
+        assert!(!success && error.contains("is other, but this store belongs to"), "{error}");
+    }
+}
+
+#[test]
 fn misspelt_key_in_a_flag_is_an_error_with_a_suggestion() {
     let (success, _, error) = run_mq(&["broker", "--set", "flushDiskTyp=ASYNC_FLUSH"]);
     assert!(!success && error.contains("did you mean flushDiskType?"), "{error}");

@@ -73,7 +73,7 @@ fn banner_shows_flush_mode_and_store_directory() {
         let output = mq.stdout_lines.join("\n");
         assert!(output.contains(flush), "{output}");
         assert!(output.contains(&format!("store        {}", store.display())), "{output}");
-        assert_eq!(output.contains("(b of C)"), text.contains("brokerName"), "{output}");
+        assert!(output.contains("(b of C)"), "{output}");
         assert!(mq.stop().success());
     }
     // Settings that a tool changed take precedence over broker.conf here, too.
