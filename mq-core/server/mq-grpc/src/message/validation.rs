@@ -17,8 +17,10 @@ use crate::rejection::Rejection;
 const MAX_MESSAGE_ID_BYTES: usize = 255;
 const MAX_MESSAGE_GROUP_BYTES: usize = 63;
 const MAX_USER_PROPERTIES: usize = 128;
-/// Limit of a message's texts besides its body. A record has room for twice as much, and retries add some.
-const MAX_PROPERTY_BYTES: usize = 16 << 10;
+/// Limit of a message's user properties, keys and tag.
+const MAX_USER_BYTES: usize = 16 << 10;
+/// Limit of all its texts besides the body. A record has room for 32 KiB, and retries add some.
+const MAX_PROPERTY_BYTES: usize = 20 << 10;
 const MAX_FIRST_CHECK_DELAY: Duration = Duration::from_secs(3600);
 /// How much of a client's text an error repeats.
 const MAX_QUOTED_BYTES: usize = 80;
@@ -42,14 +44,7 @@ pub(super) fn validate(message: &v2::Message, max_body_bytes: usize) -> Result<V
     let checker_group =
         checker_group.filter(|group| !group.is_empty() && system.message_type() == MessageType::Transaction);
     check_user_properties(user_properties, checker_group.is_some())?;
-    let property_bytes = property_bytes(system, user_properties);
-    if property_bytes > MAX_PROPERTY_BYTES {
-        let message = format!(
-            "the properties, keys and tag take {property_bytes} bytes, the limit is {MAX_PROPERTY_BYTES}; move some of \
-             them into the body"
-        );
-        return Err(Rejection::new(Code::MessagePropertiesTooLarge, message));
-    }
+    let property_bytes = check_property_bytes(system, user_properties)?;
     if body.is_empty() {
         return Err(Rejection::new(Code::MessageBodyEmpty, "message body cannot be empty"));
     }
@@ -127,11 +122,23 @@ fn check_user_properties(properties: &HashMap<String, String>, is_for_checker: b
     Ok(())
 }
 
-fn property_bytes(system: &SystemProperties, user_properties: &HashMap<String, String>) -> usize {
-    let named = [system.tag(), system.message_group(), system.lite_topic(), system.trace_context()];
-    let others = system.keys.iter().chain([&system.message_id, &system.born_host]);
-    let user = user_properties.iter().map(|(name, value)| name.len() + value.len());
-    named.into_iter().map(str::len).chain(others.map(String::len)).chain(user).sum()
+/// Returns the length of all texts together.
+fn check_property_bytes(system: &SystemProperties, properties: &HashMap<String, String>) -> Result<usize, Rejection> {
+    let properties = properties.iter().map(|(name, value)| name.len() + value.len());
+    let user_bytes = properties.chain(system.keys.iter().map(String::len)).sum::<usize>() + system.tag().len();
+    let others =
+        [system.message_group(), system.lite_topic(), system.trace_context(), &system.message_id, &system.born_host];
+    let all_bytes = user_bytes + others.into_iter().map(str::len).sum::<usize>();
+    for (what, bytes, limit) in [
+        ("the properties, keys and tag", user_bytes, MAX_USER_BYTES),
+        ("all texts, including the trace context and the born host,", all_bytes, MAX_PROPERTY_BYTES),
+    ] {
+        if bytes > limit {
+            let message = format!("{what} take {bytes} bytes, the limit is {limit}; move some of them into the body");
+            return Err(Rejection::new(Code::MessagePropertiesTooLarge, message));
+        }
+    }
+    Ok(all_bytes)
 }
 
 /// Judges a message by its fields. The type that it names counts only for a transaction, which has no field of its own.
@@ -237,7 +244,8 @@ pub(super) mod tests {
             (|m| (0..129).for_each(|n| property(m, &n.to_string(), "v")), Code::MessagePropertiesTooLarge),
             (|m| property(m, "k", &"v".repeat(16_000)), Code::Ok),
             (|m| property(m, "k", &"v".repeat(16_384)), Code::MessagePropertiesTooLarge),
-            (|m| system(m).keys = vec!["k".repeat(1024); 16], Code::MessagePropertiesTooLarge),
+            (|m| system(m).keys = vec!["k".repeat(1024); 17], Code::MessagePropertiesTooLarge),
+            (|m| system(m).born_host = "h".repeat(20 << 10), Code::MessagePropertiesTooLarge),
             (|m| m.body.clear(), Code::MessageBodyEmpty),
             (|m| m.body = vec![0_u8; MAX_BODY_BYTES].into(), Code::Ok),
             (|m| m.body = vec![0_u8; MAX_BODY_BYTES + 1].into(), Code::MessageBodyTooLarge),

@@ -160,3 +160,19 @@ async fn delayed_message_comes_at_its_time_unless_it_is_recalled() {
     assert!(visible(&cluster, "reminders", "RECALLED").await.is_empty());
     assert_eq!(recall("reminders", &handle).await.0, Code::Forbidden, "its time has passed");
 }
+
+#[tokio::test]
+async fn only_properties_keys_and_tag_count_toward_16_kib() {
+    let cluster = Cluster::start().await;
+    let mut client = cluster.client("p").await;
+    for (bytes, expected) in [(16_384, Code::Ok), (16_385, Code::MessagePropertiesTooLarge)] {
+        let mut sent = message("orders", "A", |system| {
+            system.tag = Some("t".into());
+            system.keys = vec!["k".into()];
+            system.born_host = "shop".into();
+            system.trace_context = Some("00-ab".into());
+        });
+        sent.user_properties.insert("p".into(), "v".repeat(bytes - 3));
+        assert_eq!(code(&send(&mut client, vec![sent]).await.status), expected, "{bytes}");
+    }
+}
