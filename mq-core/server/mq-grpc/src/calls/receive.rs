@@ -26,8 +26,8 @@ use crate::transport::Peer;
 
 /// The part of a call's time that is kept for its response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
-/// A client that names no wait has added its request timeout to the deadline. This is half of its default.
-const UNNAMED_WAIT_MARGIN: Duration = Duration::from_millis(1500);
+/// The clients' default. It applies while a client's settings are unknown.
+const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Clients repeat a receive 20 ms after TOO_MANY_REQUESTS, so the rejection waits.
 const THROTTLE_DELAY: Duration = Duration::from_millis(100);
 /// A shorter invisible time is a mistake in its unit. Apache's proxy asks for 10 s.
@@ -139,7 +139,7 @@ pub(crate) fn read_request(
         filter: filter.expression,
         max_messages: usize::try_from(request.batch_size).unwrap_or(0),
         invisible_time: invisible_time.transpose()?,
-        wait: wait(request.long_polling_timeout, time_left)?,
+        wait: wait(request.long_polling_timeout, time_left, || request_timeout(call))?,
         attempt_id: attempt_id.map(Into::into),
         from_first: has_header(metadata::CONSUME_FROM, "first"),
         is_orderly: has_header(metadata::CONSUME_ORDER, "true"),
@@ -155,8 +155,17 @@ pub(super) fn invisible_time(duration: Option<ProtoDuration>, min: Duration) -> 
     })
 }
 
+fn request_timeout(call: &Call) -> Duration {
+    let announced = call.session.membership().settings.as_ref().and_then(|settings| settings.request_timeout);
+    announced.and_then(from_proto_duration).unwrap_or(DEFAULT_REQUEST_TIMEOUT)
+}
+
 /// Returns how long a receive waits for a message: as long as the client asks, if its deadline allows that.
-fn wait(asked: Option<ProtoDuration>, time_left: Option<Duration>) -> Result<Duration, Rejection> {
+fn wait(
+    asked: Option<ProtoDuration>,
+    time_left: Option<Duration>,
+    request_timeout: impl FnOnce() -> Duration,
+) -> Result<Duration, Rejection> {
     let illegal = |message: &str| Rejection::new(Code::IllegalPollingTime, message);
     let time_left = time_left.unwrap_or(Duration::MAX);
     let available = time_left
@@ -164,7 +173,8 @@ fn wait(asked: Option<ProtoDuration>, time_left: Option<Duration>) -> Result<Dur
         .ok_or_else(|| illegal("the call's deadline leaves no time for a response; raise the request timeout"))?;
     let asked = match asked {
         Some(asked) => from_proto_duration(asked).ok_or_else(|| illegal("long_polling_timeout is negative"))?,
-        None => time_left.saturating_sub(UNNAMED_WAIT_MARGIN),
+        // A client that names no wait has added its request timeout to the deadline.
+        None => time_left.saturating_sub(request_timeout() / 2),
     };
     Ok(asked.min(available).min(MAX_HOLD))
 }
@@ -189,7 +199,7 @@ mod tests {
             (Some(-1), Some(3000), illegal),
         ] {
             let asked = asked_seconds.map(|seconds| ProtoDuration { seconds, nanos: 0 });
-            let found = wait(asked, left_millis.map(Duration::from_millis));
+            let found = wait(asked, left_millis.map(Duration::from_millis), || DEFAULT_REQUEST_TIMEOUT);
             let found = found.map(|wait| wait.as_millis()).map_err(|rejection| rejection.code);
             assert_eq!(found, expected, "{asked_seconds:?} s with {left_millis:?} ms left");
         }

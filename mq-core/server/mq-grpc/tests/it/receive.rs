@@ -6,6 +6,7 @@ use std::io::Write;
 use bytes::Bytes;
 use mq_client::{Message, Producer};
 use mq_grpc_api::time::to_proto_duration;
+use mq_grpc_api::v2::receive_message_response::Content;
 use mq_grpc_api::v2::{self, ClientType, Code, Encoding, FilterType};
 use mq_protocol::body::{ConsumerData, HeartbeatData, to_json};
 use mq_protocol::codes::request;
@@ -17,7 +18,7 @@ use mq_test_support::{FrameClient, TIMEOUT, equal, eventually};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
 use crate::consumer::{GROUP, HOUR, TOPIC, summary};
-use crate::fixture::{Cluster, resource};
+use crate::fixture::{Cluster, consumer_settings, resource};
 
 type Change = fn(&mut v2::ReceiveMessageRequest);
 
@@ -247,4 +248,22 @@ async fn group_with_pull_and_grpc_members_gets_a_warning() {
     let mut puller = FrameClient::connect(cluster.address.parse().unwrap()).await;
     puller.call(Command::request(request::HEART_BEAT).with_body(to_json(&data))).await;
     assert!(warning().await.unwrap().contains(GROUP));
+}
+
+#[tokio::test]
+async fn receive_that_names_no_wait_leaves_half_of_the_request_timeout() {
+    let cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|_| {}).await;
+    let mut settings = consumer_settings(ClientType::SimpleConsumer, GROUP, TOPIC);
+    settings.request_timeout = Some(to_proto_duration(2 * HOUR));
+    let _stream = consumer.client.start(settings).await;
+    consumer.request.long_polling_timeout = None;
+    let mut request = tonic::Request::new(consumer.request);
+    request.set_timeout(HOUR);
+    let mut responses = consumer.client.receive_message(request).await.unwrap().into_inner();
+    let first = tokio::select! {
+    first = responses.message() => first.unwrap().unwrap().content,
+    () = eventually("a wait", async || cluster.waiting_receives().await > 0) => panic!("the receive waits"),
+    };
+    assert!(matches!(first, Some(Content::Status(status)) if status.code() == Code::MessageNotFound));
 }
