@@ -46,7 +46,12 @@ impl Rejection {
         Self { code, ..self }
     }
 
-    pub(crate) fn into_status(self) -> v2::Status {
+    pub(crate) fn into_status(mut self) -> v2::Status {
+        // Applications look for this name in the text. The rejection of a routed call has it already.
+        let name = self.code.as_str_name();
+        if self.code == Code::InvalidReceiptHandle && !self.message.starts_with(name) {
+            self.message = format!("{name}: {}", self.message);
+        }
         v2::Status { code: self.code.into(), message: self.message }
     }
 

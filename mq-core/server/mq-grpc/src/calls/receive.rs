@@ -148,11 +148,15 @@ pub(crate) fn read_request(
 
 /// Reads the field `invisible_duration`, which has to be set.
 pub(super) fn invisible_time(duration: Option<ProtoDuration>, min: Duration) -> Result<Duration, Rejection> {
-    duration.and_then(from_proto_duration).filter(|time| (min..=MAX_INVISIBLE).contains(time)).ok_or_else(|| {
-        let hours = MAX_INVISIBLE.as_secs() / 3600;
-        let message = format!("set invisible_duration to a time from {} ms to {hours} h", min.as_millis());
-        Rejection::new(Code::IllegalInvisibleTime, message)
-    })
+    // Applications look for these words of Apache's proxy.
+    let problem = match duration.and_then(from_proto_duration) {
+        Some(time) if time > MAX_INVISIBLE => "the invisibleTime is too large",
+        Some(time) if time >= min => return Ok(time),
+        _ => "the invisibleTime is too small",
+    };
+    let hours = MAX_INVISIBLE.as_secs() / 3600;
+    let message = format!("{problem}; set invisible_duration to a time from {} ms to {hours} h", min.as_millis());
+    Err(Rejection::new(Code::IllegalInvisibleTime, message))
 }
 
 fn request_timeout(call: &Call) -> Duration {

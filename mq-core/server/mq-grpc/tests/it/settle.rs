@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mq_admin::TopicSettings;
 use mq_client::PopConsumer;
+use mq_grpc_api::time::to_proto_duration;
 use mq_grpc_api::v2::{self, ClientType, Code};
 use mq_protocol::body::perm;
 use mq_test_support::{equal, eventually};
@@ -368,4 +369,22 @@ async fn client_that_falls_silent_loses_its_leases_with_an_attempt() {
     consumer.receive().await;
     clock.advance(Duration::from_secs(121));
     assert_eq!(summary(&cluster.consumer("other", GROUP, TOPIC).await.receive().await), "a#2");
+}
+
+#[tokio::test]
+async fn rejections_have_the_words_that_applications_look_for() {
+    let cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|_| {}).await;
+    let status = consumer.ack_all(&["damaged"]).await.status.unwrap();
+    assert!(status.message.contains("INVALID_RECEIPT_HANDLE"), "{status:?}");
+    for (time, words) in [(HOUR, "INVALID_RECEIPT_HANDLE"), (13 * HOUR, "the invisibleTime is too large")] {
+        let request = v2::ChangeInvisibleDurationRequest {
+            group: resource(GROUP),
+            topic: resource(TOPIC),
+            invisible_duration: Some(to_proto_duration(time)),
+            ..Default::default()
+        };
+        let status = consumer.client.change_invisible_duration(request).await.unwrap().into_inner().status.unwrap();
+        assert!(status.message.contains(words), "{status:?}");
+    }
 }
