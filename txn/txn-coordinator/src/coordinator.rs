@@ -325,6 +325,11 @@ impl Coordinator {
         self.0.state.lock().apply(self.0.clock.now(), StateMachineInput::CheckersChanged(group));
     }
 
+    /// Makes the checks of `group` due whose last attempt has found no producer with a checker.
+    pub fn producer_reachable(&self, group: String) {
+        self.0.state.lock().apply(self.0.clock.now(), StateMachineInput::ProducerReachable(group));
+    }
+
     /// Counts the transactions of each group that are for a checker, and whose last check found none. It returns
     /// the first 20 groups by name.
     #[must_use]

@@ -28,8 +28,8 @@ pub(crate) enum CheckSchedule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckKind {
     Regular,
-    /// A checker has connected or disconnected. The check is no attempt, and does not move the next regular check. So
-    /// reconnections neither hasten nor postpone the parking.
+    /// A checker has connected or disconnected, or a producer has become reachable. The check is no attempt, and does
+    /// not move the next regular check. So reconnections neither hasten nor postpone the parking.
     Extra,
 }
 
@@ -94,7 +94,8 @@ impl CheckSchedule {
     /// Returns the number under which the history shows the delivered check that led to this count.
     pub(crate) fn check_number(self, count: CheckCount) -> u32 {
         match self {
-            Self::Producer => count.checks.into(),
+            // Only an extra check leaves attempts. It has the number of the next regular check.
+            Self::Producer => u32::from(count.checks) + u32::from(count.attempts > 0),
             Self::Checker => count.attempts.max(1),
         }
     }

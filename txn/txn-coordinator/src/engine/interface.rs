@@ -69,6 +69,8 @@ pub enum StateMachineInput {
     CheckNow(HalfOffset),
     /// A checker of this group has connected or disconnected.
     CheckersChanged(String),
+    /// A producer of this group can get checks now.
+    ProducerReachable(String),
     /// A producer could not respond to a check, because its store is unavailable. `age` is the age of the half message.
     StoreUnavailable {
         half: HalfOffset,

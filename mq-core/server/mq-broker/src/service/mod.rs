@@ -106,6 +106,11 @@ impl Service {
         connection
     }
 
+    /// Repeats the checks that have found no producer in this client's groups. Call it when checks can reach it again.
+    pub fn repeat_missed_checks(&self, connection: &Connection) {
+        self.broker.peers.clients.producer_reachable(connection.id());
+    }
+
     /// Closes a connection, drops its held requests, and takes its client out of its groups.
     pub fn disconnect(&self, connection: &Connection) {
         connection.close();

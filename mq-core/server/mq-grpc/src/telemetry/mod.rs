@@ -4,6 +4,7 @@
 //! broker, and attaches to the next one with the client's last settings.
 
 mod forwarded;
+mod keepalive;
 mod requests;
 mod routed;
 mod settings;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::BoxStream;
 use mq_auth::Principal;
 use mq_broker::QueuedPushRequest;
 use mq_broker::limits::CLIENT_RESPONSE_TIMEOUT;
@@ -43,7 +44,7 @@ pub(crate) fn open(
     is_routed: bool,
     incoming: Streaming<v2::TelemetryCommand>,
 ) -> BoxStream<'static, Result<v2::TelemetryCommand, Status>> {
-    let (outgoing, mut commands) = mpsc::channel(1);
+    let (outgoing, commands) = mpsc::channel(1);
     let stream = TelemetryStream {
         server,
         caller,
@@ -56,7 +57,7 @@ pub(crate) fn open(
         applied: None,
     };
     tokio::spawn(mq_process::catch_async(stream.run()));
-    stream::poll_fn(move |context| commands.poll_recv(context)).map(|item: Item| *item).boxed()
+    keepalive::with_keepalives(commands).map(|item: Item| *item).fuse().boxed()
 }
 
 struct TelemetryStream {
@@ -170,6 +171,7 @@ impl TelemetryStream {
     ) -> Result<(), StreamEnd> {
         let call = Call { broker: broker.clone(), session: broker.session(&self.caller)?, deadline: None };
         let mut registration = StreamRegistration::new(call.session.clone());
+        call.service().repeat_missed_checks(call.connection());
         let mut group_changes = call.service().group_changes();
         // The steps are boxed, so that an idle stream keeps only the memory for waiting.
         Box::pin(self.restore_settings(&call)).await?;

@@ -170,7 +170,7 @@ impl Client {
 /// A client's end of its telemetry stream. Dropping it cancels the stream.
 pub(crate) struct Telemetry {
     commands: mpsc::UnboundedSender<v2::TelemetryCommand>,
-    incoming: Streaming<v2::TelemetryCommand>,
+    pub(crate) incoming: Streaming<v2::TelemetryCommand>,
 }
 
 impl Telemetry {
@@ -182,7 +182,15 @@ impl Telemetry {
 
     /// Waits for the broker's next command. An error is the status with which the stream has ended, which may be OK.
     pub(crate) async fn next(&mut self) -> Result<Command, Status> {
-        let command = timeout(TIMEOUT, self.incoming.message()).await.expect("the broker sends a command")?;
+        let skipping_keepalives = async {
+            loop {
+                match self.incoming.message().await {
+                    Ok(Some(v2::TelemetryCommand { status: Some(status), .. })) if status.message == "keepalive" => {}
+                    read => return read,
+                }
+            }
+        };
+        let command = timeout(TIMEOUT, skipping_keepalives).await.expect("the broker sends a command")?;
         command.map(|command| command.command.unwrap()).ok_or_else(|| Status::ok("the stream has ended"))
     }
 

@@ -8,7 +8,8 @@ use mq_protocol::body::{self, ConsumeDirectlyResult, DirectResult};
 use mq_protocol::codes::request;
 use mq_protocol::command;
 use mq_protocol::header::{ConsumerRunningInfo, SendMessage, SendMessageResponse};
-use mq_test_support::FrameClient;
+use mq_test_support::{FrameClient, TIMEOUT};
+use tokio::time::timeout;
 
 use crate::fixture::{Cluster, Telemetry, consumer_settings, producer_settings};
 
@@ -150,4 +151,16 @@ async fn settings_are_limited_for_a_client_and_for_its_connection() {
     let ended = client.open_stream().await.sync_settings(settings_of(250)).await.unwrap_err();
     assert!(ended.message().contains("use fewer clients"), "{ended}");
     cluster.client("other").await.start(settings_of(250)).await;
+}
+
+#[tokio::test]
+async fn idle_stream_gets_a_keepalive() {
+    let cluster = Cluster::start().await;
+    let without_settings = cluster.client("reopened").await.open_stream().await;
+    let mut stream = cluster.client("p").await.open_stream().await;
+    let settings = stream.sync_settings(producer_settings(&["orders"])).await.unwrap();
+    for (mut stream, expected) in [(without_settings, None), (stream, Some(Command::Settings(settings)))] {
+        let keepalive = timeout(TIMEOUT, stream.incoming.message()).await.expect("a keepalive arrives");
+        assert_eq!(keepalive.unwrap().unwrap().command, expected);
+    }
 }

@@ -179,8 +179,25 @@ async fn no_check_counts_while_the_sender_has_no_stream() {
         let half = details(&cluster, attempts).await.half;
         assert_eq!((half.state, half.checks), (TxnState::Open, Some(0)));
     }
-    let mut stream = sender.start(producer_settings(&[])).await;
+    let mut stream = sender.open_stream().await;
     assert_eq!(next_check(&clock, &mut stream).await.transaction_id, id);
+}
+
+#[tokio::test]
+async fn missed_check_is_sent_as_soon_as_a_producer_has_a_stream() {
+    for is_sender in [true, false] {
+        let (cluster, clock) = start(1).await;
+        let mut sender = cluster.client("sender").await;
+        send_half(&mut sender, "A").await;
+        clock.advance(CHECK_INTERVAL);
+        details(&cluster, 1).await;
+        let mut stream = if is_sender {
+            sender.open_stream().await
+        } else {
+            cluster.client("successor").await.start(producer_settings(&[TOPIC])).await
+        };
+        assert!(matches!(stream.next().await, Ok(Command::RecoverOrphanedTransactionCommand(_))));
+    }
 }
 
 #[tokio::test]

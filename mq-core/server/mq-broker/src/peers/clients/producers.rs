@@ -24,6 +24,8 @@ pub(super) struct Producers {
 #[derive(Default)]
 pub(super) struct CheckerChanges {
     pub(super) groups: HashSet<String>,
+    /// The groups in which a gRPC producer has become reachable.
+    pub(super) reachable_groups: HashSet<String>,
     pub(super) added: Arc<Notify>,
 }
 
@@ -32,6 +34,13 @@ impl CheckerChanges {
         // Nobody takes the groups on a slave. A group beyond the limit waits for its next regular check.
         if self.groups.len() < MAX_PRODUCER_GROUPS {
             self.groups.insert(group.to_owned());
+        }
+        self.added.notify_one();
+    }
+
+    pub(super) fn add_reachable(&mut self, group: &str) {
+        if self.reachable_groups.len() < MAX_PRODUCER_GROUPS {
+            self.reachable_groups.insert(group.to_owned());
         }
         self.added.notify_one();
     }
@@ -109,7 +118,10 @@ impl Producers {
         if !is_known && producer.reads_markers() {
             self.checker_changes.add(group);
         }
-        members.insert(producer.client.connection.id(), producer);
+        let has_stream = matches!(producer.client.connection.check_scope(), CheckScope::Topics);
+        if members.insert(producer.client.connection.id(), producer).is_none() && has_stream {
+            self.checker_changes.add_reachable(group);
+        }
         true
     }
 

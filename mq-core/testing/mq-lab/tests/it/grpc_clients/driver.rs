@@ -38,10 +38,14 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn start(topology: Topology) -> Result<Self> {
+        Self::start_with(topology, &[])
+    }
+
+    pub(super) fn start_with(topology: Topology, settings: &[&str]) -> Result<Self> {
         let directory = TempDir::new()?;
         let security = TestSecurity::new(directory.path())?;
         Ok(Self {
-            common_broker: Arc::new(Mutex::new(Deployment::start(topology, directory.path(), &[], &security)?)),
+            common_broker: Arc::new(Mutex::new(Deployment::start(topology, directory.path(), settings, &security)?)),
             own_brokers: Mutex::default(),
             forwarders: Mutex::default(),
             topology,

@@ -71,6 +71,16 @@ fn the_first_receive_returns_a_waiting_message() {
     passes("names-receive", java_client);
 }
 
+/// nginx cuts a stream after 50 s of silence, as HAProxy does. These clients would reopen it after 300 s.
+#[test]
+fn go_and_python_get_a_check_after_the_idle_timeout_of_a_proxy() {
+    let scenario = ["transaction-check"];
+    for program in [Command::new(built("grpc-go/scenarios")), python("python/main.py")] {
+        let driver = Driver::start_with(Topology::TwoNamesBehindNginx, &["transactionTimeOut=55000"]).unwrap();
+        run(&driver, &format!("{program:?}"), &scenario, &scenario, |_| program);
+    }
+}
+
 fn works_behind_nginx(client: &str, max_absent: usize, program: impl FnOnce(&Path) -> Command) {
     every_scenario_passes(Topology::TwoNamesBehindNginx, client, max_absent, program);
 }
