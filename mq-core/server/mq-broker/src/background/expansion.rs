@@ -5,13 +5,14 @@
 //! These groups get an offset here at once, wherever their clients would start.
 //! Without a controller, a new master also copies the users.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_auth::{AuthenticationMode, UserTable};
 use mq_net::{Connector, RpcClient, RpcError};
 use mq_protocol::body::{self, BodyError, ClusterInfo, MASTER_ID, SubscriptionGroupTable};
+use mq_protocol::cluster::NameRecord;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::topic;
@@ -82,13 +83,21 @@ pub(crate) async fn copy_groups_once(broker: &Arc<Broker>) {
     }
 }
 
-/// Gives an offset to each group that has read a topic only at other masters. Returns false unless a name server and all
-/// registered masters have responded.
-pub(crate) async fn copy_missing_readers(broker: &Arc<Broker>) -> bool {
-    let existing_topics = user_topics(&broker.settings.config, &broker.metadata.topics);
+/// Gives an offset to each group that has read a topic only at other masters. Fails unless every broker responds.
+pub(crate) async fn copy_missing_readers(broker: &Arc<Broker>) -> Result<(), String> {
+    let config = &broker.settings.config;
+    let existing_topics = user_topics(config, &broker.metadata.topics);
     let scope = MetadataCopyScope { existing_topics, ..MetadataCopyScope::default() };
-    let mut failing = HashSet::new();
-    copy_from_cluster(broker, &scope, &mut failing).await && failing.is_empty()
+    let masters = other_masters(config).await.ok_or("no name server responds")?;
+    for NameRecord { name, .. } in broker.metadata.cluster.view().members() {
+        if *name != config.broker_name && !masters.contains_key(name) {
+            return Err(format!("{name} has no registered master"));
+        }
+    }
+    for (name, address) in masters {
+        copy_from(broker, &address, &scope).await.map_err(|error| format!("{name}: {error}"))?;
+    }
+    Ok(())
 }
 
 /// Gives a new master outside a replica group the users of another master. It is new while it has no topic, and no user
@@ -107,7 +116,7 @@ pub(crate) async fn copy_users(broker: &Arc<Broker>) {
         return;
     }
     let copying = async {
-        for master in other_masters(config).await.unwrap_or_default() {
+        for master in other_masters(config).await.unwrap_or_default().into_values() {
             match copy_users_from(broker, &master).await {
                 Ok(false) => {}
                 Ok(true) => return,
@@ -176,7 +185,7 @@ pub(crate) fn user_topics(config: &BrokerConfig, topics: &TopicTable) -> HashSet
 async fn copy_from_cluster(broker: &Arc<Broker>, scope: &MetadataCopyScope, failing: &mut HashSet<String>) -> bool {
     let Some(masters) = other_masters(&broker.settings.config).await else { return false };
     let mut is_complete = true;
-    for master in masters {
+    for master in masters.into_values() {
         let Err(error) = copy_from(broker, &master, scope).await else {
             failing.remove(&master);
             continue;
@@ -190,15 +199,19 @@ async fn copy_from_cluster(broker: &Arc<Broker>, scope: &MetadataCopyScope, fail
     is_complete
 }
 
-/// Returns the addresses of the cluster's other masters. `None`: no name server responds.
-async fn other_masters(config: &BrokerConfig) -> Option<Vec<String>> {
+/// Returns the addresses of the cluster's other masters by their broker names. `None`: no name server responds.
+async fn other_masters(config: &BrokerConfig) -> Option<BTreeMap<String, String>> {
     for name_server in &config.name_servers {
         match cluster_info(&config.security.connector(), name_server).await {
             Ok(info) => {
                 let brokers = info.broker_addr_table.into_values();
                 let others = brokers
                     .filter(|data| data.cluster == config.cluster_name && data.broker_name != config.broker_name);
-                return Some(others.filter_map(|mut data| data.broker_addrs.remove(&MASTER_ID)).collect());
+                return Some(
+                    others
+                        .filter_map(|mut data| Some((data.broker_name, data.broker_addrs.remove(&MASTER_ID)?)))
+                        .collect(),
+                );
             }
             Err(error) => debug!(name_server, %error, "the brokers of the cluster were not listed"),
         }

@@ -246,6 +246,16 @@ async fn group_has_lag_in_a_topic_whose_member_is_stopped() {
 }
 
 #[tokio::test]
+async fn removal_is_rejected_while_another_broker_is_down() {
+    let (_name_server, mut a, b) = cluster().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    b.broker.stop().await.unwrap();
+    let remark = a.client.call(change(&DrainCommand::Remove)).await.remark.unwrap_or_default();
+    assert!(remark.contains("which groups read its topics"), "{remark}");
+}
+
+#[tokio::test]
 async fn two_names_cannot_drain_to_each_other() {
     let (_name_server, mut a, mut b) = cluster().await;
     call_ok(&mut a.client, drain_to("b")).await;

@@ -39,11 +39,11 @@ impl Service {
                 }
                 if own.state == NameState::Moved
                     && matches!(command, DrainCommand::Remove)
-                    && !Box::pin(copy_missing_readers(&broker)).await
+                    && let Err(cause) = Box::pin(copy_missing_readers(&broker)).await
                 {
                     let name = &own.name;
                     return Err(rejection(format!(
-                        "{name} cannot ask every master which groups read its topics; see its log, and try again"
+                        "{name} cannot ask every master which groups read its topics, so try again later: {cause}"
                     )));
                 }
                 Ok(Completion::blocking(&broker, move |broker| apply(broker, &by, command).and_then(ready)))
