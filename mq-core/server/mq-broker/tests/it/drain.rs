@@ -256,6 +256,16 @@ async fn removal_is_rejected_while_another_broker_is_down() {
 }
 
 #[tokio::test]
+async fn running_group_has_no_lag_in_a_topic_that_it_never_read() {
+    let (_name_server, mut a, _b) = cluster().await;
+    a.client.heartbeat("client", &[], &[("other", "Other", "*")]).await;
+    a.send_five().await;
+    let request = command(request::GET_CONSUME_STATS, &[("consumerGroup", "other"), ("topic", "T")]);
+    let response = call_ok(&mut a.client, request).await;
+    assert_eq!(body::from_json::<ConsumeStats>("progress", &response.body).unwrap().lag(), 0);
+}
+
+#[tokio::test]
 async fn two_names_cannot_drain_to_each_other() {
     let (_name_server, mut a, mut b) = cluster().await;
     call_ok(&mut a.client, drain_to("b")).await;

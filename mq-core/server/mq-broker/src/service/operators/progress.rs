@@ -62,8 +62,17 @@ impl Service {
                 let named = header.topic.as_deref().map(str::trim).filter(|topic| !topic.is_empty());
                 let consumed = broker.topics_of(group);
                 let lite_parent = broker.metadata.lite_group(group).map(|settings| settings.parent);
+                // A running group has no lag in a topic that it has never read and does not subscribe to.
+                let clients = &broker.peers.clients;
+                let is_running = clients.consumer(group, |group| group.subscriptions().next().is_some()) == Some(true);
+                let is_unrelated = |topic: &str| {
+                    is_running
+                        && clients.subscription(group, topic).is_none()
+                        && !consumed.iter().any(|name| name == topic)
+                };
                 let mut topics: BTreeSet<String> = match named {
                     _ if !listed.is_empty() => listed.into_iter().map(Into::into).collect(),
+                    Some(topic) if is_unrelated(topic) => BTreeSet::new(),
                     Some(topic) => {
                         broker.pop_retry_topics(group, topic).into_iter().chain([topic.to_owned()]).collect()
                     }
