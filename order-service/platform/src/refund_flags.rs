@@ -1,7 +1,8 @@
 //! Remembers the refunds that a service has seen. In commit order a payment precedes its refund, and the inbox skips its
 //! copies. But an operator can resend a payment that was never handled, such as a dead letter, after its refund.
 //!
-//! A resent payment can even be handled at the same time as its refund. Both write the order's row, so one waits for the other.
+//! A resent payment can even be handled at the same time as its refund. Both write the order's row, so if they run in
+//! transactions, one waits for the other.
 
 use std::collections::BTreeSet;
 
