@@ -23,7 +23,8 @@ use super::tables::{progress, store_progress};
 
 /// Changes are gathered for this long, so that many orders share the cost of a message.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
-/// Another process may be copying. Within this time it publishes a page, which keeps this one from starting over.
+/// Another process may be copying. Within this time it publishes a page, which keeps this one from starting over. The delay
+/// doubles with each unfinished copy, so that two processes on a slow database do not interrupt each other for ever.
 const COPY_TAKEOVER_DELAY: Duration = Duration::from_secs(1);
 /// The pause after an error. It doubles up to the longest one.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
@@ -121,9 +122,10 @@ impl ChangeFeed {
     /// Feeds the store until a fatal error. Other errors are retried, so a corrected server needs no restart of the feed.
     pub(super) async fn run<S: ChangeSource>(&self) -> Result<Infallible, FeedError> {
         let mut backoff = MIN_BACKOFF;
+        let mut takeover_delay = COPY_TAKEOVER_DELAY;
         loop {
             let began = Instant::now();
-            let Err(error) = Box::pin(self.connect::<S>()).await;
+            let Err(error) = Box::pin(self.connect::<S>(&mut takeover_delay)).await;
             let interruption = match error {
                 FeedError::Fatal(_) => return Err(error),
                 // In a rolling deployment, the old process only ends once the new one is ready.
@@ -140,7 +142,7 @@ impl ChangeFeed {
         }
     }
 
-    async fn connect<S: ChangeSource>(&self) -> Result<Infallible, FeedError> {
+    async fn connect<S: ChangeSource>(&self, takeover_delay: &mut Duration) -> Result<Infallible, FeedError> {
         let mut progress = only_row(&self.db, progress::Entity::find()).await?;
         let source = without_secrets(&self.url);
         if progress.source != source {
@@ -148,7 +150,7 @@ impl ChangeFeed {
         }
         self.watermark.advance_to(progress.complete_ms);
         let mut publisher = ChangePublisher { txn: self.txn.clone(), progress };
-        let Err(error) = Box::pin(self.resume::<S>(&mut publisher)).await;
+        let Err(error) = Box::pin(self.resume::<S>(&mut publisher, takeover_delay)).await;
         // The source may accept the position later, for example when a setting is corrected. The changes stay missing.
         if matches!(error, FeedError::PositionLost(_)) && publisher.progress.position.is_some() {
             publisher.save_position(None).await?;
@@ -156,12 +158,23 @@ impl ChangeFeed {
         Err(error)
     }
 
-    async fn resume<S: ChangeSource>(&self, publisher: &mut ChangePublisher) -> Result<Infallible, FeedError> {
+    async fn resume<S: ChangeSource>(
+        &self,
+        publisher: &mut ChangePublisher,
+        takeover_delay: &mut Duration,
+    ) -> Result<Infallible, FeedError> {
         let mut source = S::connect(&self.url, &publisher.progress.reader).await?;
         let position = match publisher.progress.position.clone() {
             Some(position) => position,
-            None => self.copy(&mut source, publisher).await?,
+            None => {
+                if publisher.progress.last_sequence > 0 {
+                    sleep(*takeover_delay).await;
+                    *takeover_delay = (*takeover_delay * 2).min(STALL_TIMEOUT);
+                }
+                self.copy(&mut source, publisher).await?
+            }
         };
+        *takeover_delay = COPY_TAKEOVER_DELAY;
         self.follow(&mut source, publisher, &position).await
     }
 
@@ -172,9 +185,6 @@ impl ChangeFeed {
         publisher: &mut ChangePublisher,
     ) -> Result<String, FeedError> {
         info!("copying all orders to the analytics store");
-        if publisher.progress.last_sequence > 0 {
-            sleep(COPY_TAKEOVER_DELAY).await;
-        }
         // After a restore of this database, the store can get messages whose numbers the feed has forgotten.
         let applied = only_row(&self.db, store_progress::Entity::find()).await?;
         publisher.progress.last_sequence = publisher.progress.last_sequence.max(applied.last_sequence);
