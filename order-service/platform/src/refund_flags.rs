@@ -2,7 +2,7 @@
 //! copies. But an operator can resend a payment that was never handled, such as a dead letter, after its refund.
 //!
 //! A resent payment can even be handled at the same time as its refund. Both write the order's row, so if they run in
-//! transactions, one waits for the other.
+//! transactions, one waits for the other. The rows do not expire, because an order of any age can be republished.
 
 use std::collections::BTreeSet;
 

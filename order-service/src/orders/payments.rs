@@ -2,7 +2,7 @@
 
 use reqwest::StatusCode;
 use schemars::JsonSchema;
-use sea_orm::DbErr;
+use sea_orm::DbBackend;
 use serde::Serialize;
 use shop_platform::access::is_valid_id;
 use shop_platform::database;
@@ -49,7 +49,7 @@ pub(super) async fn start(context: &OrderContext, user_id: &str, order_id: &str)
     }
 }
 
-async fn create_or_find(context: &OrderContext, order: order::Model) -> Result<Model, DbErr> {
+async fn create_or_find(context: &OrderContext, order: order::Model) -> Result<Model, OrderError> {
     let now_ms = context.clock.now_ms();
     let payment = Model {
         id: Uuid::now_v7().to_string(),
@@ -61,12 +61,24 @@ async fn create_or_find(context: &OrderContext, order: order::Model) -> Result<M
         created_ms: now_ms,
         updated_ms: now_ms,
     };
-    match database::insert_all::<ActiveModel>(&context.db, vec![payment.clone()]).await {
-        Err(error) if database::is_duplicate(&error) => {
-            payment_rows::for_order(&context.db, &payment.order_id).await?.ok_or(error)
+    match insert(context, payment.clone()).await {
+        Err(OrderError::Database(error)) if database::is_duplicate(&error) => {
+            Ok(payment_rows::for_order(&context.db, &payment.order_id).await?.ok_or(error)?)
         }
         inserted => inserted.map(|()| payment),
     }
+}
+
+async fn insert(context: &OrderContext, payment: Model) -> Result<(), OrderError> {
+    if context.db.get_database_backend() != DbBackend::Sqlite {
+        return Ok(database::insert_all::<ActiveModel>(&context.db, vec![payment]).await?);
+    }
+    // The SDK's transactions queue for SQLite's write lock. A statement outside them would hold a connection while it polls
+    // for that lock, so a crowd of payers would leave none for reads.
+    let tx = context.txn.begin().await?;
+    database::insert_all::<ActiveModel>(&tx, vec![payment]).await?;
+    tx.commit().await?;
+    Ok(())
 }
 
 /// Acts on the gateway's report. After `Ok` the gateway need not report it again. Only the result `Paid` spends the nonce.

@@ -25,6 +25,7 @@ use shop_platform::sales::{
 use super::callbacks::{self, VerifiedCallback};
 use super::catalogue::{Catalogue, NewProduct};
 use super::context::OrderContext;
+use super::error::OrderError;
 use super::pagination::{self, OrderFilter, Page, PageCursor};
 use super::payments::{self, SettlementResult};
 use super::placement::{self, NewOrder};
@@ -284,7 +285,9 @@ async fn callback(State(app): State<AppState>, callback: VerifiedCallback) -> Re
     let result = payments::settle(&app.orders, &callback.charge, Some(&callback.nonce)).await;
     // A payment spends the nonce in its own transaction, which saves a commit.
     if !matches!(result, Ok(SettlementResult::Paid)) {
-        callbacks::spend_nonce(&app.orders.db, &callback.nonce, app.orders.clock.now_ms()).await?;
+        let tx = app.orders.txn.begin().await.map_err(OrderError::from)?;
+        callbacks::spend_nonce(&tx, &callback.nonce, app.orders.clock.now_ms()).await?;
+        tx.commit().await.map_err(OrderError::from)?;
     }
     Ok(Json(CallbackResponse { result: result? }))
 }

@@ -33,7 +33,9 @@ pub(super) async fn ship(context: &OrderContext, parcels: Vec<ParcelSent>) -> Re
 /// The buyer confirms that the parcel has arrived. Succeeds for a completed order.
 pub(super) async fn complete(context: &OrderContext, user_id: &str, id: &str) -> Result<Order, OrderError> {
     reader::read_own_row(&context.db, user_id, id).await?;
-    workflow::apply(&context.db, id, OrderTransition::Complete, context.clock.now_ms()).await?;
+    let tx = context.txn.begin().await?;
+    workflow::apply(&tx, id, OrderTransition::Complete, context.clock.now_ms()).await?;
+    tx.commit().await?;
     let order = reader::read(&context.db, id).await?;
     if order.row.state == OrderState::Completed { Ok(order) } else { Err(OrderError::NotShipped(order.row.state)) }
 }

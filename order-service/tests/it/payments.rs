@@ -7,6 +7,7 @@ use order_service::orders::reader::Order;
 use order_service::orders::tables::OrderState;
 use sea_orm::ConnectionTrait;
 use serde_json::json;
+use shop_platform::database;
 use shop_platform::events::{self, OrderRefund, OrderTask, tag};
 use shop_platform::gateway::{ChargeReport, ChargeRequest};
 use shop_simulators::gateway::GatewayFaultPlan;
@@ -51,6 +52,23 @@ async fn callback_takes_effect_once_when_authentic() {
         assert_eq!(before != after, name == "paid", "{} changed the order", stamp.nonce);
     }
     eventually("the red packet", async || shop.packets().await == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn payments_that_wait_for_sqlites_write_lock_leave_connections_for_reads() {
+    let shop = std::sync::Arc::new(TestShop::open().await);
+    let order_id = shop.place("ann", "key").await.row.id;
+    let write_lock = database::begin(&shop.orders_db).await.unwrap();
+    let mut payments = JoinSet::new();
+    for _ in 0..2 * shop.orders_db.get_sqlite_connection_pool().options().get_max_connections() {
+        let (payer, id) = (shop.clone(), order_id.clone());
+        payments.spawn(async move { payer.start_payment("ann", &id).await });
+        assert_eq!(shop.state("ann", &order_id).await, OrderState::Created);
+    }
+    write_lock.rollback().await.unwrap();
+    let mut pay_ids = payments.join_all().await;
+    pay_ids.dedup();
+    assert_eq!(pay_ids.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
