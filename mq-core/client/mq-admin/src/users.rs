@@ -6,6 +6,7 @@ use mq_protocol::ByteString;
 use mq_protocol::body::{
     AccessExplanation, AclInfo, ImportedUsers, KvTable, MASTER_ID, UserChange, UserDetails, UserInfo, to_json,
 };
+use mq_protocol::cluster::ClusterView;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{AclSubject, DeleteAcl, ExplainAccess, ListAcls, ListUsers, UserName};
@@ -206,6 +207,15 @@ impl UserAdmin {
         let is_open = |info: &KvTable| info.table.get("authenticationMode").is_some_and(|mode| mode == "disabled");
         let BrokerResults(rows) = self.call_each::<KvTable>(Command::request(request::GET_BROKER_RUNTIME_INFO)).await;
         rows.into_iter().filter(|row| row.result.as_ref().is_ok_and(is_open)).map(|row| row.broker).collect()
+    }
+
+    /// Returns true if a change is for every broker name. A change at one broker is, if that has a catalog.
+    pub async fn changes_all_names(&self) -> bool {
+        if self.is_for_all_names {
+            return true;
+        }
+        let BrokerResults(rows) = self.call_each::<ClusterView>(Command::request(request::GET_CLUSTER_VIEW)).await;
+        rows.into_iter().any(|row| row.result.is_ok_and(|view| view.catalog.is_some()))
     }
 
     async fn write<T: DeserializeOwned + Default + Clone>(&self, command: Command) -> BrokerResults<T> {

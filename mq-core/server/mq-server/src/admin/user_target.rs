@@ -142,7 +142,7 @@ impl UserTargetOptions {
         let users = admin.users(self.broker.as_deref()).await.map_err(|error| with_credentials_hint(error.into()));
         let users = users.with_context(|| format!("cannot find the brokers at {addresses}, so nothing was done"))?;
         let description = format!("in the cluster at {addresses}");
-        let cluster = if self.broker.is_none() { ClusterMasters::read(admin).await? } else { None };
+        let cluster = if users.changes_all_names().await { ClusterMasters::read(admin).await? } else { None };
         let backend = UserBackend::Brokers { open_brokers: users.open_brokers().await, cluster, users, description };
         Ok(UserTarget { backend, credentials_store })
     }

@@ -79,7 +79,14 @@ fn a_change_that_misses_a_name_exits_with_an_error() {
     let mut cluster = start(1);
     cluster.kill_name("broker-b").unwrap();
     cluster.wait_for_views().unwrap();
+    // The chart's hook runs `user apply` again until it succeeds.
+    let manifest = cluster.directory().join("manifest.json");
+    std::fs::write(&manifest, r#"{"users":{"hook":{"secretFile":"hook.secret"}}}"#).unwrap();
+    std::fs::write(cluster.directory().join("hook.secret"), "0123456789abcdefghijklmnopqrstuvwxyzABCD").unwrap();
+    let apply = ["user", "apply", manifest.to_str().unwrap()];
     for command in [
+        &apply[..],
+        &["user", "disable", NamesCluster::USER, "--broker", "broker-a"][..],
         &["user", "disable", NamesCluster::USER][..],
         &["acl", "deny", NamesCluster::USER, "Pub", "Topic:orders"][..],
         &["admin", "group", "create", "packers"][..],
@@ -89,6 +96,8 @@ fn a_change_that_misses_a_name_exits_with_an_error() {
         assert!(error.contains("has not reached broker-b"), "{error}");
     }
     cluster.mq(&["user", "list"]).unwrap();
+    cluster.start_name("broker-b").unwrap();
+    eventually_blocking("the hook succeeds", || cluster.mq(&apply));
 }
 
 #[test]
