@@ -319,15 +319,10 @@ impl Coordinator {
         self.0.checked(results.into_iter().map(|(half, result, client)| (half, result, participant(client))))
     }
 
-    /// Makes the checks of the half messages due that are for the checkers of `group`. Call it when one of them
-    /// connects or disconnects.
+    /// Makes the checks of `group` due that are for its checkers, or have found no producer. Call it when a checker
+    /// connects or disconnects, or a producer becomes reachable.
     pub fn checkers_changed(&self, group: String) {
         self.0.state.lock().apply(self.0.clock.now(), StateMachineInput::CheckersChanged(group));
-    }
-
-    /// Makes the checks of `group` due whose last attempt has found no producer with a checker.
-    pub fn producer_reachable(&self, group: String) {
-        self.0.state.lock().apply(self.0.clock.now(), StateMachineInput::ProducerReachable(group));
     }
 
     /// Counts the transactions of each group that are for a checker, and whose last check found none. It returns

@@ -86,7 +86,6 @@ impl TransactionStateMachine {
             StateMachineInput::CheckSent(half, result) => self.check_sent(half, result, now),
             StateMachineInput::CheckNow(half) => self.check_now(half, now),
             StateMachineInput::CheckersChanged(group) => self.checkers_changed(&group, now),
-            StateMachineInput::ProducerReachable(group) => self.producer_reachable(&group, now),
             StateMachineInput::StoreUnavailable { half, age } => self.store_unavailable(half, age, now),
             StateMachineInput::Counted(half, count) => self.counted(half, count, now),
             StateMachineInput::Decided(half, outcome, at) => self.decided(half, outcome, at, now),
@@ -343,6 +342,7 @@ impl TransactionStateMachine {
             }
         }
         self.table.set_lacks_checker(slot, schedule.lacks_checker(result));
+        self.table.set_lacks_producer(slot, schedule.lacks_producer(result));
     }
 
     fn check_now(&mut self, half: HalfOffset, now: UnixMillis) {
@@ -352,22 +352,12 @@ impl TransactionStateMachine {
         }
     }
 
-    /// Makes the checks of a group due that may have been lost with a checker, or have found none.
+    /// Makes the checks of a group due that may have been lost with a checker, or have found nobody to answer them.
     fn checkers_changed(&mut self, group: &str, now: UnixMillis) {
         let Some(group) = self.names.lookup(group) else { return };
-        let waiting = self.table.for_checkers().filter(|open| open.group == group && open.due > now);
+        let unanswered = self.table.for_checkers().chain(self.table.without_producer());
+        let waiting = unanswered.filter(|open| open.group == group && open.due > now);
         let slots: Vec<TableSlot> = waiting.filter_map(|open| self.table.slot_of(open.first())).collect();
-        for slot in slots {
-            self.table.add_extra_check(slot, now);
-        }
-    }
-
-    /// Makes the missed checks of a group due. The producer may be unreachable again at each regular check.
-    fn producer_reachable(&mut self, group: &str, now: UnixMillis) {
-        let Some(group) = self.names.lookup(group) else { return };
-        let waiting = self.table.all().filter(|open| open.group == group && open.due > now && open.decided.is_none());
-        let missed = waiting.filter(|open| !open.is_for_checker() && open.attempts > 0);
-        let slots: Vec<TableSlot> = missed.filter_map(|open| self.table.slot_of(open.first())).collect();
         for slot in slots {
             self.table.add_extra_check(slot, now);
         }

@@ -108,7 +108,6 @@ impl Harness {
             }
             "now" => StateMachineInput::CheckNow(half()),
             "checkers" => StateMachineInput::CheckersChanged(words[1].to_owned()),
-            "reachable" => StateMachineInput::ProducerReachable(words[1].to_owned()),
             "counted" => StateMachineInput::Counted(
                 half(),
                 CheckCount {

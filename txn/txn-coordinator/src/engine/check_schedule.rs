@@ -81,6 +81,11 @@ impl CheckSchedule {
         self == Self::Checker && result == CheckSendResult::NoProducer
     }
 
+    /// Says whether this result shows that no producer is known to answer the check.
+    pub(super) fn lacks_producer(self, result: CheckSendResult) -> bool {
+        self == Self::Producer && matches!(result, CheckSendResult::NoProducer | CheckSendResult::Unconfirmed)
+    }
+
     /// Returns why a transaction is parked whose attempts have taken the whole retention time.
     pub(super) fn expiry_reason(self, lacks_checker: bool) -> ParkReason {
         if self == Self::Checker && !lacks_checker { ParkReason::Expired } else { ParkReason::NoProducer }

@@ -67,10 +67,8 @@ pub enum StateMachineInput {
     CheckSent(HalfOffset, CheckSendResult),
     /// An operator wants a check about this half message now.
     CheckNow(HalfOffset),
-    /// A checker of this group has connected or disconnected.
+    /// A checker of this group has connected or disconnected, or one of its producers has become reachable.
     CheckersChanged(String),
-    /// A producer of this group can get checks now.
-    ProducerReachable(String),
     /// A producer could not respond to a check, because its store is unavailable. `age` is the age of the half message.
     StoreUnavailable {
         half: HalfOffset,

@@ -31,6 +31,8 @@ pub(super) struct TransactionTable {
     for_checkers: usize,
     /// Those of them whose last attempt found no checker.
     without_checker: BTreeSet<TableSlot>,
+    /// The transactions that are for a producer, and whose last attempt found none.
+    without_producer: BTreeSet<TableSlot>,
     /// When the next regular check is due, for the transactions that have got an extra check since the last one.
     regular_due: BTreeMap<TableSlot, UnixMillis>,
 }
@@ -72,6 +74,19 @@ impl TransactionTable {
             self.without_checker.insert(slot);
         } else {
             self.without_checker.remove(&slot);
+        }
+    }
+
+    /// Returns the undecided transactions whose last attempt found no producer. It visits no others.
+    pub(super) fn without_producer(&self) -> impl Iterator<Item = &OpenTransaction> {
+        self.without_producer.iter().map(|slot| self.get(*slot)).filter(|open| open.decided.is_none())
+    }
+
+    pub(super) fn set_lacks_producer(&mut self, slot: TableSlot, lacks_producer: bool) {
+        if lacks_producer {
+            self.without_producer.insert(slot);
+        } else {
+            self.without_producer.remove(&slot);
         }
     }
 
@@ -152,6 +167,7 @@ impl TransactionTable {
         let entry = self.by_key.find_entry(self.hasher.hash_one((open.group, open.digest)), |known| *known == slot);
         entry.expect("an open transaction is found by its key").remove();
         self.free.push(slot);
+        self.without_producer.remove(&slot);
         self.without_checker.remove(&slot);
         self.regular_due.remove(&slot);
         self.for_checkers -= usize::from(open.is_for_checker());

@@ -41,9 +41,6 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
         for group in broker.peers.clients.take_checker_changes() {
             broker.transactions.checkers_changed(group);
         }
-        for group in broker.peers.clients.take_reachable_groups() {
-            broker.transactions.producer_reachable(group);
-        }
         let mut wait = time_until_due(&broker);
         if wait == Some(Duration::ZERO) {
             let pause = round(&broker).await;

@@ -239,12 +239,12 @@ impl Clients {
         self.0.lock().producers.checkers(group, topic, half, earlier_attempts, is_permitted)
     }
 
-    /// Returns what is notified when [`Clients::take_checker_changes`] or [`Clients::take_reachable_groups`] has a group.
+    /// Returns what is notified when [`Clients::take_checker_changes`] has a group.
     pub(crate) fn checker_change_notifier(&self) -> Arc<Notify> {
         self.0.lock().producers.checker_changes.added.clone()
     }
 
-    /// Returns the groups in which a checker has connected or disconnected since the last call.
+    /// Returns the groups in which the clients that answer checks have changed since the last call.
     pub(crate) fn take_checker_changes(&self) -> HashSet<String> {
         std::mem::take(&mut self.0.lock().producers.checker_changes.groups)
     }
@@ -252,13 +252,8 @@ impl Clients {
     pub(crate) fn producer_reachable(&self, connection: ConnectionId) {
         let mut registry = self.0.lock();
         for group in registry.producers.memberships.groups_of(connection) {
-            registry.producers.checker_changes.add_reachable(&group);
+            registry.producers.checker_changes.add(&group);
         }
-    }
-
-    /// Returns the groups in which a gRPC producer has become reachable since the last call.
-    pub(crate) fn take_reachable_groups(&self) -> HashSet<String> {
-        std::mem::take(&mut self.0.lock().producers.checker_changes.reachable_groups)
     }
 
     /// Notes the connection over which a client waits for replies. Go's client sends requests before its first

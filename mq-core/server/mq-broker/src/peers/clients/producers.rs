@@ -20,27 +20,18 @@ pub(super) struct Producers {
     pub(super) checker_changes: CheckerChanges,
 }
 
-/// The groups in which a checker has connected or disconnected.
+/// The groups in which a checker has connected or disconnected, or a gRPC producer has become reachable.
 #[derive(Default)]
 pub(super) struct CheckerChanges {
     pub(super) groups: HashSet<String>,
-    /// The groups in which a gRPC producer has become reachable.
-    pub(super) reachable_groups: HashSet<String>,
     pub(super) added: Arc<Notify>,
 }
 
 impl CheckerChanges {
-    fn add(&mut self, group: &str) {
+    pub(super) fn add(&mut self, group: &str) {
         // Nobody takes the groups on a slave. A group beyond the limit waits for its next regular check.
         if self.groups.len() < MAX_PRODUCER_GROUPS {
             self.groups.insert(group.to_owned());
-        }
-        self.added.notify_one();
-    }
-
-    pub(super) fn add_reachable(&mut self, group: &str) {
-        if self.reachable_groups.len() < MAX_PRODUCER_GROUPS {
-            self.reachable_groups.insert(group.to_owned());
         }
         self.added.notify_one();
     }
@@ -115,13 +106,11 @@ impl Producers {
         let is_known = members
             .get(&producer.client.connection.id())
             .is_some_and(|known| known.role == producer.role && known.checkback_topics == producer.checkback_topics);
-        if !is_known && producer.reads_markers() {
+        let has_stream = matches!(producer.client.connection.check_scope(), CheckScope::Topics);
+        if !is_known && (producer.reads_markers() || has_stream) {
             self.checker_changes.add(group);
         }
-        let has_stream = matches!(producer.client.connection.check_scope(), CheckScope::Topics);
-        if members.insert(producer.client.connection.id(), producer).is_none() && has_stream {
-            self.checker_changes.add_reachable(group);
-        }
+        members.insert(producer.client.connection.id(), producer);
         true
     }
 
