@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mq_broker::{
-    BrokerConfig, BrokerRole, Node, NodeHandle, NodeOptions, Security, SecuritySettings, respond_while_opening,
+    BrokerConfig, BrokerRole, Node, NodeHandle, NodeOptions, RequestTarget, Security, SecuritySettings,
+    respond_while_opening,
 };
 use mq_grpc::{GrpcServer, name_server_handler};
 use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
@@ -163,7 +164,11 @@ impl OpenBroker {
         };
         let node = opened.context("opening the store panicked")?.with_context(|| format!("cannot start on {store}"))?;
         let handle = node.handle();
-        handle.config().save_names();
+        // A slave's names have to match those of its master, so a typo must not stick.
+        let replication = &handle.config().replication;
+        if !replication.in_group && replication.role != BrokerRole::Slave {
+            handle.config().save_names();
+        }
         StoreEndpoint::save(handle.config(), EndpointAddress::Broker(dialable(ports.main_address()).to_string()));
         ports.print_banner(handle.config());
         Ok(Self { node, grpc: GrpcServer::new(handle), ports })
@@ -190,9 +195,16 @@ impl OpenBroker {
         // In a task of its own, it gives back its permit also while a change of role blocks this one.
         let stop_grpc = shutdown.clone();
         let serving_grpc = mq_process::spawn(async move { grpc.run(stop_grpc).await });
+        let starting = async {
+            announce(&handle, registration_timeout).await;
+            if replication.in_group {
+                save_accepted_names(&handle).await;
+            }
+            std::future::pending().await
+        };
         let ended = tokio::select! {
             ended = node.run(listeners, shutdown.clone()) => ended,
-            never = async { announce(&handle, registration_timeout).await; std::future::pending().await } => never,
+            never = starting => never,
         };
         // A node that fails has not cancelled the token.
         shutdown.cancel();
@@ -200,6 +212,16 @@ impl OpenBroker {
         let kind = if replication.in_group { "replica" } else { "broker" };
         ended.with_context(|| format!("the {kind} on {} ended", store_root.display()))
     }
+}
+
+/// Saves a replica's names once it knows its master, which shows that the controller has accepted them.
+async fn save_accepted_names(node: &NodeHandle) {
+    let mut role = node.watch_role();
+    while node.target() == RequestTarget::Unavailable {
+        role.changed().await;
+    }
+    let node = node.clone();
+    mq_process::run_blocking(move || node.config().save_names()).await;
 }
 
 /// Prints `ready` once the store is open and a name server knows the broker. A replica does not wait for that, because it registers

@@ -150,6 +150,7 @@ fn restore(config: &BrokerConfig, options: RestoreOptions) -> Result<()> {
     let restoring = async { Ok(Box::pin(mq_broker::restore(config, options)).await?) };
     let RestoreReport { history, start, end, last_store_time, warnings } =
         crate::block_on(restoring).with_context(|| format!("{directory} is not restored"))?;
+    config.save_names();
     print_line(format_args!("{directory} has log offsets {start}..{end} of history {history}"));
     let time = Timestamp::from_millisecond(last_store_time.0).unwrap_or_default();
     print_line(format_args!("the last restored record was stored at {time}; anything later is not in this store"));

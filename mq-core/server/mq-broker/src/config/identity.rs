@@ -1,12 +1,15 @@
 //! The names that a store remembers in `config/identity.properties`.
 //!
 //! The homes of order keys contain the broker's name, whose default changes with each container. The topic of pop
-//! checkpoints contains the cluster's name, and the archive's prefix contains both.
+//! checkpoints contains the cluster's name, and the archive's prefix contains both. `cluster.json` cannot hold the names,
+//! because a slave replaces it with its master's, and an operator must not delete it to rename a broker.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{fs, io};
 
+use mq_replica::group::StoreIdentity;
+use mq_store::FileBackend;
 use tracing::warn;
 
 use super::{BrokerConfig, java_properties};
@@ -41,8 +44,9 @@ impl BrokerConfig {
             Err(error) => return Err(StoredNameError::Read { path, error }),
         };
         let defaults = Self::default();
+        let default_name = self.replica_group().unwrap_or(defaults.broker_name);
         for (key, name, default) in [
-            (BROKER_NAME, &mut self.broker_name, defaults.broker_name),
+            (BROKER_NAME, &mut self.broker_name, default_name),
             (CLUSTER_NAME, &mut self.cluster_name, defaults.cluster_name),
         ] {
             let stored = names.remove(key);
@@ -57,7 +61,7 @@ impl BrokerConfig {
         Ok(())
     }
 
-    /// Saves the names at the store's first start. A failure is only logged, because a broker must start on a full disk.
+    /// Saves the names unless the store has some. A failure is only logged, because a broker must start on a full disk.
     pub fn save_names(&self) {
         let path = self.identity_path();
         let text = java_properties::print([(BROKER_NAME, &self.broker_name), (CLUSTER_NAME, &self.cluster_name)]);
@@ -66,6 +70,16 @@ impl BrokerConfig {
         {
             warn!(%error, "cannot write {}; set brokerName={} for the next start", path.display(), self.broker_name);
         }
+    }
+
+    /// Returns the group of a replica's store, which `mq cluster init` sets before any start. The start reports errors.
+    fn replica_group(&self) -> Option<String> {
+        // A backend would create the directory.
+        if !self.store_root.is_dir() {
+            return None;
+        }
+        let backend = FileBackend::new(&self.store_root).ok()?;
+        Some(StoreIdentity::read(&backend).ok()??.group)
     }
 
     fn identity_path(&self) -> PathBuf {

@@ -28,7 +28,7 @@ const MAX_PLACEMENTS: usize = 100_000;
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ClusterFile {
-    /// The broker name that has written the file.
+    /// The broker name that has written the file. After a rename it differs from the configured one.
     name: String,
     /// The own name is missing until it is drained, so a lone broker writes nothing.
     names: BTreeMap<String, NameRecord>,

@@ -61,6 +61,22 @@ fn store_keeps_the_names_of_its_first_start() {
 }
 
 #[test]
+fn replica_keeps_only_the_name_of_its_group_until_it_is_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().to_str().unwrap();
+    let (success, _, error) = run_mq(&["cluster", "init", "--store", store, "--set", "brokerName=g"]);
+    assert!(success, "{error}");
+    let arguments = ["broker", "--store", store, "--port", "0", "-n", "127.0.0.1:1", "--set", "haListenPort=0"];
+    for cluster in ["typo", "C"] {
+        let variables = [("MQ_CONF_enableControllerMode", "true"), ("MQ_CONF_brokerClusterName", cluster)];
+        let mq = MqProcess::ready_with_environment(&arguments, &variables);
+        let names = format!("(g of {cluster})");
+        assert!(mq.stdout_lines.iter().any(|line| line.ends_with(&names)), "{:?}", mq.stdout_lines);
+        assert!(mq.stop().success());
+    }
+}
+
+#[test]
 fn misspelt_key_in_a_flag_is_an_error_with_a_suggestion() {
     let (success, _, error) = run_mq(&["broker", "--set", "flushDiskTyp=ASYNC_FLUSH"]);
     assert!(!success && error.contains("did you mean flushDiskType?"), "{error}");

@@ -121,6 +121,8 @@ fn restore_rebuilds_a_broker_from_a_bucket_in_a_directory() {
     assert!(!error.contains("INFO"), "{error}");
     let (success, _, error) = run_mq(&restore);
     assert!(!success && error.contains("is not empty"), "{error}");
+    let (_, _, error) = run_mq(&[&restore[..], &["--set", "brokerName=other"]].concat());
+    assert!(error.contains("is other, but this store belongs to"), "{error}");
 
     let mq = MqProcess::up(&restored, &["-c", conf]);
     assert_eq!(WireClient::connect(mq.broker()).texts("orders"), ["one"]);
