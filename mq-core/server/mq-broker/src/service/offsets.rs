@@ -102,14 +102,10 @@ fn fetch(broker: &Arc<Broker>, from: &Connection, header: QueryConsumerOffset) -
             })
         }
         None => {
-            // Otherwise the client would ask for the queue's end, and skip a message that arrives in between.
-            if has_queue(&broker.metadata.topics, &topic, queue_id)
-                && let Ok(bounds) = broker.log.queue_bounds(&topic, queue_id)
-                && bounds.min == bounds.max
-            {
-                return ready(bounds.max);
-            }
-            let start = young_queue_start(&broker.log, &topic, queue_id)?;
+            let stored = broker.log.store.queue_bounds(&topic, queue_id);
+            // A queue that does not exist looks empty, but has no start.
+            let exists = has_queue(&broker.metadata.topics, &topic, queue_id) || stored.min < stored.max;
+            let start = if exists { young_queue_start(&broker.log, &topic, queue_id)? } else { None };
             ready(start.ok_or_else(|| BrokerError::no_offset(&group, &topic))?)
         }
     }))

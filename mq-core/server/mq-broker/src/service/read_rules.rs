@@ -91,9 +91,15 @@ pub(crate) fn begin(
     Ok(offsets.begin(group, topic, queue, offset))
 }
 
-/// Returns the first offset of a young queue: one whose first message is still local and may be in the machine's memory.
+/// Returns the first offset of a young queue: an empty one, or one whose first message is local and may be in memory.
 /// Apache looks at offset 0, but our queues continue their offsets when a topic is deleted and created again.
 pub(crate) fn young_queue_start(log: &Log, topic: &str, queue: QueueId) -> Result<Option<QueueOffset>, BrokerError> {
+    // Without a start, a client would ask for the queue's end, and skip a message that arrives in between.
+    if let Ok(bounds) = log.queue_bounds(topic, queue)
+        && bounds.min == bounds.max
+    {
+        return Ok(Some(bounds.max));
+    }
     let start = log.store.queue_bounds(topic, queue).min;
     let is_first = start == log.deletions.deleted_below(topic, queue) || log.store.has_first_message(topic, queue)?;
     if !is_first || start != log.known_bounds(topic, queue).min {
