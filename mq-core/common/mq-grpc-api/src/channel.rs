@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
 use tower_service::Service;
 
-use crate::metadata;
+use crate::{ChannelError, metadata};
 
 /// Clones share the connection. It closes when the last clone and the last call are dropped.
 #[derive(Clone, Debug)]
@@ -95,11 +95,12 @@ impl Channel {
 
 impl Service<Request<Body>> for Channel {
     type Response = Response<Incoming>;
-    type Error = hyper::Error;
-    type Future = Pin<Box<dyn Future<Output = hyper::Result<Response<Incoming>>> + Send>>;
+    type Error = ChannelError;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Incoming>, ChannelError>> + Send>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<hyper::Result<()>> {
-        self.sender.poll_ready(context)
+    /// The call reports a closed connection, because a generated client keeps only the text of an error from here.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
@@ -110,7 +111,8 @@ impl Service<Request<Body>> for Channel {
         if let Some(credentials) = &self.credentials {
             sign(credentials, request.headers_mut());
         }
-        Box::pin(self.sender.send_request(request))
+        let response = self.sender.try_send_request(request);
+        Box::pin(async move { response.await.map_err(ChannelError::new) })
     }
 }
 

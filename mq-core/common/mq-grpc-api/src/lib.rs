@@ -2,11 +2,13 @@
 //! [`Channel`] for the generated client. Nothing here knows the broker.
 
 mod channel;
+mod channel_error;
 mod codec;
 mod entry_limit;
 pub mod time;
 
 pub use channel::Channel;
+pub use channel_error::ChannelError;
 
 /// The package `apache.rocketmq.v2`.
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "generated code")]

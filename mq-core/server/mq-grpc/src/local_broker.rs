@@ -16,6 +16,7 @@ use tracing::{debug, warn};
 
 use crate::call::{Call, Caller};
 use crate::rejection::Rejection;
+use crate::routing::NameOutages;
 use crate::session::{Session, SessionEnd, SessionTable};
 
 /// How often sessions are checked for expiry, and their leases for renewal.
@@ -27,6 +28,7 @@ pub(crate) type CurrentBroker = watch::Sender<Option<Arc<LocalBroker>>>;
 pub(crate) struct LocalBroker {
     pub(crate) service: Service,
     pub(crate) sessions: SessionTable,
+    pub(crate) outages: NameOutages,
     /// Cancelled when the node stops or steps down. The service layer ends its long polls then.
     pub(crate) revoked: CancellationToken,
     /// The open calls and the tasks that they have spawned. The permit is kept until they end, or for `DRAIN_TIMEOUT`.
@@ -39,6 +41,7 @@ impl LocalBroker {
         let broker = Arc::new(Self {
             service: permit.service(),
             sessions: SessionTable::default(),
+            outages: NameOutages::default(),
             revoked: permit.revoked().clone(),
             tasks: TaskTracker::new(),
         });

@@ -135,6 +135,10 @@ impl MessagingHandler {
     ) -> Reply<R> {
         let started = Instant::now();
         let _open_call = self.broker().tasks.token();
+        // The store may have closed while the request was read. The routing broker repeats the call after this status.
+        if self.broker().tasks.is_closed() && request.metadata().contains_key(ROUTED_KEY) {
+            return Err(Status::unavailable("this broker no longer serves clients"));
+        }
         let call = self.call(request.metadata());
         let response = match call {
             Ok(call) => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
 use mq_broker::RequestTarget;
 use mq_grpc_api::metadata;
@@ -22,6 +22,7 @@ use crate::authentication::authenticate_call;
 use crate::forwarding::{self, AUTHENTICATE_METHOD, ORIGIN_PATH, REPLICA_SERVICE};
 use crate::local_broker::LocalBroker;
 use crate::messaging::{self, MessagingHandler};
+use crate::routing::ROUTED_KEY;
 use crate::server::ServerState;
 use crate::transport::{Peer, Responder, read_single_message};
 
@@ -58,7 +59,9 @@ pub(crate) fn responder(server: Arc<ServerState>) -> Responder {
 /// The one place that decides whether a client's call is served here.
 async fn route_messaging(server: Arc<ServerState>, mut request: Request<Body>, peer: Arc<Peer>) -> Response<Body> {
     let broker = local_broker(&server).await;
-    if broker.is_none() && !server.node.config().replication.in_group {
+    // A replica that stops may end before the master responds, which would leave a routed call in doubt.
+    let is_routed_at_stop = |headers: &HeaderMap| server.closing.is_cancelled() && headers.contains_key(ROUTED_KEY);
+    if broker.is_none() && (!server.node.config().replication.in_group || is_routed_at_stop(request.headers())) {
         return Status::unavailable("this broker does not serve clients now: it starts or stops").into_http();
     }
     let is_telemetry = messaging::method(request.uri()) == "Telemetry";

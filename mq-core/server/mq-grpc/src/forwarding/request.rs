@@ -11,7 +11,7 @@ use http::{HeaderValue, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use mq_broker::{BrokerError, Operation};
-use mq_grpc_api::{Channel, metadata};
+use mq_grpc_api::{Channel, ChannelError, metadata};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::body::Body;
@@ -151,7 +151,7 @@ impl ForwardedCall {
 
 /// Makes the call, and reads its whole response.
 async fn exchange(mut channel: Channel, request: Request<Body>) -> Result<Response<Body>, Failure> {
-    let classify = |error: hyper::Error| if error.is_canceled() { Failure::Unsent } else { Failure::InDoubt };
+    let classify = |error: ChannelError| if error.is_unprocessed() { Failure::Unsent } else { Failure::InDoubt };
     let (head, body) = channel.call(request).await.map_err(classify)?.into_parts();
     // A call that fails at once has its status in the headers.
     if head.headers.contains_key(Status::GRPC_STATUS) {

@@ -30,7 +30,8 @@ pub(crate) async fn ack_message(
     for (name, indexes) in &parts {
         let entries = indexes.iter().map(|index| request.entries[*index].clone()).collect();
         let part = v2::AckMessageRequest { group: request.group.clone(), topic: request.topic.clone(), entries };
-        calls.push(cluster.exchange(name, part));
+        let cluster = &cluster;
+        calls.push(async move { cluster.exchange_with_owner(name, &part).await });
     }
     let outcomes = join_all(calls).await;
     let mut entries = Vec::new();
@@ -52,14 +53,14 @@ pub(crate) async fn change_invisible_duration(
     cluster: ClusterCall,
     request: v2::ChangeInvisibleDurationRequest,
 ) -> Result<v2::ChangeInvisibleDurationResponse, Rejection> {
-    Ok(cluster.call(receipt_owner(&cluster, &request.receipt_handle), request).await?)
+    Ok(cluster.call_owner(receipt_owner(&cluster, &request.receipt_handle), &request).await?)
 }
 
 pub(crate) async fn forward_message_to_dead_letter_queue(
     cluster: ClusterCall,
     request: v2::ForwardMessageToDeadLetterQueueRequest,
 ) -> Result<v2::ForwardMessageToDeadLetterQueueResponse, Rejection> {
-    Ok(cluster.call(receipt_owner(&cluster, &request.receipt_handle), request).await?)
+    Ok(cluster.call_owner(receipt_owner(&cluster, &request.receipt_handle), &request).await?)
 }
 
 pub(crate) async fn recall_message(
@@ -70,7 +71,7 @@ pub(crate) async fn recall_message(
         Ok(handle) => cluster.member_or_own(timer_owner(&cluster.view, &handle.broker_name)),
         Err(_) => cluster.own_name(),
     };
-    Ok(cluster.call(owner, request).await?)
+    Ok(cluster.call_owner(owner, &request).await?)
 }
 
 /// A plain message id names no broker, so each name is asked. It is invalid only if all of them say so.
@@ -79,7 +80,9 @@ pub(crate) async fn end_transaction(
     request: v2::EndTransactionRequest,
 ) -> Result<v2::EndTransactionResponse, Rejection> {
     let names = match TransactionId::parse(&request.transaction_id, &request.message_id) {
-        Some(TransactionId { location: Some(half), .. }) => vec![cluster.member_or_own(half.broker_name)],
+        Some(TransactionId { location: Some(half), .. }) => {
+            return Ok(cluster.call_owner(cluster.member_or_own(half.broker_name), &request).await?);
+        }
         Some(_) => cluster.names(),
         None => vec![cluster.own_name()],
     };

@@ -5,6 +5,7 @@
 
 pub(crate) mod broadcast;
 pub(crate) mod handles;
+mod outages;
 pub(crate) mod receive;
 pub(crate) mod send;
 mod suspects;
@@ -17,13 +18,14 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue};
 use mq_grpc_api::v2::Code;
 use mq_grpc_api::v2::messaging_service_client::MessagingServiceClient;
-use mq_grpc_api::{Channel, metadata};
+use mq_grpc_api::{Channel, ChannelError, metadata};
 use mq_protocol::cluster::{ClusterView, NameState};
 use mq_protocol::rejections::IN_DOUBT;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
+pub(crate) use self::outages::NameOutages;
 pub(crate) use self::suspects::SuspectedMasters;
 pub(crate) use self::unary::UnaryRequest;
 use crate::call::Call;
@@ -51,10 +53,15 @@ const COPIED_KEYS: [&str; 7] = [
 const MAX_CALL_TIME: Duration = Duration::from_secs(60);
 /// The part of a call's time that is kept for its response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
+/// The pause before another attempt, while a key moves or a master changes.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// No attempt begins with less time than this, so that the client gets a rejection and not a doubt.
+const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(250);
 
 type Client = MessagingServiceClient<Channel>;
 
 /// A client's call that may need other names.
+#[derive(Clone)]
 pub(crate) struct ClusterCall {
     local: Call,
     server: Arc<ServerState>,
@@ -151,9 +158,34 @@ impl ClusterCall {
 
     /// Makes a call at one name, which may be this broker's. Every status but OK is an error.
     async fn call<Q: UnaryRequest>(&self, name: &str, request: Q) -> Result<Q::Response, RoutingError> {
-        let response = self.exchange(name, request).await?;
-        Rejection::check(response.status()).map_err(RoutingError::Rejected)?;
-        Ok(response)
+        accepted(self.exchange(name, request).await?)
+    }
+
+    /// Makes a call that only this name can serve. Every status but OK is an error.
+    async fn call_owner<Q: UnaryRequest>(&self, name: &str, request: &Q) -> Result<Q::Response, RoutingError> {
+        accepted(self.exchange_with_owner(name, request).await?)
+    }
+
+    /// Repeats a request that has not reached the name, because clients use up their attempts faster than a master changes.
+    async fn exchange_with_owner<Q: UnaryRequest>(&self, name: &str, request: &Q) -> Result<Q::Response, RoutingError> {
+        let broker = &self.local.broker;
+        let mut retry: Option<Self> = None;
+        loop {
+            let outcome = retry.as_ref().unwrap_or(self).exchange(name, request.clone()).await;
+            if outcome.is_ok() && name != self.own_name() {
+                broker.outages.end(name);
+            }
+            let is_unreachable = matches!(outcome, Err(RoutingError::Unreachable(_)));
+            if !(is_unreachable && broker.outages.note_failure(name, broker.service.uptime()) && self.may_retry()) {
+                return outcome;
+            }
+            sleep(RETRY_INTERVAL).await;
+            retry = Some(Self { view: broker.view(), ..self.clone() });
+        }
+    }
+
+    fn may_retry(&self) -> bool {
+        Instant::now() + RETRY_INTERVAL + MIN_ATTEMPT_TIME < self.deadline && !self.local.broker.revoked.is_cancelled()
     }
 
     /// Makes a call at one name, and leaves the status of its response to the caller.
@@ -185,10 +217,7 @@ impl ClusterCall {
     ) -> Result<T, RoutingError> {
         let error = match timeout_at(deadline, response).await {
             Ok(Ok(response)) => return Ok(response),
-            // A broker that starts or stops sends this status. That of a broken connection has a source.
-            Ok(Err(status)) if status.code() == tonic::Code::Unavailable && status.source().is_none() => {
-                RoutingError::Unreachable(name.to_owned())
-            }
+            Ok(Err(status)) if is_unserved(&status) => RoutingError::Unreachable(name.to_owned()),
             Ok(Err(_)) | Err(_) => RoutingError::InDoubt(name.to_owned()),
         };
         self.suspect(name);
@@ -198,6 +227,62 @@ impl ClusterCall {
     fn suspect(&self, name: &str) {
         if let Some(address) = self.view.masters.get(name) {
             suspects::suspect(&self.server, address, Origin::for_other_name(&self.peer));
+        }
+    }
+}
+
+fn accepted<R: StatusResponse>(response: R) -> Result<R, RoutingError> {
+    Rejection::check(response.status()).map_err(RoutingError::Rejected)?;
+    Ok(response)
+}
+
+/// Returns true if the request has certainly had no effect.
+fn is_unserved(status: &Status) -> bool {
+    match status.source() {
+        Some(source) => source.downcast_ref::<ChannelError>().is_some_and(ChannelError::is_unprocessed),
+        // A broker that starts or stops sends this status.
+        None => status.code() == tonic::Code::Unavailable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mq_grpc_api::v2::HeartbeatRequest;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+
+    use super::*;
+
+    /// Reads the request of stream 1, sends GOAWAY if `last_stream` is given, and ends the connection.
+    async fn close_after_request(server: &mut DuplexStream, last_stream: Option<u8>) {
+        const DATA: u8 = 0;
+        const SETTINGS: u8 = 4;
+        const GOAWAY: u8 = 7;
+        let mut preface = [0; 24];
+        server.read_exact(&mut preface).await.unwrap();
+        server.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]).await.unwrap();
+        let mut head = [u8::MAX; 9];
+        while head[3] != DATA {
+            server.read_exact(&mut head).await.unwrap();
+            let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+            server.read_exact(&mut payload).await.unwrap();
+        }
+        if let Some(last) = last_stream {
+            server.write_all(&[0, 0, 8, GOAWAY, 0, 0, 0, 0, 0, 0, 0, 0, last, 0, 0, 0, 0]).await.unwrap();
+        }
+        server.shutdown().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn written_request_is_in_doubt_unless_goaway_excludes_it() {
+        for (last_stream, expected) in [(Some(0), true), (Some(1), false), (None, false)] {
+            let (stream, mut server) = duplex(4096);
+            let channel = Channel::on_stream(stream, "owner:8081").await.unwrap();
+            let mut client = Client::new(channel.clone());
+            let closing = close_after_request(&mut server, last_stream);
+            let (response, ()) = tokio::join!(client.heartbeat(HeartbeatRequest::default()), closing);
+            assert_eq!(is_unserved(&response.unwrap_err()), expected, "{last_stream:?}");
+            mq_test_support::eventually("the channel closes", async || channel.is_closed().then_some(())).await;
+            assert!(is_unserved(&client.heartbeat(HeartbeatRequest::default()).await.unwrap_err()));
         }
     }
 }

@@ -2,24 +2,18 @@
 //! takes it, and moves on only after a failure that has stored nothing.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use md5::{Digest as _, Md5};
 use mq_broker::ErrorKind;
 use mq_grpc_api::v2::{self, Code, MessageType};
 use mq_protocol::cluster::{KeyPlacement, MOVING, NameState};
 use mq_protocol::properties::name::ORDER_HOME;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::{ClusterCall, RoutingError};
+use super::{ClusterCall, RETRY_INTERVAL, RoutingError};
 use crate::calls::send::{common_topic, find_or_pin_placement};
 use crate::message::queue_choice::{has_placement_key, placement_key};
 use crate::rejection::{Rejection, ok_status};
-
-/// The pause before another attempt for a key that moves.
-const MOVING_INTERVAL: Duration = Duration::from_millis(50);
-/// No attempt begins with less time than this, so that the client gets a rejection and not a doubt.
-const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(250);
 
 /// The messages of a call that have the same owner.
 #[derive(Default)]
@@ -84,14 +78,12 @@ async fn send_ordered(
     request: &v2::SendMessageRequest,
 ) -> Result<v2::SendMessageResponse, Rejection> {
     loop {
-        let outcome = cluster.call(cluster.member_or_own(cluster.view.resolve(name)), request.clone()).await;
-        let may_wait = Instant::now() + MOVING_INTERVAL + MIN_ATTEMPT_TIME < cluster.deadline
-            && !cluster.local.broker.revoked.is_cancelled();
+        let outcome = cluster.call_owner(cluster.member_or_own(cluster.view.resolve(name)), request).await;
         match outcome {
-            Err(RoutingError::Rejected(rejection)) if may_wait && is_moving(&rejection) => {}
+            Err(RoutingError::Rejected(rejection)) if is_moving(&rejection) && cluster.may_retry() => {}
             outcome => return Ok(outcome?),
         }
-        sleep(MOVING_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
         cluster.view = cluster.local.broker.view();
     }
 }

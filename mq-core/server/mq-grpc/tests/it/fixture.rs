@@ -70,6 +70,11 @@ impl Cluster {
         }
     }
 
+    /// Stops the broker as SIGTERM does.
+    pub(crate) async fn stop_broker(&mut self) {
+        self.servers.stop_broker().await.unwrap();
+    }
+
     /// Restarts the broker on the same store and port. Clients have to connect again.
     pub(crate) async fn restart(&mut self) {
         timeout(TIMEOUT, self.servers.restart()).await.expect("the broker restarts").unwrap();

@@ -1,9 +1,10 @@
 //! Two broker names, of which a client calls either, as it does behind a proxy.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use mq_broker::BrokerConfig;
+use mq_broker::{BrokerConfig, Security};
 use mq_grpc_api::time::{from_unix_millis, to_proto_duration};
 use mq_grpc_api::v2::telemetry_command::Command;
 use mq_grpc_api::v2::{self, Code, LiteSubscriptionAction, MessageType, TransactionResolution};
@@ -13,7 +14,7 @@ use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command as RemotingCommand;
 use mq_protocol::header::BrokerIdentity;
 use mq_protocol::pop::ReceiptHandle;
-use mq_store::{Clock, SystemClock};
+use mq_store::{Clock, ManualClock, SystemClock};
 use mq_test_support::{FrameClient, eventually};
 use tokio::time::timeout;
 
@@ -29,12 +30,17 @@ const KEY_OF_B: &str = "key0";
 
 /// Starts `broker-a` and `broker-b`, each with [`GROUP`] and one queue of [`TOPIC`].
 async fn start(message_type: &str) -> (Cluster, Cluster) {
+    start_on(Arc::new(SystemClock), message_type).await
+}
+
+/// Only `broker-a` has this clock.
+async fn start_on(clock: Arc<dyn Clock>, message_type: &str) -> (Cluster, Cluster) {
     fn adjust(config: &mut BrokerConfig) {
         config.recall = true;
         config.live.transaction_timeout = Duration::from_millis(200);
         config.live.transaction_check_interval = Duration::from_millis(200);
     }
-    let a = Box::pin(Cluster::start_with(adjust)).await;
+    let a = Box::pin(Cluster::start_on(clock, Security::default(), adjust)).await;
     let b = Box::pin(Cluster::start_with(|config| {
         adjust(config);
         config.broker_name = "broker-b".into();
@@ -106,6 +112,26 @@ async fn dead_name_fails_only_the_sends_of_its_keys() {
         assert_eq!(code(&send(&mut client, vec![keyed("paid", key)]).await.status), expected, "{key}");
     }
     assert!(send_half(&mut client).await.ends_with(".broker-a"));
+}
+
+#[tokio::test]
+async fn ordered_send_waits_for_the_next_master_of_its_owner() {
+    // The clock stands still, so a slow restart is no long outage.
+    let (a, mut b) = start_on(Arc::new(ManualClock::at(SystemClock.now())), "FIFO").await;
+    let mut client = a.client("p").await;
+    send_one(&mut client, keyed("created", KEY_OF_B)).await;
+    b.stop_broker().await;
+    a.await_masters(1).await;
+    let sending = send(&mut client, vec![keyed("first", KEY_OF_A), keyed("paid", KEY_OF_B)]);
+    let restarting = Box::pin(async {
+        // The first part shows that the call has begun, with a view in which broker-b has no master.
+        let mut consumer = a.consumer("c", GROUP, TOPIC).await;
+        eventually("the first part is stored", async || consumer.try_receive().await.ok()?.pop()).await;
+        b.restart().await;
+    });
+    let (sent, ()) = tokio::join!(sending, restarting);
+    assert_eq!(code(&sent.status), Code::Ok, "{sent:?}");
+    assert_eq!(sent.entries[1].offset, 1);
 }
 
 #[tokio::test]
