@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mq_process::spawn_blocking;
 use mq_protocol::body::{HISTORY_STEP_MS, HistorySubject};
-use mq_protocol::ids::{QueueId, UnixMillis};
+use mq_protocol::ids::UnixMillis;
 use mq_protocol::pop::normal_topic;
 use mq_protocol::topic::is_system_group;
 use tokio::time::sleep;
@@ -48,8 +48,10 @@ fn step_of(time: UnixMillis) -> i64 {
 fn measure(broker: &Broker) -> Activities {
     let mut activities = broker.metrics.stats.take_activities();
     for group in broker.metadata.groups.names() {
+        let lag_in =
+            |topic: &str| broker.read_queues(topic).map(|id| broker.backlog(&group, topic, id).lag()).sum::<u64>();
         let topics = broker.topics_of(&group).into_iter();
-        let mut lags: Vec<(u64, String)> = topics.map(|topic| (lag_in(broker, &group, &topic), topic)).collect();
+        let mut lags: Vec<(u64, String)> = topics.map(|topic| (lag_in(&topic), topic)).collect();
         lags.extend(broker.lite_backlog(&group).map(|(parent, backlog)| (backlog.lag, parent)));
         for (lag, topic) in lags {
             let arrived = activities.get(&HistorySubject::topic(&topic)).map_or(0, |activity| activity.arrived);
@@ -63,16 +65,4 @@ fn measure(broker: &Broker) -> Activities {
         }
     }
     activities
-}
-
-/// Returns the messages of a topic that a group has not committed or acknowledged.
-fn lag_in(broker: &Broker, group: &str, topic: &str) -> u64 {
-    let lag = |queue: QueueId| {
-        let consumed = broker.consumed_offset(group, topic, queue).0;
-        let end = broker.log.store.queue_bounds(topic, queue).max.0;
-        end.saturating_sub(consumed)
-            + broker.popped_before_offset(group, topic, queue)
-            + broker.delayed_retries(group, topic, queue)
-    };
-    broker.read_queues(topic).map(lag).sum()
 }

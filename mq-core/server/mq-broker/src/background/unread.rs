@@ -101,19 +101,15 @@ pub(super) fn lite_below(broker: &Broker, end: LogOffset) -> Vec<UnreadMessageCo
 
 /// A slave reports no unread messages, because its master does.
 fn for_group(broker: &Broker, group: &str, count_from: CountFrom<'_>) -> Result<Vec<UnreadMessageCount>, DiskError> {
-    let Broker { replication, metadata, .. } = broker;
     let mut unread = Vec::new();
-    if replication.is_slave() || topic::is_system_group(group) {
+    if broker.replication.is_slave() || topic::is_system_group(group) {
         return Ok(unread);
     }
     let subscribed = broker.topics_of(group).into_iter().map(|name| (group, name));
     for (reader, name) in subscribed.chain([(topic::TOOLS_GROUP, topic::dead_letter_topic(group))]) {
-        let Some(config) = metadata.topics.get(&name) else { continue };
-        let offsets = metadata.offsets.queue_offsets(reader, &name);
         let mut count = 0;
-        for queue in (0..config.read_queue_nums).map(QueueId) {
-            let consumed = offsets.get(&queue).copied().unwrap_or(QueueOffset::ZERO);
-            count += count_from(&name, queue, consumed)?;
+        for queue in broker.read_queues(&name) {
+            count += count_from(&name, queue, broker.backlog(reader, &name, queue).committed)?;
         }
         if count > 0 {
             unread.push(UnreadMessageCount { group: group.to_owned(), topic: name, count });

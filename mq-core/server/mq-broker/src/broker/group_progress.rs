@@ -10,11 +10,27 @@ use super::Broker;
 use crate::delivery::pop::GroupQueue;
 use crate::error::BrokerError;
 
+/// What a group has not read in one queue.
+pub(crate) struct QueueBacklog {
+    /// The group's offset, or zero if it has none.
+    pub(crate) committed: QueueOffset,
+    /// The offset from which lag counts. Expired messages and those of a deleted topic are no lag.
+    pub(crate) next: QueueOffset,
+    pub(crate) end: QueueOffset,
+    /// The oldest unread message. Popped messages are taken to lie right before `next`.
+    pub(crate) oldest: Option<QueueOffset>,
+    pub(crate) popped: u64,
+    pub(crate) delayed: u64,
+}
+
+impl QueueBacklog {
+    pub(crate) fn lag(&self) -> u64 {
+        self.end.0.saturating_sub(self.next.0) + self.popped + self.delayed
+    }
+}
+
 impl Broker {
     /// Returns the topics in which a group has an offset, and the retry topics with messages that it has not begun.
-    ///
-    /// Lag, metrics, the expiry warning and the drain all ask here which topics a group reads. The connected members do
-    /// not matter, because the member for a topic may be stopped.
     pub(crate) fn topics_of(&self, group: &str) -> Vec<String> {
         let mut topics = self.metadata.offsets.topics_of(group);
         for retry in self.retry_topics(group) {
@@ -50,10 +66,19 @@ impl Broker {
         (0..self.metadata.topics.get(topic).map_or(0, |config| config.read_queue_nums)).map(QueueId)
     }
 
-    /// Returns the offset from which a group's lag counts. Expired messages and those of a deleted topic are no lag.
-    pub(crate) fn consumed_offset(&self, group: &str, topic: &str, queue_id: QueueId) -> QueueOffset {
-        let first = self.log.queue_bounds(topic, queue_id).map_or(QueueOffset::ZERO, |bounds| bounds.min);
-        self.metadata.offsets.get(group, topic, queue_id).map_or(first, |offset| offset.max(first))
+    /// Returns what a group has not read in a queue, for lag, metrics, the expiry warning and the drain. The connected
+    /// members do not matter, because the member for a topic may be stopped.
+    pub(crate) fn backlog(&self, group: &str, topic: &str, queue_id: QueueId) -> QueueBacklog {
+        let committed = self.metadata.offsets.get(group, topic, queue_id).unwrap_or(QueueOffset::ZERO);
+        let (next, bounds) = match self.log.queue_bounds(topic, queue_id) {
+            Ok(bounds) => (committed.max(bounds.min), bounds),
+            // Until the archive is listed, it may have every message from the group's offset on.
+            Err(_) => (committed, self.log.store.queue_bounds(topic, queue_id)),
+        };
+        let popped = self.popped_before_offset(group, topic, queue_id);
+        let delayed = self.delayed_retries(group, topic, queue_id);
+        let oldest = Some(QueueOffset(next.0.saturating_sub(popped)).max(bounds.min)).filter(|at| *at < bounds.max);
+        QueueBacklog { committed, next, end: bounds.max, oldest, popped, delayed }
     }
 
     /// Returns the offset after the last message that a group received. `position` is its committed offset. A group
@@ -84,7 +109,7 @@ impl Broker {
     }
 
     /// Returns how many retries of a group that pulls are not due yet. They count for queue 0 of its retry topic.
-    pub(crate) fn delayed_retries(&self, group: &str, topic: &str, queue_id: QueueId) -> u64 {
+    fn delayed_retries(&self, group: &str, topic: &str, queue_id: QueueId) -> u64 {
         if queue_id != QueueId(0) || topic.strip_prefix(topic::RETRY_PREFIX) != Some(group) {
             return 0;
         }

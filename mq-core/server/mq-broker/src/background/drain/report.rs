@@ -126,7 +126,7 @@ impl<'b> RemainderCounter<'b> {
         let store = &self.broker.log.store;
         let mut count = 0;
         for queue in self.broker.read_queues(topic) {
-            let consumed = self.broker.consumed_offset(group, topic, queue);
+            let consumed = self.broker.backlog(group, topic, queue).next;
             // The messages before the local ones are in the tier.
             let first_local = store.queue_bounds(topic, queue).min.max(consumed);
             let local = store.count_below(topic, queue, first_local, self.end)?;

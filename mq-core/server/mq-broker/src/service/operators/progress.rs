@@ -149,14 +149,14 @@ fn group_in_topic(broker: &Broker, group: &str, topic: &TopicConfig, queues: u32
     };
     for queue in 0..queues {
         let id = QueueId(queue);
-        let consumed = broker.consumed_offset(group, name, id);
+        let backlog = broker.backlog(group, name, id);
         let row = QueueConsumeProgress {
-            broker_offset: broker.log.store.queue_bounds(name, id).max.0,
-            consumer_offset: consumed.0,
-            delayed: broker.delayed_retries(group, name, id),
-            last_timestamp: time_before(&broker.log, name, id, consumed)?.unwrap_or(0),
-            popped: broker.popped_before_offset(group, name, id),
-            pull_offset: broker.delivered_offset(group, name, id, consumed).0,
+            broker_offset: backlog.end.0,
+            consumer_offset: backlog.next.0,
+            delayed: backlog.delayed,
+            last_timestamp: time_before(&broker.log, name, id, backlog.next)?.unwrap_or(0),
+            popped: backlog.popped,
+            pull_offset: broker.delivered_offset(group, name, id, backlog.next).0,
         };
         stats.offset_table.insert(key(&broker.settings.config, name, queue), row);
     }

@@ -4,7 +4,7 @@
 use mq_protocol::body::{
     AuditLine, GroupSummary, HistoryKind, HistorySample, HistorySubject, TopicListQuery, TopicSummaries,
 };
-use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
+use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic;
 
@@ -118,18 +118,11 @@ fn add_topic(broker: &Broker, topic: &str, summary: &mut GroupSummary) -> Option
     summary.rate += broker.metrics.stats.group_get_tps(&summary.name, topic, broker.clock.now());
     let mut oldest = None;
     for queue in (0..config.read_queue_nums).map(QueueId) {
-        let consumed = broker.consumed_offset(&summary.name, topic, queue);
-        let bounds = broker.log.known_bounds(topic, queue);
-        let popped = broker.popped_before_offset(&summary.name, topic, queue);
-        summary.lag += popped + broker.delayed_retries(&summary.name, topic, queue);
-        summary.in_flight += popped;
-        if consumed < bounds.max {
-            summary.lag += bounds.max.0 - consumed.0;
-            summary.in_flight += broker.delivered_offset(&summary.name, topic, queue, consumed).0 - consumed.0;
-        }
-        // Popped messages are taken to lie right before the offset.
-        let next = QueueOffset(consumed.0.saturating_sub(popped)).max(bounds.min);
-        if next < bounds.max {
+        let backlog = broker.backlog(&summary.name, topic, queue);
+        let delivered = broker.delivered_offset(&summary.name, topic, queue, backlog.next).min(backlog.end);
+        summary.lag += backlog.lag();
+        summary.in_flight += delivered.0.saturating_sub(backlog.next.0) + backlog.popped;
+        if let Some(next) = backlog.oldest {
             oldest = oldest.into_iter().chain(StoreOrder::of(&broker.log, topic, queue, next)).min();
         }
     }

@@ -140,8 +140,8 @@ fn backlogs_by_key(broker: &Broker) -> BTreeMap<String, Backlog> {
     for (key, queues) in offsets {
         let Some((topic, group)) = key.split_once('@') else { continue };
         let backlog: &mut Backlog = backlogs.entry(key.clone()).or_default();
-        for (queue, offset) in queues {
-            backlog.add(broker, topic, group, QueueId(queue), QueueOffset(offset));
+        for queue in queues.into_keys() {
+            backlog.add(broker, topic, group, QueueId(queue));
         }
     }
     backlogs
@@ -170,20 +170,15 @@ impl Backlog {
     }
 
     /// Adds a queue. Messages in flight are after the group's offset, except those of pops that are not orderly.
-    fn add(&mut self, broker: &Broker, topic: &str, group: &str, queue_id: QueueId, position: QueueOffset) {
-        let bounds = broker.log.known_bounds(topic, queue_id);
-        let popped = broker.popped_before_offset(group, topic, queue_id);
-        let position = position.max(bounds.min).min(bounds.max);
-        let delivered = broker.delivered_offset(group, topic, queue_id, position).min(bounds.max);
-        let consumed = QueueOffset(position.0.saturating_sub(popped)).max(bounds.min);
-        self.unconsumed += bounds.max.0 - position.0 + popped + broker.delayed_retries(group, topic, queue_id);
-        self.in_flight += delivered.0 - position.0 + popped;
-        self.ready += bounds.max.0 - delivered.0;
+    fn add(&mut self, broker: &Broker, topic: &str, group: &str, queue_id: QueueId) {
+        let backlog = broker.backlog(group, topic, queue_id);
+        let delivered = broker.delivered_offset(group, topic, queue_id, backlog.next).min(backlog.end);
+        self.unconsumed += backlog.lag();
+        self.in_flight += delivered.0.saturating_sub(backlog.next.0) + backlog.popped;
+        self.ready += backlog.end.0 - delivered.0;
         let stored = |at: QueueOffset| broker.log.known_store_time(topic, queue_id, at);
-        if consumed < bounds.max {
-            self.unconsumed_since = self.unconsumed_since.into_iter().chain(stored(consumed)).min();
-        }
-        if delivered < bounds.max {
+        self.unconsumed_since = self.unconsumed_since.into_iter().chain(backlog.oldest.and_then(stored)).min();
+        if delivered < backlog.end {
             self.ready_since = self.ready_since.into_iter().chain(stored(delivered)).min();
         }
     }
