@@ -388,3 +388,30 @@ async fn rejections_have_the_words_that_applications_look_for() {
         assert!(status.message.contains(words), "{status:?}");
     }
 }
+
+#[tokio::test]
+async fn unsubscribed_group_keeps_no_pops_of_the_topic() {
+    let mut cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|_| {}).await;
+    cluster.produce(&["held"]).await;
+    consumer.receive().await;
+    cluster.produce(&["failed"]).await;
+    let failed = consumer.receive().await.remove(0);
+    consumer.fail(&failed).await;
+    assert_eq!(summary(&consumer.receive().await), "failed#2");
+    cluster.produce(&["unread"]).await;
+    drop(consumer);
+    assert!(cluster.first_message_state().await.popped_at.is_some());
+
+    cluster.admin().unsubscribe_group(GROUP, TOPIC).await.unwrap();
+    assert_unsubscribed(&cluster).await;
+    // A start reads the records of recent pops again.
+    cluster.restart().await;
+    assert_unsubscribed(&cluster).await;
+}
+
+async fn assert_unsubscribed(cluster: &Cluster) {
+    first_message_is_settled(cluster).await;
+    let progress = eventually("the progress", async || cluster.admin().progress(GROUP, None).await.ok()).await;
+    assert!(progress.queues.is_empty(), "{progress:?}");
+}
