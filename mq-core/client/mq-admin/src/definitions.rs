@@ -10,7 +10,7 @@ use mq_protocol::body::{
 };
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::{throttle, topic};
+use mq_protocol::topic;
 
 use crate::catalog::is_denied_or_unsupported;
 use crate::topics::has_ordered_keys;
@@ -101,7 +101,6 @@ impl Admin {
             } else if held.get(&name).is_none_or(has_default_settings)
                 && let Some(mut config) = configs.into_values().next()
             {
-                throttle::select_share(&mut config, &target.name);
                 config.attributes =
                     config.attributes.into_iter().map(|(key, value)| (format!("+{key}"), value)).collect();
                 group_config_list.push(config);
@@ -197,7 +196,6 @@ fn group_difference(
     }
     let mut comparable = configs.clone();
     for config in comparable.values_mut() {
-        config.attributes.remove(throttle::SHARE);
         // Without a catalog, each broker appends its own time to `consume.from=last`.
         for value in config.attributes.values_mut().filter(|value| value.starts_with("last:")) {
             value.truncate("last".len());

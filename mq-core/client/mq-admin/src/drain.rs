@@ -20,7 +20,7 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
-    /// Gives a new name the topics and groups on which the other names agree, and its share of each rate. With
+    /// Gives a new name the topics and groups on which the other names agree, and the rate of each group. With
     /// `replicas` it first creates the replica group, if that is missing. Returns the definitions that it has skipped.
     ///
     /// # Errors
@@ -43,7 +43,7 @@ impl Admin {
         Box::pin(self.wait_until_known(name, NameState::Active)).await?;
         Box::pin(self.await_catalog()).await?;
         let skipped = Box::pin(self.copy_definitions(None, name)).await?;
-        Box::pin(self.divide_rates()).await?;
+        Box::pin(self.copy_rates()).await?;
         Ok(skipped)
     }
 
@@ -85,8 +85,7 @@ impl Admin {
         if state_of(&self.cluster_view().await?, name) != Some(NameState::Removed) {
             self.change_drain(name, &DrainCommand::Remove).await?;
         }
-        Box::pin(self.wait_until_known(name, NameState::Removed)).await?;
-        Box::pin(self.divide_rates()).await
+        Box::pin(self.wait_until_known(name, NameState::Removed)).await
     }
 
     /// Removes a dead name, and gives up all its messages. `successor` inherits its keys, and gets the queues that

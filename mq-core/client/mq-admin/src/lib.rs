@@ -136,9 +136,19 @@ impl Admin {
         command: &Command,
         unknown: &[i32],
     ) -> Result<Vec<(Master, T)>, ClientError> {
+        self.read_each(self.masters().await?, command, unknown).await
+    }
+
+    /// Asks these masters as [`Self::read_all`] does.
+    async fn read_each<T: DeserializeOwned>(
+        &self,
+        masters: Vec<Master>,
+        command: &Command,
+        unknown: &[i32],
+    ) -> Result<Vec<(Master, T)>, ClientError> {
         let mut responses = Vec::new();
         let mut rejection = None;
-        for master in self.masters().await? {
+        for master in masters {
             match self.read(&master, command.clone()).await {
                 Ok(response) => responses.push((master, response)),
                 Err(ClientError::Call(error)) if error.code().is_some_and(|code| unknown.contains(&code)) => {

@@ -27,6 +27,7 @@ pub mod message_id;
 pub mod pop;
 pub mod properties;
 pub mod random;
+pub mod rate_claims;
 pub mod recall;
 pub mod record;
 pub mod record_view;

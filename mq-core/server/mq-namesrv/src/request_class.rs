@@ -56,6 +56,7 @@ impl RequestClass {
             | request::BROKER_HEARTBEAT
             | request::REPLICA_HEARTBEAT
             | request::GET_CATALOG
+            | request::EXCHANGE_RATE_CLAIMS
             | request::RAFT_APPEND
             | request::RAFT_VOTE
             | request::RAFT_SNAPSHOT

@@ -1,5 +1,7 @@
 //! Serves the requests of a name server: reads headers and bodies, calls the tables and builds the responses.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 use mq_auth::{UserError, UserTable};
@@ -13,6 +15,7 @@ use mq_protocol::header::{
     WipeWritePermResponse, WritePermOfBroker,
 };
 use mq_protocol::java_properties;
+use mq_protocol::rate_claims::{ClaimError, RateClaims};
 use mq_protocol::topic::{self, TopicOrGroupNameError};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -66,6 +69,8 @@ enum NamesrvRequestError {
     Register(#[from] RegistrationRejection),
     #[error(transparent)]
     Kv(#[from] KvError),
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
     #[error(transparent)]
     Settings(#[from] SettingsError),
     #[error(transparent)]
@@ -184,6 +189,7 @@ fn dispatch(
         request::UNREGISTER_BROKER => unregister(state, command),
         request::QUERY_DATA_VERSION => data_version(state, command),
         request::BROKER_HEARTBEAT => heartbeat(state, command),
+        request::EXCHANGE_RATE_CLAIMS => exchange_rate_claims(state, command),
         request::GET_BROKER_CLUSTER_INFO => {
             peer.knows_a_broker = true;
             clusters(state, command)
@@ -386,6 +392,12 @@ fn heartbeat(state: &NamesrvState, command: &Command) -> RequestResult {
     let BrokerHeartbeat { cluster_name, broker_addr, .. } = command.header()?;
     state.routes.lock().touch(&cluster_name, &broker_addr, (state.uptime)());
     ok(command, Bytes::new())
+}
+
+fn exchange_rate_claims(state: &NamesrvState, command: &Command) -> RequestResult {
+    let claims: RateClaims = body::from_json("rate claims", &command.body)?;
+    let others = state.rate_claims.lock().exchange(&claims, Instant::now())?;
+    ok(command, body::to_json(&others))
 }
 
 fn members(state: &NamesrvState, command: &Command) -> RequestResult {

@@ -14,6 +14,7 @@ use mq_net::{
 };
 use mq_process::BoxFuture;
 use mq_protocol::command::Command;
+use mq_protocol::rate_claims::ClaimTable;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -99,6 +100,7 @@ pub struct NameServer {
 pub(crate) struct NamesrvState {
     pub(crate) routes: Mutex<RouteTable>,
     pub(crate) kv: KvTable,
+    pub(crate) rate_claims: Mutex<ClaimTable>,
     pub(crate) settings: Settings,
     pub(crate) controller: Option<Arc<Controller>>,
     pub(crate) eviction: ConnectionEvictor,
@@ -138,6 +140,7 @@ impl NameServer {
                 settings,
                 routes: Mutex::new(RouteTable::new(config.broker_expiry, config.max_brokers, config.max_topics)),
                 kv,
+                rate_claims: Mutex::new(ClaimTable::new(Instant::now())),
                 eviction: ConnectionEvictor::new(controller.as_deref().map(Controller::cut_off)),
                 controller,
                 http2: config.http2,

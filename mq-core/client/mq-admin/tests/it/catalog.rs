@@ -2,12 +2,12 @@
 
 use mq_admin::{Admin, SubscriptionGroupConfig, TopicSettings};
 use mq_broker::Security;
-use mq_client::{ClientOptions, RawClient};
+use mq_client::{ClientError, ClientOptions, RawClient};
 use mq_protocol::body::{Password, UserInfo, from_json};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{GroupName, TopicName};
-use mq_protocol::throttle::{PAUSED, SHARE};
+use mq_protocol::throttle::{PAUSED, RATE};
 use mq_test_support::{ServerThread, TIMEOUT, eventually};
 use mq_testkit::replica::{MemoryReplica, start_controller};
 
@@ -51,41 +51,51 @@ async fn user_deleted_at_one_name_is_deleted_at_the_other() {
 }
 
 #[tokio::test]
-async fn pause_keeps_the_shares_of_a_rate() {
+async fn pause_keeps_the_rate() {
     let cluster = Box::pin(grown_cluster()).await;
     cluster.admin.set_group_rate("g", 5).await.unwrap();
     cluster.admin.pause_group("g", None).await.unwrap();
     let configs = cluster.admin.group("g").await.unwrap();
     let stored: Vec<_> =
-        configs.iter().map(|(_, it)| (it.attributes[SHARE].as_str(), it.attributes[PAUSED].as_str())).collect();
-    assert_eq!(stored, [("2.5", "true"); 2]);
+        configs.iter().map(|(_, it)| (it.attributes[RATE].as_str(), it.attributes[PAUSED].as_str())).collect();
+    assert_eq!(stored, [("5", "true"); 2]);
 }
 
 #[tokio::test]
 async fn pause_reaches_the_healthy_name_while_a_master_hangs() {
+    Box::pin(change_while_a_master_hangs(PAUSED, async |admin| admin.pause_group("g", None).await)).await;
+}
+
+#[tokio::test]
+async fn rate_reaches_the_healthy_name_while_a_master_hangs() {
+    Box::pin(change_while_a_master_hangs(RATE, async |admin| admin.set_group_rate("g", 5).await)).await;
+}
+
+/// Lets one master hang until the other has the attribute.
+async fn change_while_a_master_hangs(attribute: &str, change: impl AsyncFnOnce(&Admin) -> Result<(), ClientError>) {
     let cluster = Box::pin(grown_cluster()).await;
-    let healthy = cluster.admin.masters().await.unwrap().remove(1);
+    let healthy = cluster.admin.masters().await.expect("masters").remove(1);
     let (release, released) = std::sync::mpsc::channel::<()>();
     let (hangs, hanging) = tokio::sync::oneshot::channel();
     // The replica's runtime has one thread, which this task blocks.
     cluster.names[0].thread().runtime.spawn(async move {
-        hangs.send(()).unwrap();
+        hangs.send(()).expect("the test waits");
         let _ = released.recv();
     });
-    hanging.await.unwrap();
+    hanging.await.expect("the task runs");
     let client = RawClient::new(cluster.admin.client().clone());
     let observer = async {
-        eventually("the pause", async || {
+        eventually(attribute, async || {
             let read = Command::request_with(request::GET_SUBSCRIPTIONGROUP_CONFIG, &GroupName { group: "g".into() });
-            let response = client.call_broker(&healthy.address, read, TIMEOUT).await.unwrap();
-            let config: SubscriptionGroupConfig = from_json("group", &response.body).unwrap();
-            config.attributes.contains_key(PAUSED)
+            let response = client.call_broker(&healthy.address, read, TIMEOUT).await.expect("it responds");
+            let config: SubscriptionGroupConfig = from_json("group", &response.body).expect("valid");
+            config.attributes.contains_key(attribute)
         })
         .await;
         drop(release);
     };
-    let (paused, ()) = tokio::join!(Box::pin(cluster.admin.pause_group("g", None)), Box::pin(observer));
-    paused.unwrap();
+    let (changed, ()) = tokio::join!(Box::pin(change(&cluster.admin)), Box::pin(observer));
+    changed.expect("changed");
 }
 
 #[tokio::test]
@@ -112,10 +122,10 @@ async fn cluster_with_a_dead_name() -> (Admin, (MemoryReplica, ServerThread)) {
 }
 
 #[tokio::test]
-async fn rate_leaves_a_share_for_a_name_that_is_away() {
+async fn rate_is_set_while_a_name_is_away() {
     let (admin, _servers) = Box::pin(cluster_with_a_dead_name()).await;
     admin.set_group_rate("g", 10).await.unwrap();
-    assert_eq!(admin.group("g").await.unwrap()[0].1.attributes[SHARE], "5");
+    assert_eq!(admin.group("g").await.unwrap()[0].1.attributes[RATE], "10");
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use mq_client::{ClientOptions, RawClient};
 use mq_protocol::body::{SubscriptionGroupConfig, to_json};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::throttle::{PAUSED, SHARE};
+use mq_protocol::throttle::PAUSED;
 use mq_test_support::{TIMEOUT, equal, eventually};
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 
@@ -28,13 +28,12 @@ async fn two_brokers() -> (Cluster, Cluster) {
 }
 
 #[tokio::test]
-async fn rate_is_divided_among_the_broker_names() {
+async fn rate_reaches_every_broker_name() {
     let (first, _second) = two_brokers().await;
     let admin = admin_of(&first);
     admin.set_group_rate("g", 5).await.unwrap();
-    let configs = admin.group("g").await.unwrap();
-    let shares: Vec<&str> = configs.iter().map(|(_, config)| config.attributes[SHARE].as_str()).collect();
-    assert_eq!(shares, ["2.5", "2.5"]);
+    let status = admin.group_rate("g").await.unwrap();
+    assert_eq!((status.rate, status.has_unequal_rates), (Some(5), false));
 }
 
 #[tokio::test]

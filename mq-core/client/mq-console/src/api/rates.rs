@@ -22,8 +22,8 @@ pub(crate) struct GroupRate {
     paused_until: Option<i64>,
     /// The time until the backlog is drained, if no more messages arrive.
     drain_seconds: Option<f64>,
-    /// True if the brokers' shares no longer fit their queues. Setting the rate again fixes them.
-    has_stale_shares: bool,
+    /// True if a broker name has another rate, or none. Setting the rate again fixes that.
+    has_unequal_rates: bool,
     command: String,
 }
 
@@ -38,7 +38,7 @@ pub(crate) async fn status(
         paused: status.pause.is_some(),
         paused_until: if let Some(Pause::Until(end)) = status.pause { Some(end.0) } else { None },
         drain_seconds: status.drain_time.map(|time| time.as_secs_f64()),
-        has_stale_shares: status.has_stale_shares,
+        has_unequal_rates: status.has_unequal_rates,
         command: console.lines.admin("group rate").argument(&group).end(),
     }))
 }

@@ -136,7 +136,7 @@ async fn probe(config: &BrokerConfig, name: &str, address: &str) -> Option<(Stri
 }
 
 /// Keeps the connection in `slot` only after a complete exchange, so that cancelling it is safe.
-async fn ask(
+pub(super) async fn ask(
     config: &BrokerConfig,
     address: &str,
     slot: &mut Option<RpcClient>,

@@ -13,6 +13,7 @@ pub(crate) mod housekeeping;
 pub(crate) mod lite;
 mod metrics;
 mod pins;
+pub(crate) mod rate_claims;
 pub(crate) mod rebalance;
 pub(crate) mod recording;
 pub(crate) mod registration;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::lite::LiteGroupSettings;
+use mq_protocol::rate_claims::ClaimTable;
 use mq_protocol::topic;
 use mq_protocol::unique_key::UniqueKeyGenerator;
 use mq_store::BoundaryType;
@@ -27,6 +28,7 @@ use crate::peers::clients::Clients;
 use crate::peers::connection::Connection;
 use crate::peers::held_requests::HeldRequests;
 use crate::peers::name_servers::NameServerState;
+use crate::peers::rate_leases::RateLeases;
 use crate::peers::rate_limiter::RateLimiter;
 use crate::peers::reminders::PendingRebalanceNotifications;
 use crate::peers::selector::FilterCache;
@@ -135,6 +137,9 @@ pub(crate) struct PeerRegistries {
     pub(crate) held: Arc<HeldRequests>,
     /// By group. Housekeeping removes those of deleted groups.
     pub(crate) rate_limiters: Mutex<HashMap<String, Arc<Mutex<RateLimiter>>>>,
+    pub(crate) rate_leases: Mutex<RateLeases>,
+    /// The claims that this broker keeps as a voter. `None` until it leads.
+    pub(crate) rate_claims: Mutex<Option<ClaimTable>>,
     pub(crate) name_servers: NameServerState,
 }
 
@@ -146,6 +151,8 @@ impl PeerRegistries {
             filters: FilterCache::default(),
             held: Arc::new(HeldRequests::new(&config.pop)),
             rate_limiters: Mutex::default(),
+            rate_leases: Mutex::default(),
+            rate_claims: Mutex::default(),
             name_servers: NameServerState::at(
                 &config.name_servers,
                 config.security.connector(),

@@ -9,8 +9,8 @@ use tracing::error;
 
 use crate::background::registration::{self, RegistrationSettings};
 use crate::background::{
-    archive, checkback, cluster, deletions, drain, expansion, history, housekeeping, lite, rebalance, recording,
-    retention, revival, topic_retention, transactions,
+    archive, checkback, cluster, deletions, drain, expansion, history, housekeeping, lite, rate_claims, rebalance,
+    recording, retention, revival, topic_retention, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -80,6 +80,7 @@ impl TaskGroup {
         let notifiers = &broker.leader_state.notifiers;
         tasks.task("checkback", checkback::run);
         tasks.task("exchange of name records", cluster::exchange_records);
+        tasks.task("exchange of rate claims", rate_claims::run);
         tasks.task("pinning of topics", async |broker, stop| {
             stop.run_until_cancelled(Service::new(broker).pin_requested_topics()).await;
         });

@@ -9,6 +9,7 @@ pub(crate) mod held_requests;
 pub(crate) mod long_polls;
 pub(crate) mod name_servers;
 pub(crate) mod pending_pull;
+pub(crate) mod rate_leases;
 pub(crate) mod rate_limiter;
 pub(crate) mod reminders;
 pub(crate) mod routes;

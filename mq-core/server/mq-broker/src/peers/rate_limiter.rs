@@ -19,6 +19,8 @@ const MAX_WAITERS: usize = 4096;
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// A throttled request tries again at least this often, and so notices a new rate or the end of a pause.
 pub(crate) const MAX_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Readers that keep up demand this multiple of what they take, so that small variations do not throttle them.
+const DEMAND_HEADROOM: f64 = 1.25;
 
 /// Identifies the successive requests of one connection for one queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,12 @@ pub(crate) struct RateLimiter {
     /// `None` before the first request.
     refilled_at: Option<Duration>,
     waiters: VecDeque<Waiter>,
+    /// The tokens that were taken and not refunded since the last sample.
+    used: f64,
+    /// True if a reader had to wait since the last sample.
+    has_throttled: bool,
+    /// The moving average of the samples, in messages a second.
+    usage: f64,
 }
 
 impl RateLimiter {
@@ -60,17 +68,28 @@ impl RateLimiter {
         let granted = wanted.min(batch);
         let missing = (reserved + granted) as f64 - self.tokens;
         if missing > 0.0 {
+            self.has_throttled = true;
             let delay = Duration::try_from_secs_f64(missing / rate).unwrap_or(Duration::MAX);
             return Err(delay.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY));
         }
         self.waiters.remove(position);
         self.tokens -= granted as f64;
+        self.used += granted as f64;
         Ok(granted)
     }
 
     /// Returns the tokens for which a reader found no messages.
     pub(crate) fn refund(&mut self, tokens: usize) {
         self.tokens += tokens as f64;
+        self.used -= tokens as f64;
+    }
+
+    /// Returns how many messages a second the readers would take, which is infinite if one had to wait. Unlike the lag,
+    /// this ignores a backlog that nobody reads. `elapsed` is the time since the last sample.
+    pub(crate) fn sample_demand(&mut self, elapsed: Duration) -> f64 {
+        let used = std::mem::take(&mut self.used).max(0.0);
+        self.usage = self.usage.midpoint(used / elapsed.as_secs_f64());
+        if std::mem::take(&mut self.has_throttled) { f64::INFINITY } else { DEMAND_HEADROOM * self.usage }
     }
 
     fn refill(&mut self, rate: f64, round: f64, now: Duration) {
@@ -116,6 +135,23 @@ mod tests {
         ] {
             let result = limiter.acquire(ReaderId(reader), 32, 8.0, Duration::from_millis(at_ms));
             assert_eq!(result, expected.map_err(Duration::from_millis), "{what}");
+        }
+    }
+
+    #[test]
+    fn demand_follows_the_deliveries_unless_a_reader_waits() {
+        let mut limiter = RateLimiter::default();
+        for (what, requests, refunded, expected) in [
+            ("an empty queue", 1, 8, 0.0),
+            ("eight messages", 1, 0, 5.0),
+            ("an empty bucket", 1, 0, f64::INFINITY),
+            ("the reader has left", 0, 0, 1.25),
+        ] {
+            for _ in 0..requests {
+                let _ = limiter.acquire(ReaderId(1), 32, 80.0, Duration::ZERO);
+            }
+            limiter.refund(refunded);
+            assert_eq!(limiter.sample_demand(Duration::from_secs(1)), expected, "{what}");
         }
     }
 

@@ -133,6 +133,7 @@ fn find(code: i32) -> Option<RequestTableRow> {
         GET_CLUSTER_VIEW => single(List, cluster::view),
         GET_CLUSTER_TABLE => single(DescribeCluster, cluster::table),
         PUT_NAME_RECORD => single(PutNameRecord, cluster::put_record),
+        EXCHANGE_RATE_CLAIMS => single(ExchangeRateClaims, cluster::rate_claims),
         // A request that changes the placement needs the rights of `PutTopics` instead.
         TOPIC_PLACEMENT => single(DescribeTopic, cluster::placement),
         GET_BROKER_LITE_INFO => single(DescribeCluster, lite::broker),
@@ -249,7 +250,7 @@ mod tests {
     #[test]
     fn only_requests_about_one_replica_are_not_relayed() {
         let local = codes(|operation| !operation.is_relayed());
-        assert_eq!(local, [25, 26, 28, 306, 329, 907, 1007, 7016, 7019, 7111, 7112, 7114, 7115]);
+        assert_eq!(local, [25, 26, 28, 306, 329, 907, 1007, 7016, 7019, 7035, 7111, 7112, 7114, 7115]);
     }
 
     #[test]

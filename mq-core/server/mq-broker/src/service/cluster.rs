@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use mq_protocol::cluster::{ClusterView, KeyPlacement, NameRecord, NameState, PlacementRequest, PlacementResponse};
+use mq_protocol::rate_claims::{ClaimError, RateClaims};
 use mq_protocol::{lite, topic};
 use tokio::time::sleep;
 use tracing::warn;
@@ -38,6 +39,21 @@ impl Service {
     /// Returns the whole table, for the slave of a pair.
     pub(crate) fn cluster_table(&self, from: &Connection) -> PendingResult<'_, ClusterFile> {
         self.run(from, Operation::DescribeCluster, |broker| ready(broker.metadata.cluster.snapshot()))
+    }
+
+    /// Saves the rate claims of a master, and returns those of the others.
+    pub(crate) fn exchange_rate_claims(
+        &self,
+        from: &Connection,
+        claims: &RateClaims,
+    ) -> PendingResult<'_, Vec<RateClaims>> {
+        self.run(from, Operation::ExchangeRateClaims, |broker| {
+            let others = match broker.peers.rate_claims.lock().as_mut() {
+                Some(table) => table.exchange(claims, Instant::now()),
+                None => Err(ClaimError::Starting),
+            };
+            ready(others.map_err(|error| BrokerError::new(ErrorKind::Unavailable, error.to_string()))?)
+        })
     }
 
     /// Saves the record of a name, unless a later one is known.

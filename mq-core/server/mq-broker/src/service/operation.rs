@@ -131,6 +131,8 @@ operations! {
     DescribeDrain:            Cluster[Get],              LeadingMaster, None,       false,     true;
     // A draining name sends these to its successor.
     Inherit:                  Node,                      InSyncMaster,  Tables,     false,     true;
+    // A deposed master must not vote beside its successor.
+    ExchangeRateClaims:       Node,                      LeadingMaster, Leadership, false,     false;
 
     DescribeBroker:           Cluster[Get],              Any,           None,       false,     false;
     ChangeSettings:           Cluster[Update],           Any,           None,       false,     false;

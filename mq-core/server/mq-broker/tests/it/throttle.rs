@@ -6,7 +6,9 @@ use mq_protocol::body::{self, SubscriptionGroupConfig};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::PopMessage;
+use mq_test_support::{equal, eventually};
 
+use crate::expansion::{name_server, registered};
 use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, START, SendBuilder, TestBroker, pulled};
 use crate::lite::{self, LiteClient};
 use crate::pop::{self, call_ok};
@@ -156,14 +158,34 @@ async fn retry_topic_shares_the_rate_of_its_group() {
     }
 }
 
-#[tokio::test]
-async fn each_broker_name_delivers_only_its_share() {
-    for (share, first_round) in [("30", 3), ("10", 1)] {
-        let env = BrokerEnv::new();
-        let (_broker, mut client) = backlog(&env, "+consume.rate", "40").await;
-        change(&mut client, "+consume.rate.share", share).await;
-        for expected in [first_round, 0] {
-            assert_eq!(count(&mut client, pull()).await, expected, "{share}");
-        }
+/// Pulls at each broker until it is throttled. Returns the size of each first batch, which is a tenth of the share.
+async fn batch_sizes(brokers: &mut [(BrokerEnv, TestBroker, Client)]) -> Vec<usize> {
+    let mut sizes = Vec::new();
+    for (env, _, client) in brokers {
+        env.clock.advance(SECOND);
+        sizes.push(count(client, pull()).await);
+        while count(client, pull()).await > 0 {}
     }
+    sizes
+}
+
+#[tokio::test]
+async fn rate_goes_to_the_living_brokers_whose_consumers_wait() {
+    let (address, _name_server) = name_server().await;
+    let mut brokers = Vec::new();
+    for name in ["a", "b", "c"] {
+        let env = BrokerEnv::new();
+        let broker = Box::pin(registered(&env, name, &address)).await;
+        let mut client = broker.connect().await;
+        for _ in 0..12 {
+            client.send(SendBuilder::to("T")).await;
+        }
+        change(&mut client, "+consume.rate", "120").await;
+        brokers.push((env, broker, client));
+    }
+    eventually("three shares", async || equal(batch_sizes(&mut brokers).await, vec![3_usize; 3])).await;
+    let (_env, dead, _) = brokers.remove(2);
+    dead.abandon().await;
+    eventually("two shares", async || equal(batch_sizes(&mut brokers).await, vec![5_usize; 2])).await;
+    eventually("one share", async || equal(batch_sizes(&mut brokers[..1]).await, vec![11_usize])).await;
 }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::{TestNameServer, json_registration, register, route_of, with_fields};
 
 const PASSWORD: &str = "a long password";
-const FOR_NODES: [i32; 11] = [103, 104, 322, 904, 7017, 7101, 7104, 7105, 7106, 7107, 7109];
+const FOR_NODES: [i32; 12] = [103, 104, 322, 904, 7017, 7035, 7101, 7104, 7105, 7106, 7107, 7109];
 const FOR_ANY_USER: [i32; 5] = [105, 106, 206, 224, 304];
 const FOR_CLUSTER_GET: [i32; 12] = [101, 219, 311, 312, 313, 319, 901, 1004, 1005, 1006, 1010, 7103];
 const FOR_CLUSTER_UPDATE: [i32; 12] = [100, 102, 205, 216, 217, 318, 327, 1002, 1009, 1011, 7102, 7108];

@@ -55,7 +55,7 @@ pub(super) enum BrokerSubcommand {
         #[arg(long)]
         broker: Option<String>,
     },
-    /// Gives a new broker the cluster's topics and groups, and its share of each rate.
+    /// Gives a new broker the cluster's topics and groups, and the rate of each group.
     Add {
         /// The broker's name.
         broker: String,

@@ -21,10 +21,8 @@ pub(super) async fn status(admin: &Admin, group: &str) -> Result<OutputTable> {
     ]);
     let mut remark = match status.rate {
         None => format!("group {group} has no rate limit"),
-        Some(rate) if status.has_stale_shares => {
-            format!(
-                "the group's brokers or queues have changed; `mq admin group rate {group} {rate}` divides the rate again"
-            )
+        Some(rate) if status.has_unequal_rates => {
+            format!("the rate differs between brokers; `mq admin group rate {group} {rate}` sets it on all")
         }
         Some(rate) => format!("group {group} is limited to {rate} messages a second"),
     };

@@ -258,7 +258,7 @@ fn no_checker(group: &str, half_messages: u64) -> CheckResult {
     CheckResult::warn("transactions", found, fix)
 }
 
-/// Warns of a pause, and of shares that may not add up to their rate.
+/// Warns of a pause, and of a rate that differs between brokers.
 fn throttle(group: &str, status: &GroupRateStatus) -> Option<CheckResult> {
     if !status.brokers_without_pause.is_empty() {
         let found = format!("the pause of {group} is missing on {}", status.brokers_without_pause.join(", "));
@@ -269,11 +269,11 @@ fn throttle(group: &str, status: &GroupRateStatus) -> Option<CheckResult> {
         let fix = format!("`mq admin group resume {group}` ends the pause");
         return Some(CheckResult::warn("consumers", format!("{group} is paused"), fix));
     }
-    if status.has_stale_shares
+    if status.has_unequal_rates
         && let Some(rate) = status.rate
     {
-        let found = format!("the brokers or queues of {group} have changed since its rate was set");
-        let fix = format!("`mq admin group rate {group} {rate}` divides the rate again");
+        let found = format!("the rate of {group} differs between brokers");
+        let fix = format!("`mq admin group rate {group} {rate}` sets it on all");
         return Some(CheckResult::warn("consumers", found, fix));
     }
     None
@@ -450,7 +450,7 @@ mod tests {
         let pause = Some(mq_protocol::throttle::Pause::Indefinite);
         for (status, fix) in [
             (limited(), "group rate packers`"),
-            (GroupRateStatus { has_stale_shares: true, ..limited() }, "group rate packers 5`"),
+            (GroupRateStatus { has_unequal_rates: true, ..limited() }, "group rate packers 5`"),
             (GroupRateStatus { pause, ..limited() }, "group resume packers`"),
             (GroupRateStatus { pause, brokers_without_pause: vec!["b".into()], ..limited() }, "group pause packers`"),
         ] {

@@ -11,11 +11,12 @@ const SDK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../txn/txn-sdk/src
 const LAYERED_CRATES: [(&str, &str); 2] = [("mq-broker", BROKER), ("txn-sdk", SDK)];
 
 /// The files below `remoting/` that call name servers or other brokers, which they do in frames.
-const CALLERS: [&str; 6] = [
+const CALLERS: [&str; 7] = [
     "background/cluster.rs",
     "background/drain/",
     "background/expansion.rs",
     "background/follower/",
+    "background/rate_claims.rs",
     "background/registration.rs",
     "peers/routes.rs",
 ];

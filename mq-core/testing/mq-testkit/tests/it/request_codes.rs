@@ -62,6 +62,7 @@ fn rows() -> Result<BTreeMap<i32, RequestCodeRow>> {
         let (broker, name_server) = match served_by {
             "broker" => (CodeSupport::Handled, CodeSupport::Unsupported),
             "name server" => (CodeSupport::Unsupported, CodeSupport::Handled),
+            "broker, name server" => (CodeSupport::Handled, CodeSupport::Handled),
             "controller" => (CodeSupport::Unsupported, CodeSupport::Controller),
             "none" => (CodeSupport::Unsupported, CodeSupport::Unsupported),
             _ => bail!("docs/reference/protocol.md, code {code}: unknown server {served_by:?}"),

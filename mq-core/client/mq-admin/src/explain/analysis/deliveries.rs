@@ -119,7 +119,7 @@ impl ExplanationBuilder<'_> {
             };
             return Some((why, format!("`mq admin group resume {group}` ends the pause")));
         }
-        let why = format!("{group} is limited to {} messages a second", facts.throttle.rate?.per_second);
+        let why = format!("{group} is limited to {} messages a second", facts.throttle.rate?);
         Some((why, format!("wait, or raise the rate; `mq admin group rate {group}` shows the time for its backlog")))
     }
 

@@ -19,6 +19,10 @@ pub(crate) fn put_record(service: &Service, from: &Connection, request: &Command
     service.put_name_record(from, from_json("name record", &request.body)?).and_then(empty)
 }
 
+pub(crate) fn rate_claims(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.exchange_rate_claims(from, &from_json("rate claims", &request.body)?).and_then(json)
+}
+
 pub(crate) fn placement(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     service.topic_placement(from, from_json("placement request", &request.body)?).and_then(json)
 }

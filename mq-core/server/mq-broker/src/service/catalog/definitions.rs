@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mq_auth::{User, UserTable};
 use mq_protocol::body::{RequestModeSetting, SubscriptionGroupConfig, TopicConfig};
 use mq_protocol::catalog::{CatalogChanges, Definition, DefinitionKind};
-use mq_protocol::{throttle, topic};
+use mq_protocol::topic;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -99,13 +99,12 @@ pub(super) fn apply_users(broker: &Broker, changes: &CatalogChanges) -> Result<(
 pub(super) fn apply_groups(broker: &Broker, changes: &CatalogChanges) -> Result<(), BrokerError> {
     let groups = decode::<GroupDefinition>(changes, DefinitionKind::Group)?;
     let mut configs = Vec::new();
-    for GroupDefinition { mut config, modes } in groups.into_values().flatten() {
+    for GroupDefinition { config, modes } in groups.into_values().flatten() {
         for (topic, mode) in modes {
             if broker.metadata.request_modes.get(&topic, &config.group_name).as_ref() != Some(&mode) {
                 broker.metadata.request_modes.set(mode)?;
             }
         }
-        throttle::select_share(&mut config, &broker.settings.config.broker_name);
         configs.push(config);
     }
     Ok(broker.metadata.groups.replace(configs, broker.clock.now())?)

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::lite::LiteGroupSettings;
-use mq_protocol::throttle::{GroupThrottle, PAUSED, RATE, SHARE, SHARES};
+use mq_protocol::throttle::{GroupThrottle, PAUSED, RATE};
 
 const CONSUME_FROM: &str = "consume.from";
 
@@ -90,8 +90,8 @@ pub(crate) fn altered(
 ) -> Result<Attributes, GroupAttributeError> {
     let mut altered = held.clone();
     for (signed, value) in changes {
-        // A tool has read the group and writes it back. It may have read another broker's share.
-        if held.get(signed) == Some(value) || signed == SHARE || signed == SHARES {
+        // A tool has read the group and writes it back.
+        if held.get(signed) == Some(value) {
             continue;
         }
         let (set, key) = match (signed.strip_prefix('+'), signed.strip_prefix('-')) {
@@ -103,11 +103,6 @@ pub(crate) fn altered(
             LiteGroupSettings::check_attribute(key, value).or_else(|| GroupThrottle::check_attribute(key, value));
         if key != CONSUME_FROM && check.is_none() {
             return Err(GroupAttributeError::Unknown(key.to_owned()));
-        }
-        if key == RATE {
-            // The share belongs to the former rate. A new share sorts after its rate, so it is set later.
-            altered.remove(SHARE);
-            altered.remove(SHARES);
         }
         if !set {
             altered.remove(key);
@@ -151,12 +146,12 @@ mod tests {
                 "+lite.sub.model=x",
                 Err(GroupAttributeError::InvalidValue("lite.sub.model=x".into(), "Shared or Exclusive")),
             ),
-            ("", "+consume.rate=8 +consume.rate.share=4", Ok("consume.rate=8 consume.rate.share=4")),
-            ("consume.rate=8 consume.rate.share=4", "+consume.rate=2", Ok("consume.rate=2")),
-            ("consume.rate=8 consume.rate.share=4", "-consume.rate=", Ok("")),
-            ("consume.rate=8", "consume.rate=8 consume.rate.share=2", Ok("consume.rate=8")),
+            ("", "+consume.rate=8", Ok("consume.rate=8")),
+            ("consume.rate=8", "+consume.rate=2", Ok("consume.rate=2")),
+            ("consume.rate=8", "-consume.rate=", Ok("")),
+            ("consume.rate=8", "consume.rate=8", Ok("consume.rate=8")),
             ("consume.rate=8", "consume.rate=2", Err(GroupAttributeError::Unsigned(RATE.into()))),
-            ("", "consume.rate=8 consume.rate.share=4", Err(GroupAttributeError::Unsigned(RATE.into()))),
+            ("", "consume.rate=8", Err(GroupAttributeError::Unsigned(RATE.into()))),
             ("", "consume.paused=true", Err(GroupAttributeError::Unsigned(PAUSED.into()))),
             ("", "+other=1", Err(GroupAttributeError::Unknown("other".into()))),
             ("", "+consume.from=timestamp:noon", Err(GroupAttributeError::Value("timestamp:noon".into()))),

@@ -1,6 +1,6 @@
 //! Tests every step that can be missing, with its likely cause and its remedy.
 
-use mq_protocol::throttle::{Pause, RateLimit};
+use mq_protocol::throttle::Pause;
 
 use super::*;
 
@@ -247,7 +247,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
         ),
         (
             "limited",
-            |facts| unread(facts).throttle.rate = Some(RateLimit { per_second: 8, share: 4.0 }),
+            |facts| unread(facts).throttle.rate = Some(8),
             Some((Stage::Delivery, "packets is limited to 8 messages a second", "mq admin group rate packets")),
         ),
         (

@@ -48,13 +48,13 @@ function Status({ of }: { of: Api["GroupRate"] }) {
           [t("Time until drained", "预计清空用时"), of.drainSeconds ? duration(of.drainSeconds * 1000) : text(null)],
         ]}
       />
-      {of.hasStaleShares && (
+      {of.hasUnequalRates && (
         <Alert
           showIcon
           type="warning"
           title={t(
-            "The group's brokers or queues have changed. Set the rate again to divide it among them.",
-            "该消费组的 Broker 或队列已变化。请重新设置速率，以便重新分配。",
+            "Some brokers have another rate for this group, or none. Set the rate again.",
+            "该消费组在部分 Broker 上的速率不同或未设置。请重新设置速率。",
           )}
         />
       )}

@@ -74,7 +74,7 @@ fn throttles(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now: UnixMil
             paused.push(labels(), u64::from(throttle.pause.is_some()));
         }
         let Some(limit) = throttle.rate else { continue };
-        rate.push(labels(), u64::from(limit.per_second));
+        rate.push(labels(), u64::from(limit));
         let topics = match broker.metadata.lite_group(group) {
             Some(lite) => vec![lite.parent],
             None => broker.topics_of(group),
