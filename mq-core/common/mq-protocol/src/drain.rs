@@ -82,6 +82,8 @@ pub struct DrainReport {
     pub record: NameRecord,
     /// No row has a count of zero.
     pub remaining: Vec<Remainder>,
+    /// What a drain waits for, in words for operators. `None`: no drain runs, or it is complete.
+    pub waiting_for: Option<String>,
     /// The reason why the drain's last step failed. The master retries that step.
     pub last_error: Option<String>,
 }
@@ -90,7 +92,7 @@ impl DrainReport {
     /// Returns true if the name can be removed without loss.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        self.record.state.has_moved() && self.remaining.is_empty()
+        self.record.state.has_moved() && self.remaining.is_empty() && self.waiting_for.is_none()
     }
 
     #[must_use]

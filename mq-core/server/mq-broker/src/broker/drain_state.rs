@@ -1,5 +1,6 @@
 //! The state of a drain that requests share with its background task, and the fence that stops sends.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -25,11 +26,49 @@ pub(crate) struct DrainState {
     pub(crate) transition: Mutex<()>,
     /// Ends a pause of the background task.
     pub(crate) changed: Notify,
-    /// True once no name server has this name in a static queue list.
-    pub(crate) are_orders_moved: AtomicBool,
+    pub(crate) status: Mutex<DrainStatus>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct DrainStatus {
+    pub(crate) phase: DrainPhase,
     /// When this master last took its queues out of the routes of producers.
-    pub(crate) routes_changed_at: Mutex<Option<Instant>>,
-    pub(crate) last_error: Mutex<Option<String>>,
+    pub(crate) routes_changed_at: Option<Instant>,
+    /// True if every other broker responded when it was last asked which groups read this broker's topics.
+    pub(crate) knows_readers: bool,
+    /// The error of each task whose last attempt failed.
+    pub(crate) errors: BTreeMap<&'static str, String>,
+}
+
+/// The progress within a saved [`NameState`]. A new master, and every change of that state, starts at `Idle`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum DrainPhase {
+    #[default]
+    Idle,
+    /// The successor has accepted the drain, and clients read the new routes.
+    Prepared,
+    /// This phase and the next show whether a fence is likely to succeed.
+    AwaitingVerdicts,
+    AwaitingConsumers,
+    FencedSends,
+    FencedVerdicts,
+    FencedConsumers,
+    /// The fence was lifted, and sends catch up.
+    Backoff,
+    /// No failover can undo the move of the keys.
+    MoveCommitted,
+    /// The static orders name the successor. Timers and retries may remain.
+    Emptying,
+}
+
+impl DrainPhase {
+    pub(crate) fn is_fenced(self) -> bool {
+        matches!(self, Self::FencedSends | Self::FencedVerdicts | Self::FencedConsumers)
+    }
+
+    pub(crate) fn is_move_committed(self) -> bool {
+        matches!(self, Self::MoveCommitted | Self::Emptying)
+    }
 }
 
 /// Rejects sends while it is closed, and counts those that have passed it and are not appended yet.
@@ -59,6 +98,10 @@ impl SendFence {
         self.is_closed.store(true, SeqCst);
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(SeqCst)
+    }
+
     pub(crate) fn has_permits(&self) -> bool {
         self.permits.load(SeqCst) > 0
     }
@@ -83,7 +126,7 @@ impl Broker {
 
     /// Returns how much longer clients may send here by an old route.
     pub(crate) fn stale_route_time(&self) -> Duration {
-        let changed_at = *self.leader_state.drain.routes_changed_at.lock();
+        let changed_at = self.leader_state.drain.status.lock().routes_changed_at;
         changed_at.map_or(Duration::ZERO, |at| self.settings.config.drain_route_refresh.saturating_sub(at.elapsed()))
     }
 

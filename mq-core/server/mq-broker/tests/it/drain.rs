@@ -93,9 +93,18 @@ impl TestMaster {
         body::from_json::<ConsumeStats>("progress", &response.body).unwrap().lag()
     }
 
-    async fn assert_removal_is_rejected(&mut self) {
-        assert_eq!(self.client.call(change(&DrainCommand::Remove)).await.code, response::ILLEGAL_OPERATION);
-        assert_eq!(self.report().await.count(RemainderKind::Lag), 5);
+    /// Shows that five unread messages of `group`, and nothing else, prevent the removal.
+    async fn assert_removal_is_rejected(&mut self, group: &str, successor: &str) {
+        let options = DrainOptions {
+            successor: Some(successor.into()),
+            ignored_groups: vec![group.into()],
+            ..Default::default()
+        };
+        call_ok(&mut self.client, change(&DrainCommand::Start(options))).await;
+        self.wait_for(DrainReport::is_drained).await;
+        call_ok(&mut self.client, drain_to(successor)).await;
+        let remark = self.client.call(change(&DrainCommand::Remove)).await.remark.unwrap_or_default();
+        assert!(remark.contains("is not drained (lag 5"), "{remark}");
     }
 
     /// Returns false if the fence has rejected the send.
@@ -218,8 +227,7 @@ async fn stopped_group_with_a_start_has_lag_at_an_added_broker() {
         }
         added.send_five().await;
         eventually("the group has lag", async || equal(added.lag("stopped").await, 5_u64)).await;
-        call_ok(&mut added.client, drain_to("a")).await;
-        added.assert_removal_is_rejected().await;
+        added.assert_removal_is_rejected("stopped", "a").await;
     }
 }
 
@@ -231,7 +239,7 @@ async fn removal_is_rejected_for_a_group_that_has_read_only_at_another_broker() 
     a.wait_for(DrainReport::is_drained).await;
     assert_eq!(start_at(&mut b.client, "late", "+consume.from", "first").await, response::SUCCESS);
     assert_eq!(b.client.offset("late", "T", 0, None).await, Ok(0));
-    a.assert_removal_is_rejected().await;
+    a.assert_removal_is_rejected("late", "b").await;
 }
 
 #[tokio::test]
@@ -241,8 +249,7 @@ async fn group_has_lag_in_a_topic_whose_member_is_stopped() {
     call_ok(&mut a.client, commit_offset("both", "T", 0, 0)).await;
     a.send_five().await;
     assert_eq!(a.lag("both").await, 5);
-    call_ok(&mut a.client, drain_to("b")).await;
-    a.assert_removal_is_rejected().await;
+    a.assert_removal_is_rejected("both", "b").await;
 }
 
 #[tokio::test]
@@ -465,4 +472,18 @@ async fn recall_handles_work_in_every_state_of_a_drain() {
     eventually("the name is removed", async || accepts(&mut a, change(&DrainCommand::Remove)).await).await;
     eventually("the successor takes the handle", async || accepts(&mut b, recall("T", &handles[2])).await).await;
     assert_eq!(b.fire_timers().await, ["stays"]);
+}
+
+#[tokio::test]
+async fn status_follows_the_other_brokers_until_the_removal() {
+    let (_name_server, mut a, mut b) = cluster().await;
+    a.send_five().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    for request in [group("late", 3), commit_offset("late", "T", 0, 0)] {
+        call_ok(&mut b.client, request).await;
+    }
+    a.wait_for(|report| report.count(RemainderKind::Lag) == 5).await;
+    b.broker.stop().await.unwrap();
+    a.wait_for(|report| report.waiting_for.as_ref().is_some_and(|what| what.contains("every other broker"))).await;
 }

@@ -122,7 +122,8 @@ fn progress(report: &DrainReport) -> String {
     let error = report.last_error.as_ref().map(|error| format!("; {error}")).unwrap_or_default();
     let unread = report.remaining.iter().find(|row| row.kind == RemainderKind::Lag && row.group.is_none());
     let advice = unread.map(|row| format!("; no group reads {}: start one, or pass --ignore-topic", row.topic));
-    format!("{state}: {}{}{error}", report.summary(), advice.unwrap_or_default())
+    let wait = report.waiting_for.as_ref().map(|what| format!("; waiting for {what}")).unwrap_or_default();
+    format!("{state}: {}{wait}{}{error}", report.summary(), advice.unwrap_or_default())
 }
 
 fn table(report: &DrainReport) -> Result<OutputTable> {

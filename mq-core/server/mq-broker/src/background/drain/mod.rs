@@ -1,7 +1,9 @@
 //! Drains this broker name: it moves the keys, and then the timers, to the successor. Every step starts from the cluster
 //! table, so a new master continues it. `docs/design/drain.md` has the rules.
 
-mod keys;
+mod decision;
+mod driver;
+pub(crate) mod orders;
 pub(crate) mod report;
 pub(crate) mod successor;
 pub(crate) mod timers;
@@ -11,99 +13,78 @@ use std::time::Duration;
 
 use mq_protocol::cluster::{NameRecord, NameState};
 use mq_protocol::ids::LogOffset;
-use tokio::time::{Instant, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use self::driver::DrainDriver;
+use crate::background::expansion::copy_missing_readers;
 use crate::broker::Broker;
 use crate::error::{BrokerError, ErrorKind};
 
 /// Pause after a failed step, and between searches for new timers.
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
-/// Sends get this long to catch up after a fence that was lifted.
-const FENCE_INTERVAL: Duration = Duration::from_secs(5);
+/// Each round reads the offsets of all other brokers.
+const READERS_INTERVAL: Duration = Duration::from_secs(2);
 /// A stopping master waits for a running commit, so this is short.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
-
-struct DrainProgress {
-    /// The record whose permissions the name servers have.
-    registered: NameRecord,
-    fences: u32,
-}
 
 /// Applies the saved state at once, before the master serves clients or delivers timers.
 pub(crate) fn run(broker: Arc<Broker>, stop: CancellationToken) -> impl Future<Output = ()> {
     broker.apply_drain_state();
     async move {
-        stop.run_until_cancelled(Box::pin(repeat_steps(&broker))).await;
+        let driver = DrainDriver::new(broker.clone(), NameRecord::active(&broker.settings.config.broker_name));
+        // They run side by side, so that a broker that hangs cannot prolong a fence.
+        let tasks = async { tokio::join!(Box::pin(driver.run()), Box::pin(watch_readers(&broker))) };
+        stop.run_until_cancelled(tasks).await;
     }
 }
 
-async fn repeat_steps(broker: &Arc<Broker>) {
-    let drain = &broker.leader_state.drain;
-    let mut progress = DrainProgress { registered: NameRecord::active(&broker.settings.config.broker_name), fences: 0 };
+/// A group may start at another broker at any time until the removal.
+async fn watch_readers(broker: &Arc<Broker>) {
     loop {
-        let own = broker.metadata.cluster.own();
-        let outcome = step(broker, &own, &mut progress).await;
-        let error = outcome.as_ref().err().map(ToString::to_string);
-        let former = std::mem::replace(&mut *drain.last_error.lock(), error.clone());
-        if error != former
-            && let Some(error) = error
-        {
+        if !is_in_drain(&broker.metadata.cluster.own()) {
+            broker.leader_state.drain.status.lock().knows_readers = false;
+            wait_for_record(broker, is_in_drain).await;
+        }
+        let pause = if refresh_readers(broker).await.is_ok() { READERS_INTERVAL } else { STEP_INTERVAL };
+        sleep(pause).await;
+    }
+}
+
+/// Makes the groups of all other brokers count in this broker's lag.
+pub(crate) async fn refresh_readers(broker: &Arc<Broker>) -> Result<(), BrokerError> {
+    let name = &broker.settings.config.broker_name;
+    let outcome = Box::pin(copy_missing_readers(broker))
+        .await
+        .map_err(|cause| rejection(format!("{name} cannot ask every master which groups read its topics: {cause}")));
+    note_outcome(broker, "readers", &outcome);
+    broker.leader_state.drain.status.lock().knows_readers = outcome.is_ok();
+    outcome
+}
+
+fn is_in_drain(record: &NameRecord) -> bool {
+    matches!(record.state, NameState::Draining | NameState::Moved)
+}
+
+async fn wait_for_record(broker: &Broker, condition: impl Fn(&NameRecord) -> bool) {
+    let mut views = broker.metadata.cluster.changes();
+    while !condition(&broker.metadata.cluster.own()) {
+        // The broker has the sender, so the channel stays open.
+        let _ = views.changed().await;
+    }
+}
+
+/// Keeps a task's error for the status, and logs it once.
+fn note_outcome<T>(broker: &Broker, task: &'static str, outcome: &Result<T, BrokerError>) {
+    let mut status = broker.leader_state.drain.status.lock();
+    let former = status.errors.remove(task);
+    if let Err(error) = outcome {
+        let error = error.to_string();
+        if former.as_ref() != Some(&error) {
             warn!(error, "a step of the drain failed and is retried");
         }
-        match outcome.unwrap_or(Some(STEP_INTERVAL)) {
-            Some(pause) => _ = timeout(pause, drain.changed.notified()).await,
-            None => {
-                let mut views = broker.metadata.cluster.changes();
-                let _ = views.wait_for(|view| view.names.get(&own.name) != Some(&own)).await;
-            }
-        }
-    }
-}
-
-/// Returns the pause before the next step. `None`: there is nothing to do until the name's state changes.
-async fn step(
-    broker: &Arc<Broker>,
-    own: &NameRecord,
-    progress: &mut DrainProgress,
-) -> Result<Option<Duration>, BrokerError> {
-    let state = own.state;
-    broker.apply_drain_state();
-    if progress.registered != *own {
-        broker.run_blocking(|broker| broker.metadata.topics.register_again(broker.clock.now())).await?;
-        broker.wait_for_routes().await;
-        progress.registered.clone_from(own);
-        if state == NameState::Draining {
-            *broker.leader_state.drain.routes_changed_at.lock() = Some(Instant::now());
-        }
-    }
-    let Some(successor) = own.successor.as_deref() else { return Ok(None) };
-    match state {
-        NameState::Active => Ok(None),
-        NameState::Draining => {
-            successor::prepare(broker, successor, broker.drain_options()).await?;
-            let stale_route_time = broker.stale_route_time();
-            if !stale_route_time.is_zero() {
-                return Ok(Some(stale_route_time));
-            }
-            if !keys::are_consumers_current(broker, own).await? {
-                return Ok(Some(Duration::ZERO));
-            }
-            progress.fences += 1;
-            let has_moved = keys::move_behind_fence(broker, own, progress.fences).await?;
-            Ok(Some(if has_moved { Duration::ZERO } else { FENCE_INTERVAL }))
-        }
-        // The operator has removed this name while it was dead, and has given up its timers.
-        NameState::Removed if broker.timer_export().is_none() => Ok(None),
-        // A recall may arrive even after the removal.
-        NameState::Moved | NameState::Removed => {
-            let (orders, exported) = tokio::join!(
-                Box::pin(keys::move_static_orders(broker, successor)),
-                Box::pin(timers::export(broker, successor))
-            );
-            orders.and(exported).map(|()| Some(STEP_INTERVAL))
-        }
+        status.errors.insert(task, error);
     }
 }
 

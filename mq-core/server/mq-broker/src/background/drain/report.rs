@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
 
 use mq_protocol::body::TopicConfig;
 use mq_protocol::cluster::NameState;
@@ -11,9 +10,11 @@ use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
 
 use super::successor::usable_queues;
+use super::{decision, is_in_drain};
 use crate::background::expansion::user_topics;
 use crate::background::unread::dead_letters;
 use crate::broker::Broker;
+use crate::broker::drain_state::DrainPhase;
 use crate::delivery::lite::{LiteParent, LiteProgress};
 use crate::error::BrokerError;
 
@@ -24,7 +25,7 @@ const ALL_TOPICS: &str = "";
 const MAX_FILTERED_MESSAGES: u64 = 100_000;
 
 pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
-    let drain = &broker.leader_state.drain;
+    let status = broker.leader_state.drain.status.lock().clone();
     let record = broker.metadata.cluster.own();
     let mut counter = RemainderCounter::new(broker, broker.log.store.end());
     broker.delivery.pops.catch_up(&broker.metadata.offsets)?;
@@ -43,16 +44,20 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
     let halves = broker.transactions.stats();
     counter.add(RemainderKind::OpenHalves, ALL_TOPICS, NO_GROUP, halves.pending_half_messages as u64);
     counter.add(RemainderKind::ParkedHalves, ALL_TOPICS, NO_GROUP, halves.waiting_copies as u64);
-    if record.state != NameState::Removed && !drain.are_orders_moved.load(Relaxed) {
+    if record.state != NameState::Removed && status.phase != DrainPhase::Emptying {
         let all = user_topics(&broker.settings.config, &broker.metadata.topics);
         let queues = all.iter().map(|topic| u64::from(usable_queues(broker, topic))).sum();
         counter.add(RemainderKind::OrderKeys, ALL_TOPICS, NO_GROUP, queues);
     }
-    if matches!(record.state, NameState::Draining | NameState::Moved) {
+    let mut waiting_for = None;
+    let mut last_error = None;
+    if is_in_drain(&record) {
         let seconds = broker.stale_route_time().as_millis().div_ceil(1000) as u64;
         counter.add(RemainderKind::StaleRoutes, ALL_TOPICS, NO_GROUP, seconds);
+        waiting_for = decision::waiting_for(status.phase, status.knows_readers, !counter.rows.is_empty());
+        last_error = status.errors.into_values().reduce(|all, error| format!("{all}; {error}"));
     }
-    Ok(DrainReport { record, remaining: counter.rows, last_error: drain.last_error.lock().clone() })
+    Ok(DrainReport { record, remaining: counter.rows, waiting_for: waiting_for.map(str::to_owned), last_error })
 }
 
 /// Returns true if no user topic has lag below this offset of the log.

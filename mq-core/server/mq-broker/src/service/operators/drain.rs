@@ -7,8 +7,7 @@ use mq_protocol::topic;
 use mq_store::Store;
 
 use crate::background::drain::successor::{self, SuccessorRequirements};
-use crate::background::drain::{commit, rejection, report, timers};
-use crate::background::expansion::copy_missing_readers;
+use crate::background::drain::{commit, refresh_readers, rejection, report, timers};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::peers::connection::Connection;
@@ -37,14 +36,8 @@ impl Service {
                 {
                     successor::prepare(&broker, name, options.clone()).await?;
                 }
-                if own.state == NameState::Moved
-                    && matches!(command, DrainCommand::Remove)
-                    && let Err(cause) = Box::pin(copy_missing_readers(&broker)).await
-                {
-                    let name = &own.name;
-                    return Err(rejection(format!(
-                        "{name} cannot ask every master which groups read its topics, so try again later: {cause}"
-                    )));
+                if own.state == NameState::Moved && matches!(command, DrainCommand::Remove) {
+                    refresh_readers(&broker).await?;
                 }
                 Ok(Completion::blocking(&broker, move |broker| apply(broker, &by, command).and_then(ready)))
             }))
@@ -132,10 +125,7 @@ fn change_state(broker: &Broker, by: &str, command: DrainCommand) -> Result<(), 
     if state != own.state {
         broker.metadata.cluster.set_own(state, options.successor)?;
     }
-    // The task of an active name waits for the table. A stored notification would end its pause after the first fence.
-    if own.state != NameState::Active {
-        broker.leader_state.drain.changed.notify_one();
-    }
+    broker.leader_state.drain.changed.notify_one();
     Ok(())
 }
 
@@ -146,7 +136,7 @@ fn check_drained(broker: &Broker) -> Result<(), BrokerError> {
     commit(broker)?;
     let report = report::build(broker)?;
     if !report.is_drained() {
-        let summary = report.summary();
+        let summary = format!("{}; waiting for {}", report.summary(), report.waiting_for.unwrap_or_default());
         return Err(rejection(format!("{name} is not drained ({summary}); wait with `mq admin broker drain {name}`")));
     }
     let fence = &broker.leader_state.drain.fence;

@@ -1,0 +1,74 @@
+//! Replaces moved broker names with their successors in the name servers' static orders.
+
+use std::io;
+
+use mq_net::{RpcClient, RpcError};
+use mq_protocol::body::{self, KvTable};
+use mq_protocol::cluster::{NameState, ORDER_NAMESPACE};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::drain::with_successor;
+use mq_protocol::header::{KvNamespace, PutKvConfig};
+use tokio::time::Instant;
+
+use super::rejection;
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::peers::rpc;
+
+pub(super) async fn update_all(broker: &Broker) -> Result<(), BrokerError> {
+    for address in &broker.settings.config.name_servers {
+        update_at(broker, address).await.map_err(|error| not_updated(address, &error))?;
+    }
+    Ok(())
+}
+
+fn not_updated(address: &str, error: &RpcError) -> BrokerError {
+    rejection(format!("the ordered topics of name server {address} are not updated: {error}"))
+}
+
+async fn update_at(broker: &Broker, address: &str) -> Result<(), RpcError> {
+    let mut client = Box::pin(rpc::connect(&broker.settings.config.security.connector(), address)).await?;
+    if update(broker, &mut client).await? {
+        // Clients follow a static list whatever the permissions are. Another broker may have changed it just now.
+        broker.leader_state.drain.status.lock().routes_changed_at = Some(Instant::now());
+    }
+    Ok(())
+}
+
+/// Updates one name server. Returns false if no name has moved, or if it has no static order.
+pub(crate) async fn update(broker: &Broker, client: &mut RpcClient) -> Result<bool, RpcError> {
+    let moves = committed_moves(broker);
+    if moves.is_empty() {
+        return Ok(false);
+    }
+    let header = KvNamespace { namespace: ORDER_NAMESPACE.into() };
+    let found = match client.call(Command::request_with(request::GET_KVLIST_BY_NAMESPACE, &header)).await {
+        Err(RpcError::Rejected { code: response::QUERY_NOT_FOUND, .. }) => return Ok(false),
+        found => found?,
+    };
+    let lists: KvTable = body::from_json("table", &found.body).map_err(io::Error::other)?;
+    let has_orders = !lists.table.is_empty();
+    for (topic, former) in lists.table {
+        let mut list = former.clone();
+        for (name, owner) in &moves {
+            list = with_successor(&list, name, owner).unwrap_or(list);
+        }
+        if list != former {
+            let header = PutKvConfig { namespace: ORDER_NAMESPACE.into(), key: topic.into(), value: list.into() };
+            client.call(Command::request_with(request::PUT_KV_CONFIG, &header)).await?;
+        }
+    }
+    Ok(has_orders)
+}
+
+/// Returns each moved name with the owner of its keys. No client may learn of a move that a failover could undo.
+fn committed_moves(broker: &Broker) -> Vec<(String, String)> {
+    let mut view = broker.metadata.cluster.view().as_ref().clone();
+    // Other names publish only committed records, and a removal follows a committed move.
+    if !broker.leader_state.drain.status.lock().phase.is_move_committed() {
+        view.names.retain(|name, own| *name != broker.settings.config.broker_name || own.state == NameState::Removed);
+    }
+    let moved = view.names.values().filter(|record| record.state.has_moved());
+    moved.map(|record| (record.name.clone(), view.resolve(&record.name).to_owned())).collect()
+}
