@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use crate::background::cluster::refresh_masters;
 use crate::broker::{Broker, Log, MetadataTables};
 use crate::config::BrokerConfig;
 use crate::peers::rpc;
@@ -88,7 +89,10 @@ pub(crate) async fn copy_missing_readers(broker: &Arc<Broker>) -> Result<(), Str
     let config = &broker.settings.config;
     let existing_topics = user_topics(config, &broker.metadata.topics);
     let scope = MetadataCopyScope { existing_topics, ..MetadataCopyScope::default() };
-    let masters = other_masters(config).await.ok_or("no name server responds")?;
+    // This asks all name servers at once, so one that hangs does not fail the removal.
+    Box::pin(refresh_masters(broker)).await;
+    let mut masters = broker.metadata.cluster.view().masters.clone();
+    masters.remove(&config.broker_name);
     for NameRecord { name, .. } in broker.metadata.cluster.view().members() {
         if *name != config.broker_name && !masters.contains_key(name) {
             return Err(format!("{name} has no registered master"));

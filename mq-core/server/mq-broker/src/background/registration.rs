@@ -20,12 +20,13 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use crate::background::drain::orders;
+use crate::broker::Broker;
 use crate::broker::settings::{address_for_slaves, advertised_host};
 use crate::config::BrokerConfig;
 use crate::peers::name_servers::{MasterAddresses, RegistrationRole, RegistrationState};
 use crate::peers::rpc;
-use crate::tables::topics::{TopicTable, TopicTableVersion};
-use crate::tables::users::DurableUserTable;
+use crate::tables::topics::TopicTableVersion;
 
 /// How long a stopping broker waits for a name server: for a pending response, and again for the response to its
 /// unregistration.
@@ -65,20 +66,17 @@ impl RegistrationSettings {
 }
 
 /// Keeps the broker registered until `shutdown`, then unregisters.
-pub(crate) async fn run(
-    registrant: RegistrationSettings,
-    topics: Arc<TopicTable>,
-    users: Arc<DurableUserTable>,
-    registrations: RegistrationState,
-    shutdown: CancellationToken,
-) {
+pub(crate) async fn run(broker: Arc<Broker>, shutdown: CancellationToken) {
+    let registrant = RegistrationSettings::new(&broker.settings.config);
     let mut tasks = JoinSet::new();
     for (index, addr) in registrant.name_servers.iter().enumerate() {
-        let registrant = registrant.clone();
-        let topics = topics.clone();
-        let registrations = registrations.clone();
-        let link =
-            NameServerLink { index, addr: addr.clone(), registrant, topics, users: users.clone(), registrations };
+        let link = NameServerLink {
+            index,
+            addr: addr.clone(),
+            registrant: registrant.clone(),
+            broker: broker.clone(),
+            registrations: broker.peers.name_servers.registrations.clone(),
+        };
         tasks.spawn(link.run(shutdown.clone()));
     }
     while tasks.join_next().await.is_some() {}
@@ -89,8 +87,7 @@ struct NameServerLink {
     index: usize,
     addr: String,
     registrant: RegistrationSettings,
-    topics: Arc<TopicTable>,
-    users: Arc<DurableUserTable>,
+    broker: Arc<Broker>,
     registrations: RegistrationState,
 }
 
@@ -134,8 +131,8 @@ impl NameServerLink {
 
     /// Returns `Ok` only after `shutdown`.
     async fn stay_registered(&self, known: &mut bool, shutdown: &CancellationToken) -> Result<(), RpcError> {
-        let mut changes = self.topics.changes();
-        let mut user_changes = self.users.changes();
+        let mut changes = self.broker.metadata.topics.changes();
+        let mut user_changes = self.broker.metadata.users.changes();
         let mut offers = UserTableOffers::default();
         let mut last = None;
         let mut roles = self.registrations.role();
@@ -150,6 +147,7 @@ impl NameServerLink {
             role = roles.borrow_and_update().unwrap_or(role);
             let user_revision = *user_changes.borrow_and_update();
             let registering = async {
+                self.update_orders(&mut client).await?;
                 let response = self.register(&mut client, role, &mut last).await?;
                 // A name server keeps users only for a broker name that is registered.
                 self.offer_users(&mut client, role, &mut offers).await.map(|()| response)
@@ -197,6 +195,17 @@ impl NameServerLink {
         Ok(())
     }
 
+    /// The name server may have missed a drain. A rejection does not end the registration.
+    async fn update_orders(&self, client: &mut RpcClient) -> Result<(), RpcError> {
+        match Box::pin(orders::update(&self.broker, client)).await {
+            Err(RpcError::Rejected { remark, .. }) => {
+                warn!(name_server = self.addr, "the static orders may still name a drained broker: {remark}");
+                Ok(())
+            }
+            updated => updated.map(drop),
+        }
+    }
+
     /// Sends the changes since the `last` registration, or all topics if the name server does not take them.
     async fn register(
         &self,
@@ -204,7 +213,7 @@ impl NameServerLink {
         role: RegistrationRole,
         last: &mut Option<RegisteredTopics>,
     ) -> Result<Command, RpcError> {
-        let topics = self.topics.version();
+        let topics = self.broker.metadata.topics.version();
         let mut accepted = None;
         if let Some(last) = last.take().filter(|last| last.role == role) {
             let increment = self.registration(role, topics.registration(Some(&last.topics)), true);
@@ -227,7 +236,7 @@ impl NameServerLink {
         role: RegistrationRole,
         offers: &mut UserTableOffers,
     ) -> Result<(), RpcError> {
-        let table = self.users.snapshot();
+        let table = self.broker.metadata.users.snapshot();
         // After an earlier offer, an empty table revokes its users.
         let is_needed = self.registrant.authenticates || offers.has_offered || !table.is_empty();
         if offers.is_unsupported || !is_needed {

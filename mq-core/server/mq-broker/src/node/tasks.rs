@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-use crate::background::registration::{self, RegistrationSettings};
+use crate::background::registration;
 use crate::background::{
     archive, checkback, cluster, deletions, drain, expansion, history, housekeeping, lite, rate_claims, rebalance,
     recording, retention, revival, topic_retention, transactions,
@@ -38,15 +38,7 @@ impl TaskGroup {
     /// Unregisters on `leaving`, before the last connection ends, so that clients can go to other brokers.
     pub(super) fn registration(broker: &Arc<Broker>, leaving: CancellationToken) -> Self {
         let mut tasks = Self::until(leaving, broker);
-        tasks.task("registration", |broker, leaving| {
-            registration::run(
-                RegistrationSettings::new(&broker.settings.config),
-                broker.metadata.topics.clone(),
-                broker.metadata.users.clone(),
-                broker.peers.name_servers.registrations.clone(),
-                leaving,
-            )
-        });
+        tasks.task("registration", registration::run);
         tasks
     }
 

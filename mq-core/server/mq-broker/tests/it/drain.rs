@@ -1,9 +1,12 @@
 //! Tests of the drain of name `a` to name `b`, also with a crash of either master.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use mq_namesrv::NamesrvConfig;
+use mq_net::Listener;
 use mq_protocol::body::{self, ConsumeStats, KvTable};
-use mq_protocol::cluster::{MOVING, NameState, ORDER_NAMESPACE};
+use mq_protocol::cluster::{ClusterView, MOVING, NameState, ORDER_NAMESPACE};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::drain::{DrainCommand, DrainOptions, DrainReport, RemainderKind};
@@ -37,18 +40,18 @@ struct TestMaster {
 
 impl TestMaster {
     async fn start(name: &'static str, env: BrokerEnv, name_server: &TestNameServer) -> Self {
-        Box::pin(Self::start_with(name, env, name_server, Duration::ZERO)).await
+        Box::pin(Self::start_with(name, env, &[name_server.address], Duration::ZERO)).await
     }
 
     async fn start_with(
         name: &'static str,
         env: BrokerEnv,
-        name_server: &TestNameServer,
+        name_servers: &[SocketAddr],
         route_refresh: Duration,
     ) -> Self {
         let starting = env.start_with(|config| {
             config.broker_name = name.into();
-            config.name_servers = vec![name_server.address.to_string()];
+            config.name_servers = name_servers.iter().map(ToString::to_string).collect();
             config.recall = true;
             config.drain_route_refresh = route_refresh;
         });
@@ -72,6 +75,12 @@ impl TestMaster {
 
     async fn wait_for(&mut self, condition: fn(&DrainReport) -> bool) {
         eventually("the drain advances", async || matching(self.report().await, condition)).await;
+    }
+
+    /// Returns true if this master knows that it owns the keys of `a`.
+    async fn owns_keys(&mut self) -> bool {
+        let response = call_ok(&mut self.client, Command::request(request::GET_CLUSTER_VIEW)).await;
+        body::from_json::<ClusterView>("view", &response.body).unwrap().resolve("a") == self.name
     }
 
     async fn consume_all(&mut self) {
@@ -146,7 +155,7 @@ async fn cluster() -> (TestNameServer, TestMaster, TestMaster) {
 
 async fn cluster_with(route_refresh: Duration) -> (TestNameServer, TestMaster, TestMaster) {
     let name_server = TestNameServer::start().await.unwrap();
-    let mut a = Box::pin(TestMaster::start_with("a", BrokerEnv::new(), &name_server, route_refresh)).await;
+    let mut a = Box::pin(TestMaster::start_with("a", BrokerEnv::new(), &[name_server.address], route_refresh)).await;
     let mut b = Box::pin(TestMaster::start("b", BrokerEnv::new(), &name_server)).await;
     for master in [&mut a, &mut b] {
         for request in [create("T", 1, 6, ""), group("g", 3), commit_offset("g", "T", 0, 0)] {
@@ -486,4 +495,41 @@ async fn status_follows_the_other_brokers_until_the_removal() {
     a.wait_for(|report| report.count(RemainderKind::Lag) == 5).await;
     b.broker.stop().await.unwrap();
     a.wait_for(|report| report.waiting_for.as_ref().is_some_and(|what| what.contains("every other broker"))).await;
+}
+
+#[tokio::test]
+async fn name_server_that_missed_a_drain_serves_no_stale_order() {
+    let env = BrokerEnv::new();
+    let config =
+        || NamesrvConfig { kv_config_path: Some(env.directory.path().join("kv.json")), ..NamesrvConfig::default() };
+    let down = TestNameServer::start_on(Listener::bind("127.0.0.1:0").await.unwrap(), config()).unwrap();
+    let others = [TestNameServer::start().await.unwrap(), TestNameServer::start().await.unwrap()];
+    let addresses = [down.address, others[0].address, others[1].address];
+    let mut a = Box::pin(TestMaster::start_with("a", BrokerEnv::new(), &addresses, Duration::ZERO)).await;
+    let mut b = Box::pin(TestMaster::start_with("b", BrokerEnv::new(), &addresses, Duration::ZERO)).await;
+    for master in [&mut a, &mut b] {
+        call_ok(&mut master.client, create("T", 1, 6, "")).await;
+    }
+    let put = PutKvConfig { namespace: ORDER_NAMESPACE.into(), key: "T".into(), value: "a:1;b:1".into() };
+    call_ok(&mut Client::connect(down.address).await, Command::request_with(request::PUT_KV_CONFIG, &put)).await;
+    down.stop().await.unwrap();
+    // The name server hangs, and no other test can take its port.
+    let listener = eventually("the port is free", async || Listener::bind(addresses[0]).await).await;
+
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    call_ok(&mut a.client, change(&DrainCommand::Remove)).await;
+    eventually("the successor knows of the move", async || b.owns_keys().await).await;
+    a.broker.stop().await.unwrap();
+    // A restart discards the connections that wait at the port.
+    drop(listener);
+    let listener = eventually("the port is free", async || Listener::bind(addresses[0]).await).await;
+
+    let returned = TestNameServer::start_on(listener, config()).unwrap();
+    let mut names = Client::connect(returned.address).await;
+    let route = command(request::GET_ROUTEINFO_BY_TOPIC, &[("topic", "T")]);
+    eventually("the topic has a route", async || names.call(route.clone()).await.code == response::SUCCESS).await;
+    let list = KvNamespace { namespace: ORDER_NAMESPACE.into() };
+    let reply = call_ok(&mut names, Command::request_with(request::GET_KVLIST_BY_NAMESPACE, &list)).await;
+    assert_eq!(body::from_json::<KvTable>("table", &reply.body).unwrap().table["T"], "b:1;b:1");
 }

@@ -1,7 +1,12 @@
 //! Replaces moved broker names with their successors in the name servers' static orders.
+//!
+//! Every broker does this before it registers. A name server that was down has no routes until then, so a drain need
+//! not wait for it.
 
 use std::io;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use mq_net::{RpcClient, RpcError};
 use mq_protocol::body::{self, KvTable};
 use mq_protocol::cluster::{NameState, ORDER_NAMESPACE};
@@ -9,16 +14,32 @@ use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::drain::with_successor;
 use mq_protocol::header::{KvNamespace, PutKvConfig};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::rejection;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::peers::rpc;
 
+/// A name server that takes this long counts as down.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Fails if a name server rejects the update, or if none responds.
 pub(super) async fn update_all(broker: &Broker) -> Result<(), BrokerError> {
-    for address in &broker.settings.config.name_servers {
-        update_at(broker, address).await.map_err(|error| not_updated(address, &error))?;
+    let addresses = &broker.settings.config.name_servers;
+    let mut updates = Vec::new();
+    for address in addresses {
+        updates.push(timeout(UPDATE_TIMEOUT, update_at(broker, address)));
+    }
+    let outcomes = join_all(updates).await;
+    let mut failures = 0;
+    for (address, outcome) in addresses.iter().zip(outcomes) {
+        if let Err(error) = outcome.unwrap_or(Err(RpcError::Timeout)) {
+            failures += 1;
+            if failures == addresses.len() || matches!(error, RpcError::Rejected { .. }) {
+                return Err(not_updated(address, &error));
+            }
+        }
     }
     Ok(())
 }
