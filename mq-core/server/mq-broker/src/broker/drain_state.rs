@@ -1,6 +1,6 @@
 //! The state of a drain that requests share with its background task, and the fence that stops sends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use mq_protocol::cluster::NameState;
 use mq_protocol::drain::DrainOptions;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -27,6 +28,16 @@ pub(crate) struct DrainState {
     /// Ends a pause of the background task.
     pub(crate) changed: Notify,
     pub(crate) status: Mutex<DrainStatus>,
+    /// What this successor has last heard from its predecessor.
+    pub(crate) predecessor: Mutex<PredecessorProgress>,
+}
+
+/// Tells a successor which groups have consumed the messages from before the move.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct PredecessorProgress {
+    pub(crate) name: String,
+    /// The groups by topic. Nobody has to wait in a topic that is not listed.
+    pub(crate) finished: BTreeMap<String, BTreeSet<String>>,
 }
 
 #[derive(Clone, Default)]

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
 
 use super::completion::{after_read, ready};
-use super::read_rules::admit_read;
+use super::read_rules::{admit_read, check_predecessor};
 use super::receipts::{check_handle, millis};
 use super::throttle::ReadPermit;
 use super::{
@@ -119,7 +119,9 @@ fn pop(
     broker.authorize(&from, Operation::Pop.requirement(), [Target::GroupAndTopic(&request.group, &request.topic)])?;
     let (settings, config) = binding(broker, &request.group, &request.topic)?;
     let group = admit_read(broker, &request.group, &request.topic)?.group.ok();
-    let mut permit = match ReadPermit::acquire(broker, group.as_deref(), from.id(), request.max_messages.max(1)) {
+    let acquired = check_predecessor(broker, &request.group, &request.topic, || true)
+        .and_then(|()| ReadPermit::acquire(broker, group.as_deref(), from.id(), request.max_messages.max(1)));
+    let mut permit = match acquired {
         Ok(permit) => permit,
         Err(_) if Instant::now() >= until => return ready(Vec::new()),
         Err(retry_at) => return Ok(pop_after(broker, from, request, until, sleep_until(retry_at))),

@@ -18,7 +18,7 @@ use super::hold::AwaitedPop;
 use super::lite::await_lite_pop;
 use super::pop_scan::{self, PopReadTier};
 use super::pull_rules::check_filter_enabled;
-use super::read_rules::{admit_read, subscription};
+use super::read_rules::{admit_read, check_predecessor, subscription};
 use super::receipts::millis;
 use super::throttle::ReadPermit;
 use super::{Completion, CompletionResult, Operation, PendingResult, PopResult, PopStatus, Service};
@@ -298,6 +298,9 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
 
 fn try_poll(broker: &Arc<Broker>, from: &Connection, mut poll: PendingPop) -> CompletionResult<PopResult> {
     let PopRequest { group, topic, queue_id, pop, .. } = &poll.request;
+    if let Err(retry_at) = check_predecessor(broker, group, topic, || poll.request.order) {
+        return hold_throttled(broker, from, poll, retry_at);
+    }
     let config = broker.metadata.groups.get(group);
     let wanted = pop.as_ref().map_or(1, |options| options.max_messages);
     let permit =

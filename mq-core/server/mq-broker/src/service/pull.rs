@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::barrier::PreResponseCheck;
 use super::completion::ready;
 use super::pull_rules::{OffsetMovedReason, PullPlan, accept, hold, is_at_end, load, may_read_disk, next_broker, read};
-use super::read_rules::admit_read;
+use super::read_rules::{admit_read, check_predecessor};
 use super::throttle::ReadPermit;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{Broker, Log, QueueReader, Target};
@@ -147,6 +147,9 @@ fn acquire_permit(
     group: Option<&SubscriptionGroupConfig>,
     read: &QueueReadRequest,
 ) -> Result<ReadPermit, Instant> {
+    let name = &read.group.group_name;
+    let is_ordered = || broker.leader_state.queue_locks.holds_any(name, broker.clock.uptime());
+    check_predecessor(broker, name, &read.topic, is_ordered)?;
     ReadPermit::acquire(broker, group, (from.id(), &read.topic, read.queue_id), read.wanted.messages)
 }
 

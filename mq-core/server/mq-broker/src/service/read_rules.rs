@@ -2,11 +2,13 @@
 //! may have to be read from disk.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mq_protocol::body::{MessageModel, Subscription, SubscriptionGroupConfig, TopicConfig, perm};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
 use mq_store::{BoundaryType, PullLimits, ReadError};
+use tokio::time::Instant;
 
 use crate::broker::{Broker, Log, LogRead, Settings};
 use crate::config::LiveConfig;
@@ -14,6 +16,9 @@ use crate::error::BrokerError;
 use crate::limits::MAX_EXPRESSION_BYTES;
 use crate::tables::groups::ConsumeStart;
 use crate::tables::offsets::OffsetTable;
+
+/// A read that waits for a drained broker is tried again after this time.
+const PREDECESSOR_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The settings that [`admit_read`] has looked up. The caller decides whether a missing one is an error.
 pub(crate) struct GroupAndTopicConfigs {
@@ -47,6 +52,25 @@ pub(crate) fn admit_read(broker: &Broker, group: &str, topic: &str) -> Result<Gr
     } else {
         Err(BrokerError::group_may_not_read(group, topic))
     }
+}
+
+/// Holds an ordered read while a drained broker may have earlier messages of the same keys for this group. The error
+/// is the time at which to try again.
+pub(super) fn check_predecessor(
+    broker: &Broker,
+    group: &str,
+    topic: &str,
+    is_ordered: impl FnOnce() -> bool,
+) -> Result<(), Instant> {
+    let Some(name) = broker.metadata.cluster.predecessor() else { return Ok(()) };
+    if topic::is_system_group(group) || !is_ordered() {
+        return Ok(());
+    }
+    let progress = broker.leader_state.drain.predecessor.lock();
+    if progress.name == name && progress.finished.get(topic).is_none_or(|groups| groups.contains(group)) {
+        return Ok(());
+    }
+    Err(Instant::now() + PREDECESSOR_RETRY_DELAY)
 }
 
 /// Fails if a filter is too long for a held request to keep it.

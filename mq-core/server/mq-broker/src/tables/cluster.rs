@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -88,6 +89,8 @@ pub(crate) struct ClusterTable {
     masters: Mutex<KnownMasters>,
     /// Sends read the view here, without a lock.
     view: ArcSwap<ClusterView>,
+    /// Spares every pull and pop the search of the view.
+    has_predecessor: AtomicBool,
     changes: watch::Sender<Arc<ClusterView>>,
     /// The node's channel, which outlives this table.
     node_changes: OnceLock<watch::Sender<Arc<ClusterView>>>,
@@ -106,6 +109,7 @@ impl ClusterTable {
             in_group: config.replication.in_group,
             masters: Mutex::default(),
             view: ArcSwap::default(),
+            has_predecessor: AtomicBool::new(false),
             changes: watch::Sender::default(),
             node_changes: OnceLock::new(),
             pinning: tokio::sync::Mutex::default(),
@@ -135,6 +139,16 @@ impl ClusterTable {
 
     pub(crate) fn view(&self) -> Arc<ClusterView> {
         self.view.load_full()
+    }
+
+    /// Returns the name that has moved its keys to this one, and is not removed yet.
+    pub(crate) fn predecessor(&self) -> Option<String> {
+        if self.has_predecessor.load(SeqCst) { self.predecessor_in(&self.view()) } else { None }
+    }
+
+    fn predecessor_in(&self, view: &ClusterView) -> Option<String> {
+        let mut moved = view.names.values().filter(|record| record.state == NameState::Moved);
+        moved.find(|record| view.resolve(&record.name) == self.name).map(|record| record.name.clone())
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<ClusterView>> {
@@ -268,6 +282,7 @@ impl ClusterTable {
             catalog: file.catalog.filter(|_| self.in_group),
         };
         view.merge(masters.addresses.keys().chain([&self.name]).map(|name| NameRecord::active(name)));
+        self.has_predecessor.store(self.predecessor_in(&view).is_some(), SeqCst);
         let view = Arc::new(view);
         self.view.store(view.clone());
         for channel in self.node_changes.get().into_iter().chain([&self.changes]) {

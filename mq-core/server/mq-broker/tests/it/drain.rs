@@ -1,26 +1,29 @@
 //! Tests of the drain of name `a` to name `b`, also with a crash of either master.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use mq_namesrv::NamesrvConfig;
 use mq_net::Listener;
-use mq_protocol::body::{self, ConsumeStats, KvTable};
+use mq_protocol::body::{self, ConsumeStats, KvTable, LockBatchRequestBody, MessageQueue};
 use mq_protocol::cluster::{ClusterView, MOVING, NameState, ORDER_NAMESPACE};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::drain::{DrainCommand, DrainOptions, DrainReport, RemainderKind};
-use mq_protocol::header::{KvNamespace, PutKvConfig};
-use mq_protocol::ids::LogOffset;
+use mq_protocol::header::{KvNamespace, PullMessage, PutKvConfig};
+use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::message_id::parse_offset_id;
 use mq_protocol::record::{self, Message};
 use mq_protocol::{sys_flag, topic};
-use mq_test_support::{TIMEOUT, equal, eventually, matching};
+use mq_test_support::{TIMEOUT, case_seed, equal, eventually, matching};
 use mq_testkit::cluster::TestNameServer;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, timeout};
 
 use crate::consumer_offsets::start_at;
-use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, TestBroker, commit_offset, end};
+use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, TestBroker, commit_offset, end, pulled};
 use crate::lite::{ADD, GROUP, LiteClient};
 use crate::pop::call_ok;
 use crate::retries::back;
@@ -81,6 +84,23 @@ impl TestMaster {
     async fn owns_keys(&mut self) -> bool {
         let response = call_ok(&mut self.client, Command::request(request::GET_CLUSTER_VIEW)).await;
         body::from_json::<ClusterView>("view", &response.body).unwrap().resolve("a") == self.name
+    }
+
+    /// Locks the queue, pulls once, and commits one message, as an orderly consumer does. Returns its body.
+    async fn read_in_order(&mut self, group: &str, topic: &str) -> Option<u32> {
+        let lock = LockBatchRequestBody {
+            client_id: "client".into(),
+            consumer_group: group.into(),
+            mq_set: vec![MessageQueue { topic: topic.into(), broker_name: self.name.into(), queue_id: 0 }],
+            only_this_broker: false,
+        };
+        call_ok(&mut self.client, Command::request(request::LOCK_BATCH_MQ).with_body(body::to_json(&lock))).await;
+        let offset = self.client.offset(group, topic, 0, None).await.unwrap().cast_signed();
+        let pull = PullMessage::new(group.into(), topic.into(), QueueId(0), offset);
+        let (.., bodies) = pulled(&self.client.call(Command::request_with(request::PULL_MESSAGE, &pull)).await);
+        let number = String::from_utf8_lossy(bodies.first()?).parse().unwrap();
+        call_ok(&mut self.client, commit_offset(group, topic, 0, offset + 1)).await;
+        Some(number)
     }
 
     async fn consume_all(&mut self) {
@@ -532,4 +552,125 @@ async fn name_server_that_missed_a_drain_serves_no_stale_order() {
     let list = KvNamespace { namespace: ORDER_NAMESPACE.into() };
     let reply = call_ok(&mut names, Command::request_with(request::GET_KVLIST_BY_NAMESPACE, &list)).await;
     assert_eq!(body::from_json::<KvTable>("table", &reply.body).unwrap().table["T"], "b:1;b:1");
+}
+
+#[tokio::test]
+async fn ordered_group_that_starts_after_the_move_reads_the_old_broker_first() {
+    let (_name_server, mut a, mut b) = cluster().await;
+    a.client.send(SendBuilder::to("T").body("1")).await;
+    a.consume_all().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    eventually("the keys move", async || b.owns_keys().await).await;
+    b.client.send(SendBuilder::to("T").body("2")).await;
+    assert_eq!(eventually("the old group continues", async || b.read_in_order("g", "T").await).await, 2);
+    for master in [&mut a, &mut b] {
+        assert_eq!(start_at(&mut master.client, "new", "+consume.from", "first").await, response::SUCCESS);
+    }
+    assert_eq!(b.read_in_order("new", "T").await, None);
+    assert_eq!(a.read_in_order("new", "T").await, Some(1));
+    assert_eq!(eventually("the new group continues", async || b.read_in_order("new", "T").await).await, 2);
+}
+
+const TOPICS: [&str; 2] = ["T", "U"];
+const GROUPS: [&str; 6] = ["g", "g1", "g2", "g3", "g4", "g5"];
+
+/// Ordered groups that start, stop and change their topics at random. The messages of a topic count up from 0.
+struct DrainSimulation {
+    a: TestMaster,
+    b: TestMaster,
+    rng: StdRng,
+    is_removed: bool,
+    sent: BTreeMap<&'static str, u32>,
+    /// The topic and the connections of each running group.
+    running: BTreeMap<&'static str, (&'static str, [Client; 2])>,
+    /// The number of messages for each group and topic that it has ever read.
+    received: BTreeMap<(&'static str, &'static str), u32>,
+}
+
+impl DrainSimulation {
+    async fn take_random_steps(&mut self, groups: &[&'static str]) {
+        for _ in 0..80 {
+            let group = groups[self.rng.random_range(0..groups.len())];
+            let topic = TOPICS[self.rng.random_range(0..TOPICS.len())];
+            match self.rng.random_range(0..10) {
+                0..2 => self.send(topic).await,
+                2..4 => {
+                    let mut clients = [self.a.broker.connect().await, self.b.broker.connect().await];
+                    for client in &mut clients {
+                        client.heartbeat("client", &[], &[(group, topic, "*")]).await;
+                    }
+                    self.running.insert(group, (topic, clients));
+                    self.read(group, topic, false).await;
+                }
+                4 => _ = self.running.remove(group),
+                choice => {
+                    if let Some(&(topic, _)) = self.running.get(group) {
+                        self.read(group, topic, choice < 8).await;
+                    }
+                }
+            }
+            let report = self.a.report().await;
+            let is_waiting = report.record.state != NameState::Active && !report.is_drained();
+            assert_eq!(report.waiting_for.is_some(), is_waiting, "{report:?}");
+        }
+    }
+
+    async fn send(&mut self, topic: &'static str) {
+        let owner = if self.b.owns_keys().await { &mut self.b } else { &mut self.a };
+        let sent = self.sent.entry(topic).or_default();
+        let reply = owner.client.call(SendBuilder::to(topic).body(sent.to_string()).command()).await;
+        *sent += u32::from(reply.code == response::SUCCESS);
+    }
+
+    async fn read(&mut self, group: &'static str, topic: &'static str, prefers_a: bool) {
+        let master = if prefers_a && !self.is_removed { &mut self.a } else { &mut self.b };
+        let received = self.received.entry((group, topic)).or_default();
+        if let Some(number) = master.read_in_order(group, topic).await {
+            assert_eq!(number, *received, "{group} reads {topic} at {}", master.name);
+            *received += 1;
+        }
+    }
+
+    /// Lets every group read once more. Returns true if all have received everything.
+    async fn catch_up(&mut self) -> bool {
+        for (group, topic) in self.received.clone().into_keys() {
+            self.read(group, topic, false).await;
+            self.read(group, topic, true).await;
+        }
+        self.received.iter().all(|((_, topic), received)| *received == self.sent[topic])
+    }
+}
+
+#[tokio::test]
+async fn groups_that_change_during_a_drain_receive_everything_in_order() {
+    for seed in (0..3).map(case_seed) {
+        let (_name_server, mut a, mut b) = cluster().await;
+        for master in [&mut a, &mut b] {
+            call_ok(&mut master.client, create("U", 1, 6, "")).await;
+            for group in GROUPS {
+                assert_eq!(start_at(&mut master.client, group, "+consume.from", "first").await, response::SUCCESS);
+            }
+        }
+        let mut run = DrainSimulation {
+            a,
+            b,
+            rng: StdRng::seed_from_u64(seed),
+            is_removed: false,
+            sent: TOPICS.map(|topic| (topic, 0)).into(),
+            running: BTreeMap::new(),
+            received: TOPICS.map(|topic| (("g", topic), 0)).into(),
+        };
+        Box::pin(run.take_random_steps(&GROUPS[..2])).await;
+        call_ok(&mut run.a.client, drain_to("b")).await;
+        Box::pin(run.take_random_steps(&GROUPS[..4])).await;
+        eventually("the keys move", async || run.catch_up().await && run.b.owns_keys().await).await;
+        Box::pin(run.take_random_steps(&GROUPS)).await;
+        run.running.clear();
+        // The removal is tried before each read, so one that succeeds too early leaves a gap.
+        eventually("the broker is removed, and all groups have everything", async || {
+            run.is_removed |= run.a.client.call(change(&DrainCommand::Remove)).await.code == response::SUCCESS;
+            run.catch_up().await && run.is_removed
+        })
+        .await;
+    }
 }

@@ -35,7 +35,13 @@ pub(crate) fn run(broker: Arc<Broker>, stop: CancellationToken) -> impl Future<O
     async move {
         let driver = DrainDriver::new(broker.clone(), NameRecord::active(&broker.settings.config.broker_name));
         // They run side by side, so that a broker that hangs cannot prolong a fence.
-        let tasks = async { tokio::join!(Box::pin(driver.run()), Box::pin(watch_readers(&broker))) };
+        let tasks = async {
+            tokio::join!(
+                Box::pin(driver.run()),
+                Box::pin(watch_readers(&broker)),
+                Box::pin(successor::report_progress(&broker))
+            )
+        };
         stop.run_until_cancelled(tasks).await;
     }
 }

@@ -72,6 +72,26 @@ pub(super) fn is_consumed_below(broker: &Broker, end: LogOffset) -> Result<bool,
     Ok(true)
 }
 
+/// Returns the groups of each topic that are ignored, or have no lag below `end`. `None`: the end is not known yet.
+pub(super) fn finished_groups(
+    broker: &Broker,
+    end: Option<LogOffset>,
+) -> Result<BTreeMap<String, BTreeSet<String>>, BrokerError> {
+    let mut counter =
+        RemainderCounter { applies_filters: true, ..RemainderCounter::new(broker, end.unwrap_or_default()) };
+    let mut by_topic = BTreeMap::new();
+    for (topic, groups) in groups_by_topic(broker, &counter.options) {
+        let mut finished: BTreeSet<String> = counter.options.ignored_groups.iter().cloned().collect();
+        if end.is_some() {
+            counter.add_lag(&topic, &groups)?;
+            let lagging: HashSet<String> = counter.rows.drain(..).filter_map(|row| row.group).collect();
+            finished.extend(groups.into_iter().filter(|group| !lagging.contains(group)));
+        }
+        by_topic.insert(topic, finished);
+    }
+    Ok(by_topic)
+}
+
 /// Returns the user topics that are not ignored, each with the groups that consume it.
 pub(super) fn groups_by_topic(broker: &Broker, options: &DrainOptions) -> BTreeMap<String, Vec<String>> {
     let Broker { settings, metadata, peers, .. } = broker;

@@ -1,6 +1,7 @@
 //! Both sides of `PREPARE_SUCCESSOR`: a draining name states what it needs, and its successor verifies that.
+//! After the move it reports which groups have finished, because ordered groups wait for that at the successor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mq_protocol::body;
@@ -8,12 +9,24 @@ use mq_protocol::cluster::NameState;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::drain::DrainOptions;
+use mq_protocol::ids::LogOffset;
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
-use super::{rejection, report};
+use super::decision::HalfState;
+use super::driver::{half_queue_end, half_state};
+use super::{STEP_INTERVAL, commit, note_outcome, rejection, report, wait_for_record};
 use crate::background::cluster::refresh_masters;
 use crate::broker::Broker;
+use crate::broker::drain_state::PredecessorProgress;
 use crate::error::BrokerError;
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum SuccessorRequest {
+    Requirements(SuccessorRequirements),
+    Progress(PredecessorProgress),
+}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SuccessorRequirements {
@@ -43,6 +56,48 @@ pub(crate) async fn prepare(broker: &Arc<Broker>, successor: &str, options: Drai
     }
     let body = broker.run_blocking(move |broker| body::to_json(&requirements(broker, &options))).await;
     call(broker, successor, Command::request(request::PREPARE_SUCCESSOR).with_body(body)).await
+}
+
+/// What a moved name remembers between two reports to its successor.
+#[derive(Default)]
+struct ProgressReporter {
+    /// The end of the log after the last verdict. Later messages, such as timers, have no order.
+    end: Option<LogOffset>,
+    /// The finished groups whose offsets are committed.
+    finished: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl ProgressReporter {
+    async fn report(&mut self, broker: &Arc<Broker>) -> Result<(), BrokerError> {
+        if broker.run_blocking(|broker| half_state(broker, half_queue_end(broker))).await != HalfState::Decided {
+            self.end = None;
+        } else if self.end.is_none() {
+            self.end = Some(broker.run_blocking(commit).await?);
+        }
+        let end = self.end;
+        let finished = broker.run_blocking(move |broker| report::finished_groups(broker, end)).await?;
+        if finished != self.finished {
+            // If a crash lost these offsets, a group would get old messages again after the successor's new ones.
+            broker.run_blocking(Broker::save_offsets).await?;
+            broker.run_blocking(commit).await?;
+            self.finished.clone_from(&finished);
+        }
+        let name = &broker.settings.config.broker_name;
+        let body = body::to_json(&PredecessorProgress { name: name.clone(), finished });
+        let view = broker.metadata.cluster.view();
+        call(broker, view.resolve(name), Command::request(request::PREPARE_SUCCESSOR).with_body(body)).await
+    }
+}
+
+/// Repeats the report until the removal, because groups start at any time, and the successor keeps it only in memory.
+pub(super) async fn report_progress(broker: &Arc<Broker>) {
+    let mut reporter = ProgressReporter::default();
+    loop {
+        wait_for_record(broker, |own| own.state == NameState::Moved).await;
+        let outcome = reporter.report(broker).await;
+        note_outcome(broker, "progress", &outcome);
+        sleep(STEP_INTERVAL).await;
+    }
 }
 
 pub(super) async fn call(broker: &Arc<Broker>, successor: &str, request: Command) -> Result<(), BrokerError> {

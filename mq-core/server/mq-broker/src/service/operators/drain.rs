@@ -6,7 +6,7 @@ use mq_protocol::record::StoredMessage;
 use mq_protocol::topic;
 use mq_store::Store;
 
-use crate::background::drain::successor::{self, SuccessorRequirements};
+use crate::background::drain::successor::{self, SuccessorRequest};
 use crate::background::drain::{commit, refresh_readers, rejection, report, timers};
 use crate::broker::Broker;
 use crate::error::BrokerError;
@@ -49,12 +49,14 @@ impl Service {
         self.run_blocking(from, Operation::DescribeDrain, |broker| ready(report::build(broker)?))
     }
 
-    pub(crate) fn prepare_successor(
-        &self,
-        from: &Connection,
-        required: SuccessorRequirements,
-    ) -> PendingResult<'_, ()> {
-        self.run_blocking(from, Operation::Inherit, move |broker| successor::accept(broker, &required).and_then(ready))
+    pub(crate) fn prepare_successor(&self, from: &Connection, request: SuccessorRequest) -> PendingResult<'_, ()> {
+        self.run_blocking(from, Operation::Inherit, move |broker| match request {
+            SuccessorRequest::Requirements(required) => successor::accept(broker, &required).and_then(ready),
+            SuccessorRequest::Progress(progress) => {
+                *broker.leader_state.drain.predecessor.lock() = progress;
+                ready(())
+            }
+        })
     }
 
     pub(crate) fn import_timers(
