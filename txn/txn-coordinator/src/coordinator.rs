@@ -346,6 +346,15 @@ impl Coordinator {
         state.engine.next_due().map(|due| state.time.wall(due))
     }
 
+    /// Returns true if each half message from `first` to before `end` has an outcome, or needs only its verdict.
+    #[must_use]
+    pub fn are_complete(&self, first: QueueOffset, end: QueueOffset) -> bool {
+        (first.0..end.0).map(QueueOffset).map(HalfOffset::from).all(|half| {
+            let state = self.0.state.lock();
+            state.engine.outcome(half).is_some() || state.engine.commit_action(half).is_ok()
+        })
+    }
+
     /// Returns the oldest half message without an outcome, which the log has to keep.
     #[must_use]
     pub fn first_pending(&self) -> Option<QueueOffset> {

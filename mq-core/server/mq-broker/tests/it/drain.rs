@@ -674,3 +674,30 @@ async fn groups_that_change_during_a_drain_receive_everything_in_order() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn keys_move_in_order_although_a_transaction_spans_every_fence() {
+    let (_name_server, mut a, mut b) = cluster().await;
+    let mut debit = a.client.send(SendBuilder::to("T").half("first").body("1")).await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    // As with many threads, some verdict always waits for another send.
+    eventually("the keys move", async || {
+        let reply = a.client.call(SendBuilder::to("T").half(&debit.msg_id).body("1").command()).await;
+        if reply.code == response::SUCCESS {
+            call_ok(&mut a.client, end(&debit, "producers", sys_flag::TRANSACTION_ROLLBACK)).await;
+            debit = reply.header().unwrap();
+        }
+        b.owns_keys().await
+    })
+    .await;
+    let credit = b.client.send(SendBuilder::to("T").half("credit").body("2")).await;
+    call_ok(&mut b.client, end(&credit, "producers", sys_flag::TRANSACTION_COMMIT)).await;
+    eventually("the credit is visible", async || b.client.max_offset("T", 0).await == 1).await;
+    assert_eq!(b.read_in_order("g", "T").await, None);
+    assert!(!a.report().await.is_drained());
+    call_ok(&mut a.client, end(&debit, "producers", sys_flag::TRANSACTION_COMMIT)).await;
+    assert_eq!(b.read_in_order("g", "T").await, None);
+    assert_eq!(eventually("the debit arrives", async || a.read_in_order("g", "T").await).await, 1);
+    assert_eq!(eventually("the credit arrives", async || b.read_in_order("g", "T").await).await, 2);
+    a.wait_for(DrainReport::is_drained).await;
+}

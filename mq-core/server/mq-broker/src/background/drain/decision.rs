@@ -22,8 +22,9 @@ const FENCE_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HalfState {
     Decided,
+    /// Some lack a verdict, but none needs another send to this broker.
     Open,
-    /// A half message is parked.
+    /// A half message is parked, or a set may lack a part. The parts of a set must be on one broker.
     Blocked,
 }
 
@@ -34,6 +35,7 @@ pub(super) struct DrainInput {
     pub(super) elapsed: Duration,
     /// True if the operator has removed this name while it was dead, and so has given up its timers.
     pub(super) is_abandoned: bool,
+    pub(super) has_lifted_fence: bool,
     pub(super) has_stale_routes: bool,
     pub(super) knows_readers: bool,
     /// True if an admitted send is not appended yet.
@@ -85,7 +87,13 @@ fn behind_fence(input: &DrainInput) -> DrainAction {
         return DrainAction::Enter(Backoff);
     }
     let is_late = input.elapsed >= VERDICT_TIMEOUT;
-    let halves_allow_move = input.halves == HalfState::Decided;
+    let halves_allow_move = match input.halves {
+        HalfState::Decided => true,
+        // Transactions with several sends may span every fence, and only the move lets them finish. It delays the
+        // successor's ordered groups until their verdicts, so the first fence tries without that.
+        HalfState::Open => is_late && input.has_lifted_fence,
+        HalfState::Blocked => false,
+    };
     match input.phase {
         FencedSends if !input.has_sends => DrainAction::Enter(FencedVerdicts),
         FencedVerdicts if halves_allow_move => DrainAction::Enter(FencedConsumers),
@@ -143,6 +151,7 @@ mod tests {
                 phase: named(&phases, case.value("phase")),
                 elapsed: Duration::from_secs_f64(case.value("after").unwrap_or(0.0)),
                 is_abandoned: case.flag("abandoned"),
+                has_lifted_fence: case.flag("lifted"),
                 has_stale_routes: case.flag("stale"),
                 knows_readers: !case.flag("unreachable"),
                 has_sends: case.flag("sends"),

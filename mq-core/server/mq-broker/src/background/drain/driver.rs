@@ -25,6 +25,7 @@ pub(super) struct DrainDriver {
     record: NameRecord,
     /// The start of [`DrainInput::elapsed`].
     since: Instant,
+    has_lifted_fence: bool,
     /// The drain waits for the verdicts below this offset.
     half_end: QueueOffset,
     /// The drain waits for the consumers of the messages below this offset.
@@ -33,7 +34,14 @@ pub(super) struct DrainDriver {
 
 impl DrainDriver {
     pub(super) fn new(broker: Arc<Broker>, record: NameRecord) -> Self {
-        Self { broker, record, since: Instant::now(), half_end: QueueOffset::ZERO, log_end: LogOffset::ZERO }
+        Self {
+            broker,
+            record,
+            since: Instant::now(),
+            has_lifted_fence: false,
+            half_end: QueueOffset::ZERO,
+            log_end: LogOffset::ZERO,
+        }
     }
 
     /// A master that stops drops this future. Its fence then stays closed, because the move may still be saved.
@@ -102,6 +110,7 @@ impl DrainDriver {
             phase: status.phase,
             elapsed: self.since.elapsed(),
             is_abandoned: state == NameState::Removed && broker.timer_export().is_none(),
+            has_lifted_fence: self.has_lifted_fence,
             has_stale_routes: !broker.stale_route_time().is_zero(),
             knows_readers: status.knows_readers,
             has_sends: broker.leader_state.drain.fence.has_permits(),
@@ -144,6 +153,7 @@ impl DrainDriver {
     fn lift_fence(&mut self) {
         self.broker.apply_drain_state();
         self.since = Instant::now();
+        self.has_lifted_fence = true;
         self.set_phase(DrainPhase::Backoff);
     }
 
@@ -183,7 +193,12 @@ pub(super) fn half_state(broker: &Broker, end: QueueOffset) -> HalfState {
     if broker.transactions.first_waiting_copy().is_some() {
         return HalfState::Blocked;
     }
-    if first_open >= end { HalfState::Decided } else { HalfState::Open }
+    if first_open >= end {
+        return HalfState::Decided;
+    }
+    // The search takes the coordinator's lock, so it runs only while sends are stopped.
+    let is_complete = broker.leader_state.drain.fence.is_closed() && broker.transactions.are_complete(first_open, end);
+    if is_complete { HalfState::Open } else { HalfState::Blocked }
 }
 
 /// Moves the keys, unless the drain was cancelled or a group has got lag since the decision.
