@@ -86,6 +86,9 @@ pub struct DrainReport {
     pub waiting_for: Option<String>,
     /// The reason why the drain's last step failed. The master retries that step.
     pub last_error: Option<String>,
+    /// The id and address of up to 1,000 connected gRPC clients. They may know no other broker.
+    #[serde(default)]
+    pub grpc_clients: Vec<String>,
 }
 
 impl DrainReport {

@@ -322,6 +322,19 @@ async fn refresh_of_a_route_at_another_name_does_not_undo_a_deletion() {
 }
 
 #[tokio::test]
+async fn drain_report_lists_the_connected_grpc_clients() {
+    let (a, _b) = start("MIXED").await;
+    let mut client = a.client("only-at-a").await;
+    let _telemetry = client.start(producer_settings(&[TOPIC])).await;
+    let admin = a.admin();
+    eventually("the client is listed", async || {
+        let report = Box::pin(admin.drain_report("broker-a")).await.unwrap();
+        report.grpc_clients.iter().any(|client| client.contains("only-at-a"))
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn client_of_a_drained_name_creates_its_topic_at_an_active_one() {
     let (a, b) = start("MIXED").await;
     let successor = Some("broker-b".into());

@@ -76,6 +76,7 @@ pub(super) async fn drain(admin: &Admin, arguments: &DrainArguments) -> Result<O
         "The drain continues if you interrupt this. `mq admin broker drain {name} --status` names topics and groups."
     );
     wait_until_drained(admin, name).await?;
+    list_grpc_clients(admin, name).await;
     Ok(OutputTable::done(format!("{name} is drained; run `mq admin broker remove {name}`")))
 }
 
@@ -134,11 +135,28 @@ fn table(report: &DrainReport) -> Result<OutputTable> {
     Ok(table.remark(progress(report)).document(serde_json::to_value(report)?))
 }
 
+/// A broker cannot see which other addresses a client knows, so this only warns. A removed broker may be stopped already.
+async fn list_grpc_clients(admin: &Admin, name: &str) {
+    if let Ok(report) = Box::pin(admin.drain_report(name)).await
+        && !report.grpc_clients.is_empty()
+    {
+        eprintln!(
+            "These gRPC clients are connected to {name}. Add another broker to their endpoints, or they stop working:"
+        );
+        for client in &report.grpc_clients {
+            eprintln!("  {}", client.escape_debug());
+        }
+    }
+}
+
 /// `successor` is given only together with `--accept-loss`.
 pub(super) async fn remove(admin: &Admin, name: &str, successor: Option<&str>) -> Result<OutputTable> {
     match successor {
         Some(successor) => Box::pin(admin.remove_lost_broker(name, successor)).await?,
-        None => Box::pin(admin.remove_broker(name)).await?,
+        None => {
+            list_grpc_clients(admin, name).await;
+            Box::pin(admin.remove_broker(name)).await?;
+        }
     }
     Ok(OutputTable::done(format!(
         "{name} is removed. Stop its processes. If it is a replica group, then run `mq admin cluster delete {name}`.\n\

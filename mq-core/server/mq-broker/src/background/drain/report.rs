@@ -17,12 +17,15 @@ use crate::broker::Broker;
 use crate::broker::drain_state::DrainPhase;
 use crate::delivery::lite::{LiteParent, LiteProgress};
 use crate::error::BrokerError;
+use crate::peers::connection::ClientProtocol;
 
 /// No group has this name, so its lag consists of all stored messages.
 const NO_GROUP: &str = "";
 const ALL_TOPICS: &str = "";
 /// Limit of the unread messages of one queue that are compared with a filter.
 const MAX_FILTERED_MESSAGES: u64 = 100_000;
+/// Limit of the clients in a report, which tools poll.
+const MAX_LISTED_CLIENTS: usize = 1000;
 
 pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
     let status = broker.leader_state.drain.status.lock().clone();
@@ -57,7 +60,24 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
         waiting_for = decision::waiting_for(status.phase, status.knows_readers, !counter.rows.is_empty());
         last_error = status.errors.into_values().reduce(|all, error| format!("{all}; {error}"));
     }
-    Ok(DrainReport { record, remaining: counter.rows, waiting_for: waiting_for.map(str::to_owned), last_error })
+    Ok(DrainReport {
+        record,
+        remaining: counter.rows,
+        waiting_for: waiting_for.map(str::to_owned),
+        last_error,
+        grpc_clients: grpc_clients(broker),
+    })
+}
+
+fn grpc_clients(broker: &Broker) -> Vec<String> {
+    let clients = &broker.peers.clients;
+    let consumers = clients.all_consumers().into_iter().flat_map(|(_, _, members)| members);
+    let names: BTreeSet<String> = consumers
+        .chain(clients.all_producers().into_values().flatten())
+        .filter(|client| client.connection.protocol() == ClientProtocol::Grpc)
+        .map(|client| format!("{} ({})", client.id, client.connection.peer()))
+        .collect();
+    names.into_iter().take(MAX_LISTED_CLIENTS).collect()
 }
 
 /// Returns true if no user topic has lag below this offset of the log.
