@@ -225,7 +225,14 @@ impl<'b> RemainderCounter<'b> {
                 self.add(RemainderKind::Lag, topic, NO_GROUP, unsubscribed);
             }
         } else {
-            self.add(RemainderKind::Lag, topic, NO_GROUP, self.unread(topic, NO_GROUP)?);
+            let stored = self.unread(topic, NO_GROUP)?;
+            if !has_ordinary_group {
+                self.add(RemainderKind::Lag, topic, NO_GROUP, stored);
+            }
+            // Without a complete index, each lite group may lack any message. It must not count as finished.
+            for (group, _) in lite_groups {
+                self.add(RemainderKind::Lag, topic, group, stored);
+            }
         }
         Ok(())
     }
