@@ -21,6 +21,9 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 pub(crate) const MAX_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Readers that keep up demand this multiple of what they take, so that small variations do not throttle them.
 const DEMAND_HEADROOM: f64 = 1.25;
+/// Readers have a backlog if they had to wait in this many samples in a row. Light traffic waits for a moment after each
+/// burst, and must not take a large share that it would leave unused.
+const BACKLOG_SAMPLES: u32 = 6;
 
 /// Identifies the successive requests of one connection for one queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +45,8 @@ pub(crate) struct RateLimiter {
     used: f64,
     /// True if a reader had to wait since the last sample.
     has_throttled: bool,
+    /// The number of samples in a row in which a reader had to wait.
+    throttled_samples: u32,
     /// The moving average of the samples, in messages a second.
     usage: f64,
 }
@@ -84,12 +89,14 @@ impl RateLimiter {
         self.used -= tokens as f64;
     }
 
-    /// Returns how many messages a second the readers would take, which is infinite if one had to wait. Unlike the lag,
+    /// Returns how many messages a second the readers would take, which is infinite if they keep waiting. Unlike the lag,
     /// this ignores a backlog that nobody reads. `elapsed` is the time since the last sample.
     pub(crate) fn sample_demand(&mut self, elapsed: Duration) -> f64 {
         let used = std::mem::take(&mut self.used).max(0.0);
         self.usage = self.usage.midpoint(used / elapsed.as_secs_f64());
-        if std::mem::take(&mut self.has_throttled) { f64::INFINITY } else { DEMAND_HEADROOM * self.usage }
+        let has_throttled = std::mem::take(&mut self.has_throttled);
+        self.throttled_samples = if has_throttled { self.throttled_samples.saturating_add(1) } else { 0 };
+        if self.throttled_samples >= BACKLOG_SAMPLES { f64::INFINITY } else { DEMAND_HEADROOM * self.usage }
     }
 
     fn refill(&mut self, rate: f64, round: f64, now: Duration) {
@@ -139,12 +146,12 @@ mod tests {
     }
 
     #[test]
-    fn demand_follows_the_deliveries_unless_a_reader_waits() {
+    fn demand_follows_the_deliveries_unless_a_reader_keeps_waiting() {
         let mut limiter = RateLimiter::default();
         for (what, requests, refunded, expected) in [
             ("an empty queue", 1, 8, 0.0),
             ("eight messages", 1, 0, 5.0),
-            ("an empty bucket", 1, 0, f64::INFINITY),
+            ("a short wait", 1, 0, 2.5),
             ("the reader has left", 0, 0, 1.25),
         ] {
             for _ in 0..requests {
@@ -152,6 +159,10 @@ mod tests {
             }
             limiter.refund(refunded);
             assert_eq!(limiter.sample_demand(Duration::from_secs(1)), expected, "{what}");
+        }
+        for sample in 1..=BACKLOG_SAMPLES {
+            limiter.acquire(ReaderId(1), 32, 80.0, Duration::ZERO).unwrap_err();
+            assert_eq!(limiter.sample_demand(Duration::from_secs(1)).is_infinite(), sample == BACKLOG_SAMPLES);
         }
     }
 
