@@ -1,5 +1,7 @@
 //! An operator's commands on several broker names. `grpc_clients::names` has the tests with official clients.
 
+mod transfers;
+
 use std::net::SocketAddr;
 
 use anyhow::Result;
