@@ -249,11 +249,13 @@ impl NamesCluster {
 
     /// Stops the processes of this name with SIGTERM. Fails unless each of them runs and ends gracefully.
     pub fn stop_name(&mut self, name: &str) -> Result<()> {
-        for process in self.processes.iter_mut().filter(|process| process.name == name) {
-            let status = process.child.stop()?;
-            ensure!(status.success(), "{name} ended with {status}:\n{}", process.child.log());
-        }
-        Ok(())
+        self.stop_where(|process| process.name == name)
+    }
+
+    /// Stops the master with SIGTERM once the running replicas are in sync.
+    pub fn stop_master(&mut self, name: &str) -> Result<()> {
+        let master = self.wait_in_sync(name)?;
+        self.stop_where(|process| process.address == master)
     }
 
     /// Kills the master with SIGKILL once the running replicas are in sync, so that one of them can take over.
@@ -327,6 +329,14 @@ impl NamesCluster {
         command.args(["--port", &process.address.port().to_string()]);
         command.args(self.security.iter().flat_map(TestSecurity::server_arguments));
         Ok(command)
+    }
+
+    fn stop_where(&mut self, is_chosen: impl Fn(&ServerProcess) -> bool) -> Result<()> {
+        for process in self.processes.iter_mut().filter(|process| is_chosen(process)) {
+            let status = process.child.stop()?;
+            ensure!(status.success(), "{} ended with {status}:\n{}", process.name, process.child.log());
+        }
+        Ok(())
     }
 
     fn kill_where(&mut self, is_chosen: impl Fn(&ServerProcess) -> bool) -> Result<()> {

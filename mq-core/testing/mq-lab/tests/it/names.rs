@@ -1,5 +1,6 @@
 //! An operator's commands on several broker names. `grpc_clients::names` has the tests with official clients.
 
+mod grpc;
 mod transfers;
 
 use std::net::SocketAddr;
