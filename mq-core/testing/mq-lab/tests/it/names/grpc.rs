@@ -66,3 +66,15 @@ async fn fifo_sends_are_stored_once_while_the_master_of_their_owner_stops() {
         equal(queues.values().map(|offsets| offsets.max_offset).sum::<u64>(), sent)
     });
 }
+
+#[tokio::test]
+async fn remove_first_lists_the_connected_grpc_clients() {
+    let cluster = NamesCluster::start(NamesOptions::default()).unwrap();
+    cluster.mq(&["admin", "group", "create", "packers"]).unwrap();
+    let mut client = connect(&cluster).await;
+    let client_type = v2::ClientType::SimpleConsumer.into();
+    client.heartbeat(v2::HeartbeatRequest { group: resource("packers"), client_type }).await.unwrap();
+    // The list comes before the removal, which is rejected without a drain.
+    let output = cluster.mq(&["admin", "broker", "remove", BROKER_A]).unwrap_err().to_string();
+    assert!(output.contains(CLIENT_ID), "{output}");
+}
