@@ -133,8 +133,15 @@ impl DrainDriver {
                 self.broker.leader_state.drain.fence.close();
             }
             DrainPhase::FencedVerdicts => self.half_end = half_queue_end(&self.broker),
-            DrainPhase::AwaitingConsumers | DrainPhase::FencedConsumers | DrainPhase::MoveCommitted => {
+            DrainPhase::AwaitingConsumers | DrainPhase::FencedConsumers => {
                 self.log_end = self.broker.run_blocking(commit).await?;
+            }
+            DrainPhase::MoveCommitted => {
+                self.broker.run_blocking(commit).await?;
+                // The successor has to hold its ordered groups before a static order sends messages there.
+                if self.record.state == NameState::Moved {
+                    successor::announce(&self.broker, &self.record).await?;
+                }
             }
             DrainPhase::Backoff => self.lift_fence(),
             DrainPhase::Emptying => {

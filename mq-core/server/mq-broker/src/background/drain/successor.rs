@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mq_protocol::body;
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::{NameRecord, NameState};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::drain::DrainOptions;
@@ -56,6 +56,12 @@ pub(crate) async fn prepare(broker: &Arc<Broker>, successor: &str, options: Drai
     }
     let body = broker.run_blocking(move |broker| body::to_json(&requirements(broker, &options))).await;
     call(broker, successor, Command::request(request::PREPARE_SUCCESSOR).with_body(body)).await
+}
+
+/// Tells the owner of this name's keys of their committed move.
+pub(super) async fn announce(broker: &Arc<Broker>, own: &NameRecord) -> Result<(), BrokerError> {
+    let request = Command::request(request::PUT_NAME_RECORD).with_body(body::to_json(own));
+    call(broker, broker.metadata.cluster.view().resolve(&own.name), request).await
 }
 
 /// What a moved name remembers between two reports to its successor.
