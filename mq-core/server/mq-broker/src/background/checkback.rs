@@ -38,14 +38,13 @@ const SENDER_ONLY_CHECKS: u32 = 3;
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     let checker_changed = broker.peers.clients.checker_change_notifier();
     while !stop.is_cancelled() {
+        // The clock is read first, so that a client which has joined before a check was due does not get it twice.
+        let is_due = time_until_due(&broker) == Some(Duration::ZERO);
         for group in broker.peers.clients.take_checker_changes() {
             broker.transactions.checkers_changed(group);
         }
-        let mut wait = time_until_due(&broker);
-        if wait == Some(Duration::ZERO) {
-            let pause = round(&broker).await;
-            wait = time_until_due(&broker).map(|wait| if wait.is_zero() { pause } else { wait });
-        }
+        let pause = if is_due { round(&broker).await } else { Duration::ZERO };
+        let wait = time_until_due(&broker).map(|wait| if wait.is_zero() { pause } else { wait });
         tokio::select! {
             () = broker.leader_state.check_due.notified() => {}
             () = checker_changed.notified() => {}
