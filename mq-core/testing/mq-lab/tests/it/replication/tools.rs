@@ -13,7 +13,11 @@ pub(super) fn show_both(pair: &MasterSlavePair) {
     let end = pair.caught_up().unwrap();
     let mut status = Command::new(mq_binary().unwrap());
     status.args(["admin", "cluster", "status", "-n", &namesrv, "--output", "json"]);
-    let both = || serde_json::from_slice::<[Value; 2]>(&status.output().unwrap().stdout).ok();
+    // On a busy machine a broker may miss the tool's timeout, and then its row has no offset.
+    let both = || {
+        let rows: [Value; 2] = serde_json::from_slice(&status.output().unwrap().stdout).ok()?;
+        rows.iter().all(|row| row["state"] != "no response").then_some(rows)
+    };
     let rows = pair.until("`mq admin cluster status` shows two brokers", both).unwrap();
     let shown = rows.each_ref().map(|row| (row["state"].as_str().unwrap(), row["end"].as_u64().unwrap()));
     assert_eq!(shown, [("1 slave in sync", end), ("in sync", end)]);
