@@ -182,7 +182,6 @@ impl<D: Database> Transaction<D> {
         }
         let Some(shared) = shared.filter(|_| !publications.is_empty()) else {
             let outcome = marker::commit_outcome(during(crash_points.commit_sent, Box::pin(work.commit(&[]))).await);
-            reach(crash_points.before_verdict);
             return to_result(outcome, Vec::new());
         };
         let transaction_ids = publications.iter().map(Publication::id).collect();
