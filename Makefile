@@ -19,7 +19,8 @@ cpp_package := target/cpp-clients/installed
 node_package := target/node-clients/installed
 client_programs := $(java_jars) $(mqadmin_jar) $(go_program) $(spring_jar) $(cpp_package) $(node_package)
 grpc_java_jar := target/grpc-java/grpc-java.jar
-grpc_programs := $(grpc_java_jar) target/grpc-java-oldest/grpc-java.jar target/grpc-spring/grpc-spring.jar \
+grpc_java_503 := target/grpc-java-5.0.3/rocketmq-client-java-5.0.3.jar
+grpc_programs := $(grpc_java_jar) $(grpc_java_503) target/grpc-java-oldest/grpc-java.jar target/grpc-spring/grpc-spring.jar \
 	target/grpc-go/scenarios target/grpc-python/installed target/grpc-node/installed target/grpc-rust/debug/scenarios
 apache := mq-core/testing/mq-lab/clients/apache
 shop_web := seckill-demo/web
@@ -563,6 +564,11 @@ $(grpc_java_jar): $(grpc_java_sources)
 
 target/grpc-java-oldest/grpc-java.jar: $(grpc_java_sources)
 	$(call jar,$<,--activate-profiles oldest)
+
+$(grpc_java_503):
+	@$(require) mvn
+	mvn --quiet --batch-mode org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy \
+		-Dartifact=org.apache.rocketmq:rocketmq-client-java:5.0.3 -DoutputDirectory=$(CURDIR)/$(@D)
 
 target/grpc-spring/grpc-spring.jar: $(clients)/grpc/spring/pom.xml $(shell find $(clients)/grpc/{java,spring}/src -name '*.java')
 	$(call jar,$<)

@@ -122,6 +122,17 @@ fn the_oldest_java_client_works() {
 }
 
 #[test]
+fn empty_receive_of_java_5_0_3_ends_well_before_its_deadline() {
+    let class_path = ["grpc-java-5.0.3/rocketmq-client-java-5.0.3.jar", "grpc-java-oldest/grpc-java.jar"].map(built);
+    let scenarios = ["consume-empty"];
+    run(&Driver::start(Topology::OneBroker).unwrap(), "Java 5.0.3, gRPC", &scenarios, &scenarios, |home| {
+        let mut java = java::client(home);
+        java.args(["-cp", &class_path.join(":"), "checkback.Main"]);
+        java
+    });
+}
+
+#[test]
 fn the_spring_starter_works() {
     let client = "Spring starter 2.3.1, gRPC";
     let outcomes = run(&Driver::start(Topology::OneBroker).unwrap(), client, &[], &[], |home| {

@@ -11,11 +11,12 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
 import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
 import org.apache.rocketmq.client.apis.producer.Producer;
 
-/** Scenarios that take minutes, because they outlast a lease or a session. */
+/** Scenarios that take minutes, because they outlast a lease, a session or a long poll. */
 final class SlowScenarios {
     private static final Duration HANDLER_TIME = Duration.ofMinutes(3);
     private static final String HOLDS_MESSAGE = "holds the message";
@@ -27,6 +28,15 @@ final class SlowScenarios {
         all.put("consume-slow-handler", SlowScenarios::slowHandler);
         all.put("consume-killed", SlowScenarios::killed);
         all.put("consume-retry-17-times", SlowScenarios::defaultAttempts);
+        all.put("consume-empty", SlowScenarios::emptyReceive);
+    }
+
+    /** Client 5.0.3 names no wait. Its deadline is after 22 s here, and the response is due after 12 s. */
+    private static void emptyReceive(Fixture fixture) throws Exception {
+        fixture.createTopic(1, "NORMAL");
+        fixture.configuration.setRequestTimeout(Duration.ofSeconds(20));
+        var receive = fixture.simpleConsumer().receiveAsync(1, Duration.ofSeconds(30));
+        check(receive.get(19, TimeUnit.SECONDS).isEmpty(), "an empty topic has a message");
     }
 
     /** The process that {@code consume-killed} kills. Its arguments are the endpoint and the scenario's name. */
