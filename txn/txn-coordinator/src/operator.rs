@@ -7,7 +7,7 @@ use mq_protocol::{ByteString, topic};
 use mq_store::{QueryKeyKind, QueueBounds, ReadError, TimeWindow};
 
 use crate::coordinator::Coordinator;
-use crate::driver::CoordinatorInner;
+use crate::driver::{CoordinatorInner, CoordinatorState};
 use crate::end::{EndError, EndRequest, EndResponse};
 use crate::engine::{ParkedCopyState, PendingTransaction, StateMachineInput};
 use crate::half::{self, QUEUE};
@@ -241,8 +241,10 @@ impl Coordinator {
 
     /// Shows the transaction of a half message, open or ended. `None`: the half message is not on disk.
     pub fn show(&self, half: HalfOffset) -> Result<Option<TransactionDetails>, ReadError> {
-        let Some(mut row) = self.0.row(half)? else { return Ok(None) };
-        let state = self.0.state.lock();
+        let Some(record) = half_at(&self.0.store, half)? else { return Ok(None) };
+        // Under one lock, the count of checks agrees with the history.
+        let mut state = self.0.state.lock();
+        let mut row = row(half, &record, pending_at(&mut state, half, self.0.clock.now()));
         let members = row.half_messages.iter().map(|half| (*half, state.engine.part_of(*half))).collect();
         let mut half_messages = row.half_messages.clone();
         half_messages.push(half);
@@ -326,10 +328,7 @@ impl Coordinator {
 impl CoordinatorInner {
     fn row(&self, half: HalfOffset) -> Result<Option<PendingHalf>, ReadError> {
         let Some(record) = half_at(&self.store, half)? else { return Ok(None) };
-        let (now, mut state) = (self.clock.now(), self.state.lock());
-        state.time.at(now);
-        let pending = state.engine.pending_of(half).map(|it| PendingTransaction { due: state.time.wall(it.due), ..it });
-        drop(state);
+        let pending = pending_at(&mut self.state.lock(), half, self.clock.now());
         Ok(Some(row(half, &record, pending)))
     }
 
@@ -347,6 +346,12 @@ impl CoordinatorInner {
             state: copy_state.unwrap_or(ParkedCopyState::Parked),
         }
     }
+}
+
+/// Returns the open transaction of a half message, with the wall-clock time of its next check.
+fn pending_at(state: &mut CoordinatorState, half: HalfOffset, now: UnixMillis) -> Option<PendingTransaction> {
+    state.time.at(now);
+    state.engine.pending_of(half).map(|it| PendingTransaction { due: state.time.wall(it.due), ..it })
 }
 
 fn row(half: HalfOffset, record: &StoredMessage, pending: Option<PendingTransaction>) -> PendingHalf {
