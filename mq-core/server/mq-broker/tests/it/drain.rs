@@ -272,6 +272,21 @@ async fn removal_is_rejected_for_a_group_that_has_read_only_at_another_broker() 
 }
 
 #[tokio::test]
+async fn removal_is_rejected_for_a_group_with_a_start_that_has_never_run() {
+    let (_name_server, mut a, _b) = cluster().await;
+    a.send_five().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    assert_eq!(start_at(&mut a.client, "new", "+consume.from", "first").await, response::SUCCESS);
+    let remark = a.client.call(change(&DrainCommand::Remove)).await.remark.unwrap_or_default();
+    assert!(remark.contains("waiting for the group new"), "{remark}");
+    let options =
+        DrainOptions { successor: Some("b".into()), ignored_groups: vec!["new".into()], ..Default::default() };
+    call_ok(&mut a.client, change(&DrainCommand::Start(options))).await;
+    call_ok(&mut a.client, change(&DrainCommand::Remove)).await;
+}
+
+#[tokio::test]
 async fn group_has_lag_in_a_topic_whose_member_is_stopped() {
     let (_name_server, mut a, _b) = cluster().await;
     a.client.heartbeat("client", &[], &[("both", "Other", "*")]).await;
@@ -665,6 +680,9 @@ async fn groups_that_change_during_a_drain_receive_everything_in_order() {
         Box::pin(run.take_random_steps(&GROUPS[..4])).await;
         eventually("the keys move", async || run.catch_up().await && run.b.owns_keys().await).await;
         Box::pin(run.take_random_steps(&GROUPS)).await;
+        for group in GROUPS {
+            run.read(group, "T", false).await;
+        }
         run.running.clear();
         // The removal is tried before each read, so one that succeeds too early leaves a gap.
         eventually("the broker is removed, and all groups have everything", async || {

@@ -70,6 +70,7 @@ pub(super) async fn drain(admin: &Admin, arguments: &DrainArguments) -> Result<O
         eprintln!("{SELECTOR_WARNING}");
     }
     if arguments.status || arguments.no_wait {
+        list_grpc_clients(admin, name).await;
         return table(&admin.drain_report(name).await?);
     }
     eprintln!(

@@ -57,16 +57,28 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
     if is_in_drain(&record) {
         let seconds = broker.stale_route_time().as_millis().div_ceil(1000) as u64;
         counter.add(RemainderKind::StaleRoutes, ALL_TOPICS, NO_GROUP, seconds);
-        waiting_for = decision::waiting_for(status.phase, status.knows_readers, !counter.rows.is_empty());
+        waiting_for =
+            decision::waiting_for(status.phase, status.knows_readers, !counter.rows.is_empty()).map(str::to_owned);
+        if waiting_for.is_none()
+            && let Some(group) = unstarted_group(broker, &counter.options)
+        {
+            waiting_for = Some(format!(
+                "the group {group}, which was created with --from and has read none of these topics: start it, or pass --ignore-group"
+            ));
+        }
         last_error = status.errors.into_values().reduce(|all, error| format!("{all}; {error}"));
     }
-    Ok(DrainReport {
-        record,
-        remaining: counter.rows,
-        waiting_for: waiting_for.map(str::to_owned),
-        last_error,
-        grpc_clients: grpc_clients(broker),
-    })
+    Ok(DrainReport { record, remaining: counter.rows, waiting_for, last_error, grpc_clients: grpc_clients(broker) })
+}
+
+/// Returns a group that has a configured start and no topic yet. Any stored message may be meant for it.
+fn unstarted_group(broker: &Broker, options: &DrainOptions) -> Option<String> {
+    let readers: HashSet<String> = groups_by_topic(broker, &DrainOptions::default()).into_values().flatten().collect();
+    user_groups(broker)
+        .into_iter()
+        .filter(|group| !readers.contains(group) && !options.ignored_groups.contains(group))
+        .filter(|group| broker.metadata.groups.start_of(group).is_some())
+        .min()
 }
 
 fn grpc_clients(broker: &Broker) -> Vec<String> {

@@ -95,9 +95,9 @@ fn next_state(own: &NameRecord, command: &DrainCommand) -> Result<NameState, Str
         (DrainCommand::Cancel, Moved | Removed) => {
             Err(format!("the keys of {name} have moved to {successor} for good; finish the drain, and add a new name"))
         }
-        (DrainCommand::Remove, Active | Draining) => {
-            Err(format!("{name} still owns its keys; run `mq admin broker drain {name}` until it succeeds"))
-        }
+        (DrainCommand::Remove, Active | Draining) => Err(format!(
+            "{name} still owns its keys; run `mq admin broker drain {name}`, or add --status to see what remains"
+        )),
         (DrainCommand::Remove, Moved | Removed) => Ok(Removed),
     }
 }
