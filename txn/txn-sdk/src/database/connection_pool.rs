@@ -77,14 +77,28 @@ impl ConnectionPool {
         purpose: SqlTransactionPurpose,
         first: &'a [SdkWrite<'a>],
     ) -> BoxFuture<'a, Result<ConnectionLease, DatabaseError>> {
+        // On a replica, a tombstone would not wait for the primary's open transaction, and any write could stop the replication.
+        let read_only_check = match purpose {
+            SqlTransactionPurpose::Write => self.endpoint.driver.dialect().read_only_check,
+            SqlTransactionPurpose::User | SqlTransactionPurpose::Read => None,
+        };
         let script = move |session: &Session| {
             let dialect = session.dialect();
             let mut statements = Vec::from_iter(session.transaction_label());
             statements.extend(dialect.lock_timeout.zip(self.lock_timeout).map(|(set, timeout)| set(timeout)));
+            statements.extend(read_only_check.map(str::to_owned));
             statements.extend(session.sql_writer().statements(first));
             join_statements((dialect.begin)(purpose), &statements)
         };
-        Box::pin(async move { Ok(self.acquire_and_run(&script).await?.0) })
+        Box::pin(async move {
+            let (lease, output) = self.acquire_and_run(&script).await?;
+            if read_only_check.is_some() && !output.rows.is_empty() {
+                lease.session().discard_generation(&DatabaseError::ReadOnly);
+                lease.rollback().await?;
+                return Err(DatabaseError::ReadOnly);
+            }
+            Ok(lease)
+        })
     }
 
     /// Runs a script that may be repeated and leaves no transaction open.

@@ -35,6 +35,8 @@ pub struct Dialect {
     /// Sets how long the statements of this transaction wait for a lock of any kind. `None`: an option of the connection
     /// sets it.
     pub(crate) lock_timeout: Option<fn(Duration) -> String>,
+    /// Returns a row if the server is read-only, for servers that let an administrator write nevertheless.
+    pub(crate) read_only_check: Option<&'static str>,
     /// `(tx_id, group, topic, state, mode, created_ms)`, as a tombstone goes in
     pub(crate) insert_marker: &'static str,
     /// Writes the statements for the SDK's rows in the user's transaction.

@@ -489,8 +489,8 @@ impl DatabaseError {
         self.database_error().is_some_and(|error| error.is_unique_violation())
     }
 
-    /// Says whether the standby is away, or the database is unreachable or timing out. A missing table, a revoked grant and
-    /// a locked row are no outage.
+    /// Says whether the standby is away, or the database is unreachable, read-only or timing out. A missing table, a revoked
+    /// grant and a locked row are no outage.
     pub(crate) fn is_outage(&self, dialect: &Dialect) -> bool {
         use ::sqlx::Error::{Io, PoolTimedOut, Protocol};
         match self {
@@ -499,6 +499,7 @@ impl DatabaseError {
             _ => {
                 matches!(self.driver_error(), Some(Io(_) | PoolTimedOut | Protocol(_)))
                     || self.database_error().is_some_and(dialect.is_outage)
+                    || self.is_read_only(dialect)
             }
         }
     }

@@ -50,6 +50,7 @@ pub(super) static MYSQL: Dialect = Dialect {
         }
     },
     lock_timeout: Some(lock_timeout),
+    read_only_check: Some(READ_ONLY_CHECK),
     // A duplicate key is an error: INSERT IGNORE would hide truncation as well.
     insert_marker: concat!(
         "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms)
@@ -191,6 +192,9 @@ pub(super) static MYSQL: Dialect = Dialect {
     is_lock_timeout: |error| number(error) == Some(1205),
 };
 
+/// Servers report the setting as a number or as a word.
+const READ_ONLY_CHECK: &str = "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) NOT IN ('0', 'OFF')";
+
 const SESSION: SessionSql = SessionSql {
     is_pooled: None,
     label,
@@ -202,7 +206,7 @@ const SESSION: SessionSql = SessionSql {
         )
     },
     terminate: |label| format!("SET @session_id = coalesce(IS_USED_LOCK('checkback.{label}'), 0); KILL @session_id"),
-    is_read_only: &["START TRANSACTION READ WRITE", "ROLLBACK"],
+    is_read_only: &["START TRANSACTION READ WRITE", READ_ONLY_CHECK, "ROLLBACK"],
 };
 
 fn label(label: u64) -> String {

@@ -103,6 +103,7 @@ pub(crate) static POSTGRES: Dialect = Dialect {
     set_inbox_retention: "
         INSERT INTO checkback_inbox_group (consumer_group, retention_ms) VALUES ($1, $2)
         ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = $2",
+    read_only_check: None,
     barrier: None,
     // `synchronous_standby_names` is `[FIRST | ANY] n (names)`, or only names, which means n = 1.
     replication: Some(

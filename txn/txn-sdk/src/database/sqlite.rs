@@ -90,6 +90,7 @@ pub(super) static SQLITE: Dialect = Dialect {
     set_inbox_retention: "
         INSERT INTO checkback_inbox_group (consumer_group, retention_ms) VALUES (?1, ?2)
         ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = ?2",
+    read_only_check: None,
     barrier: None,
     replication: None,
     init_database_id: "INSERT INTO checkback_database (one, id) VALUES (1, ?1) ON CONFLICT (one) DO NOTHING",
