@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use crate::database::{self, Database, DatabaseError, Dialect, MaintenancePool, SdkPool, SqlTransactionPurpose};
+use crate::database::{
+    self, Database, DatabaseError, Dialect, MaintenancePool, SdkPool, SqlRequest, SqlTransactionPurpose,
+};
 use crate::migrations::{self, Migration};
 
 /// How long a start waits for an instance that migrates. On SQLite it waits for any writer.
@@ -35,11 +37,11 @@ pub(crate) async fn require_durable<D: Database>(tx: &mut D::Tx) -> Result<(), D
 /// Runs the dialect's barrier, if it has one. Once `tx` is committed, all commits that were visible before are on disk.
 pub(crate) async fn write_barrier<D: Database>(tx: &mut D::Tx) -> Result<(), DatabaseError> {
     let Some(barrier) = D::dialect_of(tx).barrier else { return Ok(()) };
-    if D::execute(tx, barrier, &[]).await? > 0 {
+    if D::run_request(tx, SqlRequest::Script(barrier())).await?.rows_affected > 0 {
         return Ok(());
     }
     require_durable::<D>(tx).await?;
-    Err(DatabaseError::NotDurable("a setting has just changed, or the table checkback_schema has lost its row"))
+    Err(DatabaseError::NotDurable("a setting has just changed"))
 }
 
 /// Runs the pending migrations. If there are none it only reads, so it needs no lock and no right to create tables.

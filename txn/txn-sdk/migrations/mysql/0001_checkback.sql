@@ -88,11 +88,10 @@ CREATE TABLE IF NOT EXISTS checkback_database (
     id  VARBINARY(16) NOT NULL
 ) ENGINE=InnoDB;
 
--- One row: the number of the last of these files that has run. The SDK increments barrier to flush earlier commits.
+-- One row: the number of the last of these files that has run. The SDK inserts and deletes another row to flush earlier commits.
 CREATE TABLE IF NOT EXISTS checkback_schema (
     one     BIGINT NOT NULL PRIMARY KEY,
-    version BIGINT NOT NULL,
-    barrier BIGINT NOT NULL DEFAULT 0
+    version BIGINT NOT NULL
 ) ENGINE=InnoDB;
 
 INSERT INTO checkback_schema (one, version) VALUES (1, 1) ON DUPLICATE KEY UPDATE one = one;

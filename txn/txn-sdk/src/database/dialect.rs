@@ -4,7 +4,7 @@
 //! What each has to guarantee, however it does it:
 //!
 //! * A row goes in, or finds its key taken, or waits for the transaction that is just inserting that key. So a tombstone
-//!   never passes by a marker that may still be committed.
+//!   never passes by a marker that may still be committed. Between the nodes of Galera, the later commit fails instead.
 //! * A transaction is committed only if it is still the one that was begun (`begin`, `verify_guard`).
 //! * A row goes in only if the commit will be durable.
 //! * A row that is seen is durable before anybody is told of it (`barrier`).
@@ -90,7 +90,9 @@ pub struct Dialect {
     pub(crate) set_inbox_retention: &'static str,
     /// For databases that show a commit before it is on disk: a write whose own durable commit puts all earlier commits on
     /// disk. It changes no row if its commit would not be durable.
-    pub(crate) barrier: Option<&'static str>,
+    pub(crate) barrier: Option<fn() -> String>,
+    /// `-> 1` if other nodes take writes too, and share no locks with this one
+    pub(crate) is_multi_primary: Option<&'static str>,
     /// `-> epoch, written, replicated`: the status of [synchronous replication](super::replication). No row: it is off.
     /// `None`: the database has no such thing.
     pub(crate) replication: Option<&'static str>,

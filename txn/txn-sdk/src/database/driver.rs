@@ -109,7 +109,7 @@ pub enum SqlRequest<'r> {
 pub struct SqlOutput {
     /// How many statements completed. A driver may mistake the end of a connection for the end of the results.
     pub(super) statements: usize,
-    pub(super) rows_affected: u64,
+    pub(crate) rows_affected: u64,
     pub(super) rows: Vec<DriverRow>,
 }
 

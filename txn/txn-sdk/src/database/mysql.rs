@@ -8,6 +8,7 @@
 //! * With a binary log, recovery reads there whether a transaction committed. So the binary log must be synced, too.
 //! * An UPDATE or DELETE locks every row that it scans. The optimizer may scan the table even for a list of primary keys,
 //!   and FORCE INDEX does not prevent that. So each such statement names one row by its whole primary key.
+//!   `sql_safe_updates` demands a key, too.
 //! * DDL commits by itself, so a migration may find that an interrupted start has run it.
 
 use std::time::Duration;
@@ -109,7 +110,11 @@ pub(super) static MYSQL: Dialect = Dialect {
     set_inbox_retention: "
         INSERT INTO checkback_inbox_group (consumer_group, retention_ms) VALUES (?, ?)
         ON DUPLICATE KEY UPDATE retention_ms = VALUES(retention_ms)",
-    barrier: Some(concat!("UPDATE checkback_schema SET barrier = barrier + 1 WHERE ", durable!())),
+    barrier: Some(barrier),
+    is_multi_primary: Some(
+        "SELECT count(*) FROM /*M! information_schema.global_variables */ /*!50700 performance_schema.global_variables */
+        WHERE variable_name = 'wsrep_on' AND variable_value = 'ON'",
+    ),
     // Semi-synchronous replication shows no positions. While it is on, the replica has acknowledged every commit that the
     // server has not counted in `no_tx`. So that count is part of the epoch. Each server runs only its own kind of comment.
     replication: Some(
@@ -208,6 +213,18 @@ const SESSION: SessionSql = SessionSql {
     terminate: |label| format!("SET @session_id = coalesce(IS_USED_LOCK('checkback.{label}'), 0); KILL @session_id"),
     is_read_only: &["START TRANSACTION READ WRITE", READ_ONLY_CHECK, "ROLLBACK"],
 };
+
+/// Inserts and deletes a row with a random key, because updates of one row would abort each other on two nodes of Galera. The
+/// key has only 16 bits, which limits the deleted rows that a long snapshot keeps in the table.
+fn barrier() -> String {
+    let [high, low, ..] = uuid::Uuid::new_v4().into_bytes();
+    let key = 2 + u32::from(u16::from_be_bytes([high, low]));
+    let durable = durable!();
+    format!(
+        "INSERT INTO checkback_schema (one, version) SELECT {key}, 0 FROM DUAL WHERE {durable};
+        DELETE FROM checkback_schema WHERE one = {key}"
+    )
+}
 
 fn label(label: u64) -> String {
     format!("DO GET_LOCK('checkback.{label}', 0)")

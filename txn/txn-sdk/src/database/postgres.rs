@@ -105,6 +105,7 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = $2",
     read_only_check: None,
     barrier: None,
+    is_multi_primary: None,
     // `synchronous_standby_names` is `[FIRST | ANY] n (names)`, or only names, which means n = 1.
     replication: Some(
         "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint,

@@ -92,6 +92,7 @@ pub(super) static SQLITE: Dialect = Dialect {
         ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = ?2",
     read_only_check: None,
     barrier: None,
+    is_multi_primary: None,
     replication: None,
     init_database_id: "INSERT INTO checkback_database (one, id) VALUES (1, ?1) ON CONFLICT (one) DO NOTHING",
     database_id: "SELECT id FROM checkback_database",

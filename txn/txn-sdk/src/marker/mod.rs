@@ -107,6 +107,9 @@ pub struct MarkerStore<D: Database> {
     group: String,
     database_id: DatabaseId,
     options: MarkerOptions,
+    /// On Galera, a tombstone does not wait for an open transaction on another node, but aborts it. So every transaction gets
+    /// the whole deadline there, also one that has written its marker. Elsewhere this is zero.
+    min_fence_age: Duration,
     future_dated_ids: Arc<FutureDatedIds>,
     /// By id, `is_local` and deadline, on which a response depends.
     running_checks: Arc<RunningChecks<(TransactionId, bool, Duration)>>,
@@ -127,8 +130,10 @@ impl<D: Database> MarkerStore<D> {
         let checks = MaintenancePool::new(&database, CHECK_CONNECTIONS, options.lock_timeout);
         let maintenance_pool = MaintenancePool::new(&database, 1, schema::LOCK_TIMEOUT);
         let registered = register_group(&maintenance_pool, group).await;
+        let is_multi_primary = Box::pin(is_multi_primary(&maintenance_pool)).await;
         maintenance_pool.close().await;
         let database_id = registered?;
+        let min_fence_age = if is_multi_primary? { options.deadline } else { Duration::ZERO };
         let pool = TransactionPool::new(database);
         Ok(Self {
             pool,
@@ -136,6 +141,7 @@ impl<D: Database> MarkerStore<D> {
             group: group.to_owned(),
             database_id,
             options,
+            min_fence_age,
             future_dated_ids: Arc::default(),
             running_checks: Arc::new(RunningChecks::new()),
         })
@@ -377,7 +383,7 @@ impl<D: Database> MarkerStore<D> {
         is_local: bool,
     ) -> Result<Verdict, DatabaseError> {
         let (row, horizon) = self.read_marker(id, owner.group).await?;
-        let (now, deadline) = (clock::now(), self.options.deadline);
+        let (now, deadline) = (clock::now(), self.options.deadline.max(self.min_fence_age));
         let known_for = self.future_dated_ids.known_for(id, now, clock::instant());
         let input = CheckDecisionInput { row, horizon, born: id.born(), now, known_for, deadline, is_local };
         match decision::decide_check(&input) {
@@ -424,6 +430,16 @@ impl<D: Database> MarkerStore<D> {
         let mut tx = self.checks.begin(SqlTransactionPurpose::Write).await?;
         schema::write_barrier::<D>(&mut tx).await?;
         database::commit::<D>(tx).await
+    }
+
+    /// Says whether a transaction that has written its marker is old enough for [`Self::fence`].
+    pub(crate) fn may_fence(&self, id: TransactionId) -> bool {
+        if self.min_fence_age.is_zero() {
+            return true;
+        }
+        let now = clock::now();
+        let known_for = self.future_dated_ids.known_for(id, now, clock::instant());
+        now.since(id.born()).max(known_for) >= self.min_fence_age
     }
 
     /// Tries to insert the tombstone. It waits for an open transaction that holds the marker.
@@ -491,6 +507,11 @@ async fn insert_row<D: Database>(
         SqlValue::Number(id.born().0),
     ];
     database::insert::<D>(tx, D::dialect_of(tx).insert_marker, &values).await
+}
+
+async fn is_multi_primary<D: Database>(maintenance_pool: &MaintenancePool<D>) -> Result<bool, DatabaseError> {
+    let Some(sql) = maintenance_pool.dialect().is_multi_primary else { return Ok(false) };
+    Ok(maintenance_pool.rows::<0, 1>(sql, &[]).await?.first().is_some_and(|row| row.numbers == [1]))
 }
 
 /// Gives the group a horizon and the database a name, before the first marker is written.

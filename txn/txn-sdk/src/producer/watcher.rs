@@ -340,7 +340,7 @@ impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
     }
 
     async fn fence_one(&self, id: TransactionId, topic: String) {
-        if !self.list.contains(id) {
+        if !self.list.contains(id) || !self.markers.may_fence(id) {
             return;
         }
         let owner = MarkerGroupAndTopic { group: self.markers.group(), topic: &topic };
