@@ -399,7 +399,7 @@ impl<D: Database> CheckResponder<D> {
         response
     }
 
-    /// `None`: the watcher has stopped, or its list is full.
+    /// `None`: the watcher has stopped.
     fn watch(&self, id: TransactionId, half: &HalfReceipt) -> Option<oneshot::Receiver<Verdict>> {
         let late_verdicts = self.late_verdicts.upgrade()?;
         let (response, verdict) = oneshot::channel();

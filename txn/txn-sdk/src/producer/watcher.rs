@@ -6,7 +6,7 @@
 //! an open transaction. Only a row leads to a verdict, so the result is the one that a checkback would get.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     future::Future,
     sync::Arc,
     time::Duration,
@@ -47,7 +47,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Something that waits for the verdict of a transaction.
 pub(crate) trait VerdictWaiter: Send + 'static {
-    /// Transactions that are watched at most. Checkbacks settle further ones.
+    /// Transactions that are watched at most. A further one evicts the one that has waited longest, and a checkback
+    /// settles that. So an open transaction with very many messages keeps no later message out.
     const MAX_WATCHED: usize;
     /// The shortest and the longest time between the starts of two looks under load.
     const PAUSES: (Duration, Duration);
@@ -98,9 +99,20 @@ struct WatchListState<W> {
     watched: BTreeMap<TransactionId, WatchedTransaction<W>>,
     /// The next look of each watched transaction.
     looks: BTreeSet<(Instant, TransactionId)>,
+    /// When each watched transaction was inserted.
+    arrivals: BTreeSet<(Instant, TransactionId)>,
     /// Calls of `publish_in` that have not inserted their messages yet.
     reserved: usize,
     is_closed: bool,
+}
+
+impl<W> WatchListState<W> {
+    fn remove(&mut self, id: TransactionId) -> Option<W> {
+        let watched = self.watched.remove(&id)?;
+        self.looks.remove(&(watched.next_look, id));
+        self.arrivals.remove(&(watched.since, id));
+        Some(watched.waiter)
+    }
 }
 
 struct WatchedTransaction<W> {
@@ -112,7 +124,13 @@ struct WatchedTransaction<W> {
 
 impl<W> Default for WatchList<W> {
     fn default() -> Self {
-        let state = WatchListState { watched: BTreeMap::new(), looks: BTreeSet::new(), reserved: 0, is_closed: false };
+        let state = WatchListState {
+            watched: BTreeMap::new(),
+            looks: BTreeSet::new(),
+            arrivals: BTreeSet::new(),
+            reserved: 0,
+            is_closed: false,
+        };
         Self { state: Mutex::new(state), inserted: Notify::new(), reads: MarkerReadCounters::default() }
     }
 }
@@ -157,26 +175,28 @@ impl WatchList<UncommittedMessageGuard> {
 }
 
 impl<W: VerdictWaiter> WatchList<W> {
-    /// Watches a transaction. If it is watched already, this replaces its waiter. False: the list is full or closed.
+    /// Watches a transaction. If it is watched already, this replaces its waiter. False: the list is closed.
     pub(crate) fn insert(&self, id: TransactionId, waiter: W) -> bool {
         let now = clock::instant();
         let mut state = self.state.lock();
-        let WatchListState { watched, looks, is_closed, .. } = &mut *state;
-        let has_room = !*is_closed && watched.len() < W::MAX_WATCHED;
-        match watched.entry(id) {
-            Entry::Occupied(entry) => entry.into_mut().waiter = waiter,
-            Entry::Vacant(entry) if has_room => {
-                entry.insert(WatchedTransaction {
-                    waiter,
-                    since: now,
-                    next_look: now,
-                    next_fence: now + FENCE_INTERVAL,
-                });
-                looks.insert((now, id));
-                self.inserted.notify_one();
-            }
-            Entry::Vacant(_) => return false,
+        if state.is_closed {
+            return false;
         }
+        if let Some(watched) = state.watched.get_mut(&id) {
+            watched.waiter = waiter;
+            return true;
+        }
+        let evicted = match state.arrivals.first().copied() {
+            Some((_, oldest)) if state.watched.len() >= W::MAX_WATCHED => state.remove(oldest),
+            _ => None,
+        };
+        let watched = WatchedTransaction { waiter, since: now, next_look: now, next_fence: now + FENCE_INTERVAL };
+        state.watched.insert(id, watched);
+        state.looks.insert((now, id));
+        state.arrivals.insert((now, id));
+        drop(state);
+        drop(evicted);
+        self.inserted.notify_one();
         true
     }
 
@@ -225,16 +245,14 @@ impl<W: VerdictWaiter> WatchList<W> {
     }
 
     fn remove(&self, id: TransactionId) -> Option<W> {
-        let mut state = self.state.lock();
-        let watched = state.watched.remove(&id)?;
-        state.looks.remove(&(watched.next_look, id));
-        Some(watched.waiter)
+        self.state.lock().remove(id)
     }
 
     fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.looks.clear();
+        state.arrivals.clear();
         let open = std::mem::take(&mut state.watched);
         drop(state);
         drop(open);
