@@ -19,14 +19,11 @@ use tokio_util::{
 };
 
 use crate::consumer::{AllGroupsCleaner, Inbox};
-use crate::database::{
-    Database, DatabaseError, Dialect, MaintenancePool, SdkPool, SqlTransactionPurpose, with_timeout,
-};
+use crate::database::{Database, DatabaseError, Dialect, MaintenancePool, SdkPool, with_timeout};
 use crate::id::{TRANSACTION_ID_PROPERTY, TransactionId};
-use crate::marker::{MarkerOptions, MarkerStore};
+use crate::marker::{MarkerOptions, MarkerStore, probe};
 use crate::metrics::{MetricSample, TxnCounters};
 use crate::producer::{self, BuildError, MarkerWatcher, VerdictWaiter, WatchList, follows_contract, other_database};
-use crate::schema;
 
 /// Every check is held for this long. Most transactions commit within it.
 const SHORT_HOLD: Duration = Duration::from_millis(100);
@@ -38,7 +35,7 @@ const MAX_LONG_HOLDS: usize = 1024;
 const FENCE_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 /// Late verdicts that wait for a broker's response at the same time.
 const MAX_PENDING_VERDICTS: usize = 256;
-/// The pause between two probes of the database, and between two attempts to open one that is unavailable.
+/// The pause between two attempts to open a database that is unavailable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A checker leaves its checks to others if its database takes longer to respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -161,11 +158,11 @@ impl<D: Database> TxnChecker<D> {
         self.group.as_ref().is_none_or(|(producer, _)| producer.is_registered())
     }
 
-    /// Returns why the database was not usable at the last probe. The checker probes it every second. Use it for a
-    /// readiness check.
+    /// Returns why the database was not usable at the last probe. The checker probes it every second, or every 15 seconds
+    /// while it is idle. Use it for a readiness check.
     ///
     /// A probe fails if the database does not respond within five seconds, is not durable, or lacks the marker table. With a
-    /// producer group it also fails if the database has another id than at the start.
+    /// producer group it also fails if the database has another id than at the start, or rejects the writes of a check.
     #[must_use]
     pub fn database_error(&self) -> Option<String> {
         self.database_error.lock().clone()
@@ -238,8 +235,9 @@ struct DatabaseProbe<D: Database> {
 
 impl<D: Database> DatabaseProbe<D> {
     async fn run(self) {
+        let has_checks = || self.group.as_ref().is_some_and(|(_, responder)| responder.watched.count() > 0);
         loop {
-            sleep(PROBE_INTERVAL).await;
+            probe::wait_until_due(|| has_checks() || self.last_error.lock().is_some()).await;
             self.update().await;
         }
     }
@@ -267,13 +265,7 @@ impl<D: Database> DatabaseProbe<D> {
     }
 
     async fn query(&self) -> Result<(), DatabaseError> {
-        let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
-        D::row::<1>(&mut tx, self.pool.dialect().newest_marker, &[]).await?;
-        if let Some((_, responder)) = &self.group {
-            responder.markers.require_same_database(&mut tx).await?;
-        }
-        schema::require_durable::<D>(&mut tx).await?;
-        D::rollback(tx).await
+        probe::run(&self.pool, self.group.as_ref().map(|(_, responder)| &responder.markers)).await
     }
 }
 

@@ -7,6 +7,7 @@
 
 mod future_dated_ids;
 mod list;
+pub(crate) mod probe;
 mod running_checks;
 
 use std::{sync::Arc, time::Duration};
