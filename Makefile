@@ -314,7 +314,7 @@ test-monitoring: test-alerts test-build ## The alerts with promtool, and the das
 
 .PHONY: test-databases
 test-databases: with_faults := $(with_slow_tests)
-test-databases: databases pgbouncer test-build ## All suites of the SDK and the order service on MariaDB, MySQL and PostgreSQL
+test-databases: databases galera pgbouncer test-build ## All suites of the SDK and the order service on MariaDB, MySQL and PostgreSQL
 	$(call run_part,$(call filterset,$(databases_tests)),,$(with_faults))
 
 .PHONY: test-shop
@@ -654,6 +654,10 @@ postgres:
 .PHONY: mariadb
 mariadb:
 	@$(require) mariadb-install-db my_print_defaults
+
+.PHONY: galera
+galera: mariadb
+	@$(require) galera
 
 .PHONY: mysql
 mysql: $(if $(is_debian),target/mysql/unpacked)

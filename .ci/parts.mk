@@ -28,7 +28,7 @@ monitoring_tests := mq-lab/monitoring::prometheus
 
 images_tests := seckill-demo/images::
 
-databases_tests := \
+databases_tests := txn-sdk/checker_servers:: \
 	$(addprefix txn-sdk/,.*::mariadb:: .*::mysql:: .*::postgres:: .*::on_sea_orm:: connection_reuse:: markers::strict standbys::) \
 	txn-sdk/poolers:: txn-checker/languages::database_faults:: \
 	$(addprefix order-service/,.*_on_mariadb .*_on_mysql .*_on_postgres .*_on_every_database databases:: disconnects:: startup::) \

@@ -6,10 +6,10 @@
 //! the directory. Other ways fail: a killed test drops nothing, and a death signal would arrive when the starting
 //! thread ends.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
-use std::os::unix::fs::chown;
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::{CommandExt, parent_id};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -103,6 +103,30 @@ const SUPERVISOR_SCRIPT: &str = r#"
     for attempt in 1 2 3 4 5 6 7 8 9 10; do rm -rf "$directory" && [ ! -e "$directory" ] && break; sleep 1; done
 "#;
 
+/// Where Debian's package `galera-4` has the library.
+const GALERA_PROVIDER: &str = "/usr/lib/galera/libgalera_smm.so";
+
+/// Copies the first Galera node's files to the second. Each node runs it in its data directory. MariaDB's own scripts come in a
+/// package that also starts a system service.
+const STATE_TRANSFER_SCRIPT: &str = r#"#!/bin/sh
+set -e
+shared=$(dirname "$0")
+wait_for() { until [ -s "$1" ]; do test -d "$shared"; sleep 0.1; done; }
+if [ "$2" = joiner ]; then
+    ln -s "$PWD" "$shared/joiner"
+    echo ready 127.0.0.1
+    wait_for "$shared/tables_flushed"
+    cat "$shared/tables_flushed"
+else
+    echo flush tables
+    wait_for tables_flushed
+    cp -R ib* aria_log* ./*/ "$shared/joiner/"
+    mv tables_flushed "$shared"
+    echo continue
+    echo done "$(cat "$shared/tables_flushed")"
+fi
+"#;
+
 impl DatabaseServer {
     /// Starts a server. `settings` are added to its own, for example `("fsync", "off")`.
     pub fn start(kind: DatabaseKind, settings: &[(&str, &str)]) -> Result<Self> {
@@ -125,6 +149,50 @@ impl DatabaseServer {
             copy.args(self.tcp.as_ref().map(|tcp| format!("--port={}", tcp.port)));
             Ok((copy, postgres(directory)?.1))
         })
+    }
+
+    /// Starts a Galera cluster of two MariaDB nodes. They cannot be resumed after a stop.
+    pub fn start_galera() -> Result<[Self; 2]> {
+        let scripts = TempDir::with_prefix("checkback-galera-")?;
+        if is_root() {
+            chown(scripts.path(), Some(NOBODY), Some(NOBODY))?;
+        }
+        let script = scripts.path().join("wsrep_sst_copy");
+        std::fs::write(&script, STATE_TRANSFER_SCRIPT)?;
+        std::fs::set_permissions(&script, Permissions::from_mode(0o755))?;
+        let [first, second] = free_ports::<2>()?.map(|port| format!("127.0.0.1:{port}"));
+        let donor = Self::start_galera_node(scripts.path(), &first, "")?;
+        let joiner = Self::start_galera_node(scripts.path(), &second, &first)?;
+        donor.wait_for_log("State transfer to")?;
+        Ok([donor, joiner])
+    }
+
+    fn start_galera_node(scripts: &Path, address: &str, peer: &str) -> Result<Self> {
+        let [transfer_port] = free_ports()?;
+        let cluster = format!("gcomm://{peer}");
+        // The long timeouts keep the nodes together on a busy machine.
+        let options = format!(
+            "gmcast.listen_addr=tcp://{address};ist.recv_addr=127.0.0.1:{transfer_port};gcache.size=8M;\
+             evs.suspect_timeout=PT2M;evs.inactive_timeout=PT3M"
+        );
+        let settings = [
+            ("binlog-format", "ROW"),
+            ("wsrep-on", "ON"),
+            ("wsrep-provider", GALERA_PROVIDER),
+            ("wsrep-provider-options", options.as_str()),
+            ("wsrep-sst-method", "copy"),
+            ("wsrep-cluster-address", cluster.as_str()),
+            ("wsrep-node-address", address),
+        ];
+        let node = Self::create(DatabaseKind::MariaDb, Transport::UnixSocket, &settings, |directory| {
+            let (create, serve) = mariadb(directory)?;
+            let with_scripts = vec!["env".to_owned(), format!("PATH={}:/usr/bin:/bin", scripts.display())];
+            Ok((create, [with_scripts, serve].concat()))
+        })?;
+        // These two lines come in either order, and both end with "ready for connections".
+        node.wait_for_log("mariadbd: ready")?;
+        node.wait_for_log("Synchronized with group")?;
+        Ok(node)
     }
 
     /// Stops the server and keeps its files. For PostgreSQL this is a crash: the next start recovers from the log.
@@ -210,6 +278,10 @@ impl DatabaseServer {
             DatabaseKind::Postgres => "database system is ready to accept",
             DatabaseKind::MariaDb | DatabaseKind::MySql => "ready for connections",
         };
+        self.wait_for_log(ready)
+    }
+
+    fn wait_for_log(&self, ready: &str) -> Result<()> {
         let log = || std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
         let waited = try_eventually_blocking("the server is ready", || log().contains(ready) || self.has_ended());
         if waited.is_err() || !log().contains(ready) {

@@ -12,6 +12,8 @@ mod caller_database;
 mod caller_transactions;
 mod cancellation;
 mod checker;
+#[cfg(feature = "server-tests")]
+mod checker_servers;
 mod commit_order;
 mod commits;
 #[cfg(feature = "server-tests")]

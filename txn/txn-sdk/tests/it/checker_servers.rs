@@ -1,0 +1,215 @@
+//! The checker on MariaDB as production has it: with replicas, Galera, strict settings and large transactions. The tests play a
+//! service in another language.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use mq_client::{Producer, property};
+use mq_embedded::{Cluster, ClusterOptions};
+use mq_test_support::{equal, eventually};
+use mq_testkit::database::{DatabaseKind, DatabaseServer};
+use sqlx::{MySql, MySqlPool, Transaction};
+use txn_sdk::{
+    CheckerOptions, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Message, TransactionId, TxnChecker, Verdict,
+};
+
+use crate::{
+    databases::{DatabaseEngine, ScratchDatabase, TestPoolOptions},
+    examples::published,
+    producer::{LONG, sample},
+};
+
+type Checker = TxnChecker<MySqlPool>;
+
+const OWNER: MarkerGroupAndTopic<'static> = MarkerGroupAndTopic { group: "orders", topic: "ORDER_PAID" };
+
+struct Service {
+    cluster: Cluster,
+    pool: MySqlPool,
+    markers: MarkerStore<MySqlPool>,
+    sender: Producer,
+}
+
+impl Service {
+    /// The broker asks once, so a message that waits for the next check is never published.
+    async fn start(database: &ScratchDatabase) -> Self {
+        let configuration = "transactionTimeOut=0\ntransactionCheckInterval=3600000\n".to_owned();
+        let cluster = Cluster::start(ClusterOptions { configuration, ..ClusterOptions::default() }).await.unwrap();
+        let sender = Producer::builder(cluster.name_servers()).group("orders-sender").send_timeout(LONG);
+        let sender = sender.build().await.unwrap();
+        let pool = database.open::<MySqlPool>().await;
+        Self { cluster, markers: open_markers(pool.clone()).await, pool, sender }
+    }
+
+    /// Creates the database on `primary`, and also returns a pool on `other` once that has the tables and their rows.
+    async fn replicated(primary: &DatabaseServer, other: &DatabaseServer) -> (Self, MySqlPool) {
+        connect(primary, None).await.run("CREATE DATABASE shop").await;
+        let service = Box::pin(Self::start(&connect(primary, Some("shop")).await)).await;
+        let pool = MySqlPool::connect_lazy(&other.url(Some("shop"))).unwrap();
+        let id = "SELECT id FROM checkback_database";
+        eventually("the id is replicated", async || sqlx::query(id).fetch_one(&pool).await.is_ok()).await;
+        (service, pool)
+    }
+
+    async fn checker(&self, database: MySqlPool) -> Checker {
+        let options = CheckerOptions {
+            name_servers: self.cluster.name_servers(),
+            group: Some(OWNER.group.to_owned()),
+            ..CheckerOptions::default()
+        };
+        let checker = Box::pin(Checker::start(database, options)).await.unwrap();
+        eventually("the checker has started", async || checker.is_registered() || checker.database_error().is_some())
+            .await;
+        checker
+    }
+
+    /// Follows the contract, and leaves the transaction open.
+    async fn publish(&self, ids: &[TransactionId]) -> Transaction<'static, MySql> {
+        let mut tx = self.pool.begin().await.unwrap();
+        for id in ids {
+            let insert = sqlx::query("INSERT INTO checkback_marker VALUES (?, ?, ?, 1, 0, ?, '')");
+            let insert = insert.bind(id.as_bytes().to_vec()).bind(OWNER.group).bind(OWNER.topic).bind(id.born().0);
+            insert.execute(&mut *tx).await.unwrap();
+        }
+        stream::iter(ids).for_each_concurrent(64, |id| self.send_half(*id)).await;
+        tx
+    }
+
+    async fn send_half(&self, id: TransactionId) {
+        let half = Message::new(OWNER.topic, "paid")
+            .key(id.to_string())
+            .property(property::SDK_TRANSACTION, id.to_string())
+            .property(property::SDK_DATABASE, self.markers.database_name())
+            .property(property::TRANSACTION_PREPARED, "true")
+            .property(property::PRODUCER_GROUP, OWNER.group)
+            .property(property::CHECKER_GROUP, OWNER.group);
+        self.sender.send(half).await.unwrap();
+    }
+
+    async fn expect_published(&self, id: TransactionId) {
+        let reader = published(&self.cluster.name_servers(), &[OWNER.topic]).await;
+        eventually("the message is published", async || equal(reader.sorted_keys(), [id.to_string()])).await;
+    }
+}
+
+async fn connect(server: &DatabaseServer, database: Option<&str>) -> ScratchDatabase {
+    ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(database)).await
+}
+
+async fn open_markers(pool: MySqlPool) -> MarkerStore<MySqlPool> {
+    Box::pin(MarkerStore::open(pool, OWNER.group, MarkerOptions::default())).await.unwrap()
+}
+
+fn id_past_the_deadline() -> TransactionId {
+    TransactionId::born_at(mq_client::now().minus(Duration::from_secs(3600)))
+}
+
+async fn expect_responses(checker: &Checker, verdict: &str, count: u64) {
+    eventually(verdict, async || sample(&checker.counters(), "txn_check_total", Some(verdict)) >= count).await;
+}
+
+async fn expect_error(checker: &Checker, text: &str) {
+    eventually(text, async || checker.database_error().is_some_and(|error| error.contains(text))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn administrator_writes_nothing_to_a_read_only_replica() {
+    let log = [("log-bin", "binlog"), ("sync-binlog", "1")];
+    let primary = DatabaseServer::start_with_tcp(DatabaseKind::MariaDb, &log).unwrap();
+    let server = DatabaseServer::start(DatabaseKind::MariaDb, &[("server-id", "2"), ("read-only", "ON")]).unwrap();
+    let replica = connect(&server, None).await;
+    let port = primary.tcp().port;
+    let follow = format!("CHANGE MASTER TO master_host = '127.0.0.1', master_port = {port}, master_user = 'root'");
+    replica.run(follow.leak()).await;
+    replica.run("START SLAVE").await;
+    let (service, on_replica) = Service::replicated(&primary, &server).await;
+
+    let id = id_past_the_deadline();
+    let tx = service.publish(&[id]).await;
+    assert_eq!(open_markers(on_replica.clone()).await.verdict(id, OWNER).await, Verdict::Unknown);
+    let wrong = service.checker(on_replica).await;
+    expect_error(&wrong, "read-only").await;
+    wrong.shutdown().await;
+    tx.commit().await.unwrap();
+    let committed = "SELECT count(*) FROM shop.checkback_marker WHERE state = 1";
+    eventually("the replication continues", async || replica.count(committed).await == 1).await;
+    let _right = service.checker(service.pool.clone()).await;
+    service.expect_published(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_is_published_with_safe_updates() {
+    let database = ScratchDatabase::with_orders(DatabaseEngine::MariaDb).await;
+    let service = Box::pin(Service::start(&database)).await;
+    let safe = TestPoolOptions { connections: 2, on_connect: Some("SET sql_safe_updates = 1") };
+    let checker = service.checker(database.open_as(safe).await).await;
+    assert_eq!(checker.database_error(), None);
+    let id = TransactionId::generate();
+    service.publish(&[id]).await.commit().await.unwrap();
+    service.expect_published(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn checker_whose_writes_fail_is_not_ready() {
+    for trigger in [
+        "CREATE TRIGGER veto BEFORE INSERT ON checkback_marker FOR EACH ROW SIGNAL SQLSTATE '45000'",
+        "CREATE TRIGGER veto BEFORE DELETE ON checkback_schema FOR EACH ROW SIGNAL SQLSTATE '45000'",
+    ] {
+        let database = ScratchDatabase::with_orders(DatabaseEngine::MariaDb).await;
+        let service = Box::pin(Service::start(&database)).await;
+        database.run(trigger).await;
+        expect_error(&service.checker(service.pool.clone()).await, "45000").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_transaction_survives_a_checker_on_another_galera_node() {
+    let [first, second] = DatabaseServer::start_galera().unwrap();
+    let (service, on_second) = Service::replicated(&first, &second).await;
+    let checker = service.checker(on_second).await;
+    let id = TransactionId::generate();
+    let tx = service.publish(&[id]).await;
+    // The second rollback proves that the round of tombstones in which `id` was due has ended.
+    for rollbacks in 1..=2 {
+        service.publish(&[id_past_the_deadline()]).await.rollback().await.unwrap();
+        expect_responses(&checker, "rollback", rollbacks).await;
+    }
+    tx.commit().await.unwrap();
+    service.expect_published(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn checks_on_two_galera_nodes_do_not_abort_each_other() {
+    const CONFLICTS: &str = "SELECT CAST(sum(variable_value) AS SIGNED) FROM information_schema.global_status
+        WHERE variable_name IN ('wsrep_local_cert_failures', 'wsrep_local_bf_aborts')";
+    let [first, second] = DatabaseServer::start_galera().unwrap();
+    let (service, on_second) = Service::replicated(&first, &second).await;
+    let other = open_markers(on_second).await;
+    let id = TransactionId::generate();
+    service.publish(&[id]).await.commit().await.unwrap();
+    eventually("the marker is replicated", async || other.verdict(id, OWNER).await == Verdict::Commit).await;
+    for _ in 0..100 {
+        let verdicts = tokio::join!(service.markers.verdict(id, OWNER), other.verdict(id, OWNER));
+        assert_eq!(verdicts, (Verdict::Commit, Verdict::Commit));
+    }
+    for node in [&first, &second] {
+        let conflicts = connect(node, None).await.count(CONFLICTS).await;
+        // Two barriers have the same key once in 65,536 times.
+        assert!(conflicts < 5, "{conflicts} conflicts");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_does_not_wait_for_a_huge_open_transaction() {
+    const MESSAGES: u64 = 10_500;
+    let database = ScratchDatabase::with_orders(DatabaseEngine::MariaDb).await;
+    let service = Box::pin(Service::start(&database)).await;
+    let checker = service.checker(service.pool.clone()).await;
+    let ids: Vec<_> = (0..MESSAGES).map(|_| TransactionId::generate()).collect();
+    let _open = service.publish(&ids).await;
+    let id = TransactionId::generate();
+    let tx = service.publish(&[id]).await;
+    expect_responses(&checker, "unknown", MESSAGES + 1).await;
+    tx.commit().await.unwrap();
+    service.expect_published(id).await;
+}
