@@ -25,6 +25,10 @@ impl DatabaseId {
         Uuid::from_slice(bytes).ok().map(Self)
     }
 
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        Uuid::try_parse(text).ok().map(Self)
+    }
+
     pub(crate) fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }

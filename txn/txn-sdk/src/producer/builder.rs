@@ -6,6 +6,7 @@ use mq_client::{
     CheckResponse, CheckerRole, ClientError, OpenTransactionCountFn, Producer, SecurityOptions, TransactionCheck,
     Verdict,
 };
+use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use super::{
@@ -13,12 +14,13 @@ use super::{
     custom_checker::{CheckRequest, CustomChecker},
     half::{ProducerParts, ProducerState},
     relay::Relay,
+    shards::{self, Shard},
     transport::wrap_client,
     watcher::{MarkerWatcher, WatchList},
 };
 use crate::database::{Database, DatabaseError, MaintenancePool};
 use crate::failpoints::{reach, reach_soon};
-use crate::id::{DatabaseId, TRANSACTION_ID_PROPERTY};
+use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY};
 use crate::marker::{MarkerOptions, MarkerStore};
 use crate::metrics::TxnCounters;
 use crate::outbox::OutboxOptions;
@@ -44,6 +46,20 @@ pub enum BuildError {
     /// The builder has no group or no topic.
     #[error("the builder needs a group and all topics: without them no broker can send checkbacks")]
     MissingGroupOrTopics,
+    /// There is no shard, or the shards have different engines.
+    #[error("a producer needs at least one shard, and all its shards need the same database engine")]
+    InvalidShards,
+    /// Two shards have one id, so a checkback could look for a marker in the wrong one.
+    #[error(
+        "the shards {first} and {second} have the same id in checkback_database: list each database once, and run \
+         `txn-checker new-identity` on a shard that began as a copy"
+    )]
+    DuplicateDatabase {
+        /// The index of one shard.
+        first: usize,
+        /// The index of the other.
+        second: usize,
+    },
     /// The broker would park the half message of a crashed transaction before a checkback may roll it back.
     #[error(
         "the deadline of {deadline:?} is longer than the broker's {MAX_CHECKS} checks take (one every {check_interval:?}), so crashed \
@@ -73,7 +89,8 @@ pub struct TxnProducerBuilder<S> {
     check_interval: Duration,
     send_timeout: Duration,
     outbox: Option<OutboxOptions>,
-    source: S,
+    /// One for each shard.
+    sources: Vec<S>,
 }
 
 impl TxnProducerBuilder<NoChecker> {
@@ -87,13 +104,19 @@ impl TxnProducerBuilder<NoChecker> {
             check_interval: Duration::from_secs(30),
             send_timeout: DEFAULT_SEND_TIMEOUT,
             outbox: None,
-            source: NoChecker,
+            sources: Vec::new(),
         }
     }
 
     /// Ties messages to transactions of this database, and responds to checkbacks from it.
     pub fn database<D: Database>(self, database: D) -> TxnProducerBuilder<D> {
-        self.with(database)
+        self.shards([database])
+    }
+
+    /// Ties messages to transactions of any of these databases. [`TxnProducer::publish_in`] follows your transaction, and
+    /// [`TxnProducer::shard`] chooses where the producer's own transactions begin.
+    pub fn shards<D: Database>(self, databases: impl IntoIterator<Item = D>) -> TxnProducerBuilder<D> {
+        self.with(databases.into_iter().collect())
     }
 
     /// Lets the service itself respond to checkbacks. [`CustomChecker`] has the rules for the responses.
@@ -102,10 +125,10 @@ impl TxnProducerBuilder<NoChecker> {
         C: Fn(CheckRequest) -> A + Send + Sync + 'static,
         A: Future<Output = Verdict> + Send + 'static,
     {
-        self.with(CustomChecker::new(check))
+        self.with(vec![CustomChecker::new(check)])
     }
 
-    fn with<S>(self, source: S) -> TxnProducerBuilder<S> {
+    fn with<S>(self, sources: Vec<S>) -> TxnProducerBuilder<S> {
         let Self { name_servers, security, group, topics, options, check_interval, send_timeout, outbox, .. } = self;
         TxnProducerBuilder {
             name_servers,
@@ -116,15 +139,15 @@ impl TxnProducerBuilder<NoChecker> {
             check_interval,
             send_timeout,
             outbox,
-            source,
+            sources,
         }
     }
 }
 
 impl<S> TxnProducerBuilder<S> {
-    /// Sets the producer group. All instances of a service on one database share a group, and any of them can respond
-    /// for the others. A service on another database, for example a test system at the same broker, needs a group of
-    /// its own. If a checkback reaches an instance on another database, the instance responds with "unknown".
+    /// Sets the producer group. All instances of a service share a group and its databases, and any of them can respond
+    /// for the others. A service on other databases, for example a test system at the same broker, needs a group of
+    /// its own. An instance that lacks a checkback's database gives no verdict, and uses up no check.
     pub fn group(mut self, group: impl Into<String>) -> Self {
         self.group = group.into();
         self
@@ -159,33 +182,45 @@ impl<S> TxnProducerBuilder<S> {
         self
     }
 
-    async fn connect<V: Checker>(
-        self,
-        checker: &V,
-        database_id: Option<DatabaseId>,
-    ) -> Result<Arc<ProducerState>, BuildError> {
-        let role = if database_id.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
-        let parts = ProducerParts {
-            topics: self.topics.iter().cloned().collect(),
-            database_id,
-            outbox: self.outbox,
-            send_timeout: self.send_timeout,
-            ..ProducerParts::default()
+    /// `sources` has at least one entry.
+    async fn connect<V: Checker>(self, sources: Vec<(V, Option<DatabaseId>)>) -> Result<Vec<Shard<V>>, BuildError> {
+        let role = if sources[0].1.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
+        let counters = Arc::<TxnCounters>::default();
+        let running = TaskTracker::new();
+        let mut routes = Vec::new();
+        let mut shards = Vec::new();
+        for (checker, database_id) in sources {
+            let parts = ProducerParts {
+                topics: self.topics.iter().cloned().collect(),
+                counters: counters.clone(),
+                watched: Arc::default(),
+                database_id,
+                outbox: self.outbox,
+                running: running.clone(),
+                send_timeout: self.send_timeout,
+            };
+            routes.push((database_id, checker.clone(), parts.watched.clone()));
+            shards.push((checker, parts));
+        }
+        let route = move |half: TransactionCheck| {
+            let named = half.message.property(DATABASE_PROPERTY).and_then(DatabaseId::parse);
+            // The first shard reports a database that this instance lacks.
+            let (_, checker, watched) = routes.iter().find(|(id, ..)| *id == named).unwrap_or(&routes[0]);
+            respond(checker.clone(), counters.clone(), watched.clone(), half)
         };
-        let (checker, counters, watched) = (checker.clone(), parts.counters.clone(), parts.watched.clone());
-        let open = parts.running.clone();
         let producer = Producer::builder(self.name_servers)
             .client_options(|options| options.security = self.security)
             .group(self.group)
             .topics(self.topics)
             .send_timeout(self.send_timeout)
-            .options(|options| options.open_transactions = Some(OpenTransactionCountFn::new(move || open.len())))
+            .options(|options| options.open_transactions = Some(OpenTransactionCountFn::new(move || running.len())))
             .checker_role(role)
-            .checker(move |half| respond(checker.clone(), counters.clone(), watched.clone(), half))
+            .checker(route)
             .build()
             .await
             .map_err(Box::new)?;
-        Ok(Arc::new(ProducerState::new(wrap_client(producer), parts)))
+        let state = |parts| Arc::new(ProducerState::new(wrap_client(producer.clone()), parts));
+        Ok(shards.into_iter().map(|(checker, parts)| Shard { shared: state(parts), checker }).collect())
     }
 
     fn check(&self) -> Result<(), BuildError> {
@@ -232,7 +267,8 @@ impl<D: Database> TxnProducerBuilder<D> {
     /// An unreachable broker is not an error: see [`TxnProducer::is_registered`].
     /// * [`BuildError::MissingGroupOrTopics`]: the group or the topics are missing.
     /// * [`BuildError::DeadlineOutlastsChecks`]: the deadline is 14 check intervals or more.
-    /// * [`BuildError::Database`]: [`MarkerStore::open`] failed.
+    /// * [`BuildError::Database`]: [`MarkerStore::open`] failed on a shard.
+    /// * [`BuildError::InvalidShards`], [`BuildError::DuplicateDatabase`]: the shards do not fit together.
     /// * [`BuildError::Client`]: the group, a topic or a name server's address is invalid, or the producer is
     ///   [denied](ClientError::is_denied).
     pub async fn build(self) -> Result<TxnProducer<D>, BuildError> {
@@ -241,21 +277,27 @@ impl<D: Database> TxnProducerBuilder<D> {
         if deadline >= check_interval * (MAX_CHECKS - 1) {
             return Err(BuildError::DeadlineOutlastsChecks { deadline, check_interval });
         }
-        let checker = MarkerStore::open(self.source.clone(), &self.group, self.options).await?;
-        let shared = self.connect(&checker, Some(checker.database_id())).await?;
-        tokio::spawn(mq_process::essential(
-            "the marker cleanup task",
-            checker.cleaner().run_until(shared.stopped.clone()),
-        ));
-        let watcher = MarkerWatcher::new(shared.watched.clone(), &checker);
-        tokio::spawn(mq_process::essential("the marker watcher", watcher.run_until(shared.stopped.clone())));
-        if shared.outbox.is_some() {
-            tokio::spawn(mq_process::essential(
-                "the outbox relay",
-                relay(&checker, &shared).run_until(shared.stopped.clone()),
-            ));
+        let mut stores = Vec::new();
+        for database in &self.sources {
+            stores.push(MarkerStore::open(database.clone(), &self.group, self.options).await?);
         }
-        Ok(TxnProducer { shared, checker })
+        shards::validate(&stores)?;
+        let sources = stores.iter().map(|markers| (markers.clone(), Some(markers.database_id()))).collect();
+        let shards = self.connect::<MarkerStore<D>>(sources).await?;
+        shards.iter().for_each(spawn_tasks);
+        Ok(TxnProducer::from_shards(shards))
+    }
+}
+
+fn spawn_tasks<D: Database>(Shard { shared, checker }: &Shard<MarkerStore<D>>) {
+    tokio::spawn(mq_process::essential("the marker cleanup task", checker.cleaner().run_until(shared.stopped.clone())));
+    let watcher = MarkerWatcher::new(shared.watched.clone(), checker);
+    tokio::spawn(mq_process::essential("the marker watcher", watcher.run_until(shared.stopped.clone())));
+    if shared.outbox.is_some() {
+        tokio::spawn(mq_process::essential(
+            "the outbox relay",
+            relay(checker, shared).run_until(shared.stopped.clone()),
+        ));
     }
 }
 
@@ -269,9 +311,8 @@ impl TxnProducerBuilder<CustomChecker> {
     /// unreachable broker is not an error.
     pub async fn build(self) -> Result<TxnProducer<CustomChecker>, BuildError> {
         self.check()?;
-        let checker = self.source.clone();
-        let shared = self.connect(&checker, None).await?;
-        Ok(TxnProducer { shared, checker })
+        let checker = self.sources[0].clone();
+        Ok(TxnProducer::from_shards(self.connect(vec![(checker, None)]).await?))
     }
 }
 
@@ -293,7 +334,7 @@ impl<D: Database> TxnProducer<D> {
             send_timeout: DEFAULT_SEND_TIMEOUT,
             ..ProducerParts::default()
         };
-        Ok(Self { shared: Arc::new(ProducerState::new(producer, parts)), checker })
+        Ok(Self::from_shards(vec![Shard { shared: Arc::new(ProducerState::new(producer, parts)), checker }]))
     }
 
     pub(crate) fn new_watcher(&self) -> MarkerWatcher<D> {

@@ -15,7 +15,8 @@ use crate::marker::MarkerInsertError;
 
 impl<D: Database> TxnProducer<D> {
     /// Publishes `messages` if and only if your own transaction commits. `tx` is `&mut` a transaction of sqlx or its
-    /// connection, or `&` a transaction of sea-orm, on the producer's database.
+    /// connection, or `&` a transaction of sea-orm, on the producer's database. With several shards, one more query finds
+    /// the shard of `tx`.
     ///
     /// This waits until a broker has stored the half messages, and then inserts their marker. The messages share the fate of
     /// that row: a rollback cancels them, also one to a savepoint. After your commit they are published within a second,
@@ -51,13 +52,27 @@ impl<D: Database> TxnProducer<D> {
         messages: impl Into<MessageSet>,
     ) -> Result<PublishReceipt, TxnError> {
         let dialect = self.database().dialect();
-        let published = self.send_and_mark(&mut tx, dialect, messages.into()).await;
+        let published = self.publish_on_shard(&mut tx, dialect, messages.into()).await;
         if let Err(error) = &published {
             tracing::warn!(%error, "publish_in failed, so its transaction must be rolled back");
             // If this fails, the transaction is aborted or has ended, so it cannot commit either.
             let _ = D::run_sql_in(&mut tx, (dialect.prevent_commit)()).await;
         }
         published
+    }
+
+    async fn publish_on_shard(
+        &self,
+        tx: &mut D::Handle<'_>,
+        dialect: &'static Dialect,
+        messages: MessageSet,
+    ) -> Result<PublishReceipt, TxnError> {
+        // One database needs no query, because the marker's insert verifies it.
+        if self.shards.len() == 1 {
+            return self.send_and_mark(tx, dialect, messages).await;
+        }
+        let shard = self.shard_of(tx).await.inspect_err(|_| self.shared.counters.rejected.add_one())?;
+        shard.send_and_mark(tx, dialect, messages).await
     }
 
     async fn send_and_mark(

@@ -105,8 +105,19 @@ pub enum TxnError {
     NoTransaction,
     /// [`TxnProducer::publish_in`](crate::TxnProducer::publish_in) got a transaction on a database where this producer would not
     /// find the marker.
-    #[error("the transaction is not on this producer's database: build a producer with a group of its own for it")]
+    #[error("the transaction is not on this producer's database: pass all its databases to the builder's .shards")]
     OtherDatabase,
+    /// The producer has several shards, and the transaction would begin on none of them.
+    #[error("this producer has several shards: choose one with producer.shard(index)")]
+    ShardRequired,
+    /// [`TxnProducer::shard`](crate::TxnProducer::shard) got an index that is too large.
+    #[error("there is no shard {index}: the producer has {shards}, and the first has the index 0")]
+    UnknownShard {
+        /// The index that was asked for.
+        index: usize,
+        /// The number of shards.
+        shards: usize,
+    },
     /// [`TxnProducer::publish_in`](crate::TxnProducer::publish_in) got a connection of SQLite that ignores foreign keys.
     #[error(
         "publish_in needs PRAGMA foreign_keys=ON to prevent a commit after a failure: keep that default of sqlx, or begin the \

@@ -28,7 +28,7 @@ use crate::clock::timeout;
 use crate::decision::CommitOutcome;
 use crate::failpoints::{during, reach};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId};
-use crate::metrics::{MetricSample, TxnCounters};
+use crate::metrics::TxnCounters;
 use crate::outbox::{self, Outbox, OutboxOptions};
 use crate::trace;
 
@@ -62,7 +62,7 @@ pub(super) struct ProducerParts {
     pub(super) send_timeout: Duration,
 }
 
-/// State that all transactions of a producer share.
+/// State that all transactions of a producer on one shard share.
 pub(crate) struct ProducerState {
     pub(crate) producer: Producer,
     pub(crate) topics: HashSet<String>,
@@ -103,14 +103,6 @@ impl ProducerState {
             stopped: CancellationToken::new(),
             abandoned: CancellationToken::new(),
         }
-    }
-
-    pub(super) fn samples(&self) -> Vec<MetricSample> {
-        let mut samples = self.counters.producer_samples();
-        if let Some(outbox) = &self.outbox {
-            samples.extend(self.counters.outbox_samples(outbox.waiting()));
-        }
-        samples
     }
 
     /// Returns the silence for half messages that must go to `broker`, or for those that any broker may take.

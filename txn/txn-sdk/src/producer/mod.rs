@@ -8,6 +8,7 @@ mod half;
 mod order;
 mod publication;
 mod relay;
+mod shards;
 mod silence;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulated_transport;
@@ -27,6 +28,7 @@ pub(crate) use builder::respond;
 pub(crate) use half::ProducerState;
 #[cfg(feature = "simulation")]
 pub(crate) use relay::Relay;
+use shards::Shard;
 pub(crate) use watcher::{MarkerWatcher, VerdictWaiter, WatchList};
 
 pub use builder::{BuildError, NoChecker, TxnProducerBuilder};
@@ -40,13 +42,21 @@ pub use transaction::Transaction;
 /// `S` says who responds to checkbacks: a [`Database`] (`TxnProducer<sea_orm::DatabaseConnection>`,
 /// `TxnProducer<sqlx::SqlitePool>`) or the service [itself](CustomChecker).
 pub struct TxnProducer<S: VerdictSource> {
+    /// `shared` and `checker` belong to the chosen shard, or else to the first.
     shared: Arc<ProducerState>,
     checker: S::Checker,
+    shards: Arc<[Shard<S::Checker>]>,
+    needs_shard: bool,
 }
 
 impl<S: VerdictSource> Clone for TxnProducer<S> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), checker: self.checker.clone() }
+        Self {
+            shared: self.shared.clone(),
+            checker: self.checker.clone(),
+            shards: self.shards.clone(),
+            needs_shard: self.needs_shard,
+        }
     }
 }
 
@@ -80,7 +90,6 @@ impl<D: Database> Checker for MarkerStore<D> {
         let response = if !follows_contract(&request.message) {
             self.shared_check(id, owner, theirs.is_none()).await
         } else if theirs.is_some() {
-            // "Unknown" would use up the checks. This way the message is published once the right checker runs.
             CheckResponse::Unavailable
         } else {
             // The SQL contract writes the marker before the send, so a tombstone waits for the transaction and needs no deadline.
@@ -91,8 +100,10 @@ impl<D: Database> Checker for MarkerStore<D> {
             tracing::error!(
                 %id, group, theirs, ours,
                 "checkback verdict is unknown: the transaction belongs to another database, or this database got a new name. \
-                 All instances of a producer group must use one database; give a service with another one a group of its own"
+                 Give all instances of a producer group the same databases, and another service a group of its own"
             );
+            // "Unknown" would use up the checks. This way the message waits for an instance that has its database.
+            return CheckResponse::Unavailable;
         }
         response
     }
@@ -178,7 +189,7 @@ impl<S: VerdictSource> TxnProducer<S> {
     /// Returns `txn_outcome_total`, `txn_check_total`, `txn_in_doubt` and, with an outbox, `outbox_pending` and its totals.
     #[must_use]
     pub fn counters(&self) -> Vec<MetricSample> {
-        self.shared.samples()
+        samples(&self.shards.iter().map(|shard| shard.shared.clone()).collect::<Vec<_>>())
     }
 
     /// Adds the [counters](Self::counters) to a registry, with the label `group`. It needs the feature `prometheus`.
@@ -189,19 +200,29 @@ impl<S: VerdictSource> TxnProducer<S> {
     #[cfg(feature = "prometheus")]
     pub fn register_metrics(&self, registry: &prometheus::Registry) -> prometheus::Result<()> {
         // The registry must not keep a dropped producer running.
-        let shared = Arc::downgrade(&self.shared);
-        let samples = move || shared.upgrade().map(|shared| shared.samples()).unwrap_or_default();
-        crate::metrics::register(registry, self.shared.producer.group(), samples)
+        let shards: Vec<_> = self.shards.iter().map(|shard| Arc::downgrade(&shard.shared)).collect();
+        let read = move || samples(&shards.iter().filter_map(std::sync::Weak::upgrade).collect::<Vec<_>>());
+        crate::metrics::register(registry, self.shared.producer.group(), read)
     }
 
     /// Rejects new messages, waits for the transactions that have published, and sends the pending verdicts. It responds
     /// to checkbacks until then. It waits less than two seconds for a broker that does not respond. That broker's checkbacks
     /// ask later how the transactions ended. The same holds for a transaction that you began yourself and that stays
-    /// open for another second.
+    /// open for another second. It stops all shards.
     pub async fn shutdown(&self) {
-        self.shared.stopped.cancel();
+        self.shards.iter().for_each(|shard| shard.shared.stopped.cancel());
         self.shared.running.close();
         self.shared.running.wait().await;
         self.shared.producer.close().await;
     }
+}
+
+fn samples(shards: &[Arc<ProducerState>]) -> Vec<MetricSample> {
+    let Some(first) = shards.first() else { return Vec::new() };
+    let mut samples = first.counters.producer_samples();
+    if first.outbox.is_some() {
+        let waiting = shards.iter().filter_map(|shard| shard.outbox.as_ref()).map(|outbox| outbox.waiting()).sum();
+        samples.extend(first.counters.outbox_samples(waiting));
+    }
+    samples
 }

@@ -67,9 +67,11 @@ impl<D: Database> TxnProducer<D> {
     /// # Errors
     ///
     /// * [`TxnError::ShuttingDown`]: the producer is shutting down.
+    /// * [`TxnError::ShardRequired`]: the producer has several shards, so call [`TxnProducer::shard`] first.
     /// * [`TxnError::Database`]: the pool has no connection in time, a statement failed, or the synchronous standby is
     ///   unavailable.
     pub async fn begin(&self) -> Result<Transaction<D>, TxnError> {
+        self.require_shard()?;
         self.shared.ensure_running()?;
         // The futures of the database are boxed: they would make those of every caller some 10 KiB larger.
         let work = Box::pin(self.checker.begin(&[])).await?;
@@ -86,6 +88,7 @@ impl<D: Database> TxnProducer<D> {
     /// Fails as [`TxnProducer::begin`] and [`Transaction::publish`] do. While the brokers do not respond, it also fails
     /// with the errors that [`Transaction::commit`] has for half messages.
     pub async fn begin_with(&self, messages: impl Into<MessageSet>) -> Result<Transaction<D>, TxnError> {
+        self.require_shard()?;
         let mut publication = Publication::start(&self.shared, messages.into())?;
         // A transaction that tries a failed broker again must not hold locks meanwhile: the others go on with the outbox.
         let has_failed = self.shared.outbox.as_ref().is_some_and(|outbox| outbox.is_broker_down());

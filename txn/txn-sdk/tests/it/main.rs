@@ -46,6 +46,7 @@ mod recipes;
 mod redis;
 mod sea_orm_savepoints;
 mod security;
+mod sharded_producer;
 #[cfg(feature = "server-tests")]
 mod standbys;
 mod subscriptions;
