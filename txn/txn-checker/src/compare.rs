@@ -4,7 +4,7 @@
 //! It compares markers with half messages, because a published message may lack the marker's id or still wait for its delay.
 //! A transaction commits only after its half message is stored, so the markers are read first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::ops::{ControlFlow, Range};
 use std::process::ExitCode;
@@ -18,7 +18,10 @@ use mq_client::{ClientOptions, Filter, MessageQueue, QueueOffset, ReceivedMessag
 use mq_protocol::body::{TxnSelector, TxnState};
 use mq_protocol::cluster::NameState;
 use mq_protocol::topic;
-use txn_sdk::{CommittedMarker, Database, MarkerList, TransactionId};
+use txn_sdk::{CheckedDatabaseOptions, CommittedMarker, MarkerList, TransactionId};
+
+use crate::config::{ConfiguredDatabase, DatabaseArguments};
+use crate::database::AnyPool;
 
 /// The transactions of one comparison. All of them are in memory, with about 200 bytes each.
 const MAX_TRANSACTIONS: usize = 5_000_000;
@@ -32,9 +35,8 @@ pub(crate) struct CompareArguments {
     /// The producer group. Its service may use the SDK or the SQL contract.
     #[arg(long, env = "CHECKBACK_GROUP")]
     group: String,
-    /// The URL of the service's database.
-    #[arg(long, env = "CHECKBACK_DATABASE", hide_env_values = true, value_name = "URL")]
-    pub(crate) database: String,
+    #[command(flatten)]
+    databases: DatabaseArguments,
     /// The name servers, as host:port;host:port.
     #[arg(
         long,
@@ -55,6 +57,15 @@ pub(crate) struct CompareArguments {
     ignore_removed: Vec<String>,
 }
 
+/// What the databases have of the transactions in the time span.
+struct DatabaseTransactions {
+    /// Sorted by their ids.
+    markers: Vec<CommittedMarker>,
+    /// Markers from before this time may have been deleted.
+    horizon: UnixMillis,
+    database_ids: BTreeSet<String>,
+}
+
 /// What the brokers have of the transactions in the time span.
 #[derive(Default)]
 struct BrokerTransactions {
@@ -64,6 +75,8 @@ struct BrokerTransactions {
     unmarked: Vec<UnmarkedHalf>,
     /// The brokers that may have deleted half messages of the time span.
     expired: Vec<String>,
+    /// The number of half messages whose databases are not compared, such as other shards.
+    of_other_databases: usize,
 }
 
 struct UnmarkedHalf {
@@ -73,14 +86,19 @@ struct UnmarkedHalf {
     offset: QueueOffset,
 }
 
-pub(crate) async fn run<D: Database>(database: D, arguments: &CompareArguments) -> Result<ExitCode> {
-    let CompareArguments { group, nameserver, since, until, ignore_removed, .. } = arguments;
+pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
+    let CompareArguments { group, nameserver, since, until, ignore_removed, databases } = arguments;
     // Without `--until`, the margin covers the ids from a clock that is ahead.
     let end = until.map_or_else(|| mq_client::now().plus(CLOCK_MARGIN), |until| UnixMillis(until.as_millisecond()));
     let born = UnixMillis(since.as_millisecond())..end;
     ensure!(born.start < end.min(mq_client::now()), "--since must be in the past, and before --until");
 
-    let (markers, mut horizon) = read_markers(&database, group, &born).await?;
+    let mut databases = databases.load(CheckedDatabaseOptions { groups: vec![group.clone()], ..Default::default() })?;
+    databases.retain(|database| database.options.groups.contains(group));
+    ensure!(!databases.is_empty(), "no database of the file has the producer group {group}: check --group");
+    let committed = read_markers(&databases, group, &born).await?;
+    let markers = &committed.markers;
+    let mut horizon = committed.horizon;
     let admin = Admin::new(ClientOptions::new(nameserver.as_str()))?;
     let masters = Box::pin(admin.require_all_masters()).await;
     let masters = masters.context("nothing was compared, because a broker cannot be asked")?;
@@ -89,16 +107,16 @@ pub(crate) async fn run<D: Database>(database: D, arguments: &CompareArguments) 
     let removed: Vec<String> = removed.into_keys().collect();
     let mut found = BrokerTransactions::default();
     for master in &masters {
-        let read = found.read(&admin, master, group, &born, &markers).await;
+        let read = found.read(&admin, master, group, &born, &committed).await;
         read.with_context(|| format!("nothing was compared, because {} cannot be read", master.name))?;
     }
     let lost: Vec<_> = markers.iter().filter(|marker| found.missing_parts.get(&marker.id) != Some(&0)).collect();
     let mut phantoms = published(&admin, &found.unmarked).await?;
     if !phantoms.is_empty() {
         // A running service may have committed since the first read.
-        let (newer, newer_horizon) = read_markers(&database, group, &born).await?;
-        phantoms.retain(|phantom| !contains(&newer, phantom.id));
-        horizon = newer_horizon;
+        let newer = read_markers(&databases, group, &born).await?;
+        phantoms.retain(|phantom| !contains(&newer.markers, phantom.id));
+        horizon = newer.horizon;
     }
     admin.client().close();
 
@@ -115,20 +133,43 @@ pub(crate) async fn run<D: Database>(database: D, arguments: &CompareArguments) 
         lost.len(),
         phantoms.len(),
     )?;
+    if found.of_other_databases > 0 {
+        writeln!(
+            std::io::stderr(),
+            "{} half messages name other databases, and were not compared. Pass --config to compare all shards.",
+            found.of_other_databases
+        )?;
+    }
     Ok(if lost.is_empty() && phantoms.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(DIFFERENT) })
 }
 
-/// Returns the committed markers, and the time before which markers may have been deleted.
-async fn read_markers<D: Database>(
-    database: &D,
+async fn read_markers(
+    databases: &[ConfiguredDatabase],
     group: &str,
     born: &Range<UnixMillis>,
-) -> Result<(Vec<CommittedMarker>, UnixMillis)> {
-    let list = MarkerList::read(database, group, born.clone(), MAX_TRANSACTIONS).await;
-    let MarkerList { markers, horizon } = list.context("the markers cannot be read")?;
-    let horizon = horizon.with_context(|| format!("the database has no producer group {group}: check --group"))?;
-    ensure_within_limit(markers.len())?;
-    Ok((markers, horizon))
+) -> Result<DatabaseTransactions> {
+    let mut all = DatabaseTransactions { markers: Vec::new(), horizon: UnixMillis(0), database_ids: BTreeSet::new() };
+    for ConfiguredDatabase { pool, options } in databases {
+        let name = &options.name;
+        let limit = MAX_TRANSACTIONS - all.markers.len();
+        let list = match pool {
+            AnyPool::Postgres(pool) => Box::pin(MarkerList::read(pool, group, born.clone(), limit)).await,
+            AnyPool::MySql(pool) => Box::pin(MarkerList::read(pool, group, born.clone(), limit)).await,
+            AnyPool::Sqlite(pool) => Box::pin(MarkerList::read(pool, group, born.clone(), limit)).await,
+        };
+        let list = list.with_context(|| format!("the markers of the database {name:?} cannot be read"))?;
+        let horizon = list
+            .horizon
+            .with_context(|| format!("the database {name:?} has no producer group {group}: check --group"))?;
+        all.horizon = all.horizon.max(horizon);
+        all.database_ids.extend(list.database);
+        all.markers.extend(list.markers);
+        ensure_within_limit(all.markers.len())?;
+    }
+    all.markers.sort_by_key(|marker| marker.id);
+    // A shard that began as a copy has the original's older markers.
+    all.markers.dedup_by_key(|marker| marker.id);
+    Ok(all)
 }
 
 fn ensure_within_limit(transactions: usize) -> Result<()> {
@@ -147,7 +188,7 @@ impl BrokerTransactions {
         master: &Master,
         group: &str,
         born: &Range<UnixMillis>,
-        markers: &[CommittedMarker],
+        committed: &DatabaseTransactions,
     ) -> Result<()> {
         let queue = MessageQueue { topic: topic::HALF.to_owned(), broker_name: master.name.clone(), queue_id: 0 };
         let stats = admin.topic_stats(topic::HALF).await?.offset_table;
@@ -167,7 +208,13 @@ impl BrokerTransactions {
                 && born.contains(&id.born())
                 && half.property(property::PRODUCER_GROUP) == Some(group)
             {
-                self.add(id, &half, master, contains(markers, id));
+                let is_marked = contains(&committed.markers, id);
+                let database = half.property(property::SDK_DATABASE);
+                if is_marked || database.is_none_or(|database| committed.database_ids.contains(database)) {
+                    self.add(id, &half, master, is_marked);
+                } else {
+                    self.of_other_databases += 1;
+                }
             }
             ControlFlow::Continue(())
         };

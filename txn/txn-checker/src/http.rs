@@ -1,6 +1,6 @@
 //! The checker's probes and metrics. Strangers may read them, so only the log has the database's errors.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
@@ -8,26 +8,24 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use mq_http::HttpServer;
 use mq_net::{Listener, Readiness};
-use prometheus::{Registry, TextEncoder};
+use prometheus::core::Collector;
+use prometheus::{IntGaugeVec, Opts, Registry, TextEncoder};
 use tokio_util::sync::CancellationToken;
-use txn_sdk::{Database, TxnChecker};
+use txn_sdk::TxnChecker;
 
 /// A quarter of them may come from one address.
 const MAX_CONNECTIONS: usize = 32;
 
-/// Empty until the checker has started.
-type CheckerSlot<D> = Arc<OnceLock<TxnChecker<D>>>;
-
-pub(crate) async fn serve<D: Database>(
+pub(crate) async fn serve(
     listener: Listener,
-    checker: CheckerSlot<D>,
+    checker: Arc<TxnChecker>,
     registry: Registry,
     shutdown: CancellationToken,
 ) {
     let router: Router = Router::new()
         .route("/livez", get(live))
-        .route("/readyz", get(ready::<D>).with_state(checker))
-        .route("/metrics", get(metrics).with_state(registry));
+        .route("/readyz", get(ready).with_state(checker.clone()))
+        .route("/metrics", get(metrics).with_state((checker, registry)));
     HttpServer::single_request("checker", MAX_CONNECTIONS).serve(listener, move || router.clone(), shutdown).await;
 }
 
@@ -35,21 +33,34 @@ async fn live() -> &'static str {
     "the checker is alive\n"
 }
 
-async fn ready<D: Database>(State(checker): State<CheckerSlot<D>>) -> (StatusCode, String) {
-    match readiness(checker.get()) {
+async fn ready(State(checker): State<Arc<TxnChecker>>) -> (StatusCode, String) {
+    match readiness(&checker) {
         Ok(()) => (StatusCode::OK, "the checker is ready\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 
-fn readiness<D: Database>(checker: Option<&TxnChecker<D>>) -> Readiness {
-    let checker = checker.ok_or("the checker is starting, or waits for its database, its tables or its permissions")?;
+fn readiness(checker: &TxnChecker) -> Readiness {
     if checker.database_error().is_some() {
-        return Err("the database is not usable; the checker's log has the error");
+        return Err("a database is not usable, or lacks its tables; the checker's log has the error");
     }
-    if checker.is_registered() { Ok(()) } else { Err("a broker is not connected, or a topic does not exist") }
+    if checker.is_registered() {
+        Ok(())
+    } else {
+        Err("a broker is not connected or denies the checker, or a topic does not exist")
+    }
 }
 
-async fn metrics(State(registry): State<Registry>) -> Result<String, StatusCode> {
-    TextEncoder::new().encode_to_string(&registry.gather()).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+async fn metrics(State((checker, registry)): State<(Arc<TxnChecker>, Registry)>) -> Result<String, StatusCode> {
+    encode_metrics(&checker, &registry).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+fn encode_metrics(checker: &TxnChecker, registry: &Registry) -> prometheus::Result<String> {
+    let up = IntGaugeVec::new(Opts::new("txn_checker_database_up", "1 if the database is usable."), &["database"])?;
+    for database in checker.databases() {
+        up.with_label_values(&[database.name.as_str()]).set(i64::from(database.error.is_none()));
+    }
+    let mut families = registry.gather();
+    families.extend(up.collect());
+    TextEncoder::new().encode_to_string(&families)
 }

@@ -1,32 +1,28 @@
 //! The program `txn-checker`: reads the command line, and runs a [`TxnChecker`] until a signal, or one subcommand.
 
 mod compare;
+mod config;
+mod database;
 mod http;
 
 use std::io::Write;
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use clap::builder::BoolishValueParser;
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use mq_net::{Listener, Probe, SignalPolicy};
 use mq_process::log::LogOptions;
 use prometheus::Registry;
-use sqlx::pool::PoolOptions;
-use sqlx::{ConnectOptions, Connection, MySql, Pool, Postgres, Sqlite};
-use txn_sdk::{CheckerOptions, Database, TxnChecker, migrations};
+use txn_sdk::{CheckedDatabaseOptions, TxnChecker, assign_new_identity, migrations};
 
 use crate::compare::CompareArguments;
+use crate::config::{ConfiguredDatabase, DatabaseArguments};
+use crate::database::{AnyPool, Engine};
 
-/// sqlx tries a refused connection again for this long, and reports nothing meanwhile.
-const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection stays with its server when a failover moves the address, so connections are replaced after this time.
-const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
-
-/// Responds to the checkbacks of a producer group from its database, and deletes old marker and inbox rows.
+/// Responds to the checkbacks of producer groups from their databases, and deletes old marker and inbox rows.
 ///
 /// The user and TLS for brokers come from MQ_ACCESS_KEY, MQ_SECRET_KEY or MQ_SECRET_KEY_FILE, and MQ_CA_FILE.
 #[derive(Parser)]
@@ -35,22 +31,20 @@ struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     /// The producer group that the services name. A service that only consumes has none.
-    #[arg(long, env = "CHECKBACK_GROUP")]
+    #[arg(long, env = "CHECKBACK_GROUP", conflicts_with = "config")]
     group: Option<String>,
     /// Be ready only when registered at all brokers of these topics, separated by commas. Other topics are checked, too.
-    #[arg(long, env = "CHECKBACK_TOPICS", value_delimiter = ',', requires = "group")]
+    #[arg(long, env = "CHECKBACK_TOPICS", value_delimiter = ',', requires = "group", conflicts_with = "config")]
     topics: Vec<String>,
     /// Delete the old inbox rows of only these consumer groups, separated by commas [default: all groups].
     #[arg(long, env = "CHECKBACK_CONSUMER_GROUPS", value_delimiter = ',', value_name = "GROUPS")]
+    #[arg(conflicts_with = "config")]
     consumer_groups: Vec<String>,
     /// Create or migrate the checkback_* tables, instead of waiting for the service's migrations.
     #[arg(long, env = "CHECKBACK_CREATE_TABLES", value_parser = BoolishValueParser::new())]
     create_tables: bool,
-    /// The URL of the services' database, with the scheme postgres, mysql or sqlite. Pass a password in the variable, because
-    /// other users can read a command line.
-    #[arg(long, env = "CHECKBACK_DATABASE", hide_env_values = true, value_name = "URL")]
-    #[arg(required_unless_present = "probe")]
-    database: Option<String>,
+    #[command(flatten)]
+    databases: DatabaseArguments,
     /// The name servers, as host:port;host:port.
     #[arg(
         long,
@@ -78,6 +72,17 @@ enum Command {
     /// The exit status is 0 if both sides agree, 3 if they differ, and 1 if the list may be incomplete or wrong. It reads half
     /// messages, so it needs a Super user or a node's certificate.
     Compare(CompareArguments),
+    /// Gives a database that began as a copy an id of its own, and prints that id. Run it on the copy, before its first write.
+    ///
+    /// Open half messages keep the old id. A checker that has the original and the copy looks for their markers in both.
+    NewIdentity {
+        /// The URL of the copy.
+        #[arg(long, env = "CHECKBACK_DATABASE", hide_env_values = true, value_name = "URL")]
+        database: String,
+        /// The schema with the checkback_* tables, if it is not the default of the URL.
+        #[arg(long, env = "CHECKBACK_SCHEMA")]
+        schema: Option<String>,
+    },
     /// Prints the SQL that creates the checkback_* tables. Redirect it into the next file of your migration tool.
     Schema {
         /// The kind of database. MariaDB takes mysql.
@@ -109,16 +114,25 @@ fn main() -> ExitCode {
 async fn run(mut arguments: Arguments) -> Result<ExitCode> {
     let _guard = mq_process::exit_on_panic();
     match arguments.command.take() {
-        Some(Command::Compare(arguments)) => match engine(&arguments.database)? {
-            Engine::Postgres => Box::pin(compare::run(pool::<Postgres>(&arguments.database)?, &arguments)).await,
-            Engine::MySql => Box::pin(compare::run(pool::<MySql>(&arguments.database)?, &arguments)).await,
-            Engine::Sqlite => Box::pin(compare::run(pool::<Sqlite>(&arguments.database)?, &arguments)).await,
-        },
+        Some(Command::Compare(arguments)) => Box::pin(compare::run(&arguments)).await,
+        Some(Command::NewIdentity { database, schema }) => {
+            new_identity(AnyPool::new(&database, schema.as_deref())?).await.map(|()| ExitCode::SUCCESS)
+        }
         Some(Command::Schema { engine, version, goose }) => {
             print_schema(engine, version, goose).map(|()| ExitCode::SUCCESS)
         }
         None => check(arguments).await.map(|()| ExitCode::SUCCESS),
     }
+}
+
+async fn new_identity(pool: AnyPool) -> Result<()> {
+    let assigned = match &pool {
+        AnyPool::Postgres(pool) => Box::pin(assign_new_identity(pool)).await,
+        AnyPool::MySql(pool) => Box::pin(assign_new_identity(pool)).await,
+        AnyPool::Sqlite(pool) => Box::pin(assign_new_identity(pool)).await,
+    };
+    let id = assigned.context("the id in the table checkback_database cannot be changed")?;
+    Ok(writeln!(std::io::stdout(), "{id}")?)
 }
 
 fn print_schema(engine: Engine, version: usize, goose: bool) -> Result<()> {
@@ -135,70 +149,30 @@ fn print_schema(engine: Engine, version: usize, goose: bool) -> Result<()> {
 }
 
 async fn check(arguments: Arguments) -> Result<()> {
-    let Arguments { group, topics, consumer_groups, create_tables, database, nameserver, listen, probe, .. } =
+    let Arguments { group, topics, consumer_groups, create_tables, databases, nameserver, listen, probe, .. } =
         arguments;
     if probe && let Some(address) = listen {
         let response = Probe::Ready.send(&address.to_string()).await;
         return response.with_context(|| format!("no checker responds at {address}"))?.map_err(anyhow::Error::msg);
     }
-    let options =
-        CheckerOptions { name_servers: nameserver, security: None, group, topics, consumer_groups, create_tables };
-    let url = database.unwrap_or_default();
-    match engine(&url)? {
-        Engine::Postgres => Box::pin(serve(pool::<Postgres>(&url)?, options, listen)).await,
-        Engine::MySql => Box::pin(serve(pool::<MySql>(&url)?, options, listen)).await,
-        Engine::Sqlite => Box::pin(serve(pool::<Sqlite>(&url)?, options, listen)).await,
-    }
+    let groups = group.into_iter().collect();
+    let flags = CheckedDatabaseOptions { groups, topics, consumer_groups, create_tables, ..Default::default() };
+    Box::pin(serve(databases.load(flags)?, &nameserver, listen)).await
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum Engine {
-    Postgres,
-    #[value(name = "mysql")]
-    MySql,
-    Sqlite,
-}
-
-fn engine(url: &str) -> Result<Engine> {
-    // SQLAlchemy's URLs name a driver, as in postgresql+asyncpg://. sqlx ignores the scheme, except for SQLite.
-    match url.split_once([':', '+']).map(|(scheme, _)| scheme) {
-        Some("postgres" | "postgresql") => Ok(Engine::Postgres),
-        Some("mysql" | "mariadb") => Ok(Engine::MySql),
-        Some("sqlite") if url.starts_with("sqlite:") => Ok(Engine::Sqlite),
-        _ => bail!("the database URL must begin with postgres://, mysql:// or sqlite://"),
-    }
-}
-
-/// Returns a pool that has not connected yet. The SDK's own pools copy its options.
-fn pool<DB: sqlx::Database>(url: &str) -> Result<Pool<DB>> {
-    // The parser's error is left out, because it may quote a part of the password.
-    let connect = url.parse::<<DB::Connection as Connection>::Options>().map_err(|_| {
-        anyhow!(
-            "the database URL is malformed: check its options, and percent-encode special characters in the password"
-        )
-    })?;
-    // A ping before each query would add a round trip to every message. A query on a broken connection is repeated.
-    let options = PoolOptions::<DB>::new().test_before_acquire(false);
-    let options = options.acquire_timeout(ACQUIRE_TIMEOUT).max_lifetime(MAX_CONNECTION_LIFETIME);
-    // sqlx would log each tombstone that waits for an open transaction as a slow statement.
-    Ok(options.connect_lazy_with(connect.disable_statement_logging()))
-}
-
-async fn serve<D: Database>(database: D, options: CheckerOptions, listen: Option<SocketAddr>) -> Result<()> {
+async fn serve(databases: Vec<ConfiguredDatabase>, name_servers: &str, listen: Option<SocketAddr>) -> Result<()> {
     let shutdown = mq_net::shutdown_on_signals(SignalPolicy::ExitOnSecondSignal)?;
-    let slot = Arc::new(OnceLock::new());
+    let databases = databases.into_iter().map(ConfiguredDatabase::into_checked).collect();
+    let checker = Arc::new(TxnChecker::start_all(name_servers, None, databases).context("the checker cannot start")?);
     let registry = Registry::new();
+    checker.register_metrics(&registry)?;
     if let Some(address) = listen {
         let listener = Listener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
         tracing::info!(address = %listener.local_addr()?, "serving probes and metrics");
-        let server = http::serve::<D>(listener, slot.clone(), registry.clone(), shutdown.clone());
+        let server = http::serve(listener, checker.clone(), registry, shutdown.clone());
         tokio::spawn(mq_process::essential("the HTTP server", server));
     }
-    let starting = Box::pin(TxnChecker::start(database, options));
-    let Some(started) = shutdown.run_until_cancelled(starting).await else { return Ok(()) };
-    let checker = started.context("the checker cannot start")?;
-    checker.register_metrics(&registry)?;
-    let checker = slot.get_or_init(|| checker);
+    shutdown.run_until_cancelled(checker.opened()).await.transpose().context("the checker cannot start")?;
     shutdown.cancelled().await;
     checker.shutdown().await;
     Ok(())

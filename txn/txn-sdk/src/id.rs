@@ -1,6 +1,6 @@
 //! The identity of one transaction: a time-ordered UUID that travels as a property of the message.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, str::FromStr, time::Duration};
 
 use mq_protocol::{ids::UnixMillis, unique_key::derive_unique_key};
 use uuid::{Builder, Uuid};
@@ -11,6 +11,11 @@ pub const TRANSACTION_ID_PROPERTY: &str = mq_client::property::SDK_TRANSACTION;
 /// The property that carries the [`DatabaseId`].
 pub(crate) const DATABASE_PROPERTY: &str = mq_client::property::SDK_DATABASE;
 
+/// The bytes of a [`DatabaseId`] from this index on are random, and a copy keeps them in its new id.
+const ORIGIN_START: usize = 10;
+/// How long after a new identity a transaction may still name the old one: it may have an old snapshot, and clocks differ.
+const NEW_IDENTITY_MARGIN: Duration = Duration::from_secs(3600);
+
 /// The name of a database with the SDK's tables. The first instance that opens the database gives it. A missing marker
 /// proves something only in the database to which the transaction belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +24,22 @@ pub(crate) struct DatabaseId(Uuid);
 impl DatabaseId {
     pub(crate) fn generate() -> Self {
         Self(TransactionId::generate().0)
+    }
+
+    /// Returns a new id for a copy of this database. It has the present time, and shows its origin.
+    pub(crate) fn for_copy(self) -> Self {
+        let mut bytes = Self::generate().0.into_bytes();
+        bytes[ORIGIN_START..].copy_from_slice(&self.as_bytes()[ORIGIN_START..]);
+        Self(Uuid::from_bytes(bytes))
+    }
+
+    pub(crate) fn has_same_origin(self, other: Self) -> bool {
+        self.as_bytes()[ORIGIN_START..] == other.as_bytes()[ORIGIN_START..]
+    }
+
+    /// Says whether this database may still have had the id `old` when a transaction published in it.
+    pub(crate) fn may_have_replaced(self, old: Self, transaction: TransactionId) -> bool {
+        self.has_same_origin(old) && transaction.born() < TransactionId(self.0).born().plus(NEW_IDENTITY_MARGIN)
     }
 
     pub(crate) fn from_slice(bytes: &[u8]) -> Option<Self> {

@@ -124,7 +124,7 @@ mod schema;
 pub mod simulation;
 mod trace;
 
-pub use checker::{CheckerOptions, TxnChecker};
+pub use checker::{CheckedDatabase, CheckedDatabaseOptions, CheckedDatabaseStatus, CheckerOptions, TxnChecker};
 pub use consumer::{
     AtLeastOnce, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryMode, DeliveryResult,
     HandlerError, HandlerList, Handlers, Inbox, InboxError, InboxReader, Msg, NoHandler, Subscription,
@@ -135,7 +135,7 @@ pub use database::{Database, DatabaseError, MarkerGroupAndTopic};
 #[doc(hidden)]
 pub use database::{SdkPool, SqlCommitError};
 pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};
-pub use marker::{CommittedMarker, MarkerInsertError, MarkerList, MarkerOptions, MarkerStore};
+pub use marker::{CommittedMarker, MarkerInsertError, MarkerList, MarkerOptions, MarkerStore, assign_new_identity};
 pub use metrics::MetricSample;
 pub use mq_client::{
     Credentials, InboxStatus, Message, ReceivedMessage, Secret, SecurityError, SecurityOptions, Verdict,

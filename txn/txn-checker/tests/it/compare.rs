@@ -1,4 +1,4 @@
-//! `txn-checker compare`, with SQLite and embedded brokers. A new broker or database stands for one that was restored to an
+//! `txn-checker compare`, with SQLite and embedded brokers. A new broker stands for one that was restored to an
 //! earlier time.
 
 use std::process::Output;
@@ -113,9 +113,13 @@ async fn committed_transactions_without_all_their_half_messages_are_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn published_messages_without_a_marker_are_phantoms() {
-    let (cluster, restored, destroyed) = (cluster().await, ServiceDatabase::new().await, ServiceDatabase::new().await);
+    let (cluster, restored, other_shard) =
+        (cluster().await, ServiceDatabase::new().await, ServiceDatabase::new().await);
     restored.commit(&cluster, paid("kept")).await;
-    destroyed.commit(&cluster, paid("forgotten")).await;
+    let forgotten = restored.commit(&cluster, paid("forgotten")).await;
+    let delete = sqlx::query("DELETE FROM checkback_marker WHERE tx_id = ?").bind(forgotten.as_bytes().to_vec());
+    delete.execute(&restored.pool).await.unwrap();
+    other_shard.commit(&cluster, paid("elsewhere")).await;
     send_half(&cluster, TransactionId::generate(), paid("rolled-back"), Some(Verdict::Rollback)).await;
     send_half(&cluster, TransactionId::generate(), paid("open"), None).await;
     restored.compare(&cluster, GROUP).await.expect(3, &["phantom ORDER_PAID forgotten"], "0 lost, 1 phantom");

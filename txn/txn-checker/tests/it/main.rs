@@ -5,4 +5,5 @@
 mod compare;
 #[cfg_attr(not(feature = "slow-tests"), allow(dead_code, reason = "these tests are only checked, not compiled"))]
 mod languages;
+mod many_databases;
 mod program;

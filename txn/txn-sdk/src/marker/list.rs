@@ -31,6 +31,8 @@ pub struct MarkerList {
     pub markers: Vec<CommittedMarker>,
     /// Markers from before this time may have been deleted. `None`: the database does not know the group.
     pub horizon: Option<UnixMillis>,
+    /// The id that the half messages of this database have as `CHECKBACK_DATABASE`.
+    pub database: Option<String>,
 }
 
 impl MarkerList {
@@ -68,8 +70,9 @@ impl MarkerList {
         let values = [SqlValue::Bytes(group.as_bytes()), SqlValue::Bytes(&end)];
         let [horizon] = D::row::<1>(&mut tx, pool.dialect().select_marker, &values).await?.unwrap_or_default();
         D::rollback(tx).await?;
+        let database = super::database_id(&pool).await?.map(|id| id.to_string());
         pool.close().await;
-        Ok(Self { markers, horizon: horizon.map(UnixMillis) })
+        Ok(Self { markers, horizon: horizon.map(UnixMillis), database })
     }
 }
 

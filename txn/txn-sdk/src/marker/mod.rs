@@ -6,6 +6,7 @@
 //! ask any more. Before the horizon a missing marker proves nothing.
 
 mod future_dated_ids;
+mod identity;
 mod list;
 pub(crate) mod probe;
 mod running_checks;
@@ -26,6 +27,7 @@ use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, Ma
 use crate::id::{DatabaseId, TransactionId};
 use crate::schema;
 use future_dated_ids::FutureDatedIds;
+pub use identity::assign_new_identity;
 pub use list::{CommittedMarker, MarkerList};
 use running_checks::RunningChecks;
 
@@ -536,7 +538,9 @@ async fn register_group<D: Database>(
     database_id(maintenance_pool).await?.ok_or(DatabaseError::NoDatabaseName)
 }
 
-async fn database_id<D: Database>(maintenance_pool: &MaintenancePool<D>) -> Result<Option<DatabaseId>, DatabaseError> {
+pub(crate) async fn database_id<D: Database>(
+    maintenance_pool: &MaintenancePool<D>,
+) -> Result<Option<DatabaseId>, DatabaseError> {
     let rows = maintenance_pool.rows::<1, 0>(maintenance_pool.dialect().database_id, &[]).await?;
     rows.first().map(|row| DatabaseId::from_slice(&row.bytes[0]).ok_or(DatabaseError::NoDatabaseName)).transpose()
 }

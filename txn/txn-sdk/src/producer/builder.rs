@@ -46,6 +46,9 @@ pub enum BuildError {
     /// The builder has no group or no topic.
     #[error("the builder needs a group and all topics: without them no broker can send checkbacks")]
     MissingGroupOrTopics,
+    /// A checker could open none of its databases. The text is the error of the first.
+    #[error("{0}")]
+    NoDatabaseOpened(String),
     /// There is no shard, or the shards have different engines.
     #[error("a producer needs at least one shard, and all its shards need the same database engine")]
     InvalidShards,

@@ -115,7 +115,7 @@ pub(crate) fn follows_contract(half: &ReceivedMessage) -> bool {
 
 /// Returns the name of a half message's database, if that is not `ours`. The SQL contract demands a name, so its half messages
 /// without one belong to no database.
-pub(crate) fn other_database<'m>(half: &'m ReceivedMessage, ours: &str) -> Option<&'m str> {
+fn other_database<'m>(half: &'m ReceivedMessage, ours: &str) -> Option<&'m str> {
     match half.property(DATABASE_PROPERTY) {
         Some(theirs) => (theirs != ours).then_some(theirs),
         None => follows_contract(half).then_some("none"),

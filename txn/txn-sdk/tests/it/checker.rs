@@ -39,7 +39,7 @@ impl Service {
         Self::start(ClusterOptions { configuration: ONE_CHECK.to_owned(), ..ClusterOptions::default() }).await
     }
 
-    async fn checker_on(&self, database: SqlitePool) -> TxnChecker<SqlitePool> {
+    async fn checker_on(&self, database: SqlitePool) -> TxnChecker {
         let options = CheckerOptions {
             name_servers: self.cluster.name_servers(),
             group: Some(GROUP.to_owned()),
@@ -51,7 +51,7 @@ impl Service {
         checker
     }
 
-    async fn checker(&self) -> TxnChecker<SqlitePool> {
+    async fn checker(&self) -> TxnChecker {
         self.checker_on(self.pool.clone()).await
     }
 
@@ -98,7 +98,7 @@ async fn half(connection: &mut SqliteConnection, id: TransactionId) -> Message {
         .property(property::PRODUCER_GROUP, GROUP)
 }
 
-async fn expect_response(checker: &TxnChecker<SqlitePool>, answer: &str) {
+async fn expect_response(checker: &TxnChecker, answer: &str) {
     eventually(answer, async || sample(&checker.counters(), "txn_check_total", Some(answer)) > 0).await;
 }
 

@@ -19,8 +19,6 @@ use crate::{
     producer::{LONG, sample},
 };
 
-type Checker = TxnChecker<MySqlPool>;
-
 const OWNER: MarkerGroupAndTopic<'static> = MarkerGroupAndTopic { group: "orders", topic: "ORDER_PAID" };
 
 struct Service {
@@ -51,13 +49,13 @@ impl Service {
         (service, pool)
     }
 
-    async fn checker(&self, database: MySqlPool) -> Checker {
+    async fn checker(&self, database: MySqlPool) -> TxnChecker {
         let options = CheckerOptions {
             name_servers: self.cluster.name_servers(),
             group: Some(OWNER.group.to_owned()),
             ..CheckerOptions::default()
         };
-        let checker = Box::pin(Checker::start(database, options)).await.unwrap();
+        let checker = Box::pin(TxnChecker::start(database, options)).await.unwrap();
         eventually("the checker has started", async || checker.is_registered() || checker.database_error().is_some())
             .await;
         checker
@@ -104,11 +102,11 @@ fn id_past_the_deadline() -> TransactionId {
     TransactionId::born_at(mq_client::now().minus(Duration::from_secs(3600)))
 }
 
-async fn expect_responses(checker: &Checker, verdict: &str, count: u64) {
+async fn expect_responses(checker: &TxnChecker, verdict: &str, count: u64) {
     eventually(verdict, async || sample(&checker.counters(), "txn_check_total", Some(verdict)) >= count).await;
 }
 
-async fn expect_error(checker: &Checker, text: &str) {
+async fn expect_error(checker: &TxnChecker, text: &str) {
     eventually(text, async || checker.database_error().is_some_and(|error| error.contains(text))).await;
 }
 

@@ -12,6 +12,7 @@ mod examples;
 mod explain;
 mod features;
 mod inbox;
+mod jdbc_urls;
 mod load_balancer;
 mod rust_driver;
 mod scaling;
