@@ -102,6 +102,10 @@ checkers: []
   #   databaseSecret: orders-database
   #   # With security, one of security.users that has Pub on the group and on the topics.
   #   user: shop
+  # - name: all-services
+  #   # A Secret with the file of --config under `checker.toml`.
+  #   configSecret: checker-databases
+  #   user: shop
 
 # What all checkers share. An entry of `checkers` can override each key.
 checkerDefaults:

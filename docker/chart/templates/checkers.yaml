@@ -5,7 +5,7 @@
 {{- end }}
 {{- $component := list $ "checker" $checker }}
 {{- /* A checker without a producer group connects to no broker. */}}
-{{- $needsUser := and $.Values.security.enabled .group }}
+{{- $needsUser := and $.Values.security.enabled (or .group .configSecret) }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -37,7 +37,11 @@ spec:
               checkback/checker: {{ quote .name }}
       containers:
         - {{- include "checkback.container" $component | nindent 10 }}
+            {{- if .databaseSecret }}
             - {name: CHECKBACK_DATABASE, valueFrom: {secretKeyRef: {name: {{ quote .databaseSecret }}, key: url}}}
+            {{- else }}
+            - {name: CHECKBACK_CONFIG, value: /etc/checkback/client/checker.toml}
+            {{- end }}
             {{- if $needsUser }}
             - {name: MQ_ACCESS_KEY, value: {{ quote .user }}}
             - {name: MQ_SECRET_KEY_FILE, value: /etc/checkback/client/secretKey}
@@ -68,11 +72,7 @@ spec:
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             timeoutSeconds: 5
-      {{- if $needsUser }}
-      {{- if not (hasKey $.Values.security.users (.user | default "")) }}
-      {{- fail (printf "the checker %s needs `user`: one of security.users that has Pub on its group and its topics" .name) }}
-      {{- end }}
-      {{- $user := get $.Values.security.users .user }}
+      {{- if or $needsUser .configSecret }}
           volumeMounts:
             - {name: client, mountPath: /etc/checkback/client, readOnly: true}
       volumes:
@@ -80,11 +80,22 @@ spec:
           projected:
             defaultMode: 0440
             sources:
+              {{- with .configSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items: [{key: checker.toml, path: checker.toml}]
+              {{- end }}
+              {{- if $needsUser }}
+              {{- if not (hasKey $.Values.security.users (.user | default "")) }}
+              {{- fail (printf "the checker %s needs `user`: one of security.users that has Pub on its group and its topics" .name) }}
+              {{- end }}
+              {{- $user := get $.Values.security.users .user }}
               - secret:
                   name: {{ include "checkback.nodeSecret" $ | quote }}
                   items: [{key: ca.crt, path: ca.crt}]
               - secret:
                   name: {{ $user.existingSecret | default (printf "%s-user-%s" $.Release.Name .user) | quote }}
                   items: [{key: secretKey, path: secretKey}]
+              {{- end }}
       {{- end }}
 {{- end }}
