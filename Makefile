@@ -667,6 +667,11 @@ mysql: $(if $(is_debian),target/mysql/unpacked)
 pgbouncer: $(if $(is_debian),target/pgbouncer/unpacked)
 	@$(require) pgbouncer
 
+# Debian's package is only unpacked, because installing it would start a service.
+.PHONY: pgpool
+pgpool: $(if $(is_debian),target/pgpool/unpacked)
+	$(if $(is_debian),,@$(require) pgpool)
+
 # Debian stable has no MySQL, and Debian 12 has no PgBouncer that tracks prepared statements. So the packages of Debian unstable are
 # unpacked here with their libraries, and not installed. They come from apt's configured mirror, which apt reports only if it has
 # package lists. The mirror's Release file may have expired.
@@ -679,7 +684,8 @@ apt_next = apt-get -qq -o Dir::State=$(CURDIR)/$(@D)/apt -o Dir::Cache=$(CURDIR)
 
 target/mysql/unpacked: debian_package := mysql-server-core
 target/pgbouncer/unpacked: debian_package := pgbouncer
-target/mysql/unpacked target/pgbouncer/unpacked: | mariadb
+target/pgpool/unpacked: debian_package := pgpool2
+target/mysql/unpacked target/pgbouncer/unpacked target/pgpool/unpacked: | mariadb
 	@rm -rf $(@D) && mkdir -p $(@D)/apt/{lists,archives}/partial
 	@echo '$(next_debian)' >$(@D)/apt/sources && touch $(@D)/apt/installed
 	@echo "fetching $(debian_package)"

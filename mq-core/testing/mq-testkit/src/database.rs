@@ -273,6 +273,10 @@ impl DatabaseServer {
         format!("{scheme}://{credentials}@127.0.0.1:{}/{database}", self.tcp().port)
     }
 
+    pub(crate) fn socket_directory(&self) -> &Path {
+        &self.directory
+    }
+
     fn wait_until_ready(&self) -> Result<()> {
         let ready = match self.kind {
             DatabaseKind::Postgres => "database system is ready to accept",

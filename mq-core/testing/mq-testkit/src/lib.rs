@@ -15,6 +15,7 @@ pub mod mutation;
 pub mod names;
 pub mod nginx;
 pub mod pgbouncer;
+pub mod pgpool;
 pub mod postgres_counter;
 pub mod process;
 pub mod redis;
