@@ -30,7 +30,7 @@ images_tests := seckill-demo/images::
 
 databases_tests := txn-sdk/checker_servers:: \
 	$(addprefix txn-sdk/,.*::mariadb:: .*::mysql:: .*::postgres:: .*::on_sea_orm:: connection_reuse:: markers::strict standbys::) \
-	txn-sdk/poolers:: txn-checker/languages::database_faults:: \
+	txn-sdk/poolers:: txn-checker/languages::database_faults::.*::rust \
 	$(addprefix order-service/,.*_on_mariadb .*_on_mysql .*_on_postgres .*_on_every_database databases:: disconnects:: startup::) \
 	$(addprefix order-service/,feeds::.*::mariadb feeds::.*::mysql feeds::.*::postgres) \
 	$(addprefix order-service/,callbacks::callbacks_at_the_same_time stock::a_hundred_buyers)

@@ -1,4 +1,4 @@
-//! Connections that a library could misjudge: one whose transaction begins lazily, and one to another database.
+//! Connections that a library could misjudge: one whose transaction begins lazily, and one to a database without a checker.
 
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::service::{PYTHON_DJANGO, Variant};
@@ -50,21 +50,22 @@ async fn nothing_commits_when_publish_gets_the_psycopg_connection_of_django() {
     assert!(response.contains("pass `django.db.connections['default']`"), "{response}");
 }
 
-with_each_connection!(transaction_of_another_database_is_rejected);
+with_each_connection!(transaction_of_a_database_without_the_group_is_rejected);
 
-async fn transaction_of_another_database_is_rejected(variant: Variant, kind: DatabaseKind) {
+async fn transaction_of_a_database_without_the_group_is_rejected(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, FREQUENT_CHECKS).await;
     let other = ServiceDatabase::create(kind).await;
     // It creates the tables.
     let mut other_checker = deployment.checker_of(&other);
     other_checker.start().unwrap();
     other_checker.kill().unwrap();
+    other.execute("DELETE FROM checkback_cleaned").await;
     let _checker = deployment.start_checker();
     let mut service = deployment.driver(variant).await;
 
     assert_eq!(service.run("commit", "before").await, "done");
     let response = service.run("other-database", &other.name).await;
-    assert!(response.starts_with("error") && response.contains("another database"), "{response}");
+    assert!(response.starts_with("error") && response.contains("no checker"), "{response}");
     assert_eq!(service.run("commit", "after").await, "done");
 
     assert!(other.orders().await.is_empty());

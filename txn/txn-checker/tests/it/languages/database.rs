@@ -1,5 +1,8 @@
 //! A service's database on PostgreSQL or MySQL, with the business tables of the drivers.
 
+use std::ops::Range;
+
+use mq_test_support::{equal, eventually};
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
 use mq_testkit::database_proxy::CuttingProxy;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
@@ -78,6 +81,18 @@ impl ServiceDatabase {
 
     pub(super) async fn effects(&self) -> Vec<String> {
         self.texts("SELECT order_key FROM effects ORDER BY order_key").await
+    }
+
+    /// Waits until each number has exactly one effect. It ignores other effects.
+    pub(super) async fn wait_for_effects(&self, numbers: Range<usize>) {
+        let mut expected: Vec<_> = numbers.map(|number| number.to_string()).collect();
+        expected.sort();
+        eventually("each message has one effect", async || {
+            let mut effects = self.effects().await;
+            effects.retain(|effect| expected.contains(effect));
+            equal(&effects, &expected)
+        })
+        .await;
     }
 
     pub(super) async fn orders(&self) -> Vec<String> {

@@ -1,41 +1,41 @@
 //! No wait without a limit: silent connections, a switchover, a member without a database, and contended order keys.
-//! The cases use only the drivers' commands. So far only the Rust SDK has rows here.
+//! The cases use only the drivers' commands.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use mq_client::{Message, Producer};
-use mq_test_support::{TIMEOUT, equal, eventually};
+use mq_client::Message;
+use mq_test_support::{equal, eventually};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::database_proxy::CuttingProxy;
-use mq_testkit::service::{ServiceProcess, Variant};
+use mq_testkit::service::{RUST, ServiceProcess, Variant};
 
 use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
-use super::test_rows;
+use super::{in_each_language, on_postgres, test_rows};
 
-test_rows!(consumer_replaces_silent_connections: rust_on_postgres(RUST, Postgres), rust_on_mysql(RUST, MySql));
-test_rows!(consumer_follows_a_switchover: rust_on_postgres(RUST, Postgres), rust_on_mysql(RUST, MySql));
-test_rows!(member_has_queues_only_while_it_reaches_the_database: rust_on_postgres(RUST, Postgres));
+in_each_language!(consumer_replaces_silent_connections: rust_on_postgres(RUST, Postgres), rust_on_mysql(RUST, MySql));
+on_postgres!(slow_handler_keeps_its_connection);
+in_each_language!(consumer_follows_a_switchover: rust_on_postgres(RUST, Postgres), rust_on_mysql(RUST, MySql));
+on_postgres!(member_has_queues_only_while_it_reaches_the_database: rust(RUST, Postgres));
 test_rows!(waiters_commit_when_the_first_writer_of_a_key_rolls_back:
+    spring_on_mariadb(SPRING_JDBC, MariaDb),
+    go_on_mariadb(GO_SQL, MariaDb),
+    python_on_mariadb(PYTHON_SQLALCHEMY, MariaDb),
     rust_on_mariadb(RUST, MariaDb),
     rust_on_mysql(RUST, MySql),
 );
-test_rows!(transaction_with_an_old_snapshot_publishes_in_order: rust_on_mariadb(RUST, MariaDb));
+test_rows!(transaction_with_an_old_snapshot_publishes_in_order:
+    spring_on_mariadb(SPRING_JDBC, MariaDb),
+    go_on_mariadb(GO_SQL, MariaDb),
+    python_on_mariadb(PYTHON_SQLALCHEMY, MariaDb),
+    rust_on_mariadb(RUST, MariaDb),
+);
 
 /// Sends numbers to all queues, and waits until each has one effect in `database`.
 async fn assert_consumed(deployment: &Deployment, numbers: Range<usize>, database: &ServiceDatabase) {
-    let producer = Producer::builder(&deployment.name_server).send_timeout(TIMEOUT).build().await.unwrap();
-    for number in numbers.clone() {
-        producer.send(Message::new(TOPIC, number.to_string())).await.unwrap();
-    }
-    let expected: Vec<_> = numbers.map(|number| number.to_string()).collect();
-    eventually("each message has one effect", async || {
-        let mut effects = database.effects().await;
-        effects.retain(|effect| expected.contains(effect));
-        equal(&effects, &expected)
-    })
-    .await;
+    deployment.send_numbers(numbers.clone(), None).await;
+    database.wait_for_effects(numbers).await;
 }
 
 async fn start_consumer(deployment: &Deployment, variant: Variant, command: &str) -> ServiceProcess {
@@ -57,6 +57,19 @@ async fn consumer_replaces_silent_connections(variant: Variant, kind: DatabaseKi
     service.send("resume", "1");
     assert_consumed(&deployment, 200..220, database).await;
     eventually("the interrupted message has its effect", async || equal(database.effects().await.len(), 41)).await;
+}
+
+async fn slow_handler_keeps_its_connection(variant: Variant, kind: DatabaseKind) {
+    /// A library gives up on a silent connection sooner.
+    const HANDLER_TIME: Duration = Duration::from_secs(25);
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let _checker = deployment.start_checker();
+    let mut service = start_consumer(&deployment, variant, "consume concurrency=2").await;
+    deployment.send(Message::new(TOPIC, "1").property("test", "stop")).await;
+    service.responses("1", 1).await;
+    tokio::time::sleep(HANDLER_TIME).await;
+    service.send("resume", "1");
+    assert_eq!(service.responses("1", 2).await, ["stopped", "handled"]);
 }
 
 async fn consumer_follows_a_switchover(variant: Variant, kind: DatabaseKind) {
@@ -121,7 +134,12 @@ async fn waiters_commit_when_the_first_writer_of_a_key_rolls_back(variant: Varia
         .await;
         service.send("resume", &first);
         for waiter in &waiters {
-            assert_eq!(service.responses(waiter, 1).await, ["done"], "{waiter}");
+            let mut response = service.responses(waiter, 1).await.remove(0);
+            // Only the Rust SDK has connections of its own, on which it can commit the key's row first.
+            if variant != RUST && response.contains("run the transaction again") {
+                response = service.run(&publish, waiter).await;
+            }
+            assert_eq!(response, "done", "{waiter}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use anyhow::{Result, ensure};
 use mq_admin::Admin;
@@ -108,6 +108,17 @@ impl Deployment {
         eventually("the consumer group is created", async || self.admin.put_group(&group).await).await;
     }
 
+    /// Without retries, a used attempt shows as a dead letter.
+    pub(super) async fn forbid_retries(&self) {
+        let group =
+            SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), retry_max_times: 0, ..Default::default() };
+        self.admin.put_group(&group).await.unwrap();
+    }
+
+    pub(super) fn broker(&mut self) -> &mut MqProcess {
+        self.mq.as_mut().expect("the deployment has started its own broker")
+    }
+
     pub(super) async fn driver(&self, variant: Variant) -> ServiceProcess {
         let command = if variant == RUST { rust_driver::command(self) } else { variant.driver(&self.options(), TOPIC) };
         ServiceProcess::start(command).await
@@ -135,6 +146,16 @@ impl Deployment {
         CheckerProcess::new(self.directory.path(), &arguments).unwrap().with_environment(&self.environment)
     }
 
+    /// Prepares one checker of the group for databases that have their tables.
+    pub(super) fn checker_of_shards(&self, shards: &[&ServiceDatabase]) -> CheckerProcess {
+        let sections: Vec<_> =
+            shards.iter().map(|shard| format!("[[database]]\nurl = '{}'\ngroups = ['{GROUP}']\n", shard.url)).collect();
+        let file = self.directory.path().join("checker.toml");
+        std::fs::write(&file, sections.join("\n")).unwrap();
+        let arguments = ["--config", file.to_str().unwrap(), "--nameserver", &self.name_server];
+        CheckerProcess::new(self.directory.path(), &arguments).unwrap().with_environment(&self.environment)
+    }
+
     pub(super) fn start_checker(&self) -> CheckerProcess {
         let mut checker = self.checker_of(&self.database);
         checker.start().unwrap();
@@ -145,6 +166,19 @@ impl Deployment {
     pub(super) async fn send(&self, message: Message) {
         let producer = Producer::builder(&self.name_server).send_timeout(TIMEOUT).build().await.unwrap();
         producer.send_by_hash(message, "one queue").await.unwrap();
+        producer.close().await;
+    }
+
+    /// Spreads one message for each number over all queues. `test` tells a driver's handler what to do.
+    pub(super) async fn send_numbers(&self, numbers: Range<usize>, test: Option<&'static str>) {
+        let producer = Producer::builder(&self.name_server).send_timeout(TIMEOUT).build().await.unwrap();
+        for number in numbers {
+            let mut message = Message::new(TOPIC, number.to_string());
+            if let Some(test) = test {
+                message = message.property("test", test);
+            }
+            producer.send(message).await.unwrap();
+        }
         producer.close().await;
     }
 

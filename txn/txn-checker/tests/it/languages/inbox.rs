@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use mq_client::{Message, UnixMillis};
-use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::fingerprint::inbox_fingerprint;
 use mq_test_support::{equal, eventually, matching};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
@@ -105,9 +104,7 @@ async fn only_a_bad_message_becomes_a_dead_letter_in_an_outage(variant: Variant,
     let deployment = Deployment::start(ServiceDatabase::create_at(kind, |name| server.url(name)).await, "").await;
     let database = &deployment.database;
     let _checker = deployment.start_checker();
-    // Without retries, a used attempt shows as a dead letter.
-    let group = SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), retry_max_times: 0, ..Default::default() };
-    deployment.admin.put_group(&group).await.unwrap();
+    deployment.forbid_retries().await;
     let mut first = deployment.driver(variant).await;
     let mut second = deployment.driver(variant).await;
     let orders: Vec<String> = (0..10).map(|order| format!("order-{order}")).collect();

@@ -13,11 +13,14 @@ mod explain;
 mod features;
 mod inbox;
 mod jdbc_urls;
+mod isolation;
+mod lifecycle;
 mod load_balancer;
 mod rust_driver;
 mod scaling;
 mod tls;
 mod tools;
+mod two_shards;
 
 /// Makes a module `$claim` with one test for each row, which calls the function `$claim` with the row's arguments.
 macro_rules! test_rows {
@@ -31,6 +34,18 @@ macro_rules! test_rows {
                 Box::pin(super::$claim($($argument),+)).await;
             })+
         }
+    };
+}
+
+/// Runs `$claim` in Spring, Go and Python on PostgreSQL.
+macro_rules! on_postgres {
+    ($claim:ident $(: $($further_rows:tt)+)?) => {
+        crate::languages::test_rows!($claim:
+            spring(SPRING_JDBC, Postgres),
+            go(GO_PGX, Postgres),
+            python(PYTHON_PSYCOPG, Postgres),
+            $($($further_rows)+)?
+        );
     };
 }
 
@@ -84,4 +99,4 @@ macro_rules! in_each_variant {
     };
 }
 
-use {in_each_language, in_each_variant, test_rows};
+use {in_each_language, in_each_variant, on_postgres, test_rows};
