@@ -8,6 +8,7 @@ use mq_client::ReceivedMessage;
 use super::{
     Inbox, InboxError, horizon,
     identity::{InboxLookupKeys, InboxMatch},
+    shard::InboxShard,
 };
 use crate::clock;
 use crate::database::{self, Database, DatabaseError, InboxBatchSql, SqlCommitError, SqlValue, UserTransaction};
@@ -26,6 +27,7 @@ impl<D: Database> Inbox<D> {
     /// message. `None` means that the handler gets it: it is new, or an operator repeats it.
     pub(super) async fn admit(
         &self,
+        shard: &InboxShard<D>,
         group: &str,
         batch: &[&ReceivedMessage],
     ) -> Result<(UserTransaction<D>, Vec<Option<InboxMatch>>), InboxError> {
@@ -36,7 +38,7 @@ impl<D: Database> Inbox<D> {
         // Overlapping batches lock their rows in the same order. The sort is stable, so the first message of a key wins.
         entries.sort_by(|one, other| one.identity.lock_order().cmp(&other.identity.lock_order()));
 
-        let mut work = self.begin().await?;
+        let mut work = shard.begin().await?;
         let mut matches = vec![None; batch.len()];
         let inserted = insert_all::<D>(&mut work.tx, &entries).await?;
         let all_are_new = inserted == entries.len() && verify_all::<D>(&mut work.tx, &entries).await?;
@@ -44,7 +46,7 @@ impl<D: Database> Inbox<D> {
             if inserted > 0 {
                 // These rows would make their own messages look like duplicates.
                 work.rollback().await?;
-                work = self.begin().await?;
+                work = shard.begin().await?;
             }
             for entry in &entries {
                 matches[entry.index] = admit_one::<D>(&mut work.tx, entry).await?;
@@ -56,7 +58,9 @@ impl<D: Database> Inbox<D> {
         }
         Ok((work, matches))
     }
+}
 
+impl<D: Database> InboxShard<D> {
     /// Makes sure that the earlier effects of known messages are on disk, so that the messages may be acknowledged. Call it
     /// after the transaction of [`Inbox::admit`] has ended.
     ///

@@ -93,6 +93,7 @@ impl DeliveryMode for AtLeastOnce {
         _: &str,
         handlers: &H,
         position: usize,
+        _shard: usize,
         batch: &[&ReceivedMessage],
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
         let messages = batch.iter().copied().cloned().collect();

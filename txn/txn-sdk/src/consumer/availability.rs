@@ -1,14 +1,18 @@
 //! Decides from the database's health checks whether a consumer is ready, and whether it keeps its queues.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::database::HealthCheck;
-use crate::metrics::TxnCounters;
+use crate::metrics::Counter;
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A consumer is not ready once its checks have failed or hung for this long.
@@ -16,22 +20,52 @@ pub(super) const NOT_READY_AFTER: Duration = Duration::from_secs(3);
 /// It then leaves its group. A restart of the database is usually over before.
 pub(super) const LEAVE_AFTER: Duration = Duration::from_secs(10);
 
-/// Repeats the check, and keeps [`TxnCounters::database_unconfirmed_since`] up to date.
-pub(super) async fn monitor(mut check: HealthCheck, counters: Arc<TxnCounters>) {
+/// What a consumer knows about one of its shards. A consumer without shards has one of these.
+#[derive(Debug, Default)]
+pub(super) struct ShardAvailability {
+    pub(super) postponed: Counter,
+    /// True from the warning about an outage until the next successful delivery.
+    pub(super) is_outage_logged: AtomicBool,
+    /// When the first health check began that has not succeeded. `None`: the last one has, or a delivery since.
+    pub(super) unconfirmed_since: Mutex<Option<Instant>>,
+}
+
+impl ShardAvailability {
+    fn downtime(&self) -> Duration {
+        self.unconfirmed_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    pub(super) async fn wait_until_down(&self) {
+        while self.downtime() < NOT_READY_AFTER {
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns for how long all shards have been down. If one shard were enough, its outage would stop every member of the group.
+pub(super) fn downtime(shards: &[ShardAvailability]) -> Duration {
+    shards.iter().map(ShardAvailability::downtime).min().unwrap_or_default()
+}
+
+/// Repeats the check of one shard, and keeps its [`ShardAvailability::unconfirmed_since`] up to date.
+pub(super) async fn monitor(mut check: HealthCheck, shards: Arc<[ShardAvailability]>, shard: usize) {
+    let state = &shards[shard];
     let mut postponed_before = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
-        let was_healthy = counters.database_unconfirmed_since.lock().is_none();
-        counters.database_unconfirmed_since.lock().get_or_insert_with(Instant::now);
+        let was_healthy = state.unconfirmed_since.lock().is_none();
+        state.unconfirmed_since.lock().get_or_insert_with(Instant::now);
         // Deliveries also fail if only new connections do, for example after a change of the password.
-        let postponed = counters.consumer_postponed.get();
-        let all_fail = postponed > postponed_before && counters.is_outage_logged.load(Ordering::Relaxed);
+        let postponed = state.postponed.get();
+        let all_fail = postponed > postponed_before && state.is_outage_logged.load(Ordering::Relaxed);
         match check.run(all_fail).await {
             Ok(()) => {
                 postponed_before = postponed;
-                *counters.database_unconfirmed_since.lock() = None;
+                *state.unconfirmed_since.lock() = None;
             }
-            Err(error) if was_healthy => tracing::warn!(%error, "the database has failed the consumer's health check"),
+            Err(error) if was_healthy => {
+                tracing::warn!(shard, %error, "the database has failed the consumer's health check")
+            }
             Err(_) => {}
         }
     }

@@ -11,8 +11,8 @@ pub(super) struct BatchQueue<T> {
 struct QueueEntry<T> {
     delivery: T,
     messages: usize,
-    /// `None`: the delivery joins no batch.
-    batch_handler: Option<usize>,
+    /// Equal for deliveries with the same handler and shard. `None`: the delivery joins no batch.
+    batch_key: Option<usize>,
     /// From this time on, the delivery waits for no further messages.
     due: Instant,
 }
@@ -22,8 +22,8 @@ impl<T> BatchQueue<T> {
         Self { max_batch, entries: Vec::new() }
     }
 
-    pub(super) fn push(&mut self, delivery: T, messages: usize, batch_handler: Option<usize>, due: Instant) {
-        self.entries.push(QueueEntry { delivery, messages, batch_handler, due });
+    pub(super) fn push(&mut self, delivery: T, messages: usize, batch_key: Option<usize>, due: Instant) {
+        self.entries.push(QueueEntry { delivery, messages, batch_key, due });
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
@@ -38,10 +38,10 @@ impl<T> BatchQueue<T> {
     pub(super) fn take(&mut self, now: Instant) -> Option<Vec<T>> {
         let oldest = self.entries.remove(self.first_ready(now)?);
         let mut batch = vec![oldest.delivery];
-        if oldest.batch_handler.is_some() {
+        if oldest.batch_key.is_some() {
             let mut room = self.max_batch.saturating_sub(oldest.messages);
             let others = self.entries.extract_if(.., |other| {
-                let fits = other.batch_handler == oldest.batch_handler && other.messages <= room;
+                let fits = other.batch_key == oldest.batch_key && other.messages <= room;
                 if fits {
                     room -= other.messages;
                 }
@@ -58,12 +58,12 @@ impl<T> BatchQueue<T> {
             if entry.due <= now {
                 return Some(index);
             }
-            if !not_full.contains(&entry.batch_handler) {
-                let of_handler = self.entries.iter().filter(|other| other.batch_handler == entry.batch_handler);
-                if of_handler.map(|other| other.messages).sum::<usize>() >= self.max_batch {
+            if !not_full.contains(&entry.batch_key) {
+                let of_key = self.entries.iter().filter(|other| other.batch_key == entry.batch_key);
+                if of_key.map(|other| other.messages).sum::<usize>() >= self.max_batch {
                     return Some(index);
                 }
-                not_full.push(entry.batch_handler);
+                not_full.push(entry.batch_key);
             }
         }
         None

@@ -1,7 +1,10 @@
 //! Divides messages into batches, and decides what follows a failure. A single message is a batch of one. Knows no broker
 //! and no database.
 
-use std::{collections::VecDeque, sync::atomic::Ordering};
+use std::{
+    collections::{HashSet, VecDeque},
+    sync::atomic::Ordering,
+};
 
 use mq_client::{MessageQueue, ReceivedMessage, property};
 use tracing::Instrument;
@@ -17,7 +20,7 @@ const MAX_LOST_CONNECTIONS: u32 = 3;
 /// What follows a failed batch.
 #[derive(Clone, Copy, Debug)]
 enum FailureAction {
-    /// The database or a partner is unavailable, so all remaining messages wait.
+    /// The database or a partner is unavailable, so all remaining messages of the shard wait.
     Postpone,
     Split,
     /// The next transaction shows whether the database is available.
@@ -28,8 +31,7 @@ enum FailureAction {
 
 /// `lost_before` counts the connections that the batch's first message has lost alone, before this failure.
 fn decide(error: &DeliveryError, batch: &[&ReceivedMessage], lost_before: u32) -> FailureAction {
-    // The inbox's own statements succeed for every valid message.
-    if matches!(error, DeliveryError::Inbox(InboxError::Database(_)) | DeliveryError::Outage(_)) {
+    if is_outage(error) {
         return FailureAction::Postpone;
     }
     let [message] = batch else { return FailureAction::Split };
@@ -40,20 +42,38 @@ fn decide(error: &DeliveryError, batch: &[&ReceivedMessage], lost_before: u32) -
     FailureAction::Fail
 }
 
+fn is_outage(error: &DeliveryError) -> bool {
+    // The inbox's own statements succeed for every valid message.
+    matches!(
+        error,
+        DeliveryError::Inbox(InboxError::Database(_)) | DeliveryError::Outage(_) | DeliveryError::ShardDown(_)
+    )
+}
+
 fn order_key(message: &ReceivedMessage) -> (&MessageQueue, &str) {
     (&message.queue, message.property(property::SHARDING_KEY).unwrap_or_default())
 }
 
+/// Takes messages out of the batches that have not run. It visits them in the order in which they would run.
+fn remove_messages(parts: &mut VecDeque<Vec<usize>>, mut must_wait: impl FnMut(usize) -> bool) {
+    parts.retain_mut(|part| {
+        part.retain(|index| !must_wait(*index));
+        !part.is_empty()
+    });
+}
+
 impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
     /// Handles messages that have arrived together, as [`Consumer::deliver`] handles one. Consecutive messages for one
-    /// batch handler share a call. Returns one result for each message, in the same order.
+    /// batch handler and shard share a call. Returns one result for each message, in the same order.
     pub async fn deliver_batch(&self, messages: Vec<ReceivedMessage>) -> Vec<DeliveryResult> {
         let mut results = vec![None; messages.len()];
         let mut postponed_because = "an earlier message of its order key has failed".to_owned();
-        let mut parts = self.partition(&messages);
+        let shards: Vec<_> = messages.iter().map(|message| self.mode.shard_of(message)).collect();
+        let mut parts = self.partition(&messages, &shards);
         while let Some(mut part) = parts.pop_front() {
             let batch: Vec<_> = part.iter().map(|index| &messages[*index]).collect();
-            let error = match self.attempt(&batch).await {
+            let shard = shards[part[0]];
+            let error = match self.attempt(shard, &batch).await {
                 Ok(matches) => {
                     for (index, known) in part.into_iter().zip(matches) {
                         results[index] = Some(self.record_success(&messages[index], known));
@@ -68,9 +88,17 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
             }
             match decide(&error, &batch, lost_before) {
                 FailureAction::Postpone => {
-                    self.record_outage(&error);
                     postponed_because = error.to_string();
-                    break;
+                    // An order key may continue in another shard.
+                    let mut waiting_keys: HashSet<_> = batch.iter().copied().map(order_key).collect();
+                    remove_messages(&mut parts, |index| {
+                        let key = order_key(&messages[index]);
+                        if shards[index] == shard {
+                            waiting_keys.insert(key);
+                            return true;
+                        }
+                        self.options.is_ordered && waiting_keys.contains(&key)
+                    });
                 }
                 FailureAction::Split => {
                     tracing::info!(topic = %batch[0].topic, messages = batch.len(), %error, "a batch failed and is split");
@@ -82,10 +110,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                 FailureAction::Fail => {
                     results[part[0]] = Some(self.record_failure(batch[0], &error));
                     if self.options.is_ordered {
-                        for later in &mut parts {
-                            later.retain(|index| order_key(&messages[*index]) != order_key(batch[0]));
-                        }
-                        parts.retain(|later| !later.is_empty());
+                        remove_messages(&mut parts, |index| order_key(&messages[index]) == order_key(batch[0]));
                     }
                 }
             }
@@ -95,14 +120,20 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
     }
 
     /// Returns the positions of the messages of each batch. A suspect stays alone.
-    fn partition(&self, messages: &[ReceivedMessage]) -> VecDeque<Vec<usize>> {
+    fn partition(&self, messages: &[ReceivedMessage], shards: &[Option<usize>]) -> VecDeque<Vec<usize>> {
         let batch_handler = |message| match self.suspects.lost_connections(message) {
             Some(_) => None,
             None => self.subscriptions.batch_handler(message),
         };
         let mut parts: VecDeque<Vec<usize>> = VecDeque::new();
         for (index, message) in messages.iter().enumerate() {
-            if let Some(part) = parts.back_mut()
+            // A message may overtake the batches of other shards, but no message of its order key.
+            let must_follow = |earlier: &usize| {
+                shards[*earlier] == shards[index]
+                    || (self.options.is_ordered && order_key(&messages[*earlier]) == order_key(message))
+            };
+            if let Some(part) = parts.iter_mut().rfind(|part| part.iter().any(must_follow))
+                && shards[part[0]] == shards[index]
                 && part.len() < self.options.max_batch
                 && let Some(handler) = batch_handler(message)
                 && batch_handler(&messages[part[0]]) == Some(handler)
@@ -116,7 +147,12 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
     }
 
     /// Handles one batch. Each message has a span, and the handler runs in the first one.
-    async fn attempt(&self, batch: &[&ReceivedMessage]) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
+    async fn attempt(
+        &self,
+        shard: Option<usize>,
+        batch: &[&ReceivedMessage],
+    ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
+        let shard = shard.ok_or(InboxError::NoShard)?;
         let spans: Vec<_> = batch.iter().map(|message| trace::delivery_span(&self.group, message)).collect();
         let first = batch[0];
         if first.repeats {
@@ -124,25 +160,31 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         }
         let result = match self.subscriptions.handler(first) {
             Ok(position) => {
-                let processing = self.mode.process(&self.group, &self.handlers, position, batch);
-                mq_process::catch_async(processing.instrument(spans[0].clone()))
-                    .await
-                    .unwrap_or(Err(DeliveryError::Panic))
+                let processing = mq_process::catch_async(
+                    self.mode.process(&self.group, &self.handlers, position, shard, batch).instrument(spans[0].clone()),
+                );
+                tokio::select! {
+                    biased;
+                    // Calls that wait for one shard would use up the concurrency of all.
+                    () = self.shards[shard].wait_until_down(), if self.shards.len() > 1 => Err(DeliveryError::ShardDown(shard)),
+                    result = processing => result.unwrap_or(Err(DeliveryError::Panic)),
+                }
             }
             Err(error) => Err(DeliveryError::Handler { error, lost_connection: false }),
         };
         if let Err(error) = &result {
             spans.iter().for_each(|span| trace::record_failure(span, error));
         }
+        match &result {
+            Ok(_) => self.record_available(shard),
+            Err(error) if is_outage(error) => self.record_outage(shard, error),
+            Err(_) => {}
+        }
         result
     }
 
     fn record_success(&self, message: &ReceivedMessage, known: Option<InboxMatch>) -> DeliveryResult {
         self.suspects.remove(message);
-        *self.counters.database_unconfirmed_since.lock() = None;
-        if self.counters.is_outage_logged.swap(false, Ordering::Relaxed) {
-            tracing::info!(group = %self.group, "{} is available again", M::DEPENDENCY);
-        }
         match known {
             None => {
                 self.counters.consumer_handled.add_one();
@@ -176,10 +218,18 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         DeliveryResult::RetryLater(error.to_string())
     }
 
-    fn record_outage(&self, error: &DeliveryError) {
+    fn record_available(&self, shard: usize) {
+        *self.shards[shard].unconfirmed_since.lock() = None;
+        if self.shards[shard].is_outage_logged.swap(false, Ordering::Relaxed) {
+            tracing::info!(group = %self.group, shard, "{} is available again", M::DEPENDENCY);
+        }
+    }
+
+    fn record_outage(&self, shard: usize, error: &DeliveryError) {
         self.counters.consumer_postponed.add_one();
-        if !self.counters.is_outage_logged.swap(true, Ordering::Relaxed) {
-            tracing::warn!(group = %self.group, %error, "{} is unavailable; messages wait and use no retries", M::DEPENDENCY);
+        self.shards[shard].postponed.add_one();
+        if !self.shards[shard].is_outage_logged.swap(true, Ordering::Relaxed) {
+            tracing::warn!(group = %self.group, shard, %error, "{} is unavailable; messages wait and use no retries", M::DEPENDENCY);
         }
     }
 }

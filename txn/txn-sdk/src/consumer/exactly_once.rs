@@ -3,6 +3,7 @@
 
 use std::{fmt::Display, time::Duration};
 
+use futures_util::future::join_all;
 use mq_client::{PushConsumerBuilder, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 use serde::de::DeserializeOwned;
@@ -13,7 +14,7 @@ use super::{
     Consumer, ConsumerCounters, DeliveryResult, HandlerError, HandlerList, Handlers, Inbox, InboxError, Msg,
     Subscription,
 };
-use super::{admission::new_messages, availability, identity::InboxMatch};
+use super::{admission::new_messages, availability, horizon::InboxCleaner, identity::InboxMatch, shard::InboxShard};
 use crate::database::{Database, DatabaseError, HealthCheck, UserTransaction};
 use crate::failpoints::reach;
 use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
@@ -82,7 +83,9 @@ impl<D: Database, H: Handlers<Inbox<D>>> Consumer<Inbox<D>, H> {
     /// Returns the driver's error if the database cannot be reached, if the tables were not [prepared](Self::prepare),
     /// or if a batch waits five seconds for a lock. Earlier batches stay deleted.
     pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
-        self.mode.cleaner(&self.group)?.clean(now, &CancellationToken::new()).await
+        let clean = |cleaner: InboxCleaner<D>| async move { cleaner.clean(now, &CancellationToken::new()).await };
+        let rounds: Vec<_> = self.mode.cleaners(&self.group)?.into_iter().map(clean).collect();
+        join_all(rounds).await.into_iter().sum()
     }
 
     /// Handles a message once more although it had its effect, to repair something. `mq admin message repeat` has a running
@@ -99,19 +102,32 @@ impl<D: Database> DeliveryMode for Inbox<D> {
     async fn start(
         &self,
         group: &str,
-        ConsumerCounters(counters): ConsumerCounters,
+        counters: ConsumerCounters,
         stopped: CancellationToken,
     ) -> Result<(), DatabaseError> {
         self.prepare_group(group).await?;
-        tokio::spawn(mq_process::essential("the inbox cleanup task", self.cleaner(group)?.run_until(stopped.clone())));
-        if let Some(mut check) = HealthCheck::new(self.database()?) {
+        for cleaner in self.cleaners(group)? {
+            tokio::spawn(mq_process::essential("the inbox cleanup task", cleaner.run_until(stopped.clone())));
+        }
+        for (index, shard) in self.shards.iter().enumerate() {
+            let Some(mut check) = HealthCheck::new(shard.database()?) else { continue };
             // This opens the connection before the first delivery. The monitor reports an error that lasts.
             let _ = Box::pin(check.run(false)).await;
+            let monitor = Box::pin(availability::monitor(check, counters.shards.clone(), index));
+            let stopped = stopped.clone();
             tokio::spawn(mq_process::essential("the database's health check", async move {
-                stopped.run_until_cancelled(Box::pin(availability::monitor(check, counters))).await;
+                stopped.run_until_cancelled(monitor).await;
             }));
         }
         Ok(())
+    }
+
+    fn shard_count(&self) -> usize {
+        self.shards.len()
+    }
+
+    fn shard_of(&self, message: &ReceivedMessage) -> Option<usize> {
+        self.router.route(message, self.shards.len())
     }
 
     fn configure(&self, group: &str, client: PushConsumerBuilder) -> Result<PushConsumerBuilder, DatabaseError> {
@@ -127,23 +143,25 @@ impl<D: Database> DeliveryMode for Inbox<D> {
         group: &str,
         handlers: &H,
         position: usize,
+        shard: usize,
         batch: &[&ReceivedMessage],
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
         reach("inbox-before-row");
-        let (work, matches) = self.admit(group, batch).await?;
+        let shard = &self.shards[shard];
+        let (work, matches) = self.admit(shard, group, batch).await?;
         let new: Vec<_> = new_messages(batch, &matches).into_iter().cloned().collect();
         if new.is_empty() {
             work.rollback_and_confirm().await.map_err(InboxError::Database)?;
         } else {
-            self.run_handler(handlers, position, work, new).await?;
+            shard.run_handler(handlers, position, work, new).await?;
         }
-        self.confirm_duplicates(group, batch, &matches).await?;
+        shard.confirm_duplicates(group, batch, &matches).await?;
         Ok(matches)
     }
 }
 
-impl<D: Database> Inbox<D> {
-    async fn run_handler<H: Handlers<Self>>(
+impl<D: Database> InboxShard<D> {
+    async fn run_handler<H: Handlers<Inbox<D>>>(
         &self,
         handlers: &H,
         position: usize,
@@ -153,7 +171,7 @@ impl<D: Database> Inbox<D> {
         reach("inbox-after-row");
         let session = D::session(&work.tx).clone();
         let dialect = session.dialect();
-        let mut effect = Transaction::for_handler(work, self.shared());
+        let mut effect = Transaction::for_handler(work, self.producer.clone());
         let handled = tokio::select! {
             biased;
             handled = handlers.call(position, &mut effect, messages) => handled,

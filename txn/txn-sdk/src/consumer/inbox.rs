@@ -5,17 +5,15 @@ use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use mq_client::{InboxStatus, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
-use tokio::sync::OnceCell;
 
 use super::{
     horizon::InboxCleaner,
     identity::{DedupeKey, InboxLookupKeys, InboxMatch},
     retention,
+    shard::{InboxShard, ShardRouter},
 };
-use crate::database::{
-    Database, DatabaseError, MaintenancePool, SdkPool, SdkPoolSize, SqlCommitError, TransactionPool, UserTransaction,
-};
-use crate::producer::{ProducerState, TxnProducer};
+use crate::database::{Database, DatabaseError, MaintenancePool, SdkPool};
+use crate::producer::TxnProducer;
 use crate::schema;
 
 pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -35,6 +33,11 @@ pub enum InboxError {
     /// The message's key is empty, or the function of [`DedupeKey::by`] returned `None`.
     #[error("the message has neither a unique id nor a key, so the inbox cannot recognise it when it comes again")]
     NoKey,
+    /// The function of [`Inbox::shard_by`] returned `None` or too large an index, or it panicked.
+    #[error(
+        "the message has no shard: the function of Inbox::shard_by must return the index of one of the inbox's databases"
+    )]
+    NoShard,
     /// The inbox uses [`DedupeKey::Business`], and the message has more than one key.
     #[error("the message has several KEYS: choose one of them with DedupeKey::by")]
     SeveralKeys,
@@ -84,15 +87,11 @@ impl fmt::Debug for EffectDescriber {
 /// Remembers in `D` which messages have had their effect there.
 #[derive(Clone, Debug)]
 pub struct Inbox<D: Database> {
-    /// `None`: the database is not supported.
-    pool: Option<TransactionPool<D>>,
-    /// Set once [`SdkPool::set_up`] has succeeded. Its probe of a pooler opens many connections, so it runs only once.
-    is_set_up: Arc<OnceCell<()>>,
+    pub(super) shards: Vec<InboxShard<D>>,
+    pub(super) router: ShardRouter,
     key: DedupeKey,
     retention: Duration,
     delete_delay: Duration,
-    /// The producer that sends what handlers publish. It lives as long as the consumer.
-    producer: Option<Arc<ProducerState>>,
     describe: Option<EffectDescriber>,
 }
 
@@ -103,27 +102,49 @@ impl<D: Database> Inbox<D> {
     /// # Panics
     /// Outside a tokio runtime, which its pool needs.
     pub fn new(database: D) -> Self {
-        Self::with_pool(SdkPool::new(&database).ok())
+        Self::with_shards([database])
     }
 
-    fn with_pool(pool: Option<SdkPool<D>>) -> Self {
+    /// Makes an inbox in each of these databases. [`Inbox::shard_by`] chooses one for each message.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime, which its pools need.
+    pub fn with_shards(databases: impl IntoIterator<Item = D>) -> Self {
+        Self::from_shards(databases.into_iter().map(|database| InboxShard::new(&database)).collect())
+    }
+
+    fn from_shards(shards: Vec<InboxShard<D>>) -> Self {
         Self {
-            pool: pool.map(TransactionPool::new),
-            is_set_up: Arc::default(),
+            shards,
+            router: ShardRouter(None),
             key: DedupeKey::default(),
             retention: DEFAULT_RETENTION,
             delete_delay: DEFAULT_DELETE_DELAY,
-            producer: None,
             describe: None,
         }
     }
 
     /// Makes an inbox in the database of `producer`, so that handlers can [publish](crate::Transaction::publish)
     /// messages through that producer. Shut the producer down after the consumer.
+    ///
+    /// A producer with several shards gives the inbox the same shards, so call [`Inbox::shard_by`], too.
     pub fn for_producer(producer: &TxnProducer<D>) -> Self {
-        let is_set_up = Arc::new(OnceCell::new_with(Some(())));
-        let pool = producer.database().sibling(SdkPoolSize::Same);
-        Self { is_set_up, producer: Some(producer.shared()), ..Self::with_pool(Some(pool)) }
+        if producer.needs_shard() {
+            Self::from_shards(producer.shards().iter().map(InboxShard::for_producer).collect())
+        } else {
+            Self::from_shards(vec![InboxShard::for_producer(producer)])
+        }
+    }
+
+    /// Sets the function that returns the index of a message's shard. The handler's transaction begins in that database. A
+    /// message [without a shard](InboxError::NoShard) fails, and uses a retry.
+    ///
+    /// The result may depend only on the message's content, because only that shard recognises a copy. Messages with one
+    /// [business key](DedupeKey::Business) need the same shard.
+    #[must_use]
+    pub fn shard_by(mut self, choose: impl Fn(&ReceivedMessage) -> Option<usize> + Send + Sync + 'static) -> Self {
+        self.router = ShardRouter(Some(Arc::new(choose)));
+        self
     }
 
     /// Sets what makes two deliveries the same message. By default this is the unique id and the content. With a [business
@@ -175,15 +196,22 @@ impl<D: Database> Inbox<D> {
     /// * [`DatabaseError::SchemaLocked`]: another instance has been migrating for ten seconds.
     /// * [`DatabaseError::MigrationRequired`]: tables are missing or too old, and the user may not create them.
     /// * [`DatabaseError::UnsafePooler`]: a pooler in front of PostgreSQL could mix up statements.
+    /// * [`DatabaseError::InvalidShards`]: the inbox has no database, or several without [`Inbox::shard_by`].
     /// * The driver's error: the database cannot be reached, or the user may not read the tables.
     pub async fn prepare(&self) -> Result<(), DatabaseError> {
-        self.is_set_up.get_or_try_init(|| async { self.database()?.set_up().await }).await?;
-        schema::prepare(self.database()?).await
+        if self.shards.is_empty() || (self.shards.len() > 1 && self.router.0.is_none()) {
+            return Err(DatabaseError::InvalidShards(self.shards.len()));
+        }
+        for shard in &self.shards {
+            shard.set_up().await?;
+            schema::prepare(shard.database()?).await?;
+        }
+        Ok(())
     }
 
-    /// Says whether all migrations have run. It runs none.
+    /// Says whether all migrations have run in the database of [`Inbox::new`]. It runs none.
     pub(crate) async fn is_migrated(&self) -> Result<bool, DatabaseError> {
-        self.is_set_up.get_or_try_init(|| async { self.database()?.set_up().await }).await?;
+        self.shards[0].set_up().await?;
         let pool = MaintenancePool::new(self.database()?, 1, schema::LOCK_TIMEOUT);
         let is_current = schema::is_current(&pool).await;
         pool.close().await;
@@ -193,27 +221,26 @@ impl<D: Database> Inbox<D> {
     /// Prepares the tables, and stores the group's retention.
     pub(super) async fn prepare_group(&self, group: &str) -> Result<(), DatabaseError> {
         self.prepare().await?;
-        let pool = MaintenancePool::new(self.database()?, 1, schema::LOCK_TIMEOUT);
-        let stored = Box::pin(retention::store(&pool, group, self.retention)).await;
-        pool.close().await;
-        stored
+        for pool in self.maintenance_pools(schema::LOCK_TIMEOUT)? {
+            let stored = Box::pin(retention::store(&pool, group, self.retention)).await;
+            pool.close().await;
+            stored?;
+        }
+        Ok(())
     }
 
+    /// Returns the database of [`Inbox::new`].
     pub(crate) fn database(&self) -> Result<&SdkPool<D>, DatabaseError> {
-        self.pool.as_ref().map(TransactionPool::database).ok_or(DatabaseError::Unsupported)
+        self.shards[0].database()
     }
 
-    pub(super) async fn begin(&self) -> Result<UserTransaction<D>, DatabaseError> {
-        let pool = self.pool.as_ref().ok_or(DatabaseError::Unsupported)?;
-        Box::pin(pool.begin(&[])).await.map_err(SqlCommitError::into_error)
+    /// Makes a pool of one connection for each shard.
+    fn maintenance_pools(&self, lock_timeout: Duration) -> Result<Vec<MaintenancePool<D>>, DatabaseError> {
+        self.shards.iter().map(|shard| Ok(MaintenancePool::new(shard.database()?, 1, lock_timeout))).collect()
     }
 
     pub(super) fn lookup_keys(&self, group: &str, message: &ReceivedMessage) -> Result<InboxLookupKeys, InboxError> {
         InboxLookupKeys::new(group, message, &self.key)
-    }
-
-    pub(super) fn shared(&self) -> Option<Arc<ProducerState>> {
-        self.producer.clone()
     }
 
     /// Returns a handle that says whether a message had its effect. It uses a connection of its own. `mq explain` asks a
@@ -224,25 +251,26 @@ impl<D: Database> Inbox<D> {
     /// [`DatabaseError::Unsupported`] if a connection of sea-orm is of another kind than the enabled features. It does
     /// not connect yet, so it has no other errors.
     pub fn reader(&self, group: impl Into<String>) -> Result<InboxReader<D>, DatabaseError> {
-        let maintenance_pool = MaintenancePool::new(self.database()?, 1, LOOKUP_TIMEOUT);
         Ok(InboxReader {
-            maintenance_pool,
+            pools: self.maintenance_pools(LOOKUP_TIMEOUT)?,
+            router: self.router.clone(),
             key: self.key.clone(),
             group: group.into(),
             describe: self.describe.clone(),
         })
     }
 
-    pub(crate) fn cleaner(&self, group: &str) -> Result<InboxCleaner<D>, DatabaseError> {
-        let maintenance_pool = MaintenancePool::new(self.database()?, 1, LOCK_TIMEOUT);
-        Ok(InboxCleaner::new(maintenance_pool, group, self.retention, self.delete_delay))
+    pub(super) fn cleaners(&self, group: &str) -> Result<Vec<InboxCleaner<D>>, DatabaseError> {
+        let pools = self.maintenance_pools(LOCK_TIMEOUT)?;
+        Ok(pools.into_iter().map(|pool| InboxCleaner::new(pool, group, self.retention, self.delete_delay)).collect())
     }
 }
 
 /// Says whether messages had their effect. Made by [`Inbox::reader`].
 #[derive(Clone, Debug)]
 pub struct InboxReader<D> {
-    maintenance_pool: MaintenancePool<D>,
+    pools: Vec<MaintenancePool<D>>,
+    router: ShardRouter,
     key: DedupeKey,
     group: String,
     describe: Option<EffectDescriber>,
@@ -265,8 +293,8 @@ impl<D: Database> InboxReader<D> {
 
     async fn row(&self, message: &ReceivedMessage) -> Result<InboxStatus, InboxError> {
         let identity = InboxLookupKeys::new(&self.group, message, &self.key)?;
-        let rows =
-            self.maintenance_pool.rows(self.maintenance_pool.dialect().select_inbox, &identity.lookup_values()).await?;
+        let pool = &self.pools[self.router.route(message, self.pools.len()).ok_or(InboxError::NoShard)?];
+        let rows = pool.rows(pool.dialect().select_inbox, &identity.lookup_values()).await?;
         Ok(match identity.find_match(&rows, false) {
             Some(InboxMatch::SameMessage { key, at, .. }) => InboxStatus::Done { key, at, effect: None },
             Some(InboxMatch::OtherMessage { key, at, by, .. }) => InboxStatus::KeyTaken { key, at, by },

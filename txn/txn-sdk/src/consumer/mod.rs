@@ -13,6 +13,7 @@ mod inbox;
 mod mode;
 mod retention;
 mod run;
+mod shard;
 mod subscription;
 mod suspects;
 
@@ -23,6 +24,7 @@ use mq_client::{ReceivedMessage, SecurityOptions};
 use crate::database::Database;
 use crate::metrics::{MetricSample, TxnCounters};
 pub use at_least_once::AtLeastOnce;
+use availability::ShardAvailability;
 use handlers::HandlerArgument;
 pub use handlers::{HandlerError, HandlerList, Handlers, Msg, NoHandler};
 pub use identity::DedupeKey;
@@ -74,12 +76,13 @@ impl ConsumerBuilder {
         self.with_mode(AtLeastOnce { outage_probe: None })
     }
 
-    fn with_mode<M>(self, mode: M) -> Consumer<M, NoHandler> {
+    fn with_mode<M: DeliveryMode>(self, mode: M) -> Consumer<M, NoHandler> {
         let Self { name_servers, security, group } = self;
         Consumer {
             name_servers,
             security,
             group,
+            shards: (0..mode.shard_count()).map(|_| ShardAvailability::default()).collect(),
             mode,
             handlers: NoHandler,
             options: ConsumerOptions {
@@ -115,6 +118,7 @@ pub struct Consumer<M, H> {
     subscriptions: SubscriptionTable,
     counters: Arc<TxnCounters>,
     suspects: SuspectMessages,
+    shards: Arc<[ShardAvailability]>,
 }
 
 struct ConsumerOptions {
@@ -129,21 +133,24 @@ struct ConsumerOptions {
 
 /// The counters of a consumer.
 #[derive(Clone, Debug)]
-pub struct ConsumerCounters(Arc<TxnCounters>);
+pub struct ConsumerCounters {
+    counters: Arc<TxnCounters>,
+    shards: Arc<[ShardAvailability]>,
+}
 
 impl ConsumerCounters {
     /// Returns false once the inbox's database has been unreachable, silent or read-only for three seconds. Use it for a readiness
-    /// check. It is always true without an inbox, and on SQLite.
+    /// check. It is always true without an inbox, and on SQLite. With shards, it is true while any of them is available.
     #[must_use]
     pub fn is_database_available(&self) -> bool {
-        self.0.database_downtime() < availability::NOT_READY_AFTER
+        availability::downtime(&self.shards) < availability::NOT_READY_AFTER
     }
 
     /// Returns `consumer_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total`,
     /// `consumer_failed_total`, `consumer_postponed_total` and the gauge `consumer_stuck_keys`.
     #[must_use]
     pub fn samples(&self) -> Vec<MetricSample> {
-        self.0.consumer_samples()
+        self.counters.consumer_samples()
     }
 }
 
@@ -180,11 +187,21 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         subscription: Subscription,
         handler: F,
     ) -> Consumer<M, HandlerList<F, A, E, H>> {
-        let Self { name_servers, security, group, mode, handlers, mut subscriptions, options, counters, suspects } =
-            self;
+        let Self {
+            name_servers,
+            security,
+            group,
+            mode,
+            handlers,
+            mut subscriptions,
+            options,
+            counters,
+            suspects,
+            shards,
+        } = self;
         let position = subscriptions.add(subscription, A::IS_BATCH);
         let handlers = HandlerList { position, handler, rest: handlers, signature: PhantomData };
-        Consumer { name_servers, security, group, mode, handlers, subscriptions, options, counters, suspects }
+        Consumer { name_servers, security, group, mode, handlers, subscriptions, options, counters, suspects, shards }
     }
 
     /// Sets how many calls of handlers run at the same time. Each has one message or one batch. The default is 20.
@@ -262,7 +279,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
     /// Returns the counters, which stay readable while the consumer runs.
     #[must_use]
     pub fn counters(&self) -> ConsumerCounters {
-        ConsumerCounters(self.counters.clone())
+        ConsumerCounters { counters: self.counters.clone(), shards: self.shards.clone() }
     }
 
     /// Handles one message as if a broker had delivered it. Never fails and never panics. Use it for tests, with

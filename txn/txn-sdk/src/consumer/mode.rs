@@ -23,6 +23,17 @@ pub trait DeliveryMode: sealed::Sealed + Sized {
         Ok(())
     }
 
+    #[doc(hidden)]
+    fn shard_count(&self) -> usize {
+        1
+    }
+
+    /// Returns the index of the message's shard, if it has one.
+    #[doc(hidden)]
+    fn shard_of(&self, _: &ReceivedMessage) -> Option<usize> {
+        Some(0)
+    }
+
     /// Runs each time the consumer joins its group.
     #[doc(hidden)]
     fn configure(&self, _group: &str, client: PushConsumerBuilder) -> Result<PushConsumerBuilder, DatabaseError> {
@@ -36,6 +47,7 @@ pub trait DeliveryMode: sealed::Sealed + Sized {
         group: &str,
         handlers: &H,
         position: usize,
+        shard: usize,
         batch: &[&ReceivedMessage],
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError>;
 }
@@ -59,6 +71,8 @@ pub enum DeliveryError {
     /// The handler has failed because something that it calls is unavailable.
     #[error(transparent)]
     Outage(HandlerError),
+    #[error("shard {0} fails its health checks")]
+    ShardDown(usize),
     #[error("the handler panicked")]
     Panic,
 }

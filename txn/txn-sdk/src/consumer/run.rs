@@ -14,13 +14,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::availability::{CHECK_INTERVAL, LEAVE_AFTER};
+use super::availability::{self, CHECK_INTERVAL, LEAVE_AFTER};
 use super::{Consumer, DeliveryMode, DeliveryResult, Handlers, SubscriptionTable, batch_queue::BatchQueue};
 use crate::database::DatabaseError;
 use crate::failpoints::reach_soon;
 
 /// How often the waiting deliveries of lost queues are given up. A rebalance waits for them.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A postponed message counts against the client's concurrency. A consumer with shards takes this many more messages, so that
+/// those of a shard that is down leave room for the others.
+const MAX_POSTPONED_MESSAGES: usize = 4096;
 
 /// Why a consumer did not start.
 #[derive(Debug, thiserror::Error)]
@@ -160,7 +163,11 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                     // A delivery lingers only once.
                     let lingers = batch_handler.is_some() && delivery.done == 0 && !lease.is_retry();
                     let due = if lingers { now + self.options.linger } else { now };
-                    waiting.push(delivery, messages, batch_handler, due);
+                    // Each shard fills its own batches.
+                    let batch_key = batch_handler.and_then(|handler| {
+                        Some(handler * self.shards.len() + self.mode.shard_of(&delivery.messages[0])?)
+                    });
+                    waiting.push(delivery, messages, batch_key, due);
                 } else {
                     // Behind a backlog, the operator's request would time out and still have its effect.
                     running.push(self.handle(vec![delivery]));
@@ -190,7 +197,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                 started = client.start() => started.map_err(Box::new)?,
                 () = &mut shutdown => return Ok(()), // no broker has responded yet
             };
-            while !is_stopping && self.counters.database_downtime() < LEAVE_AFTER {
+            while !is_stopping && availability::downtime(&self.shards) < LEAVE_AFTER {
                 self.counters.consumer_stuck_keys.store(consumer.stuck_keys().len() as u64, Ordering::Relaxed);
                 is_stopping = timeout(CHECK_INTERVAL, &mut shutdown).await.is_ok();
             }
@@ -216,6 +223,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         let max_batch = if batch_handlers > 0 { self.options.max_batch } else { 1 };
         // Under a backlog, a full batch waits behind each running one. Each handler needs room to fill a batch.
         let waiting_batches = if max_batch > 1 { self.options.concurrency.max(batch_handlers) } else { 0 };
+        let postponed = if self.shards.len() > 1 { MAX_POSTPONED_MESSAGES } else { 0 };
         let builder = PushConsumer::builder(self.name_servers.as_str())
             .client_options(|options| {
                 options.security.clone_from(&self.security);
@@ -224,7 +232,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
             .group(self.group.as_str())
             .consume_from(ConsumeFrom::First)
             .options(|options| {
-                options.concurrency = (self.options.concurrency + waiting_batches) * max_batch;
+                options.concurrency = (self.options.concurrency + waiting_batches) * max_batch + postponed;
                 options.retry_concurrency = Some(self.options.concurrency / 2);
                 options.batch = if self.options.is_ordered { max_batch } else { 1 };
                 options.max_reconsume_times = self.options.max_retries;

@@ -356,6 +356,9 @@ pub enum DatabaseError {
     /// A savepoint was neither committed nor rolled back nor dropped before the commit.
     #[error("a nested transaction is still open: end it before the commit")]
     NestedTransactionOpen,
+    /// An inbox has this number of databases, and cannot choose one for a message.
+    #[error("the inbox has {0} databases: give it one, or several and a function for Inbox::shard_by")]
+    InvalidShards(usize),
     /// A setting of the database lets it lose commits. The text names the setting.
     #[error("a commit might not survive a power cut or a failover: {0}")]
     NotDurable(&'static str),

@@ -6,13 +6,11 @@ mod collector;
 
 use std::{
     collections::HashSet,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
-    time::Duration,
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use mq_client::Verdict;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use crate::id::TransactionId;
 #[cfg(feature = "prometheus")]
@@ -44,11 +42,7 @@ pub(crate) struct TxnCounters {
     pub(crate) inbox_too_old: Counter,
     pub(crate) consumer_failed: Counter,
     pub(crate) consumer_postponed: Counter,
-    /// True from a consumer's warning about an outage until its next successful delivery.
-    pub(crate) is_outage_logged: AtomicBool,
     pub(crate) consumer_stuck_keys: AtomicU64,
-    /// When the first health check began that has not succeeded. `None`: the last one has, or a delivery since.
-    pub(crate) database_unconfirmed_since: Mutex<Option<Instant>>,
 }
 
 /// The successful reads of a watcher. Each looks for a batch of markers.
@@ -76,10 +70,6 @@ impl Counter {
 }
 
 impl TxnCounters {
-    pub(crate) fn database_downtime(&self) -> Duration {
-        self.database_unconfirmed_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
-    }
-
     pub(crate) fn count_check(&self, verdict: Verdict) {
         match verdict {
             Verdict::Commit => &self.check_commit,

@@ -227,6 +227,7 @@ fn the_guide_and_the_readmes_show_code_that_runs_here() {
         "tests/it/recipes.rs",
         "tests/it/transaction_recipes.rs",
         "tests/it/ordered_consumer.rs",
+        "tests/it/inbox_shards.rs",
         "tests/it/whole_flow.rs",
         "tests/it/security.rs",
         "tests/opentelemetry.rs",

@@ -32,6 +32,7 @@ mod inbox;
 mod inbox_batches;
 mod inbox_horizon;
 mod inbox_outages;
+mod inbox_shards;
 mod lost_connections;
 mod markers;
 mod migrations;
