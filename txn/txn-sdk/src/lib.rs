@@ -131,7 +131,7 @@ pub use consumer::{
 };
 #[cfg(feature = "sea-orm")]
 pub use database::SeaOrmTransaction;
-pub use database::{Database, DatabaseError, MarkerGroupAndTopic};
+pub use database::{Database, DatabaseError, IsolationLevel, MarkerGroupAndTopic};
 #[doc(hidden)]
 pub use database::{SdkPool, SqlCommitError};
 pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};

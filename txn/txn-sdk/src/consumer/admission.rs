@@ -168,6 +168,10 @@ async fn admit_one<D: Database>(tx: &mut D::Tx, entry: &BatchEntry<'_>) -> Resul
     }
     if !is_written {
         schema::require_durable::<D>(tx).await?;
+    } else if let Some(earlier) = identity.earlier_primary_key()
+        && database::probe_inbox_key::<D>(tx, earlier).await?
+    {
+        return Ok(None);
     }
     let rows = D::rows(tx, dialect.select_inbox, &identity.lookup_values()).await?;
     match identity.find_match(&rows, is_written) {

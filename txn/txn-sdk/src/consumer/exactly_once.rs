@@ -14,7 +14,9 @@ use super::{
     Consumer, ConsumerCounters, DeliveryResult, HandlerError, HandlerList, Handlers, Inbox, InboxError, Msg,
     Subscription,
 };
-use super::{admission::new_messages, availability, horizon::InboxCleaner, identity::InboxMatch, shard::InboxShard};
+use super::{
+    admission::new_messages, availability, conflict, horizon::InboxCleaner, identity::InboxMatch, shard::InboxShard,
+};
 use crate::database::{Database, DatabaseError, HealthCheck, UserTransaction};
 use crate::failpoints::reach;
 use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
@@ -148,6 +150,30 @@ impl<D: Database> DeliveryMode for Inbox<D> {
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
         reach("inbox-before-row");
         let shard = &self.shards[shard];
+        let dialect = shard.database().map_err(InboxError::Database)?.dialect();
+        let mut retries = 0;
+        let matches = loop {
+            match Box::pin(self.run_transaction(group, handlers, position, shard, batch)).await {
+                Err(error) if retries < conflict::MAX_RETRIES && conflict::is_conflict(&error, dialect) => {}
+                result => break result?,
+            }
+            conflict::back_off(retries).await;
+            retries += 1;
+        };
+        shard.confirm_duplicates(group, batch, &matches).await?;
+        Ok(matches)
+    }
+}
+
+impl<D: Database> Inbox<D> {
+    async fn run_transaction<H: Handlers<Self>>(
+        &self,
+        group: &str,
+        handlers: &H,
+        position: usize,
+        shard: &InboxShard<D>,
+        batch: &[&ReceivedMessage],
+    ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
         let (work, matches) = self.admit(shard, group, batch).await?;
         let new: Vec<_> = new_messages(batch, &matches).into_iter().cloned().collect();
         if new.is_empty() {
@@ -155,7 +181,6 @@ impl<D: Database> DeliveryMode for Inbox<D> {
         } else {
             shard.run_handler(handlers, position, work, new).await?;
         }
-        shard.confirm_duplicates(group, batch, &matches).await?;
         Ok(matches)
     }
 }

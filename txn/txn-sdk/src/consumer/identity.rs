@@ -197,6 +197,11 @@ impl InboxLookupKeys {
         SqlValue::Bytes(self.earlier.as_ref().map_or("", |key| key.stored.as_str()).as_bytes())
     }
 
+    /// Returns the primary key of a row under the other key, if the message has one.
+    pub(super) fn earlier_primary_key(&self) -> Option<[&str; 4]> {
+        Some([&self.group, &self.topic, &self.tag, &self.earlier.as_ref()?.stored].map(String::as_str))
+    }
+
     /// Returns what sorts the rows of one group and topic.
     pub(super) fn lock_order(&self) -> (&str, &str) {
         (&self.tag, &self.key.stored)

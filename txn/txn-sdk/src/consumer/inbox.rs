@@ -12,7 +12,7 @@ use super::{
     retention,
     shard::{InboxShard, ShardRouter},
 };
-use crate::database::{Database, DatabaseError, MaintenancePool, SdkPool};
+use crate::database::{Database, DatabaseError, IsolationLevel, MaintenancePool, SdkPool, TransactionPool};
 use crate::producer::TxnProducer;
 use crate::schema;
 
@@ -144,6 +144,16 @@ impl<D: Database> Inbox<D> {
     #[must_use]
     pub fn shard_by(mut self, choose: impl Fn(&ReceivedMessage) -> Option<usize> + Send + Sync + 'static) -> Self {
         self.router = ShardRouter(Some(Arc::new(choose)));
+        self
+    }
+
+    /// Sets the isolation level of the handlers' transactions. The default is that of the pool's connections. SQLite is always
+    /// serializable. At every level, a transaction runs again up to 20 times after a serialization failure or a deadlock.
+    #[must_use]
+    pub fn isolation(mut self, level: IsolationLevel) -> Self {
+        for pool in self.shards.iter_mut().filter_map(|shard| shard.pool.as_mut()) {
+            *pool = TransactionPool::new(pool.database().with_isolation(level));
+        }
         self
     }
 

@@ -4,6 +4,7 @@ mod admission;
 mod at_least_once;
 mod availability;
 mod batch_queue;
+mod conflict;
 mod delivery;
 mod exactly_once;
 mod handlers;

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    DatabaseError, SdkPoolSize, SdkWrite, SqlCommitError, SqlTransactionPurpose,
+    DatabaseError, IsolationLevel, SdkPoolSize, SdkWrite, SqlCommitError, SqlTransactionPurpose,
     driver::{DriverConnection, DriverPool, SqlOutput, SqlRequest, with_driver},
     join_statements,
     session::{DatabaseEndpoint, Session},
@@ -75,6 +75,7 @@ impl ConnectionPool {
     pub(super) fn begin<'a>(
         self: &'a Arc<Self>,
         purpose: SqlTransactionPurpose,
+        isolation: Option<IsolationLevel>,
         first: &'a [SdkWrite<'a>],
     ) -> BoxFuture<'a, Result<ConnectionLease, DatabaseError>> {
         // On a replica, a tombstone would not wait for the primary's open transaction, and any write could stop the replication.
@@ -88,7 +89,11 @@ impl ConnectionPool {
             statements.extend(dialect.lock_timeout.zip(self.lock_timeout).map(|(set, timeout)| set(timeout)));
             statements.extend(read_only_check.map(str::to_owned));
             statements.extend(session.sql_writer().statements(first));
-            join_statements((dialect.begin)(purpose), &statements)
+            let begin = join_statements((dialect.begin)(purpose), &statements);
+            match isolation {
+                Some(level) => join_statements(level.statement(), &[begin]),
+                None => begin,
+            }
         };
         Box::pin(async move {
             let (lease, output) = self.acquire_and_run(&script).await?;

@@ -71,6 +71,8 @@ pub struct Dialect {
     pub(crate) insert_inbox: &'static str,
     /// Inserts the rows of messages that are expected to be new.
     pub(crate) insert_inbox_batch: &'static InboxBatchStatements,
+    /// True if a serializable read of the inbox can make unrelated deliveries fail.
+    pub(crate) has_predicate_locks: bool,
     /// `(group, topic, tag, key, key) -> key, message_id, fingerprint, created_ms, born_ms` of the rows that exist
     pub(crate) select_inbox: &'static str,
     /// `(born_ms, group, topic, tag, key)`

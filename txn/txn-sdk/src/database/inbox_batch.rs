@@ -2,6 +2,8 @@
 
 use std::sync::LazyLock;
 
+use super::{Database, DatabaseError, SqlRequest};
+
 /// A statement has 1, 2, 4 … 32 rows. With so few sizes, each connection keeps all of them prepared.
 const SIZES: usize = 6;
 
@@ -37,9 +39,9 @@ impl InboxBatchSql {
     }
 
     /// Makes inserts that check their own conditions. The subquery is a scalar one, because PostgreSQL may turn NOT EXISTS
-    /// into a join that scans the table.
+    /// into a join that scans the table. Where `may_read` is false, they skip every row that has an earlier key.
     #[cfg(any(feature = "sqlite", feature = "postgres"))]
-    pub(super) fn conditional(is_durable: &str, placeholder: fn(usize) -> String) -> [Self; SIZES] {
+    pub(super) fn conditional(is_durable: &str, may_read: &str, placeholder: fn(usize) -> String) -> [Self; SIZES] {
         const COLUMNS: usize = 9;
         let row = |row: usize| {
             let values: Vec<_> = (1..=COLUMNS).map(|column| placeholder(row * COLUMNS + column)).collect();
@@ -53,10 +55,10 @@ impl InboxBatchSql {
                 WITH batch (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms, earlier_key)
                     AS (VALUES {values})
                 SELECT consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms FROM batch
-                WHERE {is_durable} AND (length(earlier_key) = 0 OR (
+                WHERE {is_durable} AND CASE WHEN length(earlier_key) = 0 THEN true WHEN {may_read} THEN (
                     SELECT 1 FROM checkback_inbox i
                     WHERE i.consumer_group = batch.consumer_group AND i.topic = batch.topic AND i.tag = batch.tag
-                        AND i.message_key = batch.earlier_key) IS NULL)
+                        AND i.message_key = batch.earlier_key) IS NULL END
                 ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING"
             );
             Self { rows, insert, verify: None }
@@ -77,4 +79,19 @@ impl InboxBatchSql {
             Self { rows, insert, verify: Some(verify) }
         })
     }
+}
+
+/// Tries to prove without a read that no row has this group, topic, tag and key: it inserts such a row, and takes it back.
+/// False: the caller has to read the table.
+pub(crate) async fn probe_inbox_key<D: Database>(tx: &mut D::Tx, key: [&str; 4]) -> Result<bool, DatabaseError> {
+    let dialect = D::dialect_of(tx);
+    if !dialect.has_predicate_locks {
+        return Ok(false);
+    }
+    let key = key.map(|text| dialect.sql_writer.literal(text.as_bytes())).join(", ");
+    let sql = format!(
+        "SAVEPOINT checkback_probe; {INSERT} VALUES ({key}, '', 0, 0, 0) ON CONFLICT DO NOTHING;
+        ROLLBACK TO checkback_probe; RELEASE checkback_probe"
+    );
+    Ok(D::run_request(tx, SqlRequest::Script(sql)).await?.rows_affected == 1)
 }

@@ -6,6 +6,7 @@ mod dialect;
 mod driver;
 mod health;
 mod inbox_batch;
+mod isolation;
 mod maintenance_pool;
 #[cfg(feature = "mysql")]
 mod mysql;
@@ -39,7 +40,8 @@ pub(crate) use self::dialect::{
 };
 pub(crate) use self::driver::{DriverPool, SqlOutput, SqlRequest};
 pub(crate) use self::health::HealthCheck;
-pub(crate) use self::inbox_batch::{InboxBatchSql, InboxBatchStatements};
+pub(crate) use self::inbox_batch::{InboxBatchSql, InboxBatchStatements, probe_inbox_key};
+pub use self::isolation::IsolationLevel;
 pub(crate) use self::maintenance_pool::{MaintenancePool, commit};
 pub(crate) use self::order_rows::{AnyTransaction, OrderRows};
 pub(crate) use self::replication::{MAX_STATUS_AGE, ReplicationBarrier, ReplicationMonitor};

@@ -90,6 +90,7 @@ pub(super) static MYSQL: Dialect = Dialect {
         durable!()
     ),
     insert_inbox_batch: &INSERT_INBOX_BATCH,
+    has_predicate_locks: false,
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key IN (?, ?)",

@@ -31,8 +31,11 @@ macro_rules! durable {
     };
 }
 
-static INSERT_INBOX_BATCH: InboxBatchStatements =
-    InboxBatchStatements::new(|| InboxBatchSql::conditional(durable!(), |number| format!("${number}")));
+static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| {
+    InboxBatchSql::conditional(durable!(), "current_setting('transaction_isolation') <> 'serializable'", |number| {
+        format!("${number}")
+    })
+});
 
 pub(crate) static POSTGRES: Dialect = Dialect {
     one_writer: false,
@@ -82,6 +85,7 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         " ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING"
     ),
     insert_inbox_batch: &INSERT_INBOX_BATCH,
+    has_predicate_locks: true,
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key IN ($4, $5)",

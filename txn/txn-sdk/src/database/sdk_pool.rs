@@ -3,8 +3,8 @@
 use std::{fmt, sync::Arc};
 
 use super::{
-    Database, DatabaseError, Dialect, SdkPoolSize, SdkWrite, SqlTransactionPurpose, connection_pool::ConnectionPool,
-    session::DatabaseEndpoint,
+    Database, DatabaseError, Dialect, IsolationLevel, SdkPoolSize, SdkWrite, SqlTransactionPurpose,
+    connection_pool::ConnectionPool, session::DatabaseEndpoint,
 };
 
 /// It connects on demand. Clones share the connections.
@@ -13,6 +13,8 @@ use super::{
 pub struct SdkPool<D> {
     database: D,
     pub(super) connections: Arc<ConnectionPool>,
+    /// `None`: the default of the connections.
+    isolation: Option<IsolationLevel>,
 }
 
 #[allow(clippy::missing_errors_doc, reason = "it is public only for tests")]
@@ -20,7 +22,11 @@ impl<D: Database> SdkPool<D> {
     /// Makes a pool of the same size as the user's.
     pub fn new(database: &D) -> Result<Self, DatabaseError> {
         let endpoint = DatabaseEndpoint::new(database.driver_pool().ok_or(DatabaseError::Unsupported)?);
-        Ok(Self { database: database.clone(), connections: ConnectionPool::new(Arc::new(endpoint), SdkPoolSize::Same) })
+        Ok(Self {
+            database: database.clone(),
+            connections: ConnectionPool::new(Arc::new(endpoint), SdkPoolSize::Same),
+            isolation: None,
+        })
     }
 
     /// Makes a pool with other connections, which are discarded together with these.
@@ -28,7 +34,14 @@ impl<D: Database> SdkPool<D> {
         Self {
             database: self.database.clone(),
             connections: ConnectionPool::new(self.connections.endpoint.clone(), size),
+            isolation: None,
         }
+    }
+
+    /// Returns a handle to the same connections, whose transactions have this level.
+    pub(crate) fn with_isolation(&self, level: IsolationLevel) -> Self {
+        // With one writer, every transaction is serializable.
+        Self { isolation: (!self.dialect().one_writer).then_some(level), ..self.clone() }
     }
 
     pub(crate) fn dialect(&self) -> &'static Dialect {
@@ -51,7 +64,7 @@ impl<D: Database> SdkPool<D> {
         purpose: SqlTransactionPurpose,
         first: &[SdkWrite<'_>],
     ) -> Result<D::Tx, DatabaseError> {
-        self.database.wrap(purpose, self.connections.begin(purpose, first)).await
+        self.database.wrap(purpose, self.connections.begin(purpose, self.isolation, first)).await
     }
 }
 

@@ -16,7 +16,7 @@ use super::{
 };
 
 static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| {
-    InboxBatchSql::conditional("(SELECT synchronous FROM pragma_synchronous) >= 2", |_| "?".to_owned())
+    InboxBatchSql::conditional("(SELECT synchronous FROM pragma_synchronous) >= 2", "true", |_| "?".to_owned())
 });
 
 /// Violates a foreign key that COMMIT checks.
@@ -70,6 +70,7 @@ pub(super) static SQLITE: Dialect = Dialect {
         WHERE (SELECT synchronous FROM pragma_synchronous) >= 2
         ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING",
     insert_inbox_batch: &INSERT_INBOX_BATCH,
+    has_predicate_locks: false,
     select_inbox: "
         SELECT message_key, message_id, fingerprint, created_ms, born_ms FROM checkback_inbox
         WHERE consumer_group = ?1 AND topic = ?2 AND tag = ?3 AND message_key IN (?4, ?5)",

@@ -31,6 +31,8 @@ mod future_dated_ids;
 mod inbox;
 mod inbox_batches;
 mod inbox_horizon;
+#[cfg(feature = "server-tests")]
+mod inbox_isolation;
 mod inbox_outages;
 mod inbox_shards;
 mod lost_connections;
