@@ -188,7 +188,8 @@ const SESSION: SessionSql = SessionSql {
     prepare: Some(|| SQL_WRITER.prepare()),
     is_running: |label| format!("SELECT 1 {} AND wait_event IS DISTINCT FROM 'ClientRead'", from_session(label)),
     terminate: |label| format!("SELECT pg_terminate_backend(pid) {}", from_session(label)),
-    is_read_only: &["SELECT 1 WHERE current_setting('transaction_read_only') = 'on'"],
+    // Without the comment, Pgpool-II would ask a standby.
+    is_read_only: &["/*NO LOAD BALANCE*/ SELECT 1 WHERE current_setting('transaction_read_only') = 'on'"],
 };
 
 fn from_session(label: u64) -> String {

@@ -17,6 +17,7 @@ mod isolation;
 mod lifecycle;
 mod load_balancer;
 mod rust_driver;
+mod rust_pgpool;
 mod scaling;
 mod tls;
 mod tools;

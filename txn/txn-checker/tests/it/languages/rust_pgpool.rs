@@ -1,0 +1,40 @@
+//! The Rust consumer behind Pgpool-II, which sends reads to a standby.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use anyhow::Result;
+use mq_client::ReceivedMessage;
+use mq_testkit::database::{DatabaseKind, DatabaseServer};
+use mq_testkit::pgpool::Pgpool;
+use sqlx::{PgPool, postgres::PgPoolOptions};
+use txn_sdk::{Consumer, DeliveryResult, Inbox, Message, Msg, Transaction};
+
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+async fn health_check_does_not_mistake_the_standby_for_the_database() -> Result<()> {
+    static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
+    let primary = DatabaseServer::start(DatabaseKind::Postgres, &[])?;
+    let direct = PgPool::connect(&primary.url(Some("postgres"))).await?;
+    // The standby copies this setting, so it never sees an inbox row.
+    sqlx::raw_sql("ALTER SYSTEM SET recovery_min_apply_delay = '1h'").execute(&direct).await?;
+    Inbox::new(direct).prepare().await?;
+    let standby = primary.start_standby()?;
+    let pgpool = Pgpool::start(&primary, &standby)?;
+    let options = PgPoolOptions::new().after_connect(|_, _| {
+        CONNECTIONS.fetch_add(1, Ordering::Relaxed);
+        Box::pin(async { Ok(()) })
+    });
+    let inbox = Inbox::new(options.connect_lazy(&pgpool.url("postgres"))?);
+    let [first, second] = [inbox.clone(), inbox].map(|inbox| {
+        let consumer = Consumer::builder("127.0.0.1:1").group("points").inbox(inbox);
+        consumer.on("ORDER_PAID", async |_: &mut Transaction<PgPool>, _: Msg<u32>| anyhow::Ok(()))
+    });
+
+    // The start runs one health check. If that finds a read-only server, the inbox replaces its connections.
+    Box::pin(first.run_until(async {})).await?;
+    let connections = CONNECTIONS.load(Ordering::Relaxed);
+    let message = ReceivedMessage::undelivered(Message::new("ORDER_PAID", "1"));
+    assert_eq!(second.deliver(message.clone()).await, DeliveryResult::Done);
+    assert_eq!(second.deliver(message).await, DeliveryResult::Duplicate);
+    assert_eq!(CONNECTIONS.load(Ordering::Relaxed), connections);
+    Ok(())
+}
