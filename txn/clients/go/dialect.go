@@ -4,7 +4,9 @@ package checkback
 
 import (
 	"errors"
-	"strings"
+	"fmt"
+	"regexp"
+	"slices"
 )
 
 // Dialect names the kind of database, which database/sql does not reveal.
@@ -18,15 +20,14 @@ const (
 )
 
 type statements struct {
-	selectDatabaseID     string
-	insertMarker         string
-	insertInbox          string
-	selectInbox          string
-	raiseInboxBorn       string
-	selectHorizon        string
-	insertRecordedMarker string
-	lockOrder            string
-	updateOrder          string
+	selectRegisteredID string
+	insertMarker       string
+	insertInbox        string
+	selectInbox        string
+	raiseInboxBorn     string
+	selectHorizon      string
+	lockOrder          string
+	updateOrder        string
 	// selectOrder is empty if lockOrder returns the row.
 	selectOrder string
 }
@@ -35,18 +36,25 @@ type statements struct {
 const postgresDurable = `current_setting('fsync') = 'on' AND set_config('synchronous_commit',
 	CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) <> 'off'`
 
+// onPrimary keeps Pgpool-II from sending a query to a standby. It must be the first text of the query.
+const onPrimary = `/*NO LOAD BALANCE*/ `
+
+// withoutSnapshotCheck lets MariaDB lock a row that has changed since the transaction's snapshot. MySQL ignores it.
+const withoutSnapshotCheck = `/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ `
+
 const (
-	selectDatabaseID = `SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = `
-	intoMarker       = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) `
-	intoOrder        = `INTO checkback_order (producer_group, topic, order_key, updated_hour) `
-	intoInbox        = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) `
-	selectInbox      = `SELECT born_ms FROM checkback_inbox WHERE `
-	selectHorizon    = `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
+	selectDatabaseID   = onPrimary + `SELECT id FROM checkback_database`
+	selectRegisteredID = onPrimary + `SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = `
+	intoMarker         = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) `
+	intoOrder          = `INTO checkback_order (producer_group, topic, order_key, updated_hour) `
+	intoInbox          = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) `
+	selectInbox        = `SELECT born_ms FROM checkback_inbox WHERE `
+	selectHorizon      = onPrimary + `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
 )
 
 var dialects = map[Dialect]*statements{
 	PostgreSQL: {
-		selectDatabaseID: selectDatabaseID + `$1`,
+		selectRegisteredID: selectRegisteredID + `$1`,
 		insertMarker: `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint, $5::bytea
 			FROM checkback_database WHERE id = $6 AND ` + postgresDurable,
 		insertInbox: `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint, $8::bigint
@@ -54,27 +62,26 @@ var dialects = map[Dialect]*statements{
 		selectInbox: selectInbox + `consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key = $4`,
 		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, $1)
 			WHERE consumer_group = $2 AND topic = $3 AND tag = $4 AND message_key = $5`,
-		selectHorizon:        selectHorizon + `consumer_group = $1 AND topic = $2 AND horizon_ms > $3 AND allow_until_ms <= $4`,
-		insertRecordedMarker: `INSERT ` + intoMarker + `VALUES ($1, $2, $3, 1, 0, $4, $5)`,
+		selectHorizon: selectHorizon + `consumer_group = $1 AND topic = $2 AND horizon_ms > $3 AND allow_until_ms <= $4`,
 		lockOrder: `INSERT ` + intoOrder + `VALUES ($1, $2, $3, $4)
 			ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home RETURNING last_tx_id, home`,
 		updateOrder: `UPDATE checkback_order SET last_tx_id = $1, home = $2, updated_hour = $3
 			WHERE producer_group = $4 AND topic = $5 AND order_key = $6`,
 	},
 	MySQL: {
-		selectDatabaseID: selectDatabaseID + `?`,
-		insertMarker:     `INSERT ` + intoMarker + `SELECT ?, ?, ?, 1, 0, ?, ? FROM checkback_database WHERE id = ?`,
+		selectRegisteredID: selectRegisteredID + `?`,
+		insertMarker:       `INSERT ` + intoMarker + `SELECT ?, ?, ?, 1, 0, ?, ? FROM checkback_database WHERE id = ?`,
 		// IGNORE would also cut a long value, so the inbox checks lengths first.
 		insertInbox: `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
 		selectInbox: selectInbox + `consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
 		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)
 			WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
-		selectHorizon:        selectHorizon + `consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?`,
-		insertRecordedMarker: `INSERT ` + intoMarker + `VALUES (?, ?, ?, 1, 0, ?, ?)`,
-		lockOrder:            `INSERT ` + intoOrder + `VALUES (?, ?, ?, ?) ON DUPLICATE KEY UPDATE home = home`,
-		updateOrder: `UPDATE checkback_order SET last_tx_id = ?, home = ?, updated_hour = ?
+		selectHorizon: selectHorizon + `consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?`,
+		lockOrder:     withoutSnapshotCheck + `INSERT ` + intoOrder + `VALUES (?, ?, ?, ?) ON DUPLICATE KEY UPDATE home = home`,
+		updateOrder: withoutSnapshotCheck + `UPDATE checkback_order SET last_tx_id = ?, home = ?, updated_hour = ?
 			WHERE producer_group = ? AND topic = ? AND order_key = ?`,
-		selectOrder: `SELECT last_tx_id, home FROM checkback_order WHERE producer_group = ? AND topic = ? AND order_key = ? FOR UPDATE`,
+		selectOrder: withoutSnapshotCheck + `SELECT last_tx_id, home FROM checkback_order
+			WHERE producer_group = ? AND topic = ? AND order_key = ? FOR UPDATE`,
 	},
 }
 
@@ -85,11 +92,38 @@ func (d Dialect) statements() (*statements, error) {
 	return nil, errors.New("the dialect must be checkback.PostgreSQL or checkback.MySQL")
 }
 
-// isMissingTable recognises the error without importing a driver. MySQL's driver has no method for its error number.
-func isMissingTable(err error) bool {
+// mysqlError finds the number in an error's text, because MySQL's driver has no method for it.
+var mysqlError = regexp.MustCompile(`\bError (\d{4})(?: \(\w{5}\))?: `)
+
+// errorCode returns PostgreSQL's SQLSTATE or MySQL's error number, without importing a driver. For an error that no
+// server has sent, it returns "".
+func errorCode(err error) string {
+	if err == nil {
+		return ""
+	}
 	var state interface{ SQLState() string }
 	if errors.As(err, &state) {
-		return state.SQLState() == "42P01"
+		return state.SQLState()
 	}
-	return err != nil && strings.HasPrefix(err.Error(), "Error 1146")
+	if match := mysqlError.FindStringSubmatch(err.Error()); match != nil {
+		return match[1]
+	}
+	return ""
+}
+
+// isConflict recognises a deadlock or a serialization failure.
+func isConflict(err error) bool {
+	return slices.Contains([]string{"40001", "40P01", "1213", "1020"}, errorCode(err))
+}
+
+func isReadOnly(err error) bool {
+	return slices.Contains([]string{"25006", "1290", "1792", "1836"}, errorCode(err))
+}
+
+// explainMissingTable returns any other error as it is.
+func explainMissingTable(err error) error {
+	if code := errorCode(err); code == "42P01" || code == "1146" {
+		return fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)
+	}
+	return err
 }

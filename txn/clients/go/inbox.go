@@ -128,11 +128,8 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 	err = i.db.Transact(ctx, func(tx T, adapter TxAdapter) error {
 		row := append(primaryKey[:], []byte(delivery.ID), int64(fingerprint), born.UnixMilli(), now.UnixMilli())
 		inserted, err := adapter.Exec(ctx, statements.insertInbox, row...)
-		if isMissingTable(err) {
-			return fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)
-		}
 		if err != nil {
-			return fmt.Errorf("insert the inbox row: %w", err)
+			return fmt.Errorf("insert the inbox row: %w", explainMissingTable(err))
 		}
 		duplicate = inserted == 0
 		if duplicate {

@@ -22,7 +22,7 @@ const (
 )
 
 // insertOrderedMarker inserts the marker as the last of its order key, and adds its position to properties.
-func (p *Publisher) insertOrderedMarker(ctx context.Context, tx TxAdapter, id uuid.UUID, message Message, properties map[string]string) error {
+func (p *brokerBackend) insertOrderedMarker(ctx context.Context, tx TxAdapter, id uuid.UUID, message Message, properties map[string]string) error {
 	primaryKey := []any{[]byte(p.group), []byte(message.Topic), []byte(message.OrderKey)}
 	hour := unixMillis(id) / time.Hour.Milliseconds()
 	var lastID, home []byte
@@ -32,8 +32,8 @@ func (p *Publisher) insertOrderedMarker(ctx context.Context, tx TxAdapter, id uu
 	} else if _, err = tx.Exec(ctx, p.statements.lockOrder, append(primaryKey, hour)...); err == nil {
 		err = tx.QueryRow(ctx, p.statements.selectOrder, primaryKey...).Scan(&lastID, &home)
 	}
-	if isMissingTable(err) {
-		return fmt.Errorf("%w (%w)", ErrOtherDatabase, err)
+	if isConflict(err) {
+		return fmt.Errorf("the order key conflicts with another writer, so run the transaction again: %w", err)
 	}
 	if err != nil {
 		return fmt.Errorf("lock the order key: %w", err)
@@ -54,7 +54,7 @@ func (p *Publisher) insertOrderedMarker(ctx context.Context, tx TxAdapter, id uu
 	properties["CHECKBACK_ORDER_KEY"] = message.OrderKey
 	properties["CHECKBACK_HOME"] = string(home)
 
-	if err := p.insertMarker(ctx, tx, id, message); err != nil {
+	if err := p.insertMarker(ctx, tx, id, message, properties); err != nil {
 		return err
 	}
 	if _, err := tx.Exec(ctx, p.statements.updateOrder, append([]any{id[:], home, hour}, primaryKey...)...); err != nil {

@@ -3,7 +3,6 @@
 package checkback
 
 import (
-	"bytes"
 	"context"
 	"database/sql"
 	"encoding/binary"
@@ -11,7 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"checkback.example/checkback/internal/wire"
@@ -23,8 +22,6 @@ var (
 	ErrNoTransaction = errors.New("a message can only be published in a database transaction: begin one and pass it")
 	// ErrNoChecker means that this database lacks the migration, or that txn-checker has never run on it for this group.
 	ErrNoChecker = errors.New("this database is not prepared")
-	// ErrOtherDatabase means that the transaction is not in the database of the publisher's first message.
-	ErrOtherDatabase = errors.New("this publisher has published in another database: give each database its own publisher and group")
 	// ErrNotDurable means that PostgreSQL runs with fsync off, so it could lose a commit whose message was delivered.
 	ErrNotDurable = errors.New("the database is not durable: set fsync = on")
 )
@@ -34,23 +31,25 @@ const migrationAdvice = "apply the migration that `txn-checker schema` prints, o
 // maxMarkerKeyBytes is the size of the marker's column message_keys. Only people read it, so longer keys are cut.
 const maxMarkerKeyBytes = 255
 
+// maxKnownDatabases limits a publisher's memory. In a further database, each message needs one more query.
+const maxKnownDatabases = 4096
+
 // PublisherConfig describes a [Publisher]. Dialect and Group are required.
 type PublisherConfig struct {
 	Broker  Broker
 	Dialect Dialect
-	// Group is the --group of the txn-checker that runs on the service's database.
+	// Group is the --group of the txn-checker that runs on the service's databases.
 	Group string
 }
 
-// Publisher publishes messages in the transactions of one database. It is safe for concurrent use.
-type Publisher struct {
-	statements *statements
-	group      string
-	databaseID atomic.Pointer[[]byte]
-	routes     routeCache
-	// A publisher has either transport or record.
-	transport *transport
-	record    func(markerID []byte, message Message)
+// Publisher publishes messages in the transactions of any database in which a checker has registered its group. It is
+// safe for concurrent use.
+type Publisher struct{ backend PublisherBackend }
+
+// PublisherBackend gets the valid messages of a [Publisher]. Only packages such as checkbacktest implement it.
+type PublisherBackend interface {
+	Publish(ctx context.Context, tx TxAdapter, message Message) error
+	Close() error
 }
 
 // NewPublisher fails only for an invalid configuration. The first message connects to the broker.
@@ -66,25 +65,14 @@ func NewPublisher(config PublisherConfig) (*Publisher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("checkback: create the publisher: %w", err)
 	}
-	return &Publisher{statements: statements, group: config.Group, transport: transport}, nil
+	return NewPublisherWith(&brokerBackend{statements: statements, group: config.Group, transport: transport}), nil
 }
 
-// NewRecordingPublisher is for package checkbacktest. Its publisher writes markers, and calls record instead of a broker.
-func NewRecordingPublisher(dialect Dialect, record func(markerID []byte, message Message)) (*Publisher, error) {
-	statements, err := dialect.statements()
-	if err != nil {
-		return nil, err
-	}
-	return &Publisher{statements: statements, group: "checkbacktest", record: record}, nil
-}
+// NewPublisherWith is [NewPublisher] for another backend than the broker.
+func NewPublisherWith(backend PublisherBackend) *Publisher { return &Publisher{backend} }
 
 // Close closes the connection. The checker still settles the messages that were published.
-func (p *Publisher) Close() error {
-	if p.transport == nil {
-		return nil
-	}
-	return p.transport.conn.Close()
-}
+func (p *Publisher) Close() error { return p.backend.Close() }
 
 // Publish makes message a part of tx: consumers get it if and only if tx commits. A transaction may publish several
 // messages. A rollback to a savepoint also withdraws the messages that were published after the savepoint.
@@ -109,45 +97,45 @@ func (p *Publisher) PublishWith(ctx context.Context, tx TxAdapter, message Messa
 			tx.Abort(ctx)
 		}
 	}()
-	if err := p.publish(ctx, tx, message); err != nil {
+	err := message.validate()
+	if err == nil {
+		err = p.backend.Publish(ctx, tx, message)
+	}
+	if err != nil {
 		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, err)
 	}
 	isPublished = true
 	return nil
 }
 
-func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) error {
-	if err := message.validate(); err != nil {
-		return err
-	}
+type brokerBackend struct {
+	statements *statements
+	group      string
+	databases  databaseSet
+	routes     routeCache
+	transport  *transport
+}
+
+func (p *brokerBackend) Close() error { return p.transport.conn.Close() }
+
+func (p *brokerBackend) Publish(ctx context.Context, tx TxAdapter, message Message) error {
 	id, err := uuid.NewV7()
 	if err != nil {
 		return err
 	}
-	if p.record != nil {
-		return p.publishToRecorder(ctx, tx, id, message)
-	}
-	if p.databaseID.Load() == nil {
-		first, err := p.readDatabaseID(ctx, tx)
-		if err != nil {
-			return err
-		}
-		p.databaseID.CompareAndSwap(nil, &first)
-	}
 	half := message.toHalfMessage(ctx, id)
 	half.UserProperties["CHECKBACK_TX_ID"] = id.String()
-	half.UserProperties["CHECKBACK_DATABASE"] = hex.EncodeToString(*p.databaseID.Load())
 	half.UserProperties["CHECKBACK_CHECKER_GROUP"] = p.group
 	timeout := requestTimeout
 	// The marker comes first, so that the checker's tombstone waits for this transaction.
 	if message.OrderKey == "" {
-		err = p.insertMarker(ctx, tx, id, message)
+		err = p.insertMarker(ctx, tx, id, message, half.UserProperties)
 	} else {
 		timeout = longRequestTimeout
 		err = p.insertOrderedMarker(ctx, tx, id, message, half.UserProperties)
 	}
 	if err != nil {
-		return err
+		return explainMissingTable(err)
 	}
 	if err := p.send(ctx, half, timeout); err != nil {
 		p.routes.remove(message.Topic)
@@ -156,7 +144,7 @@ func (p *Publisher) publish(ctx context.Context, tx TxAdapter, message Message) 
 	return nil
 }
 
-func (p *Publisher) send(ctx context.Context, half *wire.Message, timeout time.Duration) error {
+func (p *brokerBackend) send(ctx context.Context, half *wire.Message, timeout time.Duration) error {
 	var response wire.SendMessageResponse
 	request := &wire.SendMessageRequest{Messages: []*wire.Message{half}}
 	if err := p.transport.call(ctx, "SendMessage", timeout, request, &response); err != nil {
@@ -168,56 +156,45 @@ func (p *Publisher) send(ctx context.Context, half *wire.Message, timeout time.D
 	return requireOK(response.Entries[0].GetStatus())
 }
 
-func (p *Publisher) publishToRecorder(ctx context.Context, tx TxAdapter, id uuid.UUID, message Message) error {
-	_, err := tx.Exec(ctx, p.statements.insertRecordedMarker, p.markerValues(id, message)...)
-	if isMissingTable(err) {
-		return fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)
-	}
-	if err != nil {
-		return fmt.Errorf("insert the marker: %w", err)
-	}
-	p.record(id[:], message)
-	return nil
-}
-
-func (p *Publisher) markerValues(id uuid.UUID, message Message) []any {
-	keys := []byte(strings.Join(message.Keys, " "))
-	return []any{id[:], p.group, message.Topic, unixMillis(id), keys[:min(len(keys), maxMarkerKeyBytes)]}
-}
-
 // unixMillis returns the time of a version 7 UUID.
 func unixMillis(id uuid.UUID) int64 {
 	return int64(binary.BigEndian.Uint64(id[:8]) >> 16)
 }
 
-func (p *Publisher) insertMarker(ctx context.Context, tx TxAdapter, id uuid.UUID, message Message) error {
-	databaseID := *p.databaseID.Load()
-	inserted, err := tx.Exec(ctx, p.statements.insertMarker, append(p.markerValues(id, message), databaseID)...)
-	if isMissingTable(err) {
-		return fmt.Errorf("%w (%w)", ErrOtherDatabase, err)
+// insertMarker also adds the id of the transaction's database to properties.
+func (p *brokerBackend) insertMarker(ctx context.Context, tx TxAdapter, id uuid.UUID, message Message, properties map[string]string) error {
+	keys := []byte(strings.Join(message.Keys, " "))
+	keys = keys[:min(len(keys), maxMarkerKeyBytes)]
+	insert := func(databaseID []byte) (bool, error) {
+		properties["CHECKBACK_DATABASE"] = hex.EncodeToString(databaseID)
+		rows, err := tx.Exec(ctx, p.statements.insertMarker, id[:], p.group, message.Topic, unixMillis(id), keys, databaseID)
+		if err != nil {
+			return false, fmt.Errorf("insert the marker: %w", err)
+		}
+		return rows == 1, nil
 	}
-	if err != nil {
-		return fmt.Errorf("insert the marker: %w", err)
-	}
-	if inserted != 1 {
-		actual, err := p.readDatabaseID(ctx, tx)
-		if err != nil && !errors.Is(err, ErrNoChecker) {
+	// A service with one database needs no query for its id. In another database, this inserts nothing.
+	if databaseID := p.databases.only(); databaseID != nil {
+		if isInserted, err := insert(databaseID); isInserted || err != nil {
 			return err
 		}
-		if !bytes.Equal(actual, databaseID) {
-			return ErrOtherDatabase
-		}
-		return ErrNotDurable
 	}
-	return nil
+	databaseID, err := p.readDatabaseID(ctx, tx)
+	if err != nil {
+		return err
+	}
+	if isInserted, err := insert(databaseID); isInserted || err != nil {
+		return err
+	}
+	return ErrNotDurable
 }
 
 // readDatabaseID also proves that a checker has registered the group.
-func (p *Publisher) readDatabaseID(ctx context.Context, tx TxAdapter) ([]byte, error) {
+func (p *brokerBackend) readDatabaseID(ctx context.Context, tx TxAdapter) ([]byte, error) {
 	var id []byte
-	err := tx.QueryRow(ctx, p.statements.selectDatabaseID, []byte(p.group)).Scan(&id)
-	if isMissingTable(err) {
-		return nil, fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)
+	err := tx.QueryRow(ctx, selectDatabaseID).Scan(&id)
+	if err == nil && !p.databases.contains(id) {
+		err = tx.QueryRow(ctx, p.statements.selectRegisteredID, []byte(p.group)).Scan(&id)
 	}
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil, fmt.Errorf("%w: no checker has registered the group: start `txn-checker --group %s --database URL`", ErrNoChecker, p.group)
@@ -225,5 +202,41 @@ func (p *Publisher) readDatabaseID(ctx context.Context, tx TxAdapter) ([]byte, e
 	if err != nil {
 		return nil, fmt.Errorf("read the database's id: %w", err)
 	}
+	p.databases.add(id)
 	return id, nil
+}
+
+// databaseSet has the ids of the databases in which the group is known to be registered.
+type databaseSet struct {
+	mutex sync.Mutex
+	ids   map[string]bool
+}
+
+// only returns nil unless the set has exactly one id.
+func (s *databaseSet) only() []byte {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if len(s.ids) == 1 {
+		for id := range s.ids {
+			return []byte(id)
+		}
+	}
+	return nil
+}
+
+func (s *databaseSet) contains(id []byte) bool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return s.ids[string(id)]
+}
+
+func (s *databaseSet) add(id []byte) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if s.ids == nil {
+		s.ids = map[string]bool{}
+	}
+	if len(s.ids) < maxKnownDatabases {
+		s.ids[string(id)] = true
+	}
 }

@@ -6,11 +6,14 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"checkback.example/checkback"
+	"github.com/google/uuid"
 )
 
 // TB is the part of [testing.TB] that a recorder uses.
@@ -22,6 +25,13 @@ type TB interface {
 // Querier is a *sql.DB, or a *sql.Tx that encloses the whole test.
 type Querier interface {
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+const intoMarker = `INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) `
+
+var insertMarker = map[checkback.Dialect]string{
+	checkback.PostgreSQL: intoMarker + `VALUES ($1, 'checkbacktest', $2, 1, 0, $3, '')`,
+	checkback.MySQL:      intoMarker + `VALUES (?, 'checkbacktest', ?, 1, 0, ?, '')`,
 }
 
 var selectMarker = map[checkback.Dialect]string{
@@ -47,12 +57,25 @@ type record struct {
 func NewPublisher(t TB, db Querier, dialect checkback.Dialect) (*checkback.Publisher, *Recorder) {
 	t.Helper()
 	recorder := &Recorder{t: t, db: db, dialect: dialect}
-	publisher, err := checkback.NewRecordingPublisher(dialect, recorder.add)
-	if err != nil {
-		t.Fatalf("checkbacktest: %v", err)
+	if insertMarker[dialect] == "" {
+		t.Fatalf("checkbacktest: the dialect must be checkback.PostgreSQL or checkback.MySQL")
 	}
-	return publisher, recorder
+	return checkback.NewPublisherWith(backend{recorder}), recorder
 }
+
+// backend writes a marker for each message, so that the database tells which messages were rolled back.
+type backend struct{ recorder *Recorder }
+
+func (b backend) Publish(ctx context.Context, tx checkback.TxAdapter, message checkback.Message) error {
+	id := uuid.Must(uuid.NewV7())
+	if _, err := tx.Exec(ctx, insertMarker[b.recorder.dialect], id[:], message.Topic, time.Now().UnixMilli()); err != nil {
+		return fmt.Errorf("insert the marker, whose table `txn-checker schema` defines: %w", err)
+	}
+	b.recorder.add(id[:], message)
+	return nil
+}
+
+func (backend) Close() error { return nil }
 
 func (r *Recorder) add(markerID []byte, message checkback.Message) {
 	// The caller may reuse its buffers.
