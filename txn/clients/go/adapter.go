@@ -6,6 +6,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"time"
 )
 
 // Row is the result of a query for one row. Without a row, Scan returns an error that matches [sql.ErrNoRows].
@@ -24,8 +25,11 @@ type TxAdapter interface {
 
 // DBAdapter is a connection pool of a database library whose transactions have the type T.
 type DBAdapter[T any] interface {
-	// Transact runs body in a new transaction, and commits unless body fails or panics.
-	Transact(ctx context.Context, body func(T, TxAdapter) error) error
+	// Transact runs body in a new transaction, and commits unless body fails or panics. On MySQL it must discard the
+	// connection after a failure, because the inbox may kill its session.
+	Transact(ctx context.Context, isolation sql.IsolationLevel, body func(T, TxAdapter) error) error
+	// DiscardIdle closes the pool's idle connections.
+	DiscardIdle()
 	QueryRow(ctx context.Context, query string, args ...any) Row
 }
 
@@ -57,18 +61,18 @@ type sqlDB[T any] struct {
 	wrap    func(context.Context, *sql.Tx) T
 }
 
-func (d sqlDB[T]) Transact(ctx context.Context, body func(T, TxAdapter) error) error {
+func (d sqlDB[T]) Transact(ctx context.Context, isolation sql.IsolationLevel, body func(T, TxAdapter) error) error {
 	if d.dialect != MySQL {
-		return d.transact(ctx, d.db.BeginTx, body)
+		return d.transact(ctx, d.db.BeginTx, isolation, body)
 	}
 	// A deadlock ends MySQL's transaction. With autocommit on, each later statement of body would commit at once.
-	return withoutAutocommit(ctx, d.db, func(conn *sql.Conn) error { return d.transact(ctx, conn.BeginTx, body) })
+	return withoutAutocommit(ctx, d.db, func(conn *sql.Conn) error { return d.transact(ctx, conn.BeginTx, isolation, body) })
 }
 
 type beginFunc func(context.Context, *sql.TxOptions) (*sql.Tx, error)
 
-func (d sqlDB[T]) transact(ctx context.Context, begin beginFunc, body func(T, TxAdapter) error) error {
-	tx, err := begin(ctx, nil)
+func (d sqlDB[T]) transact(ctx context.Context, begin beginFunc, isolation sql.IsolationLevel, body func(T, TxAdapter) error) error {
+	tx, err := begin(ctx, &sql.TxOptions{Isolation: isolation})
 	if err != nil {
 		return err
 	}
@@ -89,7 +93,7 @@ func withoutAutocommit(ctx context.Context, db *sql.DB, body func(*sql.Conn) err
 	isReusable := false
 	defer func() {
 		if !isReusable {
-			_ = conn.Raw(func(any) error { return driver.ErrBadConn })
+			discard(conn)
 		}
 		_ = conn.Close()
 	}()
@@ -106,6 +110,25 @@ func withoutAutocommit(ctx context.Context, db *sql.DB, body func(*sql.Conn) err
 	_, err = conn.ExecContext(ctx, "SET autocommit = "+original)
 	isReusable = err == nil
 	return nil
+}
+
+// discard closes conn instead of returning it to the pool.
+func discard(conn *sql.Conn) { _ = conn.Raw(func(any) error { return driver.ErrBadConn }) }
+
+// idlePingTimeout limits a driver's ping of an idle connection. The pool itself discards one that does not respond.
+const idlePingTimeout = 50 * time.Millisecond
+
+// DiscardIdle takes the connections one by one, because database/sql does not reveal MaxIdleConns for restoring it.
+// It stops after a second, because the caller's message has yet to be returned.
+func (d sqlDB[T]) DiscardIdle() {
+	start := time.Now()
+	for left := d.db.Stats().Idle; left > 0 && time.Since(start) < time.Second; left = min(left-1, d.db.Stats().Idle) {
+		ctx, cancel := context.WithTimeout(context.Background(), idlePingTimeout)
+		if conn, err := d.db.Conn(ctx); err == nil {
+			discard(conn)
+		}
+		cancel()
+	}
 }
 
 func (d sqlDB[T]) QueryRow(ctx context.Context, query string, args ...any) Row {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -37,9 +38,7 @@ func publisherConfig(address string) checkback.PublisherConfig {
 	return checkback.PublisherConfig{Broker: checkback.Broker{Address: address}, Dialect: checkback.MySQL, Group: "orders"}
 }
 
-// connect starts a consumer that gives up when each address has failed once.
 func connect(ctx context.Context, broker checkback.Broker) error {
-	broker.DialOptions = []grpc.DialOption{grpc.WithDefaultCallOptions(grpc.WaitForReady(false))}
 	inbox := checkback.NewInbox(nil, checkback.MySQL, checkback.InboxConfig{Group: "points"})
 	_, err := checkback.NewConsumer(ctx, inbox, checkback.ConsumerConfig{Broker: broker, Topic: "PAID"})
 	return err
@@ -95,6 +94,18 @@ func TestInvisibleDurationThatCannotWorkIsRejected(t *testing.T) {
 	for _, duration := range []time.Duration{30, 12 * time.Hour} {
 		_, err := checkback.NewConsumer(t.Context(), inbox, checkback.ConsumerConfig{Topic: "PAID", InvisibleDuration: duration})
 		wantError(t, err, "InvisibleDuration must be")
+	}
+}
+
+func TestInboxOptionThatCannotApplyIsRejectedAtTheStart(t *testing.T) {
+	for text, config := range map[string]checkback.InboxConfig{
+		"Isolation must be":         {Group: "points", Isolation: sql.LevelLinearizable},
+		"Timeout must be":           {Group: "points", Timeout: 30},
+		"InvisibleDuration must be": {Group: "points", Timeout: time.Hour},
+	} {
+		inbox := checkback.NewInbox(nil, checkback.MySQL, config)
+		_, err := checkback.NewConsumer(t.Context(), inbox, checkback.ConsumerConfig{Topic: "PAID"})
+		wantError(t, err, text)
 	}
 }
 

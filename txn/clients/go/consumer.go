@@ -12,14 +12,15 @@ import (
 	"time"
 
 	"checkback.example/checkback/internal/wire"
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
 	defaultConcurrency       = 4
 	defaultInvisibleDuration = 30 * time.Second
-	// longPollDuration is the longest time for which the broker holds a receive.
-	longPollDuration = 20 * time.Second
+	// longPollDuration is the longest time for which the broker holds a receive. A consumer that stops waits for it.
+	longPollDuration = 2 * time.Second
 	// receiveBackoff keeps a worker from spinning while the broker is down.
 	receiveBackoff = time.Second
 	// outageBackoff is the pause between two tries while the database is unavailable.
@@ -28,7 +29,7 @@ const (
 	orderedRetryDelay = time.Second
 	// heartbeatInterval keeps the consumer in the broker's list of the group's members.
 	heartbeatInterval = 10 * time.Second
-	// renewalMargin keeps a message invisible beyond a pause and a handler's timeout, so that it can still be renewed.
+	// renewalMargin keeps a message invisible beyond a handler's timeout, so that it can still be renewed.
 	renewalMargin = 5 * time.Second
 	// maxInvisibleDuration keeps a receive within the broker's limit.
 	maxInvisibleDuration = 12*time.Hour - renewalMargin
@@ -61,15 +62,19 @@ type Consumer[T any] struct {
 	group     *wire.Resource
 	inbox     *Inbox[T]
 	config    ConsumerConfig
+	// hasJoined is false if the broker was down during NewConsumer.
+	hasJoined bool
 }
 
 // NewConsumer connects to the broker. ctx limits only this call. A new group starts at the oldest message.
+//
+// It fails if the broker rejects the consumer. If the broker is down, it succeeds, and [Consumer.Run] connects later.
 func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerConfig) (*Consumer[T], error) {
 	config.Tags = cmp.Or(config.Tags, "*")
 	config.Concurrency = cmp.Or(config.Concurrency, defaultConcurrency)
 	config.InvisibleDuration = cmp.Or(config.InvisibleDuration, defaultInvisibleDuration)
-	config.Logger = cmp.Or(config.Logger, slog.Default()).With("group", inbox.config.Group, "topic", config.Topic)
-	consumer := &Consumer[T]{group: &wire.Resource{Name: inbox.config.Group}, inbox: inbox, config: config}
+	config.Logger = cmp.Or(config.Logger, slog.Default()).With("group", inbox.group(), "topic", config.Topic)
+	consumer := &Consumer[T]{group: &wire.Resource{Name: inbox.group()}, inbox: inbox, config: config}
 	// fmt cannot mask a secret in an unexported field, so the consumer keeps none.
 	consumer.config.Broker = Broker{}
 	if err := consumer.connect(ctx, config.Broker); err != nil {
@@ -78,33 +83,58 @@ func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerCon
 	return consumer, nil
 }
 
-func (c *Consumer[T]) connect(ctx context.Context, broker Broker) error {
-	_, err := c.inbox.dialect.statements()
-	if err != nil {
-		return err
-	}
+func (c *Consumer[T]) connect(ctx context.Context, broker Broker) (err error) {
 	if c.group.Name == "" || c.config.Topic == "" {
 		return errors.New("Topic and the inbox's Group are required")
 	}
 	if c.config.Concurrency < 0 || c.config.InvisibleDuration < time.Second || c.config.InvisibleDuration > maxInvisibleDuration {
 		return fmt.Errorf("Concurrency must not be negative, and InvisibleDuration must be from 1s to %s", maxInvisibleDuration)
 	}
+	for _, shard := range c.inbox.shards {
+		if err := shard.config.validate(shard.dialect); err != nil {
+			return err
+		}
+		if shard.config.Timeout > c.config.InvisibleDuration {
+			return fmt.Errorf("InvisibleDuration must be at least the inbox's Timeout of %s", shard.config.Timeout)
+		}
+	}
 	if c.transport, err = newTransport(broker); err != nil {
 		return err
 	}
-	if _, err = c.transport.queryRoute(ctx, c.config.Topic); err == nil {
-		err = c.heartbeat(ctx)
+	err = c.join(ctx, grpc.WaitForReady(false))
+	c.hasJoined = err == nil
+	if c.hasJoined {
+		return nil
 	}
-	if err != nil {
+	if !isBrokerOutage(err) {
 		return errors.Join(err, c.transport.conn.Close())
 	}
+	c.config.Logger.Warn("checkback: consumer starts without the broker", "error", err)
 	return nil
+}
+
+func (c *Consumer[T]) join(ctx context.Context, options ...grpc.CallOption) error {
+	if _, err := c.transport.queryRoute(ctx, c.config.Topic, options...); err != nil {
+		return err
+	}
+	return c.heartbeat(ctx)
+}
+
+// joinWhenAvailable also returns when ctx is cancelled.
+func (c *Consumer[T]) joinWhenAvailable(ctx context.Context) {
+	for err := c.join(ctx); err != nil && ctx.Err() == nil; err = c.join(ctx) {
+		c.config.Logger.Warn("checkback: consumer waits for the broker", "error", err)
+		sleep(ctx, receiveBackoff)
+	}
 }
 
 // Run handles messages until ctx is cancelled, and then waits for the running handlers. It logs failures and retries.
 // A message whose handler keeps failing becomes a dead letter after the group's retries, unless the consumer is ordered.
-// While the database is unavailable, the workers wait, and their messages use up no retries.
+// While the database is unavailable, the workers return their messages and wait. Neither that nor a stop uses a retry.
 func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
+	if !c.hasJoined {
+		c.joinWhenAvailable(ctx)
+	}
 	var workers sync.WaitGroup
 	for range c.config.Concurrency {
 		workers.Add(1)
@@ -145,7 +175,8 @@ func (c *Consumer[T]) receive(ctx context.Context) []*wire.Message {
 	if c.config.Ordered {
 		headers = append(headers, "x-checkback-consume-order", "true")
 	}
-	messages, err := c.transport.receive(ctx, &wire.ReceiveMessageRequest{
+	// A cancelled receive would drop a response that is on its way, and its message would use an attempt.
+	messages, err := c.transport.receive(context.WithoutCancel(ctx), &wire.ReceiveMessageRequest{
 		Group:              c.group,
 		MessageQueue:       &wire.MessageQueue{Topic: &wire.Resource{Name: c.config.Topic}, Id: -1},
 		FilterExpression:   &wire.FilterExpression{Type: wire.FilterType_TAG, Expression: c.config.Tags},
@@ -161,12 +192,16 @@ func (c *Consumer[T]) receive(ctx context.Context) []*wire.Message {
 }
 
 func (c *Consumer[T]) deliver(ctx context.Context, message *wire.Message, handler Handler[T]) {
-	duplicate, err := c.handleWhenAvailable(ctx, message, handler)
+	if ctx.Err() != nil {
+		c.hide(message, outageBackoff, true)
+		return
+	}
+	duplicate, err := c.handle(ctx, message, handler)
 	if err != nil && !errors.Is(err, ErrDatabaseUnavailable) && !c.config.Ordered {
 		// The connection may have died in the handler or the commit. Only another try tells that from a bad message.
 		c.config.Logger.Warn("checkback: message failed and is tried again at once", "error", err)
 		c.hide(message, c.config.InvisibleDuration+renewalMargin, false)
-		duplicate, err = c.handleWhenAvailable(ctx, message, handler)
+		duplicate, err = c.handle(ctx, message, handler)
 	}
 	// This comes before the acknowledgement, so that an ordered consumer reports in order.
 	if c.config.AfterDelivery != nil {
@@ -177,8 +212,11 @@ func (c *Consumer[T]) deliver(ctx context.Context, message *wire.Message, handle
 	case err == nil:
 		c.acknowledge(message)
 	case errors.Is(err, ErrDatabaseUnavailable):
-		// The consumer stops, so another member may have the message soon.
+		c.config.Logger.Warn("checkback: message waits for the database", "error", err)
+		// Another member may reach the database. This worker must not take the message again before it does, too.
 		c.hide(message, outageBackoff, true)
+		for sleep(ctx, outageBackoff) && !c.inbox.isAnyShardAvailable(ctx) {
+		}
 	case c.config.Ordered:
 		c.config.Logger.Error("checkback: message was not handled, and its queue waits",
 			"queue", system.GetQueueId(), "offset", system.GetQueueOffset(), "error", err)
@@ -189,23 +227,11 @@ func (c *Consumer[T]) deliver(ctx context.Context, message *wire.Message, handle
 	}
 }
 
-// handleWhenAvailable returns [ErrDatabaseUnavailable] only after ctx is cancelled. The message is suspended then.
-func (c *Consumer[T]) handleWhenAvailable(ctx context.Context, message *wire.Message, handler Handler[T]) (bool, error) {
-	for isFirst := true; ; isFirst = false {
-		handlerCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.config.InvisibleDuration)
-		duplicate, err := c.inbox.Handle(handlerCtx, newDelivery(message), handler)
-		cancel()
-		if !errors.Is(err, ErrDatabaseUnavailable) {
-			return duplicate, err
-		}
-		c.hide(message, c.config.InvisibleDuration+renewalMargin, true)
-		if isFirst {
-			c.config.Logger.Warn("checkback: message waits for the database", "error", err)
-		}
-		if !sleep(ctx, outageBackoff) {
-			return false, err
-		}
-	}
+// handle lets the handler finish after ctx is cancelled.
+func (c *Consumer[T]) handle(ctx context.Context, message *wire.Message, handler Handler[T]) (bool, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.config.InvisibleDuration)
+	defer cancel()
+	return c.inbox.Handle(ctx, newDelivery(message), handler)
 }
 
 // hide makes the message invisible for duration from now. With suspend, the end of that time uses up no attempt.

@@ -48,8 +48,23 @@ const (
 	intoMarker         = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) `
 	intoOrder          = `INTO checkback_order (producer_group, topic, order_key, updated_hour) `
 	intoInbox          = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) `
-	selectInbox        = `SELECT born_ms FROM checkback_inbox WHERE `
+	selectInbox        = onPrimary + `SELECT born_ms, fingerprint FROM checkback_inbox WHERE `
 	selectHorizon      = onPrimary + `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
+)
+
+const (
+	postgresInsertInbox = `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint, $8::bigint
+		WHERE ` + postgresDurable
+	postgresSkipDuplicate = ` ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING`
+	// A commit runs the query of each open cursor WITH HOLD. This query fails, so the commit rolls back.
+	postgresForbidCommit = `DECLARE checkback_handler CURSOR WITH HOLD FOR
+		SELECT concat('checkback: a handler must not commit: return nil instead')::integer`
+	// This fails in any other transaction. Unlike a query for the inbox row, it takes no predicate lock.
+	postgresAllowCommit = `CLOSE checkback_handler`
+	// MySQL cannot forbid a commit. So a row has unfinishedFingerprint until its handler has returned.
+	mysqlFinishInbox = `UPDATE checkback_inbox SET fingerprint = ?
+		WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ? AND fingerprint < 0`
+	unfinishedFingerprint int64 = -1
 )
 
 var dialects = map[Dialect]*statements{
@@ -57,8 +72,7 @@ var dialects = map[Dialect]*statements{
 		selectRegisteredID: selectRegisteredID + `$1`,
 		insertMarker: `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint, $5::bytea
 			FROM checkback_database WHERE id = $6 AND ` + postgresDurable,
-		insertInbox: `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint, $8::bigint
-			WHERE ` + postgresDurable + ` ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING`,
+		insertInbox: postgresInsertInbox + postgresSkipDuplicate,
 		selectInbox: selectInbox + `consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key = $4`,
 		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, $1)
 			WHERE consumer_group = $2 AND topic = $3 AND tag = $4 AND message_key = $5`,

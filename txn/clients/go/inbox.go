@@ -23,8 +23,8 @@ const (
 	maxKeyBytes  = 1024
 )
 
-// recentAge is the age below which a message is after every horizon, so that its delivery needs no query.
-const recentAge = time.Hour
+// notReadyAfter keeps one lost connection from failing a readiness probe.
+const notReadyAfter = 3 * time.Second
 
 // ErrTooOld reports a message whose inbox row may have been deleted. Its handler does not run.
 var ErrTooOld = errors.New("the message is older than the inbox's horizon")
@@ -59,8 +59,8 @@ func (d Delivery) Fingerprint() uint32 {
 	return crc32.Update(crc32.ChecksumIEEE(d.Body), crc32.IEEETable, suffix)
 }
 
-// Handler makes the changes for a message in tx. It must not end tx. An error or a panic rolls the changes back.
-// ctx has the message's OpenTelemetry trace.
+// Handler makes the changes for a message in tx. An error or a panic rolls the changes back. The delivery fails if the
+// handler ends tx itself. Pass ctx to each statement: it has the timeout and the message's OpenTelemetry trace.
 type Handler[T any] func(ctx context.Context, tx T, delivery Delivery) error
 
 // InboxConfig describes an [Inbox].
@@ -71,13 +71,17 @@ type InboxConfig struct {
 	// tag, until the checker deletes its row after seven days. By default two deliveries are the same message if they
 	// have the same id and [Delivery.Fingerprint].
 	Key func(Delivery) string
+	// Isolation is one of the four levels of standard SQL. The default is that of the database. After a deadlock or a
+	// serialization failure, the inbox runs the handler again in a new transaction.
+	Isolation sql.IsolationLevel
+	// Timeout optionally limits each run of a handler. A run that takes longer is rolled back.
+	Timeout time.Duration
 }
 
 // Inbox runs a handler at most once for each message, in a transaction of the type T. It is safe for concurrent use.
 type Inbox[T any] struct {
-	db      DBAdapter[T]
-	dialect Dialect
-	config  InboxConfig
+	shards []*database[T]
+	choose func(Message) (int, error)
 }
 
 // NewInbox returns an inbox in db. It does not connect yet.
@@ -88,7 +92,41 @@ func NewInbox(db *sql.DB, dialect Dialect, config InboxConfig) *Inbox[*sql.Tx] {
 
 // NewInboxWith is [NewInbox] for the adapter of another database library.
 func NewInboxWith[T any](db DBAdapter[T], dialect Dialect, config InboxConfig) *Inbox[T] {
-	return &Inbox[T]{db: db, dialect: dialect, config: config}
+	only := &database[T]{pool: db, dialect: dialect, config: config, failedSessions: make(chan int64, maxFailedSessions)}
+	return &Inbox[T]{shards: []*database[T]{only}, choose: func(Message) (int, error) { return 0, nil }}
+}
+
+// NewShardedInbox combines inboxes of one group. choose returns the index of a message's shard, before the transaction
+// begins. It must depend only on the message, because one shard does not know the duplicates of another.
+func NewShardedInbox[T any](shards []*Inbox[T], choose func(Message) (int, error)) (*Inbox[T], error) {
+	if len(shards) == 0 || choose == nil {
+		return nil, errors.New("checkback: a sharded inbox needs at least one shard, and a function that chooses one")
+	}
+	inbox := &Inbox[T]{choose: choose}
+	for index, shard := range shards {
+		if len(shard.shards) != 1 || shard.group() != shards[0].group() {
+			return nil, fmt.Errorf("checkback: shard %d must have one database and the group %q", index, shards[0].group())
+		}
+		inbox.shards = append(inbox.shards, shard.shards[0])
+	}
+	return inbox, nil
+}
+
+func (i *Inbox[T]) group() string { return i.shards[0].config.Group }
+
+// Ready is for a readiness probe. It is false if the database, or every shard, has been unavailable for three seconds.
+// It sends no query: only a message reveals an outage.
+func (i *Inbox[T]) Ready() bool {
+	return slices.ContainsFunc(i.shards, func(shard *database[T]) bool {
+		start := shard.outageStart.Load()
+		return start == nil || time.Since(*start) < notReadyAfter
+	})
+}
+
+// isAnyShardAvailable probes the shards only if all have an outage.
+func (i *Inbox[T]) isAnyShardAvailable(ctx context.Context) bool {
+	return slices.ContainsFunc(i.shards, func(shard *database[T]) bool { return shard.outageStart.Load() == nil }) ||
+		slices.ContainsFunc(i.shards, func(shard *database[T]) bool { return shard.probe(ctx) == nil })
 }
 
 // Handle records the delivery and runs handler in one transaction. It skips the handler for a duplicate. Without an error
@@ -104,97 +142,35 @@ func (i *Inbox[T]) Handle(ctx context.Context, delivery Delivery, handler Handle
 }
 
 func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
-	// One bad message must not end the service. Transact has rolled back when the panic arrives here.
-	defer func() {
-		if cause := recover(); cause != nil {
-			err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
-		}
-	}()
-	statements, err := i.dialect.statements()
+	defer recoverAs(&err)
+	index, err := i.choose(delivery.Message)
 	if err != nil {
-		return false, err
+		return false, fmt.Errorf("choose the shard: %w", err)
 	}
-	fingerprint := delivery.Fingerprint()
-	primaryKey, err := i.config.primaryKey(delivery, fingerprint)
-	if err != nil {
-		return false, err
+	if index < 0 || index >= len(i.shards) {
+		return false, fmt.Errorf("the chosen shard %d must be from 0 to %d", index, len(i.shards)-1)
 	}
-	now := time.Now()
-	born := delivery.Born
-	if born.UnixMilli() <= 0 {
-		born = now
-	}
-	isInserted := false
-	err = i.db.Transact(ctx, func(tx T, adapter TxAdapter) error {
-		row := append(primaryKey[:], []byte(delivery.ID), int64(fingerprint), born.UnixMilli(), now.UnixMilli())
-		inserted, err := adapter.Exec(ctx, statements.insertInbox, row...)
-		if err != nil {
-			return fmt.Errorf("insert the inbox row: %w", explainMissingTable(err))
-		}
-		duplicate = inserted == 0
-		if duplicate {
-			return nil
-		}
-		isInserted = true
-		// This comes after the insert: a cleaner that made room for it has raised the horizon before.
-		if now.Sub(born).Abs() >= recentAge {
-			row := adapter.QueryRow(ctx, statements.selectHorizon, primaryKey[0], primaryKey[1], born.UnixMilli(), now.UnixMilli())
-			if err := requireNoHorizon(row, born); err != nil {
-				return err
-			}
-		}
-		if err := handler(ctx, tx, delivery); err != nil {
-			return err
-		}
-		// After a deadlock that the handler ignored, MySQL would commit the later statements without the row.
-		if err := adapter.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new(int64)); err != nil {
-			return fmt.Errorf("find the inbox row after the handler, which must return every SQL error: %w", err)
-		}
-		return nil
-	})
-	if err != nil && !isInserted {
-		return false, fmt.Errorf("%w: %w", ErrDatabaseUnavailable, err)
-	}
-	if err != nil {
-		return false, err
-	}
+	return i.shards[index].handle(ctx, delivery, handler)
+}
 
-	// A commit can report success although the database rolled back, so only the row proves the effect.
-	var rowBornMs int64
-	err = i.db.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(&rowBornMs)
-	if err == nil && rowBornMs < delivery.Born.UnixMilli() {
-		// The row must stay until the horizon has passed this younger copy, too.
-		err = i.db.Transact(ctx, func(_ T, adapter TxAdapter) error {
-			if _, err := adapter.Exec(ctx, statements.raiseInboxBorn, append([]any{born.UnixMilli()}, primaryKey[:]...)...); err != nil {
-				return err
-			}
-			return adapter.QueryRow(ctx, statements.selectInbox, primaryKey[:]...).Scan(new(int64))
-		})
-	}
-	switch {
-	case err == nil:
-		return duplicate, nil
-	case !errors.Is(err, sql.ErrNoRows):
-		return false, fmt.Errorf("%w: read the inbox row back: %w", ErrDatabaseUnavailable, err)
-	case duplicate && i.dialect == PostgreSQL:
-		// No other row prevented the insert, so its condition did.
-		return false, ErrNotDurable
-	default:
-		return false, errors.New("the inbox row is missing after the commit: the handler must return every SQL error")
+// recoverAs turns a panic into an error, because one bad message must not end the service.
+func recoverAs(err *error) {
+	if cause := recover(); cause != nil {
+		*err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
 	}
 }
 
-// requireNoHorizon takes the result of selectHorizon, which has a row only if the message must be rejected.
-func requireNoHorizon(row Row, born time.Time) error {
-	var horizonMs int64
-	switch err := row.Scan(&horizonMs); {
-	case errors.Is(err, sql.ErrNoRows):
-		return nil
-	case err != nil:
-		return fmt.Errorf("read the inbox's horizon: %w", err)
+func (c InboxConfig) validate(dialect Dialect) error {
+	switch c.Isolation {
+	case sql.LevelDefault, sql.LevelReadUncommitted, sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable:
+	default:
+		return fmt.Errorf("Isolation must be one of the four levels of standard SQL, not %s", c.Isolation)
 	}
-	return fmt.Errorf("%w (born_ms %d, horizon_ms %d), so it may have had its effect: "+
-		"to handle it anyway, set allow_until_ms in checkback_inbox_horizon", ErrTooOld, born.UnixMilli(), horizonMs)
+	if c.Timeout != 0 && c.Timeout < time.Millisecond {
+		return fmt.Errorf("Timeout must be at least 1ms, not %s", c.Timeout)
+	}
+	_, err := dialect.statements()
+	return err
 }
 
 // primaryKey returns the group, topic, tag and key of the delivery's row.

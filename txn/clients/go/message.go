@@ -89,17 +89,24 @@ func (m Message) toHalfMessage(ctx context.Context, id uuid.UUID) *wire.Message 
 	return &wire.Message{Topic: &wire.Resource{Name: m.Topic}, UserProperties: properties, SystemProperties: system, Body: m.Body}
 }
 
-// newDelivery copies the content, so that a handler cannot change the fingerprint of its next try.
+func (m Message) clone() Message {
+	m.Body = slices.Clone(m.Body)
+	m.Keys = slices.Clone(m.Keys)
+	m.Properties = maps.Clone(m.Properties)
+	return m
+}
+
+// newDelivery copies the content, so that a callback cannot change the fingerprint of the next try.
 func newDelivery(message *wire.Message) Delivery {
 	system := message.GetSystemProperties()
 	return Delivery{
 		Message: Message{
 			Topic:      message.GetTopic().GetName(),
-			Body:       slices.Clone(message.Body),
+			Body:       message.Body,
 			Tag:        system.GetTag(),
-			Keys:       slices.Clone(system.GetKeys()),
-			Properties: maps.Clone(message.UserProperties),
-		},
+			Keys:       system.GetKeys(),
+			Properties: message.UserProperties,
+		}.clone(),
 		ID:      system.GetMessageId(),
 		Born:    system.GetBornTimestamp().AsTime(),
 		Attempt: int(system.GetDeliveryAttempt()),

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/attributes"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
@@ -27,6 +29,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
+	grpcstatus "google.golang.org/grpc/status"
 )
 
 const version = "0.1.0"
@@ -135,13 +138,15 @@ func (t *transport) callContext(ctx context.Context, timeout time.Duration, head
 type statusResponse interface{ GetStatus() *wire.Status }
 
 // call makes one unary call. It fails unless Checkback's broker responds with OK.
-func (t *transport) call(ctx context.Context, method string, timeout time.Duration, request any, response statusResponse) error {
+func (t *transport) call(
+	ctx context.Context, method string, timeout time.Duration, request any, response statusResponse, options ...grpc.CallOption,
+) error {
 	callCtx, cancel := t.callContext(ctx, timeout)
 	defer cancel()
 	var header metadata.MD
 	var reached peer.Peer
 	rotations := t.addresses.rotations.Load()
-	err := t.conn.Invoke(callCtx, servicePath+method, request, response, grpc.Header(&header), grpc.Peer(&reached))
+	err := t.conn.Invoke(callCtx, servicePath+method, request, response, append(options, grpc.Header(&header), grpc.Peer(&reached))...)
 	// A broker that is cut off from its master still responds to pings, so gRPC alone would never leave it.
 	hasFailed := err != nil || response.GetStatus().GetCode() >= wire.Code_INTERNAL_ERROR
 	if hasFailed && reached.Addr != nil && ctx.Err() != context.Canceled {
@@ -195,15 +200,32 @@ func (t *transport) receive(ctx context.Context, request *wire.ReceiveMessageReq
 }
 
 // queryRoute also creates the topic, if the broker allows that.
-func (t *transport) queryRoute(ctx context.Context, topic string) ([]*wire.MessageQueue, error) {
+func (t *transport) queryRoute(ctx context.Context, topic string, options ...grpc.CallOption) ([]*wire.MessageQueue, error) {
 	var response wire.QueryRouteResponse
-	err := t.call(ctx, "QueryRoute", longRequestTimeout, &wire.QueryRouteRequest{Topic: &wire.Resource{Name: topic}}, &response)
+	err := t.call(ctx, "QueryRoute", longRequestTimeout, &wire.QueryRouteRequest{Topic: &wire.Resource{Name: topic}}, &response, options...)
 	return response.MessageQueues, err
+}
+
+type statusError struct{ status *wire.Status }
+
+func (e statusError) Error() string {
+	return fmt.Sprintf("the broker responded with %s: %s", e.status.GetCode(), e.status.GetMessage())
 }
 
 func requireOK(status *wire.Status) error {
 	if status.GetCode() != wire.Code_OK {
-		return fmt.Errorf("the broker responded with %s: %s", status.GetCode(), status.GetMessage())
+		return statusError{status}
 	}
 	return nil
+}
+
+// isBrokerOutage tells a failure that may pass from a mistake in the configuration.
+func isBrokerOutage(err error) bool {
+	var response statusError
+	if errors.As(err, &response) {
+		return response.status.GetCode() >= wire.Code_INTERNAL_ERROR
+	}
+	code := grpcstatus.Code(err)
+	// gRPC keeps only the text of a failed handshake.
+	return (code == codes.Unavailable || code == codes.DeadlineExceeded) && !strings.Contains(err.Error(), "tls: ")
 }

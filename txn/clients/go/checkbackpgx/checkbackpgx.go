@@ -3,6 +3,7 @@ package checkbackpgx
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"time"
 
@@ -63,9 +64,19 @@ func (t txAdapter) Abort(ctx context.Context) {
 
 type poolAdapter struct{ pool *pgxpool.Pool }
 
-func (p poolAdapter) Transact(ctx context.Context, body func(pgx.Tx, checkback.TxAdapter) error) error {
-	return pgx.BeginFunc(ctx, p.pool, func(tx pgx.Tx) error { return body(tx, txAdapter{tx}) })
+var isolationLevels = map[sql.IsolationLevel]pgx.TxIsoLevel{
+	sql.LevelReadUncommitted: pgx.ReadUncommitted,
+	sql.LevelReadCommitted:   pgx.ReadCommitted,
+	sql.LevelRepeatableRead:  pgx.RepeatableRead,
+	sql.LevelSerializable:    pgx.Serializable,
 }
+
+func (p poolAdapter) Transact(ctx context.Context, isolation sql.IsolationLevel, body func(pgx.Tx, checkback.TxAdapter) error) error {
+	options := pgx.TxOptions{IsoLevel: isolationLevels[isolation]}
+	return pgx.BeginTxFunc(ctx, p.pool, options, func(tx pgx.Tx) error { return body(tx, txAdapter{tx}) })
+}
+
+func (p poolAdapter) DiscardIdle() { p.pool.Reset() }
 
 func (p poolAdapter) QueryRow(ctx context.Context, query string, args ...any) checkback.Row {
 	return p.pool.QueryRow(ctx, query, args...)
