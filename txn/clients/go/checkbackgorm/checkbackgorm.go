@@ -17,10 +17,13 @@ var errDryRun = errors.New("a DryRun session writes no rows: use a session witho
 // from Transaction or Begin, or is the argument of a hook. Publish uses its context.
 //
 // If Publish fails, it has rolled the outermost transaction back, also if tx is nested. It returns
-// [checkback.ErrNoTransaction] if tx is no transaction.
+// [checkback.ErrNoTransaction] if tx is no transaction. The statement of a hook may fail with [ErrNoRowChanged].
 func Publish(publisher *checkback.Publisher, tx *gorm.DB, message checkback.Message) error {
 	sqlTx, err := unwrapOrRollBack(tx)
 	if err != nil {
+		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, err)
+	}
+	if err := guardHook(tx, sqlTx); err != nil {
 		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, err)
 	}
 	return publisher.Publish(tx.Statement.Context, sqlTx, message)
@@ -52,9 +55,11 @@ func unwrapOrRollBack(tx *gorm.DB) (*sql.Tx, error) {
 	return nil, errors.Join(err, committer.Rollback())
 }
 
-// unwrap removes the wrappers of PrepareStmt. Their QueryRowContext loses the error of a failed preparation.
+// unwrap removes our wrapper and those of PrepareStmt, whose QueryRowContext loses the error of a failed preparation.
 func unwrap(connection gorm.ConnPool) gorm.ConnPool {
 	switch wrapper := connection.(type) {
+	case *guardedTx:
+		return wrapper.Tx
 	case *gorm.PreparedStmtTX:
 		return unwrap(wrapper.Tx)
 	case *gorm.PreparedStmtDB:
@@ -80,7 +85,15 @@ func NewInbox(db *gorm.DB, config checkback.InboxConfig) (*checkback.Inbox[*gorm
 		// A session with a context has its own Statement, so db is not changed.
 		tx := db.Session(&gorm.Session{NewDB: true, Context: ctx})
 		tx.Statement.ConnPool = sqlTx
-		return tx.Session(&gorm.Session{NewDB: true, PrepareStmt: db.PrepareStmt})
+		// With dbresolver, each source has its own cache of statements.
+		if prepared, ok := db.Statement.ConnPool.(*gorm.PreparedStmtDB); ok {
+			tx.Statement.ConnPool = &gorm.PreparedStmtTX{Tx: sqlTx, PreparedStmtDB: prepared}
+		}
+		// On PostgreSQL the inbox makes the server reject the commit.
+		if dialect == checkback.MySQL {
+			guardCommit(tx.Statement, sqlTx, func() error { return errHandlerCommit })
+		}
+		return tx
 	})
 	return checkback.NewInboxWith(adapter, dialect, config), nil
 }
