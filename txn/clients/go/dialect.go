@@ -58,7 +58,7 @@ const (
 	postgresSkipDuplicate = ` ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING`
 	// A commit runs the query of each open cursor WITH HOLD. This query fails, so the commit rolls back.
 	postgresForbidCommit = `DECLARE checkback_handler CURSOR WITH HOLD FOR
-		SELECT concat('checkback: a handler must not commit: return nil instead')::integer`
+		SELECT concat('checkback: a handler must not end its transaction: return nil instead')::integer`
 	// This fails in any other transaction. Unlike a query for the inbox row, it takes no predicate lock.
 	postgresAllowCommit = `CLOSE checkback_handler`
 	// MySQL cannot forbid a commit. So a row has unfinishedFingerprint until its handler has returned.

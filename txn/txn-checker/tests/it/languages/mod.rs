@@ -11,6 +11,7 @@ mod deployment;
 mod examples;
 mod explain;
 mod features;
+mod go;
 mod inbox;
 mod jdbc_urls;
 mod isolation;

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"net/url"
 	"os"
 	"strings"
 	"time"
@@ -56,13 +55,16 @@ func (c command) run() error {
 		return c.transact(c.db, c.arguments[1] == "rollback", c.book)
 	case "no-transaction":
 		return c.db.publishWithoutTransaction(c)
-	case "other-database":
-		other, err := url.Parse(*databaseURL)
-		if err != nil {
-			return err
-		}
-		other.Path = "/" + c.key
-		if c.db, err = open(other.String()); err != nil {
+	case "hook":
+		return c.db.pool.(gormSession).runHookCase(c)
+	}
+	name := c.option("database")
+	if c.name == "other-database" {
+		name = c.key
+	}
+	if name != "" {
+		var err error
+		if c.db, err = openNamed(name); err != nil {
 			return err
 		}
 	}
@@ -102,6 +104,12 @@ func (c command) runBody(tx transaction) error {
 		err := c.insert(tx)
 		_ = tx.transact(c.ctx, func(nested transaction) error { return c.publish(nested, rejectedMessage) })
 		return err
+	case "read-first":
+		if _, err := tx.queryInt(c.ctx, "SELECT count(*) FROM orders"); err != nil {
+			return err
+		}
+		stop(c.key)
+		return c.orderWithOptions(tx)
 	case "publish":
 		return c.orderWithOptions(tx)
 	}
@@ -146,6 +154,9 @@ func (c command) orderWithOptions(tx transaction) error {
 	switch c.option("end") {
 	case "stop":
 		stop(c.key)
+	case "stop-then-rollback":
+		stop(c.key)
+		return errBusiness
 	case "rollback":
 		return errBusiness
 	}

@@ -35,11 +35,10 @@ func (s gormSession) transact(ctx context.Context, body func(transaction) error)
 func (s gormSession) publishWithoutTransaction(c command) error { return c.publish(s, message(c.key)) }
 
 func (s gormSession) consume(c command) error {
-	inbox, err := checkbackgorm.NewInbox(s.db, checkback.InboxConfig{Group: c.key})
-	if err != nil {
-		return err
+	newInbox := func(db database, config checkback.InboxConfig) (*checkback.Inbox[*gorm.DB], error) {
+		return checkbackgorm.NewInbox(db.pool.(gormSession).db, config)
 	}
-	return startConsumer(c, inbox, func(tx *gorm.DB) transaction { return gormSession{tx} })
+	return startConsumer(c, newInbox, func(tx *gorm.DB) transaction { return gormSession{tx} })
 }
 
 type keyRow struct{ OrderKey string }
@@ -55,6 +54,13 @@ func (s gormSession) exec(ctx context.Context, statement string) error {
 func (s gormSession) publish(ctx context.Context, publisher *checkback.Publisher, message checkback.Message) error {
 	return checkbackgorm.Publish(publisher, s.db.WithContext(ctx), message)
 }
+
+func (s gormSession) queryInt(ctx context.Context, query string) (value int, err error) {
+	err = s.db.WithContext(ctx).Raw(query).Scan(&value).Error
+	return value, err
+}
+
+func (s gormSession) commit(ctx context.Context) error { return s.db.WithContext(ctx).Commit().Error }
 
 func (s gormSession) rollback(context.Context) error { return s.db.Rollback().Error }
 

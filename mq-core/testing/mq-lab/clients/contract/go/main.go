@@ -25,7 +25,7 @@ var (
 	_             = flag.String("nameserver", "", "not used")
 )
 
-// resumes has a channel for each stopped key.
+// resumes has a channel for each stopped key. It stays closed after `resume`.
 var resumes sync.Map
 
 func main() {
@@ -45,8 +45,12 @@ func main() {
 		c := command{ctx: context.Background(), db: db, publisher: publisher, name: words[0], key: words[1], arguments: words[2:]}
 		switch c.name {
 		case "resume":
-			if resume, ok := resumes.LoadAndDelete(c.key); ok {
-				close(resume.(chan struct{}))
+			if resume, ok := resumes.Load(c.key); ok {
+				select {
+				case <-resume.(chan struct{}):
+				default:
+					close(resume.(chan struct{}))
+				}
 			}
 		case "allow":
 			allowed.Store(c.key, true)
@@ -74,10 +78,9 @@ func (c command) respond() {
 }
 
 func stop(key string) {
-	resume := make(chan struct{})
-	resumes.Store(key, resume)
+	resume, _ := resumes.LoadOrStore(key, make(chan struct{}))
 	fmt.Println(key, "stopped")
-	<-resume
+	<-resume.(chan struct{})
 }
 
 // stopBeforeSend marks the context of a send that stops between the marker and the half message. Its value is the key.

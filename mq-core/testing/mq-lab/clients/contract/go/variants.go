@@ -7,6 +7,10 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"net/url"
+	"os"
+	"strings"
+	"sync"
 
 	"checkback.example/checkback"
 	"checkback.example/checkback/checkbackpgx"
@@ -34,6 +38,8 @@ type transaction interface {
 	insert(ctx context.Context, table, key string) error
 	exec(ctx context.Context, statement string) error
 	publish(ctx context.Context, publisher *checkback.Publisher, message checkback.Message) error
+	queryInt(ctx context.Context, query string) (int, error)
+	commit(ctx context.Context) error
 	rollback(ctx context.Context) error
 }
 
@@ -44,7 +50,27 @@ type database struct {
 	dialect checkback.Dialect
 }
 
+// namedDatabases has a function for each name, which opens that database once.
+var namedDatabases sync.Map
+
+// openNamed returns another database on the server of --database.
+func openNamed(name string) (database, error) {
+	once, _ := namedDatabases.LoadOrStore(name, sync.OnceValues(func() (database, error) {
+		other, err := url.Parse(*databaseURL)
+		if err != nil {
+			return database{}, err
+		}
+		other.Path = "/" + name
+		return open(other.String())
+	}))
+	return once.(func() (database, error))()
+}
+
 func open(url string) (db database, err error) {
+	if os.Getenv("DRIVER_NO_PREPARE") == "1" {
+		address, query, _ := strings.Cut(url, "?")
+		url = address + "?default_query_exec_mode=simple_protocol&" + query
+	}
 	if db.sqlDB, db.dialect, err = databaseurl.Open(url); err != nil {
 		return db, err
 	}
@@ -84,8 +110,10 @@ func (sqlPool) publishWithoutTransaction(c command) error {
 }
 
 func (p sqlPool) consume(c command) error {
-	inbox := checkback.NewInbox(p.db, p.dialect, checkback.InboxConfig{Group: c.key})
-	return startConsumer(c, inbox, func(tx *sql.Tx) transaction { return sqlTransaction{tx, p.dialect} })
+	newInbox := func(db database, config checkback.InboxConfig) (*checkback.Inbox[*sql.Tx], error) {
+		return checkback.NewInbox(db.sqlDB, db.dialect, config), nil
+	}
+	return startConsumer(c, newInbox, func(tx *sql.Tx) transaction { return sqlTransaction{tx, p.dialect} })
 }
 
 type sqlTransaction struct {
@@ -121,6 +149,13 @@ func (t sqlTransaction) publish(ctx context.Context, publisher *checkback.Publis
 	return publisher.Publish(ctx, t.tx, message)
 }
 
+func (t sqlTransaction) queryInt(ctx context.Context, query string) (value int, err error) {
+	err = t.tx.QueryRowContext(ctx, query).Scan(&value)
+	return value, err
+}
+
+func (t sqlTransaction) commit(context.Context) error { return t.tx.Commit() }
+
 func (t sqlTransaction) rollback(context.Context) error { return t.tx.Rollback() }
 
 type pgxPool struct{ db *pgxpool.Pool }
@@ -144,8 +179,10 @@ func (pgxPool) publishWithoutTransaction(c command) error {
 }
 
 func (p pgxPool) consume(c command) error {
-	inbox := checkbackpgx.NewInbox(p.db, checkback.InboxConfig{Group: c.key})
-	return startConsumer(c, inbox, func(tx pgx.Tx) transaction { return pgxTransaction{tx} })
+	newInbox := func(db database, config checkback.InboxConfig) (*checkback.Inbox[pgx.Tx], error) {
+		return checkbackpgx.NewInbox(db.pool.(pgxPool).db, config), nil
+	}
+	return startConsumer(c, newInbox, func(tx pgx.Tx) transaction { return pgxTransaction{tx} })
 }
 
 type pgxTransaction struct{ tx pgx.Tx }
@@ -167,5 +204,12 @@ func (t pgxTransaction) exec(ctx context.Context, statement string) error {
 func (t pgxTransaction) publish(ctx context.Context, publisher *checkback.Publisher, message checkback.Message) error {
 	return checkbackpgx.Publish(ctx, publisher, t.tx, message)
 }
+
+func (t pgxTransaction) queryInt(ctx context.Context, query string) (value int, err error) {
+	err = t.tx.QueryRow(ctx, query).Scan(&value)
+	return value, err
+}
+
+func (t pgxTransaction) commit(ctx context.Context) error { return t.tx.Commit(ctx) }
 
 func (t pgxTransaction) rollback(ctx context.Context) error { return t.tx.Rollback(ctx) }
