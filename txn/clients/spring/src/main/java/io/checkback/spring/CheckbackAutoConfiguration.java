@@ -1,6 +1,7 @@
 package io.checkback.spring;
 
 import org.springframework.beans.factory.BeanFactory;
+import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
@@ -46,8 +47,8 @@ public class CheckbackAutoConfiguration {
 
     @Bean
     @ConditionalOnMissingBean
-    Inbox checkbackInbox(PlatformTransactionManager transactions) {
-        return new Inbox(transactions);
+    Inbox checkbackInbox(PlatformTransactionManager transactions, ObjectProvider<ShardRouter> router) {
+        return new Inbox(transactions, router.getIfAvailable());
     }
 
     @Bean

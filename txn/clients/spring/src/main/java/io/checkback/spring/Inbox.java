@@ -1,12 +1,14 @@
 package io.checkback.spring;
 
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.springframework.dao.DuplicateKeyException;
 import org.springframework.jdbc.BadSqlGrammarException;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.util.Assert;
 
 /**
  * Lets a message change the database once, however often it is delivered. {@link InboxListener} uses this class; call
@@ -24,11 +26,40 @@ public class Inbox {
 
     private final Database database;
     private final TransactionTemplate transaction;
+    /** Null if the database has no shards. */
+    private final ShardRouter router;
+    /** Null if the DataSource chooses. */
+    private final String shard;
 
     /** Creates an inbox in the database of a JDBC or JPA transaction manager. */
     public Inbox(PlatformTransactionManager transactions) {
-        database = new Database(transactions);
-        transaction = new TransactionTemplate(transactions);
+        this(transactions, null);
+    }
+
+    /** Creates an inbox on a routing DataSource. The router may be null if the starter knows the sharding library. */
+    public Inbox(PlatformTransactionManager transactions, ShardRouter router) {
+        this.database = new Database(transactions);
+        this.transaction = new TransactionTemplate(transactions);
+        this.router = router == null ? ShardRouters.builtIn(database.jdbc().getDataSource()) : router;
+        this.shard = null;
+    }
+
+    private Inbox(Inbox original, TransactionTemplate transaction, String shard) {
+        this.database = original.database;
+        this.transaction = transaction;
+        this.router = original.router;
+        this.shard = shard;
+    }
+
+    /** Returns the inbox of one shard. Choose the shard from the message alone, so that a duplicate finds its row. */
+    public Inbox onShard(String shard) {
+        requireRouter();
+        Assert.hasText(shard, "the name of the shard is empty");
+        return new Inbox(this, transaction, shard);
+    }
+
+    void requireRouter() {
+        Assert.state(router != null, "the inbox cannot choose a shard: declare a ShardRouter bean");
     }
 
     /**
@@ -55,6 +86,16 @@ public class Inbox {
         if (TransactionSynchronizationManager.isActualTransactionActive()) {
             throw new CheckbackException("the inbox commits its own transaction: call handle outside of one");
         }
+        if (shard == null) {
+            return runOnce(row, handler);
+        }
+        var isNew = new AtomicReference<Boolean>();
+        router.runOn(shard, () -> isNew.set(runOnce(row, handler)));
+        Assert.state(isNew.get() != null, "the ShardRouter must run the work, and must not catch its exceptions");
+        return isNew.get();
+    }
+
+    private boolean runOnce(InboxRow row, Runnable handler) {
         var isNew = new AtomicBoolean();
         boolean isCommitted = false;
         try {

@@ -38,7 +38,8 @@ final class InboxConsumers implements SmartLifecycle {
     private final PayloadCodec codec;
     private final List<DefaultMQPushConsumer> consumers = new ArrayList<>();
 
-    private record Subscription(Object bean, Method method, String tags, ConsumerOptions options) {}
+    /** The shard is null if the listener has no expression for it. */
+    private record Subscription(Object bean, Method method, String tags, ConsumerOptions options, ShardExpression shard) {}
 
     InboxConsumers(ConfigurableListableBeanFactory beans, RocketMqClients clients, Inbox inbox, PayloadCodec codec) {
         this.beans = beans;
@@ -99,7 +100,12 @@ final class InboxConsumers implements SmartLifecycle {
         var concurrency = beans.resolveEmbeddedValue(listener.concurrency());
         Assert.state(concurrency.matches("\\d{1,9}"), "the concurrency of " + method + " is no number: " + concurrency);
         var options = new ConsumerOptions(listener.ordered(), Integer.parseInt(concurrency));
-        return new Subscription(bean, invocable, beans.resolveEmbeddedValue(listener.tags()), options);
+        ShardExpression shard = null;
+        if (!listener.shard().isEmpty()) {
+            inbox.requireRouter();
+            shard = ShardExpression.parse(beans.resolveEmbeddedValue(listener.shard()), beans);
+        }
+        return new Subscription(bean, invocable, beans.resolveEmbeddedValue(listener.tags()), options, shard);
     }
 
     private Map<Method, InboxListener> listenersOf(String beanName) {
@@ -125,7 +131,8 @@ final class InboxConsumers implements SmartLifecycle {
         Assert.state(subscription != null, "the group has no @InboxListener for this topic");
         var method = subscription.method();
         var argument = decode(message, method);
-        inbox.handle(group, message, () -> ReflectionUtils.invokeMethod(method, subscription.bean(), argument));
+        var target = subscription.shard() == null ? inbox : inbox.onShard(subscription.shard().shardOf(argument, message));
+        target.handle(group, message, () -> ReflectionUtils.invokeMethod(method, subscription.bean(), argument));
     }
 
     private Object decode(MessageExt message, Method method) {

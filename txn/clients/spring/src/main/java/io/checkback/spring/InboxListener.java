@@ -34,6 +34,15 @@ public @interface InboxListener {
      */
     boolean ordered() default false;
 
+    /**
+     * A SpEL expression that names the shard in which the transaction begins, such as
+     * {@code "'ds_' + payload.customerId % 4"}. It can use {@code payload}, {@code message} and {@code @beans}. It must
+     * give the same name for each delivery of a message, because only that shard's inbox recognises the duplicate.
+     *
+     * @see ShardRouter
+     */
+    String shard() default "";
+
     /** The most listeners of the group that run at once in this process. Each holds a database connection. */
     String concurrency() default "" + ConsumerOptions.DEFAULT_CONCURRENCY;
 }
