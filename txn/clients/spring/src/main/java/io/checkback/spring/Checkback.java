@@ -32,16 +32,14 @@ public class Checkback implements InitializingBean, DisposableBean {
             "SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = ?";
 
     private final TransactionGuard guard;
-    private final String group;
-    private final Database database;
+    final String group;
+    final Database database;
     private final DefaultMQProducer producer;
     private final HalfSender sender;
-    private final TracePropagation tracing;
+    private final RocketMqClients clients;
     private final PayloadCodec codec;
     /** The first publish sets it, and it never changes. */
     private final AtomicReference<byte[]> databaseId = new AtomicReference<>();
-    /** Null outside of tests. */
-    private volatile CheckbackRecorder recorder;
 
     /**
      * Creates a bean that publishes in the transactions of one JDBC or JPA transaction manager.
@@ -57,9 +55,20 @@ public class Checkback implements InitializingBean, DisposableBean {
         this.database = new Database(transactions);
         this.guard = new TransactionGuard(database);
         this.sender = new HalfSender(producer);
-        this.tracing = clients.tracing();
+        this.clients = clients;
         this.codec = codec;
         ((ConfigurableTransactionManager) transactions).addListener(guard);
+    }
+
+    /** Creates a publisher that shares the original's transactions and producer. */
+    Checkback(Checkback original) {
+        this.producer = original.producer;
+        this.group = original.group;
+        this.database = original.database;
+        this.guard = original.guard;
+        this.sender = original.sender;
+        this.clients = original.clients;
+        this.codec = original.codec;
     }
 
     /** Publishes a message without options; see {@link #publish(String, Object, PublishOptions)}. */
@@ -73,20 +82,32 @@ public class Checkback implements InitializingBean, DisposableBean {
      * @param payload a {@code byte[]} is sent as it is, and a {@code String} as UTF-8. The {@link PayloadCodec} encodes any
      *     other object, by default as JSON.
      * @throws CheckbackException on any failure. The transaction then cannot commit, even if the caller catches this.
+     *     With an order key, JPA's pending changes are flushed first, and their errors keep their types.
      */
     public void publish(String topic, Object payload, PublishOptions options) {
+        if (options != null && options.orderKey() != null && database.hasOpenJpaTransaction()) {
+            flushEntities();
+        }
+        publishOrPreventCommit(topic, payload, options);
+    }
+
+    /** JPA would lock its rows after the order key, and so deadlock with a writer that locks them before it. */
+    private void flushEntities() {
+        try {
+            database.jpa().flush();
+        } catch (RuntimeException | Error failure) {
+            guard.preventCommit(failure);
+            throw failure;
+        }
+    }
+
+    private void publishOrPreventCommit(String topic, Object payload, PublishOptions options) {
         try {
             guard.requireWritableTransaction();
-            var message = Messages.create(topic, encode(payload), options, tracing);
+            var message = Messages.create(topic, encode(payload), options, clients.tracing());
             Validators.checkMessage(message, producer);
             database.requireTransactionalConnection();
-            var id = TransactionId.at(System.currentTimeMillis());
-            if (recorder == null) {
-                writeRows(id, message, options);
-                sendHalf(id, message);
-            } else {
-                recorder.add(database, group, id, new CheckbackRecorder.PublishedMessage(topic, payload, options));
-            }
+            writeAndSend(message, payload, options);
         } catch (Exception cause) {
             if (cause instanceof InterruptedException) {
                 Thread.currentThread().interrupt();
@@ -102,9 +123,7 @@ public class Checkback implements InitializingBean, DisposableBean {
 
     @Override
     public void afterPropertiesSet() throws MQClientException {
-        if (recorder == null) {
-            producer.start();
-        }
+        producer.start();
     }
 
     @Override
@@ -112,8 +131,11 @@ public class Checkback implements InitializingBean, DisposableBean {
         producer.shutdown();
     }
 
-    void recordTo(CheckbackRecorder recorder) {
-        this.recorder = recorder;
+    /** Publishes a message that has passed all checks. */
+    void writeAndSend(Message message, Object payload, PublishOptions options) throws Exception {
+        var id = TransactionId.at(System.currentTimeMillis());
+        writeRows(id, message, options);
+        sendHalf(id, message);
     }
 
     private String reason(Exception cause) {

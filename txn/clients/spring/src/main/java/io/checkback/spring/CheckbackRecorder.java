@@ -3,6 +3,7 @@ package io.checkback.spring;
 import java.util.List;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import org.apache.rocketmq.common.message.Message;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 
 /**
@@ -40,20 +41,26 @@ public final class CheckbackRecorder implements BeanPostProcessor {
         entries.clear();
     }
 
-    /** Makes a {@link Checkback} that is no bean record its messages instead of sending them. */
-    public void attach(Checkback checkback) {
-        checkback.recordTo(this);
+    /** Returns a publisher that checks messages as the given one does, and records them instead of sending them. */
+    public Checkback recording(Checkback original) {
+        return new Checkback(original) {
+            @Override
+            public void afterPropertiesSet() {}
+
+            @Override
+            void writeAndSend(Message message, Object payload, PublishOptions options) {
+                add(database, group, new PublishedMessage(message.getTopic(), payload, options));
+            }
+        };
     }
 
     @Override
     public Object postProcessBeforeInitialization(Object bean, String name) {
-        if (bean instanceof Checkback checkback) {
-            attach(checkback);
-        }
-        return bean;
+        return bean instanceof Checkback checkback ? recording(checkback) : bean;
     }
 
-    void add(Database database, String group, TransactionId id, PublishedMessage message) {
+    private void add(Database database, String group, PublishedMessage message) {
+        var id = TransactionId.at(System.currentTimeMillis());
         var keys = message.options().markerKeys();
         database.jdbc().update(INSERT_MARKER, id.bytes(), group, message.topic(), id.unixMillis(), keys);
         entries.add(new Entry(database, id, message));

@@ -56,6 +56,16 @@ final class Database {
                 && holder.getEntityManager().getTransaction().isActive();
     }
 
+    /** Returns null for a JDBC transaction manager. */
+    JpaSessions jpa() {
+        return HAS_JPA && transactions instanceof JpaTransactionManager ? new JpaSessions(transactions) : null;
+    }
+
+    /** Returns the DataSource to which Spring binds a transaction's connection. */
+    DataSource dataSource() {
+        return dataSource;
+    }
+
     /** Rolls the current transaction back and closes its connection, so that later statements and the commit fail. */
     void abortTransaction() throws SQLException {
         try (var connection = DataSourceUtils.getConnection(dataSource)) {

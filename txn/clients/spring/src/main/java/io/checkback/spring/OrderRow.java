@@ -2,6 +2,7 @@ package io.checkback.spring;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.RowMapper;
 
 /** The row of {@code checkback_order} for one order key. Its lock puts the key's transactions in sequence. */
@@ -12,10 +13,13 @@ final class OrderRow {
             "INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?, ?, ?, ?)";
     private static final String LOCK_POSTGRESQL = INSERT + " ON CONFLICT (producer_group, topic, order_key)"
             + " DO UPDATE SET home = checkback_order.home RETURNING last_tx_id, home";
-    private static final String LOCK_MYSQL = INSERT + " ON DUPLICATE KEY UPDATE home = home";
-    private static final String SELECT_MYSQL = "SELECT last_tx_id, home FROM checkback_order" + WHERE_KEY + " FOR UPDATE";
+    /** MariaDB would reject a row that has changed since the transaction's snapshot. Others see a comment. */
+    private static final String LATEST_ROW = "/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ ";
+    private static final String LOCK_MYSQL = LATEST_ROW + INSERT + " ON DUPLICATE KEY UPDATE home = home";
+    private static final String SELECT_MYSQL =
+            LATEST_ROW + "SELECT last_tx_id, home FROM checkback_order" + WHERE_KEY + " FOR UPDATE";
     private static final String UPDATE =
-            "UPDATE checkback_order SET last_tx_id = ?, home = ?, updated_hour = ?" + WHERE_KEY;
+            LATEST_ROW + "UPDATE checkback_order SET last_tx_id = ?, home = ?, updated_hour = ?" + WHERE_KEY;
     private static final RowMapper<Predecessor> PREDECESSOR = (row, index) -> {
         var id = row.getBytes(1);
         return id.length == 0 ? null : new Predecessor(TransactionId.of(id), new String(row.getBytes(2), UTF_8));
@@ -38,6 +42,17 @@ final class OrderRow {
 
     /** Locks the row until the transaction ends. Returns null for a new key. */
     Predecessor lock(TransactionId id) {
+        try {
+            return insertAndRead(id);
+        } catch (DataAccessException failure) {
+            if (SqlErrors.isConflict(failure)) {
+                throw new CheckbackException("transactions conflict on the order key: run the transaction again", failure);
+            }
+            throw failure;
+        }
+    }
+
+    private Predecessor insertAndRead(TransactionId id) {
         var jdbc = database.jdbc();
         long hour = id.unixMillis() / HOUR_MS;
         if (database.dialect() == Dialect.POSTGRESQL) {

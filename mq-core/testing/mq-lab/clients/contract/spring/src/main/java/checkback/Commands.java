@@ -35,8 +35,7 @@ final class Commands {
         var topic = context.getEnvironment().getRequiredProperty("driver.topic");
         orders = Orders.of(context);
         cases = new Cases(context.getBean(Checkback.class), orders, topic);
-        recordedCases = new Cases(newCheckback(orders.transactions), orders, topic);
-        recorder.attach(recordedCases.checkback());
+        recordedCases = new Cases(recorder.recording(newCheckback(orders.transactions)), orders, topic);
     }
 
     /** Returns the response, without the key. */

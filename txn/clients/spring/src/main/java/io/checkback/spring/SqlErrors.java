@@ -1,0 +1,48 @@
+package io.checkback.spring;
+
+import java.sql.SQLException;
+import java.util.Objects;
+import java.util.Set;
+import java.util.function.Predicate;
+import java.util.stream.Stream;
+
+/** Classifies a failure by the SQL errors among its causes, because each framework wraps them differently. */
+final class SqlErrors {
+    /** Causes may form a cycle. */
+    private static final int MAX_CAUSES = 32;
+
+    private SqlErrors() {}
+
+    /** The database ended the transaction in favour of a concurrent one. MySQL's deadlock has the state 40001. */
+    static boolean isConflict(Throwable failure) {
+        return hasState(failure, "40001") || hasState(failure, "40P01") || hasMySqlCode(failure, Set.of(1020));
+    }
+
+    static boolean isReadOnly(Throwable failure) {
+        return hasState(failure, "25006") || hasMySqlCode(failure, Set.of(1290, 1836));
+    }
+
+    /** A server that has too many connections (08004) is reachable. */
+    static boolean isUnreachable(Throwable failure) {
+        return hasState(failure, "08") && !hasState(failure, "08004");
+    }
+
+    /** The server lacks a function, or the user may not call it. */
+    static boolean isUnsupported(Throwable failure) {
+        return hasState(failure, "42") || hasState(failure, "0A");
+    }
+
+    private static boolean hasState(Throwable failure, String prefix) {
+        return has(failure, error -> error.getSQLState() != null && error.getSQLState().startsWith(prefix));
+    }
+
+    private static boolean hasMySqlCode(Throwable failure, Set<Integer> codes) {
+        return has(failure, error -> codes.contains(error.getErrorCode()));
+    }
+
+    private static boolean has(Throwable failure, Predicate<SQLException> test) {
+        return Stream.iterate(failure, Objects::nonNull, Throwable::getCause)
+                .limit(MAX_CAUSES)
+                .anyMatch(cause -> cause instanceof SQLException error && test.test(error));
+    }
+}
