@@ -1,11 +1,20 @@
 package io.checkback.spring;
 
+import java.sql.SQLException;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.BooleanSupplier;
+import java.util.function.Supplier;
+import javax.sql.DataSource;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.springframework.dao.DuplicateKeyException;
 import org.springframework.jdbc.BadSqlGrammarException;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.util.Assert;
@@ -15,16 +24,25 @@ import org.springframework.util.Assert;
  * it directly from a consumer of your own. This class is thread-safe.
  */
 public class Inbox {
+    /** Keeps Pgpool-II from sending a query to a standby, which may lag. */
+    static final String ON_PRIMARY = "/*NO LOAD BALANCE*/ ";
     private static final String WHERE_KEY = " WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?";
-    private static final String SELECT_ROW = "SELECT born_ms FROM checkback_inbox" + WHERE_KEY;
+    private static final String SELECT_ROW = ON_PRIMARY + "SELECT born_ms FROM checkback_inbox" + WHERE_KEY;
     private static final String RAISE_BORN = "UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)" + WHERE_KEY;
     /** Finds a row only if the message must be rejected. */
-    private static final String SELECT_HORIZON = "SELECT horizon_ms FROM checkback_inbox_horizon"
+    private static final String SELECT_HORIZON = ON_PRIMARY + "SELECT horizon_ms FROM checkback_inbox_horizon"
             + " WHERE consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?";
     /** A message that was born this close to the present is after every horizon, so its delivery needs no query. */
     private static final long RECENT_MS = 3_600_000;
+    /** Changes nothing, but fails on a read-only server. */
+    private static final String PROBE = "UPDATE checkback_inbox SET born_ms = 0 WHERE consumer_group = ''";
+    /** After this many deadlocks or serialization failures in a row, the delivery fails. */
+    private static final int MAX_CONFLICT_RETRIES = 20;
+    private static final long MIN_CONFLICT_BACKOFF_MS = 5;
+    private static final long MAX_CONFLICT_BACKOFF_MS = 500;
 
     private final Database database;
+    private final ServerSessions sessions;
     private final TransactionTemplate transaction;
     /** Null if the database has no shards. */
     private final ShardRouter router;
@@ -39,13 +57,15 @@ public class Inbox {
     /** Creates an inbox on a routing DataSource. The router may be null if the starter knows the sharding library. */
     public Inbox(PlatformTransactionManager transactions, ShardRouter router) {
         this.database = new Database(transactions);
+        this.sessions = new ServerSessions(database);
         this.transaction = new TransactionTemplate(transactions);
-        this.router = router == null ? ShardRouters.builtIn(database.jdbc().getDataSource()) : router;
+        this.router = router == null ? ShardRouters.builtIn(database.dataSource()) : router;
         this.shard = null;
     }
 
     private Inbox(Inbox original, TransactionTemplate transaction, String shard) {
         this.database = original.database;
+        this.sessions = original.sessions;
         this.transaction = transaction;
         this.router = original.router;
         this.shard = shard;
@@ -56,6 +76,14 @@ public class Inbox {
         requireRouter();
         Assert.hasText(shard, "the name of the shard is empty");
         return new Inbox(this, transaction, shard);
+    }
+
+    /** Returns an inbox whose handlers run with the isolation and the timeout of this definition. */
+    public Inbox withTransaction(TransactionDefinition definition) {
+        Assert.isTrue(!definition.isReadOnly(), "the inbox writes a row, so its transaction cannot be read-only");
+        var template = new TransactionTemplate(transactionManager(), definition);
+        template.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRED);
+        return new Inbox(this, template, shard);
     }
 
     void requireRouter() {
@@ -86,50 +114,137 @@ public class Inbox {
         if (TransactionSynchronizationManager.isActualTransactionActive()) {
             throw new CheckbackException("the inbox commits its own transaction: call handle outside of one");
         }
-        if (shard == null) {
-            return runOnce(row, handler);
+        try {
+            return inShard(() -> {
+                boolean isNew = retryConflicts(() -> runOnce(row, handler));
+                readBack(row, isNew);
+                return isNew;
+            });
+        } catch (DatabaseUnavailableException outage) {
+            if (!isRouting()) {
+                outage.probe = () -> inOwnTransaction(() -> database.jdbc().update(PROBE));
+            }
+            throw outage;
         }
-        var isNew = new AtomicReference<Boolean>();
-        router.runOn(shard, () -> isNew.set(runOnce(row, handler)));
-        Assert.state(isNew.get() != null, "the ShardRouter must run the work, and must not catch its exceptions");
-        return isNew.get();
+    }
+
+    private boolean inShard(BooleanSupplier work) {
+        if (shard == null) {
+            return work.getAsBoolean();
+        }
+        var result = new AtomicReference<Boolean>();
+        router.runOn(shard, () -> result.set(work.getAsBoolean()));
+        Assert.state(result.get() != null, "the ShardRouter must run the work, and must not catch its exceptions");
+        return result.get();
+    }
+
+    private static boolean retryConflicts(BooleanSupplier work) {
+        for (int retries = 0; ; retries++) {
+            try {
+                return work.getAsBoolean();
+            } catch (RuntimeException failure) {
+                if (!SqlErrors.isConflict(failure) || retries == MAX_CONFLICT_RETRIES) {
+                    throw failure;
+                }
+            }
+            long limitMs = Math.min(MIN_CONFLICT_BACKOFF_MS << retries, MAX_CONFLICT_BACKOFF_MS);
+            LockSupport.parkNanos(ThreadLocalRandom.current().nextLong(TimeUnit.MILLISECONDS.toNanos(limitMs)));
+        }
     }
 
     private boolean runOnce(InboxRow row, Runnable handler) {
         var isNew = new AtomicBoolean();
-        boolean isCommitted = false;
+        var bounded = new BoundedTransaction(database);
         try {
-            transaction.executeWithoutResult(status -> {
-                isNew.set(insert(row));
-                if (isNew.get()) {
+            bounded.run(transaction, () -> {
+                superviseSession(bounded);
+                if (insert(row)) {
                     requireRemembered(row);
-                    handler.run();
-                    // After a deadlock that the handler caught, MySQL would commit the later statements without the row.
-                    requireRow(row, "its transaction was rolled back; the handler must not swallow SQL errors");
+                    isNew.set(true);
+                    bounded.removeTimeout();
+                    HandlerConnection.run(database, handler);
+                    requireNoRollback(row);
                 }
             });
-            isCommitted = true;
-            readBack(row, isNew.get());
         } catch (RuntimeException failure) {
             // Only the handler and its commit can fail because of the message.
-            if ((isNew.get() && !isCommitted) || failure instanceof CheckbackException) {
-                throw failure;
-            }
-            throw new DatabaseUnavailableException("the database is unavailable", failure);
+            throw isNew.get() ? failure : asOutage(failure);
         }
         return isNew.get();
     }
 
-    private void readBack(InboxRow row, boolean isNew) {
-        // A commit can report success although the database rolled back, so only the row proves the effect.
-        var cause = isNew ? "its transaction did not commit" : "the database is not durable; set fsync = on";
-        if (requireRow(row, cause) < row.bornMs()) {
-            // The row must stay until the horizon has passed this younger copy, too.
-            transaction.executeWithoutResult(status -> {
-                database.inTransaction().update(RAISE_BORN, row.bornAndPrimaryKey());
-                requireRow(row, "its row has just been deleted");
-            });
+    private void superviseSession(BoundedTransaction bounded) {
+        sessions.endLost(shard);
+        var label = sessions.label(shard);
+        if (label == null) {
+            return;
         }
+        bounded.onLoss(() -> sessions.markLost(label));
+        // If the caller has set a routing key itself, the watchdog's thread would ask another server.
+        if (shard != null || !isRouting()) {
+            bounded.watch(() -> mayBeWorking(label));
+        }
+    }
+
+    private boolean mayBeWorking(ServerSessions.Label label) {
+        try {
+            return inShard(() -> inOwnTransaction(() -> sessions.isWorking(label)));
+        } catch (RuntimeException failure) {
+            // An exhausted pool, for example, says nothing about the session.
+            return !SqlErrors.isUnreachable(failure);
+        }
+    }
+
+    private boolean isRouting() {
+        try {
+            return router != null || database.dataSource().isWrapperFor(AbstractRoutingDataSource.class);
+        } catch (SQLException unknown) {
+            return true;
+        }
+    }
+
+    /** After a deadlock that the handler caught, MySQL would commit the later statements without the row. */
+    private void requireNoRollback(InboxRow row) {
+        var cause = "its transaction was rolled back; the handler must not swallow SQL errors";
+        // At SERIALIZABLE, PostgreSQL would make a SELECT conflict with the inserts of all other handlers.
+        if (database.dialect() != Dialect.POSTGRESQL) {
+            requireRow(row, cause);
+        } else if (insert(row)) {
+            throw missingRow(row, cause);
+        }
+    }
+
+    /** A commit can report success although the database rolled back, so only the row proves the effect. */
+    private void readBack(InboxRow row, boolean isNew) {
+        var cause = isNew ? "its transaction did not commit" : "the database is not durable; set fsync = on";
+        try {
+            if (inOwnTransaction(() -> requireRow(row, cause)) < row.bornMs()) {
+                // The row must stay until the horizon has passed this younger copy, too.
+                inOwnTransaction(() -> {
+                    database.jdbc().update(RAISE_BORN, row.bornAndPrimaryKey());
+                    return requireRow(row, "its row has just been deleted");
+                });
+            }
+        } catch (RuntimeException failure) {
+            throw asOutage(failure);
+        }
+    }
+
+    /** Runs statements of the inbox without the handler's isolation and timeout. */
+    private <T> T inOwnTransaction(Supplier<T> work) {
+        var result = new AtomicReference<T>();
+        new BoundedTransaction(database).run(new TransactionTemplate(transactionManager()), () -> result.set(work.get()));
+        return result.get();
+    }
+
+    private static CheckbackException asOutage(RuntimeException failure) {
+        return failure instanceof CheckbackException known
+                ? known
+                : new DatabaseUnavailableException("the database is unavailable", failure);
+    }
+
+    DataSource dataSource() {
+        return database.dataSource();
     }
 
     PlatformTransactionManager transactionManager() {
@@ -154,9 +269,13 @@ public class Inbox {
     private long requireRow(InboxRow row, String cause) {
         var times = database.jdbc().queryForList(SELECT_ROW, Long.class, row.primaryKey());
         if (times.isEmpty()) {
-            throw new CheckbackException("message " + row.messageId() + " is not in the inbox: " + cause);
+            throw missingRow(row, cause);
         }
         return times.get(0);
+    }
+
+    private static CheckbackException missingRow(InboxRow row, String cause) {
+        return new CheckbackException("message " + row.messageId() + " is not in the inbox: " + cause);
     }
 
     private boolean insert(InboxRow row) {
