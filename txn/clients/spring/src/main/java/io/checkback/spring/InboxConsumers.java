@@ -8,6 +8,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.BiFunction;
 import java.util.function.Function;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.exception.MQClientException;
@@ -15,6 +16,7 @@ import org.apache.rocketmq.common.message.MessageExt;
 import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.context.SmartLifecycle;
 import org.springframework.core.MethodIntrospector;
@@ -25,7 +27,7 @@ import org.springframework.util.Assert;
 import org.springframework.util.ReflectionUtils;
 
 /** Finds the methods with {@link InboxListener}, and runs one push consumer for each of their groups. */
-final class InboxConsumers implements SmartLifecycle {
+final class InboxConsumers implements SmartInitializingSingleton, SmartLifecycle {
     /** The parameter types that need no codec. */
     private static final Map<Type, Function<MessageExt, Object>> RAW_ARGUMENTS = Map.of(
             MessageExt.class, message -> message,
@@ -36,16 +38,24 @@ final class InboxConsumers implements SmartLifecycle {
     private final RocketMqClients clients;
     private final Inbox inbox;
     private final PayloadCodec codec;
+    private final ListenerRules rules;
     private final List<DefaultMQPushConsumer> consumers = new ArrayList<>();
 
-    /** The shard is null if the listener has no expression for it. */
-    private record Subscription(Object bean, Method method, String tags, ConsumerOptions options, ShardExpression shard) {}
+    /** {@code inboxOf} returns the inbox for a payload and its message. */
+    private record Subscription(Object bean, Method method, String tags, ConsumerOptions options,
+            BiFunction<Object, MessageExt, Inbox> inboxOf) {}
 
     InboxConsumers(ConfigurableListableBeanFactory beans, RocketMqClients clients, Inbox inbox, PayloadCodec codec) {
         this.beans = beans;
         this.clients = clients;
         this.inbox = inbox;
         this.codec = codec;
+        this.rules = new ListenerRules(beans, inbox.transactionManager());
+    }
+
+    @Override
+    public void afterSingletonsInstantiated() {
+        rules.checkCalledMethods(inbox.dataSource());
     }
 
     @Override
@@ -55,8 +65,7 @@ final class InboxConsumers implements SmartLifecycle {
                 startConsumer(group, topics);
             } catch (MQClientException | RuntimeException cause) {
                 stop();
-                throw new CheckbackException("cannot start the consumer of group " + group
-                        + " (a test without a broker needs @AutoConfigureCheckbackRecorder)", cause);
+                throw new CheckbackException("cannot start the consumer of group " + group, cause);
             }
         });
     }
@@ -74,11 +83,9 @@ final class InboxConsumers implements SmartLifecycle {
 
     private Map<String, Map<String, Subscription>> subscriptionsByGroupAndTopic() {
         var groups = new HashMap<String, Map<String, Subscription>>();
-        var rules = new ListenerRules(beans, inbox.transactionManager());
         for (var name : beans.getBeanNamesForType(Object.class)) {
             listenersOf(name).forEach((method, listener) -> {
-                rules.check(AutoProxyUtils.determineTargetClass(beans, name), method);
-                var subscription = subscription(beans.getBean(name), method, listener);
+                var subscription = subscription(name, method, listener);
                 var topics = groups.computeIfAbsent(beans.resolveEmbeddedValue(listener.group()), it -> new HashMap<>());
                 Assert.state(topics.values().stream().allMatch(other -> other.options().equals(subscription.options())),
                         "the listeners of a group must agree on ordered and concurrency: " + method);
@@ -89,7 +96,9 @@ final class InboxConsumers implements SmartLifecycle {
         return groups;
     }
 
-    private Subscription subscription(Object bean, Method method, InboxListener listener) {
+    private Subscription subscription(String beanName, Method method, InboxListener listener) {
+        var inboxOf = inboxOf(AutoProxyUtils.determineTargetClass(beans, beanName), method, listener);
+        var bean = beans.getBean(beanName);
         if (codec instanceof JsonCodecs.Missing) {
             // Otherwise every message would become a dead letter.
             Assert.state(RAW_ARGUMENTS.containsKey(method.getParameterTypes()[0]),
@@ -100,12 +109,20 @@ final class InboxConsumers implements SmartLifecycle {
         var concurrency = beans.resolveEmbeddedValue(listener.concurrency());
         Assert.state(concurrency.matches("\\d{1,9}"), "the concurrency of " + method + " is no number: " + concurrency);
         var options = new ConsumerOptions(listener.ordered(), Integer.parseInt(concurrency));
-        ShardExpression shard = null;
-        if (!listener.shard().isEmpty()) {
-            inbox.requireRouter();
-            shard = ShardExpression.parse(beans.resolveEmbeddedValue(listener.shard()), beans);
+        return new Subscription(bean, invocable, beans.resolveEmbeddedValue(listener.tags()), options, inboxOf);
+    }
+
+    private BiFunction<Object, MessageExt, Inbox> inboxOf(Class<?> type, Method method, InboxListener listener) {
+        var configured = inbox.withTransaction(rules.check(type, method));
+        var declared = ShardRouters.declaredShard(type, method, inbox.dataSource());
+        if (listener.shard().isEmpty()) {
+            var fixed = declared == null ? configured : configured.onShard(declared);
+            return (payload, message) -> fixed;
         }
-        return new Subscription(bean, invocable, beans.resolveEmbeddedValue(listener.tags()), options, shard);
+        Assert.state(declared == null, "remove either @DS or the attribute shard from " + method);
+        inbox.requireRouter();
+        var shard = ShardExpression.parse(beans.resolveEmbeddedValue(listener.shard()), beans);
+        return (payload, message) -> configured.onShard(shard.shardOf(payload, message));
     }
 
     private Map<Method, InboxListener> listenersOf(String beanName) {
@@ -131,7 +148,7 @@ final class InboxConsumers implements SmartLifecycle {
         Assert.state(subscription != null, "the group has no @InboxListener for this topic");
         var method = subscription.method();
         var argument = decode(message, method);
-        var target = subscription.shard() == null ? inbox : inbox.onShard(subscription.shard().shardOf(argument, message));
+        var target = subscription.inboxOf().apply(argument, message);
         target.handle(group, message, () -> ReflectionUtils.invokeMethod(method, subscription.bean(), argument));
     }
 

@@ -10,7 +10,7 @@ import java.lang.annotation.Target;
  * Consumes a topic through the {@link Inbox}. The method runs in the inbox's transaction and may publish. If it throws,
  * the transaction rolls back and the broker delivers the message again. Only changes in the inbox's database happen
  * once. The application does not start if {@code @Async} or {@code @Transactional} takes the method out of that
- * transaction.
+ * transaction. The isolation and timeout of its {@code @Transactional} apply.
  *
  * <p>The method returns void and has one parameter: a {@code byte[]}, a {@code String}, the official client's
  * {@code MessageExt}, or a type that the {@link PayloadCodec} reads. Text attributes may contain

@@ -1,13 +1,23 @@
 package io.checkback.spring;
 
+import java.lang.reflect.Method;
 import javax.sql.DataSource;
+import org.springframework.util.ClassUtils;
 
 /** Knows the sharding libraries for which an application needs no {@link ShardRouter} of its own. */
 final class ShardRouters {
+    private static final boolean HAS_DYNAMIC_DATASOURCE = ClassUtils.isPresent(
+            "com.baomidou.dynamic.datasource.DynamicRoutingDataSource", ShardRouters.class.getClassLoader());
+
     private ShardRouters() {}
 
     /** Returns null for any other DataSource. */
     static ShardRouter builtIn(DataSource dataSource) {
-        return null;
+        return HAS_DYNAMIC_DATASOURCE ? DynamicDataSourceRouter.find(dataSource) : null;
+    }
+
+    /** Returns the shard that a library's annotation names for a listener, or null. */
+    static String declaredShard(Class<?> type, Method method, DataSource dataSource) {
+        return HAS_DYNAMIC_DATASOURCE ? DynamicDataSourceRouter.declaredShard(type, method, dataSource) : null;
     }
 }

@@ -1,0 +1,61 @@
+package io.checkback.spring;
+
+import com.baomidou.dynamic.datasource.DynamicRoutingDataSource;
+import com.baomidou.dynamic.datasource.annotation.DS;
+import com.baomidou.dynamic.datasource.annotation.DSTransactional;
+import com.baomidou.dynamic.datasource.toolkit.DynamicDataSourceContextHolder;
+import java.lang.annotation.Annotation;
+import java.lang.reflect.Method;
+import javax.sql.DataSource;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.util.Assert;
+
+/** The only class that needs baomidou's dynamic-datasource, which may be absent. */
+record DynamicDataSourceRouter(DynamicRoutingDataSource dataSource) implements ShardRouter {
+    /** Returns null for any other DataSource. */
+    static DynamicDataSourceRouter find(DataSource dataSource) {
+        if (dataSource instanceof DelegatingDataSource wrapper) {
+            return find(wrapper.getTargetDataSource());
+        }
+        return dataSource instanceof DynamicRoutingDataSource routing ? new DynamicDataSourceRouter(routing) : null;
+    }
+
+    /** Returns the name in a listener's {@code @DS}, or null. The library's own advice runs after the inbox has begun. */
+    static String declaredShard(Class<?> type, Method method, DataSource dataSource) {
+        Assert.state(annotation(type, method, DSTransactional.class) == null,
+                "an @InboxListener changes one database: remove @DSTransactional from " + method);
+        var declared = annotation(type, method, DS.class);
+        if (declared == null || declared.value().isEmpty()) {
+            return null;
+        }
+        var router = find(dataSource);
+        Assert.state(router != null && !declared.value().startsWith("#"),
+                "the inbox cannot follow the @DS of " + method + ": use the attribute shard of @InboxListener");
+        router.requireOneDatabase(declared.value());
+        return declared.value();
+    }
+
+    @Override
+    public void runOn(String shard, Runnable work) {
+        requireOneDatabase(shard);
+        DynamicDataSourceContextHolder.push(shard);
+        try {
+            work.run();
+        } finally {
+            DynamicDataSourceContextHolder.poll();
+        }
+    }
+
+    /** The library takes the primary for an unknown name, and alternates between the members of a group. */
+    private void requireOneDatabase(String name) {
+        var group = dataSource.getGroupDataSources().get(name);
+        Assert.state(group == null ? dataSource.getDataSources().containsKey(name) : group.size() == 1,
+                () -> name + " does not name a single data source: use one of " + dataSource.getDataSources().keySet());
+    }
+
+    private static <A extends Annotation> A annotation(Class<?> type, Method method, Class<A> kind) {
+        var own = AnnotatedElementUtils.findMergedAnnotation(method, kind);
+        return own == null ? AnnotatedElementUtils.findMergedAnnotation(type, kind) : own;
+    }
+}
