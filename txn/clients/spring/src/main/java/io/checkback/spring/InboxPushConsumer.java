@@ -1,7 +1,8 @@
 package io.checkback.spring;
 
+import java.util.HashMap;
+import java.util.Map;
 import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
@@ -11,10 +12,12 @@ import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.common.message.MessageAccessor;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.remoting.RPCHook;
+import org.apache.rocketmq.remoting.protocol.heartbeat.SubscriptionData;
 
 /** A push consumer whose listener calls an {@link Inbox}. It waits while the database is unavailable. */
 class InboxPushConsumer extends DefaultMQPushConsumer {
@@ -23,9 +26,15 @@ class InboxPushConsumer extends DefaultMQPushConsumer {
     private static final long OUTAGE_BACKOFF_MS = 1_000;
     /** An ordered message is retried every second, and its failure is logged once a minute. */
     private static final int RETRIES_PER_LOG = 60;
+    private static final long MEMBERSHIP_INTERVAL_MS = 1_000;
 
     private final Consumer<MessageExt> listener;
     private final CountDownLatch stopping = new CountDownLatch(1);
+    final GroupMembership membership = new GroupMembership(defaultMQPushConsumerImpl);
+    final StuckMessages stuckMessages = new StuckMessages(defaultMQPushConsumerImpl);
+    /** Null except during a start without a name server. */
+    private Map<String, SubscriptionData> withheldSubscriptions;
+    private volatile Runnable stopMembershipUpdates = () -> {};
 
     InboxPushConsumer(String group, RPCHook credentials, ConsumerOptions options, Consumer<MessageExt> listener) {
         super(group, credentials, new AllocateMessageQueueAveragely());
@@ -34,7 +43,7 @@ class InboxPushConsumer extends DefaultMQPushConsumer {
         setConsumeThreadMax(options.concurrency());
         if (options.ordered()) {
             registerMessageListener((MessageListenerOrderly) (messages, context) ->
-                    messages.stream().allMatch(this::deliverInOrder)
+                    messages.stream().allMatch(message -> deliverInOrder(message, context.getMessageQueue()))
                             ? ConsumeOrderlyStatus.SUCCESS
                             : ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT);
         } else {
@@ -46,22 +55,57 @@ class InboxPushConsumer extends DefaultMQPushConsumer {
     }
 
     @Override
+    public void start() throws MQClientException {
+        if (!NameServers.isAnyReachable(getNamesrvAddr())) {
+            LOG.warn("group " + getConsumerGroup() + " waits for a name server at " + getNamesrvAddr());
+            withheldSubscriptions = new HashMap<>();
+        }
+        super.start();
+        if (withheldSubscriptions != null) {
+            defaultMQPushConsumerImpl.getSubscriptionInner().putAll(withheldSubscriptions);
+            withheldSubscriptions = null;
+        }
+        stuckMessages.reportToBrokers();
+        stopMembershipUpdates = Background.repeat(MEMBERSHIP_INTERVAL_MS, membership::update);
+    }
+
+    /**
+     * The client shuts down for good if its start cannot request the route of a subscription. It calls this method after
+     * it has added its own subscription, that of the retry topic, and before those requests.
+     */
+    @Override
+    public void changeInstanceNameToPID() {
+        super.changeInstanceNameToPID();
+        if (withheldSubscriptions != null) {
+            withheldSubscriptions.putAll(defaultMQPushConsumerImpl.getSubscriptionInner());
+            defaultMQPushConsumerImpl.getSubscriptionInner().clear();
+        }
+    }
+
+    @Override
     public void shutdown() {
         stopping.countDown();
+        stopMembershipUpdates.run();
+        membership.close();
         super.shutdown();
     }
 
+    /** During a shutdown the client would continue with all messages that it has prefetched. */
+    private boolean isStopping() {
+        return stopping.getCount() == 0;
+    }
+
     /** Returns true if the queue may advance. Retries have no limit, so an outage is like any other failure. */
-    private boolean deliverInOrder(MessageExt message) {
-        // During a shutdown the client would continue with all messages that it has prefetched.
-        if (stopping.getCount() == 0) {
+    private boolean deliverInOrder(MessageExt message, MessageQueue queue) {
+        if (isStopping()) {
             return false;
         }
         try {
-            listener.accept(message);
+            callListener(message);
+            stuckMessages.remove(queue);
             return true;
-        } catch (RuntimeException failure) {
-            if (message.getReconsumeTimes() % RETRIES_PER_LOG == 0) {
+        } catch (Throwable failure) {
+            if (stuckMessages.add(queue, message, failure) % RETRIES_PER_LOG == 1) {
                 LOG.warn(describe(message) + " failed and is retried every second; its queue waits."
                         + " Fix the cause, or run `mq admin offset skip-one`", failure);
             }
@@ -73,23 +117,27 @@ class InboxPushConsumer extends DefaultMQPushConsumer {
     private boolean deliver(MessageExt message, MessageQueue queue) {
         try {
             return handleWhenAvailable(message, queue);
-        } catch (RuntimeException failure) {
+        } catch (Throwable failure) {
             LOG.warn(describe(message) + " failed and is tried again at once: " + failure);
         }
         // The connection may have died in the handler or the commit. Only another try tells that from a bad message.
         try {
             return handleWhenAvailable(message, queue);
-        } catch (RuntimeException failure) {
+        } catch (Throwable failure) {
             LOG.warn(describe(message) + " failed", failure);
+            if (isStopping()) {
+                // The shutdown may have interrupted the handler.
+                drop(queue);
+            }
             return false;
         }
     }
 
-    /** Returns false if the consumer shuts down during an outage. */
+    /** Returns false if the consumer shuts down first. */
     private boolean handleWhenAvailable(MessageExt message, MessageQueue queue) {
-        for (boolean isFirst = true; ; isFirst = false) {
+        for (boolean isFirst = true; !isStopping(); isFirst = false) {
             try {
-                listener.accept(message);
+                callListener(message);
                 return true;
             } catch (DatabaseUnavailableException outage) {
                 if (isFirst) {
@@ -98,19 +146,22 @@ class InboxPushConsumer extends DefaultMQPushConsumer {
             }
             // The client sends a message back as failed once this time is older than its consumeTimeout.
             MessageAccessor.setConsumeStartTimeStamp(message, String.valueOf(System.currentTimeMillis()));
-            if (stopsDuringBackoff()) {
-                drop(queue);
-                return false;
-            }
+            // An interrupt that a handler has left behind would end every pause at once.
+            Thread.interrupted();
+            Background.endsWithin(stopping, OUTAGE_BACKOFF_MS);
         }
+        drop(queue);
+        return false;
     }
 
-    private boolean stopsDuringBackoff() {
+    private void callListener(MessageExt message) {
+        long startNanos = System.nanoTime();
         try {
-            return stopping.await(OUTAGE_BACKOFF_MS, TimeUnit.MILLISECONDS);
-        } catch (InterruptedException interrupted) {
-            Thread.currentThread().interrupt();
-            return true;
+            listener.accept(message);
+            membership.recordSuccess();
+        } catch (DatabaseUnavailableException outage) {
+            membership.recordOutage(startNanos, outage);
+            throw outage;
         }
     }
 
