@@ -88,7 +88,7 @@ public class Checkback implements InitializingBean, DisposableBean {
         if (options != null && options.orderKey() != null && database.hasOpenJpaTransaction()) {
             flushEntities();
         }
-        publishOrPreventCommit(topic, payload, options);
+        clients.timers.time("checkback.publish", group, topic, () -> publishOrPreventCommit(topic, payload, options));
     }
 
     /** JPA would lock its rows after the order key, and so deadlock with a writer that locks them before it. */

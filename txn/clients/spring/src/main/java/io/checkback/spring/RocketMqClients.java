@@ -2,6 +2,10 @@ package io.checkback.spring;
 
 import static org.springframework.util.StringUtils.hasText;
 
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
@@ -25,6 +29,8 @@ public class RocketMqClients {
     private final TracePropagation tracing;
     /** Null without TLS. */
     private final ClientTls tls;
+    private final Set<InboxPushConsumer> runningConsumers = ConcurrentHashMap.newKeySet();
+    volatile Timers timers = Timers.NONE;
 
     public RocketMqClients(CheckbackProperties properties, TracePropagation tracing) {
         Assert.isTrue(hasText(properties.accessKey()) == hasText(properties.secretKey()),
@@ -56,12 +62,20 @@ public class RocketMqClients {
      * trace context. A new group starts at the first offset.
      */
     public DefaultMQPushConsumer consumer(String group, ConsumerOptions options, Consumer<MessageExt> listener) {
-        Consumer<MessageExt> traced = message -> tracing.runInContext(message, () -> listener.accept(message));
+        Consumer<MessageExt> traced = message -> tracing.runInContext(message,
+                () -> timers.time("checkback.consume", group, message.getTopic(), () -> listener.accept(message)));
         var consumer = new InboxPushConsumer(group, credentials(), options, traced) {
             @Override
             public void start() throws MQClientException {
                 beforeStart(this);
                 super.start();
+                runningConsumers.add(this);
+            }
+
+            @Override
+            public void shutdown() {
+                runningConsumers.remove(this);
+                super.shutdown();
             }
         };
         consumer.setNamesrvAddr(properties.nameServer());
@@ -72,6 +86,24 @@ public class RocketMqClients {
 
     TracePropagation tracing() {
         return tracing;
+    }
+
+    int stuckQueues() {
+        return runningConsumers.stream().mapToInt(consumer -> consumer.stuckMessages.count()).sum();
+    }
+
+    /** Returns the details of the health indicator. They are empty if the service is healthy. */
+    Map<String, String> problems() {
+        var problems = new TreeMap<String, String>();
+        if (!NameServers.isAnyReachable(properties.nameServer())) {
+            problems.put("nameServer", "cannot connect to " + properties.nameServer());
+        }
+        for (var consumer : runningConsumers) {
+            if (consumer.membership.lacksDatabase()) {
+                problems.put("group " + consumer.getConsumerGroup(), "waits for the database");
+            }
+        }
+        return problems;
     }
 
     private void beforeStart(ClientConfig client) {
