@@ -16,6 +16,7 @@ while (($#)); do
         pattern='^(postgres|postgresql|mysql)://([^:@]+)(:([^@]*))?@([^?]+)'
         [[ $value =~ $pattern ]] || { echo "--database: expected postgres:// or mysql://user@host:port/db" >&2; exit 2; }
         url=jdbc:postgresql://${BASH_REMATCH[5]}
+        if [[ -n ${DRIVER_NO_PREPARE:-} ]]; then url+='?prepareThreshold=0'; fi
         if [[ ${BASH_REMATCH[1]} == mysql ]]; then
             url="jdbc:mysql://${BASH_REMATCH[5]}?sslMode=DISABLED&allowPublicKeyRetrieval=true"
         fi

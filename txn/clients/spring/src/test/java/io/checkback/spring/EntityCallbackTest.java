@@ -66,6 +66,18 @@ class EntityCallbackTest {
     }
 
     @Test
+    void orderKeyInACallbackDoesNotFlushAgain() {
+        var payment = new Payment();
+        payment.callback = () -> checkback.publish("PAID", "7", PublishOptions.orderKey("account"));
+        transaction.executeWithoutResult(status -> {
+            entities.persist(payment);
+            // A second flush would fail first, on the payment's primary key.
+            assertThrows(CheckbackException.class, entities::flush);
+            status.setRollbackOnly();
+        });
+    }
+
+    @Test
     void failureCaughtInTheFlushOfTheCommitRollsBackTheTransaction() {
         var payment = new Payment();
         payment.callback = this::publishAndCatch;

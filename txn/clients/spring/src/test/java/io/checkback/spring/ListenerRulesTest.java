@@ -3,6 +3,7 @@ package io.checkback.spring;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.baomidou.dynamic.datasource.annotation.DS;
 import org.h2.jdbcx.JdbcDataSource;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Qualifier;
@@ -63,9 +64,37 @@ class ListenerRulesTest {
         public void onShipped(String body) {}
     }
 
+    static class ReadOnly extends Plain {
+        @Transactional(readOnly = true)
+        @Override
+        public void on(String body) {}
+    }
+
+    static class NoRollback extends Plain {
+        @Transactional(noRollbackFor = IllegalStateException.class)
+        @Override
+        public void on(String body) {}
+    }
+
+    @DS("other")
+    static class OtherDataSource extends Plain {}
+
+    static class Sharded {
+        @InboxListener(topic = "PAID", group = "receipts", shard = "payload")
+        public void on(String body) {}
+    }
+
     static class JsonParameter {
         @InboxListener(topic = "PAID", group = "receipts")
         public void on(Integer amount) {}
+    }
+
+    @Test
+    void attributeThatCannotApplyIsRejected() {
+        assertRejected(ReadOnly.class, orders, "remove readOnly");
+        assertRejected(NoRollback.class, orders, "remove noRollbackFor");
+        assertRejected(OtherDataSource.class, orders, "cannot follow the @DS");
+        assertRejected(Sharded.class, orders, "declare a ShardRouter bean");
     }
 
     @Test

@@ -40,6 +40,15 @@ record Cases(Checkback checkback, Orders orders, String topic) {
             case "commit", "stop-after-marker", "stop-after-half", "stop-before-commit", "stop-after-commit" ->
                 insertAndPublish(key);
             case "other-database" -> insertAndPublish(key);
+            case "read-first" -> {
+                orders.jdbc.queryForObject("SELECT count(*) FROM orders", Long.class);
+                Run.stop(key);
+                publishWithOptions(Run.CURRENT.get());
+            }
+            case "deposit" -> {
+                orders.deposit();
+                publishWithOptions(Run.CURRENT.get());
+            }
             case "first-commit" -> {
                 publish(key);
                 orders.insert(key);
@@ -106,9 +115,10 @@ record Cases(Checkback checkback, Orders orders, String topic) {
             checkback.publish(topic, run.key(), options.withKey(run.key()).withDelay(delay));
         }
         var end = run.option("end").orElse("commit");
-        if (end.equals("stop")) {
+        if (end.startsWith("stop")) {
             Run.stop(run.key());
-        } else if (end.equals("rollback")) {
+        }
+        if (end.endsWith("rollback")) {
             throw new IllegalStateException("the business logic failed");
         }
     }

@@ -18,6 +18,7 @@ import org.apache.rocketmq.client.exception.MQClientException;
 import org.flywaydb.core.Flyway;
 import org.springframework.context.ApplicationContext;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
 
 /** Executes the harness's commands with the beans of the application. */
 final class Commands {
@@ -82,7 +83,11 @@ final class Commands {
     }
 
     private void consume(Run run) throws MQClientException {
-        var inbox = context.getBean(Inbox.class);
+        var transaction = orders.transaction();
+        if (run.arguments().contains("isolation=serializable")) {
+            transaction.setIsolationLevel(TransactionDefinition.ISOLATION_SERIALIZABLE);
+        }
+        var inbox = context.getBean(Inbox.class).withTransaction(transaction);
         var options = new ConsumerOptions(
                 run.arguments().contains("ordered=true"),
                 run.option("concurrency").map(Integer::parseInt).orElse(ConsumerOptions.DEFAULT.concurrency()));
@@ -102,6 +107,11 @@ final class Commands {
     private void handle(String body, String test) {
         if ("stop".equals(test)) {
             Run.stop(body);
+        } else if ("increment".equals(test)) {
+            int amount = orders.jdbc.queryForObject("SELECT amount FROM balance", Integer.class);
+            orders.jdbc.update("UPDATE balance SET amount = ?", amount + 1);
+        } else if ("count".equals(test)) {
+            System.out.println(body + " ran");
         } else if ("trace".equals(test)) {
             System.out.println(body + " trace " + Span.current().getSpanContext().getTraceId());
         } else if ("fail".equals(test) && !allowed.contains(body)) {

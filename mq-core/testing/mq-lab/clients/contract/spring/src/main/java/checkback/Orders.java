@@ -52,6 +52,10 @@ class Orders {
         jdbc.update("INSERT INTO orders (order_key) VALUES (?)", key);
     }
 
+    void deposit() {
+        jdbc.update("UPDATE wallet SET amount = amount + 1 WHERE id = 1");
+    }
+
     /** Writes and forgets the entities, so that only the database can detect a duplicate. */
     void flush() {}
 
@@ -74,6 +78,11 @@ class Orders {
         @Override
         void insert(String key) {
             entities.persist(new Order(key));
+        }
+
+        @Override
+        void deposit() {
+            entities.find(Wallet.class, 1).amount++;
         }
 
         @Override

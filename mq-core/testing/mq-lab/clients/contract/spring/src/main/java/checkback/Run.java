@@ -22,6 +22,8 @@ record Run(String name, String key, List<String> arguments) {
     static void stop(String key) {
         System.out.println(key + " stopped");
         resumed(key).acquireUninterruptibly();
+        // A handler that runs again does not wait again.
+        resumed(key).release();
     }
 
     /** Returns the value of the argument {@code NAME=VALUE}. */
