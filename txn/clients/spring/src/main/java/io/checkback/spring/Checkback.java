@@ -2,10 +2,7 @@ package io.checkback.spring;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.util.Arrays;
 import java.util.HexFormat;
-import java.util.List;
-import java.util.concurrent.atomic.AtomicReference;
 import org.apache.rocketmq.client.Validators;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
@@ -26,11 +23,6 @@ import org.springframework.util.Assert;
  * {@code txn-checker} reads the marker and answers the broker. This class is thread-safe.
  */
 public class Checkback implements InitializingBean, DisposableBean {
-    private static final String OTHER_DATABASE =
-            "this bean has published in another database: give each database its own Checkback bean and group";
-    private static final String SELECT_REGISTRATION =
-            "SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = ?";
-
     private final TransactionGuard guard;
     final String group;
     final Database database;
@@ -38,8 +30,7 @@ public class Checkback implements InitializingBean, DisposableBean {
     private final HalfSender sender;
     private final RocketMqClients clients;
     private final PayloadCodec codec;
-    /** The first publish sets it, and it never changes. */
-    private final AtomicReference<byte[]> databaseId = new AtomicReference<>();
+    private final RegisteredDatabases registered;
 
     /**
      * Creates a bean that publishes in the transactions of one JDBC or JPA transaction manager.
@@ -57,6 +48,7 @@ public class Checkback implements InitializingBean, DisposableBean {
         this.sender = new HalfSender(producer);
         this.clients = clients;
         this.codec = codec;
+        this.registered = new RegisteredDatabases(group);
         ((ConfigurableTransactionManager) transactions).addListener(guard);
     }
 
@@ -69,6 +61,7 @@ public class Checkback implements InitializingBean, DisposableBean {
         this.sender = original.sender;
         this.clients = original.clients;
         this.codec = original.codec;
+        this.registered = original.registered;
     }
 
     /** Publishes a message without options; see {@link #publish(String, Object, PublishOptions)}. */
@@ -82,19 +75,24 @@ public class Checkback implements InitializingBean, DisposableBean {
      * @param payload a {@code byte[]} is sent as it is, and a {@code String} as UTF-8. The {@link PayloadCodec} encodes any
      *     other object, by default as JSON.
      * @throws CheckbackException on any failure. The transaction then cannot commit, even if the caller catches this.
-     *     With an order key, JPA's pending changes are flushed first, and their errors keep their types.
+     *     With an order key or ShardingSphere, JPA's pending changes are flushed first, and their errors keep their types.
      */
     public void publish(String topic, Object payload, PublishOptions options) {
-        if (options != null && options.orderKey() != null && database.hasOpenJpaTransaction()) {
-            flushEntities();
+        if (options != null && database.hasOpenJpaTransaction()) {
+            flushEntities(options);
         }
         clients.timers.time("checkback.publish", group, topic, () -> publishOrPreventCommit(topic, payload, options));
     }
 
-    /** JPA would lock its rows after the order key, and so deadlock with a writer that locks them before it. */
-    private void flushEntities() {
+    /**
+     * JPA would lock its rows after the order key, and so deadlock with a writer that locks them before it. On
+     * ShardingSphere, only a write shows the shard.
+     */
+    private void flushEntities(PublishOptions options) {
         try {
-            database.jpa().flush();
+            if (options.orderKey() != null || database.lacksShard()) {
+                database.jpa().flush();
+            }
         } catch (RuntimeException | Error failure) {
             guard.preventCommit(failure);
             throw failure;
@@ -142,15 +140,8 @@ public class Checkback implements InitializingBean, DisposableBean {
         if (cause instanceof CheckbackException) {
             return cause.getMessage();
         }
-        if (cause instanceof BadSqlGrammarException rejected) {
-            if (databaseId.get() == null) {
-                return "Checkback's tables are missing or not readable: " + Database.MIGRATION_ADVICE;
-            }
-            var state = rejected.getSQLException().getSQLState();
-            boolean isMissingTable = "42P01".equals(state) || "42S02".equals(state);
-            if (isMissingTable) {
-                return OTHER_DATABASE;
-            }
+        if (cause instanceof BadSqlGrammarException) {
+            return "Checkback's tables are missing or not readable: " + Database.MIGRATION_ADVICE;
         }
         return NestedExceptionUtils.getMostSpecificCause(cause).toString();
     }
@@ -165,17 +156,14 @@ public class Checkback implements InitializingBean, DisposableBean {
 
     /** Writes the marker. With an order key, it also links the key's row and the message to their predecessor. */
     private void writeRows(TransactionId id, Message message, PublishOptions options) throws Exception {
-        if (databaseId.get() == null) {
-            databaseId.compareAndSet(null, registeredDatabaseId());
-        }
         if (options.orderKey() == null) {
-            insertMarker(id, message.getTopic(), options.markerKeys());
+            insertMarker(id, message, options.markerKeys());
             return;
         }
         var row = new OrderRow(database, group, message.getTopic(), options.orderKey());
         var predecessor = row.lock(id);
         var home = predecessor == null ? sender.chooseHome(message) : predecessor.home();
-        insertMarker(id, message.getTopic(), options.markerKeys());
+        insertMarker(id, message, options.markerKeys());
         row.update(id, home);
         message.putUserProperty(Messages.HOME, home);
         if (predecessor != null) {
@@ -183,33 +171,26 @@ public class Checkback implements InitializingBean, DisposableBean {
         }
     }
 
-    private void insertMarker(TransactionId id, String topic, byte[] keys) {
-        var insert = database.dialect().insertMarker;
-        int inserted = database.jdbc().update(insert, id.bytes(), group, topic, id.unixMillis(), keys, databaseId.get());
-        if (inserted == 0) {
-            if (selectRegistration().stream().noneMatch(actual -> Arrays.equals(actual, databaseId.get()))) {
-                throw new CheckbackException(OTHER_DATABASE);
+    /** Inserts the marker in the transaction's database, and names that database in the message. */
+    private void insertMarker(TransactionId id, Message message, byte[] keys) {
+        // The guess saves a query for a service with one database.
+        var databaseId = registered.onlyId();
+        if (databaseId == null || !tryInsertMarker(id, message.getTopic(), keys, databaseId)) {
+            databaseId = registered.currentId(database.jdbc());
+            if (!tryInsertMarker(id, message.getTopic(), keys, databaseId)) {
+                throw new CheckbackException("the database is not durable: set fsync = on");
             }
-            throw new CheckbackException("the database is not durable: set fsync = on");
         }
+        message.putUserProperty(Messages.DATABASE_ID, databaseId);
     }
 
-    private byte[] registeredDatabaseId() {
-        var ids = selectRegistration();
-        if (ids.isEmpty()) {
-            throw new CheckbackException("no checker has registered the group " + group
-                    + ": start `txn-checker --group " + group + " --database URL` on this database");
-        }
-        return ids.get(0);
-    }
-
-    private List<byte[]> selectRegistration() {
-        return database.jdbc().query(SELECT_REGISTRATION, (row, index) -> row.getBytes(1), group.getBytes(UTF_8));
+    private boolean tryInsertMarker(TransactionId id, String topic, byte[] keys, String databaseId) {
+        return database.jdbc().update(database.dialect().insertMarker,
+                id.bytes(), group, topic, id.unixMillis(), keys, HexFormat.of().parseHex(databaseId)) == 1;
     }
 
     private void sendHalf(TransactionId id, Message message) throws Exception {
         message.putUserProperty(Messages.TRANSACTION_ID, id.uuid().toString());
-        message.putUserProperty(Messages.DATABASE_ID, HexFormat.of().formatHex(databaseId.get()));
         message.putUserProperty(Messages.CHECKER_GROUP, group);
         // putUserProperty rejects system properties.
         message.getProperties().put(MessageConst.PROPERTY_TRANSACTION_PREPARED, "true");

@@ -3,6 +3,7 @@ package io.checkback.spring;
 import java.util.List;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.function.BooleanSupplier;
 import org.apache.rocketmq.common.message.Message;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 
@@ -20,11 +21,7 @@ public final class CheckbackRecorder implements BeanPostProcessor {
     /** The arguments of one call of {@link Checkback#publish}. */
     public record PublishedMessage(String topic, Object payload, PublishOptions options) {}
 
-    private record Entry(Database database, TransactionId id, PublishedMessage message) {
-        boolean hasMarker() {
-            return !database.jdbc().queryForList(SELECT_MARKER, Integer.class, (Object) id.bytes()).isEmpty();
-        }
-    }
+    private record Entry(BooleanSupplier hasMarker, PublishedMessage message) {}
 
     private final Queue<Entry> entries = new ConcurrentLinkedQueue<>();
 
@@ -33,7 +30,7 @@ public final class CheckbackRecorder implements BeanPostProcessor {
      * {@code @Transactional} test, it also returns those that this transaction has published and not yet rolled back.
      */
     public List<PublishedMessage> published() {
-        return entries.stream().filter(Entry::hasMarker).map(Entry::message).toList();
+        return entries.stream().filter(entry -> entry.hasMarker().getAsBoolean()).map(Entry::message).toList();
     }
 
     /** Forgets all messages. Tests that share an application context also share its recorder. */
@@ -63,6 +60,8 @@ public final class CheckbackRecorder implements BeanPostProcessor {
         var id = TransactionId.at(System.currentTimeMillis());
         var keys = message.options().markerKeys();
         database.jdbc().update(INSERT_MARKER, id.bytes(), group, message.topic(), id.unixMillis(), keys);
-        entries.add(new Entry(database, id, message));
+        var hasMarker =
+                database.bindToShard(jdbc -> !jdbc.queryForList(SELECT_MARKER, Integer.class, (Object) id.bytes()).isEmpty());
+        entries.add(new Entry(hasMarker, message));
     }
 }

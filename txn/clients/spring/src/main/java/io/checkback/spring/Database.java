@@ -2,6 +2,8 @@ package io.checkback.spring;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.function.BooleanSupplier;
+import java.util.function.Predicate;
 import javax.sql.DataSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
@@ -35,7 +37,7 @@ final class Database {
     /** Returns a template whose statements run in the current transaction, and rejects them if they would not. */
     JdbcTemplate inTransaction() {
         requireTransactionalConnection();
-        return jdbc;
+        return jdbc();
     }
 
     void requireTransactionalConnection() {
@@ -68,18 +70,50 @@ final class Database {
 
     /** Rolls the current transaction back and closes its connection, so that later statements and the commit fail. */
     void abortTransaction() throws SQLException {
-        try (var connection = DataSourceUtils.getConnection(dataSource)) {
+        var connection = DataSourceUtils.getConnection(dataSource);
+        var target = DataSourceUtils.getTargetConnection(connection);
+        try (connection) {
             connection.rollback();
+        } finally {
+            if (ShardRouters.HAS_SHARDINGSPHERE) {
+                ShardingSphere.preventCommitAfterClose(target);
+            }
         }
     }
 
+    /** Returns the template for Checkback's tables. On ShardingSphere, the transaction may then write to only one shard. */
     JdbcTemplate jdbc() {
-        return jdbc;
+        var sharded = shardingSphere();
+        return sharded == null ? jdbc : sharded.pin();
+    }
+
+    /** Returns true if the transaction is on ShardingSphere, and no write has shown its shard yet. */
+    boolean lacksShard() {
+        var sharded = shardingSphere();
+        return sharded != null && sharded.writes().first().isEmpty();
+    }
+
+    /** Binds a query to the shard that {@link #jdbc} has chosen, so that it can run after the transaction. */
+    BooleanSupplier bindToShard(Predicate<JdbcTemplate> query) {
+        var sharded = shardingSphere();
+        if (sharded == null) {
+            return () -> query.test(jdbc);
+        }
+        var shard = sharded.writes().first().orElseThrow();
+        return () -> jdbc.execute((Connection it) -> query.test(ShardingSphere.of(it, dataSource).jdbcOf(shard)));
+    }
+
+    /** Returns null unless the transaction's connection is one of ShardingSphere. */
+    private ShardingSphere shardingSphere() {
+        if (!ShardRouters.HAS_SHARDINGSPHERE || !TransactionSynchronizationManager.hasResource(dataSource)) {
+            return null;
+        }
+        return jdbc.execute((Connection it) -> ShardingSphere.of(it, dataSource));
     }
 
     Dialect dialect() {
         if (dialect == null) {
-            dialect = Dialect.of(jdbc.execute((Connection it) -> it.getMetaData().getDatabaseProductName()));
+            dialect = Dialect.of(jdbc().execute((Connection it) -> it.getMetaData().getDatabaseProductName()));
         }
         return dialect;
     }

@@ -114,6 +114,9 @@ final class InboxConsumers implements SmartInitializingSingleton, SmartLifecycle
 
     private BiFunction<Object, MessageExt, Inbox> inboxOf(Class<?> type, Method method, InboxListener listener) {
         var configured = inbox.withTransaction(rules.check(type, method));
+        if (ShardRouters.isShardingSphere(inbox.dataSource())) {
+            ShardingSphereRouter.checkListener(method, listener, inbox.dataSource());
+        }
         var declared = ShardRouters.declaredShard(type, method, inbox.dataSource());
         if (listener.shard().isEmpty()) {
             var fixed = declared == null ? configured : configured.onShard(declared);

@@ -8,12 +8,22 @@ import org.springframework.util.ClassUtils;
 final class ShardRouters {
     private static final boolean HAS_DYNAMIC_DATASOURCE = ClassUtils.isPresent(
             "com.baomidou.dynamic.datasource.DynamicRoutingDataSource", ShardRouters.class.getClassLoader());
+    static final boolean HAS_SHARDINGSPHERE = ClassUtils.isPresent(
+            "org.apache.shardingsphere.driver.jdbc.core.connection.ShardingSphereConnection",
+            ShardRouters.class.getClassLoader());
 
     private ShardRouters() {}
 
     /** Returns null for any other DataSource. */
     static ShardRouter builtIn(DataSource dataSource) {
+        if (isShardingSphere(dataSource)) {
+            return new ShardingSphereRouter();
+        }
         return HAS_DYNAMIC_DATASOURCE ? DynamicDataSourceRouter.find(dataSource) : null;
+    }
+
+    static boolean isShardingSphere(DataSource dataSource) {
+        return HAS_SHARDINGSPHERE && ShardingSphereRouter.supports(dataSource);
     }
 
     /** Returns the shard that a library's annotation names for a listener, or null. */

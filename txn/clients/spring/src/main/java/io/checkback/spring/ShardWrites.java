@@ -1,0 +1,77 @@
+package io.checkback.spring;
+
+import java.util.Collections;
+import java.util.LinkedHashSet;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.WeakHashMap;
+import org.apache.shardingsphere.infra.session.connection.ConnectionContext;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.support.TransactionSynchronization;
+
+/**
+ * The shards that one transaction of ShardingSphere has written to.
+ *
+ * <p>ShardingSphere commits its shards one by one, and continues after a failure. So a marker or an inbox row proves
+ * something only if all writes of its transaction are in its own shard.
+ */
+final class ShardWrites implements TransactionSynchronization {
+    /** Has at most one entry for each logical connection. */
+    private static final Map<ConnectionContext, ShardWrites> CURRENT = Collections.synchronizedMap(new WeakHashMap<>());
+
+    /** A data source of a logical database. */
+    record Shard(String database, String name) {
+        Shard {
+            database = database.toLowerCase(Locale.ROOT);
+        }
+    }
+
+    private final Set<Shard> shards = new LinkedHashSet<>();
+    private JdbcTemplate pinned;
+
+    static ShardWrites of(ConnectionContext connection) {
+        // ShardingSphere-JDBC has no callback for the end of a transaction. It resets this time then, and never reads it.
+        var transaction = connection.getTransactionContext();
+        if (transaction.getBeginMills() == 0) {
+            transaction.setBeginMills(System.currentTimeMillis());
+            CURRENT.remove(connection);
+        }
+        return CURRENT.computeIfAbsent(connection, it -> new ShardWrites());
+    }
+
+    Optional<Shard> first() {
+        return shards.stream().findFirst();
+    }
+
+    /** Returns the template of the shard that has Checkback's rows, or null. */
+    JdbcTemplate pinned() {
+        return pinned;
+    }
+
+    void add(Shard shard) {
+        shards.add(shard);
+        requireOneShardIfPinned();
+    }
+
+    /** Rejects all writes to other shards, earlier and later ones. */
+    void pin(Shard shard, JdbcTemplate jdbc) {
+        pinned = jdbc;
+        add(shard);
+    }
+
+    /** The application may have caught the rejection of a write. */
+    @Override
+    public void beforeCommit(boolean readOnly) {
+        requireOneShardIfPinned();
+    }
+
+    private void requireOneShardIfPinned() {
+        if (pinned != null && shards.size() > 1) {
+            throw new CheckbackException("the transaction writes to several shards, "
+                    + shards.stream().map(Shard::name).toList() + ", which cannot commit together with a message:"
+                    + " give each write the same sharding key, and change other shards in a listener");
+        }
+    }
+}
