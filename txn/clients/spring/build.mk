@@ -21,6 +21,8 @@ target/contract-spring/built: $(spring_copy)/pom.xml $(shell find $(spring_drive
 	$(spring_maven) --file $(spring_driver)/reactor.xml -Dmaven.test.skip package
 	$(spring_maven) --file $(spring_driver)/reactor.xml -Dmaven.test.skip --activate-profiles boot3 \
 		--projects :contract-spring --also-make package
+	$(spring_maven) --file $(spring_driver)/reactor.xml -Dmaven.test.skip --activate-profiles boot3,shardingsphere \
+		--projects :contract-spring --also-make package
 	install -D -m 644 $(spring_copy)/example/target/loyalty-1.jar $(@D)/example-build/application.jar
 	cp $(spring_driver)/logback.xml $(@D)
 	@touch $@

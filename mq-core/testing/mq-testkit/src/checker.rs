@@ -83,6 +83,15 @@ impl Drop for CheckerProcess {
     }
 }
 
+/// Writes the file for `--config` with one group on all these databases, and returns its path.
+pub fn write_shards_config(directory: &Path, group: &str, urls: &[String]) -> Result<String> {
+    let tables: Vec<_> =
+        urls.iter().map(|url| format!("[[database]]\nurl = '{url}'\ngroups = ['{group}']\n")).collect();
+    let path = directory.join("shards.toml");
+    std::fs::write(&path, tables.concat())?;
+    Ok(path.display().to_string())
+}
+
 fn is_ready(address: SocketAddr) -> io::Result<bool> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(PROBE_TIMEOUT))?;

@@ -35,6 +35,9 @@ pub const SPRING_3_JOOQ: Variant = Variant { language: "spring", name: "jooq,boo
 /// These two have a routing `DataSource` that connects lazily.
 pub const SPRING_JDBC_ROUTING: Variant = Variant { language: "spring", name: "jdbc,routing" };
 pub const SPRING_JPA_ROUTING: Variant = Variant { language: "spring", name: "jpa,routing" };
+/// These two run on Spring Boot 3.5, and on the MySQL URLs in the variable `DRIVER_SHARDS`, separated by spaces.
+pub const SPRING_JDBC_SHARDINGSPHERE: Variant = Variant { language: "spring", name: "jdbc,shardingsphere" };
+pub const SPRING_JPA_SHARDINGSPHERE: Variant = Variant { language: "spring", name: "jpa,shardingsphere" };
 /// It does not use our starter, and takes its verdict from `afterCompletion`.
 pub const SPRING_CONTROL: Variant = Variant { language: "spring", name: "control" };
 pub const GO_SQL: Variant = Variant { language: "go", name: "sql" };

@@ -20,6 +20,7 @@ mod load_balancer;
 mod rust_driver;
 mod rust_pgpool;
 mod scaling;
+mod shardingsphere;
 mod spring;
 mod tls;
 mod tools;

@@ -31,6 +31,7 @@ while (($#)); do
     --variant)
         properties+=("--spring.profiles.active=$value")
         if [[ $value == *,boot3* ]]; then build=$0-boot3-build; fi
+        if [[ $value == *,shardingsphere* ]]; then build=$0-shardingsphere-build; fi
         ;;
     --broker) ;; # Only gRPC clients need it.
     *) echo "unknown flag $1" >&2; exit 2 ;;

@@ -24,6 +24,21 @@
         <driver.directory>driver-boot3-build</driver.directory>
       </properties>
     </profile>
+    <!-- It comes on top of boot3, and has its own folder, so that the other variants run without these jars. -->
+    <profile>
+      <id>shardingsphere</id>
+      <properties>
+        <driver.directory>driver-shardingsphere-build</driver.directory>
+      </properties>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.shardingsphere</groupId>
+          <artifactId>shardingsphere-jdbc</artifactId>
+          <version>5.5.2</version>
+          <scope>runtime</scope>
+        </dependency>
+      </dependencies>
+    </profile>
   </profiles>
 
   <dependencyManagement>

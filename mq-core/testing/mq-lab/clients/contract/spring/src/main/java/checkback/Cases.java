@@ -102,6 +102,7 @@ record Cases(Checkback checkback, Orders orders, String topic) {
                 swallow(CheckbackException.class, () -> orders.nested(() -> checkback.publish("no such topic!", key)));
             }
             case "publish" -> publishWithOptions(Run.CURRENT.get());
+            case "steps" -> Run.CURRENT.get().arguments().forEach(this::runStep);
             case "book" -> book(Long.parseLong(key), Run.CURRENT.get().arguments(), status);
             default -> throw new IllegalArgumentException("unknown case " + name);
         }
@@ -123,6 +124,22 @@ record Cases(Checkback checkback, Orders orders, String topic) {
         }
     }
 
+    /** Runs one {@code ACTION:KEY} of a transaction on ShardingSphere. */
+    private void runStep(String step) {
+        var fields = step.split(":");
+        var key = fields[1];
+        var insert = "INSERT INTO orders (order_key) VALUES (?)";
+        switch (fields[0]) {
+            case "insert" -> orders.insert(key);
+            case "publish" -> publish(key);
+            case "read" -> orders.jdbc.queryForObject("SELECT COUNT(*) FROM orders", Long.class);
+            case "batch" -> orders.jdbc.batchUpdate(insert, List.<Object[]>of(new Object[] {key}));
+            case "caught" -> swallow(DataAccessException.class, () -> orders.insertAtOnce(key));
+            case "skip-rewrite" -> orders.jdbc.update("/* SHARDINGSPHERE_HINT: SKIP_SQL_REWRITE=true */ " + insert, key);
+            default -> throw new IllegalArgumentException("unknown step " + step);
+        }
+    }
+
     /** Writes a booking of the ledger test. The arguments are {@code METHOD END ID:ACCOUNT[:undo]...}. */
     private void book(long booking, List<String> arguments, TransactionStatus status) {
         for (var entry : arguments.subList(2, arguments.size())) {
@@ -131,8 +148,9 @@ record Cases(Checkback checkback, Orders orders, String topic) {
             long account = Long.parseLong(fields[1]);
             Runnable write = () -> {
                 orders.jdbc.update("UPDATE accounts SET version = version + 1 WHERE id = ?", account);
-                orders.jdbc.update("INSERT INTO entries (id, account, version, booking_id, method)"
-                        + " SELECT ?, id, version, ?, ? FROM accounts WHERE id = ?", id, booking, arguments.get(0), account);
+                var version = orders.jdbc.queryForObject("SELECT version FROM accounts WHERE id = ?", Long.class, account);
+                orders.jdbc.update("INSERT INTO entries (id, account, version, booking_id, method) VALUES (?, ?, ?, ?, ?)",
+                        id, account, version, booking, arguments.get(0));
                 checkback.publish(topic, fields[0], PublishOptions.orderKey("account-" + account));
             };
             if (entry.endsWith(":undo")) {
@@ -143,6 +161,8 @@ record Cases(Checkback checkback, Orders orders, String topic) {
         }
         if (arguments.get(1).equals("rollback")) {
             status.setRollbackOnly();
+        } else if (arguments.get(1).equals("stop")) {
+            Run.stop(Long.toString(booking));
         }
     }
 

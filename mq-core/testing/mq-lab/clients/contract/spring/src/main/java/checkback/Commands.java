@@ -93,7 +93,8 @@ final class Commands {
                 run.option("concurrency").map(Integer::parseInt).orElse(ConsumerOptions.DEFAULT.concurrency()));
         consumer = context.getBean(RocketMqClients.class).consumer(run.key(), options, message -> {
             var body = new String(message.getBody(), UTF_8);
-            boolean isNew = inbox.handle(run.key(), message, () -> handle(body, message.getUserProperty("test")));
+            var chosen = run.option("shards").map(names -> inbox.onShard(shardOf(body, names))).orElse(inbox);
+            boolean isNew = chosen.handle(run.key(), message, () -> handle(body, message.getUserProperty("test")));
             System.out.println(body + (isNew ? " handled" : " duplicate"));
         });
         if (!options.ordered()) {
@@ -102,6 +103,11 @@ final class Commands {
         }
         consumer.subscribe(cases.topic(), "*");
         consumer.start();
+    }
+
+    /** The body's last digit chooses one of two names. */
+    private static String shardOf(String body, String names) {
+        return names.split(",")[Character.digit(body.charAt(body.length() - 1), 10) % 2];
     }
 
     private void handle(String body, String test) {

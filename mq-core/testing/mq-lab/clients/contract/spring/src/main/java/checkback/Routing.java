@@ -1,5 +1,6 @@
 package checkback;
 
+import io.checkback.spring.ShardRouter;
 import javax.sql.DataSource;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.context.annotation.Bean;
@@ -9,21 +10,41 @@ import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 
-/** A DataSource that connects at the first statement. In the case {@code other-database}, the key names the database. */
+/** A DataSource that connects at the first statement, to the database that the inbox or the case has chosen. */
 @Configuration(proxyBeanMethods = false)
 @Profile("routing")
 class Routing {
+    private static final ThreadLocal<String> SHARD = new ThreadLocal<>();
+
+    @Bean
+    ShardRouter shardRouter() {
+        return (shard, work) -> {
+            SHARD.set(shard);
+            try {
+                work.run();
+            } finally {
+                SHARD.remove();
+            }
+        };
+    }
+
+    /** Returns null for the default database. */
+    private static String currentDatabase() {
+        var run = Run.CURRENT.get();
+        if (SHARD.get() != null || run == null) {
+            return SHARD.get();
+        }
+        return run.name().equals("other-database") ? run.key() : run.option("database").orElse(null);
+    }
+
     @Bean
     DataSource dataSource(@Value("${spring.datasource.url}") String url,
             @Value("${spring.datasource.username}") String user, @Value("${spring.datasource.password:}") String password) {
         return new LazyConnectionDataSourceProxy(new AbstractRoutingDataSource() {
             @Override
             protected String determineCurrentLookupKey() {
-                var run = Run.CURRENT.get();
-                if (run == null || !run.name().equals("other-database")) {
-                    return url;
-                }
-                return url.replaceFirst("(//[^/]+)/[^?]+", "$1/" + run.key());
+                var database = currentDatabase();
+                return database == null ? url : url.replaceFirst("(//[^/]+)/[^?]+", "$1/" + database);
             }
 
             @Override
