@@ -76,8 +76,9 @@ impl TcpEndpoint {
     }
 }
 
-/// The arguments are `directory` and the server's command. The input line `start` starts the server, and `stop` stops
-/// it. The end of the input ends the server. A process that still creates files may outlive it for a moment, so the
+/// The arguments are `directory` and the server's command. The input line `start` starts the server, and any other
+/// names a signal that stops it.
+/// The end of the input ends the server. A process that still creates files may outlive it for a moment, so the
 /// removal is tried several times.
 const SUPERVISOR_SCRIPT: &str = r#"
     trap '' INT TERM HUP
@@ -89,7 +90,7 @@ const SUPERVISOR_SCRIPT: &str = r#"
             server=$!
             echo $server >"$directory/started"
         else
-            kill -QUIT $server
+            kill -$command $server
             wait $server
             server=
         fi
@@ -197,7 +198,16 @@ impl DatabaseServer {
 
     /// Stops the server and keeps its files. For PostgreSQL this is a crash: the next start recovers from the log.
     pub fn stop(&self) -> Result<()> {
-        self.send("stop")?;
+        self.stop_with("QUIT")
+    }
+
+    /// Kills a MySQL or MariaDB server with SIGKILL, and keeps its files.
+    pub fn kill(&self) -> Result<()> {
+        self.stop_with("KILL")
+    }
+
+    fn stop_with(&self, signal: &str) -> Result<()> {
+        self.send(signal)?;
         try_eventually_blocking(format!("the {:?} server stops", self.kind), || self.has_ended())?;
         ["log", "started"].iter().try_for_each(|file| Ok(std::fs::remove_file(self.directory.join(file))?))
     }

@@ -305,7 +305,7 @@ impl Drop for Deployment {
     }
 }
 
-fn retry<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+pub(super) fn retry<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
     Ok(try_eventually_blocking(what, attempt)?)
 }
 
@@ -315,14 +315,14 @@ fn wait_for_growth<T: Ord>(what: &str, measure: impl Fn() -> Result<T>) -> Resul
     Ok(try_eventually_blocking(what, || measure().is_ok_and(|now| now > before))?)
 }
 
-struct ServiceProcess {
+pub(super) struct ServiceProcess {
     command: ProcessCommand,
     log: PathBuf,
     child: LoggedChild,
 }
 
 impl ServiceProcess {
-    fn start(command: ProcessCommand, log: PathBuf) -> Result<Self> {
+    pub(super) fn start(command: ProcessCommand, log: PathBuf) -> Result<Self> {
         let child = LoggedChild::new("a service", log.clone());
         let mut process = Self { command, log, child };
         process.restart()?;

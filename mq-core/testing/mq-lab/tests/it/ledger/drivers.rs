@@ -53,15 +53,15 @@ impl Drop for DriverWriter {
 async fn write_bookings(service: &mut ServiceProcess, method: &str) {
     loop {
         // Faults cause errors. Only the rows say what was committed.
-        if service.run(&random_booking(method), &random::<i64>().to_string()).await != "done" {
+        if service.run(&random_booking(method, random_account), &random::<i64>().to_string()).await != "done" {
             tokio::time::sleep(ERROR_BACKOFF).await;
         }
     }
 }
 
 /// Each entry has a savepoint, which `undo` rolls back.
-fn random_booking(method: &str) -> String {
-    let mut accounts: Vec<u32> = (0..random_range(1..=MAX_ENTRIES)).map(|_| random_account()).collect();
+pub(super) fn random_booking(method: &str, choose_account: impl Fn() -> u32) -> String {
+    let mut accounts: Vec<u32> = (0..random_range(1..=MAX_ENTRIES)).map(|_| choose_account()).collect();
     // Opposite orders of row locks would deadlock.
     accounts.sort_unstable();
     let end = if random_bool(ROLLBACK_SHARE) { "rollback" } else { "commit" };

@@ -7,6 +7,7 @@ mod deployment;
 mod drivers;
 mod scaling;
 mod service;
+mod shards;
 mod timers;
 
 use std::collections::HashSet;
@@ -75,6 +76,12 @@ mod long {
     #[ignore = "it takes minutes; `make test-ledger` runs it"]
     fn effects_match_rows_on_mysql() {
         run_on(DatabaseKind::MySql);
+    }
+
+    #[test]
+    #[ignore = "it starts five database servers; `make test-ledger` runs it"]
+    fn effects_match_rows_when_a_shard_is_killed() {
+        shards::run();
     }
 }
 
