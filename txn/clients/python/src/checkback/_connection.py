@@ -2,9 +2,16 @@
 
 import sys
 from contextlib import nullcontext, suppress
+from importlib import import_module
 from typing import Any
 
 from ._sql import Transaction
+
+
+def track_writes() -> None:
+    """SQLAlchemy cannot tell later which of a session's connections have written, so the listeners start early."""
+    if "sqlalchemy" in sys.modules and not sys.modules["sqlalchemy"].__version__.startswith("1."):
+        import_module("._sqlalchemy", __package__)
 
 
 def current_transaction(connection: object, is_async: bool) -> Transaction:

@@ -43,6 +43,26 @@ class DjangoTransaction(Transaction):
         else:
             self._connection.connection.close()
 
+    async def driver_connection(self) -> Any:
+        self._connection.ensure_connection()
+        # Django's proxy would give the watchdog's thread another connection.
+        self._driver_connection = self._connection.connection
+        return self._driver_connection
+
+    def is_waiting(self) -> bool:
+        return bool(self._driver_connection.info.transaction_status.name == "ACTIVE")
+
+
+def aliases_in_transaction() -> list[str]:
+    """Leaves out the blocks that `TestCase` opens on all its databases."""
+    return [connection.alias for connection in connections.all(initialized_only=True) if _is_in_transaction(connection)]
+
+
+def _is_in_transaction(connection: Any) -> bool:
+    if connection.atomic_blocks:
+        return not all(block._from_testcase for block in connection.atomic_blocks)
+    return connection.connection is not None and not connection.autocommit
+
 
 def require_psycopg(connection: Any) -> None:
     if connection.Database.__name__ != "psycopg":

@@ -1,8 +1,16 @@
 """The errors of this package. Errors of the database driver pass through unchanged, or are the cause."""
 
+UNFINISHED_PUBLISH = (
+    "this transaction cannot commit, because a publish in it has failed, was cancelled or lacks `await`: roll it back"
+)
+
 
 class CheckbackError(Exception):
     """The base class of this package's errors."""
+
+
+class BrokerUnreachableError(CheckbackError):
+    """No broker has responded, so none has rejected the request."""
 
 
 class DatabaseUnavailableError(CheckbackError):
@@ -14,7 +22,7 @@ class NoTransactionError(CheckbackError):
 
 
 class SetupError(CheckbackError):
-    """The database lacks the checker's tables or the group, or is not durable, supported or the publisher's."""
+    """The database lacks the checker's tables or the group, or is not durable, supported or unambiguous."""
 
 
 class SendError(CheckbackError):

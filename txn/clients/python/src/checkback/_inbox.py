@@ -1,107 +1,141 @@
 """Records each message in the transaction of its effect, so that a second delivery has none. Knows no broker."""
 
+import asyncio
+import random
 import time
 import zlib
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from inspect import isawaitable
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, get_args
 
 from . import _sql, _trace
-from ._connection import current_transaction, transaction_block
-from ._coroutines import resolve, run_sync
+from ._connection import track_writes
+from ._coroutines import run_sync
+from ._database import Database, OpenTransaction
 from ._errors import CheckbackError, DatabaseUnavailableError, TooOldError
 from ._message import Message
 
 ConnectionT = TypeVar("ConnectionT")
+BlockT = TypeVar("BlockT")
+Begin = Callable[[], BlockT] | Mapping[Any, Callable[[], BlockT]]
 BusinessKey = Callable[[Message], str]
 
 # The widths of the columns on MySQL. A value that was cut could make two messages equal.
 _MAX_BYTES = {"group": 255, "topic": 255, "tag": 1024, "key": 1024, "id": 1024}
 # A message that was born this close to the present is after every horizon, so its delivery needs no query.
 _RECENT_MS = 3_600_000
+# A deadlock or a serialization failure is no fault of the message. Random pauses separate the rivals.
+_CONFLICT_PAUSES_S = [min(0.005 * 2**retry, 0.5) for retry in range(20)]
 
 
-class BaseInbox:
+class BaseInbox(Generic[BlockT]):
     _is_async: bool
 
-    def __init__(self, begin: Callable[[], Any], group: str, key: BusinessKey | None) -> None:
+    def __init__(
+        self,
+        begin: Begin[BlockT],
+        group: str,
+        *,
+        key: BusinessKey | None = None,
+        shard: Callable[[Message], Hashable] | None = None,
+        isolation: _sql.Isolation | None = None,
+        timeout_s: float | None = None,
+    ) -> None:
+        if isinstance(begin, Mapping) != (shard is not None):
+            raise ValueError("for shards, pass both a mapping as `begin` and a function `shard` that returns its keys")
+        if isolation is not None and isolation not in get_args(_sql.Isolation):
+            raise ValueError(f"isolation must be one of {get_args(_sql.Isolation)}, got {isolation!r}")
+        if timeout_s is not None and timeout_s <= 0:
+            raise ValueError("timeout_s must be positive")
+        track_writes()
         self.group = group
-        self._begin = begin
         self._key = key
+        self._shard = shard
+        begins = begin if isinstance(begin, Mapping) else {None: begin}
+        self._databases: dict[Hashable, Database] = {
+            name: Database(function, isolation, timeout_s, is_async=self._is_async, is_shard=shard is not None)
+            for name, function in begins.items()
+        }
+
+    def _database(self, message: Message) -> Database:
+        name = self._shard(message) if self._shard else None
+        if name not in self._databases:
+            raise CheckbackError(f"message {message.id} belongs to the unknown shard {name!r}: add it to the inbox")
+        return self._databases[name]
+
+    async def _probe(self, message: Message) -> None:
+        """Fails while the consumer should receive nothing. A shard that is down must not stop the others."""
+        database = self._database(message)
+        with suppress(Exception):  # The next message of that database tries again.
+            await database.end_abandoned_sessions()
+        if not database.is_shard:
+            await database.require_writable()
+
+    async def _look_up(self, message: Message, label: str) -> None:
+        await self._database(message).require_running(label)
 
     async def _handle(self, message: Message, handler: Callable[[Any, Message], object]) -> bool:
+        for pause_s in _CONFLICT_PAUSES_S:
+            try:
+                return await self._try(message, handler)
+            except Exception as error:
+                if not _sql.has_code(error, _sql.CONFLICT):
+                    raise
+            if self._is_async:
+                await asyncio.sleep(random.uniform(0, pause_s))
+            else:
+                time.sleep(random.uniform(0, pause_s))
+        return await self._try(message, handler)
+
+    async def _try(self, message: Message, handler: Callable[[Any, Message], object]) -> bool:
         row = inbox_row(self.group, message, self._key)
+        database = self._database(message)
         is_new = False
         is_committed = False
         try:
-            async with self._transaction() as (connection, transaction):
-                is_new = await transaction.write(_sql.INSERT_INBOX[await transaction.join()], row)
+            await database.end_abandoned_sessions()
+            async with database.transaction(for_handler=True) as current:
+                is_new = await current.sql.write(_sql.INSERT_INBOX[current.dialect], row)
                 if is_new:
-                    await _require_remembered(transaction, row, message)
-                    with _trace.use_context(message.properties):
-                        await self._finish_handler(handler(connection, message))
-                    # After a deadlock that the handler caught, MySQL would commit the later statements without the row.
-                    await _require_row(transaction, row, message, "the handler's transaction was rolled back")
+                    await _require_remembered(current.sql, row, message)
+                    with _trace.use_context(message.properties), current.running_handler(database.timeout_s):
+                        await self._finish_handler(handler(current.connection, message), database.timeout_s)
+                    await _require_same_transaction(current, row, message)
             is_committed = True
-            await self._read_back(row, message, is_new)
+            await _read_back(database, row, message, is_new)
         except Exception as error:
             # Only the handler and its commit can fail because of the message.
             if (is_new and not is_committed) or isinstance(error, CheckbackError | TypeError):
                 raise
-            if _sql.is_missing_table(error):
+            if _sql.has_code(error, _sql.CONFLICT):
+                raise
+            if _sql.has_code(error, _sql.MISSING_TABLE):
                 raise DatabaseUnavailableError(f"checkback_inbox is missing: {_sql.MIGRATION_ADVICE}") from error
             raise DatabaseUnavailableError(f"the database is unavailable: {error}") from error
         return is_new
 
-    async def _finish_handler(self, result: object) -> None:
+    async def _finish_handler(self, result: Any, timeout_s: float | None) -> None:
         # In both mismatches, nothing has awaited the handler's statements.
         if isawaitable(result) != self._is_async:
             raise TypeError("use an `async def` handler with AsyncInbox, and a plain function otherwise")
-        await resolve(result)
-
-    async def _read_back(self, row: _sql.Parameters, message: Message, is_new: bool) -> None:
-        # A commit can return normally although the database rolled back, so only the row proves the effect.
-        async with self._transaction() as (_, transaction):
-            cause = "the transaction did not commit" if is_new else "the database is not durable (set fsync = on)"
-            row_born_ms = await _require_row(transaction, row, message, cause)
-        if row_born_ms < message.born_ms:
-            # The row must stay until the horizon has passed this younger copy, too.
-            async with self._transaction() as (_, transaction):
-                await transaction.write(_sql.RAISE_INBOX_BORN, row)
-                await _require_row(transaction, row, message, "its row has just been deleted")
-
-    @asynccontextmanager
-    async def _transaction(self) -> AsyncIterator[tuple[Any, _sql.Transaction]]:
-        async with AsyncExitStack() as stack:
-            connection = await self._enter(stack, self._begin())
-            transaction = current_transaction(connection, self._is_async)
-            await self._enter(stack, transaction_block(connection))
-            yield connection, transaction
-
-    async def _enter(self, stack: AsyncExitStack, block: Any) -> Any:
-        if self._is_async and isinstance(block, AbstractAsyncContextManager):
-            return await stack.enter_async_context(block)
-        if not self._is_async and isinstance(block, AbstractContextManager):
-            return stack.enter_context(block)
-        raise TypeError("`begin` must return a context manager: for `with` in Inbox, for `async with` in AsyncInbox")
+        if self._is_async:
+            await asyncio.wait_for(result, timeout_s)
 
 
-class Inbox(BaseInbox, Generic[ConnectionT]):
-    """The messages that a consumer group has handled in one database.
+class Inbox(BaseInbox[AbstractContextManager[ConnectionT]]):
+    """The messages that a consumer group has handled.
 
     `begin` returns a context manager that yields a connection and commits at its end: `engine.begin`,
     `sessionmaker(engine).begin`, or `pool.connection` of psycopg_pool. `key` returns a business key; only the first
     message with that key, topic and tag is handled, until the checker deletes its row after seven days. By default
     the key is the message's id and checksum.
+
+    With shards, `begin` maps names to such functions, and `shard` returns a name. It must depend only on the message.
+    `isolation` applies to the handler's transaction. A handler that runs for longer than `timeout_s` is rolled back.
     """
 
     _is_async = False
-
-    def __init__(
-        self, begin: Callable[[], AbstractContextManager[ConnectionT]], group: str, *, key: BusinessKey | None = None
-    ) -> None:
-        super().__init__(begin, group, key)
 
     def handle(self, message: Message, handler: Callable[[ConnectionT, Message], object]) -> bool:
         """Runs the handler in a transaction, or returns False for a duplicate. Acknowledge unless this raises.
@@ -111,19 +145,10 @@ class Inbox(BaseInbox, Generic[ConnectionT]):
         return run_sync(self._handle(message, handler))
 
 
-class AsyncInbox(BaseInbox, Generic[ConnectionT]):
+class AsyncInbox(BaseInbox[AbstractAsyncContextManager[ConnectionT]]):
     """An `Inbox` for asyncio. `begin` is, for example, `async_sessionmaker(engine).begin` or `pool.connection`."""
 
     _is_async = True
-
-    def __init__(
-        self,
-        begin: Callable[[], AbstractAsyncContextManager[ConnectionT]],
-        group: str,
-        *,
-        key: BusinessKey | None = None,
-    ) -> None:
-        super().__init__(begin, group, key)
 
     async def handle(self, message: Message, handler: Callable[[ConnectionT, Message], Awaitable[object]]) -> bool:
         """Works like `Inbox.handle`, and awaits the handler."""
@@ -161,6 +186,27 @@ async def _require_remembered(transaction: _sql.Transaction, row: _sql.Parameter
             f"horizon_ms {horizon[0]}), so it may have had its effect: "
             "to handle it anyway, set allow_until_ms in checkback_inbox_horizon"
         )
+
+
+async def _require_same_transaction(current: OpenTransaction, row: _sql.Parameters, message: Message) -> None:
+    """After a rollback or a caught deadlock, the handler's later statements would commit without the row."""
+    if current.dialect == "mysql":
+        await _require_row(current.sql, row, message, "the handler's transaction was rolled back")
+    # Under SERIALIZABLE, a SELECT of the row may lock the whole table. PostgreSQL's label names the transaction.
+    elif await current.read_label() != current.label:
+        raise CheckbackError(f"the handler of message {message.id} of {message.topic} must not end its transaction")
+
+
+async def _read_back(database: Database, row: _sql.Parameters, message: Message, is_new: bool) -> None:
+    # A commit can return normally although the database rolled back, so only the row proves the effect.
+    async with database.transaction() as current:
+        cause = "the transaction did not commit" if is_new else "the database is not durable (set fsync = on)"
+        row_born_ms = await _require_row(current.sql, row, message, cause)
+    if row_born_ms < message.born_ms:
+        # The row must stay until the horizon has passed this younger copy, too.
+        async with database.transaction() as current:
+            await current.sql.write(_sql.RAISE_INBOX_BORN, row)
+            await _require_row(current.sql, row, message, "its row has just been deleted")
 
 
 async def _require_row(transaction: _sql.Transaction, row: _sql.Parameters, message: Message, cause: str) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import date, timedelta
 from decimal import Decimal
-from typing import Any, TypedDict
+from typing import Any
 from uuid import UUID
 
 from . import _trace
@@ -42,16 +42,6 @@ class OutgoingMessage:
     tag: str | None
     keys: tuple[str, ...]
     properties: Mapping[str, str]
-    delay: timedelta
-    order_key: str | None
-
-
-class PublishOptions(TypedDict, total=False):
-    """`publish` takes these as `**options`, so that a misspelled name also aborts the transaction."""
-
-    tag: str | None
-    keys: str | Iterable[str]
-    properties: Mapping[str, str] | None
     delay: timedelta
     order_key: str | None
 

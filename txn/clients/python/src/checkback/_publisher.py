@@ -7,25 +7,24 @@ import threading
 import time
 import weakref
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import Any, NoReturn
 from uuid import UUID
 
 from . import _sql
 from ._broker import Broker
-from ._connection import current_transaction
+from ._connection import current_transaction, track_writes
 from ._coroutines import run_sync
-from ._errors import SendError, SetupError
-from ._message import Body, OutgoingMessage, PublishOptions, new_message
-from ._transport import Transport
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
+from ._errors import NoTransactionError, SendError, SetupError
+from ._message import Body, OutgoingMessage, new_message
+from ._transport import Transport, require_native_threads
 
 _MAX_MARKER_KEY_BYTES = 255
-_OTHER_DATABASE = "this publisher has published in another database: give each database its own Publisher and group"
+# Beyond this number, a publish in a further database costs one more query.
+_MAX_KNOWN_DATABASES = 4096
 # The broker holds an ordered send while its queue moves to another broker name.
 _ORDERED_SEND_TIMEOUT_S = 15
 _ROUTE_LIFETIME_S = 30
@@ -39,10 +38,11 @@ class BasePublisher:
     def __init__(self, group: str, broker: Broker | None = None) -> None:
         if not isinstance(group, str) or not group:
             raise ValueError(f"the group must be the name in `txn-checker --group`, got {group!r}")
+        require_native_threads()
+        track_writes()
         self._group = group
         self._broker = broker or Broker()
-        self._database_id: bytes | None = None
-        self._recorded: list[tuple[UUID, OutgoingMessage]] | None = None
+        self._registered_databases = frozenset[bytes]()
         self._homes_by_topic: dict[str, list[str]] = {}
         self._homes_expire_at = 0.0
         # A child could inherit a lock that is held.
@@ -50,57 +50,41 @@ class BasePublisher:
 
     async def _publish(
         self,
-        connection: object,
+        transaction: _sql.Transaction,
         topic: str,
-        body: Body,
-        options: PublishOptions,
+        build_message: Callable[[], OutgoingMessage],
         lock: AbstractAsyncContextManager[None],
     ) -> str:
-        transaction = current_transaction(connection, self._is_async)
         try:
             async with lock:
                 dialect = await transaction.join()
                 try:
-                    message = new_message(topic, body, **options)
+                    message = build_message()
                 except (TypeError, ValueError) as error:
                     raise SendError(f"invalid message for topic {topic!r}: {error}") from error
-                if self._recorded is None:
-                    tx_id = await self._write_and_send(transaction, dialect, message)
-                else:
-                    tx_id = new_transaction_id(_now_ms())
-                    self._recorded.append((tx_id, message))
-                    await transaction.write(_sql.INSERT_RECORDED_MARKER, self._marker(tx_id, message))
-                return tx_id.hex.upper()
+                message_id = (await self._write_and_send(transaction, dialect, message)).hex.upper()
+                transaction.expect_commit(f"message {message_id} of {topic} with the keys {list(message.keys)}")
+                return message_id
         except BaseException as error:
             await transaction.abort()
-            if isinstance(error, Exception) and _sql.is_missing_table(error):
+            if _sql.has_code(error, _sql.MISSING_TABLE):
                 advice = f"{_sql.MIGRATION_ADVICE}, and start `txn-checker --group {self._group} --database URL`"
-                cause = _OTHER_DATABASE if self._database_id else advice
-                raise SetupError(f"the checkback tables are missing: {cause}") from error
+                raise SetupError(f"the checkback tables are missing: {advice}") from error
+            if _sql.has_code(error, _sql.MYSQL_DEADLOCK) and hasattr(error, "add_detail"):
+                # The error keeps SQLAlchemy's type, which the caller's retry loop may expect.
+                error.add_detail("the publish met a deadlock: run the transaction again")
             raise
 
     async def _write_and_send(
         self, transaction: _sql.Transaction, dialect: _sql.Dialect, message: OutgoingMessage
     ) -> UUID:
-        # The marker and the message must name the same database, even if another thread sets the attribute meanwhile.
-        database_id = self._database_id or await self._read_database_id(transaction)
-        if database_id is None:
-            advice = (
-                f"start `txn-checker --group {self._group} --database URL`; in tests, use `checkback.testing.record()`"
-            )
-            raise SetupError(f"the group {self._group} is not registered: {advice}")
-        self._database_id = database_id
         properties = await self._lock_order(transaction, dialect, message) if message.order_key else {}
         # The id's time is the marker's age, which must not include the wait for the order row.
         tx_id = new_transaction_id(_now_ms())
-        marker = {**self._marker(tx_id, message), "database": database_id}
-        if not await transaction.write(_sql.INSERT_MARKER[dialect], marker):
-            if await self._read_database_id(transaction) != database_id:
-                raise SetupError(_OTHER_DATABASE)
-            raise SetupError("the database is not durable: set fsync = on")
+        database_id = await self._insert_marker(transaction, dialect, self._marker(tx_id, message))
         if message.order_key:
             row = {**self._order_row(message), "id": tx_id.bytes, "home": properties["CHECKBACK_HOME"].encode()}
-            await transaction.write(_sql.UPDATE_ORDER, row)
+            await transaction.write(_sql.UPDATE_ORDER[dialect], row)
         if message.delay:
             rounded_up_ms = -(-message.delay // timedelta(milliseconds=1))
             properties["CHECKBACK_DELAY_MS"] = str(rounded_up_ms)
@@ -110,9 +94,33 @@ class BasePublisher:
         await self._send_half(tx_id, message, properties)
         return tx_id
 
-    async def _read_database_id(self, transaction: _sql.Transaction) -> bytes | None:
-        row = await transaction.select(_sql.SELECT_DATABASE_ID, {"group": self._group.encode()})
-        return bytes(row[0]) if row else None
+    async def _insert_marker(
+        self, transaction: _sql.Transaction, dialect: _sql.Dialect, marker: _sql.Parameters
+    ) -> bytes:
+        """Returns the id of the transaction's database. The insert writes no row if it is given another id."""
+        known = self._registered_databases
+        if len(known) == 1:
+            (database_id,) = known
+            if await transaction.write(_sql.INSERT_MARKER[dialect], {**marker, "database": database_id}):
+                return database_id
+        database_id = await self._read_database_id(transaction)
+        if not await transaction.write(_sql.INSERT_MARKER[dialect], {**marker, "database": database_id}):
+            raise SetupError("the database is not durable: set fsync = on")
+        return database_id
+
+    async def _read_database_id(self, transaction: _sql.Transaction) -> bytes:
+        row = await transaction.select(_sql.SELECT_DATABASE_ID, {})
+        if row and bytes(row[0]) in self._registered_databases:
+            return bytes(row[0])
+        row = await transaction.select(_sql.SELECT_REGISTRATION, {"group": self._group.encode()})
+        if row is None:
+            raise SetupError(
+                f"no checker has registered the group {self._group} in this database: "
+                f"start `txn-checker --group {self._group} --database URL`; in tests, use `checkback.testing.record()`"
+            )
+        if len(self._registered_databases) < _MAX_KNOWN_DATABASES:
+            self._registered_databases |= {bytes(row[0])}
+        return bytes(row[0])
 
     def _marker(self, tx_id: UUID, message: OutgoingMessage) -> _sql.Parameters:
         return {
@@ -136,6 +144,8 @@ class BasePublisher:
         self, transaction: _sql.Transaction, dialect: _sql.Dialect, message: OutgoingMessage
     ) -> dict[str, str]:
         """Returns the properties that place the message after the last one of its key."""
+        # All writers must lock their own rows before the key's row, or they deadlock.
+        await transaction.flush()
         if dialect == "mysql":
             await transaction.write(_sql.INSERT_MYSQL_ORDER, self._order_row(message))
         row = await transaction.select(_sql.LOCK_ORDER[dialect], self._order_row(message))
@@ -208,24 +218,38 @@ class BasePublisher:
 
 
 class Publisher(BasePublisher):
-    """Publishes for one database, whose checker runs as `txn-checker --group GROUP`.
+    """Publishes in each database in which a checker serves the producer group.
 
     It connects at the first publish. Threads and forked processes can share it.
     """
 
     _is_async = False
 
-    def publish(self, connection: object, topic: str, body: Body, **options: "Unpack[PublishOptions]") -> str:
+    def publish(
+        self,
+        connection: object,
+        topic: str,
+        body: Body,
+        *,
+        tag: str | None = None,
+        keys: str | Iterable[str] = (),
+        properties: Mapping[str, str] | None = None,
+        delay: timedelta = timedelta(),
+        order_key: str | None = None,
+        **misspelled: NoReturn,
+    ) -> str:
         """Publishes a message if and only if the connection's transaction commits. Returns the message id.
 
         `connection` belongs to psycopg 3 or Django, or is a SQLAlchemy Session or Connection. A dict or list is sent as
-        JSON. The options are `tag`, `keys`, `properties`, and either `delay` (a timedelta, from the commit) or
-        `order_key` (messages of one key arrive in commit order).
+        JSON. A message has either a `delay`, which counts from the commit, or an `order_key`: messages of one key
+        arrive in commit order.
 
         Raises NoTransactionError, SetupError, SendError, or TypeError for another kind of connection. After any
-        failure the transaction cannot commit, even if the caller catches the error.
+        failure the transaction cannot commit, even if the caller catches the error. `misspelled` extends that to an
+        unknown keyword.
         """
-        return run_sync(self._publish(connection, topic, body, options, nullcontext()))
+        build = partial(new_message, topic, body, tag, keys, properties, delay, order_key, **misspelled)
+        return run_sync(self._publish(current_transaction(connection, is_async=False), topic, build, nullcontext()))
 
     def close(self) -> None:
         """Disconnects until the next publish. Messages of open transactions are still published if those commit."""
@@ -247,15 +271,41 @@ class AsyncPublisher(BasePublisher):
         super().__init__(group, broker)
         self._connection_locks = weakref.WeakValueDictionary[int, asyncio.Lock]()
 
-    async def publish(self, connection: object, topic: str, body: Body, **options: "Unpack[PublishOptions]") -> str:
+    def publish(
+        self,
+        connection: object,
+        topic: str,
+        body: Body,
+        *,
+        tag: str | None = None,
+        keys: str | Iterable[str] = (),
+        properties: Mapping[str, str] | None = None,
+        delay: timedelta = timedelta(),
+        order_key: str | None = None,
+        **misspelled: NoReturn,
+    ) -> Coroutine[Any, Any, str]:
         """Works like `Publisher.publish`, on an AsyncSession or on the AsyncConnection of SQLAlchemy or psycopg.
 
-        Await it before the commit. Without `await` nothing runs, and the rows commit without their message.
-        A cancellation counts as a failure.
+        The transaction cannot commit until the result has been awaited. A cancellation counts as a failure.
         """
+        build = partial(new_message, topic, body, tag, keys, properties, delay, order_key, **misspelled)
+        transaction = current_transaction(connection, is_async=True)
+        # This happens in the call, because a coroutine that is dropped or cancelled early runs none of its code.
+        unfinished = transaction.unfinished_publishes()
+        token = object()
+        unfinished.add(token)
         # Under `gather`, two messages of one key would both follow the same predecessor.
         lock = self._connection_locks.setdefault(id(connection), asyncio.Lock())
-        return await self._publish(connection, topic, body, options, lock)
+
+        async def publish() -> str:
+            if token not in unfinished:
+                raise NoTransactionError("the transaction ended before the publish began: await the publish inside it")
+            try:
+                return await self._publish(transaction, topic, build, lock)
+            finally:
+                unfinished.discard(token)
+
+        return publish()
 
     async def close(self) -> None:
         """Works like `Publisher.close`."""

@@ -1,13 +1,15 @@
 """The statements of docs/reference/sql-contract.md, and what they need from a database library."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from importlib.resources import files
 from typing import Any, Literal, Protocol
 
 from ._errors import SetupError
 
 Dialect = Literal["postgres", "mysql"]
+Isolation = Literal["read committed", "repeatable read", "serializable"]
 Parameters = Mapping[str, bytes | str | int]
 
 
@@ -35,10 +37,40 @@ class Transaction(Protocol):
         """Prevents the commit, and releases the transaction's locks."""
         self.prevent_commit()
 
+    async def discard_connections(self) -> None:
+        """Closes the connection, and the idle ones of its pool if the library can do that."""
+        await self.abort()
+
+    async def flush(self) -> None:
+        """Sends the updates that an ORM has deferred."""
+        return None
+
+    def unfinished_publishes(self) -> set[object]:
+        """Returns a set that prevents the commit while it is not empty. The transaction's end clears it."""
+        raise AssertionError("only an asynchronous publish can outlive its call")
+
+    def expect_commit(self, message_name: str) -> None:
+        """Logs the message if the library later rolls the transaction back without being asked to."""
+        return None
+
+    def forbid_commit(self) -> AbstractContextManager[None]:
+        """Encloses a handler. The transaction blocks of psycopg and Django reject a commit by themselves."""
+        return nullcontext()
+
+    async def driver_connection(self) -> Any:
+        """Returns the driver's connection for the watchdog."""
+
+    def is_waiting(self) -> bool:
+        """Returns whether a statement or the commit waits for its response. Another thread calls this."""
+
 
 MIGRATION_ADVICE = "run Checkback's migration (Django's `migrate`, `checkback.alembic.upgrade` or `txn-checker schema`)"
 
-SELECT_DATABASE_ID = "SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = :group"
+# Without the comment, Pgpool-II may send a query to a standby that lags.
+_SELECT = "/*NO LOAD BALANCE*/ SELECT"
+
+SELECT_DATABASE_ID = f"{_SELECT} id FROM checkback_database"
+SELECT_REGISTRATION = f"{_SELECT} d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = :group"
 
 _DURABLE = """current_setting('fsync') = 'on' AND set_config('synchronous_commit',
     CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) <> 'off'"""
@@ -50,18 +82,21 @@ INSERT_MARKER: Mapping[Dialect, str] = {
     "mysql": f"INSERT INTO {_MARKER} {_MARKER_ROW}",
 }
 INSERT_RECORDED_MARKER = f"INSERT INTO {_MARKER} VALUES (:id, :group, :topic, 1, 0, :created_ms, :keys)"
-SELECT_MARKER = "SELECT 1 FROM checkback_marker WHERE tx_id = :id AND state = 1"
+SELECT_MARKER = f"{_SELECT} 1 FROM checkback_marker WHERE tx_id = :id AND state = 1"
 
 _INSERT_ORDER = """INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour)
     VALUES (:group, :topic, :key, :hour)"""
 _ORDER_KEY = "producer_group = :group AND topic = :topic AND order_key = :key"
-INSERT_MYSQL_ORDER = f"{_INSERT_ORDER} ON DUPLICATE KEY UPDATE home = home"
+# MariaDB would reject a statement on a row that has changed since the transaction's snapshot. MySQL skips the comment.
+_LATEST = "/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */"
+INSERT_MYSQL_ORDER = f"{_LATEST} {_INSERT_ORDER} ON DUPLICATE KEY UPDATE home = home"
 LOCK_ORDER: Mapping[Dialect, str] = {
     "postgres": f"""{_INSERT_ORDER} ON CONFLICT (producer_group, topic, order_key)
         DO UPDATE SET home = checkback_order.home RETURNING last_tx_id, home""",
-    "mysql": f"SELECT last_tx_id, home FROM checkback_order WHERE {_ORDER_KEY} FOR UPDATE",
+    "mysql": f"{_LATEST} SELECT last_tx_id, home FROM checkback_order WHERE {_ORDER_KEY} FOR UPDATE",
 }
-UPDATE_ORDER = f"UPDATE checkback_order SET last_tx_id = :id, home = :home, updated_hour = :hour WHERE {_ORDER_KEY}"
+_UPDATE_ORDER = f"UPDATE checkback_order SET last_tx_id = :id, home = :home, updated_hour = :hour WHERE {_ORDER_KEY}"
+UPDATE_ORDER: Mapping[Dialect, str] = {"postgres": _UPDATE_ORDER, "mysql": f"{_LATEST} {_UPDATE_ORDER}"}
 
 _INBOX = "checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)"
 _INBOX_VALUES = ":group, :topic, :tag, :key, :id, :fingerprint, :born_ms, :created_ms"
@@ -72,18 +107,59 @@ INSERT_INBOX: Mapping[Dialect, str] = {
 }
 
 _INBOX_KEY = "consumer_group = :group AND topic = :topic AND tag = :tag AND message_key = :key"
-SELECT_INBOX = f"SELECT born_ms FROM checkback_inbox WHERE {_INBOX_KEY}"
+SELECT_INBOX = f"{_SELECT} born_ms FROM checkback_inbox WHERE {_INBOX_KEY}"
 RAISE_INBOX_BORN = f"UPDATE checkback_inbox SET born_ms = :born_ms WHERE {_INBOX_KEY} AND born_ms < :born_ms"
 
 # It finds a row only if the message must be rejected.
-SELECT_HORIZON = """SELECT horizon_ms FROM checkback_inbox_horizon
+SELECT_HORIZON = f"""{_SELECT} horizon_ms FROM checkback_inbox_horizon
     WHERE consumer_group = :group AND topic = :topic AND horizon_ms > :born_ms AND allow_until_ms <= :created_ms"""
 
+# A label finds a session from another connection. It means no other session after a restart or a failover.
+_LOCK_NAME = "CONCAT(:prefix, CONNECTION_ID())"
+LABEL_SESSION: Mapping[Dialect, str] = {
+    "postgres": f"{_SELECT} concat(pg_backend_pid(), ' ', extract(epoch FROM now()))",
+    "mysql": f"SELECT {_LOCK_NAME}, GET_LOCK({_LOCK_NAME}, 0)",
+}
+# A session between two quick statements counts as running, and so does one whose state is hidden.
+SELECT_RUNNING_SESSION: Mapping[Dialect, str] = {
+    "postgres": f"""{_SELECT} 1 FROM pg_stat_activity WHERE concat(pid) = split_part(:label, ' ', 1)
+        AND (left(state, 4) = 'idle' AND state_change < now() - interval '3 s') IS NOT TRUE""",
+    "mysql": """SELECT 1 FROM information_schema.processlist
+        WHERE id = IS_USED_LOCK(:label) AND (command <> 'Sleep' OR time < 3)""",
+}
+END_POSTGRES_SESSION = f"""{_SELECT} pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE concat(pid, ' ', extract(epoch FROM xact_start)) = :label"""
+SELECT_MYSQL_SESSION = "SELECT IS_USED_LOCK(:label)"
 
-def is_missing_table(error: Exception) -> bool:
-    cause = error.__cause__ or error  # Django and SQLAlchemy wrap the errors of the driver.
-    state = getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
-    return state == "42P01" or cause.args[:1] == (1146,)
+# Each kind of error has PostgreSQL's SQLSTATEs and MySQL's numbers.
+MISSING_TABLE = ("42P01", 1146)
+CONFLICT = ("40001", "40P01", 1213, 1020)
+READ_ONLY = ("25006", 1290, 1792, 1836)
+MYSQL_DEADLOCK = (1213,)
+# A chain of causes can be a cycle.
+_MAX_CAUSES = 10
+
+
+def has_code(error: BaseException, codes: tuple[str | int, ...]) -> bool:
+    return any(code in codes for code in _codes(error))
+
+
+def _codes(error: BaseException | None) -> Iterator[object]:
+    # Django, SQLAlchemy and handlers wrap the errors of the driver.
+    for _ in range(_MAX_CAUSES):
+        if error is None:
+            return
+        yield getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+        # The argument of a KeyError, for example, is no error number.
+        if len(error.args) > 1 and isinstance(error.args[0], int):
+            yield error.args[0]
+        error = error.__cause__
+
+
+def is_connection_limit(error: Exception) -> bool:
+    """Recognises a full pool or server by the text, because errors of connecting have no common code."""
+    texts = "QueuePool limit|couldn't get a connection|too many c|connection slots|max_user_connections|max_client_conn"
+    return bool(re.search(texts, str(error), re.IGNORECASE))
 
 
 def dialect_of(name: str) -> Dialect:

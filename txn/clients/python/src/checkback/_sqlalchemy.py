@@ -1,28 +1,38 @@
 """Runs the contract's statements on a synchronous or asynchronous session or connection of SQLAlchemy 2."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar, cast
 from weakref import WeakSet
 
-from sqlalchemy import Connection, event, text
+from sqlalchemy import Connection, Engine, event, text
 from sqlalchemy.orm import Session
 
-from ._errors import CheckbackError, NoTransactionError
+from ._errors import NoTransactionError
 from ._sql import Dialect, Parameters, Transaction, dialect_of
+from ._sqlalchemy_guard import choose_connection, guard_of
+from ._watchdog import current_watch
 
 T = TypeVar("T")
 
-_aborted_transactions: WeakSet[object] = WeakSet()
+_waiting_connections = WeakSet[Connection]()
 
 
 class SqlAlchemyTransaction(Transaction):
     def __init__(self, owner: Any, is_async: bool) -> None:
         self.is_async = is_async
         self._owner = owner
+        if is_async:
+            owner = owner.sync_session if hasattr(owner, "sync_session") else owner.sync_connection
+        self._sync_owner: Connection | Session = owner
+        self._guard = guard_of(owner)
         self._connection: Connection | None = None
 
     async def join(self) -> Dialect:
-        return await self._run(_join)
+        dialect = await self._run(_join)
+        if isinstance(self._sync_owner, Session):
+            self._guard.writer = self._connection
+        return dialect
 
     async def write(self, statement: str, parameters: Parameters) -> bool:
         clause = text(statement).execution_options(preserve_rowcount=True)
@@ -32,13 +42,9 @@ class SqlAlchemyTransaction(Transaction):
         return await self._run(lambda connection: connection.execute(text(statement), parameters).first())
 
     def prevent_commit(self) -> None:
-        owner = self._owner
-        if self.is_async:
-            owner = owner.sync_session if hasattr(owner, "sync_session") else owner.sync_connection
-        _aborted_transactions.add(owner.get_transaction() or owner.begin())
-        name = "before_commit" if isinstance(owner, Session) else "commit"
-        if not event.contains(owner, name, _reject_aborted_commit):
-            event.listen(owner, name, _reject_aborted_commit)
+        if self._sync_owner.get_transaction() is None:
+            self._sync_owner.begin()
+        self._guard.unfinished_publishes.add("failed")
 
     async def abort(self) -> None:
         # A session that got no connection could still commit its pending objects on another one.
@@ -48,9 +54,48 @@ class SqlAlchemyTransaction(Transaction):
             # SQLAlchemy closes the connection, and rejects statements and commits until the caller rolls back.
             await self._with_sync_owner(lambda _: connection.invalidate())
 
+    async def discard_connections(self) -> None:
+        await self.abort()
+        if connection := self._connection:
+            await self._with_sync_owner(lambda _: connection.engine.dispose())
+
+    async def flush(self) -> None:
+        session = self._sync_owner
+        # A listener of a flush may publish, too.
+        if isinstance(session, Session) and (session.dirty or session.deleted) and not session._flushing:
+            await self._with_sync_owner(lambda _: session.flush())
+
+    def unfinished_publishes(self) -> set[object]:
+        session = self._sync_owner
+        # Without a transaction, a rollback has no event that would clear the set.
+        if isinstance(session, Session) and session.autobegin and not session.in_transaction():
+            session.begin()
+        return self._guard.unfinished_publishes
+
+    def expect_commit(self, message_name: str) -> None:
+        self._guard.uncommitted_messages.append(message_name)
+
+    @contextmanager
+    def forbid_commit(self) -> Iterator[None]:
+        assert self._connection, "the inbox has joined the transaction"
+        connection_guard = guard_of(self._connection)
+        self._guard.is_in_handler = connection_guard.is_in_handler = True
+        try:
+            yield
+        finally:
+            self._guard.is_in_handler = connection_guard.is_in_handler = False
+
+    async def driver_connection(self) -> Any:
+        connection = await self._run(lambda connection: connection)
+        _watch_pings(connection.dialect)
+        return connection.connection.driver_connection
+
+    def is_waiting(self) -> bool:
+        return self._connection in _waiting_connections
+
     async def _run(self, operation: Callable[[Connection], T]) -> T:
         def connect_and_run(owner: Connection | Session) -> T:
-            self._connection = owner.connection() if isinstance(owner, Session) else owner
+            self._connection = choose_connection(owner) if isinstance(owner, Session) else owner
             return operation(self._connection)
 
         return await self._with_sync_owner(connect_and_run)
@@ -67,9 +112,30 @@ def _join(connection: Connection) -> Dialect:
     return dialect_of(connection.dialect.name)
 
 
-def _reject_aborted_commit(owner: Connection | Session) -> None:
-    if owner.get_transaction() in _aborted_transactions:
-        if isinstance(owner, Connection):
-            # SQLAlchemy sends no ROLLBACK after a failed commit, so the next commit would include these statements.
-            owner.invalidate()
-        raise CheckbackError("this transaction cannot commit, because a publish failed in it: roll it back")
+def _watch_pings(dialect: Any) -> None:
+    """With `pool_pre_ping`, a silent connection blocks before the inbox gets it. No event precedes a ping."""
+
+    def ping(connection: Any) -> Any:
+        if (watch := current_watch.get()) and not watch.label:
+            watch.attach(dialect.get_driver_connection(connection))
+        return type(dialect).do_ping(dialect, connection)
+
+    vars(dialect).setdefault("do_ping", ping)
+
+
+@event.listens_for(Engine, "commit")
+@event.listens_for(Engine, "rollback")
+@event.listens_for(Engine, "before_cursor_execute")
+def _before_statement(connection: Connection, *_: object) -> None:
+    _waiting_connections.add(connection)
+
+
+@event.listens_for(Engine, "after_cursor_execute")
+def _after_statement(connection: Connection, *_: object) -> None:
+    _waiting_connections.discard(connection)
+
+
+@event.listens_for(Engine, "handle_error")
+def _after_error(context: Any) -> None:
+    if context.connection is not None:
+        _waiting_connections.discard(context.connection)

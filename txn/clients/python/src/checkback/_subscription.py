@@ -2,20 +2,29 @@
 
 import asyncio
 import logging
+import time
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal
 
 from ._broker import Broker
-from ._errors import CheckbackError, DatabaseUnavailableError
+from ._errors import BrokerUnreachableError, CheckbackError, DatabaseUnavailableError
 from ._message import Message
 from ._transport import Transport
+from ._watchdog import supervise
 
 _log = logging.getLogger("checkback")
 
-_LONG_POLL_S = 20
+# `close` waits for open receives, because a cancelled one may lose a message, which then uses an attempt.
+_LONG_POLL_S = 2
+# A shorter outage does not change the readiness.
+_READINESS_DELAY_S = 3
+# An outage interrupts at most one message for each running handler.
+_MAX_INTERRUPTED_MESSAGES = 1024
 _HEARTBEAT_INTERVAL_S = 10
 # The pause after a failure of the broker, the database or an ordered message.
 _BACKOFF_S = 1
@@ -23,6 +32,18 @@ _BACKOFF_S = 1
 _MAX_INVISIBLE_S = 12 * 3600
 # The broker passes these as user properties, because the checkers of official clients read them.
 _BROKER_PROPERTIES = ("__transactionId__", "TRANSACTION_CHECK_TIMES")
+
+
+Outcome = Literal["handled", "failed", "outage", "closed"]
+
+
+@dataclass
+class InboxCalls:
+    """Each function starts a call in the message's database, in a thread or on the caller's event loop."""
+
+    handle: Callable[[Message], Future[bool]]
+    probe: Callable[[Message], Future[None]]
+    look_up: Callable[[Message, str], Future[None]]
 
 
 @dataclass
@@ -43,12 +64,20 @@ class Subscription:
         self._closing = asyncio.Event()
         self._handler_slots = asyncio.Semaphore(self.concurrency)
         self._tasks: list[asyncio.Task[None]] = []
-        self._receives: set[asyncio.Task[Any]] = set()
+        self._tasks_in_handler: set[object] = set()
+        self._interrupted_ids: deque[str] = deque(maxlen=_MAX_INTERRUPTED_MESSAGES)
+        self._is_registered = False
+        self._outage_began_at: float | None = None
 
-    def start(self, run_handler: Callable[[Message], Future[bool]]) -> Future[None]:
+    def is_ready(self) -> bool:
+        began_at = self._outage_began_at
+        has_outage = began_at is not None and time.monotonic() - began_at > _READINESS_DELAY_S
+        return self._is_registered and not has_outage and not self._closing.is_set()
+
+    def start(self, inbox: InboxCalls) -> Future[None]:
         if self._transport:
             raise CheckbackError("a consumer starts only once: create a new one")
-        self._run_handler = run_handler
+        self._inbox = inbox
         self._transport = Transport(self.broker, self.group)
         return self._transport.submit(self._start(self._transport))
 
@@ -58,23 +87,40 @@ class Subscription:
             self._transport.close()
 
     async def _start(self, transport: Transport) -> None:
+        self._closed = asyncio.create_task(self._closing.wait())
         try:
-            for topic in self.topics:
-                await transport.query_route(topic)
-            await self._call("Heartbeat", client_type="SIMPLE_CONSUMER")
+            await self._register(transport)
+        except BrokerUnreachableError as error:
+            _log.warning("group %s waits for the broker: %s", self.group, error)
+            self._tasks.append(asyncio.create_task(self._register_later(transport)))
         except CheckbackError as error:
             raise CheckbackError(f"cannot start group {self.group} at {self.broker.address}: {error}") from error
-        self._tasks = [asyncio.create_task(self._consume(topic)) for topic in self.topics * self.concurrency]
+
+    async def _register(self, transport: Transport) -> None:
+        for topic in self.topics:
+            await transport.query_route(topic)
+        await self._call("Heartbeat", client_type="SIMPLE_CONSUMER")
+        self._is_registered = True
+        self._tasks += [asyncio.create_task(self._consume(topic)) for topic in self.topics * self.concurrency]
         self._tasks.append(asyncio.create_task(self._send_heartbeats()))
+
+    async def _register_later(self, transport: Transport) -> None:
+        while not self._is_registered and not self._closing.is_set():
+            try:
+                await self._register(transport)
+            except CheckbackError as error:
+                _log.warning("group %s waits for the broker: %s", self.group, error)
+                await self._pause(_BACKOFF_S)
 
     async def _drain(self, timeout_s: float) -> None:
         self._closing.set()
-        for receive in self._receives:
-            receive.cancel()
         if self._tasks:
-            _, unfinished = await asyncio.wait(self._tasks, timeout=timeout_s)
-            if unfinished:
-                _log.warning("the consumer did not stop in %s s: unacknowledged messages will come again", timeout_s)
+            await asyncio.wait(self._tasks, timeout=timeout_s)
+        # The other tasks wait only for calls to the broker, which have their own timeouts.
+        if others := [task for task in self._tasks if task not in self._tasks_in_handler]:
+            await asyncio.wait(others)
+        if self._tasks_in_handler:
+            _log.warning("the consumer did not stop in %s s: unacknowledged messages will come again", timeout_s)
 
     async def _send_heartbeats(self) -> None:
         await self._pause(_HEARTBEAT_INTERVAL_S)
@@ -85,11 +131,8 @@ class Subscription:
 
     async def _consume(self, topic: str) -> None:
         while not self._closing.is_set():
-            receive = asyncio.create_task(self._receive(topic))
-            self._receives.add(receive)
-            receive.add_done_callback(self._receives.discard)
             try:
-                for received in await receive:
+                for received in await self._receive(topic):
                     await self._deliver(topic, received)
             except Exception as error:
                 _log.warning("group %s cannot receive or acknowledge messages of %s: %s", self.group, topic, error)
@@ -116,52 +159,87 @@ class Subscription:
         name = f"message {system.message_id} of {topic}"
         if self.ordered:
             name += f" (group {self.group}, queue {system.queue_id}, offset {system.queue_offset})"
-        handling = asyncio.create_task(self._handle(_to_message(topic, received), name))
-        while not handling.done():
-            await asyncio.wait([handling], timeout=self.invisible_s / 3)
-            if not handling.done():
-                await self._hide(topic, system, self.invisible_s, suspend=True)
-        match handling.result():
+        message = _to_message(topic, received)
+        match await self._handle_in_slot(message, system, name):
             case "handled":
                 entry = {"message_id": system.message_id, "receipt_handle": system.receipt_handle}
                 await self._call("AckMessage", topic={"name": topic}, entries=[entry])
             case "failed" if not self.ordered:
                 await self._hide(topic, system, self.invisible_s, suspend=False)
+            case "outage":
+                # Another member may reach the database.
+                await self._hide(topic, system, _BACKOFF_S, suspend=True)
+                recovery = asyncio.create_task(self._wait_for_database(message))
+                await asyncio.wait([recovery, self._closed], return_when=asyncio.FIRST_COMPLETED)
             case _:
                 await self._hide(topic, system, _BACKOFF_S, suspend=True)
 
-    async def _handle(self, message: Message, name: str) -> Literal["handled", "failed", "closed"]:
+    async def _handle_in_slot(self, message: Message, system: Any, name: str) -> Outcome:
+        """Renews the message meanwhile. If the process dies, only a message whose handler ran uses an attempt."""
+        renew = partial(self._hide, message.topic, system, self.invisible_s)
+        slot = asyncio.create_task(self._handler_slots.acquire())
+        is_suspended = False
+        while await self._is_renewal_due(slot, self._closed):
+            await renew(suspend=True)
+            is_suspended = True
+        if slot.cancel():
+            return "closed"
+        self._tasks_in_handler.add(asyncio.current_task())
+        try:
+            if is_suspended:
+                await renew(suspend=False)
+            handling = asyncio.create_task(self._handle(message, name))
+            while await self._is_renewal_due(handling):
+                await renew(suspend=False)
+            return handling.result()
+        finally:
+            self._tasks_in_handler.discard(asyncio.current_task())
+            self._handler_slots.release()
+
+    async def _is_renewal_due(self, *tasks: asyncio.Task[Any]) -> bool:
+        """Returns False as soon as one of the tasks has ended."""
+        done, _ = await asyncio.wait(tasks, timeout=self.invisible_s / 3, return_when=asyncio.FIRST_COMPLETED)
+        return not done
+
+    async def _handle(self, message: Message, name: str) -> Outcome:
         # The connection may have died in the handler or the commit. Only another try tells that from a bad message.
-        may_retry = not self.ordered
-        has_logged_outage = False
-        async with self._handler_slots:
-            while not self._closing.is_set():
-                error = await self._try_handler(message)
-                if error is None:
-                    return "handled"
-                if isinstance(error, DatabaseUnavailableError):
-                    if not has_logged_outage:
-                        _log.warning("%s waits for the database: %s", name, error)
-                    has_logged_outage = True
-                    await self._pause(_BACKOFF_S)
-                elif may_retry:
-                    _log.warning("%s failed and is tried again at once: %r", name, error)
-                    may_retry = False
-                else:
-                    _log.error("%s failed in attempt %d", name, message.delivery_attempt, exc_info=error)
-                    return "failed"
+        may_retry = not self.ordered and message.id not in self._interrupted_ids
+        has_failed = False
+        while not self._closing.is_set():
+            error = await self._supervise(self._inbox.handle, message)
+            if error is None:
+                return "handled"
+            if isinstance(error, DatabaseUnavailableError):
+                _log.warning("%s waits for the database: %s", name, error)
+                if has_failed:
+                    # A message that crashes the database must use its attempts, too.
+                    self._interrupted_ids.append(message.id)
+                return "outage"
+            if has_failed or not may_retry:
+                _log.error("%s failed in attempt %d", name, message.delivery_attempt, exc_info=error)
+                return "failed"
+            _log.warning("%s failed and is tried again at once: %r", name, error)
+            has_failed = True
         return "closed"
 
-    async def _try_handler(self, message: Message) -> BaseException | None:
-        """Returns the handler's error. Raising its CancelledError or SystemExit here would stop the consumer."""
+    async def _wait_for_database(self, message: Message) -> None:
+        self._outage_began_at = self._outage_began_at or time.monotonic()
+        await self._pause(_BACKOFF_S)
+        while not self._closing.is_set():
+            async with self._handler_slots:
+                if await self._supervise(self._inbox.probe, message) is None:
+                    self._outage_began_at = None
+                    return
+            await self._pause(_BACKOFF_S)
+
+    async def _supervise(self, call: Callable[[Message], Future[Any]], message: Message) -> BaseException | None:
         try:
-            result = asyncio.wrap_future(self._run_handler(message))
+            return await supervise(partial(call, message), partial(self._inbox.look_up, message))
         except RuntimeError as error:
-            _log.error("group %s stops, because its event loop or the main thread has ended: %s", self.group, error)
+            if not self._closing.is_set():
+                _log.error("group %s stops, because its event loop or the main thread has ended: %s", self.group, error)
             self._closing.set()
             return error
-        await asyncio.wait([result])
-        return asyncio.CancelledError() if result.cancelled() else result.exception()
 
     async def _hide(self, topic: str, system: Any, duration_s: float, *, suspend: bool) -> None:
         """Makes the message invisible from now. With `suspend`, the end of that time uses up no attempt."""

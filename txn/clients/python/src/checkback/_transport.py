@@ -4,6 +4,8 @@ import asyncio
 import contextvars
 import hmac
 import os
+import ssl
+import sys
 import threading
 import time
 import uuid
@@ -18,10 +20,12 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessages
 from grpclib.client import Channel, UnaryStreamMethod
+from grpclib.const import Status
 from grpclib.encoding.proto import ProtoCodec
+from grpclib.exceptions import GRPCError
 
 from ._broker import Broker, parse_addresses
-from ._errors import CheckbackError
+from ._errors import BrokerUnreachableError, CheckbackError, SetupError
 
 T = TypeVar("T")
 
@@ -53,6 +57,7 @@ class Transport:
     """One client of the broker, in one process. Its coroutines must run through `submit`."""
 
     def __init__(self, broker: Broker, consumer_group: str | None = None) -> None:
+        require_native_threads()
         self._broker = broker
         self._addresses = parse_addresses(broker.address)
         self._consumer_group = consumer_group
@@ -91,6 +96,7 @@ class Transport:
         response_type = _MESSAGE_TYPES[f"{_PACKAGE}.{method}Response"]
         timeout_s = max(self._broker.request_timeout_s, min_timeout_s)
         failures = []
+        error_type: type[CheckbackError] = BrokerUnreachableError
         for _ in self._addresses:
             channel = self._channel = self._choose_channel()
             # On the wire, a unary response is a stream of one message.
@@ -106,6 +112,8 @@ class Transport:
                     responses = [response async for response in stream]
             except Exception as error:
                 failures.append(f"{channel.host}:{channel.port}: {error!r}")
+                if _is_rejection(error):
+                    error_type = CheckbackError
                 # A timeout counts too, because it is the only sign of a host that has vanished.
                 if self._channel is channel:
                     self._channel = None
@@ -122,7 +130,7 @@ class Transport:
                 if channel is not self._channel and channel.open_calls == 0:
                     channel.close()
         advice = "check the broker, its address (CHECKBACK_BROKER) and TLS"
-        raise CheckbackError(f"{method} failed ({'; '.join(failures)}): {advice}")
+        raise error_type(f"{method} failed ({'; '.join(failures)}): {advice}")
 
     async def query_route(self, topic: str) -> Any:
         """Returns the topic's queues. The broker creates a missing topic, if its settings allow that."""
@@ -171,6 +179,24 @@ class Transport:
                 await self.call("NotifyClientTermination", group=group)
         if self._channel:
             self._channel.close()
+
+
+def require_native_threads() -> None:
+    """In a green thread, the transport's event loop would count as running in all code of the process."""
+    gevent = sys.modules.get("gevent.monkey")
+    eventlet = sys.modules.get("eventlet.patcher")
+    if (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")):
+        raise SetupError(
+            "checkback does not support gevent or eventlet: "
+            "use gunicorn's `--worker-class gthread`, or Celery's `--pool threads` or `--pool prefork`"
+        )
+
+
+def _is_rejection(error: Exception) -> bool:
+    # A load balancer without a broker responds with UNAVAILABLE, or closes the connection.
+    if isinstance(error, GRPCError):
+        return error.status != Status.UNAVAILABLE
+    return isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError)
 
 
 def _require_success(method: str, responses: list[Any], headers: Mapping[str, object]) -> None:

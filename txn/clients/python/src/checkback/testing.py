@@ -2,13 +2,14 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from unittest.mock import patch
 from uuid import UUID
 
 from . import _sql
 from ._connection import current_transaction
 from ._coroutines import run_sync
 from ._message import OutgoingMessage
-from ._publisher import AsyncPublisher, Publisher
+from ._publisher import AsyncPublisher, Publisher, _now_ms, new_transaction_id
 
 __all__ = ["Recorder", "record"]
 
@@ -49,11 +50,17 @@ def record(publisher: Publisher | AsyncPublisher | None = None) -> Iterator[Reco
         from .django import _publisher
 
         publisher = _publisher()
-    if publisher._recorded is not None:
+    if "_write_and_send" in vars(publisher):
         raise RuntimeError("this publisher is already recorded: use the outer recorder")
     recorder = Recorder()
-    publisher._recorded = recorder._messages
-    try:
+
+    async def write_and_record(transaction: _sql.Transaction, _: _sql.Dialect, message: OutgoingMessage) -> UUID:
+        tx_id = new_transaction_id(_now_ms())
+        recorder._messages.append((tx_id, message))
+        if message.order_key:
+            await transaction.flush()
+        await transaction.write(_sql.INSERT_RECORDED_MARKER, publisher._marker(tx_id, message))
+        return tx_id
+
+    with patch.object(publisher, "_write_and_send", write_and_record):
         yield recorder
-    finally:
-        publisher._recorded = None

@@ -3,49 +3,97 @@
 Only `GROUP` is required, and only to publish.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
 from functools import cache
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .. import Message, Publisher
-from .._django import DjangoTransaction
-from .._message import Body, PublishOptions
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
+from .. import Message, Publisher, SetupError
+from .._django import DjangoTransaction, aliases_in_transaction
+from .._message import Body
+from .._sql import Isolation
 
 __all__ = ["handler", "publish"]
 
 _HandlerT = TypeVar("_HandlerT", bound=Callable[[Message], object])
 
+
+@dataclass(frozen=True)
+class _Handler:
+    function: Callable[[Message], object]
+    using: str | Callable[[Message], str] | None
+    isolation: Isolation | None
+    timeout_s: float | None
+
+
 _DEFAULTS = {"GROUP": None, "BROKER": None, "DATABASE": "default"}
-_handlers_by_group: dict[str, dict[str, Callable[[Message], object]]] = {}
+_handlers_by_group: dict[str, dict[str, _Handler]] = {}
 _cached_publisher = cache(Publisher)
 
 
-def publish(topic: str, body: Body, **options: "Unpack[PublishOptions]") -> str:
-    """Publishes a message if and only if the enclosing `atomic()` commits. See `Publisher.publish`."""
-    connection = _connection()
+def publish(
+    topic: str,
+    body: Body,
+    *,
+    using: str | None = None,
+    tag: str | None = None,
+    keys: str | Iterable[str] = (),
+    properties: Mapping[str, str] | None = None,
+    delay: timedelta = timedelta(),
+    order_key: str | None = None,
+    **misspelled: NoReturn,
+) -> str:
+    """Publishes a message if and only if the enclosing `atomic()` commits. See `Publisher.publish`.
+
+    `using` names the alias of that transaction. It is required while several aliases are inside `atomic()`.
+    """
+    aliases = aliases_in_transaction()
     try:
-        publisher = _publisher()
+        if using is None and len(aliases) > 1:
+            raise SetupError(f"the databases {aliases} are all inside `atomic()`: name that of your rows with `using=`")
+        if using is None:
+            using = aliases[0] if aliases else _settings()["DATABASE"]
+        return _publisher().publish(
+            connections[using],
+            topic,
+            body,
+            tag=tag,
+            keys=keys,
+            properties=properties,
+            delay=delay,
+            order_key=order_key,
+            **misspelled,
+        )
     except BaseException:
-        DjangoTransaction(connection).prevent_commit()
+        for alias in [using] if using in aliases else aliases:
+            DjangoTransaction(connections[alias]).prevent_commit()
         raise
-    return publisher.publish(connection, topic, body, **options)
 
 
-def handler(topic: str, *, group: str) -> Callable[[_HandlerT], _HandlerT]:
-    """Registers `function(message)` of an app's `handlers.py`. `checkback_consume GROUP` runs it in `atomic()`."""
+def handler(
+    topic: str,
+    *,
+    group: str,
+    using: str | Callable[[Message], str] | None = None,
+    isolation: Isolation | None = None,
+    timeout_s: float | None = None,
+) -> Callable[[_HandlerT], _HandlerT]:
+    """Registers `function(message)` of an app's `handlers.py`. `checkback_consume GROUP` runs it in `atomic()`.
+
+    `using` is an alias, or a function that chooses it from the message alone. `Inbox` explains the other options.
+    """
 
     def register(function: _HandlerT) -> _HandlerT:
         if iscoroutinefunction(function):
             raise ImproperlyConfigured(f"remove `async` from the handler of {topic}: `atomic()` is synchronous")
-        if _handlers_by_group.setdefault(group, {}).setdefault(topic, function) is not function:
+        entry = _Handler(function, using, isolation, timeout_s)
+        if _handlers_by_group.setdefault(group, {}).setdefault(topic, entry) != entry:
             raise ImproperlyConfigured(f"group {group} has two handlers for {topic}: give each its own group")
         return function
 

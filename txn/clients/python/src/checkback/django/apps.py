@@ -2,6 +2,7 @@
 
 from django.apps import AppConfig
 
+from .._transport import require_native_threads
 from . import _connection
 
 
@@ -12,3 +13,4 @@ class CheckbackConfig(AppConfig):
     def ready(self) -> None:
         # A wrong key or alias in the setting fails at the start. This opens no connection.
         _connection()
+        require_native_threads()

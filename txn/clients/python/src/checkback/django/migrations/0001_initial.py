@@ -10,8 +10,10 @@ from checkback.django import _connection
 
 
 def create_tables(apps: object, schema_editor: Any) -> None:
-    if schema_editor.connection.alias == _connection().alias:
-        require_psycopg(schema_editor.connection)
+    connection = schema_editor.connection
+    if connection.alias == _connection().alias:
+        require_psycopg(connection)
+    if connection.vendor == "postgresql":
         for statement in _sql.migration("postgres", 1):
             schema_editor.execute(statement, params=None)
 

@@ -4,6 +4,7 @@ import signal
 from argparse import ArgumentParser
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
@@ -11,9 +12,10 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import connections, transaction
 from django.utils.module_loading import autodiscover_modules
 
-from checkback import CheckbackError, Consumer, Inbox
+from checkback import CheckbackError, Consumer, Inbox, Message
+from checkback._database import Database
 from checkback._django import require_psycopg
-from checkback.django import _connection, _handlers_by_group, _settings
+from checkback.django import _Handler, _handlers_by_group, _settings
 
 
 class Command(BaseCommand):
@@ -35,10 +37,9 @@ class Command(BaseCommand):
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda received, _: signals.put(received))
         try:
-            require_psycopg(_connection())
             consumer = Consumer(
-                Inbox(_begin, group),
-                dict.fromkeys(handlers, lambda _, message: handlers[message.topic](message)),
+                _GroupInbox(group, handlers),
+                dict.fromkeys(handlers, lambda _, message: handlers[message.topic].function(message)),
                 broker=_settings()["BROKER"],
                 concurrency=options["concurrency"],
                 ordered=options["ordered"],
@@ -52,12 +53,32 @@ class Command(BaseCommand):
             signals.get()
 
 
+class _GroupInbox(Inbox[Any]):
+    """Gives each topic the database and the options of its handler."""
+
+    def __init__(self, group: str, handlers: dict[str, _Handler]) -> None:
+        super().__init__(partial(_begin, _settings()["DATABASE"]), group)
+        self._inboxes = {topic: _inbox(group, handler) for topic, handler in handlers.items()}
+
+    def _database(self, message: Message) -> Database:
+        return self._inboxes[message.topic]._database(message)
+
+
+def _inbox(group: str, handler: _Handler) -> Inbox[Any]:
+    using = handler.using or _settings()["DATABASE"]
+    if callable(using):
+        begins = {alias: partial(_begin, alias) for alias in connections}
+        return Inbox(begins, group, shard=using, isolation=handler.isolation, timeout_s=handler.timeout_s)
+    require_psycopg(connections[using])
+    return Inbox(partial(_begin, using), group, isolation=handler.isolation, timeout_s=handler.timeout_s)
+
+
 @contextmanager
-def _begin() -> Iterator[Any]:
+def _begin(alias: str) -> Iterator[Any]:
     """A thread keeps its connections until an error. Django's default CONN_MAX_AGE would connect twice a message."""
-    connection = _connection()
+    connection = connections[alias]
     try:
-        with transaction.atomic(connection.alias):
+        with transaction.atomic(alias):
             yield connection
     except BaseException:
         connections.close_all()
