@@ -134,6 +134,11 @@ class PublishTest(unittest.TestCase):
             self.assertRaises(TypeError, self.publish, argument(connection))
             self.assertRaises(sqlite3.ProgrammingError, connection.commit)
 
+    def test_misspelled_option_prevents_the_commit(self):
+        with Session(self.engine) as session:
+            self.assertRaises(CheckbackError, self.publish, session, key="order-7")
+            self.assertRaises(CheckbackError, session.commit)
+
     def test_unknown_connection_type_is_rejected(self):
         self.assertRaisesRegex(TypeError, "got Engine", self.publish, self.engine)
 
@@ -175,8 +180,10 @@ class BrokerTest(unittest.TestCase):
         with socket.create_server(("127.0.0.1", 0)) as silent:
             address = f"127.0.0.1:{silent.getsockname()[1]}"
             broker = Broker(f"127.0.0.1:1;{address};127.0.0.1:2", request_timeout_s=1)
-            with self.assertRaisesRegex(CheckbackError, f":1: ConnectionRefused.*; {address}: Timeout[^;]*$"):
-                Consumer(Inbox(Session, "points"), {"ORDER_PAID": print}, broker=broker)
+            inbox = Inbox(Session, "points")
+            with self.assertLogs("checkback") as logs, Consumer(inbox, {"ORDER_PAID": print}, broker=broker) as started:
+                self.assertFalse(started.is_ready)
+            self.assertRegex(logs.output[0], f":1: ConnectionRefused.*; {address}: Timeout[^;]*$")
 
 
 class ProcessTest(unittest.TestCase):
@@ -193,6 +200,16 @@ import checkback
 publisher = checkback.Publisher("orders")
 assert state() == before
 assert not {"django", "grpc", "psycopg", "rocketmq", "sqlalchemy"} & set(sys.modules)
+""")
+
+    def test_gevent_is_rejected_at_the_start(self):
+        self.run_program("""
+import gevent.monkey
+gevent.monkey.patch_all()
+import checkback, django.conf, unittest
+django.conf.settings.configure(INSTALLED_APPS=["checkback.django"])
+for start in (django.setup, lambda: checkback.Publisher("orders")):
+    unittest.TestCase().assertRaisesRegex(checkback.SetupError, "gevent", start)
 """)
 
     def test_official_client_can_be_imported_too(self):

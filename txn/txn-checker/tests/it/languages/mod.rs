@@ -17,6 +17,7 @@ mod jdbc_urls;
 mod isolation;
 mod lifecycle;
 mod load_balancer;
+mod python_frameworks;
 mod rust_driver;
 mod rust_pgpool;
 mod scaling;

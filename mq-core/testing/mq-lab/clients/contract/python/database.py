@@ -1,6 +1,8 @@
 """What the driver needs from a framework. For a synchronous one, the coroutines run in a thread and never suspend."""
 
+import os
 from contextlib import asynccontextmanager
+from functools import partial
 
 from checkback import AsyncConsumer, AsyncInbox, AsyncPublisher, Consumer, Inbox, Publisher
 from checkback._coroutines import resolve, run_sync
@@ -8,6 +10,7 @@ from protocol import obey_test_property
 
 # A failed message comes again within a test's patience, and the outage test needs renewals.
 INVISIBLE_S = 5
+PSYCOPG_OPTIONS = {"sslmode": "disable"} | ({"prepare_threshold": None} if "DRIVER_NO_PREPARE" in os.environ else {})
 
 
 @asynccontextmanager
@@ -33,19 +36,23 @@ class Database:
     async def insert_order(self, connection, key):
         await self.execute(connection, f"INSERT INTO orders VALUES ('{key}')")
 
-    async def consume(self, group, topic, **options):
+    async def consume(self, group, topic, shards, isolation, **options):
         async def add_effect(connection, message):
-            await obey_test_property(message, self.is_async)
+            await obey_test_property(message, self.is_async, partial(self.execute, connection))
             await self.execute(connection, f"INSERT INTO effects VALUES ('{message.body.decode()}')")
 
+        inbox = (AsyncInbox if self.is_async else Inbox)(
+            {number: shard.begin for number, shard in enumerate(shards)} or self.begin,
+            group,
+            shard=(lambda message: int(message.body) % len(shards)) if shards else None,
+            isolation=isolation,
+        )
         if self.is_async:
-            consumer = AsyncConsumer(
-                AsyncInbox(self.begin, group), {topic: add_effect}, invisible_s=INVISIBLE_S, **options
-            )
+            consumer = AsyncConsumer(inbox, {topic: add_effect}, **options)
             await consumer.start()
             return consumer
         handlers = {topic: lambda *arguments: run_sync(add_effect(*arguments))}
-        return Consumer(Inbox(self.begin, group), handlers, invisible_s=INVISIBLE_S, **options)
+        return Consumer(inbox, handlers, **options)
 
     async def published(self, recorder):
         async with enter(self.begin()) as connection:

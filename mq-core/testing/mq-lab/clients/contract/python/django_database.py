@@ -9,11 +9,12 @@ import threading
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import checkback.django
 import django
 from checkback._coroutines import run_sync
-from database import INVISIBLE_S, Database
+from database import Database
 from django.apps import apps
 from django.core.handlers.wsgi import WSGIHandler
 from django.core.management import call_command
@@ -36,10 +37,12 @@ def start_module(arguments, environment, **options):
 
 
 class ConsumerProcess:
-    def __init__(self, group, concurrency, ordered):
-        flags = f"--concurrency {concurrency} --invisible-s {INVISIBLE_S} {'--ordered' if ordered else ''}"
+    def __init__(self, group, isolation, concurrency, ordered, invisible_s):
+        flags = f"--concurrency {concurrency} --invisible-s {invisible_s} {'--ordered' if ordered else ''}"
         self.process = start_module(
-            f"django checkback_consume {group} {flags}", {"SHOP_CONSUMER_GROUP": group}, stdin=subprocess.PIPE
+            f"django checkback_consume {group} {flags}",
+            {"SHOP_CONSUMER_GROUP": group, "SHOP_ISOLATION": isolation or ""},
+            stdin=subprocess.PIPE,
         )
         self.started = Future()
         threading.Thread(target=self.relay_output).start()
@@ -74,8 +77,8 @@ class DjangoDatabase(Database):
 
     def __init__(self, url):
         if apps.ready:
-            self.alias = "other"
-            connections.settings["other"] = connections.settings["default"] | database_settings(
+            self.alias = urlsplit(url).path.strip("/")
+            connections.settings[self.alias] = connections.settings["default"] | database_settings(
                 url, atomic_requests=False
             )
         else:
@@ -114,7 +117,7 @@ class DjangoDatabase(Database):
             (lambda connection: nullcontext(connection.connection), "pass `django.db.connections['default']`"),
         ]
 
-    async def consume(self, group, topic, **options):
+    async def consume(self, group, topic, shards, **options):
         return ConsumerProcess(group, **options)
 
     async def published(self, recorder):

@@ -8,6 +8,7 @@ from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import cache
 from pkgutil import resolve_name
 from urllib.parse import urlsplit
 
@@ -15,7 +16,7 @@ from checkback import AsyncPublisher, Publisher, SendError
 from checkback._coroutines import resolve, run_sync
 from checkback._publisher import BasePublisher
 from checkback.testing import record
-from database import Database, enter
+from database import INVISIBLE_S, Database, enter
 from opentelemetry import context, propagate
 from protocol import PlannedError, read_commands, report, report_deliveries, stop
 
@@ -34,6 +35,11 @@ current_case = ContextVar("case")
 consumers = []
 
 
+@cache
+def open_database(variant, url):
+    return resolve_name(VARIANTS[variant])(url)
+
+
 @dataclass
 class Case:
     flags: argparse.Namespace
@@ -47,6 +53,9 @@ class Case:
     def options(self):
         return dict(word.split("=", 1) for word in self.words)
 
+    def database_named(self, name):
+        return open_database(self.flags.variant, urlsplit(self.flags.database)._replace(path=name).geturl())
+
     async def run(self):
         current_case.set(self)
         try:
@@ -58,20 +67,31 @@ class Case:
         database = self.database
         match self.command:
             case "consume":
-                concurrency = int(self.options.get("concurrency", 4))
-                ordered = self.options.get("ordered") == "true"
-                consumers.append(
-                    await database.consume(self.key, self.flags.topic, concurrency=concurrency, ordered=ordered)
+                options = self.options
+                consumer = await database.consume(
+                    self.key,
+                    self.flags.topic,
+                    shards=[self.database_named(name) for name in options.get("shards", "").split(",") if name],
+                    isolation=options.get("isolation"),
+                    concurrency=int(options.get("concurrency", 4)),
+                    ordered=options.get("ordered") == "true",
+                    invisible_s=int(options.get("invisible", INVISIBLE_S)),
                 )
+                consumers.append(consumer)
             case "close-consumer":
                 await resolve(consumers.pop().close())
             case "no-transaction":
                 async with enter(database.autocommit()) as connection:
                     await self.publish(connection, self.key)
             case "other-database":
-                other = type(database)(urlsplit(self.flags.database)._replace(path=self.key).geturl())
+                other = self.database_named(self.key)
                 async with enter(other.begin()) as connection:
                     await replace(self, database=other).order(connection, self.key)
+            case "publish" if "database" in self.options:
+                words = [word for word in self.words if not word.startswith("database=")]
+                await replace(self, database=self.database_named(self.options["database"]), words=words).dispatch()
+            case "framework":
+                await resolve_name(f"framework_cases:{self.key}")(self, self.database_named(*self.words))
             case "migrate":
                 database.migrate(*self.words)
             case "gunicorn" | "celery":
@@ -101,6 +121,10 @@ class Case:
                 await self.order(connection, key)
                 await self.stop_in("stop-before-commit")
             case "publish":
+                await self.order_with_options(connection, **self.options)
+            case "read-first":
+                await database.execute(connection, "SELECT count(*) FROM orders")
+                await stop(key, database.is_async)
                 await self.order_with_options(connection, **self.options)
             case "twice":
                 await self.order(connection, f"{key}-1")
@@ -159,9 +183,9 @@ class Case:
             # The context ends with this case's thread or task.
             context.attach(propagate.extract({"traceparent": trace}))
         await self.order(connection, self.key, delay=timedelta(milliseconds=int(delay)), order_key=order)
-        if end == "stop":
+        if end in ("stop", "stop-then-rollback"):
             await stop(self.key, self.database.is_async)
-        elif end == "rollback":
+        if end in ("rollback", "stop-then-rollback"):
             raise PlannedError("after publish")
 
     async def record(self):
@@ -269,7 +293,7 @@ def main():
     )
     add_stops_around_the_send()
     report_deliveries()
-    database = resolve_name(VARIANTS[flags.variant])(flags.database)
+    database = open_database(flags.variant, flags.database)
     publisher = database.publisher(flags.group)
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever, daemon=True).start()

@@ -4,6 +4,7 @@ import asyncio
 import os
 from concurrent.futures import Future
 
+from checkback._coroutines import resolve
 from checkback._inbox import BaseInbox
 from opentelemetry import trace
 
@@ -26,8 +27,8 @@ def read_commands(run):
         command, key, *words = line.split()
         if command == "allow":
             allowed.add(key)
-        elif command == "resume" and key in resumptions:
-            resumptions.pop(key).set_result(None)
+        elif command == "resume" and key in resumptions and not resumptions[key].done():
+            resumptions[key].set_result(None)
         run(command, key, words)
     # A normal exit would wait for stopped threads.
     os._exit(0)
@@ -39,7 +40,7 @@ async def stop(key, is_async):
     return await asyncio.wrap_future(resumed) if is_async else resumed.result()
 
 
-async def obey_test_property(message, is_async):
+async def obey_test_property(message, is_async, execute):
     body = message.body.decode()
     match message.properties.get("test"):
         case "stop":
@@ -47,6 +48,11 @@ async def obey_test_property(message, is_async):
         case "fail" if body not in allowed:
             report(body, "failed")
             raise PlannedError("in the handler")
+        case "count":
+            report(body, "ran")
+        case "increment":
+            (amount,) = await resolve((await execute("SELECT amount FROM balance")).fetchone())
+            await execute(f"UPDATE balance SET amount = {amount + 1}")
         case "trace":
             report(body, f"trace {trace.get_current_span().get_span_context().trace_id:032x}")
 

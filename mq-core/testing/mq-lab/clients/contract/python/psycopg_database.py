@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import psycopg
 from checkback._coroutines import resolve
-from database import Database, enter
+from database import PSYCOPG_OPTIONS, Database, enter
 
 
 class PsycopgDatabase(Database):
@@ -14,7 +14,7 @@ class PsycopgDatabase(Database):
         self.url = url
 
     def begin(self, autocommit=False):
-        return psycopg.connect(self.url, sslmode="disable", autocommit=autocommit)
+        return psycopg.connect(self.url, autocommit=autocommit, **PSYCOPG_OPTIONS)
 
     def begin_lazily(self):
         return self.begin()
@@ -28,7 +28,7 @@ class PsycopgDatabase(Database):
             await statements(connection)
 
     async def execute(self, connection, statement):
-        await resolve(connection.execute(statement))
+        return await resolve(connection.execute(statement))
 
     def savepoint(self, connection):
         return connection.transaction()
@@ -54,6 +54,6 @@ class AsyncPsycopgDatabase(PsycopgDatabase):
 
     @asynccontextmanager
     async def begin(self, autocommit=False):
-        connection = await psycopg.AsyncConnection.connect(self.url, sslmode="disable", autocommit=autocommit)
+        connection = await psycopg.AsyncConnection.connect(self.url, autocommit=autocommit, **PSYCOPG_OPTIONS)
         async with connection:
             yield connection

@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 
 from checkback._coroutines import resolve
-from database import Database, enter
+from database import PSYCOPG_OPTIONS, Database, enter
 from sqlalchemy import MetaData, String, create_engine, make_url, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
@@ -50,7 +50,7 @@ class SqlAlchemyDatabase(Database):
 
     def create_engine(self, url):
         if url.drivername.startswith("postgres"):
-            return create_engine(url.set(drivername="postgresql+psycopg"), connect_args={"sslmode": "disable"}, **POOL)
+            return create_engine(url.set(drivername="postgresql+psycopg"), connect_args=PSYCOPG_OPTIONS, **POOL)
         return create_engine(url.set(drivername="mysql+pymysql"), connect_args={"ssl_disabled": True}, **POOL)
 
     @asynccontextmanager
@@ -63,7 +63,7 @@ class SqlAlchemyDatabase(Database):
         session.add(Order(order_key=key))
 
     async def execute(self, session, statement):
-        await resolve(session.execute(text(statement)))
+        return await resolve(session.execute(text(statement)))
 
     def savepoint(self, session):
         return session.begin_nested()
