@@ -39,9 +39,11 @@ static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| {
 
 pub(crate) static POSTGRES: Dialect = Dialect {
     one_writer: false,
+    // BEGIN adopts the earlier statements of its message. Pgpool-II looks only at the first one, and after a BEGIN it would send
+    // the transaction's reads to a standby.
     begin: |begin| match begin {
-        SqlTransactionPurpose::User => "BEGIN; DECLARE checkback NO SCROLL CURSOR FOR SELECT",
-        SqlTransactionPurpose::Read | SqlTransactionPurpose::Write => "BEGIN ISOLATION LEVEL READ COMMITTED",
+        SqlTransactionPurpose::User => "DECLARE checkback NO SCROLL CURSOR FOR SELECT; BEGIN",
+        SqlTransactionPurpose::Read | SqlTransactionPurpose::Write => "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN",
     },
     lock_timeout: Some(|timeout| format!("SET LOCAL lock_timeout = {}", timeout.as_millis())),
     // A unique violation would abort the transaction. The commit waits for the local disk only, because a wait for a standby
@@ -121,7 +123,8 @@ pub(crate) static POSTGRES: Dialect = Dialect {
         FROM current_setting('synchronous_standby_names') AS names WHERE names <> ''",
     ),
     init_database_id: "INSERT INTO checkback_database (one, id) VALUES (1, $1) ON CONFLICT (one) DO NOTHING",
-    database_id: "SELECT id FROM checkback_database",
+    // It also runs in transactions that the caller has begun.
+    database_id: "/*NO LOAD BALANCE*/ SELECT id FROM checkback_database",
     init_horizon: "
         INSERT INTO checkback_cleaned (producer_group, horizon_ms) VALUES ($1, 0)
         ON CONFLICT (producer_group) DO NOTHING",

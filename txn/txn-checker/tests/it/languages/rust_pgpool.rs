@@ -1,4 +1,4 @@
-//! The Rust consumer behind Pgpool-II, which sends reads to a standby.
+//! The Rust SDK behind Pgpool-II, which sends reads to a standby.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -7,18 +7,26 @@ use mq_client::ReceivedMessage;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::pgpool::Pgpool;
 use sqlx::{PgPool, postgres::PgPoolOptions};
-use txn_sdk::{Consumer, DeliveryResult, Inbox, Message, Msg, Transaction};
+use txn_sdk::{
+    Consumer, DeliveryResult, Inbox, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Message, Msg, Transaction,
+    TransactionId, Verdict,
+};
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
-async fn health_check_does_not_mistake_the_standby_for_the_database() -> Result<()> {
-    static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
+async fn start_pgpool() -> Result<([DatabaseServer; 2], Pgpool)> {
     let primary = DatabaseServer::start(DatabaseKind::Postgres, &[])?;
     let direct = PgPool::connect(&primary.url(Some("postgres"))).await?;
-    // The standby copies this setting, so it never sees an inbox row.
+    // The standby copies this setting, so its tables stay empty.
     sqlx::raw_sql("ALTER SYSTEM SET recovery_min_apply_delay = '1h'").execute(&direct).await?;
     Inbox::new(direct).prepare().await?;
     let standby = primary.start_standby()?;
     let pgpool = Pgpool::start(&primary, &standby)?;
+    Ok(([standby, primary], pgpool))
+}
+
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+async fn health_check_does_not_mistake_the_standby_for_the_database() -> Result<()> {
+    static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
+    let (_servers, pgpool) = Box::pin(start_pgpool()).await?;
     let options = PgPoolOptions::new().after_connect(|_, _| {
         CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         Box::pin(async { Ok(()) })
@@ -36,5 +44,18 @@ async fn health_check_does_not_mistake_the_standby_for_the_database() -> Result<
     assert_eq!(second.deliver(message.clone()).await, DeliveryResult::Done);
     assert_eq!(second.deliver(message).await, DeliveryResult::Duplicate);
     assert_eq!(CONNECTIONS.load(Ordering::Relaxed), connections);
+    Ok(())
+}
+
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+async fn checkback_finds_a_marker_that_the_standby_lacks() -> Result<()> {
+    let (_servers, pgpool) = Box::pin(start_pgpool()).await?;
+    let pool = PgPool::connect_lazy(&pgpool.url("postgres"))?;
+    let markers = Box::pin(MarkerStore::open(pool.clone(), "orders", MarkerOptions::default())).await?;
+    let id = TransactionId::generate();
+    let insert = sqlx::query("INSERT INTO checkback_marker VALUES ($1, 'orders', 'ORDER_PAID', 1, 0, $2, '')");
+    insert.bind(id.as_bytes().to_vec()).bind(id.born().0).execute(&pool).await?;
+    let owner = MarkerGroupAndTopic { group: "orders", topic: "ORDER_PAID" };
+    assert_eq!(markers.verdict(id, owner).await, Verdict::Commit);
     Ok(())
 }
