@@ -241,9 +241,8 @@ impl<D: Database> GroupDatabase for CheckResponder<D> {
     }
 
     fn check_marker<'c>(&'c self, id: TransactionId, topic: &'c str) -> BoxFuture<'c, CheckResponse> {
-        let markers = self.markers.with_options(|options| options.deadline = Duration::ZERO);
         let owner = MarkerGroupAndTopic { group: self.markers.group(), topic };
-        Box::pin(async move { markers.shared_check(id, owner, true).await })
+        Box::pin(self.markers.check_without_deadline(id, owner))
     }
 
     fn watched(&self) -> &WatchList<HeldCheck> {

@@ -297,6 +297,16 @@ impl<D: Database> MarkerStore<D> {
             .await
     }
 
+    /// Reads the marker of a transaction that may have run in this database, or fences it off without waiting for the deadline.
+    pub(crate) async fn check_without_deadline(
+        &self,
+        id: TransactionId,
+        owner: MarkerGroupAndTopic<'_>,
+    ) -> CheckResponse {
+        let markers = self.with_options(|options| options.deadline = Duration::ZERO);
+        markers.shared_check(id, owner, true).await
+    }
+
     /// Responds to a checkback about a transaction that may belong to another database. `is_local` says whether it does
     /// not.
     pub(crate) async fn check(

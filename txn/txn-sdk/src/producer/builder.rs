@@ -14,7 +14,7 @@ use super::{
     custom_checker::{CheckRequest, CustomChecker},
     half::{ProducerParts, ProducerState},
     relay::Relay,
-    shards::{self, Shard},
+    shards::{self, Shard, ShardedChecker},
     transport::wrap_client,
     watcher::{MarkerWatcher, WatchList},
 };
@@ -185,8 +185,12 @@ impl<S> TxnProducerBuilder<S> {
         self
     }
 
-    /// `sources` has at least one entry.
-    async fn connect<V: Checker>(self, sources: Vec<(V, Option<DatabaseId>)>) -> Result<Vec<Shard<V>>, BuildError> {
+    /// `sources` has at least one entry. `responder` gets the checkbacks of all.
+    async fn connect<V: Checker>(
+        self,
+        responder: impl Checker,
+        sources: Vec<(V, Option<DatabaseId>)>,
+    ) -> Result<Vec<Shard<V>>, BuildError> {
         let role = if sources[0].1.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
         let counters = Arc::<TxnCounters>::default();
         let running = TaskTracker::new();
@@ -202,14 +206,13 @@ impl<S> TxnProducerBuilder<S> {
                 running: running.clone(),
                 send_timeout: self.send_timeout,
             };
-            routes.push((database_id, checker.clone(), parts.watched.clone()));
+            routes.push((database_id, parts.watched.clone()));
             shards.push((checker, parts));
         }
         let route = move |half: TransactionCheck| {
             let named = half.message.property(DATABASE_PROPERTY).and_then(DatabaseId::parse);
-            // The first shard reports a database that this instance lacks.
-            let (_, checker, watched) = routes.iter().find(|(id, ..)| *id == named).unwrap_or(&routes[0]);
-            respond(checker.clone(), counters.clone(), watched.clone(), half)
+            let (_, watched) = routes.iter().find(|(id, _)| *id == named).unwrap_or(&routes[0]);
+            respond(responder.clone(), counters.clone(), watched.clone(), half)
         };
         let producer = Producer::builder(self.name_servers)
             .client_options(|options| options.security = self.security)
@@ -286,7 +289,7 @@ impl<D: Database> TxnProducerBuilder<D> {
         }
         shards::validate(&stores)?;
         let sources = stores.iter().map(|markers| (markers.clone(), Some(markers.database_id()))).collect();
-        let shards = self.connect::<MarkerStore<D>>(sources).await?;
+        let shards = self.connect::<MarkerStore<D>>(ShardedChecker::<D>(stores.into()), sources).await?;
         shards.iter().for_each(spawn_tasks);
         Ok(TxnProducer::from_shards(shards))
     }
@@ -315,7 +318,7 @@ impl TxnProducerBuilder<CustomChecker> {
     pub async fn build(self) -> Result<TxnProducer<CustomChecker>, BuildError> {
         self.check()?;
         let checker = self.sources[0].clone();
-        Ok(TxnProducer::from_shards(self.connect(vec![(checker, None)]).await?))
+        Ok(TxnProducer::from_shards(self.connect(checker.clone(), vec![(checker, None)]).await?))
     }
 }
 

@@ -93,8 +93,7 @@ impl<D: Database> Checker for MarkerStore<D> {
             CheckResponse::Unavailable
         } else {
             // The SQL contract writes the marker before the send, so a tombstone waits for the transaction and needs no deadline.
-            let without_deadline = self.with_options(|options| options.deadline = Duration::ZERO);
-            without_deadline.shared_check(id, owner, true).await
+            self.check_without_deadline(id, owner).await
         };
         if let Some(theirs) = theirs.filter(|_| response.verdict() == Verdict::Unknown) {
             tracing::error!(

@@ -3,15 +3,42 @@
 
 use std::sync::Arc;
 
-use super::{BuildError, ProducerState, TxnError, TxnProducer, VerdictSource};
-use crate::database::Database;
-use crate::id::DatabaseId;
+use mq_client::{CheckResponse, Verdict};
+
+use super::{BuildError, CheckRequest, Checker, ProducerState, TxnError, TxnProducer, VerdictSource};
+use crate::database::{Database, MarkerGroupAndTopic};
+use crate::id::{DATABASE_PROPERTY, DatabaseId};
 use crate::marker::MarkerStore;
 
 #[derive(Clone)]
 pub(super) struct Shard<C> {
     pub(super) shared: Arc<ProducerState>,
     pub(super) checker: C,
+}
+
+/// Responds to a checkback from the shard that its half message names. There is at least one shard.
+#[derive(Clone)]
+pub(super) struct ShardedChecker<D: Database>(pub(super) Arc<[MarkerStore<D>]>);
+
+impl<D: Database> Checker for ShardedChecker<D> {
+    async fn verdict(&self, group: &str, request: CheckRequest) -> CheckResponse {
+        let id = request.transaction_id;
+        let topic = request.message.topic.clone();
+        let named = request.message.property(DATABASE_PROPERTY).and_then(DatabaseId::parse);
+        // The first shard reports a database that this instance lacks.
+        let shard = self.0.iter().find(|shard| Some(shard.database_id()) == named).unwrap_or(&self.0[0]);
+        let mut response = Checker::verdict(shard, group, request).await;
+        // The transaction may have committed in a copy that still had this shard's id.
+        for other in &*self.0 {
+            if response.verdict() == Verdict::Rollback
+                && other.database_id() != shard.database_id()
+                && other.database_id().may_have_replaced(shard.database_id(), id)
+            {
+                response = other.check_without_deadline(id, MarkerGroupAndTopic { group, topic: &topic }).await;
+            }
+        }
+        response
+    }
 }
 
 impl<S: VerdictSource> TxnProducer<S> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sqlx::SqlitePool;
-use txn_sdk::{BuildError, TxnError, TxnProducer, Verdict};
+use txn_sdk::{BuildError, TxnError, TxnProducer, Verdict, assign_new_identity};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase},
@@ -72,4 +72,24 @@ async fn ambiguous_shards_are_rejected() {
     assert!(matches!(txn.begin().await, Err(TxnError::ShardRequired)));
     assert!(matches!(txn.begin_with(message()).await, Err(TxnError::ShardRequired)));
     assert!(matches!(txn.shard(2), Err(TxnError::UnknownShard { index: 2, shards: 2 })));
+}
+
+#[tokio::test]
+async fn message_that_committed_in_a_copy_is_not_rolled_back() {
+    let broker = FakeBroker::start().await;
+    let (_place, original) = database().await;
+    build(&broker, &[&original]).await.unwrap().shutdown().await;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("copy.db").display().to_string();
+    sqlx::query("VACUUM INTO ?").bind(path.clone()).execute(&original).await.unwrap();
+    let copy = SqlitePool::connect(&format!("sqlite://{path}")).await.unwrap();
+
+    let sender = build(&broker, &[&copy]).await.unwrap();
+    broker.on_end(EndBehavior::FAIL);
+    sender.begin_with(message()).await.unwrap().commit().await.unwrap();
+    sender.shutdown().await;
+
+    Box::pin(assign_new_identity(&copy)).await.unwrap();
+    let _sharded = build(&broker, &[&original, &copy]).await.unwrap();
+    assert_eq!(broker.settle(0).await, Verdict::Commit);
 }
