@@ -79,13 +79,18 @@ fn take_options(url: &mut Url) -> Result<BTreeMap<String, String>> {
     Ok(options)
 }
 
+/// Accepts the spellings of all three drivers, because a missed one would weaken TLS.
+fn is_true(flag: &str) -> bool {
+    matches!(flag.to_ascii_lowercase().as_str(), "" | "1" | "true" | "yes")
+}
+
 fn from_postgres_jdbc(mut url: Url) -> Result<Url> {
     let options = take_options(&mut url)?;
     for (name, value) in &options {
         let (name, value) = match (name.as_str(), value.as_str()) {
             same @ ("user" | "password" | "options" | "sslmode" | "sslrootcert" | "sslcert" | "sslkey", _) => same,
             ("currentSchema", schemas) => ("options[search_path]", schemas),
-            ("ssl", "" | "true") if !options.contains_key("sslmode") => ("sslmode", "verify-full"),
+            ("ssl", flag) if is_true(flag) && !options.contains_key("sslmode") => ("sslmode", "verify-full"),
             _ => continue,
         };
         url.query_pairs_mut().append_pair(name, value);
@@ -104,11 +109,11 @@ fn from_mysql_jdbc(mut url: Url) -> Result<Url> {
     if let Some(file) = options.get("serverSslCert") {
         url.query_pairs_mut().append_pair("ssl-ca", file);
     }
-    let is_on = |name: &str| {
-        options.iter().any(|(key, value)| key.eq_ignore_ascii_case(name) && value.eq_ignore_ascii_case("true"))
-    };
+    let find =
+        |name: &str| options.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str());
+    let is_on = |name: &str| find(name).is_some_and(is_true);
     // Connector/J has the names of sqlx, and MariaDB's driver has its own.
-    let mode = match options.get("sslMode").map(String::as_str) {
+    let mode = match find("sslMode") {
         Some("disable") => "disabled",
         Some("trust") => "required",
         Some("verify-ca") => "verify_ca",

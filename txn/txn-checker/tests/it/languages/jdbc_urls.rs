@@ -43,4 +43,16 @@ async fn checker_finds_the_schemas_of_jdbc_urls() {
         let id = String::from_utf8(output.stdout).unwrap();
         assert_eq!(database.texts(query).await, [id.trim()]);
     }
+
+    // Neither server has a trusted certificate.
+    let mysql_url = jdbc_url(&mysql, "mysql", &mysql.name);
+    for url in [
+        format!("{postgres_url}&currentSchema=stock&ssl=TRUE"),
+        format!("{mysql_url}&verifyServerCertificate=yes"),
+        format!("{mysql_url}&sslmode=verify-full"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_txn-checker"));
+        let output = command.args(["new-identity", "--database", &url]).output().unwrap();
+        assert!(!output.status.success(), "{url}");
+    }
 }
