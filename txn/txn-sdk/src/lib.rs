@@ -124,7 +124,7 @@ mod schema;
 pub mod simulation;
 mod trace;
 
-pub use checker::{CheckedDatabase, CheckedDatabaseOptions, CheckedDatabaseStatus, CheckerOptions, TxnChecker};
+pub use checker::{CheckedDatabase, CheckedDatabaseOptions, CheckedDatabaseStatus, TxnChecker};
 pub use consumer::{
     AtLeastOnce, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryMode, DeliveryResult,
     HandlerError, HandlerList, Handlers, Inbox, InboxError, InboxReader, Msg, NoHandler, Subscription,

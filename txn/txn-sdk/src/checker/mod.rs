@@ -34,25 +34,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The client writes responses in tasks of its own. They get this time before the checker's process may exit.
 const LAST_RESPONSES_DELAY: Duration = Duration::from_millis(50);
 
-/// What a [`TxnChecker`] of one database is responsible for.
-#[derive(Clone, Debug, Default)]
-pub struct CheckerOptions {
-    /// The name servers, in the form of `NAMESRV_ADDR`.
-    pub name_servers: String,
-    /// The credentials and the TLS options. `None`: [`SecurityOptions::from_env`]. The user needs Pub on the group and on
-    /// each topic.
-    pub security: Option<SecurityOptions>,
-    /// The producer group whose checkbacks get responses. `None`: the service only consumes.
-    pub group: Option<String>,
-    /// The topics whose brokers must know the checker before it [is registered](TxnChecker::is_registered). It responds for
-    /// all other topics, too.
-    pub topics: Vec<String>,
-    /// The consumer groups whose old inbox rows are deleted. Empty: all groups in the inbox.
-    pub consumer_groups: Vec<String>,
-    /// Creates or migrates the tables. Otherwise the checker waits for the service's own migrations.
-    pub create_tables: bool,
-}
-
 /// What a [`TxnChecker`] is responsible for in one of its databases.
 #[derive(Clone, Debug, Default)]
 pub struct CheckedDatabaseOptions {
@@ -60,11 +41,12 @@ pub struct CheckedDatabaseOptions {
     pub name: String,
     /// The producer groups that publish in this database. Empty: its services only consume.
     pub groups: Vec<String>,
-    /// See [`CheckerOptions::topics`]. They apply to each of the groups.
+    /// The topics whose brokers must know each group's checker before it [is registered](TxnChecker::is_registered). It responds
+    /// for all other topics, too.
     pub topics: Vec<String>,
-    /// See [`CheckerOptions::consumer_groups`].
+    /// The consumer groups whose old inbox rows are deleted. Empty: all groups in the inbox.
     pub consumer_groups: Vec<String>,
-    /// See [`CheckerOptions::create_tables`].
+    /// Creates or migrates the tables. Otherwise the checker waits for the service's own migrations.
     pub create_tables: bool,
 }
 
@@ -105,17 +87,17 @@ pub struct TxnChecker {
 
 impl TxnChecker {
     /// Starts a checker of one database. It waits without a limit for a database that is unavailable, and for tables that are
-    /// missing, because a deployment may create those later.
+    /// missing, because a deployment may create those later. Credentials and TLS come from [`SecurityOptions::from_env`].
     ///
     /// # Errors
     ///
     /// Fails as [`TxnChecker::start_all`] and [`TxnChecker::opened`] do.
-    pub async fn start<D: Database>(database: D, options: CheckerOptions) -> Result<Self, BuildError> {
-        let CheckerOptions { name_servers, security, group, topics, consumer_groups, create_tables } = options;
-        let groups = group.into_iter().collect();
-        let options =
-            CheckedDatabaseOptions { name: "default".to_owned(), groups, topics, consumer_groups, create_tables };
-        let checker = Self::start_all(&name_servers, security.as_ref(), vec![CheckedDatabase::new(database, options)])?;
+    pub async fn start<D: Database>(
+        name_servers: &str,
+        database: D,
+        options: CheckedDatabaseOptions,
+    ) -> Result<Self, BuildError> {
+        let checker = Self::start_all(name_servers, None, vec![CheckedDatabase::new(database, options)])?;
         checker.opened().await?;
         Ok(checker)
     }
@@ -123,6 +105,9 @@ impl TxnChecker {
     /// Starts a checker of several databases without waiting for any. It keeps trying a database that fails, and a broker that
     /// denies it. A group is unregistered while none of its databases is usable, so that brokers ask other checkers.
     /// Call it inside a runtime of tokio.
+    ///
+    /// `name_servers` has the form of `NAMESRV_ADDR`. `security` defaults to [`SecurityOptions::from_env`], and its user needs Pub on
+    /// each group and topic.
     ///
     /// # Errors
     ///
@@ -166,7 +151,7 @@ impl TxnChecker {
         self.table.opened().await.map_err(BuildError::NoDatabaseOpened)
     }
 
-    /// Says whether at least one broker, and all brokers of [`CheckerOptions::topics`], can ask this checker about each group.
+    /// Says whether at least one broker, and all brokers of [its topics](CheckedDatabaseOptions::topics), can ask this checker about each group.
     /// True for a checker without a producer group.
     #[must_use]
     pub fn is_registered(&self) -> bool {

@@ -5,7 +5,7 @@ use mq_embedded::{Cluster, ClusterOptions};
 use mq_protocol::ids::UnixMillis;
 use mq_test_support::{equal, eventually};
 use sqlx::{SqliteConnection, SqlitePool};
-use txn_sdk::{BuildError, CheckerOptions, Message, TransactionId, TxnChecker, TxnProducer};
+use txn_sdk::{BuildError, CheckedDatabaseOptions, Message, TransactionId, TxnChecker, TxnProducer};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase},
@@ -40,13 +40,9 @@ impl Service {
     }
 
     async fn checker_on(&self, database: SqlitePool) -> TxnChecker {
-        let options = CheckerOptions {
-            name_servers: self.cluster.name_servers(),
-            group: Some(GROUP.to_owned()),
-            create_tables: true,
-            ..CheckerOptions::default()
-        };
-        let checker = Box::pin(TxnChecker::start(database, options)).await.unwrap();
+        let options =
+            CheckedDatabaseOptions { groups: vec![GROUP.to_owned()], create_tables: true, ..Default::default() };
+        let checker = Box::pin(TxnChecker::start(&self.cluster.name_servers(), database, options)).await.unwrap();
         eventually("the checker is registered", async || checker.is_registered()).await;
         checker
     }
@@ -211,8 +207,8 @@ async fn checker_is_unregistered_while_its_database_has_another_id() {
 #[tokio::test]
 async fn checker_for_consumers_creates_the_tables() {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
-    let options = CheckerOptions { create_tables: true, ..CheckerOptions::default() };
-    let checker = Box::pin(TxnChecker::start(place.open::<SqlitePool>().await, options)).await.unwrap();
+    let options = CheckedDatabaseOptions { create_tables: true, ..Default::default() };
+    let checker = Box::pin(TxnChecker::start("", place.open::<SqlitePool>().await, options)).await.unwrap();
     assert_eq!(place.count("SELECT count(*) FROM checkback_inbox").await, 0);
     assert!(checker.is_registered());
     assert_eq!(checker.database_error(), None);
@@ -221,8 +217,8 @@ async fn checker_for_consumers_creates_the_tables() {
 #[tokio::test]
 async fn checker_for_consumers_reports_a_missing_table() {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
-    let options = CheckerOptions { create_tables: true, ..CheckerOptions::default() };
-    let checker = Box::pin(TxnChecker::start(place.open::<SqlitePool>().await, options)).await.unwrap();
+    let options = CheckedDatabaseOptions { create_tables: true, ..Default::default() };
+    let checker = Box::pin(TxnChecker::start("", place.open::<SqlitePool>().await, options)).await.unwrap();
     place.run("DROP TABLE checkback_marker").await;
     let error: String = eventually("a probe fails", async || checker.database_error()).await;
     assert!(error.contains("checkback_marker"), "{error}");
@@ -231,7 +227,7 @@ async fn checker_for_consumers_reports_a_missing_table() {
 #[tokio::test]
 async fn checker_with_topics_needs_a_group() {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
-    let options = CheckerOptions { topics: vec![TOPIC.to_owned()], ..CheckerOptions::default() };
-    let started = Box::pin(TxnChecker::start(place.open::<SqlitePool>().await, options)).await;
+    let options = CheckedDatabaseOptions { topics: vec![TOPIC.to_owned()], ..Default::default() };
+    let started = Box::pin(TxnChecker::start("", place.open::<SqlitePool>().await, options)).await;
     assert!(matches!(started, Err(BuildError::MissingGroupOrTopics)));
 }

@@ -10,7 +10,8 @@ use mq_test_support::{equal, eventually};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use sqlx::{MySql, MySqlPool, Transaction};
 use txn_sdk::{
-    CheckerOptions, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Message, TransactionId, TxnChecker, Verdict,
+    CheckedDatabaseOptions, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Message, TransactionId, TxnChecker,
+    Verdict,
 };
 
 use crate::{
@@ -50,12 +51,8 @@ impl Service {
     }
 
     async fn checker(&self, database: MySqlPool) -> TxnChecker {
-        let options = CheckerOptions {
-            name_servers: self.cluster.name_servers(),
-            group: Some(OWNER.group.to_owned()),
-            ..CheckerOptions::default()
-        };
-        let checker = Box::pin(TxnChecker::start(database, options)).await.unwrap();
+        let options = CheckedDatabaseOptions { groups: vec![OWNER.group.to_owned()], ..Default::default() };
+        let checker = Box::pin(TxnChecker::start(&self.cluster.name_servers(), database, options)).await.unwrap();
         eventually("the checker has started", async || checker.is_registered() || checker.database_error().is_some())
             .await;
         checker

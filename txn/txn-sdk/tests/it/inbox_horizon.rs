@@ -6,7 +6,7 @@ use mq_client::{Message, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 use mq_test_support::eventually;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
-use txn_sdk::{CheckerOptions, Consumer, DedupeKey, DeliveryResult, Inbox, Msg, TxnChecker};
+use txn_sdk::{CheckedDatabaseOptions, Consumer, DedupeKey, DeliveryResult, Inbox, Msg, TxnChecker};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
@@ -179,8 +179,8 @@ async fn checker_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine:
             }
             age_rows(&file, age_days).await;
         }
-        let options = CheckerOptions { consumer_groups, ..CheckerOptions::default() };
-        let checker = Box::pin(TxnChecker::start(database, options)).await.unwrap();
+        let options = CheckedDatabaseOptions { consumer_groups, ..Default::default() };
+        let checker = Box::pin(TxnChecker::start("", database, options)).await.unwrap();
         let horizons = "SELECT consumer_group FROM checkback_inbox_horizon ORDER BY consumer_group";
         eventually("a horizon is raised", async || !file.rows(horizons).await.is_empty()).await;
         assert_eq!(file.rows(horizons).await[0].try_get_by_index::<Vec<u8>>(0).unwrap(), b"b");

@@ -9,7 +9,7 @@ use mq_admin::Admin;
 use mq_client::{ClientOptions, Filter, Message, Producer, QueueOffset, ReceivedMessage};
 use mq_protocol::body::{HalfMessageRow, SubscriptionGroupConfig, TxnListQuery};
 use mq_test_support::{TIMEOUT, eventually};
-use mq_testkit::checker::CheckerProcess;
+use mq_testkit::checker::{CheckerProcess, write_shards_config};
 use mq_testkit::cluster::create_topics;
 use mq_testkit::names::NamesCluster;
 use mq_testkit::process::MqProcess;
@@ -148,11 +148,9 @@ impl Deployment {
 
     /// Prepares one checker of the group for databases that have their tables.
     pub(super) fn checker_of_shards(&self, shards: &[&ServiceDatabase]) -> CheckerProcess {
-        let sections: Vec<_> =
-            shards.iter().map(|shard| format!("[[database]]\nurl = '{}'\ngroups = ['{GROUP}']\n", shard.url)).collect();
-        let file = self.directory.path().join("checker.toml");
-        std::fs::write(&file, sections.join("\n")).unwrap();
-        let arguments = ["--config", file.to_str().unwrap(), "--nameserver", &self.name_server];
+        let urls: Vec<_> = shards.iter().map(|shard| shard.url.clone()).collect();
+        let file = write_shards_config(self.directory.path(), GROUP, &urls).unwrap();
+        let arguments = ["--config", &file, "--nameserver", &self.name_server];
         CheckerProcess::new(self.directory.path(), &arguments).unwrap().with_environment(&self.environment)
     }
 
