@@ -9,6 +9,11 @@ use super::database::ServiceDatabase;
 use super::deployment::{Deployment, TOPIC};
 use super::test_rows;
 
+const REROUTED: &str = "routing key of another database";
+
+test_rows!(write_with_a_late_routing_key_is_rejected:
+    boot_4(Variant { name: "jpa,routing,rerouting", ..SPRING_JPA }, Postgres),
+);
 test_rows!(listener_runs_in_one_transaction_with_its_attributes:
     boot_4(Variant { name: "jpa,listeners", ..SPRING_JPA }, Postgres),
     boot_3(Variant { name: "jpa,listeners,boot3", ..SPRING_JPA }, Postgres),
@@ -69,7 +74,20 @@ async fn listener_writes_to_the_data_source_that_it_names(variant: Variant, kind
     eventually("three messages have their effects", async || count().await >= 3).await;
     assert_eq!(other.effects().await, ["annotated", "other"]);
     eventually("the unknown name is rejected", async || service.output().contains("typo does not name")).await;
+    deployment.send(Message::new(TOPIC, "called").tags("call")).await;
+    eventually("the called method is rejected", async || service.output().contains(REROUTED)).await;
     assert_eq!(deployment.database.effects().await, ["master"]);
+}
+
+async fn write_with_a_late_routing_key_is_rejected(variant: Variant, kind: DatabaseKind) {
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let _checker = deployment.start_checker();
+    let mut service = deployment.driver(variant).await;
+    for (body, expected) in [("entity", REROUTED), ("prepared", REROUTED), ("plain", REROUTED), ("read", "accepted")] {
+        deployment.send(Message::new(TOPIC, body)).await;
+        let responses = service.responses(body, 1).await;
+        assert!(responses[0].contains(expected), "{body}: {responses:?}");
+    }
 }
 
 async fn jpa_writer_does_not_deadlock_with_a_jdbc_writer(variant: Variant, kind: DatabaseKind) {

@@ -47,6 +47,10 @@ record DynamicDataSourceRouter(DynamicRoutingDataSource dataSource) implements S
         }
     }
 
+    RoutingKey routingKey() {
+        return new RoutingKey(DynamicDataSourceContextHolder::peek, dataSource::determineDataSource);
+    }
+
     /** The library takes the primary for an unknown name, and alternates between the members of a group. */
     private void requireOneDatabase(String name) {
         var group = dataSource.getGroupDataSources().get(name);

@@ -6,6 +6,7 @@ import jakarta.transaction.Synchronization;
 import java.lang.reflect.Method;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.Set;
 import java.util.function.Consumer;
 import org.springframework.dao.support.DataAccessUtils;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
@@ -23,6 +24,7 @@ final class JpaSessions {
     /** Only this protected method applies the manager's properties and initializer, such as a tenant's filter. */
     private static final Method CREATE_ENTITY_MANAGER =
             ReflectionUtils.findMethod(JpaTransactionManager.class, "createEntityManagerForTransaction");
+    private static final Set<String> WRITE_METHODS = Set.of("persist", "merge", "remove");
 
     private final JpaTransactionManager transactions;
 
@@ -52,7 +54,12 @@ final class JpaSessions {
         }
         var entities = (EntityManager) ReflectionUtils.invokeMethod(CREATE_ENTITY_MANAGER, transactions);
         var factory = transactions.getEntityManagerFactory();
-        TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(entities));
+        TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(entities) {
+            @Override
+            public EntityManager getEntityManager() {
+                return guard(super.getEntityManager());
+            }
+        });
         try {
             var handle = transactions.getJpaDialect().getJdbcConnection(entities, false);
             work.accept(handle == null ? null : handle.getConnection());
@@ -67,6 +74,16 @@ final class JpaSessions {
         if (HAS_HIBERNATE) {
             new HibernateCommitCheck(check).register(current());
         }
+    }
+
+    /** JPA bypasses the handler's connection, and defers a write until its routing key is gone. */
+    private EntityManager guard(EntityManager entities) {
+        if (!(TransactionSynchronizationManager.getResource(transactions.getDataSource()) instanceof HandlerConnection handler)) {
+            return entities;
+        }
+        Class<? extends EntityManager> type =
+                HAS_HIBERNATE && entities instanceof org.hibernate.Session ? org.hibernate.Session.class : EntityManager.class;
+        return handler.guard(type, entities, call -> WRITE_METHODS.contains(call.getMethod().getName()));
     }
 
     private EntityManager current() {

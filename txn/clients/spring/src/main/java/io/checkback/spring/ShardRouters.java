@@ -6,7 +6,7 @@ import org.springframework.util.ClassUtils;
 
 /** Knows the sharding libraries for which an application needs no {@link ShardRouter} of its own. */
 final class ShardRouters {
-    private static final boolean HAS_DYNAMIC_DATASOURCE = ClassUtils.isPresent(
+    static final boolean HAS_DYNAMIC_DATASOURCE = ClassUtils.isPresent(
             "com.baomidou.dynamic.datasource.DynamicRoutingDataSource", ShardRouters.class.getClassLoader());
     static final boolean HAS_SHARDINGSPHERE = ClassUtils.isPresent(
             "org.apache.shardingsphere.driver.jdbc.core.connection.ShardingSphereConnection",
