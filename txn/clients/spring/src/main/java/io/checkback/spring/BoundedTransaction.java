@@ -100,7 +100,7 @@ final class BoundedTransaction {
 
     private void execute(Connection taken, TransactionTemplate template, Runnable work) {
         try {
-            limit(taken);
+            limitBeforeBegin(taken);
             template.executeWithoutResult(status -> runWork(work));
         } catch (RuntimeException thrown) {
             var failure = Objects.requireNonNullElse(workFailure, thrown);
@@ -109,6 +109,16 @@ final class BoundedTransaction {
         } finally {
             stopWatchdog.run();
             limit(null);
+        }
+    }
+
+    /** A lazy proxy connects here, and its router may choose a replica unless it sees a transaction. */
+    private void limitBeforeBegin(Connection taken) {
+        TransactionSynchronizationManager.setActualTransactionActive(true);
+        try {
+            limit(taken);
+        } finally {
+            TransactionSynchronizationManager.setActualTransactionActive(false);
         }
     }
 

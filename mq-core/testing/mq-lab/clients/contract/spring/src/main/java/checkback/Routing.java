@@ -9,6 +9,7 @@ import org.springframework.context.annotation.Profile;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** A DataSource that connects at the first statement, to the database that the inbox or the case has chosen. */
 @Configuration(proxyBeanMethods = false)
@@ -32,7 +33,8 @@ class Routing {
     private static String currentDatabase() {
         var run = Run.CURRENT.get();
         if (SHARD.get() != null || run == null) {
-            return SHARD.get();
+            // Many routers choose the primary only in a transaction.
+            return TransactionSynchronizationManager.isActualTransactionActive() ? SHARD.get() : null;
         }
         return run.name().equals("other-database") ? run.key() : run.option("database").orElse(null);
     }
