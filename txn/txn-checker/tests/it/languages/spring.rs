@@ -44,7 +44,8 @@ async fn listener_runs_in_one_transaction_with_its_attributes(variant: Variant, 
 
 async fn operator_sees_the_failure_of_a_listener(variant: Variant, kind: DatabaseKind) {
     const ERROR: &str = "java.lang.AssertionError: cannot handle order-1";
-    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let mut deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    deployment.environment.push(("JAVA_TOOL_OPTIONS", "-Drocketmq.client.name=shared".to_owned()));
     let _checker = deployment.start_checker();
     let service = deployment.driver(variant).await;
     deployment.send(Message::new(TOPIC, "order-1").tags("failing")).await;

@@ -63,9 +63,12 @@ final class StuckMessages {
             public RemotingCommand processRequest(ChannelHandlerContext context, RemotingCommand request)
                     throws RemotingCommandException {
                 var response = super.processRequest(context, request);
-                if (response.getBody() != null && consumer.groupName().equals(request.getExtFields().get("consumerGroup"))) {
+                // With rocketmq.client.name, all consumers share one client, which keeps only the last processor.
+                var member = client.selectConsumer(request.getExtFields().get("consumerGroup"));
+                if (response.getBody() != null && member instanceof DefaultMQPushConsumerImpl push
+                        && push.getDefaultMQPushConsumer() instanceof InboxPushConsumer owner) {
                     var otherFields = new String(response.getBody(), UTF_8).substring(1);
-                    response.setBody(("{\"stuckKeys\":" + toJson() + "," + otherFields).getBytes(UTF_8));
+                    response.setBody(("{\"stuckKeys\":" + owner.stuckMessages.toJson() + "," + otherFields).getBytes(UTF_8));
                 }
                 return response;
             }
