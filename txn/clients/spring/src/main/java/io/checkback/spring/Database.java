@@ -113,7 +113,8 @@ final class Database {
 
     Dialect dialect() {
         if (dialect == null) {
-            dialect = Dialect.of(jdbc().execute((Connection it) -> it.getMetaData().getDatabaseProductName()));
+            dialect = jdbc().execute((Connection it) ->
+                    Dialect.of(it.getMetaData().getDatabaseProductName(), it.getMetaData().getDatabaseProductVersion()));
         }
         return dialect;
     }

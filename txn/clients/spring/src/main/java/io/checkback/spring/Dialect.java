@@ -24,7 +24,10 @@ enum Dialect {
                 + inboxRow.formatted("?, ?, ?, ?, ?, ?, ?, ?", isDurable) + onConflict;
     }
 
-    static Dialect of(String product) {
+    static Dialect of(String product, String version) {
+        if (version.contains("ShardingSphere-Proxy")) {
+            throw new CheckbackException("ShardingSphere-Proxy hides the shard of a transaction: use ShardingSphere-JDBC");
+        }
         return switch (product) {
             case "PostgreSQL" -> POSTGRESQL;
             case "MySQL", "MariaDB" -> MYSQL;

@@ -110,6 +110,11 @@ class CheckbackTest {
     }
 
     @Test
+    void versionOfShardingSphereProxyIsRejected() {
+        assertThrows(CheckbackException.class, () -> Dialect.of("MySQL", "5.7.22-ShardingSphere-Proxy 5.5.2"));
+    }
+
+    @Test
     void transactionIdIsAVersion7UuidWithItsTime() {
         var id = TransactionId.at(0x0123456789abL);
         assertTrue(id.uuid().toString().matches("01234567-89ab-7...-[89ab].*"), id.toString());
