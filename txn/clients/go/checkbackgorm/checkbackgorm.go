@@ -17,14 +17,19 @@ var errDryRun = errors.New("a DryRun session writes no rows: use a session witho
 // from Transaction or Begin, or is the argument of a hook. Publish uses its context.
 //
 // If Publish fails, it has rolled the outermost transaction back, also if tx is nested. It returns
-// [checkback.ErrNoTransaction] if tx is no transaction. The statement of a hook may fail with [ErrNoRowChanged].
+// [checkback.ErrNoTransaction] if tx is no transaction.
+//
+// If the statement of a hook commits by itself and changes no row, the message is left out, or the statement fails with
+// [ErrNoRowChanged].
 func Publish(publisher *checkback.Publisher, tx *gorm.DB, message checkback.Message) error {
 	sqlTx, err := unwrapOrRollBack(tx)
 	if err != nil {
 		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, err)
 	}
-	if err := guardHook(tx, sqlTx); err != nil {
-		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, err)
+	if skip, err := guardHook(tx, sqlTx); err != nil {
+		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, errors.Join(err, sqlTx.Rollback()))
+	} else if skip {
+		return nil
 	}
 	return publisher.Publish(tx.Statement.Context, sqlTx, message)
 }

@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -14,11 +15,10 @@ import (
 	"gorm.io/gorm/clause"
 )
 
-// ErrNoRowChanged means that a hook has published, but its statement found no row to write. The statement and the
-// message are rolled back. Save of a new row with a key is such a case: GORM commits an empty UPDATE with the hooks, and
-// then inserts in another transaction. Inside db.Transaction this error does not occur, because the caller decides.
+// ErrNoRowChanged means that a hook has published, its statement found no row to write, and the message could not be
+// left out. The statement and the message are rolled back. Inside db.Transaction the caller decides instead.
 var ErrNoRowChanged = errors.New("a hook has published, but its statement changes no row: " +
-	"use Create for a new row, or run the statement in db.Transaction")
+	"run the statement in db.Transaction, and look at its RowsAffected")
 
 var errHandlerCommit = errors.New("checkback: a handler must not commit: return nil instead")
 
@@ -54,18 +54,93 @@ func guardCommit(statement *gorm.Statement, tx *sql.Tx, check func() error) {
 	}
 }
 
-// guardHook does nothing unless tx belongs to the hook of a statement that commits by itself. A failure rolls back.
-func guardHook(tx *gorm.DB, sqlTx *sql.Tx) error {
+// guardHook does nothing unless tx belongs to the hook of a statement that commits by itself. It returns true if the
+// message must be left out, because the statement has changed nothing.
+func guardHook(tx *gorm.DB, sqlTx *sql.Tx) (skip bool, err error) {
 	statement := tx.Statement
-	if _, ok := tx.InstanceGet(startedTransaction); ok {
-		// A hook such as BeforeSave runs before the result is known.
-		guardCommit(statement, sqlTx, func() error { return requireChange(statement) })
+	if !commitsByItself(statement) {
+		return false, nil
+	}
+	method := runningMethod()
+	isSave := method == "Save" && slices.Equal(statement.Selects, []string{"*"})
+	if _, isOriginal := tx.InstanceGet(startedTransaction); !isOriginal {
+		// The copy that tx.WithContext makes leads to neither the result nor the commit, so GORM repeats the upsert.
+		if isSave {
+			if err = requireSavedRow(statement); errors.Is(err, ErrNoRowChanged) && hasUpdated(statement) {
+				err = upsert(statement)
+			}
+		}
+		return false, err
+	}
+	// Save may still insert its row, and so may an unknown method.
+	if method != "Save" && method != "" && !mayWriteAssociations(statement) {
+		if err := requireChange(statement); errors.Is(err, ErrNoRowChanged) {
+			return true, nil
+		} else if err != nil {
+			return false, err
+		}
+	}
+	// A hook such as BeforeSave runs before the result is known.
+	guardCommit(statement, sqlTx, func() error {
+		if isSave && hasUpdated(statement) && statement.DB.RowsAffected == 0 {
+			return finishSave(statement)
+		}
+		return requireChange(statement)
+	})
+	return false, nil
+}
+
+// runningMethod returns the method of gorm.DB whose hook is running, or "". Only the stack tells Save from
+// Select("*").Updates, which must not insert.
+func runningMethod() string {
+	var callers [64]uintptr
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers[:])])
+	for frame, more := frames.Next(); more; frame, more = frames.Next() {
+		if frame.Function == "gorm.io/gorm.(*processor).Execute" {
+			caller, _ := frames.Next()
+			_, method, _ := strings.Cut(caller.Function, "gorm.io/gorm.(*DB).")
+			return method
+		}
+	}
+	return ""
+}
+
+func hasUpdated(statement *gorm.Statement) bool {
+	_, ok := statement.Clauses["UPDATE"]
+	return ok
+}
+
+// finishSave follows Save's empty UPDATE. GORM would commit the message, and then upsert in another transaction.
+func finishSave(statement *gorm.Statement) error {
+	err := requireSavedRow(statement)
+	if errors.Is(err, ErrNoRowChanged) {
+		return upsert(statement)
+	}
+	// Select("*").Save looks the same, and must not overwrite a row that its conditions exclude.
+	if where, ok := statement.Clauses["WHERE"].Expression.(clause.Where); ok && err == nil {
+		err = requireRow(statement, where)
+	}
+	if err != nil {
+		return err
+	}
+	return upsert(statement)
+}
+
+func upsert(statement *gorm.Statement) error {
+	insert := statement.DB.Session(&gorm.Session{SkipHooks: true}).Clauses(clause.OnConflict{UpdateAll: true})
+	insert.Statement.SQL.Reset()
+	insert.Statement.Vars = nil
+	result := insert.Create(statement.Dest)
+	// Save omits its own upsert if the UPDATE reports a row.
+	statement.DB.RowsAffected = result.RowsAffected
+	return result.Error
+}
+
+// requireSavedRow looks for the model's primary key, if it has one.
+func requireSavedRow(statement *gorm.Statement) error {
+	if statement.Schema == nil || len(statement.Schema.PrimaryFields) == 0 || statement.ReflectValue.Kind() != reflect.Struct {
 		return nil
 	}
-	if !isCopyOfSave(statement) {
-		return nil
-	}
-	// A copy leads to neither the result nor the commit, so only a query tells whether the row is new.
 	var primaryKey clause.Where
 	for _, field := range statement.Schema.PrimaryFields {
 		value, isZero := field.ValueOf(statement.Context, statement.ReflectValue)
@@ -74,18 +149,28 @@ func guardHook(tx *gorm.DB, sqlTx *sql.Tx) error {
 		}
 		primaryKey.Exprs = append(primaryKey.Exprs, clause.Eq{Column: field.DBName, Value: value})
 	}
-	if err := requireRow(statement, primaryKey); err != nil {
-		return errors.Join(err, sqlTx.Rollback())
-	}
-	return nil
+	return requireRow(statement, primaryKey)
 }
 
-// isCopyOfSave recognises the result of tx.WithContext in a hook of Save's UPDATE.
-func isCopyOfSave(statement *gorm.Statement) bool {
-	isOneRow := statement.Schema != nil && len(statement.Schema.PrimaryFields) > 0 && statement.ReflectValue.Kind() == reflect.Struct
-	if !isOneRow || !slices.Equal(statement.Selects, []string{"*"}) {
+// mayWriteAssociations matters because RowsAffected does not count them.
+func mayWriteAssociations(statement *gorm.Statement) bool {
+	if statement.Schema == nil {
 		return false
 	}
+	all := &statement.Schema.Relationships
+	for _, relation := range slices.Concat(all.BelongsTo, all.HasOne, all.HasMany, all.Many2Many) {
+		if len(statement.Selects) > 0 || statement.ReflectValue.Type() != statement.Schema.ModelType {
+			return true
+		}
+		if _, isZero := relation.Field.ValueOf(statement.Context, statement.ReflectValue); !isZero {
+			return true
+		}
+	}
+	return false
+}
+
+// commitsByItself is also true for a copy of such a statement.
+func commitsByItself(statement *gorm.Statement) bool {
 	for key := range statement.Settings.Range {
 		// The key begins with the address of the original statement.
 		if name, _ := key.(string); strings.HasSuffix(name, startedTransaction) {
@@ -96,7 +181,7 @@ func isCopyOfSave(statement *gorm.Statement) bool {
 }
 
 func requireChange(statement *gorm.Statement) error {
-	// A statement without SQL only saves associations.
+	// A statement without SQL has not run yet, or only saves associations.
 	if statement.DB.RowsAffected > 0 || statement.SQL.Len() == 0 {
 		return nil
 	}

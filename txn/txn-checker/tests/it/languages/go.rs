@@ -26,30 +26,37 @@ async fn gorm_hook_publishes_only_with_its_row(variant: Variant, kind: DatabaseK
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let database = &deployment.database;
     database.execute("ALTER TABLE orders ADD amount INT NOT NULL DEFAULT 0 CHECK (amount >= 0)").await;
-    database.execute("INSERT INTO orders (order_key) VALUES ('old-1'), ('old-2'), ('old-3'), ('old-4')").await;
+    for number in 1..=6 {
+        database.execute(&format!("INSERT INTO orders (order_key) VALUES ('old-{number}')")).await;
+    }
     let other = ServiceDatabase::create(kind).await;
     let resolved = format!("create-resolved default={}", other.name);
     let _checker = deployment.start_checker();
     let mut service = deployment.driver(variant).await;
 
     let mut expected = Outcomes::new();
-    for (key, statement, outcome) in [
-        ("new-1", "save-invalid", NEITHER),
-        ("new-2", "save-invalid when=before", NEITHER),
-        ("new-3", "save-invalid context=own", NEITHER),
-        ("new-4", "delete", NEITHER),
-        ("new-5", "save-in-transaction", BOTH),
-        ("new-6", "create-if-new", BOTH),
-        ("new-7", resolved.as_str(), BOTH),
+    for (key, statement, result, outcome) in [
+        ("new-1", "save-invalid", "constraint", NEITHER),
+        ("new-2", "save-invalid when=before", "constraint", NEITHER),
+        ("new-3", "save-invalid context=own", "constraint", NEITHER),
+        ("new-4", "delete", "done", NEITHER),
+        ("new-5", "save-in-transaction", "done", BOTH),
+        ("new-6", "create-if-new", "done", BOTH),
+        ("new-7", resolved.as_str(), "done", BOTH),
+        ("new-8", "save", "done", BOTH),
+        ("new-9", "save when=before", "done", BOTH),
+        ("new-10", "save context=own", "done", BOTH),
+        ("new-11", "update-all", "done", NEITHER),
         // These two write the values that the row has, so MySQL counts no row.
-        ("old-1", "save when=before", BOTH),
-        ("old-2", "save context=own", BOTH),
-        ("old-3", "update-stale", ONLY_ROW),
-        ("old-4", "create-if-new", ONLY_ROW),
+        ("old-1", "save when=before", "done", BOTH),
+        ("old-2", "save context=own", "done", BOTH),
+        ("old-3", "update-stale", "done", ONLY_ROW),
+        ("old-4", "create-if-new", "done", ONLY_ROW),
+        ("old-5", "update-stale when=before", "changes no row", ONLY_ROW),
+        ("old-6", "save-stale", "changes no row", ONLY_ROW),
     ] {
         let response = service.run(&format!("hook {statement}"), key).await;
-        let is_expected = if outcome == BOTH { response == "done" } else { response.contains("changes no row") };
-        assert!(is_expected, "{key}: {response}");
+        assert!(response.to_lowercase().contains(result), "{key}: {response}");
         expected.insert(key.to_owned(), outcome);
     }
     assert_settles(&deployment, &expected).await;

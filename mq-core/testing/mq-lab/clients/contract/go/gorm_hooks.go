@@ -48,6 +48,10 @@ func (s gormSession) runHookCase(c command) error {
 		return s.db.Transaction(func(tx *gorm.DB) error { return tx.Save(order).Error })
 	case "update-stale":
 		return s.db.Model(order).Where("amount = 7").Update("amount", 8).Error
+	case "save-stale":
+		return s.db.Select("*").Where("amount = 7").Save(order).Error
+	case "update-all":
+		return s.db.Select("*").Updates(order).Error
 	case "delete":
 		return s.db.Delete(order).Error
 	case "create-if-new":
