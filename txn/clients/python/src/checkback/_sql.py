@@ -139,6 +139,16 @@ MYSQL_DEADLOCK = (1213,)
 # A chain of causes can be a cycle.
 _MAX_CAUSES = 10
 
+_PREFIX = re.compile(r"(\s|\(|/\*.*?\*/|--[^\n]*)*", re.DOTALL)
+_READ = re.compile(
+    r"(SELECT|SHOW|SET|BEGIN|SAVEPOINT|RELEASE|ROLLBACK|WITH(?!.*\b(INSERT|UPDATE|DELETE|MERGE)\b))\b",
+    re.DOTALL | re.IGNORECASE,
+)
+
+
+def is_read(statement: str) -> bool:
+    return bool(_READ.match(_PREFIX.sub("", statement, count=1)))
+
 
 def has_code(error: BaseException, codes: tuple[str | int, ...]) -> bool:
     return any(code in codes for code in _codes(error))

@@ -4,7 +4,6 @@ A session commits its connections one after the other. So a marker or an inbox r
 """
 
 import logging
-import re
 from collections import deque
 from typing import Any
 from weakref import WeakKeyDictionary, ref
@@ -14,16 +13,12 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction, object_mapper
 
 from ._errors import UNFINISHED_PUBLISH, CheckbackError, SetupError
+from ._sql import is_read
 
 _log = logging.getLogger("checkback")
 
 # A few messages are enough to find the code that lost them.
 _MAX_LOGGED_MESSAGES = 10
-_PREFIX = re.compile(r"(\s|\(|/\*.*?\*/|--[^\n]*)*", re.DOTALL)
-_READ = re.compile(
-    r"(SELECT|SHOW|SET|SAVEPOINT|RELEASE|ROLLBACK|WITH(?!.*\b(INSERT|UPDATE|DELETE|MERGE)\b))\b",
-    re.DOTALL | re.IGNORECASE,
-)
 _TWO_DATABASES = (
     "a transaction that publishes or handles a message can write to only one database: "
     "use a session for each database, and add your rows before you publish"
@@ -164,7 +159,7 @@ def _register_reader(session: Session, transaction: SessionTransaction, connecti
 def _check_first_write(connection: Connection, cursor: object, statement: str, *_: object) -> None:
     reference = _sessions_by_reader.get(connection)
     session = reference() if reference else None
-    if session is None or _READ.match(_PREFIX.sub("", statement, count=1)):
+    if session is None or is_read(statement):
         return
     guard = _guards.get(session)
     if guard and guard.writer not in (None, connection) and not session.twophase:

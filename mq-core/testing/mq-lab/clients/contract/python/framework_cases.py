@@ -170,3 +170,18 @@ async def django_aliases(case, other):
     with atomic():
         publish("bad")
     ServiceTest.tearDownClass()
+
+
+async def django_handler_alias(case, other):
+    def forget_using(message):
+        with atomic():
+            run_sync(case.database.insert_order(None, "good"))
+            checkback.django.publish(case.flags.topic, "good", keys="good", using="default")
+
+    def deliver(group, **options):
+        checkback.django.handler(MESSAGE.topic, group=group, using=other.alias, **options)(forget_using)
+        return Inbox(other.begin, group).handle(MESSAGE, checkback.django._handlers_by_group[group][MESSAGE.topic].run)
+
+    call_command("migrate", database=other.alias, verbosity=0)
+    check.assertRaisesRegex(SetupError, "writes to 'default'", deliver, "strict")
+    assert deliver("lenient", at_least_once=["default"])

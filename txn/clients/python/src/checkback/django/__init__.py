@@ -4,20 +4,22 @@ Only `GROUP` is required, and only to publish.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import timedelta
-from functools import cache
+from functools import cache, partial
 from inspect import iscoroutinefunction
 from typing import Any, NoReturn, TypeVar
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
+from django.utils.encoding import force_str
 
 from .. import Message, Publisher, SetupError
 from .._django import DjangoTransaction, aliases_in_transaction
 from .._message import Body
-from .._sql import Isolation
+from .._sql import Isolation, is_read
 
 __all__ = ["handler", "publish"]
 
@@ -30,6 +32,23 @@ class _Handler:
     using: str | Callable[[Message], str] | None
     isolation: Isolation | None
     timeout_s: float | None
+    at_least_once: tuple[str, ...]
+
+    def run(self, inbox_connection: Any, message: Message) -> object:
+        with ExitStack() as stack:
+            for alias in set(connections) - {inbox_connection.alias, *self.at_least_once}:
+                stack.enter_context(connections[alias].execute_wrapper(partial(_reject_write, inbox_connection.alias)))
+            return self.function(message)
+
+
+def _reject_write(inbox_alias: str, execute: Any, sql: Any, parameters: Any, many: bool, context: Any) -> Any:
+    alias = context["connection"].alias
+    if not is_read(sql.as_string(context["connection"].connection) if hasattr(sql, "as_string") else force_str(sql)):
+        raise SetupError(
+            f"the handler writes to {alias!r}, but its inbox is in {inbox_alias!r}: add `.using({inbox_alias!r})`, "
+            f"or pass `at_least_once=[{alias!r}]` to `@handler` if that write may be repeated"
+        )
+    return execute(sql, parameters, many, context)
 
 
 _DEFAULTS = {"GROUP": None, "BROKER": None, "DATABASE": "default"}
@@ -83,16 +102,18 @@ def handler(
     using: str | Callable[[Message], str] | None = None,
     isolation: Isolation | None = None,
     timeout_s: float | None = None,
+    at_least_once: Iterable[str] = (),
 ) -> Callable[[_HandlerT], _HandlerT]:
     """Registers `function(message)` of an app's `handlers.py`. `checkback_consume GROUP` runs it in `atomic()`.
 
-    `using` is an alias, or a function that chooses it from the message alone. `Inbox` explains the other options.
+    `using` is an alias, or a function that chooses it from the message alone. A write to another alias is rejected,
+    unless `at_least_once` lists it. `Inbox` explains the other options.
     """
 
     def register(function: _HandlerT) -> _HandlerT:
         if iscoroutinefunction(function):
             raise ImproperlyConfigured(f"remove `async` from the handler of {topic}: `atomic()` is synchronous")
-        entry = _Handler(function, using, isolation, timeout_s)
+        entry = _Handler(function, using, isolation, timeout_s, tuple(at_least_once))
         if _handlers_by_group.setdefault(group, {}).setdefault(topic, entry) != entry:
             raise ImproperlyConfigured(f"group {group} has two handlers for {topic}: give each its own group")
         return function

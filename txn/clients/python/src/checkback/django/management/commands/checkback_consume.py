@@ -39,7 +39,7 @@ class Command(BaseCommand):
         try:
             consumer = Consumer(
                 _GroupInbox(group, handlers),
-                dict.fromkeys(handlers, lambda _, message: handlers[message.topic].function(message)),
+                {topic: handler.run for topic, handler in handlers.items()},
                 broker=_settings()["BROKER"],
                 concurrency=options["concurrency"],
                 ordered=options["ordered"],
