@@ -208,7 +208,9 @@ import gevent.monkey
 gevent.monkey.patch_all()
 import checkback, django.conf, unittest
 django.conf.settings.configure(INSTALLED_APPS=["checkback.django"])
-for start in (django.setup, lambda: checkback.Publisher("orders")):
+django.setup()
+django.conf.settings.CHECKBACK = {"GROUP": "orders"}
+for start in (django.apps.apps.get_app_config("checkback").ready, lambda: checkback.Publisher("orders")):
     unittest.TestCase().assertRaisesRegex(checkback.SetupError, "gevent", start)
 """)
 

@@ -3,7 +3,7 @@
 from django.apps import AppConfig
 
 from .._transport import require_native_threads
-from . import _connection
+from . import _connection, _settings
 
 
 class CheckbackConfig(AppConfig):
@@ -13,4 +13,5 @@ class CheckbackConfig(AppConfig):
     def ready(self) -> None:
         # A wrong key or alias in the setting fails at the start. This opens no connection.
         _connection()
-        require_native_threads()
+        if _settings()["GROUP"]:
+            require_native_threads()
