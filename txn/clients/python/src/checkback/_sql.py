@@ -118,7 +118,8 @@ SELECT_HORIZON = f"""{_SELECT} horizon_ms FROM checkback_inbox_horizon
 _LOCK_NAME = "CONCAT(:prefix, CONNECTION_ID())"
 LABEL_SESSION: Mapping[Dialect, str] = {
     "postgres": f"{_SELECT} concat(pg_backend_pid(), ' ', extract(epoch FROM now()))",
-    "mysql": f"SELECT {_LOCK_NAME}, GET_LOCK({_LOCK_NAME}, 0)",
+    # The server counts each repeated GET_LOCK.
+    "mysql": f"SELECT {_LOCK_NAME}, COALESCE(IS_USED_LOCK({_LOCK_NAME}), GET_LOCK({_LOCK_NAME}, 0))",
 }
 # A session between two quick statements counts as running, and so does one whose state is hidden.
 SELECT_RUNNING_SESSION: Mapping[Dialect, str] = {

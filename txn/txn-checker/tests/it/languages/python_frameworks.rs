@@ -20,6 +20,7 @@ test_rows!(only_valid_python_code_commits:
     handler_timeout_in_a_task(PYTHON_SQLALCHEMY_ASYNC, Postgres, "handler_timeout"),
     django_aliases(PYTHON_DJANGO, Postgres, "django_aliases"),
     django_handler_alias(PYTHON_DJANGO, Postgres, "django_handler_alias"),
+    session_lock(PYTHON_SQLALCHEMY, MySql, "session_lock"),
 );
 
 async fn only_valid_python_code_commits(variant: Variant, kind: DatabaseKind, case: &str) {

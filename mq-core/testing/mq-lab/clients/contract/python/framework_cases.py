@@ -20,7 +20,7 @@ from protocol import PlannedError
 from sqlalchemy import select, text
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.ext.horizontal_shard import ShardedSession
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, sessionmaker
 from sqlalchemy_database import Order
 
 check = TestCase()
@@ -185,3 +185,11 @@ async def django_handler_alias(case, other):
     call_command("migrate", database=other.alias, verbosity=0)
     check.assertRaisesRegex(SetupError, "writes to 'default'", deliver, "strict")
     assert deliver("lenient", at_least_once=["default"])
+
+
+async def session_lock(case, other):
+    with case.database.engine.connect() as connection:
+        inbox = Inbox(sessionmaker(connection).begin, "points")
+        for _ in range(2):
+            inbox.handle(MESSAGE, lambda session, _: run_sync(case.order(session, "good")))
+        check.assertEqual(connection.scalar(text("SELECT RELEASE_ALL_LOCKS()")), 1)
