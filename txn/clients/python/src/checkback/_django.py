@@ -44,13 +44,16 @@ class DjangoTransaction(Transaction):
             self._connection.connection.close()
 
     async def driver_connection(self) -> Any:
+        require_psycopg(self._connection)
+        from ._psycopg import PsycopgTransaction
+
         self._connection.ensure_connection()
         # Django's proxy would give the watchdog's thread another connection.
-        self._driver_connection = self._connection.connection
-        return self._driver_connection
+        self._driver_transaction = PsycopgTransaction(self._connection.connection)
+        return self._connection.connection
 
     def is_waiting(self) -> bool:
-        return bool(self._driver_connection.info.transaction_status.name == "ACTIVE")
+        return self._driver_transaction.is_waiting()
 
 
 def aliases_in_transaction() -> list[str]:

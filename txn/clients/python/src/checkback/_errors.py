@@ -1,5 +1,11 @@
 """The errors of this package. Errors of the database driver pass through unchanged, or are the cause."""
 
+import logging
+from collections import deque
+
+# A few messages are enough to find the code that lost them.
+_MAX_LOGGED_MESSAGES = 10
+
 UNFINISHED_PUBLISH = (
     "this transaction cannot commit, because a publish in it has failed, was cancelled or lacks `await`: roll it back"
 )
@@ -31,3 +37,20 @@ class SendError(CheckbackError):
 
 class TooOldError(CheckbackError):
     """The message's inbox row may have been deleted, so its handler has not run."""
+
+
+class UncommittedMessages(deque[str]):
+    """The names of an open transaction's messages. A commit or an explicit rollback must clear them."""
+
+    def __init__(self) -> None:
+        super().__init__(maxlen=_MAX_LOGGED_MESSAGES)
+
+    def log(self) -> None:
+        while self:
+            logging.getLogger("checkback").error(
+                "%s is not published, because its transaction was closed without a commit or a rollback: "
+                "call `publish` before `commit()`, and `rollback()` after an error",
+                self.popleft(),
+            )
+
+    __del__ = log

@@ -292,18 +292,17 @@ class AsyncPublisher(BasePublisher):
         transaction = current_transaction(connection, is_async=True)
         # This happens in the call, because a coroutine that is dropped or cancelled early runs none of its code.
         unfinished = transaction.unfinished_publishes()
-        token = object()
-        unfinished.add(token)
+        unfinished.add(transaction)
         # Under `gather`, two messages of one key would both follow the same predecessor.
         lock = self._connection_locks.setdefault(id(connection), asyncio.Lock())
 
         async def publish() -> str:
-            if token not in unfinished:
+            if transaction not in unfinished:
                 raise NoTransactionError("the transaction ended before the publish began: await the publish inside it")
             try:
                 return await self._publish(transaction, topic, build, lock)
             finally:
-                unfinished.discard(token)
+                unfinished.discard(transaction)
 
         return publish()
 

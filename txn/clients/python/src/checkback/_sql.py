@@ -46,7 +46,7 @@ class Transaction(Protocol):
         return None
 
     def unfinished_publishes(self) -> set[object]:
-        """Returns a set that prevents the commit while it is not empty. The transaction's end clears it."""
+        """Returns the set to which a publish adds this object to prevent the commit. A rollback clears it."""
         raise AssertionError("only an asynchronous publish can outlive its call")
 
     def expect_commit(self, message_name: str) -> None:

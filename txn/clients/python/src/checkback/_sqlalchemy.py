@@ -27,6 +27,7 @@ class SqlAlchemyTransaction(Transaction):
         self._sync_owner: Connection | Session = owner
         self._guard = guard_of(owner)
         self._connection: Connection | None = None
+        self._is_tracked = False
 
     async def join(self) -> Dialect:
         dialect = await self._run(_join)
@@ -47,6 +48,8 @@ class SqlAlchemyTransaction(Transaction):
         self._guard.unfinished_publishes.add("failed")
 
     async def abort(self) -> None:
+        if self._has_ended():
+            return
         # A session that got no connection could still commit its pending objects on another one.
         self.prevent_commit()
         connection = self._connection
@@ -70,10 +73,18 @@ class SqlAlchemyTransaction(Transaction):
         # Without a transaction, a rollback has no event that would clear the set.
         if isinstance(session, Session) and session.autobegin and not session.in_transaction():
             session.begin()
+        self._is_tracked = True
         return self._guard.unfinished_publishes
 
     def expect_commit(self, message_name: str) -> None:
-        self._guard.uncommitted_messages.append(message_name)
+        if self._has_ended():
+            return
+        owner = self._sync_owner
+        if isinstance(owner, Session) and self._connection and (transaction := owner.get_transaction()):
+            _, _, session_commits, _ = transaction._connections[self._connection]
+            # A session that has joined a connection's transaction leaves it open when it closes.
+            owner = owner if session_commits else self._connection
+        guard_of(owner).uncommitted_messages.append(message_name)
 
     @contextmanager
     def forbid_commit(self) -> Iterator[None]:
@@ -93,8 +104,14 @@ class SqlAlchemyTransaction(Transaction):
     def is_waiting(self) -> bool:
         return self._connection in _waiting_connections
 
+    def _has_ended(self) -> bool:
+        """Under `gather` or `shield`, a publish can outlive its transaction. It must not touch the next one."""
+        return self._is_tracked and self not in self._guard.unfinished_publishes
+
     async def _run(self, operation: Callable[[Connection], T]) -> T:
         def connect_and_run(owner: Connection | Session) -> T:
+            if self._has_ended():
+                raise NoTransactionError("the transaction ended during the publish: await the publish inside it")
             self._connection = choose_connection(owner) if isinstance(owner, Session) else owner
             return operation(self._connection)
 

@@ -3,8 +3,6 @@
 A session commits its connections one after the other. So a marker or an inbox row must be on the only one that writes.
 """
 
-import logging
-from collections import deque
 from typing import Any
 from weakref import WeakKeyDictionary, ref
 
@@ -12,13 +10,9 @@ from sqlalchemy import Connection, Engine, event, update
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction, object_mapper
 
-from ._errors import UNFINISHED_PUBLISH, CheckbackError, SetupError
+from ._errors import UNFINISHED_PUBLISH, CheckbackError, SetupError, UncommittedMessages
 from ._sql import is_read
 
-_log = logging.getLogger("checkback")
-
-# A few messages are enough to find the code that lost them.
-_MAX_LOGGED_MESSAGES = 10
 _TWO_DATABASES = (
     "a transaction that publishes or handles a message can write to only one database: "
     "use a session for each database, and add your rows before you publish"
@@ -30,7 +24,7 @@ class Guard:
 
     def __init__(self, owner: Connection | Session) -> None:
         self.unfinished_publishes: set[object] = set()
-        self.uncommitted_messages: deque[str] = deque(maxlen=_MAX_LOGGED_MESSAGES)
+        self.uncommitted_messages = UncommittedMessages()
         self.is_in_handler = False
         self.writer: Connection | None = None
         if isinstance(owner, Session):
@@ -41,6 +35,7 @@ class Guard:
         else:
             event.listen(owner, "commit", self._before_connection_commit)
             event.listen(owner, "rollback", self._reset)
+            event.listen(owner, "rollback_savepoint", self._fail_unfinished)
             self._log_at_close(owner)
 
     def _before_session_commit(self, session: Session) -> None:
@@ -54,8 +49,15 @@ class Guard:
 
     def _after_session_transaction(self, _: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None:
-            self._log_uncommitted()
+            self.uncommitted_messages.log()
             self._reset()
+        elif transaction.nested:
+            self._fail_unfinished()
+
+    def _fail_unfinished(self, *_: object) -> None:
+        # The publish would write its marker after the rollback of its savepoint.
+        if self.unfinished_publishes:
+            self.unfinished_publishes.add("failed")
 
     def _before_connection_commit(self, connection: Connection) -> None:
         try:
@@ -76,26 +78,15 @@ class Guard:
     def _log_at_close(self, connection: Any) -> None:
         # A connection has the same event for `close` and `rollback`.
         def close() -> None:
-            self._log_uncommitted()
+            self.uncommitted_messages.log()
             type(connection).close(connection)
 
         connection.close = close
-
-    def _log_uncommitted(self) -> None:
-        while self.uncommitted_messages:
-            _log.error(
-                "%s is not published, because its transaction was closed without a commit or a rollback: "
-                "call `publish` before `commit()`",
-                self.uncommitted_messages.popleft(),
-            )
 
     def _reset(self, *_: object) -> None:
         self.unfinished_publishes.clear()
         self.uncommitted_messages.clear()
         self.writer = None
-
-    def __del__(self) -> None:
-        self._log_uncommitted()
 
 
 _guards = WeakKeyDictionary[Connection | Session, Guard]()

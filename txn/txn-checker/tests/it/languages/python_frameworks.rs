@@ -21,6 +21,7 @@ test_rows!(only_valid_python_code_commits:
     django_aliases(PYTHON_DJANGO, Postgres, "django_aliases"),
     django_handler_alias(PYTHON_DJANGO, Postgres, "django_handler_alias"),
     session_lock(PYTHON_SQLALCHEMY, MySql, "session_lock"),
+    psycopg_close_and_stream(PYTHON_PSYCOPG, Postgres, "psycopg_close_and_stream"),
 );
 
 async fn only_valid_python_code_commits(variant: Variant, kind: DatabaseKind, case: &str) {

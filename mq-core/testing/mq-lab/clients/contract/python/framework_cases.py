@@ -12,6 +12,7 @@ from unittest import TestCase
 import checkback.django
 import django.test
 from checkback import AsyncInbox, CheckbackError, Inbox, Message, NoTransactionError, SetupError
+from checkback._connection import current_transaction
 from checkback._coroutines import resolve, run_sync
 from django.core.management import call_command
 from django.db import OperationalError
@@ -40,8 +41,20 @@ async def publish_after_commit(case, other):
         with check.assertNoLogs("checkback"), connect() as owner:
             await case.publish(owner, "bad")
             owner.rollback()
-    with check.assertNoLogs("checkback"), case.database.begin() as session:
+    with check.assertNoLogs("checkback"), case.database.engine.begin() as connection, Session(connection) as session:
         await case.order(session, "good")
+        session.flush()
+
+
+async def psycopg_close_and_stream(case, other):
+    with check.assertLogs("checkback", "ERROR"), case.database.begin_lazily() as connection:
+        await case.publish(connection, "bad")
+        connection.close()
+    with check.assertNoLogs("checkback"), case.database.begin() as connection:
+        await case.order(connection, "good")
+        # The watchdog would need more than ten seconds to act on this state.
+        for _ in connection.cursor().stream("SELECT 1"):
+            assert not current_transaction(connection, is_async=False).is_waiting()
 
 
 async def binds(case, other):
@@ -108,7 +121,25 @@ async def unfinished_publish(case, other):
         await connection.rollback()
         with check.assertRaises(NoTransactionError):
             await late
-        await case.order(connection, "good")
+    # Each publish goes on after a rollback, as it does when `gather` raises the error of another task.
+    async with case.database.begin_lazily() as connection:
+        await case.database.insert_order(connection, "bad")
+        running = asyncio.create_task(publish(connection))
+        # This lock pauses the publish, as an earlier one of the same `gather` would.
+        async with case.publisher._connection_locks[id(connection)]:
+            await asyncio.sleep(0)
+            await connection.rollback()
+        with check.assertRaisesRegex(Exception, "transaction ended|closed"):
+            await running
+    with check.assertRaisesRegex(CheckbackError, "cannot commit"):
+        async with case.database.begin() as connection:
+            await case.database.insert_order(connection, "bad")
+            with suppress(PlannedError):
+                async with case.database.savepoint(connection):
+                    late = publish(connection)
+                    raise PlannedError
+            await late
+    await case.database.transaction(lambda connection: case.order(connection, "good"))
 
 
 async def handle(case, handler, **options):
