@@ -48,7 +48,7 @@ public class Listeners {
         try {
             switch (body) {
                 case "jdbc-commit" -> DataSourceUtils.getConnection(jdbc.getDataSource()).commit();
-                case "hibernate-commit" -> entities.unwrap(Session.class).getTransaction().commit();
+                case "hibernate-commit" -> ((Session) entities.getDelegate()).getTransaction().commit();
                 case "second-manager" -> new TransactionTemplate(new JdbcTransactionManager(jdbc.getDataSource()))
                         .executeWithoutResult(status -> jdbc.execute("SELECT 1"));
                 default -> proxy.getObject().printAttributes(body);
