@@ -133,13 +133,11 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
         lost.len(),
         phantoms.len(),
     )?;
-    if found.of_other_databases > 0 {
-        writeln!(
-            std::io::stderr(),
-            "{} half messages name other databases, and were not compared. Pass --config to compare all shards.",
-            found.of_other_databases
-        )?;
-    }
+    ensure!(
+        found.of_other_databases == 0,
+        "{} half messages name other databases, and were not compared: check --database, or pass --config with all shards",
+        found.of_other_databases
+    );
     Ok(if lost.is_empty() && phantoms.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(DIFFERENT) })
 }
 

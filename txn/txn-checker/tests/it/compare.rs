@@ -119,10 +119,11 @@ async fn published_messages_without_a_marker_are_phantoms() {
     let forgotten = restored.commit(&cluster, paid("forgotten")).await;
     let delete = sqlx::query("DELETE FROM checkback_marker WHERE tx_id = ?").bind(forgotten.as_bytes().to_vec());
     delete.execute(&restored.pool).await.unwrap();
-    other_shard.commit(&cluster, paid("elsewhere")).await;
     send_half(&cluster, TransactionId::generate(), paid("rolled-back"), Some(Verdict::Rollback)).await;
     send_half(&cluster, TransactionId::generate(), paid("open"), None).await;
     restored.compare(&cluster, GROUP).await.expect(3, &["phantom ORDER_PAID forgotten"], "0 lost, 1 phantom");
+    other_shard.commit(&cluster, paid("elsewhere")).await;
+    restored.compare(&cluster, GROUP).await.expect(1, &["phantom ORDER_PAID forgotten"], "name other databases");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
