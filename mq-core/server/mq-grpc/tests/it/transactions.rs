@@ -213,8 +213,11 @@ async fn checks_of_a_new_producer_count_once_it_has_responded() {
     let shown = details(&cluster, 3).await;
     assert_eq!((shown.half.checks, &*shown.history[0].what), (Some(0), TxnEvent::UNCOUNTED_CHECK));
     assert_eq!(end(&mut successor, &id, Unspecified).await, Code::Ok);
+    // The response shows that the producer has a checker, so it gets an extra check, which does not count.
+    assert!(matches!(stream.next().await, Ok(Command::RecoverOrphanedTransactionCommand(_))));
+    assert_eq!(details(&cluster, 5).await.half.checks, Some(0));
     next_check(&clock, &mut stream).await;
-    assert_eq!(details(&cluster, 5).await.half.checks, Some(1));
+    assert_eq!(details(&cluster, 6).await.half.checks, Some(1));
 }
 
 /// Returns a message with the properties of the SQL contract.
