@@ -169,7 +169,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                     });
                     waiting.push(delivery, messages, batch_key, due);
                 } else {
-                    // Behind a backlog, the operator's request would time out and still have its effect.
+                    // An operator's request skips the queue. Behind a backlog it would time out, yet run later.
                     running.push(self.handle(vec![delivery]));
                 }
             }
@@ -194,7 +194,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
             draining.store(false, Ordering::Relaxed);
             let client = self.mode.configure(&self.group, self.subscribe(hand_over.clone())?)?;
             let consumer = tokio::select! {
-                started = client.start() => started.map_err(Box::new)?,
+                joined = client.join() => joined.map_err(Box::new)?,
                 () = &mut shutdown => return Ok(()), // no broker has responded yet
             };
             while !is_stopping && availability::downtime(&self.shards) < LEAVE_AFTER {

@@ -8,6 +8,7 @@ use mq_client::{
 };
 use mq_embedded::TestBroker;
 use mq_test_support::{equal, eventually};
+use mq_testkit::cluster::create_topics;
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
 use tempfile::TempDir;
@@ -275,4 +276,25 @@ async fn repeat_does_not_wait_for_other_deliveries() -> Result<()> {
         repeated.cancel();
     });
     Ok(Box::pin(consumer.in_order().concurrency(1).run_until(repeat)).await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_that_stops_during_its_first_rebalance_commits_what_it_has_handled() -> Result<()> {
+    let bank = Bank::start().await?;
+    let names = bank.broker.name_servers();
+    // The consumer handles the first queue long before it has begun to read the last one.
+    create_topics(&names, &["WIDE"], 128).await?;
+    let producer = Producer::builder(&names).group("tellers").send_timeout(LONG).build().await?;
+    producer.send_by_hash(mq_client::Message::new("WIDE", "10"), "").await?;
+    let stop = CancellationToken::new();
+    let consumer = Consumer::builder(&names).group("ledger").inbox(Inbox::new(bank.db.clone()));
+    let consumer = consumer.on("WIDE", async |_, _: Msg<i64>| {
+        stop.cancel();
+        anyhow::Ok(())
+    });
+    Box::pin(consumer.in_order().run_until(stop.cancelled())).await?;
+
+    let client = mq_client::Client::new(ClientOptions::new(&names))?;
+    eventually("no lag", async || equal(client.lag("ledger", "WIDE").await.ok(), Some(0))).await;
+    Ok(())
 }

@@ -224,6 +224,31 @@ impl PushConsumerBuilder {
     ///   group or from a topic.
     pub fn start(self) -> BoxFuture<'static, Result<PushConsumer, ClientError>> {
         Box::pin(async move {
+            // If the caller drops this future, the consumer is dropped, which stops what has begun.
+            let consumer = self.register().await?;
+            consumer.0.rebalance().await;
+            consumer.0.start_tasks();
+            Ok(consumer)
+        })
+    }
+
+    /// Joins the group like [`start`](Self::start), but leaves the first rebalance to a background task.
+    ///
+    /// Use it in a `select!` with a shutdown signal. It is cancel safe, because no queue is locked or read until it
+    /// completes. A cancelled `start` may leave queue locks that block the group until they expire.
+    ///
+    /// # Errors
+    ///
+    /// The same as those of [`start`](Self::start).
+    pub async fn join(self) -> Result<PushConsumer, ClientError> {
+        let consumer = self.register().await?;
+        consumer.0.rebalance_requested.notify_one();
+        consumer.0.start_tasks();
+        Ok(consumer)
+    }
+
+    fn register(self) -> BoxFuture<'static, Result<PushConsumer, ClientError>> {
+        Box::pin(async move {
             let invalid = |error: topic::TopicOrGroupNameError| ClientError::Invalid(error.to_string());
             topic::check_group(&self.group).map_err(invalid)?;
             for topic in self.subscriptions.keys() {
@@ -281,9 +306,8 @@ impl PushConsumerBuilder {
                 started: std::time::SystemTime::now(),
                 options: self.options,
             });
-            // If the caller drops this future, the consumer is dropped, which stops what has begun.
             let consumer = PushConsumer(group);
-            join(&consumer.0).await?;
+            register_with_brokers(&consumer.0).await?;
             Ok(consumer)
         })
     }
@@ -297,7 +321,7 @@ impl PushConsumerBuilder {
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ClientError> {
         let mut shutdown = pin!(shutdown);
         let consumer = tokio::select! {
-            started = self.start() => started?,
+            joined = self.join() => joined?,
             () = &mut shutdown => return Ok(()),
         };
         shutdown.await;
@@ -306,7 +330,7 @@ impl PushConsumerBuilder {
     }
 }
 
-async fn join(group: &Arc<PushConsumerInner>) -> Result<(), ClientError> {
+async fn register_with_brokers(group: &Arc<PushConsumerInner>) -> Result<(), ClientError> {
     let routes = &group.inner().routes;
     for topic in group.subscriptions.keys().map(|topic| ByteString::from(topic.as_str())) {
         match routes.get(&topic).await {
@@ -319,8 +343,6 @@ async fn join(group: &Arc<PushConsumerInner>) -> Result<(), ClientError> {
     let member: Arc<dyn RegisteredConsumer> = group.clone();
     let member: Weak<dyn RegisteredConsumer> = Arc::downgrade(&member);
     group.inner().register_consumer(group.name.clone(), member).await?;
-    group.rebalance().await;
-    group.start_tasks();
     Ok(())
 }
 

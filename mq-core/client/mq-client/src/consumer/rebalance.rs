@@ -133,6 +133,10 @@ impl PushConsumerInner {
         }
         let mut taken = 0;
         for queue in new {
+            // A shutdown waits for this task.
+            if self.stop.is_cancelled() {
+                break;
+            }
             taken += usize::from(self.acquire_queue(queue).await);
         }
         taken == wanted
@@ -180,7 +184,7 @@ impl PushConsumerInner {
         if mq_protocol::topic::is_retry(&queue.topic) {
             return Ok(offset);
         }
-        // A broker starts a new group at the first message of a young queue without storing that.
+        // A broker may report offset 0 for a new group without storing it. So commit the start unless one is stored.
         if let Some(committed) = client.committed(&self.name, queue).await? {
             return Ok(committed);
         }
