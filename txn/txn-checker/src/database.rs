@@ -74,12 +74,41 @@ fn engine(url: &str) -> Result<Engine> {
 /// Removes the options of a JDBC URL, and returns them. Most of them tune Java's driver, and sqlx would log their values.
 fn take_options(url: &mut Url) -> Result<BTreeMap<String, String>> {
     ensure!(url.host_str().is_some_and(|host| !host.contains(',')), MALFORMED);
-    let options = url.query_pairs().into_owned().collect();
+    let options: BTreeMap<String, String> = url.query_pairs().into_owned().collect();
+    for (name, value) in &options {
+        if let Some(alternative) = unsupported_security_option(name, value) {
+            bail!("the checker does not support the JDBC security option {name}: remove it, and use {alternative}");
+        }
+    }
     url.set_query(None);
     Ok(options)
 }
 
-/// Accepts the spellings of all three drivers, because a missed one would weaken TLS.
+/// Returns what to use instead of a security option that sqlx cannot honour. Ignoring the option would make the
+/// connection less secure than its URL says.
+fn unsupported_security_option(name: &str, value: &str) -> Option<&'static str> {
+    match (name.to_ascii_lowercase().as_str(), value.to_ascii_lowercase().as_str()) {
+        // These two factories verify no more than `sslmode` does. Others may read a Java trust store.
+        ("sslfactory", "org.postgresql.ssl.libpqfactory" | "org.postgresql.ssl.nonvalidatingfactory") => None,
+        ("channelbinding" | "gssencmode", "require") | ("sslfactory" | "sslhostnameverifier" | "requireauth", _) => {
+            Some("sslmode=verify-full with sslrootcert=<PEM file of the CA>")
+        }
+        ("truststore" | "trustcertificatekeystoreurl" | "serverrsapublickeyfile" | "restrictedauth", _) => {
+            Some("sslMode=VERIFY_IDENTITY with serverSslCert=<PEM file of the CA>")
+        }
+        ("keystore" | "clientcertificatekeystoreurl", _) => {
+            Some("a mysql:// URL with ssl-mode=verify_identity, and PEM files in ssl-ca, ssl-cert and ssl-key")
+        }
+        // rustls offers TLS 1.2 and 1.3, so a list that allows 1.2 demands nothing stronger.
+        ("tlsversions" | "enabledtlsprotocols" | "enabledsslprotocolsuites", list) if !list.contains("tlsv1.2") => {
+            Some("the server's setting tls_version")
+        }
+        ("tlsciphersuites" | "enabledsslciphersuites", _) => Some("the server's cipher settings"),
+        _ => None,
+    }
+}
+
+/// Accepts each spelling of "true" in the JDBC drivers of PostgreSQL, MySQL and MariaDB. A missed one would weaken TLS.
 fn is_true(flag: &str) -> bool {
     matches!(flag.to_ascii_lowercase().as_str(), "" | "1" | "true" | "yes")
 }
@@ -112,7 +141,7 @@ fn from_mysql_jdbc(mut url: Url) -> Result<Url> {
     let find =
         |name: &str| options.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str());
     let is_on = |name: &str| find(name).is_some_and(is_true);
-    // Connector/J has the names of sqlx, and MariaDB's driver has its own.
+    // MySQL's Connector/J spells the modes as sqlx does. The spellings of MariaDB's driver need translating.
     let mode = match find("sslMode") {
         Some("disable") => "disabled",
         Some("trust") => "required",

@@ -155,6 +155,12 @@ fn wrong_file_is_rejected_without_its_password() {
         ("database = 'mysql://shop:hunter2@host'", "line 1: invalid type"),
         ("[[database]]\ngroups = ['orders']", "database-1: give it either url or url_env"),
         ("[[database]]\nurl_env = 'mysql://shop:hunter2@host'", "is not set"),
+        ("[[database]]\nurl = 'jdbc:postgresql://a/shop?channelBinding=require'", "use sslmode=verify-full"),
+        ("[[database]]\nurl = 'jdbc:postgresql://a/shop?sslfactory=shop.Factory&password=hunter2'", "sslrootcert="),
+        ("[[database]]\nurl = 'jdbc:mysql://a/shop?trustCertificateKeyStoreUrl=file:hunter2'", "serverSslCert="),
+        ("[[database]]\nurl = 'jdbc:mariadb://a/shop?trustStore=ca&trustStorePassword=hunter2'", "serverSslCert="),
+        ("[[database]]\nurl = 'jdbc:mysql://a/shop?clientCertificateKeyStoreUrl=file:key'", "ssl-cert and ssl-key"),
+        ("[[database]]\nurl = 'jdbc:mysql://a/shop?tlsVersions=TLSv1.3'", "tls_version"),
         ("[[database]]\nurl = 'jdbc:mysql://a,b/shop?password=hunter2'", "name one host"),
     ] {
         std::fs::write(file.path(), text).unwrap();
