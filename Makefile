@@ -1,4 +1,4 @@
-# Each target installs what it needs. `make help` lists them.
+# Each target installs what it needs. `make help` lists the main ones, and `make help ALL=1` lists all.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -30,17 +30,17 @@ console_web := mq-core/client/mq-console/web
 require := .ci/require
 toolchain := cargo cc
 
-# These come first in `make help`, in this order.
-main_targets := demo replay mq build dist docs bench test lint clean
+# `make help` and CONTRIBUTING.md show these ten, in this order.
+main_targets := demo replay mq check test lint test-all docs bench clean
 
 .PHONY: help
 help:
-	@awk -F ':.*## ' -v main='$(main_targets)' ' \
+	@awk -F ':.*## ' -v main='$(main_targets)' -v all='$(ALL)' ' \
 		/^[a-z-]+:.*## / { names[++count] = $$1; lines[$$1] = sprintf("make %-17s %s\n", $$1, $$2) } \
 		END { \
 			for (i = 1; i <= split(main, first, " "); i++) { printf "%s", lines[first[i]]; delete lines[first[i]] } \
-			print "\nFor contributors:"; \
-			for (i = 1; i <= count; i++) printf "%s", lines[names[i]] \
+			print "\nEvery change must pass the gate, .ci/run." (all ? "\n" : " `make help ALL=1` lists the other targets."); \
+			if (all) for (i = 1; i <= count; i++) printf "%s", lines[names[i]] \
 		}' $(MAKEFILE_LIST)
 
 all_databases := order-service/mysql,order-service/postgres
@@ -124,9 +124,18 @@ own_mdbook := target/mdbook-$(mdbook_version)
 $(own_mdbook)/bin/mdbook:
 	$(call install_tool,$(own_mdbook),$(mdbook_version))
 
+# Mermaid draws the site's diagrams. It is not in package.json, because only `make docs` needs it.
+mermaid_version := 12.4.0
+own_mermaid := target/mermaid-$(mermaid_version)
+mermaid_script := $(own_mermaid)/node_modules/@mermaid-js/tiny/dist/mermaid.tiny.js
+
+$(mermaid_script): | node
+	npm install --prefix $(own_mermaid) --ignore-scripts --no-audit --no-fund --loglevel error @mermaid-js/tiny@$(mermaid_version) >/dev/null
+
 .PHONY: docs
-docs: node $(own_mdbook)/bin/mdbook ## The documentation as a searchable site: target/docs/index.html
+docs: node $(own_mdbook)/bin/mdbook $(mermaid_script) ## The documentation as a searchable site: target/docs/index.html
 	$(own_mdbook)/bin/mdbook build docs
+	cp $(mermaid_script) target/docs/mermaid.js
 
 server_programs := ip nsenter redis-server nginx initdb mariadb-install-db my_print_defaults
 # The tests of the pages run the commands that these show, lock a database, and read Chinese.
@@ -284,7 +293,7 @@ test-grpc-clients: grpc-clients target/java-clients/java-clients.jar hosts test-
 	$(call run_part,$(call filterset,$(grpc_clients_tests)) and not $(call filterset,$(names_tests) $(skipped_tests)),,$(with_faults))
 
 .PHONY: test-names
-test-names: servers grpc-clients test-build ## Several broker names: an operator's commands, and the official gRPC clients, also behind nginx
+test-names: servers grpc-clients test-build ## Several brokers: an operator's commands, and the official gRPC clients, also behind nginx
 	$(call run_part,$(call filterset,$(names_tests)),,$(with_faults))
 
 include txn/clients/clients.mk
@@ -367,7 +376,7 @@ proof-long-life: $(seed_prerequisites) ## Seeds that age a broker, a pair or a g
 	$(call run_part,$(call filterset,$(long_life_tests)),LONG_LIFE_SEEDS=$${LONG_LIFE_SEEDS:-0..$(if $(LONG),1000,12)},$(seed_build))
 
 .PHONY: demo
-demo: demo-build ## Starts a shop and prints the address of its pages; CHECK=1 tries all its workflows and stops; NODES=3 gives it three replicas, or BROKERS=2 two broker names
+demo: demo-build ## Starts a shop and prints the address of its pages; CHECK=1 tries all its workflows and stops; NODES=3 gives it three replicas, or BROKERS=2 two brokers
 	@$(require) $(DEMO_TOOLS)
 	$(if $(CHECK),@echo "Running all workflows and faults. This takes about 2 minutes.")
 	target/debug/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(if $(BROKERS),--brokers $(BROKERS)) $(ARGS)
@@ -470,7 +479,7 @@ bench-cluster: apache target/java-clients/java-clients.jar ## Sends and failover
 	@$(laboratory) cluster --dir target $(ARGS)
 
 .PHONY: bench-names
-bench-names: apache apache-proxy postgres ## Several broker names with their goals, and the inputs of the capacity page; ARGS="--only forwarding"
+bench-names: apache apache-proxy postgres ## Several brokers with their goals, and the inputs of the capacity page; ARGS="--only forwarding"
 	@$(laboratory) names $(ARGS)
 
 .PHONY: replay-apache
