@@ -5,7 +5,7 @@
 mode: group
 # The number of replica groups, including removed ones. An upgrade can only raise it.
 groups: 1
-# The broker names that no longer run, such as [broker-a]. Drain a name before you add it here.
+# The brokers that no longer run, such as [broker-a]. Drain a broker before you add it here.
 removedGroups: []
 
 image:

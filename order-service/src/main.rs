@@ -13,7 +13,7 @@ use shop_platform::partners::{CarrierClient, NotificationClient};
 use shop_platform::service::Service;
 use shop_platform::{database, health_check, process, publisher};
 
-/// sea-orm builds each statement from many small allocations.
+/// mimalloc saves CPU time, because sea-orm builds each statement from many small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -18,7 +18,8 @@ use crate::orders::tables::{OrderState, PaymentState, order, payment, purchase};
 use crate::orders::workflow::WORKFLOW;
 use crate::red_packets::packets::{self, PacketState};
 
-/// An inbox must still know the oldest event when its copy arrives, and the broker keeps that copy for three days.
+/// The age of the oldest event that may be republished. Inboxes must still remember the original when the duplicate
+/// arrives, and the duplicate can wait in the broker for three days. The fourth day is a margin.
 const MAX_AGE: Duration = INBOX_RETENTION.saturating_sub(Duration::from_secs(4 * 24 * 3600));
 const PAGE_ROWS: u64 = 100;
 

@@ -68,7 +68,7 @@ pub struct UpArgs {
     /// How many processes the broker has.
     #[arg(long, default_value = "1", conflicts_with = "name_server")]
     pub nodes: BrokerNodeCount,
-    /// How many broker names share the topics, up to 5. Each is a single broker.
+    /// How many brokers share the topics, up to 5. Each has one node, without replicas.
     #[arg(long, default_value_t = 1, conflicts_with_all = ["name_server", "nodes"])]
     pub brokers: usize,
     /// A setting for the broker's broker.conf. It may be given several times.

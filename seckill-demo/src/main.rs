@@ -20,7 +20,7 @@ async fn main() -> ExitCode {
 async fn run() -> anyhow::Result<ExitCode> {
     let cli: Cli = process::parse_arguments();
     match cli.command {
-        // Its clients would warn about each broker that it kills.
+        // The replay kills brokers on purpose, so its clients' warnings are noise.
         Command::Replay(_) => cli.log.init_errors_only(),
         _ => process::start(&cli.log),
     }

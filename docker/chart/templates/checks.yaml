@@ -14,7 +14,7 @@
 {{- $names := include "checkback.brokerNames" . | fromYaml | values | sortAlpha }}
 {{- range .Values.removedGroups }}
 {{- if not (has . $names) }}
-{{- fail (printf "removedGroups has %s, but the broker names are %s" . (join ", " $names)) }}
+{{- fail (printf "removedGroups has %s, but the brokers are %s" . (join ", " $names)) }}
 {{- end }}
 {{- end }}
 {{- if eq (len .Values.removedGroups) (len $names) }}
@@ -33,7 +33,7 @@
 {{- end }}
 {{- range get $installed "checkback/removed-groups" | fromJsonArray }}
 {{- if not (has . $.Values.removedGroups) }}
-{{- fail (printf "a removed broker name cannot be used again: keep %s in removedGroups, and raise groups" .) }}
+{{- fail (printf "a removed broker cannot be used again: keep %s in removedGroups, and raise groups" .) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,5 +1,6 @@
-//! Publishes the orders' database: one full copy, then every change from the saved position on. Knows no database.
-//! It reads the store's progress to tell how complete the store is, and publishes another copy if the store has missed a message.
+//! The change feed publishes one full copy of the orders' tables, and then every change after its saved position. Knows
+//! no particular database. It reads the analytics store's progress to tell how complete the store is, and publishes
+//! another full copy if the store has missed a message.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -23,8 +24,9 @@ use super::tables::{progress, store_progress};
 
 /// Changes are gathered for this long, so that many orders share the cost of a message.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
-/// Another process may be copying. Within this time it publishes a page, which keeps this one from starting over. The delay
-/// doubles with each unfinished copy, so that two processes on a slow database do not interrupt each other for ever.
+/// How long the feed waits before it restarts a full copy, because another process may still be copying. If that
+/// process publishes a page meanwhile, this one fails with `ConcurrentWriter`. The delay doubles with each unfinished
+/// copy, so that two processes on a slow database do not interrupt each other for ever.
 const COPY_TAKEOVER_DELAY: Duration = Duration::from_secs(1);
 /// The pause after an error. It doubles up to the longest one.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
@@ -43,7 +45,7 @@ pub(super) trait ChangeSource: Sized + Send {
 
     /// Connects, and rejects a server whose settings would lose changes. `reader` names the feed.
     fn connect(url: &str, reader: &str) -> impl Future<Output = Result<Self, FeedError>> + Send;
-    /// Publishes all rows. Returns a position from which the changes lead to the source's present rows.
+    /// Publishes all rows. Returns the log position at which the feed must continue to miss no change.
     fn copy(&mut self, publisher: &mut ChangePublisher) -> impl Future<Output = Result<String, FeedError>> + Send;
     /// Continues at a position. Fails with [`FeedError::PositionLost`] if the source no longer has all changes after it.
     fn follow(&mut self, position: &str) -> impl Future<Output = Result<(), FeedError>> + Send;
@@ -114,7 +116,7 @@ struct FeedCatchUpTarget<E> {
     started: Instant,
     started_ms: i64,
     end: E,
-    /// The messages up to this one have all earlier changes. It is `None` until they are published.
+    /// The number of the feed's last message when it reached `end`, or `None` until then.
     sequence: Option<i64>,
 }
 
@@ -185,7 +187,8 @@ impl ChangeFeed {
         publisher: &mut ChangePublisher,
     ) -> Result<String, FeedError> {
         info!("copying all orders to the analytics store");
-        // After a restore of this database, the store can get messages whose numbers the feed has forgotten.
+        // After the analytics database is restored from a backup, the store can consume messages with higher numbers
+        // than the feed remembers. The store would skip a new message that reused such a number.
         let applied = only_row(&self.db, store_progress::Entity::find()).await?;
         publisher.progress.last_sequence = publisher.progress.last_sequence.max(applied.last_sequence);
         publisher.mark_copy(CopyBoundary::Begin, None).await?;
@@ -240,7 +243,8 @@ impl ChangeFeed {
         }
     }
 
-    /// Returns true if the store has all messages up to this one. A gap counts only then, because a copy may be on its way.
+    /// Returns true once the store has reached message `sequence`, and fails if it has missed changes by then. An
+    /// earlier gap is ignored, because a full copy that repairs it may still be in the topic.
     async fn is_applied(&self, sequence: i64) -> Result<bool, FeedError> {
         let applied = only_row(&self.db, store_progress::Entity::find()).await?;
         let has_arrived = applied.last_sequence >= sequence;

@@ -39,7 +39,7 @@ impl ChangePublisher {
         self.commit(Some(message), position).await
     }
 
-    /// Without a position, the feed continues with a copy.
+    /// Saves the log position without publishing. `None` makes the feed start again with a full copy.
     pub(super) async fn save_position(&mut self, position: Option<String>) -> Result<(), FeedError> {
         self.commit(None, position).await
     }

@@ -36,7 +36,8 @@ pub(super) async fn only_row<E: EntityTrait>(db: &impl ConnectionTrait, query: S
     Box::pin(query.one(db)).await?.ok_or_else(|| DbErr::RecordNotFound("the row of a progress table".to_owned()))
 }
 
-/// Skips the messages of other feeds, which the topic still has after the database was replaced.
+/// Applies messages to the store. It skips those with another feed id, which remain in the topic after the analytics
+/// database was replaced.
 pub(super) async fn apply(db: &DatabaseConnection, feed_id: &str, batch: Vec<OrderChanges>) -> Result<(), DbErr> {
     let tx = database::begin(db).await?;
     let mut applied = only_row(&tx, store_progress::Entity::find().lock_exclusive()).await?;

@@ -53,8 +53,8 @@ pub async fn connect(url: &str) -> Result<DatabaseConnection, DbErr> {
     })
 }
 
-/// A connection stays with its server when a failover moves the address, and on MySQL it keeps the rights that it had at its
-/// login. So the first such fault discards all older connections.
+/// Decides whether the pool may reuse a connection. A reported `DatabaseFault` discards all older connections: after a
+/// failover they still lead to the old server, and on MySQL they keep the privileges that they had at login.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 async fn is_usable(
     connection: &mut impl sea_orm::sqlx::Connection,

@@ -68,7 +68,7 @@ impl ReadinessCheck {
         if let Some(problem) = self.custom.iter().find_map(|check| check()) {
             return Err(problem);
         }
-        // An inbox has connections of its own.
+        // An inbox has its own database connections, which can fail while the service's pool works.
         if !self.consumers.iter().all(|(_, counters)| counters.is_database_available()) {
             return Err(DbErr::Custom("the consumer's connections have failed their health check".to_owned()).into());
         }

@@ -48,7 +48,7 @@ pub async fn exclude_refunded(tx: &impl ConnectionTrait, batch: Vec<Msg<OrderPai
     database::insert_missing::<ActiveModel>(tx, rows, Column::OrderId).await?;
     let in_batch = Column::OrderId.is_in(payments.iter().map(|paid| &paid.order_id));
     let flags = Entity::find().filter(in_batch).all(tx).await?;
-    // On MySQL the transaction's snapshot may lack the row of a refund that has just committed.
+    // A missing row counts as refunded: MySQL's snapshot may lack the row of a refund that has just committed.
     payments.retain(|paid| flags.iter().any(|row| row.order_id == paid.order_id && !row.is_refunded));
     Ok(payments)
 }

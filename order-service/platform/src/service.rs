@@ -23,14 +23,15 @@ use crate::publisher::{self, CheckbackOptions};
 use crate::readiness::{ReadinessCheck, check_database};
 use crate::schema::Schema;
 
-/// How long an inbox recognises the copy of an event.
+/// How long an inbox remembers an event, and therefore skips its duplicates.
 pub const INBOX_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a message waits for others of its batch. A consumer that buyers wait for sets a shorter time.
 const LINGER: Duration = Duration::from_millis(400);
 const MAX_BATCH: usize = 64;
-/// Batches of one group that run at once. They leave most connections to requests.
+/// How many batches of one consumer group run at once. It is low, to leave database connections for HTTP requests.
 const CONCURRENCY: usize = 3;
-/// A lost gate is rebuilt only after the committed offsets cover all purchases, and the pages show each group's lag.
+/// Offsets are committed often, because the web pages show each group's lag. Also, a flash sale rebuilds lost Redis
+/// state only after the committed offsets cover all purchases.
 const OFFSET_COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The transaction of a handler or of a producer.
@@ -42,7 +43,7 @@ pub struct ServiceContext {
     pub db: DatabaseConnection,
     pub clock: Clock,
     pub name_servers: String,
-    /// Names this process, and stays the same after a restart, so that it gets its locked queues back at once.
+    /// Identifies this process to the broker. It survives a restart, so the process regains its queue locks at once.
     pub instance: String,
     pub access: Arc<AccessControl>,
     pub checks: CheckbackOptions,
@@ -68,7 +69,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Runs the pending migrations.
+    /// Creates a service, after running the pending migrations of its database.
     pub async fn open(context: &ServiceContext, schema: &'static Schema) -> anyhow::Result<Service> {
         Box::pin(schema.migrate(&context.db)).await?;
         Ok(Service {

@@ -26,7 +26,8 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// A third party that rejects a single request still works. A 500 may come from one item, which splitting the batch finds.
+    /// Returns true if the error counts towards opening the circuit breaker. Status 500 does not, because one bad item
+    /// of a batch can cause it. The consumer finds that item by splitting the batch.
     fn is_outage(&self) -> bool {
         match self {
             CallError::Rejected { status, .. } => matches!(status.as_u16(), 429 | 502..=504),
@@ -52,7 +53,7 @@ impl ThirdPartyClient {
         ThirdPartyClient { name, base_url: base_url.into(), merchant, http: http_client(), breaker }
     }
 
-    /// Sends a request, unless several have failed in a row a moment ago.
+    /// Sends a request, or fails at once while the circuit breaker is open.
     pub async fn call_with_breaker<T: DeserializeOwned>(
         &self,
         method: Method,

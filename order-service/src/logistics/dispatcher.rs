@@ -17,7 +17,8 @@ pub(super) struct ParcelDispatcher {
 }
 
 impl ParcelDispatcher {
-    /// The carrier is idempotent, so this may safely run twice. A refund meanwhile sends a command of its own.
+    /// Hands due parcels to the carrier, and recalls cancelled ones. The carrier is idempotent, so this may safely run
+    /// twice. If an order is refunded during the handover, the refund sends another command, which recalls the parcel.
     pub(super) async fn dispatch(&self, commands: Vec<OrderTask>) -> anyhow::Result<()> {
         let mut due = Vec::new();
         for (order_id, state) in shipments::states(&self.db, commands).await? {

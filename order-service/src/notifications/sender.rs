@@ -64,7 +64,8 @@ impl NoticeSender {
                 rows.push(Model { key, user_id, order_id, kind: kind.to_owned(), channel, text, sent_ms: 0 });
             }
         }
-        // A provider forgets its keys sooner than an operator may republish an event.
+        // Our own table also filters duplicates, because an operator may republish an event after the provider has
+        // forgotten its idempotency key.
         let in_batch = Entity::find().filter(Column::Key.is_in(rows.iter().map(|row| &row.key)));
         let known: Vec<String> = in_batch.select_only().column(Column::Key).into_tuple().all(&self.db).await?;
         requests.retain(|request| !known.contains(&request.key));

@@ -24,7 +24,7 @@ pub fn verify(key: &MerchantKey, signed: RequestSignature<'_>, body: &[u8]) -> R
     Ok(key.secret.check(signed, body, key.clock.now_ms())?)
 }
 
-/// Fails if the callback is a replay.
+/// Records a callback's nonce. Fails if it was recorded before, which means that the callback is a replay.
 pub async fn spend_nonce(db: &impl ConnectionTrait, nonce: &str, now_ms: i64) -> Result<(), OrderError> {
     match database::insert_all::<ActiveModel>(db, vec![Model { nonce: nonce.to_owned(), seen_ms: now_ms }]).await {
         Err(error) if database::is_duplicate(&error) => Err(OrderError::ReplayedCallback),

@@ -112,7 +112,8 @@ impl SaleStore {
         let (tx, before) = self.begin_change(id).await?;
         let created_ms = self.clock.now_ms();
         let added = top_up::Model { sale_id: id.to_owned(), idempotency_key: key.to_owned(), units, created_ms };
-        // A read of the key would take a snapshot, and MariaDB could then reject the product's update.
+        // A repeated key is detected by the failing insert. Reading it first would take a snapshot, and MariaDB rejects
+        // the product's update if that row has changed since the snapshot.
         if let Err(error) = database::insert_all::<top_up::ActiveModel>(&tx, vec![added]).await {
             tx.rollback().await?;
             let used = top_up::Entity::find_by_id((id.to_owned(), key.to_owned())).one(&self.db).await?.ok_or(error)?;
@@ -141,7 +142,8 @@ impl SaleStore {
     }
 }
 
-/// Writes the sale, and takes from its product what it holds more than before. Fails if the product has too few units.
+/// Saves the sale, and adjusts its product's stock. For example, a sale that grows from 10 to 15 units takes 5 from the
+/// product. Fails if the product has too few units.
 async fn commit_change(tx: DatabaseTransaction, before: &Model, mut after: Model) -> Result<Model, SaleError> {
     let held = |sale: &Model| if sale.holds_stock { sale.left_units } else { 0 };
     after.revision += 1;

@@ -17,7 +17,7 @@ use super::tables::product::{Column, Entity, Model};
 /// A list of products for people. A larger catalogue needs a search.
 const LIST_LIMIT: u64 = 200;
 const MAX_NAME_CHARS: usize = 100;
-/// More than any shop sells, and exact in a number of JavaScript.
+/// The limit of a product's stock. A JavaScript number still represents it exactly.
 const MAX_TOTAL_UNITS: i64 = 1_000_000_000_000;
 
 /// An operator's definition of a product.

@@ -14,7 +14,8 @@ use super::tables::{OrderState, order};
 use super::workflow::{self, OrderTransition};
 use super::{coupons, messages, payment_rows, payments, sales, stock};
 
-/// Closes the orders that nobody was charged for. An order whose charge the gateway cannot rule out gets a new timer.
+/// Closes the unpaid orders whose timers have fired. A started payment is first cancelled at the gateway. If that call
+/// fails, the buyer may have been charged, so the order stays open and gets a new timer.
 pub(super) async fn close_unpaid(context: &OrderContext, timers: Vec<OrderTask>) -> Result<(), OrderError> {
     let mut orders = reader::read_all(&context.db, timers.iter().map(|timer| timer.order_id.clone()).collect()).await?;
     orders.retain(|order| order.row.state == OrderState::Created);
@@ -23,7 +24,7 @@ pub(super) async fn close_unpaid(context: &OrderContext, timers: Vec<OrderTask>)
     }
     let started = payment_rows::for_orders(&context.db, ids(&orders)).await?;
     let (paying, others): (Vec<_>, Vec<_>) = orders.into_iter().partition(|order| started.contains_key(&order.row.id));
-    // These do not wait for the gateway, because their buyers could start a payment meanwhile.
+    // Orders without a payment are closed first, because their buyers could start one during the calls to the gateway.
     close(context, others, "unpaid", Vec::new()).await?;
 
     let requests: Vec<_> = paying.iter().map(|order| context.gateway.cancel(&started[&order.row.id].id)).collect();
@@ -31,7 +32,7 @@ pub(super) async fn close_unpaid(context: &OrderContext, timers: Vec<OrderTask>)
     let mut retries = Vec::new();
     for (response, order) in join_all(requests).await.into_iter().zip(paying) {
         match response {
-            // The callback is lost or slow.
+            // The buyer was charged, and the gateway's callback is lost or late.
             Ok(Some(charge)) => drop(payments::settle(context, &charge, None).await?),
             Ok(None) => {}
             Err(error) => {
@@ -56,7 +57,8 @@ pub(super) async fn cancel(context: &OrderContext, user_id: &str, id: &str) -> R
     if order.row.state == OrderState::Closed { Ok(order) } else { Err(OrderError::AlreadyPaid) }
 }
 
-/// Closes those of the orders that are still unpaid. The new timers of others commit with it, so a failed batch sets none.
+/// Closes the orders that are still unpaid. `timers` are the retries of orders that stay open. They are published in
+/// the same transaction, so that a batch that fails and is redelivered does not set them twice.
 async fn close(
     context: &OrderContext,
     mut orders: Vec<Order>,

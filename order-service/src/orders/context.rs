@@ -10,6 +10,9 @@ use txn_sdk::TxnProducer;
 pub(super) struct OrderContext {
     pub(super) db: DatabaseConnection,
     pub(super) clock: Clock,
+    /// Some requests write through the producer although they publish nothing, because its transactions queue for
+    /// SQLite's write lock. A write through `db` holds a connection while it polls for that lock, so a crowd of buyers
+    /// would leave no connection for reads.
     pub(super) txn: TxnProducer<DatabaseConnection>,
     pub(super) gateway: GatewayClient,
     pub(super) callback_url: String,

@@ -9,8 +9,8 @@ use shop_platform::signature::MAX_AGE_SECONDS;
 
 use super::tables::{callback_nonce, idempotency_key};
 
-/// How long nonces are kept: until their timestamp is stale for certain. A timestamp from the future can stay fresh for
-/// twice the age, and only whole seconds are compared.
+/// A nonce is kept until a replay of its callback would be rejected as stale. A timestamp from the future is accepted
+/// for up to twice `MAX_AGE_SECONDS`. One second is added, because only whole seconds are compared.
 const NONCE_RETENTION_MS: i64 = (2 * MAX_AGE_SECONDS + 1) * 1000;
 /// How long a client may repeat a request with its Idempotency-Key.
 const KEY_RETENTION_MS: i64 = 24 * 3_600_000;

@@ -65,6 +65,7 @@ impl<T> Page<T> {
     fn from_rows(mut rows: Vec<T>, id: fn(&T) -> &String) -> Self {
         let has_more = rows.len() > PAGE_ROWS;
         rows.truncate(PAGE_ROWS);
-        Self { next: rows.last().filter(|_| has_more).map(id).cloned(), rows }
+        let next = if has_more { rows.last().map(id).cloned() } else { None };
+        Self { next, rows }
     }
 }

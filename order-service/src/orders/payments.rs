@@ -73,8 +73,7 @@ async fn insert(context: &OrderContext, payment: Model) -> Result<(), OrderError
     if context.db.get_database_backend() != DbBackend::Sqlite {
         return Ok(database::insert_all::<ActiveModel>(&context.db, vec![payment]).await?);
     }
-    // The SDK's transactions queue for SQLite's write lock. A statement outside them would hold a connection while it polls
-    // for that lock, so a crowd of payers would leave none for reads.
+    // This transaction only serves to join the queue of SQLite's writers: see `OrderContext::txn`.
     let tx = context.txn.begin().await?;
     database::insert_all::<ActiveModel>(&tx, vec![payment]).await?;
     tx.commit().await?;
@@ -99,7 +98,7 @@ pub(super) async fn settle(
         return Ok(if is_new { SettlementResult::Refunded } else { SettlementResult::AlreadyProcessed });
     }
     if payment.state == PaymentState::Started {
-        // The terms match, so the order is closed. Its buyer may even have removed it.
+        // The charge matches the payment but did not pay the order, so the order is closed or even removed.
         if refunds::return_late_charge(context, charge).await? {
             return Ok(SettlementResult::RefundDue);
         }

@@ -54,7 +54,8 @@ pub(super) async fn place(
     new: &NewOrder,
 ) -> Result<Order, OrderError> {
     validate(key, new)?;
-    // Repeats are rare, so the key is read only after a failure. An earlier request has taken the key, or the coupon.
+    // Repeated requests are rare, so the idempotency key is read only after a failure. A repeat always fails, because
+    // the first request has used the key, and the coupon if there is one.
     let error = match place_new(context, user_id, key, new).await {
         Ok(order) => return Ok(order),
         Err(error) => error,
@@ -81,7 +82,7 @@ async fn place_new(context: &OrderContext, user_id: &str, key: &str, new: &NewOr
         Some(paid_ms) => messages::paid(&order, paid_ms),
         None => messages::close_timer(&order.row.id, context.close_after),
     };
-    // The timer's half message travels before the transaction locks the products, which all buyers wait for.
+    // The close timer's half message is sent before the products are locked, so no other buyer waits for that send.
     let tx = context.txn.begin_with(message).await?;
     database::insert_all::<idempotency_key::ActiveModel>(&tx, vec![used]).await?;
     if let Some(coupon) = &order.row.coupon_id {

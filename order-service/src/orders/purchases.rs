@@ -38,7 +38,7 @@ impl PurchaseRejectReason {
     }
 }
 
-/// Decides each purchase once, so it may safely run twice.
+/// Accepts or rejects each purchase. The outcome is stored, so a redelivered purchase gets the same one.
 pub(super) async fn accept(context: &OrderContext, batch: Vec<Purchase>) -> Result<(), OrderError> {
     let mut by_sale: BTreeMap<String, Vec<Purchase>> = BTreeMap::new();
     for purchase in batch {
@@ -46,7 +46,8 @@ pub(super) async fn accept(context: &OrderContext, batch: Vec<Purchase>) -> Resu
     }
     for (sale_id, purchases) in by_sale {
         let mut tx = context.txn.begin().await?;
-        // A known rejection is published again, because the ticket may have reserved at a gate that did not know it.
+        // An earlier rejection is published again, because the same ticket may have reserved units again at a gate that
+        // did not know of the rejection.
         for outcome in place(&tx, &sale_id, &purchases, context.clock.now_ms()).await? {
             tx.publish(match outcome.rejection {
                 Some(_) => messages::reservation_end(&sale_id, &outcome.id, ReservationOutcome::Rejected),
@@ -131,7 +132,7 @@ fn decide(
     let row = order::Model {
         sale_id: Some(sale.id.clone()),
         units: quantity,
-        // The sale's creation has checked the price of `per_user` units.
+        // This cannot overflow: the price of `per_user` units was checked when the sale was created.
         amount_minor: sale.unit_price_minor * quantity,
         currency: sale.currency.clone(),
         ..order::Model::created(purchase.purchase_id.clone(), purchase.user_id.clone(), now_ms)

@@ -115,7 +115,7 @@ pub(super) async fn execute(context: &OrderContext, commands: Vec<OrderTask>) ->
             refunds.push(async move { (context.gateway.refund(&payment.id).await, payment, command) });
         }
     }
-    // Only the calls run at once. The transactions take one connection, and leave the others to buyers.
+    // The gateway's responses are recorded one at a time, which leaves the other database connections to buyers.
     let mut failed = Vec::new();
     for (response, payment, command) in join_all(refunds).await {
         if let Err(error) = response {
@@ -128,7 +128,7 @@ pub(super) async fn execute(context: &OrderContext, commands: Vec<OrderTask>) ->
     retry(context, &failed).await
 }
 
-/// Also records the time, by which a lost refund is recognised.
+/// Sets a retry timer for each refund. It also updates the payment's timestamp, so that `repeat_lost` skips it.
 async fn retry(context: &OrderContext, commands: &[OrderTask]) -> Result<(), OrderError> {
     if commands.is_empty() {
         return Ok(());

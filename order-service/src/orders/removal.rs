@@ -10,7 +10,7 @@ use super::tables::{OrderState, order, order_item};
 /// Removes a closed order of the user. Its payment stays, so that a late charge is still refunded.
 pub async fn remove(db: &DatabaseConnection, user_id: &str, id: &str) -> Result<(), OrderError> {
     let Order { row, items } = reader::read_own(db, user_id, id).await?;
-    // No step leaves this state, so it cannot change before the deletion.
+    // `Closed` is a final state, so the order cannot change between this check and the deletion.
     if row.state != OrderState::Closed {
         return Err(OrderError::NotClosed(row.state));
     }
@@ -18,7 +18,8 @@ pub async fn remove(db: &DatabaseConnection, user_id: &str, id: &str) -> Result<
         return Err(OrderError::OrderOfSale);
     }
     let tx = database::begin(db).await?;
-    // Not by a cascade, because the binary log of MySQL and MariaDB would not have it.
+    // The items are deleted explicitly. MySQL and MariaDB leave cascaded deletions out of the binary log, so the
+    // analytics feed would miss them.
     for item in items {
         order_item::Entity::delete_by_id((row.id.clone(), item.product)).exec(&tx).await?;
     }

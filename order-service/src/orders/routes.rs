@@ -283,7 +283,7 @@ struct CallbackResponse {
 
 async fn callback(State(app): State<AppState>, callback: VerifiedCallback) -> Reply<CallbackResponse> {
     let result = payments::settle(&app.orders, &callback.charge, Some(&callback.nonce)).await;
-    // A payment spends the nonce in its own transaction, which saves a commit.
+    // If the callback paid the order, that transaction has already recorded the nonce, which saves a commit.
     if !matches!(result, Ok(SettlementResult::Paid)) {
         let tx = app.orders.txn.begin().await.map_err(OrderError::from)?;
         callbacks::spend_nonce(&tx, &callback.nonce, app.orders.clock.now_ms()).await?;

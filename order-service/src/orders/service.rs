@@ -27,7 +27,7 @@ const SHIPPING_GROUP: &str = "order-service-shipping";
 const PAYMENTS_GROUP: &str = "order-service-payments";
 /// The group that issues coupons for paid orders.
 pub const COUPONS_GROUP: &str = "order-service-coupons";
-/// The buyer of a flash sale waits for the order.
+/// How long a purchase waits for its batch to fill. It is short, because the buyer is waiting for the order.
 const PURCHASE_LINGER: Duration = Duration::from_millis(20);
 const RECONCILIATION_INTERVAL: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);

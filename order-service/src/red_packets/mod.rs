@@ -22,7 +22,7 @@ use crate::schemas;
 pub const GROUP: &str = "red-packet";
 pub const EXPIRY_GROUP: &str = "red-packet-expiry";
 pub const PUBLISHED_TOPICS: &[&str] = &[events::PACKET_DUE];
-/// The buyer waits for the packet.
+/// How long an event waits for its batch to fill. It is short, because the buyer is waiting for the packet.
 const LINGER: Duration = Duration::from_millis(30);
 
 /// Friends can open a packet during its `lifetime`.

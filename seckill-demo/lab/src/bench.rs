@@ -104,7 +104,7 @@ async fn run_pass(
     }
     let url = postgres.url(Some(SERVICE_PLACEHOLDER));
     let proxy = CountingProxy::start(&url, SIMULATORS)?;
-    // Only the counts include an order's two timers.
+    // An order's close timer and packet timer fire during the counting pass, but not while the speed is measured.
     let (url, timer_seconds) = if is_counting { (proxy.url.clone(), 10) } else { (url, 86_400) };
     let data = tempfile::Builder::new().prefix("checkback-bench-").tempdir()?;
     let options = StackOptions {

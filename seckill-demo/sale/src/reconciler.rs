@@ -139,7 +139,9 @@ impl GateReconciler {
             let known = lock(sales).clone();
             let error = self.reconcile_all(&known, action).await.err();
             let kind = error.as_ref().map(|error| (discriminant(error), error.needs_operator()));
-            if let Some(error) = error.filter(|_| kind != last_error_kind) {
+            if kind != last_error_kind
+                && let Some(error) = error
+            {
                 tracing::warn!(%error, "cannot reconcile a gate; retrying");
             }
             last_error_kind = kind;

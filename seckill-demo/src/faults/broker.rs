@@ -23,7 +23,7 @@ const ORDERS: usize = 3;
 /// How often a request was rejected, by the name of the problem.
 type RejectionCounts = Arc<Mutex<BTreeMap<String, u32>>>;
 
-/// Kills every process of the first broker name, so that no replica can take over.
+/// Kills every process of the first broker, so that no replica can take over.
 pub(super) async fn restarted(ctx: &FaultContext) -> Result<String> {
     let parts: &[&'static str] = if ctx.group.is_some() { &REPLICAS } else { &["broker"] };
     let buyers = BackgroundBuyers::start(&ctx.shop).await?;

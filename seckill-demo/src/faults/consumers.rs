@@ -46,7 +46,7 @@ pub(super) async fn delivered_twice(ctx: &FaultContext) -> Result<String> {
     let groups = ctx.consumer_groups().await?;
     for group in &groups {
         let plan = admin.plan_reset(group, ORDER_EVENTS, since).await?;
-        ensure!(plan.iter().any(|queue| queue.redelivered() > 0), "{group} would get no message again");
+        ensure!(plan.iter().any(|queue| queue.redelivered() > 0), "the reset would redeliver nothing to {group}");
         admin.reset(group, ORDER_EVENTS, since).await?;
     }
     ctx.check_each_effect_once(&orders).await?;

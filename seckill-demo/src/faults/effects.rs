@@ -44,7 +44,8 @@ impl PaymentEffectRows {
     }
 }
 
-/// A repeated effect changes a sum. Parcels and coupons have a unique key on the order, so they can only be missing.
+/// What the consumers did for a payment. An event that was handled twice shows in a sum. Parcels and coupons have a
+/// unique key on the order, so they can only be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PaymentEffects {
     price_minor: i64,

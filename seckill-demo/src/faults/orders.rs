@@ -23,7 +23,7 @@ pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<String> {
     let kim = shop.user("kim");
     for _ in 0..MAX_ATTEMPTS {
         let order = until("order-service", || async { kim.place(shop.at.orders, "tea").await.ok() }).await?;
-        // Placing an order passes the crash point, too.
+        // The crash is armed only now, because placing the order would trigger it too.
         arm_crash(ctx).await?;
         let paid = || async {
             // The service may die before it responds, so the request is repeated. It continues the same payment.
@@ -35,7 +35,7 @@ pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<String> {
         ctx.check_each_effect_once(std::slice::from_ref(&order)).await?;
         let explained = admin.explain(&order, Some(ORDER_EVENTS)).await?;
         let first = |stage| explained.timeline.iter().find(|step| step.stage == stage);
-        // Only a transaction that did not end by itself has a check. The payment is the order's first event.
+        // A checkback proves that the crash lost the verdict. The order's first half message is that of its payment.
         if let (Some(half), Some(check)) = (first(Stage::Half), first(Stage::Check))
             && half.message == check.message
         {

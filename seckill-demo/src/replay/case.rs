@@ -99,7 +99,8 @@ impl CrashScenarioRunner {
             for number in 0..orders {
                 self.pay_rival(number).await?;
             }
-            // The consumer starts late. So it doubles nothing after a broker's crash, and cannot outrun a power cut.
+            // The consumer starts after all payments. Otherwise a broker's crash could cause redeliveries, or the
+            // consumer could read a message before the power cut loses it.
             processes.start(self.programs.rival_red_packets(), ReadinessProbe::Http(self.at.red_packets)).await?;
         }
         if let Err(error) = processes.wait_for_restart().await {
@@ -157,13 +158,14 @@ impl CrashScenarioRunner {
         Ok(processes)
     }
 
-    /// Crash points count their visits, so the messages of one order must not mix with those of the next.
+    /// Places and pays the orders. A failpoint fires after a fixed number of passes, so the first order's messages must
+    /// all be stored before the second order begins.
     async fn drive_shop(&self, point: &CrashPoint, orders: usize) -> Result<()> {
         let first = self.pay_shop().await?;
         self.wait_for_stage(&first, events::PACKET_DUE, Stage::Delayed).await?;
         let second = self.pay_shop().await?;
         if point.name == NEVER_PAID {
-            // A wrong verdict would invent a packet.
+            // The audit must follow the checkback, because a wrong commit would give this unpaid order a red packet.
             self.wait_for_stage(&second, events::ORDER_EVENTS, Stage::Verdict).await?;
         } else if point.target == CrashTarget::Broker {
             self.wait_for_packets().await;

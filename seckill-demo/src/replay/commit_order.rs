@@ -24,7 +24,7 @@ use crate::stack::shop::{retry, until};
 
 /// The refund must come before the payment's checkback, however slow the machine is.
 const NO_CHECKS: &str = "transactionTimeOut=3600000\n";
-/// Placing the order passes the point once.
+/// Crashes before the payment's verdict. `1*off` skips the transaction that places the order.
 const LOST_VERDICT: &str = "txn-between-commit-and-end=1*off->return";
 const EARNED_POINTS: i64 = PRICE_MINOR / 100;
 

@@ -106,12 +106,13 @@ const fn second_order(name: &'static str) -> Failpoint {
     Failpoint { name, passes: 1 }
 }
 
-/// Each order passes the point in two transactions: when it is placed, and when it is paid.
+/// Fires at the second order's payment. Each order passes the point twice: when it is placed, and when it is paid.
 const fn second_payment(name: &'static str) -> Failpoint {
     Failpoint { name, passes: 3 }
 }
 
-/// The broker gets three verdicts for an order: on its close timer, its payment, and the timer of its red packet.
+/// Fires at the verdict of the second order's payment. Each order has three verdicts: for its close timer, its payment,
+/// and the timer of its red packet.
 const fn second_verdict(name: &'static str) -> Failpoint {
     Failpoint { name, passes: 4 }
 }

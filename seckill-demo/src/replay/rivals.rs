@@ -42,7 +42,8 @@ pub async fn orders(args: RivalArgs, shutdown: CancellationToken) -> Result<()> 
 }
 
 async fn callback(State(orders): State<Arc<Mutex<RivalOrders>>>, Json(charge): Json<ChargeReport>) -> StatusCode {
-    // The retries continue if the gateway disconnects, and its next callback waits for them.
+    // The payment runs in its own task, so its send retries continue if the gateway disconnects. The gateway's next
+    // callback waits for the mutex.
     let paying = mq_process::spawn(async move { Box::pin(orders.lock().await.pay(&charge)).await });
     if let Err(error) = paying.await.unwrap_or_else(|panic| Err(panic.into())) {
         tracing::warn!(%error, "a callback failed; the gateway will retry it");

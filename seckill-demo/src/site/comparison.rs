@@ -27,7 +27,8 @@ const MAX_UNITS: u32 = 5_000;
 const MAX_SECONDS: u32 = 60;
 /// With this many addresses, none of them meets the limit of requests.
 const ADDRESSES: u16 = 200;
-/// Buyers, shop and broker share the machine, unoptimised. A faster crowd would measure the wait for a processor.
+/// Buyers a second for each core. The load generator, the shop and the broker are unoptimised builds on one machine, so
+/// a higher rate would only measure the wait for a processor.
 const ARRIVALS_PER_CORE: u32 = 60;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]

@@ -16,8 +16,8 @@ use tokio::process::Command;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The user `nobody` of every system.
 pub const NOBODY: u32 = 65534;
-/// Replaces `setpriv --pdeathsig` outside Linux. The shell becomes the program. A subshell terminates their process group when the
-/// standard input closes.
+/// A shell script that ends a program with its parent, as `setpriv --pdeathsig` does on Linux. The parent's death
+/// closes the standard input, and a background subshell then sends SIGTERM to the program's process group.
 const END_WITH_PARENT: &str =
     r#"exec 3<&0 </dev/null; (read -r line <&3; kill -TERM 0) >/dev/null 2>&1 & exec "$@" 3<&-"#;
 

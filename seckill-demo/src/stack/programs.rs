@@ -116,7 +116,7 @@ impl ProcessSpecFactory {
     }
 
     fn program(&self, name: &'static str, file: &str) -> ProcessSpec {
-        // That module reports the end of a broker's outage.
+        // `inbound` logs at the level info that a broker is reachable again.
         let levels = std::env::var("RUST_LOG").unwrap_or("warn,mq_client::client::inbound=info".into());
         ProcessSpec::new(name, self.bin.join(file)).env("RUST_LOG", levels)
     }
@@ -182,7 +182,7 @@ impl ProcessSpecFactory {
         ]))
     }
 
-    /// A further broker name, with the settings and the name server of [`Self::broker`].
+    /// A further broker, with the settings and the name server of [`Self::broker`].
     pub(super) fn other_broker(&self, name: &'static str, port: u16) -> ProcessSpec {
         let [conf, store] = ["broker.conf", name].map(|file| self.file(file).display().to_string());
         self.mq(name).args(["broker", "-c", &conf, "--store", &store, "--set", &format!("brokerName={name}")]).args([
@@ -193,7 +193,8 @@ impl ProcessSpecFactory {
         ])
     }
 
-    /// Lets the launcher beside the services create their topics, because the benchmark also runs other versions.
+    /// Creates the topics with the `seckill-demo` binary next to the services. The benchmark also runs older versions
+    /// of the shop, which may need other topics.
     pub(super) async fn prepare_topics(&self, orders_per_second: u32) -> Result<()> {
         let mut command = child_command(self.bin.join("seckill-demo"));
         command.args(["prepare", "topics", "--orders-per-second", &orders_per_second.to_string()]);

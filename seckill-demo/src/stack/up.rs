@@ -28,7 +28,7 @@ use super::ready::ReadinessProbe;
 use super::shell_commands::ExampleCommandContext;
 
 const BROKER_SETTINGS: &str = "brokerName=broker-a\nmappedFileSizeCommitLog=67108864\n";
-/// The broker names after the first. Each is also the name of its part and of its store.
+/// The names of the brokers after the first. Each is also the name of the broker's process and of its store.
 const OTHER_BROKERS: [&str; 4] = ["broker-b", "broker-c", "broker-d", "broker-e"];
 /// How often the parts are checked for a restart.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,7 +45,7 @@ pub struct StackOptions {
     /// A running name server. Without one, the stack starts its own, with a broker.
     pub name_server: Option<SocketAddr>,
     pub nodes: BrokerNodeCount,
-    /// The number of broker names. More than one need the stack's own broker, with one node.
+    /// The number of brokers. It must be 1 with an external broker or a replica group.
     pub brokers: usize,
     /// More lines for the `broker.conf` of the stack's own broker.
     pub broker_settings: String,
@@ -82,7 +82,7 @@ pub struct TimeToPay {
 impl TimeToPay {
     /// Short enough to wait for, and long enough to pay on a busy machine.
     pub const FOR_PROGRAMS: Self = Self { seconds: 30 };
-    /// Long enough to read the page.
+    /// Long enough for a visitor to read the page before paying.
     pub const FOR_PEOPLE: Self = Self { seconds: 120 };
 }
 
@@ -208,7 +208,7 @@ impl ShopProcessStack {
         Ok(stack)
     }
 
-    /// Starts further broker names, and waits until all are registered, so that each gets the topics.
+    /// Starts further brokers, and waits until all are registered, so that each gets the topics.
     async fn add_brokers(&mut self, names: &[&'static str]) -> Result<()> {
         let mut parts = Vec::new();
         for (number, name) in (1_u16..).zip(names) {

@@ -59,7 +59,7 @@ func (b *Broker) applyDefaults() error {
 	return nil
 }
 
-// validate returns the addresses.
+// validate rejects incomplete or insecure settings, and returns the parsed addresses.
 func (b *Broker) validate() ([]resolver.Address, error) {
 	if (b.AccessKey == "") != (b.SecretKey == "") {
 		return nil, errors.New("credentials need both AccessKey and SecretKey, or MQ_ACCESS_KEY and MQ_SECRET_KEY")

@@ -120,7 +120,7 @@ func (c *Consumer[T]) join(ctx context.Context, options ...grpc.CallOption) erro
 	return c.heartbeat(ctx)
 }
 
-// joinWhenAvailable also returns when ctx is cancelled.
+// joinWhenAvailable tries to join the consumer group until that succeeds or ctx is cancelled.
 func (c *Consumer[T]) joinWhenAvailable(ctx context.Context) {
 	for err := c.join(ctx); err != nil && ctx.Err() == nil; err = c.join(ctx) {
 		c.config.Logger.Warn("checkback: consumer waits for the broker", "error", err)
@@ -213,7 +213,8 @@ func (c *Consumer[T]) deliver(ctx context.Context, message *wire.Message, handle
 		c.acknowledge(message)
 	case errors.Is(err, ErrDatabaseUnavailable):
 		c.config.Logger.Warn("checkback: message waits for the database", "error", err)
-		// Another member may reach the database. This worker must not take the message again before it does, too.
+		// Return the message, because another consumer may still reach the database. This worker receives nothing until its
+		// own connection works again.
 		c.hide(message, outageBackoff, true)
 		for sleep(ctx, outageBackoff) && !c.inbox.isAnyShardAvailable(ctx) {
 		}
@@ -234,7 +235,7 @@ func (c *Consumer[T]) handle(ctx context.Context, message *wire.Message, handler
 	return c.inbox.Handle(ctx, newDelivery(message), handler)
 }
 
-// hide makes the message invisible for duration from now. With suspend, the end of that time uses up no attempt.
+// hide makes the message invisible for duration from now. With suspend, the redelivery does not count as a retry.
 func (c *Consumer[T]) hide(message *wire.Message, duration time.Duration, suspend bool) {
 	system := message.GetSystemProperties()
 	request := &wire.ChangeInvisibleDurationRequest{

@@ -19,7 +19,7 @@ const (
 	stepTimeout = 10 * time.Second
 	// rollbackTimeout limits the wait for a transaction whose context has ended.
 	rollbackTimeout = time.Second
-	// maxFailedSessions is above any pool's size. The server has to find further lost sessions itself.
+	// maxFailedSessions limits the sessions that wait to be killed. Further ones are left to the server's own timeouts.
 	maxFailedSessions = 1024
 )
 
@@ -43,7 +43,8 @@ type database[T any] struct {
 	pool    DBAdapter[T]
 	dialect Dialect
 	config  InboxConfig
-	// failedSessions has the labels of failed transactions. If its connection was lost, one still locks its inbox row.
+	// failedSessions has the labels of failed transactions. After a lost connection, the session may live on in the server
+	// and keep its inbox row locked, which blocks the redelivery.
 	failedSessions chan int64
 	rejectsLabels  atomic.Bool
 	// outageStart is nil while the database is available.
@@ -118,7 +119,8 @@ func (d *database[T]) addFailedSession(label int64) {
 	}
 }
 
-// endFailedSessions keeps a label until a server has responded to it. A rejection is a response, too.
+// endFailedSessions kills the server sessions of failed transactions. If the server does not respond, the label is kept for
+// the next call. If it responds with an error, such as a missing privilege, the label is dropped.
 func (d *database[T]) endFailedSessions(ctx context.Context) error {
 	for {
 		select {
@@ -168,7 +170,7 @@ func (d *database[T]) probe(ctx context.Context) error {
 	err := d.endFailedSessions(ctx)
 	if err == nil {
 		err = d.step(ctx, func(ctx context.Context, tx TxAdapter) error {
-			// No row has an empty group.
+			// This UPDATE matches no row, because no group is empty. It still fails on a read-only server.
 			empty := []byte{}
 			_, err := tx.Exec(ctx, dialects[d.dialect].raiseInboxBorn, 0, empty, empty, empty, empty)
 			return err

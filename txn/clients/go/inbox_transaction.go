@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// recentAge is the age below which a message is after every horizon, so that its delivery needs no query.
+// recentAge is the age below which cleanup cannot have deleted a message's inbox row, so the horizon is not queried.
 const recentAge = time.Hour
 
 // A conflict is no fault of the message, so its transaction runs again after a random pause that doubles.
@@ -56,7 +56,7 @@ func (d *database[T]) handle(ctx context.Context, delivery Delivery, handler Han
 	}
 }
 
-// run fails after the timeout, also if the handler has not noticed it.
+// run calls the handler. It fails if the timeout has expired, even if the handler returns nil.
 func (d *database[T]) run(ctx context.Context, tx T, delivery Delivery, handler Handler[T]) error {
 	if d.config.Timeout > 0 {
 		var cancel context.CancelFunc
@@ -83,7 +83,8 @@ func (d *database[T]) commit(ctx context.Context, row inboxRow, effect func(cont
 		if inserted == 0 {
 			return nil
 		}
-		// This comes after the insert: a cleaner that made room for it has raised the horizon before.
+		// Cleanup raises the horizon before it deletes rows. So if the insert succeeded only because the message's old row
+		// was deleted, a check after the insert sees the new horizon.
 		if err := d.requireNoHorizon(ctx, adapter, row); err != nil {
 			return err
 		}
@@ -161,7 +162,7 @@ func (d *database[T]) requireNoHorizon(ctx context.Context, tx TxAdapter, row in
 		"to handle it anyway, set allow_until_ms in checkback_inbox_horizon", ErrTooOld, bornMs, horizonMs)
 }
 
-// readBack proves the effect. A commit can report success although the database rolled back.
+// readBack checks that the inbox row exists, because a commit can report success although the database rolled back.
 func (d *database[T]) readBack(ctx context.Context, row inboxRow, duplicate bool) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -171,7 +172,7 @@ func (d *database[T]) readBack(ctx context.Context, row inboxRow, duplicate bool
 	// A proxy may have sent that query to a replica that lags. It sends a transaction that writes to the primary.
 	if errors.Is(err, sql.ErrNoRows) || (err == nil && bornMs < row.born.UnixMilli()) {
 		err = d.step(ctx, func(ctx context.Context, tx TxAdapter) error {
-			// The row must stay until the horizon has passed the youngest copy of the message.
+			// A resent message has a later born time. Raising born_ms keeps the row until that duplicate has expired, too.
 			if _, err := tx.Exec(ctx, statements.raiseInboxBorn, append([]any{row.born.UnixMilli()}, row.primaryKey[:]...)...); err != nil {
 				return err
 			}
@@ -186,7 +187,7 @@ func (d *database[T]) readBack(ctx context.Context, row inboxRow, duplicate bool
 	case !errors.Is(err, sql.ErrNoRows):
 		return d.reportOutage(fmt.Errorf("read the inbox row back: %w", err))
 	case duplicate && d.dialect == PostgreSQL:
-		// No other row prevented the insert, so its condition did.
+		// The insert wrote nothing although there is no duplicate, so its durability condition was false.
 		return ErrNotDurable
 	default:
 		return errors.New("the inbox row is missing after the commit: the handler must return every SQL error")

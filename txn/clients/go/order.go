@@ -15,13 +15,14 @@ import (
 )
 
 const (
-	// routeLifetime is the time after which new keys also go to a broker that was added.
+	// routeLifetime is how long a topic's route is cached. After it, new order keys can go to a newly added broker.
 	routeLifetime = 30 * time.Second
 	// maxRoutes limits the cache of a service that computes the names of its topics.
 	maxRoutes = 1024
 )
 
-// insertOrderedMarker inserts the marker as the last of its order key, and adds its position to properties.
+// insertOrderedMarker locks the order key's row, inserts the marker, and records it as the key's latest message. It adds
+// the key, its queue and its previous message to properties.
 func (p *brokerBackend) insertOrderedMarker(ctx context.Context, tx TxAdapter, id uuid.UUID, message Message, properties map[string]string) error {
 	primaryKey := []any{[]byte(p.group), []byte(message.Topic), []byte(message.OrderKey)}
 	hour := unixMillis(id) / time.Hour.Milliseconds()
@@ -104,7 +105,8 @@ func (c *routeCache) remove(topic string) {
 	delete(c.byTopic, topic)
 }
 
-// writableQueues ignores the route's ids. A route numbers read-only queues first, but the writable ones start at 0.
+// writableQueues numbers each master's writable queues from 0, as the broker stores them. The ids in a gRPC route differ
+// from those, because a route numbers read-only queues first.
 func writableQueues(queues []*wire.MessageQueue) []string {
 	var homes []string
 	counts := map[string]int{}

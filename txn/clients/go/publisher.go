@@ -189,7 +189,7 @@ func (p *brokerBackend) insertMarker(ctx context.Context, tx TxAdapter, id uuid.
 	return ErrNotDurable
 }
 
-// readDatabaseID also proves that a checker has registered the group.
+// readDatabaseID returns the id of the transaction's database. It fails unless a checker has registered the group there.
 func (p *brokerBackend) readDatabaseID(ctx context.Context, tx TxAdapter) ([]byte, error) {
 	var id []byte
 	err := tx.QueryRow(ctx, selectDatabaseID).Scan(&id)

@@ -87,7 +87,8 @@ type addressList struct {
 	rotations atomic.Int64
 }
 
-// rotate connects again, starting at the next address, unless the count of rotations has changed. Open calls finish.
+// rotate reconnects, starting at the next address, and lets open calls finish. rotations is the count that the caller read
+// before its failed call, so calls that fail together rotate only once.
 func (l *addressList) rotate(rotations int64) {
 	if len(l.all) == 1 || !l.rotations.CompareAndSwap(rotations, rotations+1) {
 		return
@@ -156,7 +157,7 @@ func (t *transport) call(
 		err = fmt.Errorf("no broker was reached: start one with `mq up`, or check Broker.Address, CHECKBACK_BROKER and TLS (%w)", err)
 	}
 	if err != nil {
-		// gRPC's error does not match the context's.
+		// gRPC does not wrap the context's error. Joining it lets callers use errors.Is(err, context.Canceled).
 		return fmt.Errorf("%s at %s: %w", method, t.address, errors.Join(err, ctx.Err()))
 	}
 	if err := requireOK(response.GetStatus()); err != nil {
@@ -219,7 +220,7 @@ func requireOK(status *wire.Status) error {
 	return nil
 }
 
-// isBrokerOutage tells a failure that may pass from a mistake in the configuration.
+// isBrokerOutage is true for a transient failure, and false for a configuration error such as an untrusted certificate.
 func isBrokerOutage(err error) bool {
 	var response statusError
 	if errors.As(err, &response) {

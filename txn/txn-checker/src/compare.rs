@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use mq_admin::{Admin, Master};
 use mq_client::{ClientOptions, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis, property};
 use mq_protocol::body::{TxnSelector, TxnState};
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::topic;
 use txn_sdk::{CheckedDatabaseOptions, CommittedMarker, MarkerList, TransactionId};
 
@@ -52,7 +52,7 @@ pub(crate) struct CompareArguments {
     /// Compare the transactions that began before this time [default: now].
     #[arg(long, value_name = "TIME")]
     until: Option<Timestamp>,
-    /// A removed broker name that was drained before --since, so that it had none of these transactions. Can be repeated.
+    /// A removed broker that was drained before --since, so that it had none of these transactions. Can be repeated.
     #[arg(long, value_name = "NAME")]
     ignore_removed: Vec<String>,
 }
@@ -103,7 +103,7 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     let masters = Box::pin(admin.require_all_masters()).await;
     let masters = masters.context("nothing was compared, because a broker cannot be asked")?;
     let mut removed = Box::pin(admin.cluster_view()).await?.names;
-    removed.retain(|name, record| record.state == NameState::Removed && !ignore_removed.contains(name));
+    removed.retain(|name, record| record.state == BrokerState::Removed && !ignore_removed.contains(name));
     let removed: Vec<String> = removed.into_keys().collect();
     let mut found = BrokerTransactions::default();
     for master in &masters {
@@ -310,7 +310,7 @@ fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String], r
     );
     ensure!(
         removed.is_empty(),
-        "THE LIST IS NOT RELIABLE: the transactions of removed broker names ({}) are listed as lost, and their phantoms are \
+        "THE LIST IS NOT RELIABLE: the transactions of removed brokers ({}) are listed as lost, and their phantoms are \
          missing. Choose a --since after their drain, and pass --ignore-removed for each",
         removed.join(", ")
     );

@@ -90,7 +90,10 @@ fn read(path: &Path, create_tables: bool) -> Result<Vec<ConfiguredDatabase>> {
         ensure!(databases.iter().all(|other| other.options.name != name), "two databases have the name {name}");
         let pool = section.pool().with_context(|| name.clone())?;
         let DatabaseSection { groups, topics, consumer_groups, .. } = section;
-        ensure!(topics.is_empty() || !groups.is_empty(), "{name} has topics, so it needs groups");
+        ensure!(
+            topics.is_empty() || !groups.is_empty(),
+            "{name} has topics, so it needs groups: list its producer groups"
+        );
         let options = CheckedDatabaseOptions { name, groups, topics, consumer_groups, create_tables };
         databases.push(ConfiguredDatabase { pool, options });
     }

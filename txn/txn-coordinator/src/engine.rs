@@ -166,7 +166,7 @@ impl TransactionStateMachine {
         let ends_others = outcome == Outcome::Committed || outcome == Outcome::RolledBack && half.part.total > 1;
         let is_older =
             |slot: &TableSlot| self.table.get(*slot).half_messages().iter().all(|other| *other < half.offset);
-        let older = self.slot_by_key(&half.transaction, None).filter(|_| ends_others).filter(is_older);
+        let older = if ends_others { self.slot_by_key(&half.transaction, None).filter(is_older) } else { None };
         if let Some(slot) = older.or_else(|| self.slot_by_key(&half.transaction, Some(outcome))) {
             let open = self.table.get_mut(slot);
             open.add_done(done);
@@ -366,7 +366,10 @@ impl TransactionStateMachine {
     /// Restarts the count of checks, so that an outage parks nothing. The age limits how long a half message stays open
     /// that way.
     fn store_unavailable(&mut self, half: HalfOffset, age: std::time::Duration, now: UnixMillis) {
-        let Some(slot) = self.table.slot_of(half).filter(|_| age < self.rules.retention) else { return };
+        if age >= self.rules.retention {
+            return;
+        }
+        let Some(slot) = self.table.slot_of(half) else { return };
         let open = self.table.get_mut(slot);
         open.checks = 0;
         // The response may come before the result of the send is reported.

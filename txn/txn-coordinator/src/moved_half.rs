@@ -1,5 +1,6 @@
-//! An open half message that was stored again. Its record names its earlier places, so that a verdict for one of those
-//! finds it on every node and after a start. A log offset names one half message, even if a sender reuses its id.
+//! Tracks open half messages that were moved, that is, appended to the log again. The new record lists earlier log
+//! offsets of the message, so a verdict for an old offset still finds it, also on a replica or after a restart. Offsets
+//! are used because a sender may reuse a transaction id.
 
 use std::collections::HashMap;
 
@@ -15,9 +16,9 @@ use crate::types::HalfOffset;
 
 struct HalfOrigin {
     stored_at: UnixMillis,
-    /// The place that its sender knows.
+    /// The original log offset, which the producer's verdict refers to.
     first: LogOffset,
-    /// The place that a check in flight names.
+    /// The log offset before the last move, which the response to a check in flight refers to.
     previous: LogOffset,
 }
 
@@ -46,7 +47,7 @@ pub(crate) fn first_place(half: &StoredMessage) -> LogOffset {
 pub(crate) fn moved(half: &StoredMessage) -> Option<Message> {
     let first = first_place(half);
     let mut properties = half.message.parsed_properties();
-    // With a count it would pass for a resumed half message, or for one of Apache's renewals.
+    // With a check count, the record would be mistaken for a resumed half message or for a renewal by Apache's broker.
     properties.remove(name::TRANSACTION_CHECK_TIMES);
     properties.set(name::MOVED_FROM, format!("{} {} {}", first_stored_at(half).0, first.0, half.log_offset.0));
     let message = Message {
@@ -65,7 +66,7 @@ pub(crate) struct MovedHalfTable {
 }
 
 impl MovedHalfTable {
-    /// Notes a record of the half topic. A start reads them in any order.
+    /// Indexes the record if it is a moved half message. Recovery may pass the records in any order.
     pub(crate) fn note(&mut self, record: &StoredMessage) {
         let Some(origin) = origin(record) else { return };
         let half = HalfOffset::from(record.queue_offset);
@@ -76,7 +77,7 @@ impl MovedHalfTable {
         }
     }
 
-    /// Returns the verdict for the present place of its half message. `None`: that has not moved.
+    /// Rewrites a verdict to refer to the newest record of its half message. `None`: the message has not moved.
     pub(crate) fn redirect(&self, request: &EndRequest) -> Option<EndRequest> {
         let mut half = self.by_earlier_place.get(&request.log_offset)?;
         while let Some(later) = self.by_earlier_place.get(&self.places[half]) {
@@ -85,8 +86,8 @@ impl MovedHalfTable {
         Some(EndRequest { half: *half, log_offset: self.places[half], ..request.clone() })
     }
 
-    /// Reads a half message. It finds a moved one before that is committed: a verdict follows it in the log, and without
-    /// both the earlier record is open.
+    /// Reads a half message, even if its moved record is not visible yet. That is safe, because the verdict is appended
+    /// after the moved record: a crash that loses the record loses the verdict too, and the earlier record stays open.
     pub(crate) fn read(&self, store: &Store, half: HalfOffset) -> Result<Option<StoredMessage>, ReadError> {
         match self.places.get(&half) {
             Some(at) if *at >= store.visible() => store.scan_written(*at, |_| true).next().transpose(),

@@ -142,7 +142,10 @@ impl Coordinator {
     pub fn pending(&self, query: &PendingQuery) -> Page<PendingHalf> {
         let limit = query.limit.clamp(1, MAX_PAGE);
         let (mut rows, mut from, mut scan_budget) = (Vec::new(), Some(query.from), MAX_SCANNED);
-        while let Some(at) = from.filter(|_| rows.len() < limit && scan_budget > 0) {
+        while rows.len() < limit
+            && scan_budget > 0
+            && let Some(at) = from
+        {
             let batch = (limit - rows.len()).min(scan_budget);
             // A group is known by name and costs nothing; a topic is read from the disk.
             let scan_limit = if query.topic.is_some() { batch } else { scan_budget };
@@ -200,7 +203,9 @@ impl Coordinator {
     /// Lists the copies below `end` of the log that wait for an operator, at most `limit` of them.
     pub fn waiting_copies(&self, end: LogOffset, limit: usize) -> Result<Vec<ParkedHalf>, ReadError> {
         let (mut found, mut next) = (Vec::new(), self.first_waiting_copy());
-        while let Some(at) = next.filter(|_| found.len() < limit) {
+        while found.len() < limit
+            && let Some(at) = next
+        {
             match copy_at(&self.0.store, at) {
                 Ok(Some(copy)) if copy.log_offset < end => found.push(self.0.parked_row(&copy)),
                 Ok(_) => break,

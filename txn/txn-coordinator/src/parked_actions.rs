@@ -148,7 +148,7 @@ impl Coordinator {
         let (now, mut state) = (self.0.clock.now(), self.0.state.lock());
         let waiting = state.waiting(copy, &key, copies)?;
         let is_set = waiting.iter().any(|copy| part(copy).total > 1);
-        if let Some(half) = state.engine.half_messages_of(&key).first().filter(|_| is_set) {
+        if is_set && let Some(half) = state.engine.half_messages_of(&key).first() {
             return Err(ParkedActionError::OthersOpen(*half));
         }
         let (outcome, end) = match verdict {

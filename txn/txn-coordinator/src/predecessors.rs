@@ -126,7 +126,8 @@ impl CoordinatorInner {
                 walk.visited.extend(state.members(&records));
                 walk.steps.push(WalkStep::Commit(candidate.clone()));
                 walk.steps.extend(state.predecessors(&records)?.into_iter().rev().map(WalkStep::Visit));
-                // A blocked chain grows with each transaction. Try its blocker first, so that a commit need not read it all.
+                // While one predecessor cannot be published, each new transaction of its key lengthens the chain. Visit
+                // that known blocker first, so that the commit fails without reading the whole chain.
                 walk.steps.extend(state.engine.order_index().blocker_of(candidate.position).map(WalkStep::Visit));
             }
             WalkStep::Commit(candidate) => {

@@ -107,9 +107,9 @@ impl LogReplayTargets<'_> {
         let Some(key) = transaction_in(&copy.message) else { return };
         // Apache's copies do not say which half message they are of.
         let is_named = copy.message.prepared_transaction_offset != LogOffset::ZERO || half_in(&copy.message).is_some();
-        let half = match source_half(store, &copy.message).filter(|_| is_named) {
-            Some(half) => self.open_half(&half, now),
-            None => self.engine.half_messages_of(&key).first().copied(),
+        let half = match source_half(store, &copy.message) {
+            Some(half) if is_named => self.open_half(&half, now),
+            _ => self.engine.half_messages_of(&key).first().copied(),
         };
         half.into_iter().for_each(|half| self.decided(half, Outcome::Parked, copy, now));
     }

@@ -196,8 +196,9 @@ impl CoordinatorInner {
                     CheckSendResult::Throttled => continue,
                 };
                 state.history.record(now, half, what, by);
-                let is_worth_saving = schedule.is_worth_saving(after, step);
-                counts.extend(Some((half, after)).filter(|_| is_worth_saving && Some(after) != before));
+                if schedule.is_worth_saving(after, step) && Some(after) != before {
+                    counts.push((half, after));
+                }
             }
         }
         self.save_counts(&counts);

@@ -97,7 +97,7 @@ impl<'t> TxnProperties<'t> {
 
     /// Returns the part of a stored message, whose properties were checked before.
     pub(crate) fn part(&self) -> MessagePartNumber {
-        let part = self.part.filter(|_| self.shared_id.is_some()).and_then(MessagePartNumber::parse);
+        let part = if self.shared_id.is_some() { self.part.and_then(MessagePartNumber::parse) } else { None };
         part.unwrap_or(MessagePartNumber::WHOLE)
     }
 

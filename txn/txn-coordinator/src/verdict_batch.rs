@@ -85,7 +85,8 @@ impl CoordinatorInner {
                     && let Some(records) = self.records_to_publish(&state, named)?
                     && !state.predecessors(&records)?.is_empty()
                 {
-                    // The batch may have a predecessor's verdict. No plan may depend on another, which can fail alone.
+                    // Write the batch first, because it may hold a predecessor's verdict. In a shared append, that
+                    // verdict could fail while its successor is published.
                     self.write_verdicts(&mut state, &mut batch, &mut responses, now);
                     self.commit_predecessors(&mut state, &records, check, now)?;
                 }
@@ -173,7 +174,8 @@ impl CoordinatorInner {
         });
         if let (Ok(half), true) = (found, on_disk.is_ok()) {
             self.check_topics(state, half, check)?;
-            // The half message stays parked when a successor publishes its copy, but its commit is not contrary then.
+            // When a successor publishes a parked copy, the half message's outcome remains "parked". A late commit from
+            // its producer must not be rejected as a conflicting verdict.
             if request.verdict == Verdict::Commit
                 && state.engine.outcome(request.half) == Some(Outcome::Parked)
                 && state.history.is_published_by_successor(request.half)

@@ -1,5 +1,5 @@
-//! Brings a change of users, topics or groups to every broker name. One master writes it to the catalog, if the cluster
-//! has one. Otherwise every master gets it, once all have responded.
+//! Applies a change of users, topics or groups to every broker. If the cluster has a catalog, one master writes the
+//! change there and the others copy it. Otherwise the change is sent to every master, but only if all are reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,21 +21,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(crate) struct ChangePlan {
     pub(crate) recipients: Vec<Master>,
-    /// The broker names that get the change from the catalog instead.
+    /// The brokers that get no request, because they copy the change from the catalog.
     followers: Vec<String>,
     has_catalog: bool,
 }
 
 impl Admin {
-    /// Waits until every registered master has applied the catalog as far as any has now. Without a catalog it returns at
-    /// once. After 5 s it fails, and names the masters that are behind.
+    /// Waits until every registered master has applied the newest catalog version that any of them has now. Returns at
+    /// once if there is no catalog. Fails after 5 s, and lists the masters that are behind.
     pub async fn await_catalog(&self) -> Result<(), ClientError> {
-        let behind = self.names_behind(APPLY_TIMEOUT).await?;
+        let behind = self.brokers_behind(APPLY_TIMEOUT).await?;
         if behind.is_empty() { Ok(()) } else { Err(not_applied(&behind.join(", "))) }
     }
 
     /// Returns the registered masters that have not caught up with the others after `timeout`.
-    pub(crate) async fn names_behind(&self, timeout: Duration) -> Result<Vec<String>, ClientError> {
+    pub(crate) async fn brokers_behind(&self, timeout: Duration) -> Result<Vec<String>, ClientError> {
         let deadline = Instant::now() + timeout;
         let mut views = self.catalog_views().await?;
         let mut newest = BTreeMap::<String, u64>::new();
@@ -73,12 +73,12 @@ impl Admin {
         Ok(views)
     }
 
-    /// Fails if a broker name would miss the change.
+    /// Chooses the masters to which a change is sent. Fails if a broker would miss the change.
     pub(crate) async fn plan_change(&self) -> Result<ChangePlan, ClientError> {
         let mut views = self.catalog_views().await?;
         // Unreachable masters come last, because the others tell whether their cluster has a catalog.
         views.sort_by_key(|(_, view)| view.is_err());
-        let has_several_names =
+        let has_several_brokers =
             views.len() > 1 || views.iter().any(|(_, view)| view.as_ref().is_ok_and(|view| view.names.len() > 1));
         let mut plan = ChangePlan::default();
         let mut clusters_with_catalog = BTreeSet::new();
@@ -94,20 +94,20 @@ impl Admin {
             }
         }
         plan.has_catalog = !clusters_with_catalog.is_empty();
-        if !plan.has_catalog && (has_several_names || !self.brokers_without_master().await?.is_empty()) {
+        if !plan.has_catalog && (has_several_brokers || !self.brokers_without_master().await?.is_empty()) {
             plan.recipients = self.require_all_masters().await?;
         }
         Ok(plan)
     }
 
-    /// Plans a change through the first master that responds and has a catalog. The plan waits for no other name.
+    /// Plans a change through the first master that responds and has a catalog, without waiting for the other brokers.
     pub(crate) async fn plan_early_change(&self) -> Option<ChangePlan> {
         let command = Command::request(request::GET_CLUSTER_VIEW);
         let (master, _) = self.read_first::<ClusterView>(&command, |view| view.catalog.is_some()).await?;
         Some(ChangePlan { recipients: vec![master], followers: Vec::new(), has_catalog: true })
     }
 
-    /// Changes topics or groups on every broker name.
+    /// Changes topics or groups on every broker.
     pub(crate) async fn define(&self, command: &Command) -> Result<(), ClientError> {
         self.define_with(self.plan_change().await?, |_| command.clone()).await
     }
@@ -130,7 +130,8 @@ impl Admin {
         self.await_followers(plan, BrokerResults(results)).await.all().map(drop)
     }
 
-    /// Adds a result for each follower to those of the recipients, if all of these have succeeded.
+    /// Waits until the plan's followers have applied the change, and adds a result for each of them. Returns `results`
+    /// unchanged if a recipient has failed.
     pub(crate) async fn await_followers<T: Clone>(
         &self,
         plan: ChangePlan,
@@ -140,11 +141,11 @@ impl Admin {
         if plan.followers.is_empty() || rows.iter().any(|row| row.result.is_err()) {
             return BrokerResults(rows);
         }
-        let behind = self.names_behind(APPLY_TIMEOUT).await;
+        let behind = self.brokers_behind(APPLY_TIMEOUT).await;
         for broker in plan.followers {
             let result = match &behind {
                 Ok(behind) if behind.contains(&broker) => Err(not_applied(&broker)),
-                // A caller that has changed its own secret can no longer ask.
+                // A denial counts as success, because the change may have replaced the caller's own secret.
                 Err(error) if !is_denied_or_unsupported(error) => Err(error.clone()),
                 _ => rows[0].result.clone(),
             };

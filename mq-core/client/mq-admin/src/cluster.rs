@@ -1,4 +1,4 @@
-//! The broker names of a cluster as its masters know them, and the placement of a topic's keys on them.
+//! The brokers of a cluster as its masters know them, and the placement of a topic's keys on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use mq_client::{CallError, ClientError};
 use mq_protocol::body::{perm, to_json};
 use mq_protocol::cluster::{
-    ClusterView, KeyPlacement, NameRecord, NameState, ORDER_NAMESPACE, PlacementRequest, PlacementResponse,
+    BrokerRecord, BrokerState, ClusterView, KeyPlacement, ORDER_NAMESPACE, PlacementRequest, PlacementResponse,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -19,17 +19,17 @@ use crate::{Admin, Master, QueueProgress};
 const CONSUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before each look at the lag. The first one lets the sends that were admitted become visible.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
-/// Remoting clients read a static order every 30 s.
+/// How long remoting clients may still use a topic's old static order. They refresh their routes every 30 s.
 const ROUTE_REFRESH_TIME: Duration = Duration::from_secs(35);
 
 impl Admin {
-    /// Returns the names that the name servers or any reachable master know, and the registered masters. It has no
-    /// catalog cursor, because each name has its own.
+    /// Returns every broker that a name server or a reachable master knows, and the addresses of the registered
+    /// masters. The merged view has no catalog cursor, because each broker has its own.
     pub async fn cluster_view(&self) -> Result<ClusterView, ClientError> {
         Ok(self.read_views().await?.0)
     }
 
-    /// Returns the master of every name that is not removed. Fails with the names that cannot be reached.
+    /// Returns the master of every broker that is not removed. Fails with the brokers that cannot be reached.
     pub async fn require_all_masters(&self) -> Result<Vec<Master>, ClientError> {
         let (view, mut reached) = self.read_views().await?;
         let members: Vec<_> = view.members().map(|record| record.name.as_str()).collect();
@@ -37,7 +37,7 @@ impl Admin {
         let missing: Vec<_> = members.into_iter().filter(|name| reached.iter().all(|it| it.name != *name)).collect();
         if !missing.is_empty() {
             return Err(ClientError::Invalid(format!(
-                "{} has no master that responds, and this command needs every broker name; start it, or give it up with \
+                "{} has no master that responds, and this command needs every broker; start it, or give it up with \
                  `mq admin broker remove --accept-loss`",
                 missing.join(", ")
             )));
@@ -52,7 +52,7 @@ impl Admin {
     async fn read_views(&self) -> Result<(ClusterView, Vec<Master>), ClientError> {
         let clusters = self.clusters().await?;
         let mut view = ClusterView::default();
-        view.merge(clusters.broker_addr_table.keys().map(|name| NameRecord::active(name)));
+        view.merge(clusters.broker_addr_table.keys().map(|name| BrokerRecord::active(name)));
         let mut reached = Vec::new();
         let masters = Master::among(&clusters);
         let mut reads = Vec::new();
@@ -65,7 +65,7 @@ impl Admin {
             match result {
                 Ok(other) => view.merge(other.names.into_values()),
                 Err(ClientError::Call(error)) if is_unreachable(&error) => continue,
-                // Apache's brokers have no view. The caller's next request reports a denial.
+                // The master is reachable, but is Apache's or denies the request. The next request reports a denial.
                 Err(_) => {}
             }
             reached.push(master);
@@ -73,7 +73,7 @@ impl Admin {
         Ok((view, reached))
     }
 
-    /// Returns the topic's placement on each name that has one. Fails if a registered master does not respond.
+    /// Returns the topic's placement on each broker that has one. Fails if a registered master does not respond.
     pub async fn placements(&self, topic: &str) -> Result<BTreeMap<String, KeyPlacement>, ClientError> {
         let asked = PlacementRequest { topic: topic.to_owned(), put: None, pin: false };
         let mut placements = BTreeMap::new();
@@ -85,8 +85,8 @@ impl Admin {
         Ok(placements)
     }
 
-    /// Pins the topic's keys to the names that have it now, unless they are pinned. Fails if that needs a name which
-    /// cannot be reached.
+    /// Gives the topic a placement over its current queues, unless it has one, so that adding a broker later moves no
+    /// key. Fails if a broker that has to agree is unreachable.
     pub async fn pin_topic(&self, topic: &str) -> Result<(), ClientError> {
         let asked = PlacementRequest { topic: topic.to_owned(), put: None, pin: true };
         for master in self.masters().await? {
@@ -96,7 +96,7 @@ impl Admin {
     }
 
     /// Hashes the topic's keys over `list`, which also becomes its static order. Without a list it spreads them over all
-    /// active names that have the topic.
+    /// active brokers that have the topic.
     ///
     /// If keys move, the topic is read-only until it is consumed, and for 35 s more if it had a static order. This fails
     /// if consuming takes more than 60 s. After an interruption the topic may be read-only, and another call reopens it.
@@ -104,7 +104,7 @@ impl Admin {
         let masters = self.require_all_masters().await?;
         let view = self.cluster_view().await?;
         let mut configs = self.topic_configs(topic).await?;
-        configs.retain(|(master, _)| view.names.get(&master.name).is_some_and(|it| it.state == NameState::Active));
+        configs.retain(|(master, _)| view.names.get(&master.name).is_some_and(|it| it.state == BrokerState::Active));
         let queues = configs.iter().map(|(at, it)| (at.name.clone(), it.read_queue_nums.min(it.write_queue_nums)));
         let offered = queues.filter(|(_, queues)| *queues > 0).collect();
         let mut current = self.placements(topic).await?;
@@ -159,7 +159,7 @@ impl Admin {
         }
     }
 
-    /// `None`: every message of the topic is consumed.
+    /// Describes the topic's unconsumed messages for an error text. Returns `None` if there are none.
     async fn describe_lag(&self, topic: &str) -> Result<Option<String>, ClientError> {
         let mut groups = BTreeSet::new();
         for master in self.masters().await? {
@@ -180,7 +180,7 @@ impl Admin {
         Ok(None)
     }
 
-    /// Apache's brokers have no placements.
+    /// Sends a placement request, and returns the master's placement. Apache's brokers never have one.
     async fn placement_at(
         &self,
         master: &Master,

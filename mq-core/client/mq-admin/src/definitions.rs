@@ -1,4 +1,4 @@
-//! Compares the topics, groups and users of broker names, and copies topics and groups to one name.
+//! Compares the topics, groups and users of brokers, and copies topics and groups to one broker.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::catalog::is_denied_or_unsupported;
 use crate::topics::has_ordered_keys;
 use crate::{Admin, Master};
 
-/// The entries of one table on several broker names: by the entry's name, then by broker name.
+/// The topics, groups or users of several brokers: by the entry's name, then by broker name.
 type EntriesByName<T> = BTreeMap<String, BTreeMap<String, T>>;
 
 impl Admin {
-    /// Returns a sentence for each topic, placement, group and user that differs among the active broker names of a
-    /// cluster, and for each name that has no master or is behind the catalog. Users are compared without their secrets,
-    /// and only for a caller that may read them. Fails if a registered master does not respond.
+    /// Returns a sentence for each topic, placement, group and user that differs among the active brokers of a cluster,
+    /// and for each broker that has no master or is behind the catalog. Users are compared without their secrets, and
+    /// only for a caller that may read them. Fails if a registered master does not respond.
     pub async fn differences(&self) -> Result<Vec<String>, ClientError> {
         let mut clusters = BTreeMap::<String, Vec<Master>>::new();
         for master in self.masters_with_own_keys().await? {
@@ -35,7 +35,7 @@ impl Admin {
                 found.extend(difference(&format!("topic {name}"), &configs, masters));
                 if configs.values().any(has_ordered_keys) {
                     let placements = self.placements(&name).await?;
-                    // A name without a placement adopts that of the others.
+                    // A missing placement is no difference, because that broker will adopt the placement of the others.
                     found.extend(difference(&format!("the placement of topic {name}"), &placements, &[]));
                 }
             }
@@ -46,7 +46,7 @@ impl Admin {
                 found.extend(difference(&format!("user {name}"), &users, masters));
             }
         }
-        for name in self.names_behind(Duration::from_secs(1)).await? {
+        for name in self.brokers_behind(Duration::from_secs(1)).await? {
             found.push(format!("{name} has not applied the latest changes of the catalog"));
         }
         for name in self.brokers_without_master().await? {
@@ -55,8 +55,8 @@ impl Admin {
         Ok(found)
     }
 
-    /// Gives the broker name `to` the topics, queues and groups of `from` that it lacks. With `None` it gets those on which
-    /// all other names of its cluster agree, and the result has a sentence for each of the rest.
+    /// Copies the topics, queues and groups that broker `to` lacks from broker `from`. Without `from`, it copies those
+    /// on which all other brokers of the cluster agree, and returns a sentence for each one that it skips.
     ///
     /// Fails if one of these masters does not respond. It can be repeated.
     pub async fn copy_definitions(&self, from: Option<&str>, to: &str) -> Result<Vec<String>, ClientError> {
@@ -173,7 +173,7 @@ fn add<T>(entries: &mut EntriesByName<T>, master: &Master, table: impl IntoItera
     }
 }
 
-/// Says where an entry is missing among the `expected` masters, or else between which names it differs.
+/// Says where an entry is missing among the `expected` masters, or else between which brokers it differs.
 fn difference<T: PartialEq>(what: &str, by_broker: &BTreeMap<String, T>, expected: &[Master]) -> Option<String> {
     let names = expected.iter().map(|master| master.name.as_str());
     let missing: Vec<&str> = names.filter(|name| !by_broker.contains_key(*name)).collect();
@@ -190,7 +190,7 @@ fn group_difference(
     configs: &BTreeMap<String, SubscriptionGroupConfig>,
     expected: &[Master],
 ) -> Option<String> {
-    // Consumers create such a group only where they read.
+    // A group with default settings may be missing on some brokers, because consumers create it only where they read.
     if configs.values().all(has_default_settings) {
         return None;
     }

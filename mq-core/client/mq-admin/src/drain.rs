@@ -1,11 +1,11 @@
-//! Adds, drains and removes broker names. The drained master does the work, so every method can be interrupted and
+//! Adds, drains and removes brokers. The drained master does the work, so every method can be interrupted and
 //! called again.
 
 use std::time::Duration;
 
 use mq_client::ClientError;
 use mq_protocol::body::{self, TopicConfigList};
-use mq_protocol::cluster::{ClusterView, KeyPlacement, NameRecord, NameState, ORDER_NAMESPACE};
+use mq_protocol::cluster::{BrokerRecord, BrokerState, ClusterView, KeyPlacement, ORDER_NAMESPACE};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::drain::{DrainCommand, DrainOptions, DrainReport, with_successor};
@@ -13,34 +13,36 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Admin, Master};
 
-/// The processes of an added name may still be starting.
+/// How long to wait for an added broker, whose processes may still be starting.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Allows for a failover of the other names.
+/// How long all masters may take to learn a broker's new state. It leaves time for a failover.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
-    /// Gives a new name the topics and groups on which the other names agree, and the rate of each group. With
+    /// Gives a new broker the topics and groups on which the other brokers agree, and the rate of each group. With
     /// `replicas` it first creates the replica group, if that is missing. Returns the definitions that it has skipped.
     ///
     /// # Errors
-    /// If the name has no master within two minutes, or was drained before.
+    /// If the broker has no master within two minutes, or was drained before.
     pub async fn add_broker(&self, name: &str, replicas: Option<usize>) -> Result<Vec<String>, ClientError> {
         if let Some(replicas) = replicas {
             Box::pin(self.bootstrap_group(name, replicas, START_TIMEOUT)).await?;
             Box::pin(self.wait_in_sync(name, replicas, START_TIMEOUT)).await?;
         }
         let deadline = Instant::now() + START_TIMEOUT;
-        while let Err(error) = self.master_of_name(name).await {
+        while let Err(error) = self.master_of_broker(name).await {
             if error.is_denied() || Instant::now() >= deadline {
                 return Err(error);
             }
             sleep(POLL_INTERVAL).await;
         }
-        if state_of(&self.cluster_view().await?, name).is_some_and(NameState::has_moved) {
-            return Err(ClientError::Invalid(format!("{name} was drained and is never used again; choose a new name")));
+        if state_of(&self.cluster_view().await?, name).is_some_and(BrokerState::has_moved) {
+            return Err(ClientError::Invalid(format!(
+                "{name} was drained and is never used again; add a broker with another name"
+            )));
         }
-        Box::pin(self.wait_until_known(name, NameState::Active)).await?;
+        Box::pin(self.wait_until_known(name, BrokerState::Active)).await?;
         Box::pin(self.await_catalog()).await?;
         let skipped = Box::pin(self.copy_definitions(None, name)).await?;
         Box::pin(self.copy_rates()).await?;
@@ -50,7 +52,7 @@ impl Admin {
     /// Gives the successor the topics and groups that it lacks, and starts the drain. It does not wait for its end.
     ///
     /// # Errors
-    /// If another name drains, or if the successor is not active or has other timer settings.
+    /// If another broker drains, or if the successor is not active or has other timer settings.
     pub async fn start_drain(&self, name: &str, mut options: DrainOptions) -> Result<(), ClientError> {
         let own = self.drain_report(name).await?.record;
         let successor = match own.successor {
@@ -64,7 +66,7 @@ impl Admin {
         self.change_drain(name, &DrainCommand::Start(options)).await
     }
 
-    /// Makes a draining name active again.
+    /// Makes a draining broker active again.
     ///
     /// # Errors
     /// If its keys have moved.
@@ -72,52 +74,53 @@ impl Admin {
         self.change_drain(name, &DrainCommand::Cancel).await
     }
 
-    /// Returns what the removal of a name would lose, in any state. Apache's brokers do not support it.
+    /// Returns what would be lost if the broker were removed now. No drain needs to run. Apache's brokers reject this.
     pub async fn drain_report(&self, name: &str) -> Result<DrainReport, ClientError> {
-        self.read(&self.master_of_name(name).await?, Command::request(request::GET_DRAIN_REPORT)).await
+        self.read(&self.master_of_broker(name).await?, Command::request(request::GET_DRAIN_REPORT)).await
     }
 
-    /// Removes a drained name for good. Its processes may be stopped afterwards.
+    /// Removes a drained broker for good. Its processes may be stopped afterwards.
     ///
     /// # Errors
-    /// If anything would be lost, or if another name does not learn of the removal within 30 s.
+    /// If anything would be lost, or if another broker does not learn of the removal within 30 s.
     pub async fn remove_broker(&self, name: &str) -> Result<(), ClientError> {
-        if state_of(&self.cluster_view().await?, name) != Some(NameState::Removed) {
+        if state_of(&self.cluster_view().await?, name) != Some(BrokerState::Removed) {
             self.change_drain(name, &DrainCommand::Remove).await?;
         }
-        Box::pin(self.wait_until_known(name, NameState::Removed)).await
+        Box::pin(self.wait_until_known(name, BrokerState::Removed)).await
     }
 
-    /// Removes a dead name, and gives up all its messages. `successor` inherits its keys, and gets the queues that
+    /// Removes a dead broker, and gives up all its messages. `successor` inherits its keys, and gets the queues that
     /// placements and static orders list for them.
     ///
     /// # Errors
-    /// If a replica of the name runs, or if its keys have moved to another successor.
+    /// If a replica of the broker runs, or if its keys have moved to another successor.
     pub async fn remove_lost_broker(&self, name: &str, successor: &str) -> Result<(), ClientError> {
         let controller = Box::pin(self.find_controller()).await?;
         let group = controller.and_then(|mut controller| controller.groups.remove(name)).unwrap_or_default();
         if !group.alive.is_empty() || self.clusters().await?.broker_addr_table.contains_key(name) {
             return Err(ClientError::Invalid(format!(
-                "a replica of {name} runs; drain the name, or stop all its replicas"
+                "a replica of {name} runs; drain the broker, or stop all its replicas"
             )));
         }
         let mut view = self.cluster_view().await?;
         let record = lost_record(&view, name, successor)?;
-        let master = self.master_of_name(successor).await?;
+        let master = self.master_of_broker(successor).await?;
         view.merge([record.clone()]);
         Box::pin(self.add_owned_queues(&view, &master)).await?;
-        // The successor passes the record on to the other names.
+        // The successor passes the record on to the other brokers.
         let command = Command::request(request::PUT_NAME_RECORD).with_body(body::to_json(&record));
         self.call(&master, command).await?;
         for (topic, list) in self.kv(ORDER_NAMESPACE).await? {
-            // An interrupted call may have changed only the name server from which the lists come.
+            // Unchanged lists are written too, because an interrupted call may have updated only one name server.
             let list = with_successor(&list, name, successor).unwrap_or(list);
             self.put_kv(ORDER_NAMESPACE, &topic, &list).await?;
         }
         Box::pin(self.remove_broker(name)).await
     }
 
-    /// Gives a master the queues of the keys that it owns in this view.
+    /// Creates the queues that `owner` lacks for the keys that it has inherited. For example, the successor of `a`
+    /// needs eight queues of a topic whose placement lists `a:8`.
     async fn add_owned_queues(&self, view: &ClusterView, owner: &Master) -> Result<(), ClientError> {
         let mut masters = self.masters().await?;
         masters.retain(|master| master.cluster == owner.cluster);
@@ -141,17 +144,17 @@ impl Admin {
         self.call(owner, Command::request(request::UPDATE_AND_CREATE_TOPIC_LIST).with_body(body)).await.map(drop)
     }
 
-    async fn master_of_name(&self, name: &str) -> Result<Master, ClientError> {
+    async fn master_of_broker(&self, name: &str) -> Result<Master, ClientError> {
         Ok(Box::pin(self.masters_named(Some(name))).await?.remove(0))
     }
 
     async fn change_drain(&self, name: &str, command: &DrainCommand) -> Result<(), ClientError> {
         let command = Command::request(request::CHANGE_DRAIN).with_body(body::to_json(command));
-        self.call(&self.master_of_name(name).await?, command).await.map(drop)
+        self.call(&self.master_of_broker(name).await?, command).await.map(drop)
     }
 
-    /// Waits until the masters know that `name` has reached `state`. A name without a master learns it when it starts.
-    async fn wait_until_known(&self, name: &str, state: NameState) -> Result<(), ClientError> {
+    /// Waits until all masters know that broker `name` has reached `state`. A stopped broker learns it when it starts.
+    async fn wait_until_known(&self, name: &str, state: BrokerState) -> Result<(), ClientError> {
         let deadline = Instant::now() + VIEW_TIMEOUT;
         while let Err(error) = self.check_known(name, state).await {
             if Instant::now() >= deadline {
@@ -162,16 +165,16 @@ impl Admin {
         Ok(())
     }
 
-    async fn check_known(&self, name: &str, state: NameState) -> Result<(), ClientError> {
+    async fn check_known(&self, name: &str, state: BrokerState) -> Result<(), ClientError> {
         let command = Command::request(request::GET_CLUSTER_VIEW);
         let views = self.read_all::<ClusterView>(&command, &[response::REQUEST_CODE_NOT_SUPPORTED]).await?;
-        // The name servers may also have other clusters, which never learn of the name.
+        // The name servers may also have other clusters, which never learn of the broker.
         let cluster = views.iter().find(|(_, view)| view.names.contains_key(name)).map(|(master, _)| &master.cluster);
         for (master, view) in &views {
             if cluster.is_none_or(|cluster| *cluster == master.cluster) && state_of(view, name) < Some(state) {
                 let behind = &master.name;
                 return Err(ClientError::Invalid(format!(
-                    "{behind} has not learnt the state of {name}; run the command again"
+                    "{behind} does not know the new drain state of {name}; run the command again"
                 )));
             }
         }
@@ -179,20 +182,22 @@ impl Admin {
     }
 }
 
-fn state_of(view: &ClusterView, name: &str) -> Option<NameState> {
+fn state_of(view: &ClusterView, name: &str) -> Option<BrokerState> {
     view.names.get(name).map(|record| record.state)
 }
 
-/// Verifies the `wanted` successor, or returns the active name with the fewest predecessors.
+/// Verifies the `wanted` successor, or returns the active broker with the fewest predecessors.
 fn choose_successor(view: &ClusterView, name: &str, wanted: Option<&str>) -> Result<String, ClientError> {
     let is_eligible = |other: &str| {
-        other != name && state_of(view, other) == Some(NameState::Active) && wanted.is_none_or(|wanted| wanted == other)
+        other != name
+            && state_of(view, other) == Some(BrokerState::Active)
+            && wanted.is_none_or(|wanted| wanted == other)
     };
     let owned_names = |owner: &str| view.names.keys().filter(|other| view.resolve(other) == owner).count();
     let found = view.masters.keys().filter(|other| is_eligible(other)).min_by_key(|other| owned_names(other));
     found.cloned().ok_or_else(|| {
         ClientError::Invalid(format!(
-            "the successor of {name} must be another active name with a master; see `mq admin cluster status`"
+            "the successor of {name} must be another active broker with a master; see `mq admin cluster status`"
         ))
     })
 }
@@ -203,9 +208,9 @@ fn inherited_queues(view: &ClusterView, lists: &[KeyPlacement], owner: &str) -> 
     segments.filter(|(name, _)| name != owner && view.resolve(name) == owner).map(|(_, queues)| *queues).max()
 }
 
-fn lost_record(view: &ClusterView, name: &str, successor: &str) -> Result<NameRecord, ClientError> {
+fn lost_record(view: &ClusterView, name: &str, successor: &str) -> Result<BrokerRecord, ClientError> {
     let Some(known) = view.names.get(name) else {
-        return Err(ClientError::Invalid(format!("no broker knows the name {name}; check its spelling")));
+        return Err(ClientError::Invalid(format!("the cluster has no broker {name}; check its spelling")));
     };
     let owner = view.resolve(name);
     if known.state.has_moved() && owner != successor {
@@ -214,7 +219,7 @@ fn lost_record(view: &ClusterView, name: &str, successor: &str) -> Result<NameRe
         )));
     }
     let successor = Some(choose_successor(view, name, Some(successor))?);
-    Ok(NameRecord { name: name.to_owned(), version: known.version + 1, state: NameState::Removed, successor })
+    Ok(BrokerRecord { name: name.to_owned(), version: known.version + 1, state: BrokerState::Removed, successor })
 }
 
 #[cfg(test)]
@@ -224,8 +229,13 @@ mod tests {
     /// `a` has moved to `b`, and `e` is dead.
     fn view() -> ClusterView {
         let mut view = ClusterView::default();
-        view.merge(["b", "c", "d", "e"].map(NameRecord::active));
-        view.merge([NameRecord { name: "a".into(), version: 2, state: NameState::Moved, successor: Some("b".into()) }]);
+        view.merge(["b", "c", "d", "e"].map(BrokerRecord::active));
+        view.merge([BrokerRecord {
+            name: "a".into(),
+            version: 2,
+            state: BrokerState::Moved,
+            successor: Some("b".into()),
+        }]);
         view.masters.extend(["a", "b", "c", "d"].map(|name| (name.to_owned(), String::new())));
         view
     }

@@ -45,7 +45,7 @@ pub struct GroupProgress {
     pub queues: Vec<QueueProgress>,
     /// Messages a second, over the last minute.
     pub rate: f64,
-    /// The topic whose rows are no queues, but the sums of the group's lite topics on each broker.
+    /// The parent of the group's lite topics. Each of its rows sums the lite topics of one broker, and is not a queue.
     pub lite_parent: Option<String>,
 }
 

@@ -99,8 +99,8 @@ impl Admin {
         Ok(masters)
     }
 
-    /// Returns the broker names that have only slaves, or that only the other brokers still know. Removed names are left out.
-    /// Whatever is gathered from [`Admin::masters`] lacks their share.
+    /// Returns the brokers that have only slaves, or that only the other brokers still know. Removed brokers are left
+    /// out. Whatever is gathered from [`Admin::masters`] lacks their share.
     pub async fn brokers_without_master(&self) -> Result<Vec<String>, ClientError> {
         let view = Box::pin(self.cluster_view()).await?;
         let without_master = view.members().filter(|record| !view.masters.contains_key(&record.name));

@@ -22,7 +22,7 @@ const PAGE_SIZE: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SearchStart {
     pub(crate) all_brokers: UnixMillis,
-    /// A later time for some broker names.
+    /// A later time for some brokers.
     pub(crate) by_broker: BTreeMap<String, UnixMillis>,
 }
 
@@ -83,7 +83,8 @@ impl Admin {
         for master in self.masters().await? {
             header.begin_timestamp = start.on(&master.name);
             match self.query(&master, &header).await {
-                // Tools try each name of a group's retry topic, and `%RETRY%G_T` needs a right on the group `G_T`.
+                // Callers try every possible name of a retry topic. A broker reads `%RETRY%G_T` as the topic of group
+                // `G_T`, and may deny it to a user of group `G`. So a denial counts only if the topic exists.
                 Err(error) if error.is_denied() && is_retry(topic) => {
                     let route = Box::pin(self.route(topic)).await;
                     if !matches!(route, Err(ClientError::Route(RouteError::NoTopic { .. }))) {

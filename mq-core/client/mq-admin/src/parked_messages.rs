@@ -103,7 +103,7 @@ impl<'a> ParkedHalfMessages<'a> {
             topic: self.topic.clone(),
         };
         let page = self.admin.transactions(self.master, &query).await?;
-        let waits = |half: HalfMessageRow| half.parked.filter(|_| half.state == TxnState::Parked);
+        let waits = |half: HalfMessageRow| if half.state == TxnState::Parked { half.parked } else { None };
         Ok((page.rows.into_iter().filter_map(waits).collect(), page.next))
     }
 }

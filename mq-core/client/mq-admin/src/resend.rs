@@ -49,7 +49,7 @@ pub struct DeadLetterIdentity {
 
 impl From<&ReceivedMessage> for DeadLetterIdentity {
     fn from(dead_letter: &ReceivedMessage) -> Self {
-        // Only one of equal dead letters is sent again, so all user properties count.
+        // Dead letters with the same identity are resent only once, so the hash must cover all user properties.
         let properties = dead_letter.properties.iter().map(|(name, value)| (&**name, &**value));
         Self {
             original_topic: dead_letter.original_topic().map(str::to_owned),

@@ -1,4 +1,4 @@
-//! The rate and the pause of a consumer group. Every broker name stores the whole rate, and the masters divide it.
+//! The rate and the pause of a consumer group. Every broker stores the whole rate, and the masters divide it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,28 +20,28 @@ use crate::{Admin, Master, QueueProgress};
 /// Operators pause a group in an incident, so the healthy brokers wait only this long for a master that hangs.
 const SLOW_MASTER_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The rate and the pause of a group on all broker names.
+/// The rate and the pause of a group on all brokers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupRateStatus {
     /// Messages a second. `None`: the group is unlimited.
     pub rate: Option<u32>,
-    /// The longest pause on any broker name. `None`: the group is not paused now.
+    /// The longest pause on any broker. `None`: the group is not paused now.
     pub pause: Option<Pause>,
-    /// The broker names that deliver during that pause. Pausing or resuming the group again fixes them.
+    /// The brokers that deliver during that pause. Pausing or resuming the group again fixes them.
     pub brokers_without_pause: Vec<String>,
     /// The messages that the group has not consumed.
     pub backlog: u64,
     /// How long the group needs for its backlog if no more messages arrive. `None`: the group has no
     /// rate, or its pause has no end.
     pub drain_time: Option<Duration>,
-    /// True if a broker name has another rate, or none. Setting the rate again fixes that.
+    /// True if a broker has another rate, or none. Setting the rate again fixes that.
     pub has_unequal_rates: bool,
 }
 
 impl Admin {
     /// Limits a group to `per_second` messages a second, however many consumers it has.
     ///
-    /// Fails if the rate is not positive, if the group does not exist, or if a broker name was not changed.
+    /// Fails if the rate is not positive, if the group does not exist, or if a broker was not changed.
     pub async fn set_group_rate(&self, group: &str, per_second: i64) -> Result<(), ClientError> {
         let Ok(rate @ 1..) = u32::try_from(per_second) else {
             return Err(ClientError::Invalid(format!(
@@ -53,7 +53,7 @@ impl Admin {
         self.change_attribute(group, set(RATE, rate)).await
     }
 
-    /// Sets the rate of every group again, so that an added broker name has it also if the group was not copied.
+    /// Sets the rate of every group again, so that an added broker also limits the groups that were not copied to it.
     pub(crate) async fn copy_rates(&self) -> Result<(), ClientError> {
         for (group, config) in self.groups().await? {
             if let Some(rate) = GroupThrottle::from_group(&config, mq_client::now()).rate {
@@ -63,14 +63,14 @@ impl Admin {
         Ok(())
     }
 
-    /// Removes a group's rate. Fails if the group does not exist, or if a broker name was not changed.
+    /// Removes a group's rate. Fails if the group does not exist, or if a broker was not changed.
     pub async fn clear_group_rate(&self, group: &str) -> Result<(), ClientError> {
         self.change_attribute(group, remove(RATE)).await
     }
 
     /// Stops all deliveries to a group until the given time, or else until [`Admin::resume_group`].
     ///
-    /// Fails if the time has passed, if the group does not exist, or if a broker name was not changed.
+    /// Fails if the time has passed, if the group does not exist, or if a broker was not changed.
     pub async fn pause_group(&self, group: &str, until: Option<UnixMillis>) -> Result<(), ClientError> {
         if until.is_some_and(|until| until <= mq_client::now()) {
             return Err(ClientError::Invalid(format!(
@@ -81,7 +81,7 @@ impl Admin {
         self.change_attribute(group, change).await
     }
 
-    /// Ends a group's pause, and keeps its rate. Fails if the group does not exist, or if a broker name was not changed.
+    /// Ends a group's pause, and keeps its rate. Fails if the group does not exist, or if a broker was not changed.
     pub async fn resume_group(&self, group: &str) -> Result<(), ClientError> {
         self.change_attribute(group, remove(PAUSED)).await
     }
@@ -109,7 +109,7 @@ impl Admin {
         Ok(status)
     }
 
-    /// Returns the settings of a group on at least one broker.
+    /// Returns a group's settings on each broker that has the group. Fails if no broker has it.
     async fn existing_group(&self, group: &str) -> Result<Vec<(Master, SubscriptionGroupConfig)>, ClientError> {
         let configs = none_if(response::SUBSCRIPTION_GROUP_NOT_EXIST, self.group(group).await)?;
         if configs.is_empty() {
@@ -121,7 +121,7 @@ impl Admin {
         Ok(configs)
     }
 
-    /// Changes a group on every broker name. With a catalog, a master that hangs does not delay the others.
+    /// Changes a group on every broker. With a catalog, a master that hangs does not delay the others.
     async fn change_attribute(&self, group: &str, change: (String, String)) -> Result<(), ClientError> {
         let mut planning = Box::pin(self.plan_change());
         let plan = match timeout(SLOW_MASTER_TIMEOUT, &mut planning).await {
@@ -131,7 +131,8 @@ impl Admin {
         Box::pin(self.send_attribute(plan?, group, &change)).await
     }
 
-    /// Ignores errors, because the complete plan repeats the idempotent change and reports the names that lack it.
+    /// Writes the change to the catalog without waiting for a slow master. Errors are ignored, because the caller
+    /// repeats this idempotent change and then reports the brokers that lack it.
     async fn send_attribute_early(&self, group: &str, change: &(String, String)) {
         if let Some(plan) = self.plan_early_change().await {
             let _ = Box::pin(self.send_attribute(plan, group, change)).await;

@@ -149,7 +149,7 @@ impl Admin {
         self.extend_topic(name, &settings).await?;
         let command = settings.command(name);
         self.define_with(plan, |_| command.clone()).await?;
-        // The first keyed send would pin the topic too, but only while every name runs.
+        // Assign the placement now. The first send with a key would do so too, but only if every broker is up then.
         if self.masters().await?.len() > 1 {
             let configs = self.topic_configs(name).await?;
             if configs.iter().any(|(_, config)| has_ordered_keys(config)) {
@@ -210,7 +210,7 @@ impl Admin {
         if configs.len() == self.masters().await?.len() && configs.iter().all(|(_, config)| config == first) {
             return self.define(&command(first)).await;
         }
-        // One definition cannot keep the differences between the names.
+        // The topic differs between brokers, and a cluster-wide change would overwrite the differences.
         self.require_all_masters().await?;
         for (master, config) in &configs {
             self.call(master, command(config)).await?;

@@ -1,4 +1,4 @@
-//! Users and access lists. A read goes to the master of each broker name, and `catalog.rs` says where a change goes.
+//! Users and access lists. A read goes to the master of each broker, and `catalog.rs` says where a change goes.
 
 use bytes::Bytes;
 use mq_client::ClientError;
@@ -18,24 +18,24 @@ use crate::{Admin, from_json};
 const REQUESTS_WITH_SECRETS: [i32; 4] =
     [request::AUTH_CREATE_USER, request::AUTH_UPDATE_USER, request::CHANGE_USER, request::IMPORT_USERS];
 
-/// Manages the users of some broker names. [`Admin::users`] makes it. Brokers serve these requests to Super users and nodes.
+/// Manages the users of some brokers. [`Admin::users`] makes it. Brokers serve these requests to Super users and nodes.
 #[derive(Clone, Debug)]
 pub struct UserAdmin {
     admin: Admin,
     /// Each broker name with the address of its master, if it has one. It is never empty.
     masters: Vec<(String, Option<ByteString>)>,
     /// False if the caller has chosen one broker.
-    is_for_all_names: bool,
+    is_for_all_brokers: bool,
 }
 
-/// What one broker name responded.
+/// What one broker responded.
 #[derive(Clone, Debug)]
 pub struct BrokerResult<T> {
     pub broker: String,
     pub result: Result<T, ClientError>,
 }
 
-/// What each broker name responded, sorted by name. A failure at one does not keep the request from the others.
+/// What each broker responded, sorted by broker name. A failure at one does not keep the request from the others.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct BrokerResults<T>(pub Vec<BrokerResult<T>>);
@@ -84,7 +84,7 @@ fn no_broker() -> ClientError {
 }
 
 impl Admin {
-    /// Finds the masters of all broker names, or the master with this name or address.
+    /// Finds the masters of all brokers, or the master with this name or address.
     pub async fn users(&self, broker: Option<&str>) -> Result<UserAdmin, ClientError> {
         let masters: Vec<(String, Option<ByteString>)> = if broker.is_some() {
             self.masters_named(broker).await?.into_iter().map(|master| (master.name, Some(master.address))).collect()
@@ -99,7 +99,7 @@ impl Admin {
         if masters.is_empty() {
             return Err(no_broker());
         }
-        Ok(UserAdmin { admin: self.clone(), masters, is_for_all_names: broker.is_none() })
+        Ok(UserAdmin { admin: self.clone(), masters, is_for_all_brokers: broker.is_none() })
     }
 
     /// Manages the users of the broker at this address, without asking a name server. Results name it by the address.
@@ -108,7 +108,7 @@ impl Admin {
         UserAdmin {
             admin: self.clone(),
             masters: vec![(address.to_owned(), Some(address.into()))],
-            is_for_all_names: false,
+            is_for_all_brokers: false,
         }
     }
 }
@@ -202,16 +202,16 @@ impl UserAdmin {
         self.call_each(Command::request_with(request::EXPLAIN_ACCESS, query)).await
     }
 
-    /// Returns the broker names that report that their authentication is disabled.
+    /// Returns the brokers that report that their authentication is disabled.
     pub async fn open_brokers(&self) -> Vec<String> {
         let is_open = |info: &KvTable| info.table.get("authenticationMode").is_some_and(|mode| mode == "disabled");
         let BrokerResults(rows) = self.call_each::<KvTable>(Command::request(request::GET_BROKER_RUNTIME_INFO)).await;
         rows.into_iter().filter(|row| row.result.as_ref().is_ok_and(is_open)).map(|row| row.broker).collect()
     }
 
-    /// Returns true if a change is for every broker name. A change at one broker is, if that has a catalog.
-    pub async fn changes_all_names(&self) -> bool {
-        if self.is_for_all_names {
+    /// Returns true if a change reaches every broker. With a catalog it does, even if the caller has chosen one broker.
+    pub async fn changes_all_brokers(&self) -> bool {
+        if self.is_for_all_brokers {
             return true;
         }
         let BrokerResults(rows) = self.call_each::<ClusterView>(Command::request(request::GET_CLUSTER_VIEW)).await;
@@ -219,7 +219,7 @@ impl UserAdmin {
     }
 
     async fn write<T: DeserializeOwned + Default + Clone>(&self, command: Command) -> BrokerResults<T> {
-        if !self.is_for_all_names {
+        if !self.is_for_all_brokers {
             return self.call_each(command).await;
         }
         let plan = match self.admin.plan_change().await {
@@ -234,7 +234,7 @@ impl UserAdmin {
         };
         let masters =
             plan.recipients.iter().map(|master| (master.name.clone(), Some(master.address.clone()))).collect();
-        let recipients = Self { admin: self.admin.clone(), masters, is_for_all_names: false };
+        let recipients = Self { admin: self.admin.clone(), masters, is_for_all_brokers: false };
         let results = recipients.call_each(command).await;
         self.admin.await_followers(plan, results).await
     }

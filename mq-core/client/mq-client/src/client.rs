@@ -45,7 +45,7 @@ use crate::trace::{Tracer, WeakTracer};
 
 pub(crate) use failover::{FailoverRetryPolicy, RequestOptions, remaining_hold, retry_backoff};
 
-/// How often the client looks for topics and broker names that do not exist yet.
+/// How often the client looks for topics and brokers that do not exist yet.
 const MISSING_ROUTE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the client tries to reconnect to a lost broker before it reads the routes again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -521,7 +521,7 @@ impl ClientInner {
         }
     }
 
-    /// Looks again for topics and broker names that did not exist.
+    /// Looks again for topics and brokers that did not exist.
     async fn refresh_missing_routes(&self) {
         for topic in self.routes.missing() {
             let _ = self.routes.for_sending(&topic).await;

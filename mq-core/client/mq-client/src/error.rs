@@ -202,7 +202,7 @@ pub enum RouteError {
         /// The operation, as the error text names it: `written to` or `popped`.
         used: &'static str,
     },
-    /// The broker name that has the queue of an order key is away, or not writable.
+    /// The broker that has the queue of an order key is unavailable, or not writable.
     #[error(
         "the order key's queue is on broker {broker}, which takes no messages of topic {topic} now: bring it back, or give \
          its keys to another one with `mq admin broker remove --accept-loss`"

@@ -32,7 +32,7 @@ struct MasterTableEntry {
 pub(crate) struct MasterTable(BTreeMap<String, MasterTableEntry>);
 
 impl MasterTable {
-    /// Notes what a name server reports of a broker name. Only the master of a replica group has an epoch.
+    /// Notes what a name server reports of a broker. Only the master of a replica group has an epoch.
     pub(crate) fn on_report(&mut self, broker: &BrokerData, epoch: Option<Epoch>, now: Instant) {
         let name = &broker.broker_name;
         let Some(address) = broker.broker_addrs.get(&MASTER_ID) else { return };
@@ -40,7 +40,7 @@ impl MasterTable {
             return;
         }
         let before = self.0.remove(name);
-        // An address that serves this broker name now has left any other group.
+        // An address that serves this broker now has left any other group.
         for other in self.0.values_mut() {
             other.replicas.retain(|replica| !broker.broker_addrs.values().any(|address| address == replica));
         }
@@ -71,7 +71,7 @@ impl MasterTable {
         self.0.iter().map(|(name, group)| (name.clone(), group.leader.clone())).collect()
     }
 
-    /// Returns the last known master of a broker name. `None`: it is not a replica group.
+    /// Returns the last known master of a broker. `None`: it is not a replica group.
     pub(crate) fn leader_of(&self, broker: &str) -> Option<&MasterAddressAndEpoch> {
         self.0.get(broker).map(|group| &group.leader)
     }

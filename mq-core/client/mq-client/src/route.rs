@@ -109,7 +109,7 @@ impl Route {
         self.brokers.iter().filter_map(|(name, members)| Some((name.as_ref(), members.get(&MASTER_ID)?)))
     }
 
-    /// Says whether a broker name has slaves only. It may get a master soon.
+    /// Says whether a broker has slaves only. It may get a master soon.
     pub(crate) fn lacks_a_master(&self) -> bool {
         self.brokers.values().any(|members| !members.contains_key(&MASTER_ID))
     }
@@ -140,7 +140,7 @@ impl Route {
 }
 
 /// Reads an operator's static order, `broker:queues;broker:queues`. It skips parts that do not have this form.
-/// A name occurs twice once it has inherited the positions of a drained one.
+/// A broker may occur twice. For example, `a:4;b:4` becomes `b:4;b:4` when `a` is drained to `b`.
 fn static_order(text: &str) -> Vec<(&str, u32)> {
     let read = |part| {
         let (broker, queues) = str::split_once(part, ':')?;
@@ -223,7 +223,7 @@ impl RouteCache {
         }
     }
 
-    /// Refreshes a known route, unless it would lose a broker name. A name server that has just started knows only some.
+    /// Refreshes a known route, unless it would lose a broker. A name server that has just started knows only some.
     pub(crate) async fn refresh_unless_smaller(&self, topic: &ByteString) {
         let Some(known) = self.known(topic) else { return };
         let Ok((source, epochs)) = self.names.route(topic).await else { return };
@@ -266,7 +266,7 @@ impl RouteCache {
         self.on_report(cluster.broker_addr_table.values().filter(is_routed), epochs);
     }
 
-    /// Puts reported masters into every route: that of a replica group, and that of a broker name which had none.
+    /// Puts reported masters into every route: that of a replica group, and that of a broker which had none.
     fn on_report<'b>(&self, reported: impl Iterator<Item = &'b BrokerData>, epochs: &MasterEpochs) {
         let now = Instant::now();
         let has_master = |broker: &BrokerData| broker.broker_addrs.contains_key(&MASTER_ID);

@@ -73,7 +73,8 @@ pub(crate) async fn admit(
     let is_change = !matches!(*request.method(), Method::GET | Method::HEAD);
     // A login or logout replaces the session, and works while no broker responds.
     let uses_session = visitor.may_log_in() && !(is_session_path && is_change);
-    let session = cookie::session_id(request.headers()).filter(|_| uses_session).and_then(|id| state.session(id));
+    let session =
+        if uses_session { cookie::session_id(request.headers()).and_then(|id| state.session(id)) } else { None };
     let mut console = state.anonymous.clone();
     if let Some(session) = session {
         match state.resume(&session, is_change, visitor.is_local).await {

@@ -98,7 +98,7 @@ impl Service<Request<Body>> for Channel {
     type Error = ChannelError;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Incoming>, ChannelError>> + Send>>;
 
-    /// The call reports a closed connection, because a generated client keeps only the text of an error from here.
+    /// Always ready. `call` reports a closed connection, because generated clients reduce an error from here to text.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
         Poll::Ready(Ok(()))
     }

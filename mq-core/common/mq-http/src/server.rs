@@ -153,10 +153,10 @@ impl HttpServer {
         let address = address.to_canonical();
         // A proxy on the server's own machine connects for all clients.
         let is_local = address == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST;
-        let limit = self.per_address.as_ref().filter(|_| !is_local);
-        limit
-            .map(|limit| limit.acquire(address).ok_or_else(|| io::Error::from(io::ErrorKind::QuotaExceeded)))
-            .transpose()
+        match &self.per_address {
+            Some(limit) if !is_local => Ok(Some(limit.acquire(address).ok_or(io::ErrorKind::QuotaExceeded)?)),
+            _ => Ok(None),
+        }
     }
 
     /// The first byte and the handshake together may take as long as the head of a request.

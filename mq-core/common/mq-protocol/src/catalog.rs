@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::CatalogCursor;
 
-/// With this ext field set to `true`, a request about topics or groups changes the catalog instead of one broker name.
+/// With this ext field set to `true`, a request about topics or groups changes the catalog instead of one broker.
 pub const CLUSTER_WIDE: &str = "clusterWide";
 /// The limit of a request with a [`CatalogCommand`], which enters the controller's log.
 pub const MAX_CATALOG_COMMAND_BYTES: usize = 1 << 20;
@@ -57,7 +57,7 @@ impl fmt::Debug for Definition {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum CatalogCommand {
-    /// Adds what a broker name had before it joined, where the catalog has no entry. A new catalog takes the `id`.
+    /// Imports the definitions that a broker had before it joined. Existing entries win. A new catalog takes the `id`.
     Seed { id: u64, definitions: Vec<Definition>, is_last: bool },
     /// Replaces entries, if the catalog still has this version.
     Write { version: u64, definitions: Vec<Definition> },
@@ -77,7 +77,8 @@ pub struct CatalogEntry {
     pub definition: Definition,
     /// The catalog's version at the last change of this entry.
     pub version: u64,
-    /// The version of its last deletion, or 0. It outlasts a re-creation, so that every name drops the old messages.
+    /// The catalog's version at the entry's last deletion, or 0. If a topic is deleted and created again while a broker
+    /// is down, this tells that broker to drop the old messages.
     pub deleted_at: u64,
     /// True if the entry comes from a seed, and nobody has changed it since.
     pub is_adopted: bool,
@@ -95,13 +96,13 @@ pub struct CatalogQuery {
 #[serde(rename_all = "camelCase")]
 pub struct CatalogChanges {
     pub cursor: CatalogCursor,
-    /// The entries that have changed after the query's cursor, or all of them if that is not of this catalog.
+    /// The entries that have changed after the query's cursor. A cursor of another catalog, or none, gets all entries.
     pub entries: Vec<CatalogEntry>,
     /// The names of all users, if tombstones after the query's cursor have been dropped.
     pub all_users: Option<BTreeSet<String>>,
-    /// The broker names of the cluster that have not finished their seed.
+    /// The brokers that have not finished importing their definitions with [`CatalogCommand::Seed`].
     pub unseeded: BTreeSet<String>,
-    /// The version at which each of the other broker names has finished it. A restored name seeds again.
+    /// The catalog version at which each broker finished its import. A restored broker imports again.
     pub seeded: BTreeMap<String, u64>,
     /// True if the name server authenticates nobody, so that anybody can read and change the users.
     pub is_public: bool,

@@ -1,4 +1,4 @@
-//! What the broker names of one cluster tell each other: the state of each name, and the queues of a topic's keys.
+//! What the brokers of one cluster tell each other: the state of each broker, and the queues of a topic's keys.
 //!
 //! These bodies are Checkback's own. `docs/design/cluster.md` has the rules.
 
@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use crate::ids::QueueId;
 use crate::java::string_hash;
 
-/// Begins the remark of a send that was rejected because its queue moves to another name. Nothing was stored.
+/// Begins the remark of a send that was rejected because its queue moves to another broker. Nothing was stored.
 pub const MOVING: &str = "[MOVING]";
 /// The name servers' KV namespace that has the static queue list of each ordered topic.
 pub const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
-/// Limit of the broker names in a cluster, including removed ones, and of the segments of a placement.
-pub const MAX_NAMES: usize = 1024;
+/// Limit of the brokers in a cluster, including removed ones, and of the segments of a placement.
+pub const MAX_CLUSTER_BROKERS: usize = 1024;
 /// The default broker name is a host name, which has this limit.
 const MAX_NAME_BYTES: usize = 255;
 /// Limit of the queues in one segment, so that the sum of a placement cannot overflow.
@@ -24,52 +24,52 @@ const MAX_SEGMENT_QUEUES: u32 = 1 << 20;
 /// The states follow each other in this order. Only `Draining` can return to `Active`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum NameState {
+pub enum BrokerState {
     #[default]
     Active,
-    /// The name takes no new keys, and still owns those that it has.
+    /// The broker takes no new keys, and still owns those that it has.
     Draining,
     /// The successor owns the keys. Retries and timers may remain.
     Moved,
-    /// Nothing remains, and the name is never used again.
+    /// Nothing remains on the broker, and its name is never used again.
     Removed,
 }
 
-impl NameState {
-    /// Returns true if the successor owns the name's keys.
+impl BrokerState {
+    /// Returns true if the successor owns the broker's keys.
     #[must_use]
     pub fn has_moved(self) -> bool {
         self >= Self::Moved
     }
 }
 
-/// The state of one broker name. The record with the higher version wins.
+/// The state of one broker. The record with the higher version wins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NameRecord {
+pub struct BrokerRecord {
     pub name: String,
     pub version: u64,
-    pub state: NameState,
-    /// The name that inherits the keys. An active name has none.
+    pub state: BrokerState,
+    /// The broker that inherits the keys. An active broker has none.
     pub successor: Option<String>,
 }
 
-impl NameRecord {
-    /// Returns the record of a name that has never been drained.
+impl BrokerRecord {
+    /// Returns the record of a broker that has never been drained.
     #[must_use]
     pub fn active(name: &str) -> Self {
-        Self { name: name.to_owned(), version: 0, state: NameState::Active, successor: None }
+        Self { name: name.to_owned(), version: 0, state: BrokerState::Active, successor: None }
     }
 
     /// Returns true if this record replaces `other`. A removal is final whatever the versions are, because an operator
-    /// who removes a dead name cannot know its last version.
+    /// who removes a dead broker cannot know its last version.
     #[must_use]
     pub fn supersedes(&self, other: &Self) -> bool {
-        let rank = |record: &Self| (record.state == NameState::Removed, record.version);
+        let rank = |record: &Self| (record.state == BrokerState::Removed, record.version);
         rank(self) > rank(other)
     }
 }
 
-/// How far a name has applied the controller's catalog.
+/// How far a broker has applied the controller's catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogCursor {
     pub id: u64,
@@ -79,8 +79,8 @@ pub struct CatalogCursor {
 /// What one broker knows of its cluster. It is the response to `GET_CLUSTER_VIEW`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// Every name that was ever seen, including the broker's own.
-    pub names: BTreeMap<String, NameRecord>,
+    /// The record of every broker that was ever seen, including this one, by broker name.
+    pub names: BTreeMap<String, BrokerRecord>,
     /// The `host:port` of each master that is registered at a name server, or was and still responds, by name.
     pub masters: BTreeMap<String, String>,
     /// The cursor of the broker that has this view.
@@ -88,33 +88,34 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// Returns the name that owns the keys of `name` now.
+    /// Returns the broker that now owns the keys of broker `name`. If `a` was drained to `b`, and then `b` to `c`, all
+    /// three resolve to `c`.
     #[must_use]
     pub fn resolve<'a>(&'a self, name: &'a str) -> &'a str {
         let mut owner = name;
         // The bound ends a cycle, which only wrong records can form.
         for _ in 0..self.names.len() {
             match self.names.get(owner) {
-                Some(NameRecord { state, successor: Some(successor), .. }) if state.has_moved() => owner = successor,
+                Some(BrokerRecord { state, successor: Some(successor), .. }) if state.has_moved() => owner = successor,
                 _ => break,
             }
         }
         owner
     }
 
-    /// Returns the records of the names that are not removed, sorted by name.
-    pub fn members(&self) -> impl Iterator<Item = &NameRecord> {
-        self.names.values().filter(|record| record.state != NameState::Removed)
+    /// Returns the records of the brokers that are not removed, sorted by name.
+    pub fn members(&self) -> impl Iterator<Item = &BrokerRecord> {
+        self.names.values().filter(|record| record.state != BrokerState::Removed)
     }
 
     /// Returns true if the view has neither this record nor a later one.
     #[must_use]
-    pub fn lacks(&self, record: &NameRecord) -> bool {
+    pub fn lacks(&self, record: &BrokerRecord) -> bool {
         self.names.get(&record.name).is_none_or(|known| record.supersedes(known))
     }
 
     /// Takes the records that the view lacks.
-    pub fn merge(&mut self, records: impl IntoIterator<Item = NameRecord>) {
+    pub fn merge(&mut self, records: impl IntoIterator<Item = BrokerRecord>) {
         for record in records {
             if self.lacks(&record) {
                 self.names.insert(record.name.clone(), record);
@@ -146,13 +147,14 @@ impl KeyPlacement {
     /// Returns true if there is a segment, each has a name and a queue, and no limit is exceeded.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        (1..=MAX_NAMES).contains(&self.segments.len())
+        (1..=MAX_CLUSTER_BROKERS).contains(&self.segments.len())
             && self.segments.iter().all(|(name, queues)| {
                 (1..=MAX_NAME_BYTES).contains(&name.len()) && (1..=MAX_SEGMENT_QUEUES).contains(queues)
             })
     }
 
-    /// Returns the queue of a key, as Apache's proxy chooses it. [`ClusterView::resolve`] gives the name's present owner.
+    /// Returns the broker and queue of a key, as Apache's proxy chooses them. That broker may have been drained since,
+    /// so pass it to [`ClusterView::resolve`].
     ///
     /// # Panics
     /// If the placement is not valid.
@@ -181,9 +183,9 @@ impl fmt::Display for KeyPlacement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementRequest {
     pub topic: String,
-    /// It replaces a placement with a lower version.
+    /// A placement to store. It replaces one with a lower version.
     pub put: Option<KeyPlacement>,
-    /// Makes the broker agree on a placement with the other names, if it has none.
+    /// Makes the broker agree on a placement with the other brokers, if the topic has none.
     #[serde(default)]
     pub pin: bool,
 }
@@ -193,7 +195,7 @@ pub struct PlacementRequest {
 #[serde(rename_all = "camelCase")]
 pub struct PlacementResponse {
     pub placement: Option<KeyPlacement>,
-    /// It is 0 if the broker does not have the topic.
+    /// The number of the topic's write queues on this broker, or 0 if the broker does not have the topic.
     pub write_queues: u32,
 }
 
@@ -227,24 +229,24 @@ mod tests {
         assert_eq!(consistent_hash(1, 0), 0);
     }
 
-    fn record(name: &str, version: u64, state: NameState, successor: &str) -> NameRecord {
-        NameRecord { name: name.to_owned(), version, state, successor: Some(successor.to_owned()) }
+    fn record(name: &str, version: u64, state: BrokerState, successor: &str) -> BrokerRecord {
+        BrokerRecord { name: name.to_owned(), version, state, successor: Some(successor.to_owned()) }
     }
 
     #[test]
     fn keys_follow_successors_only_after_the_move() {
         let mut view = ClusterView::default();
         view.merge([
-            record("a", 3, NameState::Removed, "b"),
-            record("b", 2, NameState::Moved, "c"),
-            record("c", 1, NameState::Draining, "d"),
+            record("a", 3, BrokerState::Removed, "b"),
+            record("b", 2, BrokerState::Moved, "c"),
+            record("c", 1, BrokerState::Draining, "d"),
         ]);
         assert_eq!(["a", "b", "c", "unknown"].map(|name| view.resolve(name)), ["c", "c", "c", "unknown"]);
     }
 
     #[test]
     fn higher_version_wins_unless_the_name_is_removed() {
-        use NameState::{Active, Draining, Moved, Removed};
+        use BrokerState::{Active, Draining, Moved, Removed};
         for (known, offered, expected) in [
             ((1, Draining), (2, Active), Active),
             ((2, Moved), (1, Draining), Moved),

@@ -1,13 +1,13 @@
-//! The bodies of the requests that drain and remove a broker name. `docs/design/drain.md` has the rules.
+//! The bodies of the requests that drain and remove a broker. `docs/design/drain.md` has the rules.
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{KeyPlacement, NameRecord};
+use crate::cluster::{BrokerRecord, KeyPlacement};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DrainOptions {
-    /// The name that inherits keys and timers. A broker requires it, and `mq-admin` chooses one if it is `None`.
+    /// The broker that inherits keys and timers. The request requires it, so `mq-admin` chooses one if it is `None`.
     pub successor: Option<String>,
     /// The drain gives up the unread messages and dead letters of these groups.
     pub ignored_groups: Vec<String>,
@@ -64,7 +64,7 @@ impl RemainderKind {
     }
 }
 
-/// Something that the removal of a name would lose.
+/// Something that the removal of a broker would lose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remainder {
     pub kind: RemainderKind,
@@ -75,12 +75,12 @@ pub struct Remainder {
     pub count: u64,
 }
 
-/// The response to `GET_DRAIN_REPORT`. A name reports in every state.
+/// The response to `GET_DRAIN_REPORT`. A broker also responds while no drain runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainReport {
-    pub record: NameRecord,
-    /// No row has a count of zero.
+    pub record: BrokerRecord,
+    /// What a removal would lose now. Rows with a count of zero are left out.
     pub remaining: Vec<Remainder>,
     /// What a drain waits for, in words for operators. `None`: no drain runs, or it is complete.
     pub waiting_for: Option<String>,
@@ -92,7 +92,7 @@ pub struct DrainReport {
 }
 
 impl DrainReport {
-    /// Returns true if the name can be removed without loss.
+    /// Returns true if the broker can be removed without loss.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.record.state.has_moved() && self.remaining.is_empty() && self.waiting_for.is_none()

@@ -1,4 +1,4 @@
-//! What the replicas of one broker name, their controller and operators' tools tell each other. Only Checkback has
+//! What the replicas of one broker, their controller and operators' tools tell each other. Only Checkback has
 //! these bodies, so they are strict JSON. `docs/design/replication.md` has the rules behind them.
 //!
 //! | request | to | body | response |
@@ -32,7 +32,7 @@ pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> 
     serde_json::from_slice(body)
 }
 
-/// What the controller has decided about the replicas of one broker name.
+/// What the controller has decided about the replicas of one broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupState {

@@ -11,20 +11,20 @@ pub const CLAIM_TTL: Duration = Duration::from_millis(2500);
 /// Limit of the masters and their claims in one table, which keeps a response within a frame.
 const MAX_ENTRIES: usize = 20_000;
 
-/// Both values are fractions of the group's rate, so they stay valid when the rate changes.
+/// One master's claim on a group's rate. Both values are fractions, so they stay valid when the rate changes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct RateClaim {
-    /// The master leases at most this much.
+    /// The fraction that the master may use. For example, 0.25 of a rate of 1,000 is 250 messages a second.
     pub share: f64,
-    /// Its consumers would take this much.
+    /// The fraction that the master's consumers would take.
     pub demand: f64,
 }
 
-/// The request. The response is a list of those of the other masters.
+/// The claims of one master, which it sends as the request. The response lists the claims of the other masters.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RateClaims {
     pub cluster: String,
-    /// A random id. The broker name would not tell a deposed master from its successor.
+    /// A random id of the master. The broker name would not tell the old master from the new one after a failover.
     pub holder: u32,
     /// Orders the requests of one holder.
     pub round: u64,
@@ -51,8 +51,8 @@ impl ClaimTable {
         Self { started_at: now, by_holder: BTreeMap::new() }
     }
 
-    /// Saves a master's claims, and returns those of the other masters of its cluster. A new table saves them and
-    /// fails, until the claims that a restart has lost would have expired.
+    /// Saves a master's claims, and returns those of the other masters of its cluster. For [`CLAIM_TTL`] after a start
+    /// it saves the claims but fails, because masters may still use shares that the restart has forgotten.
     pub fn exchange(&mut self, claims: &RateClaims, now: Instant) -> Result<Vec<RateClaims>, ClaimError> {
         self.by_holder.retain(|_, (_, expires_at)| now < *expires_at);
         let entries: usize = self.others(claims.holder).map(|other| 1 + other.groups.len()).sum();

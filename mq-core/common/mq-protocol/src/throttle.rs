@@ -6,15 +6,15 @@ use std::time::Duration;
 use crate::body::SubscriptionGroupConfig;
 use crate::ids::UnixMillis;
 
-/// Messages a second for the whole group, on all broker names together.
+/// Messages a second for the whole group, on all brokers together.
 pub const RATE: &str = "consume.rate";
 /// `true`, or the end of the pause in Unix milliseconds.
 pub const PAUSED: &str = "consume.paused";
 
-/// The rate and the pause of a group on one broker name. The default has neither.
+/// The rate and the pause of a group on one broker. The default has neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct GroupThrottle {
-    /// Messages a second on all broker names together.
+    /// Messages a second on all brokers together.
     pub rate: Option<u32>,
     pub pause: Option<Pause>,
 }

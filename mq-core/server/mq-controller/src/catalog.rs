@@ -1,4 +1,5 @@
-//! The catalog of one cluster: its users, topics and groups with their versions. It is pure, and reads no value.
+//! The catalog of one cluster: the versioned definitions of the users, topics and groups that all its brokers share.
+//! This module does no IO, and does not parse the definitions.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +10,10 @@ use serde::{Deserialize, Serialize};
 /// The limit for the users of all clusters, and again for their topics and groups, because the controller's state has
 /// to fit into one frame. With a common limit, many topics could keep an operator from changing a user.
 const MAX_BYTES: usize = 2 << 20;
-/// A broker name that misses more deletions than this keeps the topics and groups among the older ones.
+/// How many deletions the catalog remembers. A broker that misses more, for example while it is down, keeps the topics
+/// and groups whose tombstones were dropped.
 const MAX_TOMBSTONES: usize = 4096;
-/// Bounds a tombstone. Every valid name is shorter.
+/// Limits the size of a tombstone, which does not count toward `MAX_BYTES`. Every valid name is shorter.
 const MAX_NAME_BYTES: usize = 512;
 
 #[derive(Debug, thiserror::Error)]
@@ -50,19 +52,19 @@ impl CatalogUsage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Catalog {
-    /// Tells this catalog from that of a controller whose disks were lost.
+    /// Changes if the controller loses its disks and starts a new catalog, which invalidates the brokers' cursors.
     id: u64,
-    /// 0 until the first seed.
+    /// Rises with each accepted command. It is 0 until the first broker seeds the catalog.
     pub(crate) version: u64,
     entries: BTreeMap<String, CatalogEntry>,
     /// Tombstones up to this version have been dropped.
     pruned: u64,
-    /// The version at which each broker name has finished its seed.
+    /// The version at which each broker finished seeding: adding the definitions that it had before it joined.
     pub(crate) seeded: BTreeMap<String, u64>,
 }
 
 impl Catalog {
-    /// Returns the catalog after a command of the broker name `from`. `usage` includes this catalog.
+    /// Returns the catalog after a command of the broker `from`. `usage` includes this catalog.
     pub(crate) fn after(
         mut self,
         from: &str,
@@ -78,7 +80,7 @@ impl Catalog {
                 }
                 for definition in definitions {
                     if !self.entries.contains_key(&key(definition)) {
-                        // What does not fit stays local, because the name has to serve nevertheless.
+                        // A full catalog must not keep a broker from joining. The definition then stays local to it.
                         let _ = self.put(definition, true, &mut usage);
                     }
                 }
@@ -132,7 +134,7 @@ impl Catalog {
         self.entries.values().any(|entry| entry.definition.is_user() && entry.definition.value.is_some())
     }
 
-    /// Returns the user or its tombstone, unless it is only adopted.
+    /// Returns the user or its tombstone. Ignores a user that came from a broker's seed and has not changed since.
     pub(crate) fn written_user(&self, name: &str) -> Option<&Definition> {
         let entry = self.entries.get(&key(&Definition::deletion(DefinitionKind::User, name)))?;
         (!entry.is_adopted).then_some(&entry.definition)

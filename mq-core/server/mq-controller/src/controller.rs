@@ -278,7 +278,9 @@ impl Controller {
             let command = failover::next_command(group, &observed);
             let is_urgent = leads && (command.is_some() || failover::is_urgent(group, &observed));
             pause = Some(if is_urgent { URGENT_CHECK_INTERVAL } else { pause.unwrap_or(CHECK_INTERVAL) });
-            due.extend(command.filter(|_| leads).map(|command| GroupProposal { group: name.to_owned(), command }));
+            if leads && let Some(command) = command {
+                due.push(GroupProposal { group: name.to_owned(), command });
+            }
         }
         self.set_cut_off(misses_replica && !self.node.reaches_majority());
         (due, pause)

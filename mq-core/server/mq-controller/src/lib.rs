@@ -1,4 +1,4 @@
-//! The controller decides which replica of a broker name is the master. The name servers agree on it through openraft.
+//! The controller decides which replica of a broker is the master. The name servers agree on it through openraft.
 //! No message passes through it, and it knows no routes.
 //!
 //! [`state`], [`liveness`], [`failover`], `catalog` and `bootstrap` are pure and hold the rules. `node`, `members`,

@@ -33,7 +33,7 @@ const MAX_UNDECIDED: u64 = 64;
 /// The log is purged after this many entries. A peer that lags by more than `KEPT_ENTRIES` then gets the whole state.
 const SNAPSHOT_ENTRIES: u64 = 32;
 const KEPT_ENTRIES: u64 = 8;
-/// So many of the largest commands fit into one frame.
+/// Limit of one Raft append, so that it fits into a frame even if every command has the maximum size.
 const MAX_ENTRIES_PER_APPEND: u64 = 8;
 /// A leader sends this many heartbeats within one peer timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 5;

@@ -206,7 +206,7 @@ fn create(path: &Path) -> io::Result<RaftStoreContents> {
 }
 
 fn write(path: &Path, contents: &RaftStoreContents) -> io::Result<()> {
-    // The catalog has signing keys.
+    // Only the owner may read the file, because the catalog contains the users' signing keys.
     mq_files::replace_private(path, &serde_json::to_vec(contents)?)
 }
 

@@ -17,7 +17,8 @@ use crate::error::ControllerError;
 use crate::liveness::ConnectionId;
 use crate::tools;
 
-/// A command enters the log even if it is rejected there. The largest valid one about a group has about 1.5 KiB.
+/// Limits what enters the Raft log, which also stores rejected commands. A valid group command takes about 1.5 KiB at
+/// most.
 const MAX_COMMAND_BYTES: usize = 8 << 10;
 
 pub enum ReadyOrDeferredResponse {
@@ -52,7 +53,7 @@ pub fn is_for_controller(code: i32) -> bool {
 }
 
 impl Controller {
-    /// Returns a user as every broker name of the cluster should have it, as far as this name server knows.
+    /// Returns a user as every broker of the cluster should have it, as far as this name server knows.
     #[must_use]
     pub fn catalog_user(&self, cluster: &str, name: &str) -> Option<Definition> {
         self.node.state().catalog(cluster)?.written_user(name).cloned()
@@ -109,7 +110,7 @@ async fn dispatch(
         request::GET_CONTROLLER_CONFIG => Ok(tools::settings(controller, command)),
         request::UPDATE_CONTROLLER_CONFIG => Err(ControllerError::FixedSettings),
         request::CLEAN_BROKER_DATA => tools::forget(controller, command).await,
-        // Permissive mode admits strangers, who could add a user through raft.
+        // Permissive mode admits unauthenticated peers, who could add a user by forging Raft messages.
         _ if !is_trusted && controller.node.state().has_users() => Err(ControllerError::UsersNeedNode),
         _ => Ok(ok(command, controller.node.serve_peer(command).await?)),
     }

@@ -152,7 +152,7 @@ impl ControllerState {
         self.groups.iter().map(|(name, group)| (name.as_str(), group.cluster.as_str(), &group.state))
     }
 
-    /// Returns the version of the catalog that a group follows. A cluster has a catalog from its second group on.
+    /// Returns the catalog version of a group's cluster. A cluster gets a catalog when its second group joins.
     pub(crate) fn catalog_version(&self, group: &str) -> Option<u64> {
         let cluster = &self.groups.get(group)?.cluster;
         match self.catalogs.get(cluster) {
@@ -175,7 +175,7 @@ impl ControllerState {
         self.catalogs.values().any(Catalog::has_users)
     }
 
-    /// A bootstrapped group is in no cluster until its first replica has registered.
+    /// Returns the brokers of a cluster. A bootstrapped group is in no cluster until its first replica has registered.
     fn names_in<'s>(&'s self, cluster: &'s str) -> impl Iterator<Item = &'s str> {
         self.groups().filter(move |(_, own, _)| *own == cluster && !own.is_empty()).map(|(name, _, _)| name)
     }
@@ -329,7 +329,9 @@ impl GroupRecord {
             self.cluster.clone_from(&register.cluster);
         }
         require(register.cluster == self.cluster, CommandError::OtherCluster(self.cluster.clone()))?;
-        if let Some((replaced, _)) = register.replaces.filter(|_| !register.has_dynamic_address) {
+        if let Some((replaced, _)) = register.replaces
+            && !register.has_dynamic_address
+        {
             self.remove(replaced);
         }
         require(self.state.replicas.len() < MAX_REPLICAS, CommandError::TooManyReplicas)?;

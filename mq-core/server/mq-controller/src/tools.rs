@@ -49,7 +49,7 @@ pub(crate) fn settings(controller: &Controller, command: &Command) -> Command {
     command.response(response::SUCCESS).with_body(java_properties::print(settings))
 }
 
-/// Leaves out broker names without a group, because mqadmin asks for all names of a cluster.
+/// Leaves out brokers that are not replica groups, because mqadmin asks for all brokers of a cluster.
 pub(crate) async fn in_sync_sets(controller: &Controller, command: &Command) -> MqadminCommandResult {
     let names: Vec<String> = serde_json::from_slice(&command.body)?;
     let groups = controller.groups().await?;

@@ -13,7 +13,7 @@ use mq_protocol::command::Command;
 use mq_protocol::topic::{HALF, SCHEDULE, TIMER};
 use tokio::time::{sleep, timeout};
 
-/// It exceeds the minute after which the SDK rolls back an abandoned transaction.
+/// How long a read waits for verdicts. It exceeds the minute after which the SDK rolls back an abandoned transaction.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MESSAGES_PER_PULL: u32 = 32;
@@ -32,7 +32,7 @@ pub(crate) async fn read(name_servers: &str, topic: &str) -> Result<Vec<Received
         }
     }
     messages.sort_by_key(|message| message.log_offset);
-    // A message whose delay has ended is in both topics.
+    // A message whose delay has ended was read twice: as a delayed message, and from its own topic.
     let mut seen = HashSet::new();
     messages.retain(|message| seen.insert(message.message_id.to_string()));
     Ok(messages)

@@ -62,7 +62,7 @@ pub struct FrontEnd {
     pub task: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
-/// Makes the front end of a node that stops at the token.
+/// Creates a node's front end, which stops when the token is cancelled.
 pub type FrontEndFactory = fn(NodeHandle, CancellationToken) -> FrontEnd;
 
 /// Runs a node and its front end until `shutdown`, or until the node fails.

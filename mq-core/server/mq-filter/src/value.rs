@@ -102,7 +102,7 @@ fn double(text: &str) -> Result<f64, EvaluationError<'_>> {
     let trimmed = text.trim_matches(|c| c <= ' ');
     let bare = trimmed.strip_prefix(['+', '-']).unwrap_or(trimmed);
     let named = matches!(bare, "NaN" | "Infinity");
-    let number = trimmed.strip_suffix(['d', 'D', 'f', 'F']).filter(|_| !named).unwrap_or(trimmed);
+    let number = trimmed.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(trimmed);
     let digits = |c: char| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-');
     let parsed = if named || number.chars().all(digits) { number.parse().ok() } else { None };
     parsed.ok_or(EvaluationError::NotANumber { text, wanted: "a number" })

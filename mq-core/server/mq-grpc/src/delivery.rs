@@ -15,13 +15,13 @@ use crate::message::outgoing::{BodyDigest, inflated_body, to_message};
 
 /// The official clients for Node and Rust fail on a response of 4 MiB. Its envelope takes five bytes.
 const SMALL_CLIENT_LIMIT: usize = (4 << 20) - 5;
-/// Room for an ordinary receipt handle, so that its text does not grow word by word.
+/// The initial capacity for a receipt handle's text, so that formatting an ordinary one does not reallocate.
 const HANDLE_BYTES: usize = 96;
 
 /// The messages of a receive's response.
 pub(crate) enum ReceivedMessages {
     Local(Delivery),
-    /// Another name counts these as delivered.
+    /// Messages from another broker, which has already counted them as delivered.
     Routed(std::vec::IntoIter<v2::Message>),
 }
 

@@ -32,7 +32,7 @@ const RENEWAL_MARGIN: Duration = Duration::from_secs(30);
 const MAX_HOLD: Duration = Duration::from_secs(3 * 3600);
 /// The limit for an orderly group. Its clients retry a message themselves, which takes almost five hours by default.
 const MAX_ORDERLY_HOLD: Duration = Duration::from_secs(6 * 3600);
-/// A connection that is open so long after a response has delivered it. Its pings find a break sooner.
+/// A response counts as delivered if its connection is still open after this time. Pings detect a break sooner.
 const PROOF_OF_DELIVERY: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ struct LeaseTable {
     is_released: bool,
 }
 
-/// The group and the record. So a new delivery of a message replaces the lease of the last one.
+/// The consumer group and the message's log offset. A redelivery has the same key, so it replaces the earlier lease.
 #[derive(PartialEq, Eq, Hash)]
 struct LeaseKey(ByteString, Option<LogOffset>);
 
@@ -61,7 +61,7 @@ pub(crate) struct Lease {
     received_at: UnixMillis,
     /// The invisible time of the receive, and of each renewal.
     term: Duration,
-    /// The receipt that counts now.
+    /// The current receipt. Each renewal replaces its handle.
     receipt: PopReceipt,
     /// How long the lease may last without a sign that its response has arrived. It doubles with each attempt, so that
     /// the slow handler of any client gets to finish.
@@ -75,7 +75,8 @@ pub(crate) struct Lease {
 /// What is known about the arrival of a response. A client takes all of its messages or none.
 pub(crate) enum Arrival {
     InDoubt,
-    /// The client would report a loss by repeating its attempt id, unless this connection breaks.
+    /// The response has probably arrived: while this connection lasts, the client reports a lost response by repeating
+    /// its attempt id.
     Presumed(Weak<Peer>),
     /// The client has settled one of the messages, or has not reported a loss in time.
     Confirmed,
@@ -119,9 +120,9 @@ impl Leases {
         Ok(())
     }
 
-    /// Notes the id of a new receive. If an earlier one had it, its response was lost. Its orderly messages return at once,
-    /// because they block their queues. The others wait for their leases to end, which counts as an attempt: the client may
-    /// be unable to read one of them.
+    /// Records the attempt id of a new receive. A repeated id means that the earlier response was lost. The orderly
+    /// messages of that response become visible at once, because they block their queues. The others wait for their
+    /// leases to expire, which counts as a delivery attempt: the client may be unable to decode one of them.
     pub(crate) fn note_attempt(&self, service: &Service, from: &Connection, attempt_id: &ByteString) {
         let at_once = VisibilityChange { invisible_time: Duration::ZERO, is_suspended: true };
         self.0.lock().by_message.retain(|_, lease| {
@@ -145,7 +146,7 @@ impl Leases {
         }
     }
 
-    /// Ends the lease of a message that the client settles. Returns the receipt that counts now, which differs from the
+    /// Ends the lease of a message that the client settles. Returns the current receipt, which differs from the
     /// client's if the lease was renewed. The lease moves to `ended`, for [`Leases::restore`].
     pub(crate) fn settle(&self, receipt: PopReceipt, ended: &mut Vec<Lease>) -> PopReceipt {
         let Some(lease) = self.remove(&receipt) else { return receipt };
@@ -155,7 +156,7 @@ impl Leases {
         current
     }
 
-    /// Takes back the leases of a call that the client will repeat.
+    /// Reinstates the leases that a failed call has ended, so that the client's retry finds them.
     pub(crate) fn restore(&self, ended: Vec<Lease>) {
         let mut table = self.0.lock();
         for lease in ended {
@@ -164,7 +165,7 @@ impl Leases {
         }
     }
 
-    /// Ends the lease of a message that the client does not get. Returns the receipt that counts now.
+    /// Ends the lease of a message that the client does not get. Returns the current receipt.
     pub(crate) fn take(&self, receipt: PopReceipt) -> PopReceipt {
         self.remove(&receipt).map_or(receipt, |lease| lease.receipt)
     }
@@ -238,7 +239,7 @@ impl Lease {
             return true;
         }
         if held_for >= limit || (!has_arrived && held_for + self.term > self.max_hold_in_doubt) {
-            // The lease runs out. Until then the client's first handle still names it.
+            // Stop renewing, but keep the lease until it expires, so that the client's original handle still works.
             return now < self.receipt.handle.expires_at();
         }
         let change = VisibilityChange { invisible_time: self.term, is_suspended: false };

@@ -3,7 +3,7 @@
 //! It translates calls into operations of [`mq_broker::Service`], which has their rules, and keeps only what is
 //! specific to gRPC clients. A request passes through `transport/`, `router.rs`, `authentication.rs`, `messaging.rs`
 //! and one of `calls/`. A replica that does not lead passes it to `forwarding/` instead. In a cluster of several
-//! broker names, `routing/` chooses the name that serves it.
+//! brokers, `routing/` chooses the broker that serves it.
 
 mod authentication;
 mod call;

@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use crate::call::{Call, Caller};
 use crate::rejection::Rejection;
-use crate::routing::NameOutages;
+use crate::routing::BrokerOutages;
 use crate::session::{Session, SessionEnd, SessionTable};
 
 /// How often sessions are checked for expiry, and their leases for renewal.
@@ -28,7 +28,7 @@ pub(crate) type CurrentBroker = watch::Sender<Option<Arc<LocalBroker>>>;
 pub(crate) struct LocalBroker {
     pub(crate) service: Service,
     pub(crate) sessions: SessionTable,
-    pub(crate) outages: NameOutages,
+    pub(crate) outages: BrokerOutages,
     /// Cancelled when the node stops or steps down. The service layer ends its long polls then.
     pub(crate) revoked: CancellationToken,
     /// The open calls and the tasks that they have spawned. The permit is kept until they end, or for `DRAIN_TIMEOUT`.
@@ -41,7 +41,7 @@ impl LocalBroker {
         let broker = Arc::new(Self {
             service: permit.service(),
             sessions: SessionTable::default(),
-            outages: NameOutages::default(),
+            outages: BrokerOutages::default(),
             revoked: permit.revoked().clone(),
             tasks: TaskTracker::new(),
         });
@@ -73,7 +73,7 @@ impl LocalBroker {
         self.service.known_cluster()
     }
 
-    pub(crate) fn has_other_names(&self) -> bool {
+    pub(crate) fn has_other_brokers(&self) -> bool {
         self.view().names.len() > 1
     }
 

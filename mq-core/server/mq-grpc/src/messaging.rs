@@ -66,7 +66,7 @@ impl MessagingHandler {
 
     /// Returns the headers with which a call is routed. `None`: only this broker serves it.
     fn routed_headers(&self, metadata: &MetadataMap) -> Option<HeaderMap> {
-        if !self.broker().has_other_names() || metadata.contains_key(ROUTED_KEY) {
+        if !self.broker().has_other_brokers() || metadata.contains_key(ROUTED_KEY) {
             return None;
         }
         Some(routing::routed_headers(metadata.as_ref()))
@@ -76,7 +76,7 @@ impl MessagingHandler {
         ClusterCall::new(call, self.server.clone(), self.peer.clone(), headers)
     }
 
-    /// Serves a call that `route` passes to its owner if the cluster has several names.
+    /// Serves a call that `route` passes to its owner if the cluster has several brokers.
     async fn routable<Q: UnaryRequest, F: Future<Output = Result<Q::Response, Rejection>>>(
         &self,
         request: Request<Q>,

@@ -47,7 +47,7 @@ impl Rejection {
     }
 
     pub(crate) fn into_status(mut self) -> v2::Status {
-        // Applications look for this name in the text. The rejection of a routed call has it already.
+        // Applications search the text for INVALID_RECEIPT_HANDLE. Another broker's rejection already has the prefix.
         let name = self.code.as_str_name();
         if self.code == Code::InvalidReceiptHandle && !self.message.starts_with(name) {
             self.message = format!("{name}: {}", self.message);

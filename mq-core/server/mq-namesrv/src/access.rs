@@ -175,7 +175,7 @@ impl AccessControl {
         (self.mode == AuthenticationMode::Permissive).then(|| self.unauthenticated.load(Ordering::Relaxed))
     }
 
-    /// Permissive mode admits strangers, but does not trust them with users.
+    /// Returns the caller's access to the catalog. It contains signing keys, so even permissive mode admits only nodes.
     pub(crate) fn catalog_access(&self, caller: &Caller) -> CatalogAccess {
         match (self.mode, &caller.principal) {
             (AuthenticationMode::Disabled, _) => CatalogAccess::Public,
@@ -274,7 +274,7 @@ impl AccessControl {
 }
 
 /// Leaves out the tables that lack the catalog's last change of a user, once another table of their cluster has it.
-/// Otherwise a broker name without a master would keep revoked rights valid here.
+/// Otherwise a broker without a master would keep revoked rights valid here.
 fn without_stale_tables(all: &[ClusterUsers], name: &str, controller: &Controller) -> Arc<[ClusterUsers]> {
     let is_current = |users: &ClusterUsers| {
         let held = match users.table.get(name) {

@@ -285,7 +285,7 @@ fn route(state: &NamesrvState, peer: &mut ClientConnectionState, rights: &Rights
         .or_else(|| future_retry_route(state, peer, &topic))
         .ok_or_else(|| NamesrvRequestError::NoRoute(topic.clone()))?;
     let ordered = state.settings.flags().order_messages;
-    let order_topic_conf = state.kv.get(ORDER_TOPICS, &topic).filter(|_| ordered);
+    let order_topic_conf = if ordered { state.kv.get(ORDER_TOPICS, &topic) } else { None };
     let route = in_zone(TopicRoute { order_topic_conf, ..route }, command);
     let version = if accept_standard_json_only == Some(true) { i32::MAX } else { command.version };
     let epochs = state.routes.lock().epochs(&route.broker_datas);
@@ -342,11 +342,10 @@ fn register(state: &NamesrvState, connection: ConnectionId, command: &Command) -
     // The broker logs the remark.
     let response = Command { remark: rival.map(ByteString::from), ..response };
     let is_enabled = state.settings.flags().order_to_brokers;
-    let order_topics = state.kv.namespace(ORDER_TOPICS).filter(|_| is_enabled);
-    Ok(match order_topics {
-        Some(table) => response.with_body(body::to_json(&KvTable { table })),
-        None => response,
-    })
+    if is_enabled && let Some(table) = state.kv.namespace(ORDER_TOPICS) {
+        return Ok(response.with_body(body::to_json(&KvTable { table })));
+    }
+    Ok(response)
 }
 
 /// The routes say whether the sender is the master, because a deposed master still calls itself one.

@@ -222,7 +222,7 @@ impl NamesrvState {
         self.controller.as_deref().map_or(Ok(()), Controller::readiness)
     }
 
-    /// Changes the routes, and drops the user tables of the broker names that have left them.
+    /// Changes the routes, and drops the user tables of the brokers that have left them.
     pub(crate) fn remove_brokers<T>(&self, remove: impl FnOnce(&mut RouteTable) -> T) -> T {
         let mut routes = self.routes.lock();
         let removed = remove(&mut routes);

@@ -1,4 +1,4 @@
-//! The user tables that brokers have registered, one for each broker name. They are only in memory.
+//! The user tables that brokers have registered, one for each broker. They are only in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ struct RegisteredTable {
 #[derive(Default)]
 pub(crate) struct UserTables {
     by_broker_name: BTreeMap<String, RegisteredTable>,
-    /// Most broker names have equal tables, and a signature is checked once for all of them.
+    /// Most brokers have equal tables, and a signature is checked once for all of them.
     distinct: Arc<[ClusterUsers]>,
 }
 
@@ -45,7 +45,7 @@ impl UserTables {
         self.distinct.clone()
     }
 
-    /// Notes that `sender` has `version`. Returns the version that is registered for its broker name.
+    /// Notes that `sender` has `version`. Returns the version that is registered for its broker.
     pub(crate) fn compare(&mut self, sender: &TableSender<'_>, version: u64) -> Option<u64> {
         let held = self.by_broker_name.get_mut(sender.broker_name)?;
         held.is_from_master |= sender.is_master && held.users.table.version() == version;
@@ -73,7 +73,7 @@ impl UserTables {
         Ok(())
     }
 
-    /// Drops the tables of the other broker names.
+    /// Drops the tables of the other brokers.
     pub(crate) fn retain(&mut self, is_registered: impl Fn(&str) -> bool) {
         let before = self.by_broker_name.len();
         self.by_broker_name.retain(|name, _| is_registered(name));

@@ -94,7 +94,9 @@ impl ReplicationMaster {
                 _ = durable.changed(), if self.replicas() == 1 => {}
                 _ = tick.tick() => {
                     let high_watermark = self.store.high_watermark();
-                    if let Some(file) = self.file.as_ref().filter(|_| saved.replace(high_watermark) != Some(high_watermark)) {
+                    if let Some(file) = &self.file
+                        && saved.replace(high_watermark) != Some(high_watermark)
+                    {
                         file.write(high_watermark);
                     }
                 }

@@ -154,7 +154,7 @@ pub(crate) struct UpOptions {
     /// replicas' by 10.
     #[arg(long, default_value = "1", value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|count| count.parse::<usize>()))]
     pub(crate) nodes: usize,
-    /// Start this many broker names as one cluster: broker-a, broker-b and so on. Each is a replica group of --nodes child processes.
+    /// Start this many brokers as one cluster: broker-a, broker-b and so on. Each is a replica group of --nodes child processes.
     #[arg(long, default_value_t = 1, value_parser = RangedU64ValueParser::<usize>::new().range(1..=MAX_BROKERS as u64))]
     pub(crate) brokers: usize,
     #[command(flatten)]

@@ -123,7 +123,7 @@ fn trust_only(store: &Path) -> Option<TlsConnector> {
     let certificate = config.tls_directory().join(NodeTls::CERTIFICATE_FILE);
     // Somebody else may have put a store at the path of a deleted one.
     let is_ours = fs::metadata(&certificate).ok()?.uid() == rustix::process::geteuid().as_raw();
-    TlsConnector::from_ca_file(&certificate).ok().filter(|_| is_ours)
+    if is_ours { TlsConnector::from_ca_file(&certificate).ok() } else { None }
 }
 
 /// Returns true if one of the servers completes a handshake. It gets no request.

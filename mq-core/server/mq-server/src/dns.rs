@@ -19,7 +19,9 @@ const ADVERTISED_NAME_TIMEOUT: Duration = Duration::from_secs(40);
 /// Waits for the names on which a broker listens, and for the name whose address is in its message ids.
 pub(crate) async fn wait_for_broker_names(config: &mut BrokerConfig) {
     let bind_ip = wait_for("bindAddress", &config.bind_address).await;
-    if let Some(host) = config.metrics_host.as_ref().filter(|_| config.metrics_enabled) {
+    if let Some(host) = &config.metrics_host
+        && config.metrics_enabled
+    {
         wait_for("metricsPromExporterHost", host).await;
     }
     config.advertised_ip = Some(match &config.advertised_host {

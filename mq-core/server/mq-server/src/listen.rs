@@ -40,7 +40,9 @@ impl Exposure {
     /// Returns the address of `host`, if `what` may listen there.
     pub(crate) fn allowed(&self, what: &str, host: &Host) -> Result<IpAddr> {
         let ip = host.resolve().with_context(|| format!("the {what} cannot listen on {host}"))?;
-        if let Some(risk) = self.risk.as_ref().filter(|_| !ip.is_loopback()) {
+        if let Some(risk) = &self.risk
+            && !ip.is_loopback()
+        {
             bail!(
                 "the {what} cannot listen on {ip} without --insecure: {risk}. {}Use a loopback address, or pass --insecure if you \
                  trust the network",

@@ -164,7 +164,7 @@ impl OpenBroker {
         };
         let node = opened.context("opening the store panicked")?.with_context(|| format!("cannot start on {store}"))?;
         let handle = node.handle();
-        // A slave's names have to match those of its master, so a typo must not stick.
+        // A slave's broker name and cluster name must match its master's. Saving them now would make a typo permanent.
         let replication = &handle.config().replication;
         if !replication.in_group && replication.role != BrokerRole::Slave {
             handle.config().save_names();
@@ -214,7 +214,7 @@ impl OpenBroker {
     }
 }
 
-/// Saves a replica's names once it knows its master, which shows that the controller has accepted them.
+/// Saves a replica's broker name and cluster name once it knows its master: the controller has accepted them then.
 async fn save_accepted_names(node: &NodeHandle) {
     let mut role = node.watch_role();
     while node.target() == RequestTarget::Unavailable {

@@ -184,9 +184,9 @@ impl Appender {
                 layout.blanks.push((layout.end, room as u32));
                 layout.end += room;
             }
-            match layout.runs.last_mut().filter(|_| fits) {
-                Some((_, run)) => run.end = group.bytes.end,
-                None => layout.runs.push((layout.end, group.bytes.clone())),
+            match layout.runs.last_mut() {
+                Some((_, run)) if fits => run.end = group.bytes.end,
+                _ => layout.runs.push((layout.end, group.bytes.clone())),
             }
             layout.starts.push(layout.end);
             layout.end += group.bytes.len() as u64;

@@ -168,7 +168,7 @@ impl CheckpointFiles {
             }
             Some(_) => DurableMarkValidity::Trusted,
         };
-        let trusted = mark.filter(|_| state == DurableMarkValidity::Trusted);
+        let trusted = if state == DurableMarkValidity::Trusted { mark } else { None };
         let marks = trusted.map(|mark| (LogOffset(mark.durable), LogOffset(mark.settled)));
         let now = DurableMark { abort_now: abort, checkpoint_now: stamp, ..DurableMark::default() };
         let last = LastShutdownState {

@@ -4,20 +4,21 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The unit of both decisions. It is wide enough to hold messages of all busy queues.
+/// Readahead and eviction work on regions of this size, which is enough to hold messages of all busy queues.
 const REGION_BYTES: u64 = 8 << 20;
 const PAGE_BYTES: u64 = 4096;
 const REGION_PAGES: u64 = REGION_BYTES / PAGE_BYTES;
-/// Readahead covers this many regions after a dense one, because the queues of a group do not advance in step.
+/// A region is dense once readers have requested half of its pages. Readahead covers this many regions after a dense
+/// one, because the queues of a consumer group do not advance in step.
 const READAHEAD_REGIONS: u64 = 4;
-/// A region counts as at least this much, which keeps the table below 1 % of its limit.
+/// The minimum that a region is charged against the cache limit. It keeps the table's own memory below 1 % of that.
 const MIN_CACHED_BYTES: u64 = 128 << 10;
 
 #[derive(Default)]
 pub(crate) struct ColdRegionTable {
     limit_bytes: u64,
     cached_bytes: u64,
-    /// By their number in the log.
+    /// The regions by their number, which is the log offset divided by `REGION_BYTES`.
     regions: BTreeMap<u64, ColdRegion>,
     /// The numbers of the regions by their `last_use`.
     by_last_use: BTreeMap<u64, u64>,
@@ -76,7 +77,7 @@ impl ColdRegionTable {
             let Range { start, end } = range_of(number);
             let has_readahead = self.allows_readahead(start);
             let is_target = self.readahead_sources(number).any(|source| source.readahead_targets.contains(&number));
-            // A region that was in memory anyway has displaced nothing.
+            // A region that was already in memory has displaced no other pages, so it is not tracked for eviction.
             if !is_miss && !is_target && !self.regions.contains_key(&number) {
                 continue;
             }

@@ -10,7 +10,8 @@ use crate::checksums::RANGE_BYTES;
 use crate::core::StoreCore;
 use crate::queue::ConsumeQueue;
 
-/// A damaged entry may state any size. This is twice the longest message with the default `maxMessageSize`.
+/// A larger record is not prefetched, because a damaged queue entry may state any size. This is twice the default
+/// `maxMessageSize`.
 const MAX_RECORD_BYTES: u32 = 8 << 20;
 
 pub(crate) type LogParts = SmallVec<[Range<u64>; 2]>;

@@ -199,7 +199,9 @@ impl StoreCore {
             next = next.plus(examined);
             full |= scanned == 0 || taken.messages == limits.messages;
         }
-        if let Some(error) = failure.filter(|_| next == from) {
+        if let Some(error) = failure
+            && next == from
+        {
             return Err(error);
         }
         if taken.messages > 0 {
@@ -261,7 +263,8 @@ impl StoreCore {
         for part in &parts {
             regions.record(part, false, |region| self.segments.is_resident(region));
         }
-        // Readahead may stay in front of a reader for ever. Eviction takes too long for this thread, so `check` does it.
+        // A reader behind the kernel's readahead may never miss the cache, and so never cause an eviction. Evicting is
+        // too slow for this thread, so report a miss when over the limit. The caller then runs `check`, which evicts.
         !regions.is_over_limit()
     }
 

@@ -77,7 +77,9 @@ pub(crate) fn recover(backend: &Arc<dyn Backend>, options: &StoreOptions) -> Res
         let queues = QueueTable::new(QueueFilePool::new(backend.clone(), options.queue_file_entries, !last_run.clean));
         queues.load(from.0, segments.min().0)?;
         let missing = queue_list.missing(&queues);
-        if let Some(queue) = missing.first().filter(|_| from > segments.min()) {
+        if let Some(queue) = missing.first()
+            && from > segments.min()
+        {
             let count = missing.len();
             tracing::warn!(%queue, count, "the files of queues are missing; the queues are derived again from the whole log");
             from = segments.min();

@@ -86,7 +86,9 @@ fn flush_on_append(core: &StoreCore, stop: &AtomicBool) {
         ended = Instant::now();
         let zeros = pacer.synced(from..core.marks.durable(), waiting, ended - began);
         // A listener may have dropped the store's last handle on this thread. Then the log may have another owner.
-        if let Some(range) = zeros.filter(|_| !stop.load(Ordering::Acquire)) {
+        if let Some(range) = zeros
+            && !stop.load(Ordering::Acquire)
+        {
             // Writing zeros ahead is optional. An error that matters returns at the next append.
             pacer.zeroed(core.appender.write_zeros(range.clone()).unwrap_or(range.end));
         }

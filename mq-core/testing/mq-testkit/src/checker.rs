@@ -13,7 +13,7 @@ use crate::process::{START_TIMEOUT, free_ports, workspace_binary};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// It can be restarted on the same port.
+/// A `txn-checker` process, which can be restarted on the same port.
 pub struct CheckerProcess {
     /// The address of its probes and metrics.
     pub listen: SocketAddr,

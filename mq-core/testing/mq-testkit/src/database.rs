@@ -339,7 +339,7 @@ impl SharedDatabaseServer {
         let mut server = DatabaseServer::start(kind, settings)?;
         let directory = server.directory.clone();
         run.hold_open(server.supervisor.stdin.take().expect("it is piped").into(), &path)?;
-        // Dropping it would wait for the end of the run.
+        // The server must outlive this test, and dropping it would block until the whole test run ends.
         std::mem::forget(server);
         file.write_all(directory.as_os_str().as_encoded_bytes())?;
         Ok(Self { kind, directory })

@@ -1,4 +1,4 @@
-//! A cluster of several broker names as real processes: `broker-a`, `broker-b` and so on. It starts and kills them, and runs
+//! A cluster of several brokers as real processes: `broker-a`, `broker-b` and so on. It starts and kills them, and runs
 //! an operator's commands. Each broker serves remoting and gRPC on one port.
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use crate::child::LoggedChild;
 use crate::process::{SMALL_FILES, START_TIMEOUT, free_ports, is_ready_in, mq_binary};
 use crate::security::{TestSecurity, UserTarget, security_options};
 
-/// Name servers are kept among the brokers, under this name.
+/// The placeholder broker name under which name servers are listed among the brokers' processes.
 const NAME_SERVER: &str = "namesrv";
 /// A broker with users archives its log only with an encryption key.
 const TIER_KEY_FILE: &str = "tier.key";
@@ -29,8 +29,8 @@ const TIER_KEY_FILE: &str = "tier.key";
 #[derive(Clone, Debug)]
 pub struct NamesOptions {
     pub names: usize,
-    /// The replicas of each name. With 0, each name is a single broker, and there is no controller.
-    /// From three replicas on, the cluster has three name servers instead of one.
+    /// The replicas of each broker. With 0, each broker is a single process, and there is no controller. From three
+    /// replicas on, the cluster has three name servers instead of one.
     pub replicas: usize,
     /// Enforces TLS and authentication, with the users [`NamesCluster::USER`] and [`TestSecurity::ADMIN`].
     pub secure: bool,
@@ -157,7 +157,7 @@ impl NamesCluster {
         self.directory.path()
     }
 
-    /// Waits until the name servers list a running master of this name, and returns its address.
+    /// Waits until the name servers list a running master of this broker, and returns its address.
     pub fn master(&self, name: &str) -> Result<SocketAddr> {
         Ok(try_eventually_blocking(format!("{name} has a master"), || {
             let masters = self.with_admin(async |admin| admin.masters_named(Some(name)).await)?;
@@ -167,7 +167,7 @@ impl NamesCluster {
         })?)
     }
 
-    /// Waits until all running replicas of this name are in sync, and returns the master's address.
+    /// Waits until all running replicas of this broker are in sync, and returns the master's address.
     pub fn wait_in_sync(&self, name: &str) -> Result<SocketAddr> {
         if self.options.replicas > 0 {
             let running = self.running(name).count();
@@ -176,7 +176,7 @@ impl NamesCluster {
         self.master(name)
     }
 
-    /// Waits until the master of each running name knows which names run.
+    /// Waits until the master of each running broker knows which brokers run.
     pub fn wait_for_views(&self) -> Result<()> {
         let brokers =
             self.processes.iter().filter(|process| process.name != NAME_SERVER && process.child.id().is_some());
@@ -191,7 +191,7 @@ impl NamesCluster {
         Ok(())
     }
 
-    /// Returns what the master of this name knows about the cluster.
+    /// Returns what the master of this broker knows about the cluster.
     pub fn view(&self, name: &str) -> Result<ClusterView> {
         let address = ByteString::from(self.master(name)?.to_string());
         let request = mq_protocol::command::Command::request(request::GET_CLUSTER_VIEW);
@@ -222,8 +222,8 @@ impl NamesCluster {
         run_admin(ClientOptions::new(self.name_servers()).security(self.operator()?), call)
     }
 
-    /// Starts the processes of a new name, or the dead ones of a known name on their old ports and files. It does not wait for
-    /// a master. The replicas of a new name have none before `mq admin broker add NAME --replicas N`.
+    /// Starts the processes of a new broker, or the dead ones of a known broker on their old ports and files. It does
+    /// not wait for a master. The replicas of a new broker have none before `mq admin broker add NAME --replicas N`.
     pub fn start_name(&mut self, name: &str) -> Result<()> {
         if self.processes_of(name).next().is_none() {
             self.prepare(name, self.options.replicas.max(1))?;
@@ -241,13 +241,13 @@ impl NamesCluster {
         Ok(())
     }
 
-    /// Kills the running processes of this name with SIGKILL. Fails if one had ended by itself.
+    /// Kills the running processes of this broker with SIGKILL. Fails if one had ended by itself.
     pub fn kill_name(&mut self, name: &str) -> Result<()> {
         ensure!(self.running(name).next().is_some(), "{name} does not run");
         self.kill_where(|process| process.name == name)
     }
 
-    /// Stops the processes of this name with SIGTERM. Fails unless each of them runs and ends gracefully.
+    /// Stops the processes of this broker with SIGTERM. Fails unless each of them runs and ends gracefully.
     pub fn stop_name(&mut self, name: &str) -> Result<()> {
         self.stop_where(|process| process.name == name)
     }
@@ -273,7 +273,7 @@ impl NamesCluster {
         self.start_name(NAME_SERVER)
     }
 
-    /// The ids of this name's running processes, for measurements.
+    /// The ids of this broker's running processes, for measurements.
     #[must_use]
     pub fn process_ids(&self, name: &str) -> Vec<u32> {
         self.processes_of(name).filter_map(|process| process.child.id()).collect()

@@ -29,7 +29,7 @@ pub fn production_options(names: usize) -> NamesOptions {
     NamesOptions { names, replicas: REPLICAS, secure: true, tier: true, settings: SHORT_TIMES.map(String::from).into() }
 }
 
-/// Creates a topic on all names, or gives it more queues.
+/// Creates a topic on all brokers, or gives it more queues.
 pub fn put_topic(cluster: &NamesCluster, topic: &str, queues: u32) -> Result<()> {
     cluster.with_admin(async |admin| Box::pin(admin.create_topic(topic, TopicSettings::with_queues(queues))).await)
 }
@@ -47,15 +47,16 @@ pub fn fail_over(cluster: &mut NamesCluster, name: &str) -> Result<()> {
     cluster.start_name(name)
 }
 
-/// Drains a name or continues its drain, removes it, and kills its processes.
+/// Drains a broker or continues its drain, removes it, and kills its processes.
 pub fn remove(cluster: &mut NamesCluster, name: &str, successor: &str) -> Result<()> {
     start_drain(cluster, name, successor)?;
     wait_for_report(cluster, name, "is drained", DrainReport::is_drained)?;
-    poll("the name is removed", || cluster.mq(&["admin", "broker", "remove", name]))?;
+    poll("the broker is removed", || cluster.mq(&["admin", "broker", "remove", name]))?;
     cluster.kill_name(name)
 }
 
-/// Like [`remove`], but kills the masters of both names after the start of the drain, and again after the keys have moved.
+/// Like [`remove`], but kills the masters of both brokers after the start of the drain, and again after the keys have
+/// moved.
 pub fn remove_under_kills(cluster: &mut NamesCluster, name: &str, successor: &str) -> Result<()> {
     start_drain(cluster, name, successor)?;
     fail_over(cluster, name)?;
@@ -66,7 +67,7 @@ pub fn remove_under_kills(cluster: &mut NamesCluster, name: &str, successor: &st
     remove(cluster, name, successor)
 }
 
-/// Waits until a name has archived all that it has committed by now. Fails if its archive has a gap.
+/// Waits until a broker has archived all that it has committed by now. Fails if its archive has a gap.
 pub fn wait_for_archive(cluster: &NamesCluster, name: &str) -> Result<()> {
     let address = cluster.master(name)?.to_string();
     let status = || cluster.with_admin(async |admin| admin.tier_status_at(&address).await);
@@ -78,7 +79,7 @@ pub fn wait_for_archive(cluster: &NamesCluster, name: &str) -> Result<()> {
     })
 }
 
-/// Waits until a name has stored this many further messages of a topic.
+/// Waits until a broker has stored this many further messages of a topic.
 pub fn wait_for_messages(cluster: &NamesCluster, name: &str, topic: &str, messages: u64) -> Result<()> {
     let mut first = None;
     poll(&format!("{name} stores messages of {topic}"), || {
@@ -92,7 +93,7 @@ pub fn wait_for_messages(cluster: &NamesCluster, name: &str, topic: &str, messag
     })
 }
 
-/// Starts a drain without waiting for its end. It retries, because the other names may not know a new master yet.
+/// Starts a drain without waiting for its end. It retries, because the other brokers may not know a new master yet.
 pub fn start_drain(cluster: &NamesCluster, name: &str, successor: &str) -> Result<()> {
     let arguments = ["admin", "broker", "drain", name, "--to", successor, "--no-wait"];
     poll("the drain starts", || cluster.mq(&arguments).map(drop))

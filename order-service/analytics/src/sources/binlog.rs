@@ -153,7 +153,10 @@ impl BinlogReader {
 
     fn rows(&mut self, event: Event, table: &TableMapEvent<'static>) -> Result<(), FeedError> {
         let Some(followed) = SourceTable::from_name(&table.table_name()) else { return Ok(()) };
-        let Some(open) = self.open.as_mut().filter(|_| table.database_name() == self.database) else { return Ok(()) };
+        if table.database_name() != self.database {
+            return Ok(());
+        }
+        let Some(open) = self.open.as_mut() else { return Ok(()) };
         let event = plain(event).map_err(parse_error)?;
         let Some(EventData::RowsEvent(rows)) = event.read_data().map_err(parse_error)? else {
             return Err(parse_error("a row event has no rows"));

@@ -27,7 +27,7 @@ const PORT: u16 = 3306;
 const POSITION_IS_GONE: [u16; 3] = [1236, 1945, 1955];
 /// These errors say that access was denied, and not which right is missing.
 const ACCESS_DENIED: [u16; 2] = [1044, 1045];
-/// Writers queue behind a lock that waits. So it gives up after a second, and is tried again.
+/// While the feed waits for a lock, the shop's writes queue behind it. So it gives up after a second, and retries.
 const LOCK_WAIT: &str = "SET lock_wait_timeout = 1";
 /// How long `next` waits for an event.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(250);

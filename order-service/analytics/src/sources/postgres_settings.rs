@@ -143,7 +143,10 @@ impl PostgresSettings {
                 self.role
             ));
         }
-        let gap = table.publication_gap().filter(|_| self.has_publication())?;
+        if !self.has_publication() {
+            return None;
+        }
+        let gap = table.publication_gap()?;
         Some(format!("{gap}, so run ALTER PUBLICATION {PUBLICATION} SET TABLE orders, order_items"))
     }
 }

@@ -48,7 +48,7 @@ impl DatabaseUrlParts {
             values.last().map(|(_, value)| value.into_owned())
         };
         // PostgreSQL's clients take from the environment what the URL leaves out.
-        let variable = |name: &str| std::env::var(name).ok().filter(|_| url.scheme().starts_with("postgres"));
+        let variable = |name: &str| if url.scheme().starts_with("postgres") { std::env::var(name).ok() } else { None };
         let host = url.host_str().filter(|host| !host.is_empty()).map(|host| decode(host.trim_matches(['[', ']'])));
         let host = setting(&["host"]).or(host).or_else(|| variable("PGHOST"));
         let port = setting(&["port"]).or(url.port().map(|port| port.to_string())).or_else(|| variable("PGPORT"));

@@ -48,7 +48,7 @@ pub(super) async fn with_context(request: extract::Request, next: Next) -> Respo
 }
 
 fn log_server_error(problem: &Problem) {
-    // A broker outage fails every request in the same way.
+    // The log is throttled, because a broker outage fails every request with the same error.
     static QUEUE_FAILURES: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
     if problem.name() == "queue_unavailable" && QUEUE_FAILURES.count().is_none() {
         return;

@@ -208,7 +208,7 @@ impl ChargeStore {
         let found =
             found.order_by_asc(Column::ChangedMs).order_by_asc(Column::Id).limit(PAGE_SIZE).all(&self.db).await?;
         let is_full = found.len() as u64 == PAGE_SIZE;
-        let last = found.last().filter(|_| is_full);
+        let last = if is_full { found.last() } else { None };
         let next = last.map(|last| StatementCursor { after_ms: last.changed_ms, after_id: last.id.clone() });
         Ok(StatementPage { charges: found.iter().map(Model::report).collect(), next, complete_ms })
     }

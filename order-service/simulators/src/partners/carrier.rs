@@ -69,7 +69,7 @@ impl ParcelStore {
         self.for_order(order_id).await
     }
 
-    /// An earlier row of an order stays as it is.
+    /// Inserts a parcel for each order that has none yet.
     async fn insert(&self, order_ids: &[String], taken_ms: Option<i64>) -> Result<(), CarrierError> {
         let mut parcels = Vec::new();
         for order_id in order_ids {

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use self::checker::InvariantResult;
 use self::snapshot::ShopSnapshot;
 
-/// Even in a short soak, the closer meets most lost callbacks before a reconciliation does.
+/// The time to pay is short, so that an order's close timer finds most lost callbacks before a reconciliation does.
 const SECONDS_TO_PAY: u32 = 10;
 
 #[derive(Clone, Debug)]

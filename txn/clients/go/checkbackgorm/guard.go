@@ -1,4 +1,5 @@
-// Commits that must not happen: that of a handler, and that of a statement that has a message but no row.
+// Guards against two commits: one by an inbox handler, and one by a statement whose hook has published a message although
+// the statement wrote no row.
 
 package checkbackgorm
 
@@ -64,7 +65,8 @@ func guardHook(tx *gorm.DB, sqlTx *sql.Tx) (skip bool, err error) {
 	method := runningMethod()
 	isSave := method == "Save" && slices.Equal(statement.Selects, []string{"*"})
 	if _, isOriginal := tx.InstanceGet(startedTransaction); !isOriginal {
-		// The copy that tx.WithContext makes leads to neither the result nor the commit, so GORM repeats the upsert.
+		// The hook passed a copy of the statement, for example from tx.WithContext. A copy cannot read RowsAffected or
+		// intercept the commit, so Save's missing row is inserted now. GORM later repeats that upsert.
 		if isSave {
 			if err = requireSavedRow(statement); errors.Is(err, ErrNoRowChanged) && hasUpdated(statement) {
 				err = upsert(statement)
@@ -72,7 +74,7 @@ func guardHook(tx *gorm.DB, sqlTx *sql.Tx) (skip bool, err error) {
 		}
 		return false, err
 	}
-	// Save may still insert its row, and so may an unknown method.
+	// The message is never left out for Save or an unknown method, which may insert the row after an empty UPDATE.
 	if method != "Save" && method != "" && !mayWriteAssociations(statement) {
 		if err := requireChange(statement); errors.Is(err, ErrNoRowChanged) {
 			return true, nil
@@ -110,13 +112,15 @@ func hasUpdated(statement *gorm.Statement) bool {
 	return ok
 }
 
-// finishSave follows Save's empty UPDATE. GORM would commit the message, and then upsert in another transaction.
+// finishSave upserts the row in the message's transaction after Save's UPDATE has changed nothing. GORM itself would commit
+// the message first, and then upsert in a second transaction, which may fail. Unlike plain GORM, this also inserts a
+// missing row for Select("*").Save: Save adds the same "*" itself, so a hook cannot tell the two apart.
 func finishSave(statement *gorm.Statement) error {
 	err := requireSavedRow(statement)
 	if errors.Is(err, ErrNoRowChanged) {
 		return upsert(statement)
 	}
-	// Select("*").Save looks the same, and must not overwrite a row that its conditions exclude.
+	// The row exists. Select("*").Where(...).Save must not overwrite it if the conditions exclude it.
 	if where, ok := statement.Clauses["WHERE"].Expression.(clause.Where); ok && err == nil {
 		err = requireRow(statement, where)
 	}
@@ -136,7 +140,7 @@ func upsert(statement *gorm.Statement) error {
 	return result.Error
 }
 
-// requireSavedRow looks for the model's primary key, if it has one.
+// requireSavedRow returns [ErrNoRowChanged] if the model has a primary key, and no row has that key.
 func requireSavedRow(statement *gorm.Statement) error {
 	if statement.Schema == nil || len(statement.Schema.PrimaryFields) == 0 || statement.ReflectValue.Kind() != reflect.Struct {
 		return nil
@@ -152,7 +156,7 @@ func requireSavedRow(statement *gorm.Statement) error {
 	return requireRow(statement, primaryKey)
 }
 
-// mayWriteAssociations matters because RowsAffected does not count them.
+// mayWriteAssociations reports whether the statement may write associated rows, which RowsAffected does not count.
 func mayWriteAssociations(statement *gorm.Statement) bool {
 	if statement.Schema == nil {
 		return false
@@ -169,7 +173,7 @@ func mayWriteAssociations(statement *gorm.Statement) bool {
 	return false
 }
 
-// commitsByItself is also true for a copy of such a statement.
+// commitsByItself reports whether GORM began a transaction just for this statement, or for the one it was copied from.
 func commitsByItself(statement *gorm.Statement) bool {
 	for key := range statement.Settings.Range {
 		// The key begins with the address of the original statement.

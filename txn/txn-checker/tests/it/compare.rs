@@ -163,6 +163,6 @@ async fn transactions_of_a_stopped_broker_name_are_not_called_lost() {
     })
     .await;
     second.stop_broker().await.unwrap();
-    eventually("the name is missed", async || admin.brokers_without_master().await.unwrap() == ["second"]).await;
+    eventually("the broker is missed", async || admin.brokers_without_master().await.unwrap() == ["second"]).await;
     database.compare(&first, GROUP).await.expect(1, &[], "second has no master");
 }

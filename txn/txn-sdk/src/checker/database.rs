@@ -24,15 +24,15 @@ use crate::id::{TRANSACTION_ID_PROPERTY, TransactionId};
 use crate::marker::{self, MarkerOptions, MarkerStore, probe};
 use crate::producer::{self, MarkerWatcher, VerdictWaiter, WatchList, follows_contract};
 
-/// Every check is held for this long. Most transactions commit within it.
+/// How long any check may wait for its marker before the response is "still open". Most transactions commit sooner.
 const SHORT_HOLD: Duration = Duration::from_millis(100);
-/// Some checks are held for this much longer, which outlasts the first attempt to insert their tombstone.
+/// The extra wait of a check that gets a `long_holds` permit. It outlasts the first attempt to insert a tombstone.
 const LONG_HOLD: Duration = Duration::from_secs(2);
 /// How long a tombstone waits for an open transaction. It is short, because the tombstones of others wait behind it.
 const FENCE_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 /// The pause between two attempts to open a database that is unavailable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A checker leaves its checks to others if its database takes longer to respond.
+/// A database that takes longer to respond to a probe counts as unusable, and its checks get no verdict here.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a database could not be opened for a reason that needs an operator, such as a wrong password.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -119,7 +119,8 @@ struct DatabaseProbe<D: Database> {
 }
 
 impl<D: Database> DatabaseProbe<D> {
-    /// Returns when `new-identity` has changed the id. Any other new id means that the address leads to a wrong database.
+    /// Probes until `txn-checker new-identity` has changed the database's id, so that the caller opens it again. Any
+    /// other change of the id fails the probe, because the address then leads to the wrong database.
     async fn run(self, table: &DatabaseTable, index: usize) {
         loop {
             let probed = timeout(PROBE_TIMEOUT, self.query()).await;
@@ -207,7 +208,7 @@ pub(super) struct HeldCheck {
 impl VerdictWaiter for HeldCheck {
     const MAX_WATCHED: usize = 10_000;
     const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
-    /// So a transaction joins every look during its first 100 ms.
+    /// With this lookahead, each of the watcher's marker queries includes all transactions watched for under 100 ms.
     const LOOKAHEAD: Duration = Duration::from_millis(25);
     const CONCURRENT_FENCES: u8 = 4;
 
@@ -262,13 +263,16 @@ struct CheckResponder<D: Database> {
 impl<D: Database> CheckResponder<D> {
     async fn decide(&self, check: TransactionCheck) -> CheckResponse {
         let id = check.message.property(TRANSACTION_ID_PROPERTY).and_then(|id| id.parse::<TransactionId>().ok());
-        let verdict = id.filter(|_| follows_contract(&check.message)).and_then(|id| self.watch(id, &check.half));
-        let Some(verdict) = verdict else {
-            // This process has no transactions of its own, so their watch list is empty. The group counts the response.
-            return Box::pin(producer::respond(self.markers.clone(), Arc::default(), Arc::default(), check)).await;
-        };
-        drop(check);
-        self.hold(verdict).await
+        if follows_contract(&check.message)
+            && let Some(id) = id
+            && let Some(verdict) = self.watch(id, &check.half)
+        {
+            drop(check);
+            return self.hold(verdict).await;
+        }
+        // The watch list is empty, because a checker runs no transactions of its own. The counters are discarded,
+        // because `GroupChecker` counts the response.
+        Box::pin(producer::respond(self.markers.clone(), Arc::default(), Arc::default(), check)).await
     }
 
     /// `None`: the watcher has stopped.

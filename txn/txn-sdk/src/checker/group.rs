@@ -28,9 +28,10 @@ use super::database::{GroupDatabase, LateVerdict};
 use super::table::{DatabaseEntry, DatabaseTable};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId};
 use crate::metrics::{MarkerReadCounters, MetricSample, TxnCounters};
-use crate::producer::follows_contract;
+use crate::producer::{confirm_rollback_in_copies, follows_contract};
 
-/// A broker sends no more checks while 2,048 have no response. So slow transactions may take only a part of those.
+/// Limits the checks that are held for slow transactions. A broker stops sending checks while 2,048 have no response,
+/// so slow transactions could otherwise block the checks of fast ones.
 const MAX_LONG_HOLDS: usize = 1024;
 /// Late verdicts of one database that wait for a broker's response at the same time.
 const MAX_PENDING_VERDICTS: usize = 256;
@@ -85,15 +86,16 @@ impl GroupChecker {
         })
     }
 
-    /// Keeps the group registered while one of its databases is usable. A checker that can decide nothing would keep its share
-    /// of the checks from those that can.
+    /// Keeps the group registered at the brokers only while one of its databases is usable. Otherwise brokers would go
+    /// on sending checks here that another checker could decide.
     pub(super) async fn run(self: Arc<Self>) {
         let mut changes = self.table.subscribe();
         let mut is_registered = false;
         loop {
             let is_usable = self.has_usable_database();
             if let Some(producer) = self.producer.get() {
-                // Brokers repeat their checks when a checker registers. So the declined ones need not wait for their interval.
+                // Brokers repeat their checks when a checker registers. So after declining a check, the group registers
+                // again, and that check need not wait for the next check interval.
                 let has_declined = self.has_declined.swap(false, Ordering::Relaxed);
                 if is_registered && (has_declined || !is_usable) {
                     Box::pin(producer.pause_checks()).await;
@@ -153,7 +155,8 @@ impl GroupChecker {
         response
     }
 
-    /// Without the right database this responds with "unavailable", because "unknown" would use up the checks.
+    /// Decides a check from the database of its half message. If that database is missing or unusable, the response is
+    /// "unavailable": "unknown" would count toward the limit at which the broker parks the message.
     async fn decide(&self, check: TransactionCheck) -> CheckResponse {
         let id = check.message.property(TRANSACTION_ID_PROPERTY).and_then(|id| id.parse::<TransactionId>().ok());
         let topic = check.half.topic.to_string();
@@ -176,7 +179,8 @@ impl GroupChecker {
         let named = half.property(DATABASE_PROPERTY);
         let entry = match named {
             Some(name) => DatabaseId::parse(name).and_then(|id| members().find(|entry| entry.id == Some(id))),
-            None => members().next().filter(|_| !follows_contract(half) && members().count() == 1),
+            None if !follows_contract(half) && members().count() == 1 => members().next(),
+            None => None,
         };
         if entry.is_none() && members().all(|entry| entry.id.is_some()) {
             self.report_other_database(named.unwrap_or("none"));
@@ -189,13 +193,8 @@ impl GroupChecker {
     /// Returns the response for a transaction that `database` has rolled back, and that may belong to a copy of it.
     async fn confirm_rollback(&self, database: DatabaseId, id: TransactionId, topic: &str) -> CheckResponse {
         let Some(copies) = self.copies(database, id) else { return CheckResponse::Unavailable };
-        for copy in copies {
-            let response = copy.check_marker(id, topic).await;
-            if response.verdict() != Verdict::Rollback {
-                return response;
-            }
-        }
-        Verdict::Rollback.into()
+        let checks: Vec<_> = copies.iter().map(|copy| copy.check_marker(id, topic)).collect();
+        confirm_rollback_in_copies(checks).await
     }
 
     /// Returns the other databases that may have had the id `database` during a transaction. `None`: one cannot be asked now.

@@ -25,7 +25,7 @@ pub(super) struct DatabaseEntry {
     /// `None`: it has not been opened yet, or has no producer group.
     pub(super) id: Option<DatabaseId>,
     pub(super) is_duplicate: bool,
-    /// By group.
+    /// The responder of each producer group, by the name of the group.
     pub(super) responders: BTreeMap<String, Arc<dyn GroupDatabase>>,
     health: Health,
 }
@@ -56,7 +56,7 @@ impl DatabaseEntry {
 
     /// `None`: the database is not usable, or lacks the group.
     pub(super) fn usable_for(&self, group: &str) -> Option<Arc<dyn GroupDatabase>> {
-        self.responders.get(group).filter(|_| self.error().is_none()).cloned()
+        if self.error().is_none() { self.responders.get(group).cloned() } else { None }
     }
 }
 
@@ -97,7 +97,7 @@ impl DatabaseTable {
     pub(super) fn set_health(&self, index: usize, health: Health) {
         self.0.send_if_modified(|entries| {
             let entry = &mut entries[index];
-            // Another text of a lasting error is no news for the log or for the groups.
+            // Only a change of state is logged and wakes the groups. A new error text in the same state does neither.
             let is_changed = std::mem::discriminant(&entry.health) != std::mem::discriminant(&health);
             match &health {
                 Health::OpenFailed(error) | Health::ProbeFailed(error) if is_changed => {

@@ -140,7 +140,8 @@ async fn verify_all<D: Database>(tx: &mut D::Tx, mut entries: &[BatchEntry<'_>])
         let sql = InboxBatchSql::at_most(D::dialect_of(tx).insert_inbox_batch, entries.len());
         let Some(verify) = &sql.verify else { break };
         let mut values = Vec::new();
-        // A read of a table takes the snapshot. MariaDB then rejects the handler's update of any row that has changed since.
+        // Read the inbox table only if necessary. The first read fixes the transaction's snapshot, and MariaDB then
+        // rejects the handler's update of any row that has changed since.
         let query = if entries[..sql.rows].iter().any(|entry| entry.identity.has_earlier()) {
             for entry in &entries[..sql.rows] {
                 let [group, topic, tag, ..] = entry.identity.row();

@@ -17,7 +17,7 @@ use crate::metrics::Counter;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A consumer is not ready once its checks have failed or hung for this long.
 pub(super) const NOT_READY_AFTER: Duration = Duration::from_secs(3);
-/// It then leaves its group. A restart of the database is usually over before.
+/// A consumer leaves its group once its checks have failed or hung for this long. Most database restarts take less.
 pub(super) const LEAVE_AFTER: Duration = Duration::from_secs(10);
 
 /// What a consumer knows about one of its shards. A consumer without shards has one of these.
@@ -26,7 +26,7 @@ pub(super) struct ShardAvailability {
     pub(super) postponed: Counter,
     /// True from the warning about an outage until the next successful delivery.
     pub(super) is_outage_logged: AtomicBool,
-    /// When the first health check began that has not succeeded. `None`: the last one has, or a delivery since.
+    /// Since when health checks have been failing or waiting. A successful check or delivery resets it to `None`.
     pub(super) unconfirmed_since: Mutex<Option<Instant>>,
 }
 
@@ -42,7 +42,8 @@ impl ShardAvailability {
     }
 }
 
-/// Returns for how long all shards have been down. If one shard were enough, its outage would stop every member of the group.
+/// Returns for how long all shards have been down. The outage of a single shard does not count: all members of the
+/// group would see it and leave, and nobody would consume for the healthy shards.
 pub(super) fn downtime(shards: &[ShardAvailability]) -> Duration {
     shards.iter().map(ShardAvailability::downtime).min().unwrap_or_default()
 }
@@ -55,7 +56,8 @@ pub(super) async fn monitor(mut check: HealthCheck, shards: Arc<[ShardAvailabili
         sleep(CHECK_INTERVAL).await;
         let was_healthy = state.unconfirmed_since.lock().is_none();
         state.unconfirmed_since.lock().get_or_insert_with(Instant::now);
-        // Deliveries also fail if only new connections do, for example after a change of the password.
+        // While deliveries fail, test a new connection too. After a password change, for example, the check's old
+        // connection still works.
         let postponed = state.postponed.get();
         let all_fail = postponed > postponed_before && state.is_outage_logged.load(Ordering::Relaxed);
         match check.run(all_fail).await {

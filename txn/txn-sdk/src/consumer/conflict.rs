@@ -1,5 +1,5 @@
-//! Recognises a delivery that has lost against another transaction. Such a failure says nothing about its message, so the inbox
-//! runs the transaction again.
+//! Recognises deadlocks and serialization failures. The message is not at fault, so the inbox runs its transaction
+//! again.
 
 use std::time::Duration;
 

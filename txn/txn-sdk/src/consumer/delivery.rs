@@ -29,7 +29,8 @@ enum FailureAction {
     Fail,
 }
 
-/// `lost_before` counts the connections that the batch's first message has lost alone, before this failure.
+/// Decides what follows a failed batch. `lost_before` says how often the database connection was lost earlier while the
+/// batch's first message was handled alone.
 fn decide(error: &DeliveryError, batch: &[&ReceivedMessage], lost_before: u32) -> FailureAction {
     if is_outage(error) {
         return FailureAction::Postpone;
@@ -43,7 +44,7 @@ fn decide(error: &DeliveryError, batch: &[&ReceivedMessage], lost_before: u32) -
 }
 
 fn is_outage(error: &DeliveryError) -> bool {
-    // The inbox's own statements succeed for every valid message.
+    // The inbox's own statements succeed for every valid message, so their failure is the database's fault.
     matches!(
         error,
         DeliveryError::Inbox(InboxError::Database(_)) | DeliveryError::Outage(_) | DeliveryError::ShardDown(_)
@@ -89,7 +90,8 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
             match decide(&error, &batch, lost_before) {
                 FailureAction::Postpone => {
                     postponed_because = error.to_string();
-                    // An order key may continue in another shard.
+                    // The failed shard's messages wait. In an ordered consumer, later messages of their order keys wait
+                    // too, even on other shards.
                     let mut waiting_keys: HashSet<_> = batch.iter().copied().map(order_key).collect();
                     remove_messages(&mut parts, |index| {
                         let key = order_key(&messages[index]);
@@ -119,7 +121,8 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         results.into_iter().map(|result| result.unwrap_or_else(|| postponed.clone())).collect()
     }
 
-    /// Returns the positions of the messages of each batch. A suspect stays alone.
+    /// Groups the indexes of the messages into batches. A message whose transaction has lost its connection before gets
+    /// a batch of its own, which shows whether that message is the cause.
     fn partition(&self, messages: &[ReceivedMessage], shards: &[Option<usize>]) -> VecDeque<Vec<usize>> {
         let batch_handler = |message| match self.suspects.lost_connections(message) {
             Some(_) => None,
@@ -165,7 +168,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
                 );
                 tokio::select! {
                     biased;
-                    // Calls that wait for one shard would use up the concurrency of all.
+                    // Give up on a shard that is down, because its calls would fill the slots that all shards share.
                     () = self.shards[shard].wait_until_down(), if self.shards.len() > 1 => Err(DeliveryError::ShardDown(shard)),
                     result = processing => result.unwrap_or(Err(DeliveryError::Panic)),
                 }

@@ -29,7 +29,7 @@ impl<D: Database> InboxShard<D> {
         Self {
             pool: Some(TransactionPool::new(producer.database().sibling(SdkPoolSize::Same))),
             is_set_up: Arc::new(OnceCell::new_with(Some(()))),
-            producer: Some(producer.shared()),
+            producer: Some(producer.shared().clone()),
         }
     }
 

@@ -9,7 +9,8 @@ use std::{
 use mq_client::ReceivedMessage;
 use parking_lot::Mutex;
 
-/// A suspect stays if another instance takes its queue. All are forgotten at this number, which only restarts their counts.
+/// Limits the map, because an entry is never removed if another consumer takes over the message's queue. A full map is
+/// cleared, which only restarts the counts.
 const MAX_SUSPECTS: usize = 100_000;
 
 /// The number of connections that each suspect has lost while it was alone in its transaction.

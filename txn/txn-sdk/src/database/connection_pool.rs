@@ -113,7 +113,7 @@ impl ConnectionPool {
         Ok(output)
     }
 
-    /// The script takes the place of a ping: if a kept connection turns out to be broken, the next one runs it.
+    /// Runs the script on a pooled connection without a ping. If a reused connection is broken, it tries the next one.
     async fn acquire_and_run(
         self: &Arc<Self>,
         script: &(dyn Fn(&Session) -> String + Sync),
@@ -188,10 +188,10 @@ async fn close_all(connections: Vec<OpenConnection>) {
     }
 }
 
-/// A connection that is out of its pool. Dropped, its transaction is rolled back in the background.
+/// A connection that is borrowed from its pool. Dropping the lease rolls its transaction back in the background.
 pub struct ConnectionLease(Option<Box<LeasedConnection>>);
 
-/// Dropped, the connection is closed.
+/// Dropping this value closes the connection. Only `release` returns it to the pool.
 struct LeasedConnection {
     connection: OpenConnection,
     is_broken: bool,
@@ -293,7 +293,8 @@ impl LeasedConnection {
         result
     }
 
-    /// Runs statements in one round trip. Another number of results means that the driver has lost its place in the responses.
+    /// Runs statements in one round trip. If the number of results differs from the number of statements, the driver is
+    /// out of sync with the server, and the connection counts as broken.
     async fn run_all(&mut self, statements: &[&str]) -> Result<SqlOutput, DatabaseError> {
         let output = self.call(|driver| driver.as_dyn().run(SqlRequest::Script(statements.join("; ")))).await?;
         if output.statements != statements.len() {
@@ -314,7 +315,8 @@ impl LeasedConnection {
 
     async fn rollback(&mut self, was_dropped: bool) -> Result<(), DatabaseError> {
         let result = if was_dropped || self.pool.runs_user_statements {
-            // The SDK has not seen the errors of the user's statements, nor those of a cancelled one.
+            // The SDK does not see the errors of a user's statement or of a cancelled one. So it asks whether the
+            // server has become read-only, for example in a failover.
             self.run_and_require_writable(&["ROLLBACK"]).await
         } else {
             self.run_all(&["ROLLBACK"]).await.map(drop)

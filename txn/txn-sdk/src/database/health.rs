@@ -1,5 +1,5 @@
-//! Checks that a database server responds and takes writes. The check keeps its connection, so that it shares the fate of the
-//! connections that handlers use.
+//! Checks that a database server responds and accepts writes. The check keeps one connection open, so that a failover
+//! which breaks the handlers' connections breaks this one too.
 
 use std::{io::ErrorKind, sync::Arc, time::Duration};
 
@@ -40,8 +40,9 @@ impl HealthCheck {
     }
 }
 
-/// A host that has taken over the address resets a connection when it gets a request, but sends nothing to one that waits. A
-/// peer that closes a connection in order would also close the others, if they were affected.
+/// Says whether other connections may be dead without having noticed. After a failover, the new host resets a
+/// connection that sends a request, but one that waits for a response hangs. A clean close is harmless, because the
+/// server would also close any other affected connection.
 fn may_affect_other_connections(error: &DatabaseError) -> bool {
     match error {
         DatabaseError::ConnectionLost => true,

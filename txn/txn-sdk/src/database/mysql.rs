@@ -76,7 +76,8 @@ pub(super) static MYSQL: Dialect = Dialect {
         is_expected: |error| classify_error(error) == SqlErrorClass::Ended,
         fails_inside: false,
     },
-    // No check is deferred until COMMIT, and COMMIT succeeds without a transaction. So the server closes the connection.
+    // MySQL has no deferred constraint that could fail a COMMIT, and a COMMIT after a rollback succeeds. So this
+    // statement makes the server close the connection.
     prevent_commit: || "ROLLBACK AND NO CHAIN RELEASE".to_owned(),
     foreign_keys: None,
     lock_order,
@@ -192,7 +193,7 @@ pub(super) static MYSQL: Dialect = Dialect {
     closes_connection,
     is_outage,
     is_read_only: |error| matches!(number(error), Some(1290 | 1792 | 1836)),
-    // A session keeps the rights on a database that it had at its login.
+    // Error 1142 is "command denied". A session keeps the database privileges of its login, so a new one may succeed.
     is_stale_session: |error| number(error) == Some(1142),
     is_conflict,
     is_lock_timeout: |error| number(error) == Some(1205),

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::clock;
 
-/// A statement has 1, 2, 4 … 32 keys. With so few sizes, each connection keeps all of them prepared.
+/// A statement locks 1, 2, 4 … 32 keys. With only six sizes, each connection can keep all these statements prepared.
 const MAX_KEYS_PER_STATEMENT: usize = 32;
 /// The connections that create rows. Their commits share a sync.
 const CREATE_CONNECTIONS: u32 = 8;

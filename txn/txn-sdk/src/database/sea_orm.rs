@@ -63,7 +63,7 @@ pub struct SeaOrmTransaction {
     lease: Arc<Mutex<Option<ConnectionLease>>>,
     session: Session,
     backend: DbBackend,
-    /// The driver's count while this savepoint is the innermost. `None`: this is no savepoint, or it has ended.
+    /// The driver's nesting depth while this savepoint is the innermost. `None`: this is no savepoint, or it has ended.
     savepoint_depth: Option<usize>,
     is_outermost: bool,
 }

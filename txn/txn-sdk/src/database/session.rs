@@ -20,15 +20,16 @@ use super::{
 
 /// The pause before each lookup of a session, and the timeout of the lookup.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a statement may wait while lookups can neither find it nor rule it out.
+/// A connection counts as lost once no lookup has confirmed its statement for this long, for example on a busy server.
 const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(300);
 /// After this time, the server's default TCP keepalive has ended a lost session.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
-/// A server's statements about sessions. The functions take a label.
+/// An engine's SQL to label, find and terminate sessions. Each function's argument is the session's random label.
 #[derive(Debug)]
 pub(crate) struct SessionSql {
-    /// Returns a row if a pooler lends the session. `None`: poolers keep a client with a lock on its session.
+    /// Returns a row if the connection goes through a pooler such as PgBouncer. `None`: the engine needs no such test,
+    /// because its poolers pin a client that holds a lock to one session.
     pub(super) is_pooled: Option<&'static str>,
     /// Labels a session that is not pooled.
     pub(super) label: fn(u64) -> String,
@@ -49,7 +50,8 @@ pub(super) struct DatabaseEndpoint {
     pub(super) driver: DriverPool,
     /// Connections of an earlier generation are not used again.
     generation: AtomicU64,
-    /// Connections before this generation were open when a health check lost its own.
+    /// Connections of earlier generations may be dead, because they were open when the health check lost its
+    /// connection.
     first_trusted_generation: AtomicU64,
     /// When a lookup last got no response. The lock limits lookups to one connection.
     last_failed_lookup: tokio::sync::Mutex<Option<Instant>>,

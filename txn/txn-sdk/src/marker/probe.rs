@@ -46,7 +46,7 @@ pub(crate) async fn run<D: Database>(
     if let Some(replication) = dialect.replication {
         D::execute(&mut tx, replication, &[]).await?;
     }
-    // A lock of another transaction would delay every other checker, too.
+    // A lock timeout or a conflict does not fail the probe, because any other checker would meet the same lock.
     if purpose == SqlTransactionPurpose::Write
         && let Err(error) = try_writes::<D>(&mut tx, id, markers.group()).await
         && !error.is_lock_timeout(dialect)

@@ -185,10 +185,10 @@ impl<S> TxnProducerBuilder<S> {
         self
     }
 
-    /// `sources` has at least one entry. `responder` gets the checkbacks of all.
+    /// Connects one client for all shards. `responders` and `sources` have one entry for each shard, and are not empty.
     async fn connect<V: Checker>(
         self,
-        responder: impl Checker,
+        responders: Vec<impl Checker>,
         sources: Vec<(V, Option<DatabaseId>)>,
     ) -> Result<Vec<Shard<V>>, BuildError> {
         let role = if sources[0].1.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
@@ -196,7 +196,7 @@ impl<S> TxnProducerBuilder<S> {
         let running = TaskTracker::new();
         let mut routes = Vec::new();
         let mut shards = Vec::new();
-        for (checker, database_id) in sources {
+        for (responder, (checker, database_id)) in responders.into_iter().zip(sources) {
             let parts = ProducerParts {
                 topics: self.topics.iter().cloned().collect(),
                 counters: counters.clone(),
@@ -206,12 +206,13 @@ impl<S> TxnProducerBuilder<S> {
                 running: running.clone(),
                 send_timeout: self.send_timeout,
             };
-            routes.push((database_id, parts.watched.clone()));
+            routes.push((database_id, responder, parts.watched.clone()));
             shards.push((checker, parts));
         }
         let route = move |half: TransactionCheck| {
             let named = half.message.property(DATABASE_PROPERTY).and_then(DatabaseId::parse);
-            let (_, watched) = routes.iter().find(|(id, _)| *id == named).unwrap_or(&routes[0]);
+            // A checkback for an unknown database goes to the first shard, which logs the mismatch.
+            let (_, responder, watched) = routes.iter().find(|(id, ..)| *id == named).unwrap_or(&routes[0]);
             respond(responder.clone(), counters.clone(), watched.clone(), half)
         };
         let producer = Producer::builder(self.name_servers)
@@ -289,7 +290,7 @@ impl<D: Database> TxnProducerBuilder<D> {
         }
         shards::validate(&stores)?;
         let sources = stores.iter().map(|markers| (markers.clone(), Some(markers.database_id()))).collect();
-        let shards = self.connect::<MarkerStore<D>>(ShardedChecker::<D>(stores.into()), sources).await?;
+        let shards = self.connect::<MarkerStore<D>>(ShardedChecker::<D>::for_each_shard(stores), sources).await?;
         shards.iter().for_each(spawn_tasks);
         Ok(TxnProducer::from_shards(shards))
     }
@@ -318,7 +319,7 @@ impl TxnProducerBuilder<CustomChecker> {
     pub async fn build(self) -> Result<TxnProducer<CustomChecker>, BuildError> {
         self.check()?;
         let checker = self.sources[0].clone();
-        Ok(TxnProducer::from_shards(self.connect(checker.clone(), vec![(checker, None)]).await?))
+        Ok(TxnProducer::from_shards(self.connect(vec![checker.clone()], vec![(checker, None)]).await?))
     }
 }
 
@@ -344,25 +345,25 @@ impl<D: Database> TxnProducer<D> {
     }
 
     pub(crate) fn new_watcher(&self) -> MarkerWatcher<D> {
-        MarkerWatcher::new(self.shared.watched.clone(), &self.checker)
+        MarkerWatcher::new(self.shared().watched.clone(), self.checker())
     }
 
     pub(crate) fn cleaner(&self) -> crate::cleanup::RowCleaner<D> {
-        self.checker.cleaner()
+        self.checker().cleaner()
     }
 
     pub(crate) fn new_relay(&self) -> Relay<D> {
-        relay(&self.checker, &self.shared)
+        relay(self.checker(), self.shared())
     }
 
     /// Deletes old rows as the cleaner does.
     pub(crate) async fn clean(&self, now: mq_protocol::ids::UnixMillis) -> Result<u64, DatabaseError> {
-        self.checker.clean(now).await
+        self.checker().clean(now).await
     }
 
     /// Responds to a checkback as a client's checker does.
     pub(crate) async fn respond(&self, half: TransactionCheck) -> CheckResponse {
-        respond(self.checker.clone(), self.shared.counters.clone(), self.shared.watched.clone(), half).await
+        respond(self.checker().clone(), self.shared().counters.clone(), self.shared().watched.clone(), half).await
     }
 }
 

@@ -71,7 +71,7 @@ impl<D: Database> TxnProducer<D> {
         if self.shards.len() == 1 {
             return self.send_and_mark(tx, dialect, messages).await;
         }
-        let shard = self.shard_of(tx).await.inspect_err(|_| self.shared.counters.rejected.add_one())?;
+        let shard = self.shard_of(tx).await.inspect_err(|_| self.shared().counters.rejected.add_one())?;
         shard.send_and_mark(tx, dialect, messages).await
     }
 
@@ -81,12 +81,12 @@ impl<D: Database> TxnProducer<D> {
         dialect: &'static Dialect,
         messages: MessageSet,
     ) -> Result<PublishReceipt, TxnError> {
-        let mut watch = self.shared.watched.reserve();
-        let mut publication = Publication::start(&self.shared, messages)?;
+        let mut watch = self.shared().watched.reserve();
+        let mut publication = Publication::start(self.shared(), messages)?;
         require_foreign_keys::<D>(tx, dialect).await.inspect_err(|_| publication.reject())?;
-        let rows = self.checker.order_rows();
+        let rows = self.checker().order_rows();
         let linked =
-            order::lock_and_send(AnyTransaction::Caller(tx), rows, &self.shared, slice::from_mut(&mut publication))
+            order::lock_and_send(AnyTransaction::Caller(tx), rows, self.shared(), slice::from_mut(&mut publication))
                 .await;
         linked.inspect_err(|_| publication.reject())?;
         // The half message comes first, so that a marker never commits without it, whatever the caller does with an error.

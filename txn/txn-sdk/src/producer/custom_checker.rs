@@ -83,7 +83,7 @@ impl TxnProducer<CustomChecker> {
     /// * [`TxnError::HalfUnknown`]: a broker may have stored it. Then your check is asked about an id that you never
     ///   saw.
     pub async fn begin_with(&self, message: Message) -> Result<PendingTransaction, TxnError> {
-        let shared = &self.shared;
+        let shared = self.shared();
         let sent = async {
             shared.validate(&message)?;
             if order::is_ordered(&message) {

@@ -127,9 +127,9 @@ pub enum TxnError {
     /// A producer with a [custom checker](crate::CustomChecker) got a message in commit order.
     #[error("the commit order comes from a database: build the producer with .database, or leave out in_commit_order")]
     OrderNeedsDatabase,
-    /// The messages of a set need one broker name, and their order keys or topics are on different ones.
+    /// The messages of a set need one broker, and their order keys or topics are on different ones.
     #[error(
-        "order key {key:?} of topic {topic} cannot be on the same broker name as the rest of its set: call publish once \
+        "order key {key:?} of topic {topic} cannot be on the same broker as the rest of its set: call publish once \
          for each message"
     )]
     SetAcrossBrokers {

@@ -73,7 +73,8 @@ pub(crate) struct ProducerState {
     pub(crate) outbox: Option<Arc<Outbox>>,
     pub(super) send_timeout: Duration,
     silence: Arc<BrokerSilence>,
-    /// The silence of each broker name that has been a home, so that a dead one does not fail the keys of the others.
+    /// How long each broker that gets ordered messages has not responded. Brokers are tracked separately, so that a
+    /// dead broker does not fail the order keys on the others.
     home_silences: Mutex<HashMap<String, Arc<BrokerSilence>>>,
     pub(super) pending_verdicts: Arc<Semaphore>,
     /// The messages in transactions that the service began itself.

@@ -29,6 +29,7 @@ pub(crate) use half::ProducerState;
 #[cfg(feature = "simulation")]
 pub(crate) use relay::Relay;
 use shards::Shard;
+pub(crate) use shards::confirm_rollback_in_copies;
 pub(crate) use watcher::{MarkerWatcher, VerdictWaiter, WatchList};
 
 pub use builder::{BuildError, NoChecker, TxnProducerBuilder};
@@ -42,21 +43,15 @@ pub use transaction::Transaction;
 /// `S` says who responds to checkbacks: a [`Database`] (`TxnProducer<sea_orm::DatabaseConnection>`,
 /// `TxnProducer<sqlx::SqlitePool>`) or the service [itself](CustomChecker).
 pub struct TxnProducer<S: VerdictSource> {
-    /// `shared` and `checker` belong to the chosen shard, or else to the first.
-    shared: Arc<ProducerState>,
-    checker: S::Checker,
+    /// Never empty.
     shards: Arc<[Shard<S::Checker>]>,
-    needs_shard: bool,
+    /// The index of the shard on which this handle begins its transactions, if the caller has chosen one.
+    chosen_shard: Option<usize>,
 }
 
 impl<S: VerdictSource> Clone for TxnProducer<S> {
     fn clone(&self) -> Self {
-        Self {
-            shared: self.shared.clone(),
-            checker: self.checker.clone(),
-            shards: self.shards.clone(),
-            needs_shard: self.needs_shard,
-        }
+        Self { shards: self.shards.clone(), chosen_shard: self.chosen_shard }
     }
 }
 
@@ -95,7 +90,9 @@ impl<D: Database> Checker for MarkerStore<D> {
             // The SQL contract writes the marker before the send, so a tombstone waits for the transaction and needs no deadline.
             self.check_without_deadline(id, owner).await
         };
-        if let Some(theirs) = theirs.filter(|_| response.verdict() == Verdict::Unknown) {
+        if response.verdict() == Verdict::Unknown
+            && let Some(theirs) = theirs
+        {
             tracing::error!(
                 %id, group, theirs, ours,
                 "checkback verdict is unknown: the transaction belongs to another database, or this database got a new name. \
@@ -156,11 +153,7 @@ impl<D: Database> TxnProducer<D> {
     }
 
     pub(crate) fn database(&self) -> &SdkPool<D> {
-        self.checker.database()
-    }
-
-    pub(crate) fn shared(&self) -> Arc<ProducerState> {
-        self.shared.clone()
+        self.checker().database()
     }
 }
 
@@ -168,13 +161,13 @@ impl<S: VerdictSource> TxnProducer<S> {
     /// Returns the plain producer underneath, for messages without a transaction.
     #[must_use]
     pub fn producer(&self) -> &mq_client::Producer {
-        &self.shared.producer
+        &self.shared().producer
     }
 
     /// Says whether brokers know this instance and can ask it about half messages. Use it for a readiness check.
     #[must_use]
     pub fn is_registered(&self) -> bool {
-        self.shared.producer.is_registered()
+        self.shared().producer.is_registered()
     }
 
     /// Waits until brokers can ask this instance about half messages.
@@ -201,7 +194,7 @@ impl<S: VerdictSource> TxnProducer<S> {
         // The registry must not keep a dropped producer running.
         let shards: Vec<_> = self.shards.iter().map(|shard| Arc::downgrade(&shard.shared)).collect();
         let read = move || samples(&shards.iter().filter_map(std::sync::Weak::upgrade).collect::<Vec<_>>());
-        crate::metrics::register(registry, self.shared.producer.group(), read)
+        crate::metrics::register(registry, self.shared().producer.group(), read)
     }
 
     /// Rejects new messages, waits for the transactions that have published, and sends the pending verdicts. It responds
@@ -210,9 +203,9 @@ impl<S: VerdictSource> TxnProducer<S> {
     /// open for another second. It stops all shards.
     pub async fn shutdown(&self) {
         self.shards.iter().for_each(|shard| shard.shared.stopped.cancel());
-        self.shared.running.close();
-        self.shared.running.wait().await;
-        self.shared.producer.close().await;
+        self.shared().running.close();
+        self.shared().running.wait().await;
+        self.shared().producer.close().await;
     }
 }
 

@@ -1,5 +1,6 @@
-//! Links ordered messages to their predecessors, under the locks of their keys' rows in `checkback_order`. The rows change
-//! only with the markers, because a successor's commit publishes whatever message a row names.
+//! Links each ordered message to its predecessor, the previous message of its order key. The key's row in
+//! `checkback_order` holds that predecessor and the key's home, the queue that gets all its messages. The row is locked
+//! first, and changes only together with a marker, because the next commit publishes whatever message it refers to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ pub(super) struct LinkedSet {
     pub(super) messages: Vec<Message>,
     /// One link for each key.
     pub(super) links: Vec<OrderLink>,
-    /// The broker name of all homes.
+    /// The broker that has the home queues of all keys of the set.
     pub(super) broker: String,
 }
 
@@ -43,17 +44,17 @@ fn broker_of(home: &str) -> &str {
 /// Where the keys of a set are before it is linked.
 #[derive(Default)]
 struct SetHomes<'h> {
-    /// The broker name of the first key that has a home.
+    /// The broker of the first key that already has a home queue.
     broker: Option<&'h str>,
     has_new_key: bool,
-    spans_names: bool,
+    spans_brokers: bool,
 }
 
 fn homes_of<'h>(messages: &[Message], last_messages: &'h BTreeMap<OrderKey, LastMessage>) -> SetHomes<'h> {
     let mut homes = SetHomes::default();
     for key in messages.iter().filter_map(key_of) {
         match last_messages.get(&key).map(|last| broker_of(&last.home)) {
-            Some(broker) => homes.spans_names |= *homes.broker.get_or_insert(broker) != broker,
+            Some(broker) => homes.spans_brokers |= *homes.broker.get_or_insert(broker) != broker,
             None => homes.has_new_key = true,
         }
     }
@@ -82,9 +83,9 @@ pub(super) async fn lock_and_send<D: Database>(
         if messages.is_empty() {
             continue;
         }
-        let SetHomes { broker, has_new_key, spans_names } = homes_of(&messages, &last_messages);
-        if spans_names {
-            // One name may have inherited the keys of the other.
+        let SetHomes { broker, has_new_key, spans_brokers } = homes_of(&messages, &last_messages);
+        if spans_brokers {
+            // One of the brokers may have been drained into the other, which puts all keys on one broker after all.
             let refreshing = Box::pin(shared.producer.refresh_successors(messages[0].topic()));
             let _ = clock::timeout(shared.send_timeout, refreshing).await;
         }

@@ -63,9 +63,9 @@ pub(super) struct Publication {
     topic: String,
     /// The KEYS of the first message.
     keys: Option<ByteString>,
-    /// The places of the ordered messages, once their keys are locked.
+    /// The predecessor and the home queue of each order key. Empty until the keys are locked.
     links: Vec<OrderLink>,
-    /// The broker name of their homes.
+    /// The broker that has the home queues of the ordered messages.
     broker: Option<String>,
     /// The transaction has written the rows already.
     is_written: bool,

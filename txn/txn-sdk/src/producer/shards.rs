@@ -3,49 +3,77 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use mq_client::{CheckResponse, Verdict};
 
 use super::{BuildError, CheckRequest, Checker, ProducerState, TxnError, TxnProducer, VerdictSource};
 use crate::database::{Database, MarkerGroupAndTopic};
-use crate::id::{DATABASE_PROPERTY, DatabaseId};
+use crate::id::DatabaseId;
 use crate::marker::MarkerStore;
 
-#[derive(Clone)]
 pub(super) struct Shard<C> {
     pub(super) shared: Arc<ProducerState>,
     pub(super) checker: C,
 }
 
-/// Responds to a checkback from the shard that its half message names. There is at least one shard.
+/// Responds to the checkbacks of the shard `index`. It needs the other shards to confirm a rollback.
 #[derive(Clone)]
-pub(super) struct ShardedChecker<D: Database>(pub(super) Arc<[MarkerStore<D>]>);
+pub(super) struct ShardedChecker<D: Database> {
+    shards: Arc<[MarkerStore<D>]>,
+    index: usize,
+}
+
+impl<D: Database> ShardedChecker<D> {
+    pub(super) fn for_each_shard(shards: Vec<MarkerStore<D>>) -> Vec<Self> {
+        let shards: Arc<[MarkerStore<D>]> = shards.into();
+        (0..shards.len()).map(|index| Self { shards: shards.clone(), index }).collect()
+    }
+}
 
 impl<D: Database> Checker for ShardedChecker<D> {
     async fn verdict(&self, group: &str, request: CheckRequest) -> CheckResponse {
         let id = request.transaction_id;
         let topic = request.message.topic.clone();
-        let named = request.message.property(DATABASE_PROPERTY).and_then(DatabaseId::parse);
-        // The first shard reports a database that this instance lacks.
-        let shard = self.0.iter().find(|shard| Some(shard.database_id()) == named).unwrap_or(&self.0[0]);
-        let mut response = Checker::verdict(shard, group, request).await;
-        // The transaction may have committed in a copy that still had this shard's id.
-        for other in &*self.0 {
-            if response.verdict() == Verdict::Rollback
-                && other.database_id() != shard.database_id()
-                && other.database_id().may_have_replaced(shard.database_id(), id)
-            {
-                response = other.check_without_deadline(id, MarkerGroupAndTopic { group, topic: &topic }).await;
+        let shard = &self.shards[self.index];
+        let response = Checker::verdict(shard, group, request).await;
+        if response.verdict() != Verdict::Rollback {
+            return response;
+        }
+        let mut checks: Vec<BoxFuture<'_, CheckResponse>> = Vec::new();
+        for (index, other) in self.shards.iter().enumerate() {
+            if index != self.index && other.database_id().may_have_replaced(shard.database_id(), id) {
+                checks.push(Box::pin(other.check_without_deadline(id, MarkerGroupAndTopic { group, topic: &topic })));
             }
         }
-        response
+        confirm_rollback_in_copies(checks).await
     }
+}
+
+/// Runs the marker checks in the copies of a database, and returns a rollback only if all of them do. A copy keeps the
+/// original's id until `txn-checker new-identity` runs, so a transaction with that id may have committed in the copy.
+pub(crate) async fn confirm_rollback_in_copies(checks: Vec<BoxFuture<'_, CheckResponse>>) -> CheckResponse {
+    for check in checks {
+        let response = check.await;
+        if response.verdict() != Verdict::Rollback {
+            return response;
+        }
+    }
+    Verdict::Rollback.into()
 }
 
 impl<S: VerdictSource> TxnProducer<S> {
     /// There must be at least one shard.
     pub(super) fn from_shards(shards: Vec<Shard<S::Checker>>) -> Self {
-        let Shard { shared, checker } = shards[0].clone();
-        Self { shared, checker, needs_shard: shards.len() > 1, shards: shards.into() }
+        Self { shards: shards.into(), chosen_shard: None }
+    }
+
+    /// Returns the state of the chosen shard, or of the first shard if none is chosen.
+    pub(crate) fn shared(&self) -> &Arc<ProducerState> {
+        &self.shards[self.chosen_shard.unwrap_or(0)].shared
+    }
+
+    pub(super) fn checker(&self) -> &S::Checker {
+        &self.shards[self.chosen_shard.unwrap_or(0)].checker
     }
 }
 
@@ -57,26 +85,25 @@ impl<D: Database> TxnProducer<D> {
     ///
     /// [`TxnError::UnknownShard`] if the index is too large.
     pub fn shard(&self, index: usize) -> Result<Self, TxnError> {
-        match self.shards.get(index) {
-            Some(shard) => Ok(self.handle_for(shard)),
-            None => Err(TxnError::UnknownShard { index, shards: self.shards.len() }),
+        if index >= self.shards.len() {
+            return Err(TxnError::UnknownShard { index, shards: self.shards.len() });
         }
+        Ok(self.handle_for(index))
     }
 
     /// Returns the [handle](Self::shard) of each shard, in the builder's order.
     #[must_use]
     pub fn shards(&self) -> Vec<Self> {
-        self.shards.iter().map(|shard| self.handle_for(shard)).collect()
+        (0..self.shards.len()).map(|index| self.handle_for(index)).collect()
     }
 
-    fn handle_for(&self, shard: &Shard<MarkerStore<D>>) -> Self {
-        let Shard { shared, checker } = shard.clone();
-        Self { shared, checker, shards: self.shards.clone(), needs_shard: false }
+    fn handle_for(&self, index: usize) -> Self {
+        Self { shards: self.shards.clone(), chosen_shard: Some(index) }
     }
 
     /// Says whether there are several shards, and this handle has chosen none.
     pub(crate) fn needs_shard(&self) -> bool {
-        self.needs_shard
+        self.shards.len() > 1 && self.chosen_shard.is_none()
     }
 
     pub(super) fn require_shard(&self) -> Result<(), TxnError> {
@@ -88,8 +115,8 @@ impl<D: Database> TxnProducer<D> {
         let sql = self.database().dialect().database_id;
         let rows = D::rows_in::<1, 0>(tx, sql, &[]).await.map_err(TxnError::Database)?;
         let id = rows.first().and_then(|row| DatabaseId::from_slice(&row.bytes[0]));
-        let shard = self.shards.iter().find(|shard| shard.shared.database_id == id);
-        shard.map(|shard| self.handle_for(shard)).ok_or(TxnError::OtherDatabase)
+        let index = self.shards.iter().position(|shard| shard.shared.database_id == id);
+        index.map(|index| self.handle_for(index)).ok_or(TxnError::OtherDatabase)
     }
 }
 

@@ -72,9 +72,9 @@ impl<D: Database> TxnProducer<D> {
     ///   unavailable.
     pub async fn begin(&self) -> Result<Transaction<D>, TxnError> {
         self.require_shard()?;
-        self.shared.ensure_running()?;
+        self.shared().ensure_running()?;
         // The futures of the database are boxed: they would make those of every caller some 10 KiB larger.
-        let work = Box::pin(self.checker.begin(&[])).await?;
+        let work = Box::pin(self.checker().begin(&[])).await?;
         Ok(self.transaction(work, Vec::new()))
     }
 
@@ -89,15 +89,15 @@ impl<D: Database> TxnProducer<D> {
     /// with the errors that [`Transaction::commit`] has for half messages.
     pub async fn begin_with(&self, messages: impl Into<MessageSet>) -> Result<Transaction<D>, TxnError> {
         self.require_shard()?;
-        let mut publication = Publication::start(&self.shared, messages.into())?;
+        let mut publication = Publication::start(self.shared(), messages.into())?;
         // A transaction that tries a failed broker again must not hold locks meanwhile: the others go on with the outbox.
-        let has_failed = self.shared.outbox.as_ref().is_some_and(|outbox| outbox.is_broker_down());
-        if has_failed || self.shared.silence(None).duration() > SUSPICIOUS_SILENCE {
-            publication.prepare(self.shared.send_timeout).await?;
+        let has_failed = self.shared().outbox.as_ref().is_some_and(|outbox| outbox.is_broker_down());
+        if has_failed || self.shared().silence(None).duration() > SUSPICIOUS_SILENCE {
+            publication.prepare(self.shared().send_timeout).await?;
         }
         let writes_now = publication.knows_writes();
         let writes = if writes_now { publication.writes(false) } else { Vec::new() };
-        let begun = Box::pin(self.checker.begin(&writes)).await;
+        let begun = Box::pin(self.checker().begin(&writes)).await;
         drop(writes);
         let work = begun.inspect_err(|_| publication.reject())?;
         if writes_now {
@@ -112,7 +112,7 @@ impl<D: Database> TxnProducer<D> {
             work,
             publications,
             publish_error: None,
-            shared: Some(self.shared.clone()),
+            shared: Some(self.shared().clone()),
             crash_points: &PRODUCER_CRASH_POINTS,
         }
     }

@@ -12,7 +12,7 @@ use mq_net::{FrameTimeouts, FrameWriter, FramedStream};
 use mq_protocol::{
     ByteString,
     body::{BrokerData, QueueData, TopicRoute, to_json},
-    cluster::{ClusterView, NameRecord, NameState},
+    cluster::{BrokerRecord, BrokerState, ClusterView},
     codes::{request, response},
     command::Command,
     header::{CheckTransactionState, EndTransaction, HeartbeatResponse, SendMessage, SendMessageResponse},
@@ -81,11 +81,11 @@ pub(crate) struct FakeBroker(Arc<FakeBrokerInner>);
 
 struct FakeBrokerInner {
     address: SocketAddr,
-    state: Mutex<BrokerState>,
+    state: Mutex<FakeBrokerState>,
     on_end_changed: Notify,
 }
 
-struct BrokerState {
+struct FakeBrokerState {
     on_send: SendBehavior,
     on_end: EndBehavior,
     half_messages: Vec<StoredHalf>,
@@ -106,7 +106,7 @@ type ClientWriter = Arc<tokio::sync::Mutex<FrameWriter>>;
 impl FakeBroker {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let state = BrokerState {
+        let state = FakeBrokerState {
             on_send: SendBehavior::Store,
             on_end: EndBehavior::Record,
             half_messages: Vec::new(),
@@ -150,7 +150,7 @@ impl FakeBroker {
         self.0.state.lock().capabilities = Some(capabilities);
     }
 
-    /// Adds a second broker name to all routes. Nothing listens at its address.
+    /// Adds a second broker to all routes. Nothing listens at its address.
     pub(crate) fn add_dead_broker(&self) {
         self.0.state.lock().has_dead_broker = true;
     }
@@ -258,7 +258,11 @@ impl FakeBroker {
             request::GET_CLUSTER_VIEW => {
                 let mut view = ClusterView::default();
                 let successor = Some("scripted".to_owned());
-                view.merge([NameRecord { state: NameState::Removed, successor, ..NameRecord::active("drained") }]);
+                view.merge([BrokerRecord {
+                    state: BrokerState::Removed,
+                    successor,
+                    ..BrokerRecord::active("drained")
+                }]);
                 Some(success.with_body(to_json(&view)))
             }
             request::HEART_BEAT => {
@@ -402,7 +406,7 @@ impl FakeBroker {
     }
 }
 
-impl BrokerState {
+impl FakeBrokerState {
     fn publish(&mut self, index: usize) {
         if !self.published.contains(&index) {
             self.published.push(index);

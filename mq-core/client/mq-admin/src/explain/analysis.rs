@@ -154,7 +154,7 @@ impl ExplanationBuilder<'_> {
         }
         let overdue = due.map_or(Duration::ZERO, |due| self.now.since(due));
         if overdue > MAX_DELIVERY_DELAY && !self.facts.brokers_without_master.is_empty() {
-            // It may have moved to a name that was not searched.
+            // A drain may have moved the message to a broker that could not be searched.
             return;
         }
         if delayed.is_archived && (due.is_none() || overdue > MAX_DELIVERY_DELAY) {
@@ -189,7 +189,7 @@ impl ExplanationBuilder<'_> {
         let why = format!(
             "no half message and no message of {} has the key. Only a whole key is found, not a shortened one. If the \
              key is whole, its message was never sent, waits in an outbox, lacks this key (KEYS), or has expired. \
-             It may also be on a removed broker name, or in a topic on which your user lacks the permission Get",
+             It may also be on a removed broker, or in a topic on which your user lacks the permission Get",
             if topics.is_empty() { "any topic" } else { topics.as_str() }
         );
         self.add_missing(

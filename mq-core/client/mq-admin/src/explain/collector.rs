@@ -114,11 +114,11 @@ struct FactCollector<'a> {
     key: &'a str,
     wanted: Option<&'a str>,
     masters: Vec<Master>,
-    /// It is empty for a single broker name.
+    /// The states and successors of the brokers. It is empty if there is only one broker.
     cluster: ClusterView,
-    /// Where the disk begins, for each broker name that has older records in its archive.
+    /// Where the disk begins, for each broker that has older records in its archive.
     local_starts: BTreeMap<String, LogOffset>,
-    /// The broker names that have removed a part of their log before it was archived.
+    /// The brokers that have removed a part of their log before it was archived.
     brokers_with_gaps: BTreeSet<String>,
     start: SearchStart,
 }
@@ -237,7 +237,7 @@ impl<'a> FactCollector<'a> {
         Ok(waiting)
     }
 
-    /// Returns true if a drain links these broker names. Otherwise a copy on each means that the producer has sent twice.
+    /// Returns true if a drain links these brokers. Otherwise a copy on each means that the producer has sent twice.
     fn can_move(&self, from: &str, to: &str) -> bool {
         from != to && self.cluster.resolve(from) == self.cluster.resolve(to)
     }
@@ -249,7 +249,10 @@ impl<'a> FactCollector<'a> {
             return Ok(Some(UnixMillis(due)));
         }
         // The archive has no queue entries.
-        let Some(master) = self.master_of(message).filter(|_| !self.is_archived(message)) else { return Ok(None) };
+        if self.is_archived(message) {
+            return Ok(None);
+        }
+        let Some(master) = self.master_of(message) else { return Ok(None) };
         let entry = QueryConsumeQueue {
             topic: message.queue.topic.as_str().into(),
             queue_id: QueueId(message.queue.queue_id),
@@ -276,7 +279,7 @@ impl<'a> FactCollector<'a> {
     }
 
     /// Finds the transactions. One may have several half messages, because its client sent it again, or an operator
-    /// resumed it. Each broker name decides about its own.
+    /// resumed it. Each broker decides only the half messages that it stores.
     async fn transactions(&self) -> Result<Vec<TransactionFacts>, ClientError> {
         let parked = self.search(topic::CHECK_MAX_TIME, self.key, false).await?;
         let mut half_messages: BTreeMap<_, Vec<ReceivedMessage>> = BTreeMap::new();
@@ -363,9 +366,9 @@ impl<'a> FactCollector<'a> {
                 || half.property(name::TRANSACTION_CHECK_TIMES).is_some()
                 || half.property(name::MOVED_FROM).is_some();
             previous = state;
-            match attempts.last_mut().filter(|_| continues) {
-                Some(attempt) => attempt.push(half),
-                None => attempts.push(vec![half]),
+            match attempts.last_mut() {
+                Some(attempt) if continues => attempt.push(half),
+                _ => attempts.push(vec![half]),
             }
         }
         Ok(attempts)

@@ -18,7 +18,7 @@ pub(super) struct MessageKeyFacts {
     pub(super) all_topics: bool,
     /// True if a command about a half message has to name its broker.
     pub(super) has_several_brokers: bool,
-    /// The broker names that were not searched, because they have no master.
+    /// The brokers that were not searched, because they have no master.
     pub(super) brokers_without_master: Vec<String>,
     /// Why the archive could not be searched. The facts are then those of the brokers' disks.
     pub(super) archive_error: Option<String>,
@@ -57,7 +57,7 @@ pub(super) struct TransactionFacts {
     pub(super) stored_at: UnixMillis,
     /// Further half messages of the transaction: its client sent it again, or an operator resumed it. Oldest first.
     pub(super) resent: Vec<(UnixMillis, u64)>,
-    /// Those of them that the broker has stored to free a file.
+    /// The entries of `resent` that the broker itself has stored again, so that it could delete an old log segment.
     pub(super) moved: Vec<u64>,
     /// When it was parked, and its offset in the topic of parked half messages. Oldest first.
     pub(super) parked: Vec<(UnixMillis, u64)>,
@@ -74,8 +74,8 @@ pub(super) struct TransactionFacts {
     pub(super) producers: usize,
 }
 
-/// The outcome of an archived half message. The last one leaves the disk only after it has one, and a parked copy only
-/// after an operator has ended it. So the presence of its message decides.
+/// The outcome of a half message that is only in the archive. A broker keeps open and parked transactions on its disk,
+/// so this one has ended. It was committed if the published message exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ArchivedOutcome {
     Committed,
@@ -183,9 +183,9 @@ pub(super) struct DelayedMessageFacts {
     pub(super) fingerprint: MessageContentHash,
     /// The topic to which it is delivered.
     pub(super) topic: String,
-    /// The broker name that stored it first.
+    /// The broker that stored it first.
     pub(super) broker: String,
-    /// When a drain moved it, and to which broker name. Oldest first.
+    /// When a drain moved it, and to which broker. Oldest first.
     pub(super) moves: Vec<(UnixMillis, String)>,
     /// When it began to wait.
     pub(super) stored_at: UnixMillis,

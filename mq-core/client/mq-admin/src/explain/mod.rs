@@ -124,7 +124,7 @@ pub enum Stage {
     /// The message's row in the consumer's inbox.
     Inbox,
     DeadLetter,
-    /// The search itself. If this step is missing, the explanation leaves out a broker name or the archive.
+    /// The search itself. If this step is missing, the explanation leaves out a broker or the archive.
     Search,
 }
 

@@ -19,7 +19,8 @@ struct GrownCluster {
     name_server: ServerThread,
 }
 
-/// Gives a lone name the topic `T`, the group `g` and the user `alice`. Returns as soon as a second name has a master.
+/// Gives a lone broker the topic `T`, the group `g` and the user `alice`. Returns as soon as a second broker has a
+/// master.
 async fn grown_cluster() -> GrownCluster {
     let name_server = start_controller(TIMEOUT, Security::default()).await;
     let options = ClientOptions { request_timeout: TIMEOUT, ..ClientOptions::new(name_server.address()) };
@@ -111,7 +112,7 @@ async fn change_of_one_broker_stays_local_until_it_is_copied_over() {
     assert_eq!(admin.differences().await.unwrap(), Vec::<String>::new());
 }
 
-/// Kills the second name once the first knows it. Returns the servers that still run.
+/// Kills the second broker once the first knows it. Returns the servers that still run.
 async fn cluster_with_a_dead_name() -> (Admin, (MemoryReplica, ServerThread)) {
     let GrownCluster { admin, names: [first, second], name_server } = Box::pin(grown_cluster()).await;
     admin.add_broker("broker-b", None).await.expect("added");

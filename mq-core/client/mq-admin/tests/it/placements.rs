@@ -1,4 +1,4 @@
-//! The placement of a topic's keys when a broker name is added.
+//! The placement of a topic's keys when a broker is added.
 
 use mq_admin::{Admin, TopicSettings};
 use mq_client::ClientOptions;

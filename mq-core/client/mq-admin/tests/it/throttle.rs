@@ -1,4 +1,4 @@
-//! The rate and the pause of a group on two real broker names.
+//! The rate and the pause of a group on two real brokers.
 
 use mq_admin::Admin;
 use mq_client::{ClientOptions, RawClient};

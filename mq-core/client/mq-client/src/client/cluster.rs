@@ -1,5 +1,5 @@
-//! What a client knows of several broker names: which do not respond, and where the keys of a drained one have gone. It
-//! sends nothing while the cluster has one name.
+//! Tracks which brokers of a cluster do not respond, and which broker has inherited the keys of a drained one. This
+//! module sends no requests while the cluster has only one broker.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use tokio::time::Instant;
 
 use super::ClientInner;
 
-/// A master that takes this long for its view is left out, because sends wait for the others.
+/// The timeout for reading a master's cluster view. It is short, because sends wait for the refresh.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct ClusterState {
-    /// The name records that masters have reported.
+    /// The state and successor of each broker, as the masters have reported them.
     pub(crate) view: ArcSwap<ClusterView>,
     /// The latest deadline of a send that waits for a move.
     pub(crate) moving_until: Mutex<Option<Instant>>,
-    /// True if a name server's last list had several broker names. The routes may not have them yet.
-    pub(super) lists_several_names: AtomicBool,
-    /// The names whose masters are slow or lost.
+    /// True if a name server's last list had several brokers. The routes may not have them yet.
+    pub(super) lists_several_brokers: AtomicBool,
+    /// The brokers whose masters are slow or lost.
     unresponsive: ArcSwap<BTreeSet<String>>,
     /// When the last refresh for each topic began. It is locked during a refresh.
     refreshed_at: tokio::sync::Mutex<HashMap<ByteString, Instant>>,
@@ -42,8 +42,8 @@ impl ClusterState {
 }
 
 impl ClientInner {
-    /// Notes which names do not respond. Returns true if the routes have several names.
-    pub(super) fn check_names(&self) -> bool {
+    /// Notes which brokers do not respond. Returns true if the routes have several brokers.
+    pub(super) fn check_brokers(&self) -> bool {
         let masters = self.routes.named_masters();
         let has_several = masters.len() > 1;
         let mut unresponsive = BTreeSet::new();
@@ -56,10 +56,10 @@ impl ClientInner {
         has_several
     }
 
-    /// Looks for added and drained names in the routes of the producers' topics. An added name has to know this client
-    /// before its first checkback.
+    /// Looks for added and drained brokers in the routes of the producers' topics. An added broker has to know this
+    /// client before its first checkback.
     pub(super) async fn refresh_producer_routes(&self) {
-        if !self.cluster.lists_several_names.load(Ordering::Relaxed) {
+        if !self.cluster.lists_several_brokers.load(Ordering::Relaxed) {
             return;
         }
         let topics: BTreeSet<_> = self.producers.lock().values().flat_map(|it| it.topics.clone()).collect();
@@ -68,13 +68,13 @@ impl ClientInner {
         }
     }
 
-    /// Refreshes the cluster if the owner of this name's keys is away. It may have been removed, or another instance may
-    /// have chosen it from a newer route.
+    /// Refreshes the route and the cluster view if the owner of `broker`'s keys has no queue or does not respond. The
+    /// owner may have been removed, or another producer may have chosen it from a newer route than ours.
     pub(crate) async fn refresh_if_away(&self, topic: &ByteString, broker: &str) {
         let Ok(route) = self.routes.for_sending(topic).await else { return };
         let view = self.cluster.view.load_full();
         let owner = view.resolve(broker);
-        // A removed name stays in the route, without queues, until its processes stop.
+        // A removed broker stays in the route, without queues, until its processes stop.
         let has_queue = route.readable.iter().any(|queue| queue.broker_name == owner)
             || (route.writable.iter().any(|queue| queue.broker_name == owner) && route.master(owner).is_some());
         if !has_queue || !self.cluster.is_responsive(owner) {
@@ -82,7 +82,7 @@ impl ClientInner {
         }
     }
 
-    /// Reads the topic's route and the masters' name records again. Callers that wait together share one refresh.
+    /// Reads the topic's route and the masters' cluster views again. Callers that wait together share one refresh.
     pub(crate) async fn refresh_cluster(&self, topic: &ByteString) {
         let called_at = Instant::now();
         let mut refreshed_at = self.cluster.refreshed_at.lock().await;
@@ -104,7 +104,7 @@ impl ClientInner {
         refreshed_at.insert(topic.clone(), began);
     }
 
-    /// `None`: the master does not respond, or is Apache's.
+    /// Reads a master's cluster view. Returns `None` if the master does not respond, or is Apache's broker.
     async fn view_at(&self, address: ByteString) -> Option<ClusterView> {
         let command = Command::request(request::GET_CLUSTER_VIEW);
         let response = self.call_with_timeout(&address, command, VIEW_TIMEOUT).await.ok()?;

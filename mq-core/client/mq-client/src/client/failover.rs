@@ -52,7 +52,7 @@ impl FailoverRetryPolicy {
     }
 }
 
-/// How a request is sent to a broker name.
+/// How a request is sent to a broker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestOptions {
     pub(crate) deadline: Instant,
@@ -84,7 +84,7 @@ impl ClientInner {
         self.master_refresh.notify_one();
     }
 
-    /// Says whether another master of this broker name may serve what the present one did not.
+    /// Says whether another master of this broker may serve what the present one did not.
     pub(crate) fn may_fail_over(&self, broker: &str) -> bool {
         self.routes.is_group(broker) && !self.closed.is_cancelled()
     }
@@ -246,7 +246,7 @@ impl ClientInner {
     async fn query_name_server(self: Arc<Self>, index: usize) {
         match self.routes.names().cluster_at(index).await {
             Ok((cluster, epochs)) => {
-                self.cluster.lists_several_names.store(cluster.broker_addr_table.len() > 1, Ordering::Relaxed);
+                self.cluster.lists_several_brokers.store(cluster.broker_addr_table.len() > 1, Ordering::Relaxed);
                 self.routes.learn_masters(&cluster, &epochs);
             }
             Err(error) => tracing::debug!(%error, "a name server did not report the masters"),
@@ -261,7 +261,7 @@ pub(super) struct MasterWatcher {
     refresh_requested: Arc<Notify>,
     route_changes: watch::Receiver<()>,
     leaders: BTreeMap<String, MasterAddressAndEpoch>,
-    /// A broker name had slaves only at the last check. It may be a group that has yet to elect a master.
+    /// A broker had slaves only at the last check. It may be a group that has yet to elect a master.
     lacked_a_master: bool,
     /// The last query to each name server. Each has a task of its own, so that a silent one delays no other.
     queries: BTreeMap<usize, JoinHandle<()>>,
@@ -294,8 +294,8 @@ impl MasterWatcher {
             };
             let Some(client) = self.client.upgrade() else { return };
             self.follow(&client);
-            let has_several_names = client.check_names();
-            is_needed = has_several_names || !self.leaders.is_empty() || self.lacked_a_master;
+            let has_several_brokers = client.check_brokers();
+            is_needed = has_several_brokers || !self.leaders.is_empty() || self.lacked_a_master;
             let is_due = is_requested
                 || self.queried_at.elapsed() >= MASTER_QUERY_INTERVAL
                 || self.leaders.values().any(|leader| client.is_slow_or_lost(&leader.address));

@@ -10,7 +10,7 @@ use crate::error::{CallError, ClientError, RequestError};
 impl ClientInner {
     pub(super) fn report_outage(&self, address: &ByteString, error: &impl Display) {
         tracing::debug!(%error, "a broker was not reached");
-        // The error may be older than the present connection.
+        // The client may have reconnected since the error, and then there is no outage to report.
         let is_down = !self.closed.is_cancelled() && self.pool.existing(address).is_none();
         if is_down && self.unreachable.lock().insert(address.clone()) {
             tracing::warn!(%error, "a broker is unreachable; the client keeps trying");

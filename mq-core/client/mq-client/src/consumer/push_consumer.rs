@@ -199,7 +199,7 @@ impl PushConsumerInner {
     async fn on_illegal_offset(&self, assigned: &Arc<AssignedQueue>, pulled: &PullResult) {
         let queue = &assigned.queue;
         let from = assigned.next();
-        // A queue that lost its end still has the earlier messages that are not handled yet.
+        // If the queue was truncated, the broker suggests its new end. Do not skip unhandled messages before that end.
         let to = if from > pulled.max { pulled.next.min(assigned.committable()) } else { pulled.next };
         tracing::warn!(group = %self.name, %queue, %from, %to, "the offset is outside of the queue, or was reset; reading continues at `to`");
         self.seek(assigned, to).await;

@@ -23,7 +23,7 @@ const BUSY_BACKOFF: Duration = Duration::from_millis(20);
 /// During a failover or over a quota, no attempt begins with less time than this. It would time out, and leave in doubt
 /// what is not stored.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(100);
-/// Pause before a send is repeated whose queue moves to another broker name.
+/// The pause before a retry while a drain moves the send's queue to another broker.
 const MOVE_BACKOFF: Duration = Duration::from_millis(50);
 /// A send waits this long for a move. A drain rejects sends for at most 8 s at a time.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,7 +37,7 @@ pub(super) enum SendTarget<'t> {
     Queue(&'t MessageQueue),
     /// Any queue of this broker or its successor, also for retries.
     Broker(&'t str),
-    /// The broker name of an order key's home. That broker or its successor takes the queue from the message.
+    /// The broker that has an order key's queue. It or its successor reads the queue id from the message's properties.
     Home(&'t str),
 }
 
@@ -45,7 +45,7 @@ pub(super) enum SendTarget<'t> {
 enum AttemptFailure {
     /// Another attempt makes sense.
     Retryable(SendFailure),
-    /// The broker name may be between two masters. Attempts that stored nothing go on until the deadline.
+    /// The broker may be between two masters. Attempts that stored nothing go on until the deadline.
     Failover(SendFailure),
     /// The user has exceeded a quota. Attempts go on until the deadline.
     Throttled(SendFailure),
@@ -159,8 +159,8 @@ impl Producer {
         }
     }
 
-    /// Gives a send that waits for a move its whole timeout again, so that a broker which then hangs delays it no longer
-    /// than usual.
+    /// Restarts the timeout of a send that waits for a drain to move its queue, up to [`MOVE_TIMEOUT`] in total. If a
+    /// broker hangs meanwhile, the send thus still fails after the usual timeout.
     fn deadline_of_move(&self, began: Instant) -> Instant {
         let deadline = (Instant::now() + self.0.options.send_timeout).min(began + MOVE_TIMEOUT);
         let mut moving_until = self.inner().cluster.moving_until.lock();

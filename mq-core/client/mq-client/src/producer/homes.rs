@@ -1,4 +1,4 @@
-//! What `txn-sdk` needs to keep order keys at their homes while broker names are added, drained or away.
+//! Lets `txn-sdk` keep each order key in one queue, its home, while brokers are added, drained or unavailable.
 
 use mq_protocol::ByteString;
 use mq_protocol::body::MessageQueue;
@@ -9,8 +9,8 @@ use crate::error::RouteError;
 
 impl Producer {
     /// Returns the queues that a new order key may get: the writable ones of the brokers that respond, or all writable
-    /// ones if none does. If the key has to join others on `broker`, it adds the queues of that name's owner, also
-    /// during a drain.
+    /// ones if none does. Pass `broker` if the transaction is already bound to one. The result then includes the queues
+    /// of that broker or its successor, even during a drain.
     ///
     /// # Errors
     ///
@@ -36,7 +36,7 @@ impl Producer {
         Ok(queues)
     }
 
-    /// Returns the name that has inherited the keys of `broker`. `None`: this client knows of no move.
+    /// Returns the broker that has inherited the keys of `broker`. `None`: this client knows of no move.
     #[must_use]
     pub fn successor_of(&self, broker: &str) -> Option<String> {
         let view = self.inner().cluster.view.load();
@@ -49,8 +49,8 @@ impl Producer {
         self.inner().refresh_cluster(&topic.into()).await;
     }
 
-    /// Says whether a send of this client may outlast the send timeout, because its queue is moving to another broker
-    /// name. Such a send takes up to 15 s.
+    /// Says whether a send of this client may outlast the send timeout, because a drain is moving its queue to another
+    /// broker. Such a send takes up to 15 s.
     #[must_use]
     pub fn is_waiting_for_move(&self) -> bool {
         self.inner().cluster.moving_until.lock().is_some_and(|until| Instant::now() < until)

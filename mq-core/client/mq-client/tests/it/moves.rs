@@ -1,4 +1,4 @@
-//! Tests of sends while a broker name is drained.
+//! Tests of sends while a broker is drained.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mq_client::{Message, Producer, property};
 use mq_protocol::body::{BrokerData, QueueData, TopicRoute, perm, to_json};
-use mq_protocol::cluster::{ClusterView, MOVING, NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState, ClusterView, MOVING};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_test_support::{ScriptedServer, eventually};
@@ -42,7 +42,12 @@ fn at_old_home() -> Message {
 #[tokio::test]
 async fn half_message_follows_its_home_to_the_successor() {
     let mut view = ClusterView::default();
-    view.merge([NameRecord { name: "old".into(), version: 2, state: NameState::Moved, successor: Some("new".into()) }]);
+    view.merge([BrokerRecord {
+        name: "old".into(),
+        version: 2,
+        state: BrokerState::Moved,
+        successor: Some("new".into()),
+    }]);
     let old = ScriptedServer::broker(|command| Some(moving(command))).await;
     let new = ScriptedServer::start(move |command| match command.code {
         request::SEND_MESSAGE_V2 => Some(stored(command)),
@@ -51,7 +56,7 @@ async fn half_message_follows_its_home_to_the_successor() {
     })
     .await;
     let successor = ("new", &new, perm::READ_WRITE);
-    // The old name has moved its keys, is removed, and is stopped.
+    // The old broker has moved its keys, is removed, and is stopped.
     for brokers in [&[("old", &old, perm::READ), successor][..], &[("old", &old, 0), successor], &[successor]] {
         let route = route_of(brokers);
         let names =

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mq_admin::RuntimeStats;
 use mq_protocol::body::{GroupSummary, HalfMessageRow};
-use mq_protocol::cluster::{ClusterView, NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState, ClusterView};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -29,7 +29,7 @@ pub(super) struct AttentionInputs {
     pub(super) threshold: Duration,
     /// Ordered by name.
     pub(super) nodes: Vec<NodeStatus>,
-    /// The broker names of the cluster that have none of these nodes.
+    /// The brokers of the cluster of which no node is listed.
     pub(super) absent_brokers: Vec<String>,
     pub(super) view: ClusterView,
     /// The groups of users.
@@ -138,15 +138,15 @@ pub(super) fn attention(facts: &AttentionInputs, lines: &CommandLineFactory) -> 
             items.push(AttentionItem { broker: Some(nodes[0].row.name.clone()), ..cluster(AttentionKind::NoMaster) });
         }
     }
-    for NameRecord { name, state, successor, .. } in facts.view.names.values() {
+    for BrokerRecord { name, state, successor, .. } in facts.view.names.values() {
         let successor = successor.as_deref().unwrap_or_default();
         let detail = match state {
-            NameState::Draining => format!("it is draining to {successor}"),
-            NameState::Moved => format!("its keys have moved to {successor}; remove it once nothing remains"),
-            NameState::Removed if facts.view.masters.contains_key(name) => {
+            BrokerState::Draining => format!("it is draining to {successor}"),
+            BrokerState::Moved => format!("its keys have moved to {successor}; remove it once nothing remains"),
+            BrokerState::Removed if facts.view.masters.contains_key(name) => {
                 "it is removed; stop its processes".to_owned()
             }
-            NameState::Active | NameState::Removed => continue,
+            BrokerState::Active | BrokerState::Removed => continue,
         };
         let item =
             AttentionItem::new(AttentionKind::BrokerWarning, lines.admin("broker drain --status").argument(name).end());
@@ -217,7 +217,7 @@ fn node_items(node: &BrokerNodeRow, lines: &CommandLineFactory) -> Vec<Attention
     items
 }
 
-/// Reports each problem once for the nodes of one broker name, because they share an archive.
+/// Reports each problem once for the nodes of one broker, because they share an archive.
 fn archive_items(nodes: &[NodeStatus], now: i64, lines: &CommandLineFactory) -> Vec<AttentionItem> {
     let name = &nodes[0].row.name;
     let item = |kind| AttentionItem {
@@ -367,10 +367,10 @@ mod tests {
     #[test]
     fn a_drained_name_is_listed_until_it_is_removed() {
         for (state, items) in
-            [(NameState::Active, 0), (NameState::Draining, 1), (NameState::Moved, 1), (NameState::Removed, 0)]
+            [(BrokerState::Active, 0), (BrokerState::Draining, 1), (BrokerState::Moved, 1), (BrokerState::Removed, 0)]
         {
             let mut facts = facts(vec![node(true, |_| ())], Vec::new());
-            facts.view.merge([NameRecord { state, ..NameRecord::active("a") }]);
+            facts.view.merge([BrokerRecord { state, ..BrokerRecord::active("a") }]);
             assert_eq!(kinds(&facts), vec![BrokerWarning; items], "{state:?}");
         }
     }

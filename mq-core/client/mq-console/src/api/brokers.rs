@@ -24,7 +24,7 @@ pub(crate) struct BrokerPath {
     name: String,
 }
 
-/// One broker name. Settings and statistics are those of its master, or of another node while no master responds.
+/// One broker. Settings and statistics are those of its master, or of another node while no master responds.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BrokerDetails {
@@ -85,7 +85,7 @@ pub(crate) async fn list(Extension(console): Extension<Console>) -> ApiResult<Ta
     Ok(Json(table(&console, nodes::gather(&console.fast_admin, None).await?.all)))
 }
 
-/// Returns the nodes of a broker name, with the master first. There is at least one.
+/// Returns the nodes of a broker, with the master first. There is at least one.
 async fn nodes_of(admin: &Admin, name: &str) -> Result<Vec<NodeStatus>, ApiError> {
     let nodes = nodes::gather(admin, Some(name)).await?.all;
     if nodes.is_empty() {
@@ -108,7 +108,7 @@ pub(crate) async fn details(
     let file_bytes = number(&settings, FILE_BYTES).filter(|bytes| *bytes > 0);
     let log_bytes = shown.row.store.as_ref().map(|store| store.log_end.saturating_sub(store.log_start));
     let setting = |(key, value): (&String, &String)| {
-        let doc = console.setting_doc(key).filter(|_| shown.row.checkback);
+        let doc = if shown.row.checkback { console.setting_doc(key) } else { None };
         BrokerSettingEntry {
             key: key.clone(),
             value: value.clone(),
@@ -221,7 +221,9 @@ fn outcome(
     nodes: &[NodeStatus],
     responses: Vec<Result<String, ClientError>>,
 ) -> Result<BrokerChangeResponse, ApiError> {
-    if let Some(Err(error)) = responses.first().filter(|_| responses.iter().all(Result::is_err)) {
+    if responses.iter().all(Result::is_err)
+        && let Some(Err(error)) = responses.first()
+    {
         return Err(error.clone().into());
     }
     let sentence = |(node, response): (&NodeStatus, Result<String, ClientError>)| match response {

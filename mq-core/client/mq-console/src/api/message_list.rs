@@ -179,7 +179,9 @@ pub(super) async fn oldest<T>(
     let limit = paging.limit() as usize;
     let mut found = Vec::new();
     for mut range in ranges {
-        if let Some(since) = since.filter(|_| !range.offsets.is_empty()) {
+        if let Some(since) = since
+            && !range.offsets.is_empty()
+        {
             range.offsets.start = range.offsets.start.max(admin.offset_at(&range.queue, UnixMillis(since)).await?.0);
         }
         // One message more than the limit shows that there is a next page.

@@ -117,7 +117,7 @@ pub(super) struct NodeStatus {
 
 #[derive(Debug)]
 pub(super) struct ClusterNodes {
-    /// Ordered by name, and within a name with the master first.
+    /// Ordered by broker name. Each broker's master comes first.
     pub(super) all: Vec<NodeStatus>,
     /// Why the controller does not respond, if there is one.
     pub(super) controller_error: Option<ClientError>,
@@ -138,7 +138,7 @@ impl NodeStatus {
     }
 }
 
-/// Asks the nodes of one broker name, or of all. A node that does not respond has a row that says so.
+/// Asks the nodes of one broker, or of all. A node that does not respond has a row that says so.
 pub(super) async fn gather(admin: &Admin, name: Option<&str>) -> Result<ClusterNodes, ClientError> {
     let (clusters, controller) = tokio::join!(admin.clusters(), admin.find_controller());
     let (groups, controller_error) = match controller {
@@ -260,7 +260,7 @@ fn with_stats(row: BrokerNodeRow, stats: RuntimeStats<'_>) -> BrokerNodeRow {
     }
 }
 
-/// Computes the lag of each slave of one broker name. For replicas, the controller has reported who is in sync.
+/// Computes the lag of each slave of one broker. For replicas, the controller has reported who is in sync.
 fn compare_with_master(nodes: &mut [NodeStatus]) {
     let Some((master, slaves)) = nodes.split_first_mut().filter(|(first, _)| first.row.is_master) else { return };
     let is_only_slave = slaves.len() == 1;

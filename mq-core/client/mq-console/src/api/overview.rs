@@ -83,7 +83,7 @@ pub(crate) async fn overview(
     if let Err(error) = &topics {
         facts.errors.push(format!("groups, transactions and the retention may be missing here: {}", sentence(error)));
     }
-    let topics = topics.ok().filter(|_| is_complete);
+    let topics = if is_complete { topics.ok() } else { None };
     facts.now = mq_client::now().0;
     let (attention, more) = attention(&facts, &console.lines);
     let groups = topics.map(|_| &facts.groups);

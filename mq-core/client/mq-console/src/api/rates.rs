@@ -22,7 +22,7 @@ pub(crate) struct GroupRate {
     paused_until: Option<i64>,
     /// The time until the backlog is drained, if no more messages arrive.
     drain_seconds: Option<f64>,
-    /// True if a broker name has another rate, or none. Setting the rate again fixes that.
+    /// True if a broker has another rate, or none. Setting the rate again fixes that.
     has_unequal_rates: bool,
     command: String,
 }

@@ -35,7 +35,7 @@ pub(crate) struct ConsoleInfo {
     may_change: bool,
     /// True if a master is Checkback's. It has no value while no master responds.
     checkback: Option<bool>,
-    /// The broker names that have no master. All lists and statistics lack their share.
+    /// The brokers that have no master. All lists and statistics lack their share.
     brokers_without_master: Vec<String>,
     login: LoginRequirement,
     /// True if the connection has TLS, or comes from the console's machine.

@@ -1,4 +1,4 @@
-//! The users of one broker name, and their JSON form `{"users": {NAME: USER}}`, which has no nulls.
+//! The users of one broker, and their JSON form `{"users": {NAME: USER}}`, which has no nulls.
 
 use std::collections::BTreeMap;
 
@@ -100,8 +100,8 @@ impl UserTable {
         self.users.is_empty()
     }
 
-    /// Takes users as another node has decided them, where `None` deletes one. Unlike a request, it may remove the last
-    /// Super user. Fails if a user is invalid or the table exceeds its limits.
+    /// Applies changes that another node has already accepted. `None` deletes a user. Unlike a request, this may remove
+    /// the last Super user. Fails if a user is invalid or the table exceeds its limits.
     pub fn replace(&mut self, changed: BTreeMap<String, Option<User>>) -> Result<(), UserError> {
         let mut users = self.users.clone();
         for (name, user) in changed {

@@ -87,8 +87,8 @@ impl User {
         }
     }
 
-    /// Returns true if one of `actions` is allowed by itself. In [`User::authorize`] the most specific entry for any of them
-    /// decides, so that a Deny cannot be bypassed. Use this only for routes, lists and reads of offsets.
+    /// Checks each action separately, and returns true if one is allowed. This is weaker than [`User::authorize`],
+    /// where a more specific Deny of Pub overrides an Allow of Sub. Use it only for routes, lists and reads of offsets.
     #[must_use]
     pub fn allows_any(&self, address: IpAddr, resource: Resource<'_>, actions: &[Action]) -> bool {
         actions.iter().any(|action| self.authorize(address, resource, &[*action]).is_allowed())

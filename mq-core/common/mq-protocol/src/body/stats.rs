@@ -29,7 +29,7 @@ pub struct TopicOffset {
 #[serde(rename_all = "camelCase", default)]
 pub struct ConsumeStats {
     pub consume_tps: f64,
-    /// The topic whose row is no queue, but the sum of the group's lite topics. Apache's broker does not report them.
+    /// The parent of the group's lite topics. Its row is their sum, and not a queue. Apache's broker omits this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lite_parent: Option<String>,
     pub offset_table: BTreeMap<QueueKey, QueueConsumeProgress>,

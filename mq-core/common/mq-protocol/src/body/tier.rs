@@ -20,7 +20,7 @@ pub struct TierStatus {
     pub start: LogOffset,
     /// The start of the oldest segment on the broker's disk.
     pub local_start: LogOffset,
-    /// Why that segment is still there. `None`: it is the only one.
+    /// Why the oldest local segment has not been deleted. `None`: it is the only segment.
     pub kept_because: Option<String>,
     pub parts_end: LogOffset,
     /// The end of parts and tails. A restore gets this far.

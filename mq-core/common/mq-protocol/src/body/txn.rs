@@ -179,7 +179,8 @@ impl TxnEvent {
     pub const ALREADY: &str = "already ";
     /// The start of `what` for a parking. The reason follows.
     pub const PARKED: &str = "parked: ";
-    /// The start of `what` if a later message of the same order key was committed first. That message follows.
+    /// The prefix of `what` if the commit of a later message with the same order key has published this one. The rest
+    /// of `what` identifies the later message.
     pub const BY_SUCCESSOR: &str = "published by the commit of a successor, ";
 }
 

@@ -1,5 +1,5 @@
-//! Keeps the cluster table up to date: finds the masters at the name servers, exchanges name records with them, and
-//! asks them for the placement of a topic. It does not decide the state of a name.
+//! Keeps the cluster table up to date: finds the other masters at the name servers, exchanges the brokers' drain states
+//! (`BrokerRecord`) with them, and asks them for the placement of a topic. It never decides a broker's state.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -25,19 +25,19 @@ use crate::error::{BrokerError, ErrorKind};
 use crate::peers::rpc;
 use crate::tables::cluster::KnownMasters;
 
-/// Forwarded calls reach the new master of another name this long after its registration.
+/// How often the masters are looked up. After a failover, forwarded calls need up to this long to find the new master.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A server that takes this long counts as unreachable, so that a send which pins its topic ends within its timeout.
+/// A slower server counts as unreachable, so that a send that waits for its topic's placement does not time out.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// A starting master waits this long for the other names. The wait adds to a failover.
+/// A starting master waits this long for the other brokers. The wait adds to a failover.
 const START_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Broker {
-    /// Sends a request to the master of a broker name, as a node and on a new connection. A rejection is an error. After
+    /// Sends a request to the master of a broker, as a node and on a new connection. A rejection is an error. After
     /// an error of the kind `Unavailable`, the request may have taken effect.
-    pub(crate) async fn call_name(&self, name: &str, request: Command) -> Result<Command, BrokerError> {
+    pub(crate) async fn call_broker(&self, name: &str, request: Command) -> Result<Command, BrokerError> {
         let view = self.metadata.cluster.view();
-        let address = view.masters.get(name).ok_or_else(|| unreachable_name(name, "it has no registered master"))?;
+        let address = view.masters.get(name).ok_or_else(|| unreachable_broker(name, "it has no registered master"))?;
         let connector = self.settings.config.security.connector();
         let calling = async { rpc::connect(&connector, address).await?.call(request).await };
         match Box::pin(calling).await {
@@ -50,19 +50,19 @@ impl Broker {
                 };
                 Err(BrokerError::new(kind, format!("broker {name} rejected a request: {remark}")))
             }
-            Err(error) => Err(unreachable_name(name, error)),
+            Err(error) => Err(unreachable_broker(name, error)),
         }
     }
 }
 
-/// Returns a topic's configuration at another name. `None`: the name lacks the topic, or does not respond.
+/// Returns a topic's configuration at another broker. `None`: that broker lacks the topic, or does not respond.
 pub(crate) async fn topic_config_at(broker: &Broker, name: &str, topic: &str) -> Option<TopicConfig> {
     let request = Command::request_with(request::GET_TOPIC_CONFIG, &TopicName { topic: topic.into() });
-    let response = timeout(REQUEST_TIMEOUT, broker.call_name(name, request)).await.ok()?.ok()?;
+    let response = timeout(REQUEST_TIMEOUT, broker.call_broker(name, request)).await.ok()?.ok()?;
     body::from_json("topic", &response.body).ok()
 }
 
-fn unreachable_name(name: &str, reason: impl std::fmt::Display) -> BrokerError {
+fn unreachable_broker(name: &str, reason: impl std::fmt::Display) -> BrokerError {
     let message = format!("broker {name} cannot be reached: {reason}; start it, or see `mq admin cluster status`");
     BrokerError::new(ErrorKind::Unavailable, message)
 }
@@ -90,7 +90,7 @@ impl<'c> NameServerClients<'c> {
     /// Returns the masters of this cluster. Name servers may disagree for a while, and then the newer epoch wins.
     /// `None`: no name server responds.
     ///
-    /// A name server that has restarted knows nobody, so a master of the `former` view stays while it responds.
+    /// A restarted name server lists no brokers at first, so a master of the `former` view is kept while it responds.
     async fn masters(&mut self, former: Arc<ClusterView>) -> Option<KnownMasters> {
         let mut responses = self.ask_all(&Command::request(request::GET_BROKER_CLUSTER_INFO)).await;
         responses.retain(|reply| reply.code == response::SUCCESS);
@@ -177,8 +177,8 @@ pub(crate) async fn refresh_masters(broker: &Broker) {
     }
 }
 
-/// Reads the records of the reachable names before a master serves, because it may have been removed while it was away.
-/// A broker that knows no other name does not wait.
+/// Reads the drain states from the other brokers before a master serves, because an operator may have removed this
+/// broker while it was down. A broker that knows no other broker does not wait.
 pub(crate) async fn read_records_at_start(broker: &Arc<Broker>) {
     let view = broker.metadata.cluster.view();
     if view.names.len() == 1 || broker.replication.role.slave().is_some() {
@@ -200,7 +200,7 @@ pub(crate) async fn read_records_at_start(broker: &Arc<Broker>) {
     let _ = timeout(START_TIMEOUT, Box::pin(reading)).await;
 }
 
-/// Saves the names that a leading master sees. It exchanges records with each other master when that one appears, and
+/// Saves the brokers that a leading master sees. It exchanges records with each other master when that one appears, and
 /// whenever a record changes. An idle cluster sends nothing.
 pub(crate) async fn exchange_records(broker: Arc<Broker>, stop: CancellationToken) {
     let mut changes = broker.metadata.cluster.changes();
@@ -211,7 +211,7 @@ pub(crate) async fn exchange_records(broker: Arc<Broker>, stop: CancellationToke
         if view.names != known.names && view.names.len() > 1 {
             exchanges.clear();
             if let Err(error) = save_records(&broker, &view).await {
-                warn!(%error, "the broker names of the cluster are not saved");
+                warn!(%error, "the list of the cluster's brokers could not be saved");
             }
         }
         exchanges.retain(|name: &String, _| view.masters.get(name) == known.masters.get(name));
@@ -233,7 +233,7 @@ async fn exchange_until_done(broker: Arc<Broker>, name: String) {
     while let Err(error) = exchange(&broker, &name).await
         && error.kind() != ErrorKind::Unsupported
     {
-        debug!(name, %error, "the name records are not exchanged yet");
+        debug!(name, %error, "cannot exchange drain states with another broker; retrying");
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -244,7 +244,9 @@ async fn exchange(broker: &Arc<Broker>, name: &str) -> Result<(), BrokerError> {
     for record in ours.names.values() {
         if theirs.lacks(record) {
             commit_tables(broker).await?;
-            broker.call_name(name, Command::request(request::PUT_NAME_RECORD).with_body(body::to_json(record))).await?;
+            broker
+                .call_broker(name, Command::request(request::PUT_NAME_RECORD).with_body(body::to_json(record)))
+                .await?;
         }
     }
     Ok(())
@@ -260,7 +262,7 @@ async fn commit_tables(broker: &Arc<Broker>) -> Result<(), BrokerError> {
 }
 
 async fn read_records(broker: &Arc<Broker>, name: &str) -> Result<ClusterView, BrokerError> {
-    let reply = broker.call_name(name, Command::request(request::GET_CLUSTER_VIEW)).await?;
+    let reply = broker.call_broker(name, Command::request(request::GET_CLUSTER_VIEW)).await?;
     let view = body::from_json("cluster view", &reply.body)?;
     save_records(broker, &view).await?;
     Ok(view)
@@ -271,7 +273,7 @@ async fn save_records(broker: &Arc<Broker>, view: &ClusterView) -> Result<(), Br
     broker.run_blocking(move |broker| broker.metadata.cluster.merge(records)).await
 }
 
-/// Reads a topic's placement at another name, after it has offered `put`.
+/// Returns a topic's placement at another broker, which first saves `put` unless it has that version or a later one.
 pub(crate) async fn placement_at(
     broker: &Broker,
     name: &str,
@@ -282,12 +284,12 @@ pub(crate) async fn placement_at(
     let limit = if put.is_some() { broker.settings.config.replication.slave_timeout } else { REQUEST_TIMEOUT };
     let asked = PlacementRequest { topic: topic.to_owned(), put, pin: false };
     let command = Command::request(request::TOPIC_PLACEMENT).with_body(body::to_json(&asked));
-    match timeout(limit, broker.call_name(name, command)).await {
+    match timeout(limit, broker.call_broker(name, command)).await {
         Ok(Ok(reply)) => Ok(body::from_json("placement", &reply.body)?),
         // Apache's brokers take no forwarded calls, so they get no keys.
         Ok(Err(error)) if error.kind() == ErrorKind::Unsupported => Ok(PlacementResponse::default()),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(unreachable_name(name, "it does not respond")),
+        Err(_) => Err(unreachable_broker(name, "it does not respond")),
     }
 }
 

@@ -5,25 +5,24 @@
 //! These groups get an offset here at once, wherever their clients would start.
 //! Without a controller, a new master also copies the users.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mq_auth::{AuthenticationMode, UserTable};
 use mq_net::{Connector, RpcClient, RpcError};
 use mq_protocol::body::{self, BodyError, ClusterInfo, MASTER_ID, SubscriptionGroupTable};
-use mq_protocol::cluster::NameRecord;
+use mq_protocol::cluster::BrokerRecord;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::topic;
-use mq_store::Clock;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::background::cluster::refresh_masters;
-use crate::broker::{Broker, Log, MetadataTables};
+use crate::broker::Broker;
 use crate::config::BrokerConfig;
 use crate::peers::rpc;
 use crate::tables::assignment::MessageRequestModeMap;
@@ -75,7 +74,8 @@ pub(crate) fn run(broker: Arc<Broker>, stop: CancellationToken) -> impl Future<O
     }
 }
 
-/// Runs one round for the topics without offsets, so that no consumer starts at their end. [`run`] repeats a failed one.
+/// Copies the groups of the topics that have no offsets here, so that no consumer starts at the end of their queues. It
+/// tries once, and leaves retries to [`run`].
 pub(crate) async fn copy_groups_once(broker: &Arc<Broker>) {
     let new_topics = &user_topics(&broker.settings.config, &broker.metadata.topics) - &broker.metadata.offsets.topics();
     if !new_topics.is_empty() {
@@ -93,7 +93,7 @@ pub(crate) async fn copy_missing_readers(broker: &Arc<Broker>) -> Result<(), Str
     Box::pin(refresh_masters(broker)).await;
     let mut masters = broker.metadata.cluster.view().masters.clone();
     masters.remove(&config.broker_name);
-    for NameRecord { name, .. } in broker.metadata.cluster.view().members() {
+    for BrokerRecord { name, .. } in broker.metadata.cluster.view().members() {
         if *name != config.broker_name && !masters.contains_key(name) {
             return Err(format!("{name} has no registered master"));
         }
@@ -120,7 +120,7 @@ pub(crate) async fn copy_users(broker: &Arc<Broker>) {
         return;
     }
     let copying = async {
-        for master in other_masters(config).await.unwrap_or_default().into_values() {
+        for master in other_masters(config).await.unwrap_or_default() {
             match copy_users_from(broker, &master).await {
                 Ok(false) => {}
                 Ok(true) => return,
@@ -189,7 +189,7 @@ pub(crate) fn user_topics(config: &BrokerConfig, topics: &TopicTable) -> HashSet
 async fn copy_from_cluster(broker: &Arc<Broker>, scope: &MetadataCopyScope, failing: &mut HashSet<String>) -> bool {
     let Some(masters) = other_masters(&broker.settings.config).await else { return false };
     let mut is_complete = true;
-    for master in masters.into_values() {
+    for master in masters {
         let Err(error) = copy_from(broker, &master, scope).await else {
             failing.remove(&master);
             continue;
@@ -203,19 +203,15 @@ async fn copy_from_cluster(broker: &Arc<Broker>, scope: &MetadataCopyScope, fail
     is_complete
 }
 
-/// Returns the addresses of the cluster's other masters by their broker names. `None`: no name server responds.
-async fn other_masters(config: &BrokerConfig) -> Option<BTreeMap<String, String>> {
+/// Returns the addresses of the cluster's other masters. `None`: no name server responds.
+async fn other_masters(config: &BrokerConfig) -> Option<Vec<String>> {
     for name_server in &config.name_servers {
         match cluster_info(&config.security.connector(), name_server).await {
             Ok(info) => {
                 let brokers = info.broker_addr_table.into_values();
                 let others = brokers
                     .filter(|data| data.cluster == config.cluster_name && data.broker_name != config.broker_name);
-                return Some(
-                    others
-                        .filter_map(|mut data| Some((data.broker_name, data.broker_addrs.remove(&MASTER_ID)?)))
-                        .collect(),
-                );
+                return Some(others.filter_map(|mut data| data.broker_addrs.remove(&MASTER_ID)).collect());
             }
             Err(error) => debug!(name_server, %error, "the brokers of the cluster were not listed"),
         }
@@ -241,20 +237,15 @@ async fn copy_from(broker: &Arc<Broker>, master: &str, scope: &MetadataCopyScope
         offsets: fetch(&mut client, request::GET_ALL_CONSUMER_OFFSET).await?,
     };
     let scope = scope.clone();
-    broker.run_blocking(move |broker| apply(&broker.log, &broker.metadata, &*broker.clock, &scope, tables)).await
+    broker.run_blocking(move |broker| apply(broker, &scope, tables)).await
 }
 
 fn table_error(error: impl std::fmt::Display) -> MetadataCopyError {
     MetadataCopyError::Table(error.to_string())
 }
 
-fn apply(
-    log: &Log,
-    metadata: &MetadataTables,
-    clock: &dyn Clock,
-    scope: &MetadataCopyScope,
-    tables: PeerMetadataTables,
-) -> Result<(), MetadataCopyError> {
+fn apply(broker: &Broker, scope: &MetadataCopyScope, tables: PeerMetadataTables) -> Result<(), MetadataCopyError> {
+    let Broker { log, metadata, clock, .. } = broker;
     let PeerMetadataTables { mut groups, modes, offsets } = tables;
     let consumed: BTreeSet<(&str, &str)> = offsets
         .offsets()

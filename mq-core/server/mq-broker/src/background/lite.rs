@@ -27,7 +27,7 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     tokio::join!(keep_indexed(broker.clone(), &stop), stop.run_until_cancelled(keep_fetching(&broker)));
 }
 
-/// Completes the pending reads that indexes wait for. An error of one parent does not stop the others.
+/// Fetches the archived messages that the indexes of lite topics wait for. One parent's error does not stop the others.
 async fn keep_fetching(broker: &Broker) {
     let parents = &broker.delivery.lite;
     loop {

@@ -1,6 +1,6 @@
-//! Finds the records that keep files of the log on the disk. With the tier on, a master appends them again, so that it
-//! and its slaves can remove archived files. The local log then still has all that a start, a new replica and a restore
-//! need.
+//! Finds pins: records that are still needed and so keep their log file on disk, such as a timer that is due next week.
+//! With the tier on, a master appends them again, so that it and its slaves can remove archived files. The local log
+//! then still has all that a start, a new replica and a restore need.
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
@@ -154,7 +154,7 @@ fn popped_from(broker: &Broker, open: &[QueueTail<'_>]) -> Result<Option<LogOffs
 pub(super) fn renew(broker: &Broker, pins: &[LogPin], end: LogOffset, room: u64) -> Result<(), RenewalError> {
     let store = &broker.log.store;
     let Some(start) = pins.first().map(|pin| file_of(store, pin.at)) else { return Ok(()) };
-    // No file behind a pin that stays can be removed.
+    // Files are removed oldest first, so copying records beyond an immovable pin would free nothing.
     let end =
         pins.iter().filter(|pin| !can_move(broker, pin.kind)).map(|pin| file_of(store, pin.at)).fold(end, Ord::min);
     if end <= start {
@@ -215,7 +215,7 @@ fn bytes_below(broker: &Broker, kind: PinKind, end: LogOffset, limit: u64) -> Re
     Ok(records * (mean_record_bytes(store, &queues)? + COPY_OVERHEAD_BYTES))
 }
 
-/// Returns the end of the files that this frees.
+/// Appends the records of this kind below `end` again, or asks their thread to. Returns the end of the freed files.
 fn move_below(broker: &Broker, kind: PinKind, end: LogOffset) -> Result<LogOffset, RenewalError> {
     let store = &broker.log.store;
     let delivery = &broker.delivery;

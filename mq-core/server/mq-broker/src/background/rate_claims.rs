@@ -1,5 +1,5 @@
-//! Runs the rounds of `peers/rate_leases.rs`. The voters are the name servers and the master of each broker name, so
-//! that two names with one name server survive the loss of any server. A lone broker sends nothing.
+//! Runs the rounds of `peers/rate_leases.rs`. The voters are the name servers and the master of each broker, so
+//! that two brokers with one name server survive the loss of any server. A lone broker sends nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,15 +24,15 @@ use crate::peers::rate_leases::{ROUND_INTERVAL, RoundResult};
 type VoterClients = BTreeMap<String, Option<RpcClient>>;
 
 impl Broker {
-    /// Returns the number of broker names that divide a rate. This one counts also after its removal.
-    pub(crate) fn names_sharing_rates(&self) -> usize {
+    /// Returns the number of brokers that share a group's rate. This broker counts itself even after its removal.
+    pub(crate) fn brokers_sharing_rates(&self) -> usize {
         let view = self.metadata.cluster.view();
         1 + view.members().filter(|record| record.name != self.settings.config.broker_name).count()
     }
 }
 
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
-    // The claims that the former master of this name had are lost, as in a restart.
+    // Claims are kept only in memory, so a new master starts without them, like a restarted voter.
     *broker.peers.rate_claims.lock() = Some(ClaimTable::new(Instant::now()));
     stop.run_until_cancelled(Box::pin(renew_leases(&broker))).await;
 }
@@ -49,7 +49,7 @@ async fn renew_leases(broker: &Broker) {
         let demands = sample_demands(broker);
         claims.round += 1;
         claims.groups = broker.peers.rate_leases.lock().begin_round(demands);
-        if claims.groups.is_empty() || broker.names_sharing_rates() == 1 {
+        if claims.groups.is_empty() || broker.brokers_sharing_rates() == 1 {
             clients.clear();
             continue;
         }
@@ -58,7 +58,7 @@ async fn renew_leases(broker: &Broker) {
         if !result.has_majority()
             && let Some(suppressed) = failures.count()
         {
-            warn!(suppressed, "groups with a rate slow down until most name servers and masters accept rate claims");
+            warn!(suppressed, "rate-limited groups slow down: check that most name servers and masters respond");
         }
     }
 }

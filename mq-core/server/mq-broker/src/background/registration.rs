@@ -149,7 +149,7 @@ impl NameServerLink {
             let registering = async {
                 self.update_orders(&mut client).await?;
                 let response = self.register(&mut client, role, &mut last).await?;
-                // A name server keeps users only for a broker name that is registered.
+                // A name server keeps users only for a broker that is registered.
                 self.offer_users(&mut client, role, &mut offers).await.map(|()| response)
             };
             let response = tokio::select! {
@@ -195,11 +195,14 @@ impl NameServerLink {
         Ok(())
     }
 
-    /// The name server may have missed a drain. A rejection does not end the registration.
+    /// Updates the static orders of a name server that may have missed a drain. A rejection does not fail registration.
     async fn update_orders(&self, client: &mut RpcClient) -> Result<(), RpcError> {
         match Box::pin(orders::update(&self.broker, client)).await {
             Err(RpcError::Rejected { remark, .. }) => {
-                warn!(name_server = self.addr, "the static orders may still name a drained broker: {remark}");
+                warn!(
+                    name_server = self.addr,
+                    "the routes of ordered topics may still list a drained broker: {remark}"
+                );
                 Ok(())
             }
             updated => updated.map(drop),

@@ -28,7 +28,7 @@ const MAX_LOGGED_HALF_MESSAGES: usize = 1_000;
 pub(crate) const MAX_REMOVED_FILES: usize = 10;
 /// How long a round waits for the commit of records that were appended again.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Records may be appended again on a full disk if they take this fraction of a file, which the reserve has.
+/// Even on a full disk, copies of pinned records may take 1/16 of a log file, which fits into the disk reserve.
 const RESERVE_FRACTION: u64 = 16;
 const NOT_ARCHIVED: &str = "it is not archived yet; `mq tier status` shows why";
 const CLOCK_JUMPED: &str = "an expired file is kept for now, because the clock has jumped ahead or the broker was down \
@@ -141,7 +141,7 @@ fn report_kept(state: &mut RetentionState, file: LogOffset, reason: KeepReason) 
     }
 }
 
-/// Lets a master append the records again that keep archived files which are due.
+/// Lets a master copy pinned records to the end of the log, so that the archived files that hold them can be removed.
 fn renew_pins(broker: &Broker, rules: &RetentionRules) -> Result<(), ReadError> {
     let store = &broker.log.store;
     let (Some(archive), Some(local)) = (&broker.log.archive, rules.local_reserved) else { return Ok(()) };
@@ -163,7 +163,7 @@ fn renew_pins(broker: &Broker, rules: &RetentionRules) -> Result<(), ReadError> 
         && commit_log(store)
         && let Err(error) = pins::renew(broker, &pins, end, room)
     {
-        warn!(%error, "records that wait could not be appended again, so an archived file stays");
+        warn!(%error, "archived segment was not deleted: cannot copy its pending records to the end of the log");
     }
     Ok(())
 }

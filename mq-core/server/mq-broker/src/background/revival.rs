@@ -256,7 +256,7 @@ fn decide(
     if times >= group.retry_max_times && !expired.is_suspended && accepts_dead_letters() {
         return ReviveAction::DeadLetter;
     }
-    let policy = RetryPolicy::from_json(&group.group_retry_policy).filter(|_| !expired.by_consumer);
+    let policy = if expired.by_consumer { None } else { RetryPolicy::from_json(&group.group_retry_policy) };
     match policy.map(|policy| expired.popped_at.plus(policy.next_delay(times))) {
         Some(until) if until > now => ReviveAction::Postpone(until),
         _ => ReviveAction::Retry,

@@ -201,9 +201,11 @@ pub(super) fn record_expired_by_topic(broker: &Broker, next: &HashMap<String, To
     record(broker, &|topic, queue, consumed| {
         let Some(expiry) = next.get(topic) else { return Ok(0) };
         // The archive may have deleted messages since the last round, and nobody has counted them.
-        let counted = match former.get(topic).filter(|_| log.archive.is_some()) {
-            Some(former) => former.expired(queue).max(log.deletions.deleted_below(topic, queue)),
-            None => log.known_bounds(topic, queue).min,
+        let counted = match former.get(topic) {
+            Some(former) if log.archive.is_some() => {
+                former.expired(queue).max(log.deletions.deleted_below(topic, queue))
+            }
+            _ => log.known_bounds(topic, queue).min,
         };
         Ok(expiry.expired(queue).0.saturating_sub(counted.max(consumed).0))
     });

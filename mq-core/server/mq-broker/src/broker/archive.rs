@@ -66,7 +66,7 @@ impl Settings {
 }
 
 impl Broker {
-    /// Returns true if this node's settings do not lead to the archive of its master.
+    /// Returns true if this node's tier settings do not point to the archive that its master uses.
     pub(crate) fn lacks_archive(&self) -> bool {
         self.settings.check_tier_is_on().is_err() || self.log.archive.as_ref().is_some_and(Archive::is_wrong_bucket)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::drain::DrainOptions;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ const TIMER_EXPORT: &str = "timerExport";
 #[derive(Default)]
 pub(crate) struct DrainState {
     pub(crate) fence: Arc<SendFence>,
-    /// It is held from reading the name's state until changing it, and during an import of timers.
+    /// Held from reading the broker's drain state until changing it, and during an import of timers.
     pub(crate) transition: Mutex<()>,
     /// Ends a pause of the background task.
     pub(crate) changed: Notify,
@@ -36,7 +36,7 @@ pub(crate) struct DrainState {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct PredecessorProgress {
     pub(crate) name: String,
-    /// The groups by topic. Nobody has to wait in a topic that is not listed.
+    /// The finished groups by topic. In a topic that is not listed, the successor holds back no group.
     pub(crate) finished: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct DrainStatus {
     pub(crate) errors: BTreeMap<&'static str, String>,
 }
 
-/// The progress within a saved [`NameState`]. A new master, and every change of that state, starts at `Idle`.
+/// The progress within a saved [`BrokerState`]. A new master, and every change of that state, starts at `Idle`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum DrainPhase {
     #[default]
@@ -95,7 +95,7 @@ pub(crate) struct SendFence {
 pub(crate) struct SendPermit(Arc<SendFence>);
 
 impl SendFence {
-    /// A send takes it before [`Broker::check_fence`], so either the drain sees the permit, or the send sees the fence.
+    /// A send takes a permit before [`Broker::check_fence`], so the drain sees the permit, or the send sees the fence.
     pub(crate) fn permit(self: &Arc<Self>) -> SendPermit {
         self.permits.fetch_add(1, SeqCst);
         SendPermit(self.clone())
@@ -125,10 +125,10 @@ impl Drop for SendPermit {
 }
 
 impl Broker {
-    /// Rejects a send while the fence is closed. One that is exempt passes until the name is removed.
+    /// Rejects a send while the fence is closed. An exempt send passes until the broker is removed.
     pub(crate) fn check_fence(&self, is_exempt: impl FnOnce() -> bool) -> Result<(), BrokerError> {
         let fence = &self.leader_state.drain.fence;
-        let is_removed = || fence.is_removing.load(SeqCst) || self.metadata.cluster.own().state == NameState::Removed;
+        let is_removed = || fence.is_removing.load(SeqCst) || self.metadata.cluster.own().state == BrokerState::Removed;
         if fence.is_closed.load(SeqCst) && (!is_exempt() || is_removed()) {
             return Err(BrokerError::moving(&self.settings.config.broker_name));
         }
@@ -145,7 +145,7 @@ impl Broker {
     /// it serves or delivers.
     pub(crate) fn apply_drain_state(&self) {
         let state = self.metadata.cluster.own().state;
-        self.metadata.topics.set_name_state(state);
+        self.metadata.topics.set_broker_state(state);
         self.leader_state.drain.fence.is_closed.store(state.has_moved(), SeqCst);
         if let Ok(timers) = self.delivery.timers() {
             timers.set_cutoff(self.timer_export().map(|export| export.cutoff));

@@ -1,4 +1,4 @@
-//! Where a group stands in its queues, for every figure of lag, and how an operator moves it.
+//! Computes a consumer group's position and lag in its queues, and moves the position for an operator.
 
 use std::collections::BTreeMap;
 

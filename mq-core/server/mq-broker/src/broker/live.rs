@@ -83,8 +83,8 @@ impl Settings {
         self.inherited.lock().clone()
     }
 
-    /// Returns true if a flag or a variable forbids this change. A tool may repeat a pinned retention, because nothing
-    /// else ends a longer one that was inherited.
+    /// Returns true if a flag or an environment variable forbids this change. A tool may set a retention to its pinned
+    /// value, because that is the only way to drop a longer retention inherited from another node.
     fn is_pinned_against(&self, key: &str, value: &str) -> bool {
         let is_repeated = || self.config.values().get(key).is_some_and(|pinned| pinned == value);
         self.config.pinned.contains(key) && !(scope_of(key) == SettingScope::Retention && is_repeated())
@@ -198,7 +198,7 @@ impl Broker {
         if raised != self.settings.inherited()
             && let Err(error) = self.update_settings("", &[], raise)
         {
-            warn!(%error, "the longer retention of a slave does not apply yet; this will be retried");
+            warn!(%error, "cannot raise this broker's retention to that of its slave; retrying");
         }
     }
 

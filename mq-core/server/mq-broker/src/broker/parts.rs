@@ -135,7 +135,7 @@ pub(crate) struct PeerRegistries {
     pub(crate) reminders: PendingRebalanceNotifications,
     pub(crate) filters: FilterCache,
     pub(crate) held: Arc<HeldRequests>,
-    /// By group. Housekeeping removes those of deleted groups.
+    /// The token bucket of each group with a rate. Housekeeping removes those of deleted groups.
     pub(crate) rate_limiters: Mutex<HashMap<String, Arc<Mutex<RateLimiter>>>>,
     pub(crate) rate_leases: Mutex<RateLeases>,
     /// The claims that this broker keeps as a voter. `None` until it leads.

@@ -187,12 +187,12 @@ impl ReplicationState {
 
     /// Returns the replica if this broker is the master of a group.
     pub(crate) fn leading_replica(&self) -> Option<&GroupReplicaState> {
-        self.role.replica().filter(|_| self.leads())
+        if self.leads() { self.role.replica() } else { None }
     }
 
     /// Returns the recorder if this broker writes its tables to the log now.
     pub(crate) fn leading_recorder(&self) -> Option<&Arc<ControlRecorder>> {
-        self.recorder.as_ref().filter(|_| self.leads())
+        if self.leads() { self.recorder.as_ref() } else { None }
     }
 
     pub(crate) fn as_replica(&self) -> &GroupReplicaState {

@@ -1,5 +1,5 @@
-//! What a master tells its slaves, and a restore, about its settings. With it, one node's `broker.conf` cannot delete or
-//! hide the messages of all.
+//! The settings that a master passes to its slaves and to a restore. They keep one node's `broker.conf` from deleting
+//! or hiding messages: for example, a slave with a retention of one day inherits its master's seven days.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -49,7 +49,7 @@ impl Broker {
         }
     }
 
-    /// Creates a missing initial user on this broker name. Only a master may call it.
+    /// Creates a missing initial user on this broker. Only a master may call it.
     pub(super) fn create_initial_user(&self) -> Result<(), BrokerError> {
         let Some((user, entry)) = self.missing_initial_user() else { return Ok(()) };
         self.change_users("initAuthenticationUser", &entry, |users| users.create_user(&user))

@@ -1,4 +1,4 @@
-//! The names that a store remembers in `config/identity.properties`.
+//! The broker name and the cluster name that a store remembers in `config/identity.properties`.
 //!
 //! The homes of order keys contain the broker's name, whose default changes with each container. The topic of pop
 //! checkpoints contains the cluster's name, and the archive's prefix contains both. `cluster.json` cannot hold the names,
@@ -35,7 +35,7 @@ impl BrokerConfig {
         Self { broker_name: String::new(), cluster_name: String::new(), ..Self::default() }
     }
 
-    /// Takes an empty name from the store, or else from the defaults. Fails if the store remembers another name.
+    /// Fills in each unset name from the store, or else from the defaults. Fails if the store remembers another name.
     pub fn resolve_names(&mut self) -> Result<(), StoredNameError> {
         let path = self.identity_path().display().to_string();
         let mut names: BTreeMap<String, String> = match fs::read_to_string(self.identity_path()) {

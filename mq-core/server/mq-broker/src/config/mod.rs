@@ -125,7 +125,7 @@ fields! {
         pub timer_wheel: bool,
         /// The length of a slot: 100, 200, 500 or 1000 ms.
         pub timer_precision: Duration,
-        /// A drained name delivers the timers that are due within this time itself.
+        /// A drained broker delivers the timers that are due within this time itself.
         pub drain_timer_horizon: Duration,
         /// A drain gives clients this long to read a changed route.
         pub drain_route_refresh: Duration,
@@ -222,7 +222,7 @@ pub enum ConfigError {
     IncompleteBucketCredentials,
     #[error(
         "the log has the signing keys of users, and they must not reach the bucket in plain text: write a key to a file \
-         with `openssl rand -hex 32`, keep a copy of it elsewhere, and start every broker of this name with \
+         with `openssl rand -hex 32`, keep a copy of it elsewhere, and start every node of this broker with \
          tieredStoreEncryptionKeyFile"
     )]
     UsersWithoutTierKey,

@@ -16,7 +16,7 @@ pub enum SettingChangePolicy {
     Never,
 }
 
-/// How the nodes of one broker name share a setting.
+/// How the nodes of one broker share a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingScope {
     /// Each node has its own value.

@@ -1,4 +1,4 @@
-//! Appends the timers of a drained name together with their cursor, so that a crash or failover keeps both or neither.
+//! Appends the timers of a drained broker with their cursor, so that a crash or failover keeps both or neither.
 
 use std::net::SocketAddr;
 

@@ -52,7 +52,7 @@ pub(crate) enum ReplicatedTableName {
     Deliveries,
     /// The replicated settings that tools have changed, the retention, and the archive's history.
     Settings,
-    /// The broker names, the placements of topics, and the progress of the catalog and of a drain.
+    /// The brokers' drain states, the placements of topics, and the progress of the catalog and of a drain.
     Cluster,
 }
 

@@ -67,7 +67,9 @@ impl ControlRecorder {
                 patch
             }
         };
-        if let Some(patch) = patch.filter(|_| state.snapshot_end.is_some()) {
+        if state.snapshot_end.is_some()
+            && let Some(patch) = patch
+        {
             let _ = self.append(&mut state, &ControlRecord::Patch(name, patch));
         }
     }

@@ -15,8 +15,8 @@ use tracing::debug;
 const MAX_RETRIES: usize = 1 << 20;
 /// Limit of the messages of one level that a refresh reads, because a tool waits for it. The next one goes on.
 const MAX_READS: u64 = 16 << 10;
-/// A list of groups counts once for each. So a refresh is followed by a pause of this many times its own duration, in
-/// which counts only look up. A short refresh leaves no figure stale.
+/// Listing all groups asks for one count per group. To bound that cost, counts use the cached result after a refresh,
+/// for this many times the duration of that refresh.
 const PAUSE_FACTOR: u32 = 10;
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 

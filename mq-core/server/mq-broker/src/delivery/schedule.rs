@@ -188,8 +188,8 @@ impl DelayScheduler {
             };
             let due = UnixMillis(entry.tags_code);
             let wait = self.wait_of(level, next, due);
-            // A timer comes up to a slot late. Messages that could overtake it become timers too, until the level
-            // has a pause.
+            // A timer fires up to one slot late, so the next messages of its level could overtake it. They become
+            // timers too, until there is a gap between their due times.
             let follows_timer =
                 self.last_moved.get(&level).is_some_and(|last| due <= last.plus(2 * self.timer_precision));
             let moves = is_long || follows_timer || self.has_timers && entry.log_offset < move_below && !wait.is_zero();

@@ -89,7 +89,7 @@ impl<'t> ParsedSendProperties<'t> {
     /// Returns the priority, unless the message asks for another kind of delivery.
     pub(crate) fn effective_priority(&self) -> Option<u32> {
         let plain = !self.transactional && !self.has_level && self.time.is_none() && !self.has_sharding_key;
-        self.priority.filter(|_| plain)
+        if plain { self.priority } else { None }
     }
 }
 

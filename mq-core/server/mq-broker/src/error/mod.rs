@@ -58,7 +58,7 @@ pub enum ErrorKind {
     Busy,
     /// This broker cannot serve the request now, and another one may.
     Unavailable,
-    /// The queue of a send moves to another broker name. Nothing was stored.
+    /// The queue of a send moves to another broker. Nothing was stored.
     Moving,
     /// The replicas have not confirmed the request, which may still take effect. Clients try again.
     InDoubt,

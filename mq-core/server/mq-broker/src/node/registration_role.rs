@@ -31,9 +31,11 @@ pub(super) async fn track(
         former.stop().await;
     }
     loop {
-        let registration_role = match replica.leader.get().filter(|_| replication.is_serving_master()) {
-            Some(leader) => Some(RegistrationRole { broker_id: MASTER_ID, epoch: Some(leader.epoch()) }),
-            None => replica.member.id().map(|id| RegistrationRole { broker_id: id.0, epoch: None }),
+        let registration_role = match replica.leader.get() {
+            Some(leader) if replication.is_serving_master() => {
+                Some(RegistrationRole { broker_id: MASTER_ID, epoch: Some(leader.epoch()) })
+            }
+            _ => replica.member.id().map(|id| RegistrationRole { broker_id: id.0, epoch: None }),
         };
         peers.name_servers.registrations.set_role(registration_role);
         role.changed().await;

@@ -71,7 +71,7 @@ impl TaskGroup {
         let mut tasks = Self::until(CancellationToken::new(), broker);
         let notifiers = &broker.leader_state.notifiers;
         tasks.task("checkback", checkback::run);
-        tasks.task("exchange of name records", cluster::exchange_records);
+        tasks.task("exchange of broker records", cluster::exchange_records);
         tasks.task("exchange of rate claims", rate_claims::run);
         tasks.task("pinning of topics", async |broker, stop| {
             stop.run_until_cancelled(Service::new(broker).pin_requested_topics()).await;
@@ -83,7 +83,7 @@ impl TaskGroup {
             tasks.task("recording of tables", recording::run);
         }
         tasks.task("copy of groups from other brokers", expansion::run);
-        // It sets the cutoff of exported timers, so it comes before their driver.
+        // The drain starts before the timer driver, which must know the cutoff so as not to deliver exported timers.
         tasks.task("drain", drain::run);
         tasks.thread("revival of popped messages", &notifiers.revival, revival::run);
         tasks.thread("delivery of delayed messages", &notifiers.schedule, |broker, notifier| {

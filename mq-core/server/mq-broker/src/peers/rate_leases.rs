@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use mq_protocol::rate_claims::{CLAIM_TTL, RateClaim, RateClaims};
 
-/// It exceeds the limiter's `MAX_RETRY_DELAY`, so every round notices a throttled reader.
+/// The interval exceeds the limiter's `MAX_RETRY_DELAY`, so every round notices a throttled reader.
 pub(crate) const ROUND_INTERVAL: Duration = Duration::from_millis(400);
 /// A slower round is ignored. It could miss a claim that has expired at one voter and was renewed at another.
 const MAX_ROUND_TIME: Duration = Duration::from_millis(700);
@@ -22,7 +22,7 @@ const LEASABLE: f64 = 0.95;
 struct GroupLease {
     /// The claim of the next round.
     target: f64,
-    /// A majority has a claim of at least this much.
+    /// The share that a majority of the voters is known to have recorded for this master.
     confirmed: f64,
     leased: f64,
 }
@@ -53,7 +53,7 @@ impl RateLeases {
         if broker_names == 1 {
             return 1.0;
         }
-        // Each name may also have a deposed master that still serves.
+        // The unleased rest is split among two masters per broker, because a deposed master may still be serving.
         let minimum = (1.0 - LEASABLE) / (2 * broker_names) as f64;
         match self.groups.get(group) {
             Some(lease) if self.is_valid(now) => minimum + lease.leased,
@@ -61,7 +61,7 @@ impl RateLeases {
         }
     }
 
-    /// Returns the claims for these demands. It gives up what it no longer claims before any voter learns of that.
+    /// Returns the claims for these demands. A lease shrinks before its claim does, so no share is used twice.
     pub(crate) fn begin_round(&mut self, demands: BTreeMap<String, f64>) -> BTreeMap<String, RateClaim> {
         self.groups.retain(|group, _| demands.contains_key(group));
         let mut claims = BTreeMap::new();

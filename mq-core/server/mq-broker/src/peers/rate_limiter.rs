@@ -83,7 +83,7 @@ impl RateLimiter {
         Ok(granted)
     }
 
-    /// Returns the tokens for which a reader found no messages.
+    /// Puts back the tokens for which a reader found no messages.
     pub(crate) fn refund(&mut self, tokens: usize) {
         self.tokens += tokens as f64;
         self.used -= tokens as f64;

@@ -16,7 +16,7 @@ pub(super) struct ClientAuthentication {
 
 impl ClientAuthentication {
     pub(super) fn new(is_node: bool, permit: Option<UnauthenticatedPermit>) -> Self {
-        Self { is_node, pending: permit.filter(|_| !is_node), failures: 0 }
+        Self { is_node, pending: if is_node { None } else { permit }, failures: 0 }
     }
 
     /// Returns when the client has to have authenticated. `None`: it has, or does not have to.

@@ -256,8 +256,7 @@ pub(super) fn with_authorized_message<T: Send + 'static>(
     })
 }
 
-/// Keeps the errors of a read from a caller that may have no right to its records, because they name files, objects and
-/// topics.
+/// Hides the errors of a read from a caller that is not authorized yet, because they reveal files, objects and topics.
 pub(super) fn read_before_authorization<T: Send + 'static>(
     read: Result<LogRead<T>, ReadError>,
 ) -> Result<LogRead<T>, BrokerError> {

@@ -1,11 +1,12 @@
-//! The operations on the cluster table: the view, the records of names, and the placement of a topic's keys.
+//! The operations on the cluster table: the view, the brokers' drain states, and the placement of a topic's keys. A
+//! placement lists the queues over which the keys are spread, such as `a:4;b:4`. To pin a topic is to assign it one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use mq_protocol::cluster::{ClusterView, KeyPlacement, NameRecord, NameState, PlacementRequest, PlacementResponse};
+use mq_protocol::cluster::{BrokerRecord, BrokerState, ClusterView, KeyPlacement, PlacementRequest, PlacementResponse};
 use mq_protocol::rate_claims::{ClaimError, RateClaims};
 use mq_protocol::{lite, topic};
 use tokio::time::sleep;
@@ -56,8 +57,8 @@ impl Service {
         })
     }
 
-    /// Saves the record of a name, unless a later one is known.
-    pub fn put_name_record(&self, from: &Connection, record: NameRecord) -> PendingResult<'_, ()> {
+    /// Saves the drain state of a broker, unless a later one is known.
+    pub fn put_broker_record(&self, from: &Connection, record: BrokerRecord) -> PendingResult<'_, ()> {
         self.run_blocking(from, Operation::PutNameRecord, move |broker| {
             if let Some(successor) = &record.successor
                 && broker.metadata.cluster.view().resolve(successor) == record.name
@@ -71,7 +72,7 @@ impl Service {
         })
     }
 
-    /// Returns a topic's placement on this name, after the change that the request asks for.
+    /// Returns a topic's placement on this broker, after the change that the request asks for.
     pub fn topic_placement(
         &self,
         from: &Connection,
@@ -92,7 +93,7 @@ impl Service {
     }
 
     /// Returns the placement for a send with a message group or a lite topic. The topic's first such send pins it, and
-    /// fails with `Unavailable` if a name that may have a placement cannot be reached.
+    /// fails with `Unavailable` if a broker that may have a placement cannot be reached.
     pub fn key_placement(&self, from: &Connection, topic: &str) -> PendingResult<'_, Arc<KeyPlacement>> {
         self.begin(from, Operation::PlaceKeys, [Target::Topic(topic)]).run(|_| {
             if let Some(placement) = self.pinned_placement(topic) {
@@ -120,14 +121,14 @@ impl Service {
         while changes.wait_for(|topics| !topics.is_empty()).await.is_ok() {
             for topic in requested.send_replace(BTreeSet::new()) {
                 if let Err(error) = Box::pin(self.pin_topic(&topic)).await {
-                    warn!(topic, %error, "the lite topics are not placed; the next send tries again");
+                    warn!(topic, %error, "cannot assign lite topics to brokers; the next send tries again");
                     sleep(PIN_RETRY_INTERVAL).await;
                 }
             }
         }
     }
 
-    /// Gives this name the placement that the cluster has, or makes one.
+    /// Copies the topic's placement from another broker, or assigns one if no broker has any.
     async fn pin_topic(&self, topic: &str) -> Result<(), BrokerError> {
         let broker = &*self.broker;
         let _turn = broker.metadata.cluster.pinning.lock().await;
@@ -153,12 +154,13 @@ impl Service {
         let order = if members.len() > 1 { cluster::static_order(&broker.settings.config, topic).await } else { None };
         let mut placement =
             first_placement(&queues, order.as_deref()).ok_or_else(|| BrokerError::no_such_topic(topic))?;
-        // Names that pin at the same time meet at the first member, which keeps the earlier offer.
+        // If two brokers assign a placement concurrently, the first broker in sort order keeps the earlier offer, and
+        // both continue with that one.
         for member in members {
             let reply = self.placement_at(&member.name, topic, Some(placement.clone())).await?;
             placement = reply.placement.unwrap_or(placement);
         }
-        // A removed name is no member, and still forwards sends.
+        // The loop skips this broker if it was removed, but it still needs the placement to forward sends.
         self.own_placement(topic, Some(placement)).await.map(drop)
     }
 
@@ -194,14 +196,14 @@ fn write_queues(metadata: &MetadataTables, topic: &str) -> u32 {
 }
 
 /// Chooses a topic's first placement from each member's number of queues. `None`: no member has the topic.
-fn first_placement(members: &[(&NameRecord, u32)], static_order: Option<&str>) -> Option<KeyPlacement> {
+fn first_placement(members: &[(&BrokerRecord, u32)], static_order: Option<&str>) -> Option<KeyPlacement> {
     let exists = |(name, used): &(String, u32)| members.iter().any(|(it, queues)| it.name == *name && queues >= used);
     if let Some(placement) = static_order.and_then(|list| KeyPlacement::parse(1, list))
         && placement.segments.iter().all(exists)
     {
         return Some(placement);
     }
-    // A name that is being drained gets keys only if no active name has the topic.
+    // A broker that is being drained gets keys only if no active broker has the topic.
     let holders = members.iter().filter(|(_, queues)| *queues > 0);
     let state = holders.clone().map(|(record, _)| record.state).min()?;
     let chosen = holders.filter(|(record, _)| record.state == state);
@@ -221,15 +223,15 @@ pub(super) fn check_lite_owner(broker: &Broker, parent: &str, name: &str) -> Res
     if broker.metadata.topics.get(parent).is_some_and(|config| lite::is_parent(&config)) {
         cluster.topics_to_pin.send_if_modified(|topics| topics.insert(parent.to_owned()));
         if cluster.view().members().count() > 1 {
-            let reason = format!("the lite topics of {parent} are being placed, which needs every broker name; retry");
+            let reason = format!("the lite topics of {parent} are being placed, which needs every broker; retry");
             return Err(BrokerError::new(ErrorKind::Unavailable, reason));
         }
     }
     Ok(())
 }
 
-/// Fails unless this broker owns the keys of `name`. The error is `Moving` if the sender may know more or less of a move
-/// than this broker, and otherwise `elsewhere` of the owner.
+/// Fails unless this broker owns the keys that were placed on the broker `name`. The error is `Moving` if a drain moves
+/// them from or to this broker, because the sender may see another stage of it. Otherwise it is `elsewhere(owner)`.
 pub(super) fn check_owner(
     broker: &Broker,
     name: &str,
@@ -245,7 +247,7 @@ pub(super) fn check_owner(
         return Err(BrokerError::moving(own));
     }
     match view.names.get(owner) {
-        Some(NameRecord { state: NameState::Draining, successor: Some(successor), .. }) if successor == own => {
+        Some(BrokerRecord { state: BrokerState::Draining, successor: Some(successor), .. }) if successor == own => {
             Err(BrokerError::moving(owner))
         }
         _ => Err(elsewhere(owner)),
@@ -258,8 +260,8 @@ mod tests {
 
     #[test]
     fn first_placement_prefers_the_static_order_then_active_names() {
-        let draining = NameRecord { state: NameState::Draining, ..NameRecord::active("c") };
-        let records = [NameRecord::active("a"), NameRecord::active("b"), draining];
+        let draining = BrokerRecord { state: BrokerState::Draining, ..BrokerRecord::active("c") };
+        let records = [BrokerRecord::active("a"), BrokerRecord::active("b"), draining];
         for (queues, order, expected) in [
             ([4, 2, 4], None, Some("a:4;b:2")),
             ([0, 2, 4], None, Some("b:2")),

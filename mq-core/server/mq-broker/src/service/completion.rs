@@ -74,7 +74,7 @@ impl<T: Send + 'static> Completion<T> {
 
     /// Waits for the records that end at `at`, unless flushing is asynchronous. `None`: nothing was appended.
     pub(super) fn appended(log: &Log, at: impl Into<Option<LogOffset>>, value: T) -> Self {
-        Self::after_commit(at.into().filter(|_| log.durability.responses_wait), value)
+        Self::after_commit(if log.durability.responses_wait { at.into() } else { None }, value)
     }
 
     pub(super) fn blocking(

@@ -242,7 +242,7 @@ pub(super) struct LiteReceipt<'r> {
 impl<'r> LiteReceipt<'r> {
     pub(super) fn new(broker: &'r Broker, receipt: &'r PopReceipt, name: &str) -> Result<Self, BrokerError> {
         let (_, log_offset) = check_handle(broker, &receipt.handle)?;
-        let parent = broker.delivery.lite.get(&receipt.topic).filter(|_| lite::is_valid_name(name));
+        let parent = if lite::is_valid_name(name) { broker.delivery.lite.get(&receipt.topic) } else { None };
         let parent = parent.ok_or_else(|| BrokerError::invalid_receipt(NOT_IN_FLIGHT))?;
         let id = LiteDeliveryId { log_offset, pop_time: receipt.handle.pop_time };
         Ok(Self { broker, receipt, parent, name: name.into(), id })

@@ -129,7 +129,7 @@ operations! {
 
     ChangeDrain:              Cluster[Update],           LeadingMaster, Tables,     false,     true;
     DescribeDrain:            Cluster[Get],              LeadingMaster, None,       false,     true;
-    // A draining name sends these to its successor.
+    // A draining broker sends its requirements, progress and timers to its successor.
     Inherit:                  Node,                      InSyncMaster,  Tables,     false,     true;
     // A deposed master must not vote beside its successor.
     ExchangeRateClaims:       Node,                      LeadingMaster, Leadership, false,     false;

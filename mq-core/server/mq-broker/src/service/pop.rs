@@ -31,7 +31,7 @@ use crate::peers::connection::{Connection, PollResumeTarget};
 use crate::peers::held_pops::{HeldPop, PendingPop, PopOptions, PopRequest};
 use crate::peers::selector::MessageSelector;
 
-/// How long a pop waits for a pending read before it tries its other queues.
+/// How long a pop waits for a read from the archive before it tries its other queues.
 const PENDING_READ_WAIT: Duration = Duration::from_millis(200);
 /// The unit of a group's `consumeTimeoutMinute`.
 const MINUTE: Duration = Duration::from_secs(60);
@@ -309,7 +309,7 @@ fn try_poll(broker: &Arc<Broker>, from: &Connection, mut poll: PendingPop) -> Co
             Err(retry_at) => return hold_throttled(broker, from, poll, retry_at),
         };
     poll.is_throttled = false;
-    // A pending read goes first, or a topic whose other queues always have messages would never get to its queue.
+    // A queue that needs the archive goes first, or it would starve while the other queues keep having messages.
     let reader = QueueReader::at_positions(&broker.log, || pop_scan::positions(broker, &poll.request));
     if reader.is_pending() {
         return Ok(take_later(broker, from, poll, reader, permit));
@@ -412,7 +412,7 @@ fn hold(
     })))
 }
 
-/// Holds a poll that got no permit.
+/// Holds a poll that its group's rate or pause keeps from reading.
 fn hold_throttled(
     broker: &Arc<Broker>,
     from: &Connection,

@@ -444,7 +444,7 @@ impl QueueScan<'_> {
         }
         let offsets: Vec<QueueOffset> = pulled.slices.iter().flat_map(|slice| queue_offsets(slice)).collect();
         if self.request.order {
-            // Operators look for a failing message at the group's offset, so that passes what the filter has left out.
+            // The group's offset skips filtered messages, because operators look for a failing message at that offset.
             if let Some(first) = offsets.first().filter(|first| **first > start) {
                 self.broker.delivery.pops.skip_to(self.group_queue, *first, &self.broker.metadata.offsets);
             }

@@ -153,7 +153,7 @@ fn acquire_permit(
     ReadPermit::acquire(broker, group, (from.id(), &read.topic, read.queue_id), read.wanted.messages)
 }
 
-/// Holds a pull that got no permit, unless its offset is beyond the end of the queue.
+/// Holds a pull that its group's rate or pause keeps from reading, unless its offset is beyond the end of the queue.
 fn hold_throttled(
     broker: &Arc<Broker>,
     from: &Connection,
@@ -219,7 +219,7 @@ fn read_or_wait(
     if may_wait { wait(broker, from, pull, pulled, permit) } else { finish(broker, pull, pulled, permit) }
 }
 
-/// Continues a pull whose read is pending. It is never held, because later messages exist.
+/// Continues a pull that has to read from the archive. It is never held, because later messages exist.
 fn read_later(
     broker: &Arc<Broker>,
     reader: QueueReader,

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::properties::Properties;
 use mq_protocol::recall::RecallHandle;
@@ -55,12 +55,12 @@ impl Service {
     }
 }
 
-/// A drained name passes recalls on until it is removed. From then on its successor takes them.
+/// A drained broker passes recalls on until it is removed. From then on its successor takes them.
 fn has_timers_of(broker: &Broker, name: &str) -> bool {
     let view = broker.metadata.cluster.view();
     let successor_of = |name: &&str| {
         let record = view.names.get(*name)?;
-        if record.state == NameState::Removed { record.successor.as_deref() } else { None }
+        if record.state == BrokerState::Removed { record.successor.as_deref() } else { None }
     };
     // The bound ends a cycle, which only wrong records can form.
     let mut owners = std::iter::successors(Some(name), successor_of).take(view.names.len() + 1);

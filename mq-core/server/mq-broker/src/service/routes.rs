@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mq_auth::Action;
 use mq_protocol::body::{QueueData, TopicConfig, TopicRoute, perm};
-use mq_protocol::cluster::{ClusterView, NameState};
+use mq_protocol::cluster::{BrokerState, ClusterView};
 use mq_protocol::topic;
 use tokio::time::timeout;
 
@@ -25,7 +25,7 @@ const OTHER_BROKERS_TIMEOUT: Duration = Duration::from_secs(1);
 const CREATED_QUEUES: u32 = 4;
 const MASTER_ID: u64 = 0;
 
-/// The queues of a topic on all broker names.
+/// The queues of a topic on all brokers.
 #[derive(Clone, Debug)]
 pub struct Route {
     /// `None`: only other brokers have the topic.
@@ -54,8 +54,8 @@ impl Service {
         self.query_route(from, topic, preview_topic)
     }
 
-    /// Returns the configuration of a route's topic. If this broker lacks the topic, it asks a name that has it.
-    /// `None`: that name does not respond.
+    /// Returns the configuration of a route's topic. If this broker lacks the topic, it asks a broker that has it.
+    /// `None`: that broker does not respond.
     pub async fn topic_config_of(&self, route: &Route, topic: &str) -> Option<Arc<TopicConfig>> {
         if route.config.is_some() {
             return route.config.clone();
@@ -110,7 +110,7 @@ async fn find_route(
     broker.replication.check_master()?;
     let may_create = broker.settings.live().auto_create_topic && perm::writable(broker.settings.live().permission);
     let is_ordinary = !topic::is_retry(&topic) && !topic::is_dead_letter(&topic);
-    let on_missing = on_missing.filter(|_| may_create && is_ordinary);
+    let on_missing = if may_create && is_ordinary { on_missing } else { None };
     // The name servers may be behind, and a second topic of this name would lack the settings of the first.
     let mut masters = queues_at(&broker, if on_missing.is_some() { &others } else { &silent }, &topic).await?;
     complete_route(&mut masters, &[], &view);
@@ -121,7 +121,7 @@ async fn find_route(
     Ok(Completion::blocking(&broker, move |broker| on_missing(broker, &topic)))
 }
 
-/// Asks these names for their queues of a topic. Fails if none has any, and one cannot be reached.
+/// Asks these brokers for their queues of a topic. Fails if none has any, and one cannot be reached.
 async fn queues_at(broker: &Broker, names: &[&str], topic: &str) -> Result<Vec<MasterQueues>, BrokerError> {
     let mut reads = Vec::new();
     for name in names {
@@ -152,10 +152,10 @@ async fn queues_at(broker: &Broker, names: &[&str], topic: &str) -> Result<Vec<M
     }
 }
 
-/// Adds the `silent` names, of which the name servers say nothing, and applies the state of each name.
+/// Adds the `silent` brokers, which the name servers may have left out, and applies each broker's drain state.
 ///
-/// A silent name is taken to have the topic, so that consumers keep asking for its messages. A wrong guess misplaces no
-/// message, because the broker chooses the queue of each send.
+/// A silent broker is assumed to have the topic, so that consumers keep asking for its messages. A wrong guess
+/// misplaces no message, because the broker chooses the queue of each send.
 fn complete_route(masters: &mut Vec<MasterQueues>, silent: &[&str], view: &ClusterView) {
     let Some(template) = masters.last().map(|master| master.queues.clone()) else { return };
     for &name in silent {
@@ -168,12 +168,12 @@ fn complete_route(masters: &mut Vec<MasterQueues>, silent: &[&str], view: &Clust
         }
     }
     masters.retain_mut(|master| {
-        let state = view.names.get(&master.queues.broker_name).map_or(NameState::Active, |record| record.state);
+        let state = view.names.get(&master.queues.broker_name).map_or(BrokerState::Active, |record| record.state);
         // Producers choose the home of a new order key among the writable queues.
-        if state != NameState::Active {
+        if state != BrokerState::Active {
             master.queues.perm &= !perm::WRITE;
         }
-        state != NameState::Removed
+        state != BrokerState::Removed
     });
     masters.sort_by(|a, b| a.queues.broker_name.cmp(&b.queues.broker_name));
 }
@@ -183,8 +183,8 @@ async fn registered_route(routes: &RouteCache, topic: &str) -> Result<CachedRout
 }
 
 fn create_topic(broker: &Arc<Broker>, topic: &str) -> CompletionResult<Route> {
-    // Nobody could write to a topic that only a drained name has. The first send creates it at an active one.
-    if broker.metadata.cluster.own().state != NameState::Active {
+    // Nobody could write to a topic that only a drained broker has. The first send creates it at an active one.
+    if broker.metadata.cluster.own().state != BrokerState::Active {
         return preview_topic(broker, topic);
     }
     let config = broker.metadata.topics.for_route(topic, CREATED_QUEUES, broker.clock.now())?;
@@ -229,20 +229,20 @@ fn name_servers_unreachable(topic: &str) -> BrokerError {
 
 #[cfg(test)]
 mod tests {
-    use mq_protocol::cluster::NameRecord;
+    use mq_protocol::cluster::BrokerRecord;
 
     use super::*;
 
     #[test]
     fn route_has_every_member_and_only_active_masters_are_writable() {
         for (state, has_master, expected) in [
-            (NameState::Active, true, Some(perm::READ_WRITE)),
-            (NameState::Active, false, Some(perm::READ)),
-            (NameState::Draining, true, Some(perm::READ)),
-            (NameState::Removed, true, None),
+            (BrokerState::Active, true, Some(perm::READ_WRITE)),
+            (BrokerState::Active, false, Some(perm::READ)),
+            (BrokerState::Draining, true, Some(perm::READ)),
+            (BrokerState::Removed, true, None),
         ] {
             let mut view = ClusterView::default();
-            view.merge([NameRecord { state, ..NameRecord::active("b") }]);
+            view.merge([BrokerRecord { state, ..BrokerRecord::active("b") }]);
             if has_master {
                 view.masters.insert("b".into(), "b:10911".into());
             }

@@ -1,8 +1,8 @@
-//! What this broker name knows of its cluster, in `config/cluster.json`: the names, the placements of topics, and the
+//! What this broker knows of its cluster, in `config/cluster.json`: the brokers, the placements of topics, and the
 //! progress of tasks that a new master continues. It calls no other server.
 //!
 //! Every setter waits for the disk. A change is visible here before the replicas have it, so a caller waits for the
-//! log's commit before it tells another name.
+//! log's commit before it tells another broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use mq_protocol::cluster::{CatalogCursor, ClusterView, KeyPlacement, MAX_NAMES, NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState, CatalogCursor, ClusterView, KeyPlacement, MAX_CLUSTER_BROKERS};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -29,10 +29,10 @@ const MAX_PLACEMENTS: usize = 100_000;
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ClusterFile {
-    /// The broker name that has written the file. After a rename it differs from the configured one.
+    /// The name of the broker that wrote the file. After a rename it differs from the configured one.
     name: String,
-    /// The own name is missing until it is drained, so a lone broker writes nothing.
-    names: BTreeMap<String, NameRecord>,
+    /// The drain state of each broker. This broker is missing until it is drained, so a lone broker writes nothing.
+    names: BTreeMap<String, BrokerRecord>,
     placements: BTreeMap<String, Arc<KeyPlacement>>,
     catalog: Option<CatalogCursor>,
     progress: BTreeMap<String, Value>,
@@ -50,10 +50,10 @@ impl ClusterFile {
     }
 
     /// Returns true if the file has changed.
-    fn merge(&mut self, record: NameRecord) -> bool {
+    fn merge(&mut self, record: BrokerRecord) -> bool {
         let is_new = match self.names.get(&record.name) {
             Some(known) => record.supersedes(known),
-            None => record != NameRecord::active(&self.name),
+            None => record != BrokerRecord::active(&self.name),
         };
         if is_new {
             self.names.insert(record.name.clone(), record);
@@ -61,8 +61,8 @@ impl ClusterFile {
         is_new
     }
 
-    fn own(&self) -> NameRecord {
-        self.names.get(&self.name).cloned().unwrap_or_else(|| NameRecord::active(&self.name))
+    fn own(&self) -> BrokerRecord {
+        self.names.get(&self.name).cloned().unwrap_or_else(|| BrokerRecord::active(&self.name))
     }
 }
 
@@ -74,9 +74,9 @@ impl TableContents for ClusterFile {
 
 #[derive(Default)]
 pub(crate) struct KnownMasters {
-    /// The `host:port` of each master, by name.
+    /// The `host:port` of each master, by broker name.
     pub(crate) addresses: BTreeMap<String, String>,
-    /// The names among them that a name server lacks, so that its routes are partial.
+    /// The brokers in `addresses` that some name server does not list, so that its routes are incomplete.
     pub(crate) unregistered: BTreeSet<String>,
 }
 
@@ -89,7 +89,7 @@ pub(crate) struct ClusterTable {
     masters: Mutex<KnownMasters>,
     /// Sends read the view here, without a lock.
     view: ArcSwap<ClusterView>,
-    /// Spares every pull and pop the search of the view.
+    /// Caches whether the view has a predecessor, because every pull and pop asks.
     has_predecessor: AtomicBool,
     changes: watch::Sender<Arc<ClusterView>>,
     /// The node's channel, which outlives this table.
@@ -141,13 +141,13 @@ impl ClusterTable {
         self.view.load_full()
     }
 
-    /// Returns the name that has moved its keys to this one, and is not removed yet.
+    /// Returns the broker that has moved its keys to this one, and is not removed yet.
     pub(crate) fn predecessor(&self) -> Option<String> {
         if self.has_predecessor.load(SeqCst) { self.predecessor_in(&self.view()) } else { None }
     }
 
     fn predecessor_in(&self, view: &ClusterView) -> Option<String> {
-        let mut moved = view.names.values().filter(|record| record.state == NameState::Moved);
+        let mut moved = view.names.values().filter(|record| record.state == BrokerState::Moved);
         moved.find(|record| view.resolve(&record.name) == self.name).map(|record| record.name.clone())
     }
 
@@ -167,37 +167,38 @@ impl ClusterTable {
         self.publish();
     }
 
-    /// Returns true if every name server that responds has a master of this name.
+    /// Returns true if every name server that responds lists a master for the broker `name`.
     pub(crate) fn is_registered(&self, name: &str) -> bool {
         let masters = self.masters.lock();
         masters.addresses.contains_key(name) && !masters.unregistered.contains(name)
     }
 
-    pub(crate) fn own(&self) -> NameRecord {
+    pub(crate) fn own(&self) -> BrokerRecord {
         self.file.current().own()
     }
 
-    /// Changes the record of this name. It fails if keys that have moved would come back.
-    pub(crate) fn set_own(&self, state: NameState, successor: Option<String>) -> Result<(), BrokerError> {
+    /// Changes the drain state of this broker. It fails if keys that have moved would come back.
+    pub(crate) fn set_own(&self, state: BrokerState, successor: Option<String>) -> Result<(), BrokerError> {
         self.change(|file| {
             let own = file.own();
             if own.state == state && own.successor == successor {
                 return Ok(false);
             }
             if own.state.has_moved() && (state < own.state || successor != own.successor) {
-                let reason = format!("the keys of {} have moved, which cannot be undone; add a new name", own.name);
+                let reason = format!("the keys of {} have moved, which cannot be undone; add a new broker", own.name);
                 return Err(BrokerError::new(ErrorKind::FailedPrecondition, reason));
             }
-            Ok(file.merge(NameRecord { version: own.version.saturating_add(1), state, successor, ..own }))
+            Ok(file.merge(BrokerRecord { version: own.version.saturating_add(1), state, successor, ..own }))
         })
     }
 
     /// Saves the records that are newer than the known ones.
-    pub(crate) fn merge(&self, records: Vec<NameRecord>) -> Result<(), BrokerError> {
+    pub(crate) fn merge(&self, records: Vec<BrokerRecord>) -> Result<(), BrokerError> {
         self.change(|file| {
             let added = records.iter().filter(|record| !file.names.contains_key(&record.name)).count();
-            if file.names.len() + added > MAX_NAMES {
-                let reason = format!("a cluster has at most {MAX_NAMES} broker names; use another brokerClusterName");
+            if file.names.len() + added > MAX_CLUSTER_BROKERS {
+                let reason =
+                    format!("a cluster has at most {MAX_CLUSTER_BROKERS} brokers; use another brokerClusterName");
                 return Err(BrokerError::new(ErrorKind::FailedPrecondition, reason));
             }
             let mut is_changed = false;
@@ -230,7 +231,7 @@ impl ClusterTable {
     /// Saves a placement, unless the topic has one with this version or a higher one.
     pub(crate) fn put_placement(&self, topic: &str, placement: KeyPlacement) -> Result<(), BrokerError> {
         if !placement.is_valid() {
-            let reason = "the placement is invalid; list broker names with their queues, such as a:4;b:4";
+            let reason = "the placement is invalid; list brokers with their queues, such as a:4;b:4";
             return Err(BrokerError::new(ErrorKind::InvalidArgument, reason));
         }
         self.change(|file| {
@@ -251,7 +252,7 @@ impl ClusterTable {
         self.change(|file| Ok(file.placements.remove(topic).is_some()))
     }
 
-    /// Rejects a number of queues that would leave keys of the topic without their queue on this name.
+    /// Rejects a number of queues that would leave keys of the topic without their queue on this broker.
     pub(crate) fn check_queues(&self, topic: &str, queues: i64) -> Result<(), BrokerError> {
         let Some(placement) = self.placement(topic) else { return Ok(()) };
         let view = self.view();
@@ -279,9 +280,9 @@ impl ClusterTable {
         let mut view = ClusterView {
             names: file.names.clone(),
             masters: masters.addresses.clone(),
-            catalog: file.catalog.filter(|_| self.in_group),
+            catalog: if self.in_group { file.catalog } else { None },
         };
-        view.merge(masters.addresses.keys().chain([&self.name]).map(|name| NameRecord::active(name)));
+        view.merge(masters.addresses.keys().chain([&self.name]).map(|name| BrokerRecord::active(name)));
         self.has_predecessor.store(self.predecessor_in(&view).is_some(), SeqCst);
         let view = Arc::new(view);
         self.view.store(view.clone());

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::body::{self, DataVersion, SubscriptionGroupConfig, TopicConfig, TopicConfigTable, TopicKind, perm};
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::frame::MAX_FRAME_BYTES;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::pop::PopTopicKind;
@@ -211,7 +211,7 @@ fn entry_bytes(config: &TopicConfig) -> usize {
 
 pub(crate) struct TopicTable {
     rules: RwLock<TopicCreationSettings>,
-    name_state: RwLock<NameState>,
+    broker_state: RwLock<BrokerState>,
     topics: DurableTable<TopicTableContents>,
     changes: watch::Sender<u64>,
 }
@@ -226,7 +226,7 @@ impl TopicTable {
         let bytes = by_name.values().map(|config| entry_bytes(config)).sum();
         Ok(Self {
             rules: RwLock::new(TopicCreationSettings::new(&config.live)),
-            name_state: RwLock::new(NameState::Active),
+            broker_state: RwLock::new(BrokerState::Active),
             topics: DurableTable::new(file, TopicTableContents { version, by_name, bytes }),
             changes: watch::Sender::new(0),
         })
@@ -507,13 +507,13 @@ impl TopicTable {
         TopicTableVersion {
             contents,
             denied: perm::READ_WRITE & !self.rules.read().permission,
-            name_state: *self.name_state.read(),
+            broker_state: *self.broker_state.read(),
         }
     }
 
-    /// Sets the state of this broker name, which limits the permissions in later registrations.
-    pub(crate) fn set_name_state(&self, state: NameState) {
-        *self.name_state.write() = state;
+    /// Sets the drain state of this broker, which limits the permissions in later registrations.
+    pub(crate) fn set_broker_state(&self, state: BrokerState) {
+        *self.broker_state.write() = state;
     }
 
     /// Causes a registration with a new version, because a name server ignores a table whose version it has.

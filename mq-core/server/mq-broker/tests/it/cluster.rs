@@ -1,7 +1,7 @@
-//! Tests of several broker names: their records, and the placement of keys on them.
+//! Tests of several brokers: their records, and the placement of keys on them.
 
 use mq_protocol::body::{from_json, to_json};
-use mq_protocol::cluster::{MOVING, NameRecord, NameState, PlacementRequest, PlacementResponse};
+use mq_protocol::cluster::{BrokerRecord, BrokerState, MOVING, PlacementRequest, PlacementResponse};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::properties::name;
@@ -14,7 +14,7 @@ use crate::harness::{BrokerEnv, SendBuilder, TestBroker};
 use crate::pop::call_ok;
 use crate::topics_and_groups::{create, delete};
 
-/// The names `a` and `b`, which know each other. Both have the lite topic parent `T` with four queues.
+/// The brokers `a` and `b`, which know each other. Both have the lite topic parent `T` with four queues.
 struct TwoNames {
     a: TestBroker,
     b: TestBroker,
@@ -52,8 +52,8 @@ async fn pin(broker: &TestBroker) -> String {
     placement_in(&call_ok(&mut broker.connect().await, placement_request(true)).await).unwrap()
 }
 
-fn put_record(name: &str, version: u64, state: NameState, successor: &str) -> Command {
-    let record = NameRecord { name: name.into(), version, state, successor: Some(successor.into()) };
+fn put_record(name: &str, version: u64, state: BrokerState, successor: &str) -> Command {
+    let record = BrokerRecord { name: name.into(), version, state, successor: Some(successor.into()) };
     Command::request(request::PUT_NAME_RECORD).with_body(to_json(&record))
 }
 
@@ -72,7 +72,7 @@ async fn topic_is_not_pinned_while_a_name_is_away() {
     let env = BrokerEnv::new();
     let broker = env.start().await;
     let mut client = broker.connect().await;
-    let away = Command::request(request::PUT_NAME_RECORD).with_body(to_json(&NameRecord::active("away")));
+    let away = Command::request(request::PUT_NAME_RECORD).with_body(to_json(&BrokerRecord::active("away")));
     for request in [create("T", 4, 6, ""), away] {
         call_ok(&mut client, request).await;
     }
@@ -126,11 +126,11 @@ async fn pinned_topic_cannot_shrink_until_it_is_deleted() {
 async fn name_learns_that_it_was_removed_while_it_was_away() {
     let names = Box::pin(two_names()).await;
     names.b.stop().await.unwrap();
-    call_ok(&mut names.a.connect().await, put_record("b", 1, NameState::Removed, "a")).await;
+    call_ok(&mut names.a.connect().await, put_record("b", 1, BrokerState::Removed, "a")).await;
     names.envs[1].wait_unlocked().await;
     let back = registered(&names.envs[1], "b", &names.name_server.address.to_string()).await;
     let view = back.node.watch_cluster();
-    eventually("the record arrives", async || equal(view.borrow().names["b"].state, NameState::Removed)).await;
+    eventually("the record arrives", async || equal(view.borrow().names["b"].state, BrokerState::Removed)).await;
 }
 
 #[tokio::test]
@@ -139,12 +139,12 @@ async fn successor_takes_a_home_only_after_the_move() {
     let broker = env.start().await;
     let mut client = broker.connect().await;
     let send = || ordered("first").property(name::ORDER_HOME, "old:3");
-    for request in [create("T", 4, 6, ""), put_record("old", 1, NameState::Draining, "broker-a")] {
+    for request in [create("T", 4, 6, ""), put_record("old", 1, BrokerState::Draining, "broker-a")] {
         call_ok(&mut client, request).await;
     }
     let remark = client.call(send().command()).await.remark.unwrap();
     assert!(remark.starts_with(MOVING), "{remark}");
-    call_ok(&mut client, put_record("old", 2, NameState::Moved, "broker-a")).await;
+    call_ok(&mut client, put_record("old", 2, BrokerState::Moved, "broker-a")).await;
     assert_eq!(client.send(send()).await.queue_id.0, 3);
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the drain of name `a` to name `b`, also with a crash of either master.
+//! Tests of the drain of broker `a` to broker `b`, also with a crash of either master.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use mq_namesrv::NamesrvConfig;
 use mq_net::Listener;
 use mq_protocol::body::{self, ConsumeStats, KvTable, LockBatchRequestBody, MessageQueue};
-use mq_protocol::cluster::{ClusterView, MOVING, NameState, ORDER_NAMESPACE};
+use mq_protocol::cluster::{BrokerState, ClusterView, MOVING, ORDER_NAMESPACE};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::drain::{DrainCommand, DrainOptions, DrainReport, RemainderKind};
@@ -224,7 +224,7 @@ async fn keys_move_once_an_open_transaction_is_consumed() {
     call_ok(&mut a.client, drain_to("b")).await;
     call_ok(&mut a.client, end(&half, "producers", sys_flag::TRANSACTION_COMMIT)).await;
     a.wait_for(|report| report.count(RemainderKind::Lag) == 1).await;
-    assert_eq!(a.report().await.record.state, NameState::Draining);
+    assert_eq!(a.report().await.record.state, BrokerState::Draining);
     a.consume_all().await;
     a.wait_for(DrainReport::is_drained).await;
 }
@@ -422,7 +422,7 @@ async fn drain_continues_after_either_master_crashes_during_the_fence() {
         } else {
             b = b.crash(&name_server).await;
         }
-        assert_eq!(a.report().await.record.state, NameState::Draining, "crash of {victim}");
+        assert_eq!(a.report().await.record.state, BrokerState::Draining, "crash of {victim}");
         a.consume_all().await;
         a.wait_for(DrainReport::is_drained).await;
         assert_eq!((a.try_send().await, b.try_send().await), (false, true), "crash of {victim}");
@@ -513,7 +513,7 @@ async fn recall_handles_work_in_every_state_of_a_drain() {
         matching(master.client.call(request).await, |reply| reply.code == response::SUCCESS)
     };
     eventually("the recall is exported", async || accepts(&mut a, recall("T", &handles[1])).await).await;
-    eventually("the name is removed", async || accepts(&mut a, change(&DrainCommand::Remove)).await).await;
+    eventually("the broker is removed", async || accepts(&mut a, change(&DrainCommand::Remove)).await).await;
     eventually("the successor takes the handle", async || accepts(&mut b, recall("T", &handles[2])).await).await;
     assert_eq!(b.fire_timers().await, ["stays"]);
 }
@@ -625,7 +625,7 @@ impl DrainSimulation {
                 }
             }
             let report = self.a.report().await;
-            let is_waiting = report.record.state != NameState::Active && !report.is_drained();
+            let is_waiting = report.record.state != BrokerState::Active && !report.is_drained();
             assert_eq!(report.waiting_for.is_some(), is_waiting, "{report:?}");
         }
     }

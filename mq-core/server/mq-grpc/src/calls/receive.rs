@@ -177,7 +177,7 @@ fn wait(
         .ok_or_else(|| illegal("the call's deadline leaves no time for a response; raise the request timeout"))?;
     let asked = match asked {
         Some(asked) => from_proto_duration(asked).ok_or_else(|| illegal("long_polling_timeout is negative"))?,
-        // A client that names no wait has added its request timeout to the deadline.
+        // A client that sets no long_polling_timeout has added its request timeout to the deadline.
         None => time_left.saturating_sub(request_timeout() / 2),
     };
     Ok(asked.min(available).min(MAX_HOLD))

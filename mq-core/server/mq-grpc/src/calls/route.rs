@@ -10,7 +10,7 @@ use std::sync::Arc;
 use mq_broker::{ErrorKind, MasterQueues, Route};
 use mq_grpc_api::v2::{self, AddressScheme, Code, Permission};
 use mq_protocol::body::{QueueData, perm};
-use mq_protocol::cluster::{ClusterView, NameState};
+use mq_protocol::cluster::{BrokerState, ClusterView};
 use mq_protocol::lite;
 use prost::Message as _;
 
@@ -62,10 +62,11 @@ impl ClientEndpoints {
         Self { own, is_direct, view }
     }
 
-    /// A name that is drained will be stopped, so clients learn to do without its address.
+    /// Returns the endpoints at which the client reaches this master's queues. A draining broker will be stopped, so
+    /// the client gets the address that it has dialled instead.
     fn for_master(&self, master: &MasterQueues) -> v2::Endpoints {
         let record = self.view.names.get(&master.queues.broker_name);
-        let is_active = record.is_none_or(|record| record.state == NameState::Active);
+        let is_active = record.is_none_or(|record| record.state == BrokerState::Active);
         // The route may be older than the view, and Java's client does not start if its route has a dead address.
         match (&master.address, self.view.masters.get(&master.queues.broker_name)) {
             (Some(address), _) if master.is_foreign => endpoints_of(address),
@@ -75,8 +76,9 @@ impl ClientEndpoints {
     }
 }
 
-/// Serves a routed QueryRoute, which only tells this name that the client has a topic's route. A producer then gets
-/// the topic's checks, and a refresh that a proxy sends here creates no topic.
+/// Serves a routed QueryRoute, by which another broker reports that the client uses a topic. A producer then gets this
+/// broker's checks for the topic too. If a proxy later sends the client's route refresh here, it does not count as a
+/// first query, which could recreate a deleted topic.
 pub(crate) async fn join_topic(
     call: &Call,
     request: v2::QueryRouteRequest,
@@ -168,7 +170,7 @@ async fn find_route(call: &Call, topic: Option<&v2::Resource>) -> Result<Route, 
         _ => error.into(),
     })?;
     call.session.note_route(topic);
-    // Clients reject a message whose type the route lacks, also if only another name has the topic.
+    // Clients reject a message whose type the route lacks, also if only another broker has the topic.
     Ok(Route { config: call.service().topic_config_of(&route, topic).await, ..route })
 }
 

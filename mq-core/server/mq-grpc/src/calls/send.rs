@@ -73,7 +73,7 @@ pub(crate) async fn recall_message(
     Ok(v2::RecallMessageResponse { status: Some(ok_status()), message_id: unique_key.to_string() })
 }
 
-/// Returns the topic's placement if a message needs it. Fails if another name owns one of the keys.
+/// Returns the topic's placement if a message needs it. Fails if another broker owns one of the keys.
 async fn owned_placement(
     call: &Call,
     topic: &str,
@@ -86,7 +86,7 @@ async fn owned_placement(
     let own = call.broker.name();
     for key in placement_keys(messages) {
         let (name, _) = placement.queue_of(key);
-        // The service layer rejects the keys that have moved away from this name.
+        // The service layer rejects the keys that have moved away from this broker.
         if name != own && call.broker.view().resolve(name) != own {
             let message = format!("{MOVING} the message's key is placed on {name}, and this is {own}; send it again");
             return Err(Rejection::new(Code::TooManyRequests, message));
@@ -100,7 +100,7 @@ pub(crate) async fn find_or_pin_placement(call: &Call, topic: &str) -> Result<Ar
     if let Some(placement) = call.service().pinned_placement(topic) {
         return Ok(placement);
     }
-    // This fails if only other names have the topic. The next step reports a topic that no name has.
+    // The error is ignored, because another broker may have the topic. `key_placement` fails if none has it.
     let _ = find_or_create_topic(call, topic).await;
     Ok(call.service().key_placement(call.connection(), topic).await?)
 }
@@ -124,8 +124,8 @@ async fn find_or_create_topic(call: &Call, name: &str) -> Result<Arc<TopicConfig
     match call.service().topic_for_producer(call.connection(), name) {
         Err(missing) if missing.kind() == ErrorKind::TopicNotFound => {
             match call.service().route(call.connection(), name).await {
-                // Another name may have the topic, and takes the send also while the name servers are down.
-                Err(error) if error.kind() == ErrorKind::Unavailable && call.broker.has_other_names() => {
+                // The name servers are down. "Topic not found" lets routing try a broker that has the topic.
+                Err(error) if error.kind() == ErrorKind::Unavailable && call.broker.has_other_brokers() => {
                     Err(missing.into())
                 }
                 route => Ok(route?.config.ok_or(missing)?),

@@ -102,7 +102,8 @@ impl MessageSource {
         Ok(call.session.leases.settle(receipt, &mut self.ended))
     }
 
-    /// Restores the leases if the client will repeat the request, because it has only their first handles.
+    /// Converts the error, and restores the ended leases if the client may retry. The client knows only its original
+    /// receipt handles, and the leases map those to the renewed ones.
     fn reject(self, call: &Call, error: BrokerError) -> Rejection {
         let rejection = Rejection::from(error);
         if rejection.code != Code::InvalidReceiptHandle {

@@ -17,7 +17,7 @@ use tracing::debug;
 pub(crate) use self::authentication::{AUTHENTICATE_METHOD, authenticate_at_master};
 pub(crate) use self::origin::{ORIGIN_PATH, Origin, REPLICA_SERVICE, accept_origin};
 pub(crate) use self::request::forward;
-pub(crate) use self::upstream::{MasterConnection, Upstream, connect_to_name};
+pub(crate) use self::upstream::{MasterConnection, Upstream, connect_to_broker};
 use crate::local_broker::LocalBroker;
 use crate::server::ServerState;
 use crate::transport::Peer;
@@ -74,19 +74,19 @@ async fn reach(server: &ServerState, peer: &Peer, target: &RequestTarget) -> Des
                 pause = MAX_RETRY_INTERVAL.min(pause * 2);
             }
         }
-        // Only the replica that the client has dialled turns to another name, so that no call circles.
+        // Only the replica that the client has dialled falls back to another broker, which prevents forwarding loops.
         RequestTarget::Unavailable if server.node.config().replication.in_group && peer.origin.get().is_none() => {
-            Destination::Master(Box::pin(reach_other_name(server, peer)).await)
+            Destination::Master(Box::pin(reach_other_broker(server, peer)).await)
         }
         RequestTarget::Unavailable => pending().await,
     }
 }
 
-/// While its group has no master, a replica lets the master of any other name route its calls.
-async fn reach_other_name(server: &ServerState, peer: &Peer) -> MasterConnection {
+/// While its group has no master, a replica lets the master of any other broker route its calls.
+async fn reach_other_broker(server: &ServerState, peer: &Peer) -> MasterConnection {
     loop {
         for (name, address) in server.other_masters(&server.view()) {
-            if let Some(channel) = connect_to_name(server, peer, &name, &address).await {
+            if let Some(channel) = connect_to_broker(server, peer, &name, &address).await {
                 return MasterConnection { target: RequestTarget::Unavailable, channel };
             }
         }

@@ -45,8 +45,9 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// The epochs of another name are unknown. With 0, a replica that has lost its lead still forwards to its master.
-    pub(crate) fn for_other_name(peer: &Peer) -> Self {
+    /// Returns the origin for calls to another broker, whose epoch is unknown here. Epoch 0 lets a receiver that is no
+    /// longer the master forward them to the current one.
+    pub(crate) fn for_other_broker(peer: &Peer) -> Self {
         Self { client: peer.client_address(), dialled: peer.dialled_address(), epoch: Epoch(0) }
     }
 
@@ -77,10 +78,12 @@ impl Origin {
     }
 }
 
-/// Notes the origin of a connection. Only a node may name one if authentication is enforced, or permissive with users.
+/// Records the client for which a connection forwards calls. The peer needs a node certificate if authentication is
+/// enforced, or permissive with users.
 ///
-/// Otherwise a replica may have no certificate, so the addresses also count if the peer is on the host of one, or of
-/// another name's master. Another peer is served under its own address then, because it may be behind a NAT.
+/// In the other modes a replica may have no certificate. The announced addresses are then also trusted from the host of
+/// a replica or of another broker's master. Any other peer is served under its own address and not rejected, because it
+/// may be a replica behind a NAT.
 pub(crate) async fn accept_origin(server: Arc<ServerState>, request: Request<Body>, peer: Arc<Peer>) -> Response<Body> {
     let is_node = peer.admission.is_node;
     if !is_node && server.node.relays_must_be_nodes() {

@@ -52,10 +52,10 @@ impl Upstream {
     }
 }
 
-/// Returns the peer's connection to the master of another name. `None`: it cannot be reached.
-pub(crate) async fn connect_to_name(server: &ServerState, peer: &Peer, name: &str, address: &str) -> Option<Channel> {
-    let upstream = peer.name_upstreams.lock().entry(name.to_owned()).or_default().clone();
-    let connecting = upstream.connection(&server.node.config().security, address, Origin::for_other_name(peer));
+/// Returns the peer's connection to the master of another broker. `None`: it cannot be reached.
+pub(crate) async fn connect_to_broker(server: &ServerState, peer: &Peer, name: &str, address: &str) -> Option<Channel> {
+    let upstream = peer.broker_upstreams.lock().entry(name.to_owned()).or_default().clone();
+    let connecting = upstream.connection(&server.node.config().security, address, Origin::for_other_broker(peer));
     // This limit includes the wait for the attempts of concurrent calls.
     match timeout(CONNECT_TIMEOUT, connecting).await.ok()? {
         Ok(connection) => Some(connection.channel),

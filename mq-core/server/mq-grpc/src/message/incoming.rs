@@ -42,7 +42,7 @@ impl IncomingMessage {
         SendRequest {
             queue_id: Some(self.queue_id),
             born_timestamp: self.born_timestamp,
-            // Only the query for a route may create a topic, because it asks the other names first.
+            // Only the query for a route may create a topic, because it asks the other brokers first.
             default_topic: "",
             ..SendRequest::new(topic, topic, SendProperties::parse(&self.properties), &self.body)
         }

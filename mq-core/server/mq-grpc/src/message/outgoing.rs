@@ -20,7 +20,8 @@ use super::reserved::is_reserved;
 pub(crate) enum BodyDigest {
     /// All official clients read it.
     Md5,
-    /// It takes a fraction of the time, but clients disagree about its text. This is Java's, and Rust's client ignores it.
+    /// Much faster than MD5, but clients format it differently. The broker uses Java's format. Rust's client ignores
+    /// it.
     Crc32,
 }
 

@@ -19,7 +19,7 @@ const RESERVED_NAMES: &[&str] = &[
 ];
 const RESERVED_PREFIXES: &[&str] = &["CHECKBACK_", "__RMQ.TRANSIENT."];
 
-/// Returns true for the names of brokers and clients, which include those that have a field in `SystemProperties`.
+/// Returns true for a property that only brokers and client libraries may set, such as those of `SystemProperties`.
 pub(crate) fn is_reserved(key: &str) -> bool {
     RESERVED_NAMES.contains(&key) || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(*prefix))
 }

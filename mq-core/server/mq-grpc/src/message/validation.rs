@@ -19,7 +19,7 @@ const MAX_MESSAGE_GROUP_BYTES: usize = 63;
 const MAX_USER_PROPERTIES: usize = 128;
 /// Limit of a message's user properties, keys and tag.
 const MAX_USER_BYTES: usize = 16 << 10;
-/// Limit of all its texts besides the body. A record has room for 32 KiB, and retries add some.
+/// Limit of a message's user and system properties together. A record has room for 32 KiB, and retries add some.
 const MAX_PROPERTY_BYTES: usize = 20 << 10;
 const MAX_FIRST_CHECK_DELAY: Duration = Duration::from_secs(3600);
 /// How much of a client's text an error repeats.

@@ -1,5 +1,5 @@
-//! The calls that concern a client's session, which it has at every name. Clients repeat them at intervals, so a name
-//! that misses one catches up.
+//! Broadcasts the calls that maintain a client's session, such as heartbeats, because each broker keeps a session of
+//! its own. Clients repeat these calls at intervals, so a broker that misses one catches up.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use tokio::time::Instant;
 use super::{ClusterCall, RoutingError, UnaryRequest};
 use crate::rejection::Rejection;
 
-/// How long a call waits for names whose response the client does not need. Clients wait for 3 s.
+/// How long a call waits for brokers whose response the client does not need. Clients wait for 3 s.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Makes the call at all names, and returns this broker's response.
+/// Sends the request to all reachable brokers, and returns the local broker's response.
 pub(crate) async fn announce<Q: UnaryRequest>(mut cluster: ClusterCall, request: Q) -> Result<Q::Response, Rejection> {
     cluster.deadline = cluster.deadline.min(Instant::now() + ANNOUNCEMENT_TIMEOUT);
     Ok(call_all(&cluster, request).await.swap_remove(0)?)
 }
 
-/// Fails if a name that has the topic rejects the change, or if no name has accepted it.
+/// Fails if a broker that has the topic rejects the change, or if no broker has accepted it.
 pub(crate) async fn sync_lite_subscription(
     cluster: ClusterCall,
     request: v2::SyncLiteSubscriptionRequest,
@@ -33,10 +33,10 @@ pub(crate) async fn sync_lite_subscription(
     Ok(decisive.expect("this broker has an outcome")?)
 }
 
-/// Returns the outcome at each reachable name, beginning with this broker.
+/// Returns the outcome at each reachable broker, beginning with the local one.
 async fn call_all<Q: UnaryRequest>(cluster: &ClusterCall, request: Q) -> Vec<Result<Q::Response, RoutingError>> {
     let mut calls = Vec::new();
-    for name in cluster.reachable_names() {
+    for name in cluster.reachable_brokers() {
         calls.push(cluster.call(name, request.clone()));
     }
     join_all(calls).await

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use mq_broker::limits::MAX_RECEIPTS;
 use mq_grpc_api::v2::{self, Code};
-use mq_protocol::cluster::{ClusterView, NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState, ClusterView};
 use mq_protocol::pop::ReceiptHandle;
 use mq_protocol::recall::RecallHandle;
 
@@ -74,7 +74,8 @@ pub(crate) async fn recall_message(
     Ok(cluster.call_owner(owner, &request).await?)
 }
 
-/// A plain message id names no broker, so each name is asked. It is invalid only if all of them say so.
+/// Routes a verdict to the broker in its transaction id. If the client sends a plain message id instead, the brokers
+/// are tried in turn, and the id is invalid only if none of them knows it.
 pub(crate) async fn end_transaction(
     cluster: ClusterCall,
     request: v2::EndTransactionRequest,
@@ -97,7 +98,7 @@ pub(crate) async fn end_transaction(
             Err(error) => failure = Some(Rejection::from(error)),
         }
     }
-    Err(failure.expect("at least one name was asked"))
+    Err(failure.expect("at least one broker was asked"))
 }
 
 fn receipt_owner<'c>(cluster: &'c ClusterCall, handle: &str) -> &'c str {
@@ -107,13 +108,14 @@ fn receipt_owner<'c>(cluster: &'c ClusterCall, handle: &str) -> &'c str {
     }
 }
 
-/// A name takes the recalls of its timers until it is removed, because only it knows which of them have moved.
+/// Returns the broker that serves the recall of a delayed message that was sent to `name`. The successor takes over
+/// only once `name` is removed: during a drain, only `name` knows which of its timers have moved.
 fn timer_owner<'v>(view: &'v ClusterView, name: &'v str) -> &'v str {
     let mut owner = name;
     // The bound ends a cycle, which only wrong records can form.
     for _ in 0..view.names.len() {
         match view.names.get(owner) {
-            Some(NameRecord { state: NameState::Removed, successor: Some(successor), .. }) => owner = successor,
+            Some(BrokerRecord { state: BrokerState::Removed, successor: Some(successor), .. }) => owner = successor,
             _ => break,
         }
     }
@@ -128,9 +130,9 @@ mod tests {
     fn recall_follows_only_the_successors_of_removed_names() {
         let mut view = ClusterView::default();
         for (name, state, successor) in
-            [("a", NameState::Removed, "b"), ("b", NameState::Removed, "c"), ("c", NameState::Moved, "d")]
+            [("a", BrokerState::Removed, "b"), ("b", BrokerState::Removed, "c"), ("c", BrokerState::Moved, "d")]
         {
-            view.merge([NameRecord { state, successor: Some(successor.into()), ..NameRecord::active(name) }]);
+            view.merge([BrokerRecord { state, successor: Some(successor.into()), ..BrokerRecord::active(name) }]);
         }
         assert_eq!(["a", "b", "c", "d"].map(|name| timer_owner(&view, name)), ["c", "c", "c", "d"]);
     }

@@ -1,5 +1,6 @@
-//! Lets one address serve a cluster of several broker names: the dialled name's master routes each call to the name
-//! that owns it. A routed call has the client's own signature, and is never routed again.
+//! Lets one address serve a cluster of several brokers. The master that gets a client's call routes it to the owner:
+//! the broker that holds its key, message or transaction. A routed call carries the client's own signature, and is
+//! never routed again.
 //!
 //! The owner checks a routed call like any other, so a stale view costs a retry and breaks no rule.
 
@@ -19,17 +20,17 @@ use http::{HeaderMap, HeaderValue};
 use mq_grpc_api::v2::Code;
 use mq_grpc_api::v2::messaging_service_client::MessagingServiceClient;
 use mq_grpc_api::{Channel, ChannelError, metadata};
-use mq_protocol::cluster::{ClusterView, NameState};
+use mq_protocol::cluster::{BrokerState, ClusterView};
 use mq_protocol::rejections::IN_DOUBT;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-pub(crate) use self::outages::NameOutages;
+pub(crate) use self::outages::BrokerOutages;
 pub(crate) use self::suspects::SuspectedMasters;
 pub(crate) use self::unary::UnaryRequest;
 use crate::call::Call;
-use crate::forwarding::{Origin, connect_to_name};
+use crate::forwarding::{Origin, connect_to_broker};
 use crate::messaging::StatusResponse;
 use crate::rejection::Rejection;
 use crate::server::ServerState;
@@ -55,12 +56,12 @@ const MAX_CALL_TIME: Duration = Duration::from_secs(60);
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 /// The pause before another attempt, while a key moves or a master changes.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// No attempt begins with less time than this, so that the client gets a rejection and not a doubt.
+/// No retry begins with less time than this. It might time out, and leave the client in doubt about its effect.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(250);
 
 type Client = MessagingServiceClient<Channel>;
 
-/// A client's call that may need other names.
+/// A client's call that may have to be routed to other brokers.
 #[derive(Clone)]
 pub(crate) struct ClusterCall {
     local: Call,
@@ -72,9 +73,9 @@ pub(crate) struct ClusterCall {
 }
 
 enum RoutingError {
-    /// The request has not reached this name.
+    /// The request has not reached the named broker.
     Unreachable(String),
-    /// This name has not responded, and the request may have taken effect.
+    /// The named broker has not responded, and the request may have taken effect.
     InDoubt(String),
     Rejected(Rejection),
 }
@@ -128,7 +129,7 @@ impl ClusterCall {
     /// Returns `name` if it is a member of the cluster. Otherwise this broker gets the call, and says what is wrong.
     fn member_or_own(&self, name: &str) -> &str {
         match self.view.names.get(name) {
-            Some(record) if record.state != NameState::Removed => &record.name,
+            Some(record) if record.state != BrokerState::Removed => &record.name,
             _ => self.own_name(),
         }
     }
@@ -146,7 +147,7 @@ impl ClusterCall {
     }
 
     /// Returns this broker's name, followed by the other members that are expected to respond.
-    fn reachable_names(&self) -> Vec<&str> {
+    fn reachable_brokers(&self) -> Vec<&str> {
         let mut names = self.names();
         names.retain(|name| self.is_reachable(name));
         names
@@ -156,17 +157,17 @@ impl ClusterCall {
         Request::from_parts(MetadataMap::from_headers(self.headers.clone()), Extensions::default(), message)
     }
 
-    /// Makes a call at one name, which may be this broker's. Every status but OK is an error.
+    /// Calls the broker `name`, which may be the local one. Every status but OK is an error.
     async fn call<Q: UnaryRequest>(&self, name: &str, request: Q) -> Result<Q::Response, RoutingError> {
         accepted(self.exchange(name, request).await?)
     }
 
-    /// Makes a call that only this name can serve. Every status but OK is an error.
+    /// Calls the only broker that can serve the request, with retries. Every status but OK is an error.
     async fn call_owner<Q: UnaryRequest>(&self, name: &str, request: &Q) -> Result<Q::Response, RoutingError> {
         accepted(self.exchange_with_owner(name, request).await?)
     }
 
-    /// Repeats a request that has not reached the name, because clients use up their attempts faster than a master changes.
+    /// Retries while the broker is unreachable, because a client would use up its own attempts before a failover ends.
     async fn exchange_with_owner<Q: UnaryRequest>(&self, name: &str, request: &Q) -> Result<Q::Response, RoutingError> {
         let broker = &self.local.broker;
         let mut retry: Option<Self> = None;
@@ -188,7 +189,7 @@ impl ClusterCall {
         Instant::now() + RETRY_INTERVAL + MIN_ATTEMPT_TIME < self.deadline && !self.local.broker.revoked.is_cancelled()
     }
 
-    /// Makes a call at one name, and leaves the status of its response to the caller.
+    /// Calls the broker `name` once, and leaves the status of its response to the caller.
     async fn exchange<Q: UnaryRequest>(&self, name: &str, request: Q) -> Result<Q::Response, RoutingError> {
         if name == self.own_name() {
             return Box::pin(request.serve(self.local.clone())).await.map_err(RoutingError::Rejected);
@@ -200,7 +201,7 @@ impl ClusterCall {
     async fn connect(&self, name: &str, deadline: Instant) -> Result<Client, RoutingError> {
         if let Some(address) = self.view.masters.get(name)
             && let Ok(Some(channel)) =
-                timeout_at(deadline, connect_to_name(&self.server, &self.peer, name, address)).await
+                timeout_at(deadline, connect_to_broker(&self.server, &self.peer, name, address)).await
         {
             // The owner limits the size of its responses.
             return Ok(Client::new(channel).max_decoding_message_size(usize::MAX));
@@ -226,7 +227,7 @@ impl ClusterCall {
 
     fn suspect(&self, name: &str) {
         if let Some(address) = self.view.masters.get(name) {
-            suspects::suspect(&self.server, address, Origin::for_other_name(&self.peer));
+            suspects::suspect(&self.server, address, Origin::for_other_broker(&self.peer));
         }
     }
 }

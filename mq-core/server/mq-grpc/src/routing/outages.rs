@@ -1,19 +1,19 @@
-//! Decides how long calls wait for a broker name that cannot be reached. They wait through a change of its master, but
-//! a name that stays down must not block the threads of a client that also calls other names.
+//! Decides how long calls wait for an unreachable broker. They wait through a failover, but a broker that stays down
+//! must not block the threads of a client that also calls other brokers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Covers a failover, and the three attempts of a client's send.
+/// How long after the start of an outage calls still wait. It covers a failover, and a client's three send attempts.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
-/// Holds the broker's uptime at the first and the last failure, for each member of the cluster at most.
+/// The times of the first and the latest failed call to each unreachable broker, measured as local uptime.
 #[derive(Default)]
-pub(crate) struct NameOutages(Mutex<BTreeMap<String, (Duration, Duration)>>);
+pub(crate) struct BrokerOutages(Mutex<BTreeMap<String, (Duration, Duration)>>);
 
-impl NameOutages {
+impl BrokerOutages {
     /// Returns true if the call may wait. A failure after a long pause begins a new outage.
     pub(super) fn note_failure(&self, name: &str, now: Duration) -> bool {
         let mut outages = self.0.lock();

@@ -1,5 +1,5 @@
-//! Routes ReceiveMessage. A push consumer has a receive open for each name of its assignment. A simple consumer has
-//! only one, which therefore waits at all names.
+//! Routes ReceiveMessage. A push consumer has a receive open for each broker of its assignment. A simple consumer has
+//! only one, which therefore waits at all brokers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +19,12 @@ use crate::calls::receive::{self, no_message};
 use crate::delivery::ReceivedMessages;
 use crate::rejection::Rejection;
 
-/// A push consumer repeats an empty receive at once, so one for an absent name waits.
-const ABSENT_NAME_DELAY: Duration = Duration::from_secs(1);
-/// The pause at a name whose message another consumer has taken, or the filter has skipped.
+/// Delays the empty response for an unreachable broker, because a push consumer repeats an empty receive at once.
+const ABSENT_BROKER_DELAY: Duration = Duration::from_secs(1);
+/// The pause after a broker has announced a message but the pop found none, for example because another consumer was
+/// faster.
 const EMPTY_POP_DELAY: Duration = Duration::from_millis(50);
-/// How long a simple consumer's call at one name may take beyond its wait.
+/// How long a simple consumer's call to one broker may take beyond its long-polling time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `assigned` is the broker name of the request's queue.
@@ -58,15 +59,16 @@ async fn receive_assigned(
         Err(RoutingError::Unreachable(_)) => {}
         outcome => return Ok(outcome?),
     }
-    sleep(ABSENT_NAME_DELAY).await;
+    sleep(ABSENT_BROKER_DELAY).await;
     Err(no_message())
 }
 
-/// Pops at one name at a time, because messages that a second name returned would stay invisible.
+/// Waits at all reachable brokers, but pops at one at a time. The client gets the result of only one pop, so the
+/// messages of a concurrent one would become invisible without being delivered.
 async fn receive_from_any(cluster: &ClusterCall, request: ReceiveRequest) -> Result<ReceivedMessages, Rejection> {
     let until = Instant::now() + request.wait;
-    let names = cluster.reachable_names();
-    // This broker would win every race, so its backlog would starve the other names.
+    let names = cluster.reachable_brokers();
+    // Try a random broker first. The local one always responds fastest, so its backlog would starve the others.
     if let Ok(messages) = pop_now(cluster, names[fastrand::usize(..names.len())], &request).await {
         return Ok(messages);
     }
@@ -91,7 +93,7 @@ async fn receive_from_any(cluster: &ClusterCall, request: ReceiveRequest) -> Res
             Err(rejection) => rejections.push(rejection),
         }
     }
-    // A name that fails, or lacks the topic, does not fail a receive that another name has served.
+    // If any broker simply had no message, the client gets an empty response and not another broker's error.
     let decisive = rejections.into_iter().min_by_key(|rejection| match rejection.code {
         Code::MessageNotFound => 0,
         Code::TopicNotFound => 2,
@@ -170,7 +172,7 @@ async fn read_stream(
     Ok((status, messages))
 }
 
-/// The client's own request is not kept, because it may be large.
+/// Rebuilds the gRPC request for another broker. The client's original is not kept, because it may be large.
 fn to_proto(request: ReceiveRequest) -> v2::ReceiveMessageRequest {
     let resource = |name: &str| Some(v2::Resource { name: name.to_owned(), ..v2::Resource::default() });
     let filter_type = if request.filter_type == Subscription::SQL92 { FilterType::Sql } else { FilterType::Tag };

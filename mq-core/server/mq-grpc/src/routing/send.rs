@@ -1,12 +1,12 @@
-//! Routes SendMessage. An ordered message goes only to the owner of its key. Any other goes to the first name that
-//! takes it, and moves on only after a failure that has stored nothing.
+//! Routes SendMessage. An ordered message goes only to the broker that owns its key. Any other message goes to the
+//! first broker that accepts it. The next broker is tried only after a failure that has certainly stored nothing.
 
 use std::collections::BTreeMap;
 
 use md5::{Digest as _, Md5};
 use mq_broker::ErrorKind;
 use mq_grpc_api::v2::{self, Code, MessageType};
-use mq_protocol::cluster::{KeyPlacement, MOVING, NameState};
+use mq_protocol::cluster::{BrokerState, KeyPlacement, MOVING};
 use mq_protocol::properties::name::ORDER_HOME;
 use tokio::time::sleep;
 
@@ -23,14 +23,14 @@ struct BatchPart {
     request: v2::SendMessageRequest,
 }
 
-/// If one part of a batch fails, the call fails, although earlier parts are stored.
+/// Splits a batch by broker and sends the parts in turn. If one fails, the call fails, but earlier parts stay stored.
 pub(crate) async fn send_message(
     mut cluster: ClusterCall,
     request: v2::SendMessageRequest,
 ) -> Result<v2::SendMessageResponse, Rejection> {
     let call = &cluster.local;
     let topic = common_topic(&request.messages)?;
-    // A client that may not publish must not be tried at every name.
+    // Authorize here, so that a forbidden send is not tried at every broker.
     if let Err(error) = call.service().topic_for_producer(call.connection(), topic)
         && error.kind() != ErrorKind::TopicNotFound
     {
@@ -39,7 +39,8 @@ pub(crate) async fn send_message(
     let mut placement = None;
     if has_placement_key(&request.messages) {
         match find_or_pin_placement(call, topic).await {
-            // A drained name creates no topic. The name that does also pins it, and checks who owns each key.
+            // A draining broker creates no topic, so the send goes on without a placement. The broker that creates the
+            // topic assigns the placement, and checks who owns each key.
             Err(rejection) if rejection.code == Code::TopicNotFound => {}
             found => placement = Some(found?),
         }
@@ -64,7 +65,7 @@ pub(crate) async fn send_message(
     Ok(v2::SendMessageResponse { status: Some(ok_status()), entries })
 }
 
-/// Returns the name to which a message's home, message group or lite topic is pinned.
+/// Returns the broker to which a message's home, message group or lite topic is pinned.
 fn pinned_name<'m>(message: &'m v2::Message, placement: Option<&'m KeyPlacement>) -> Option<&'m str> {
     if let Some(home) = message.user_properties.get(ORDER_HOME) {
         return Some(home.rsplit_once(':')?.0);
@@ -103,7 +104,7 @@ async fn send_unordered(
             }
             outcome => return Ok(outcome?),
         };
-        // The topic is missing only if all names say so.
+        // The topic is missing only if all brokers say so.
         if failure.as_ref().is_none_or(|first| first.code == Code::TopicNotFound) {
             failure = Some(rejection);
         }
@@ -111,14 +112,15 @@ async fn send_unordered(
     Err(failure.expect("this broker is a candidate"))
 }
 
-/// Returns all names, the best first. A half message ranks them by a rendezvous hash of its id, so that its repetition
-/// reaches the name that can deduplicate it, whichever address the client calls. Other messages prefer this broker.
+/// Returns all brokers in the order in which to try them. A half message ranks them by a rendezvous hash of its id, so
+/// that a retry reaches the broker that can deduplicate it, whichever address the client calls. Other messages prefer
+/// the local broker.
 fn candidates<'c>(cluster: &'c ClusterCall, request: &v2::SendMessageRequest) -> Vec<&'c str> {
     let mut properties = request.messages.iter().filter_map(|message| message.system_properties.as_ref());
     let half = properties.find(|system| system.message_type() == MessageType::Transaction);
     let mut names = cluster.names();
     names.sort_by_cached_key(|&name| {
-        let state = cluster.view.names.get(name).map_or(NameState::Active, |record| record.state);
+        let state = cluster.view.names.get(name).map_or(BrokerState::Active, |record| record.state);
         let rank = match half {
             Some(half) => {
                 u128::from_be_bytes(Md5::new().chain_update(name).chain_update(&half.message_id).finalize().into())

@@ -14,8 +14,8 @@ use crate::forwarding::{Origin, Upstream};
 use crate::server::ServerState;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-/// A master has this time to respond to a probe before it is avoided. One slow or impatient call must not divert the
-/// repetition of a half message from the name that can deduplicate it.
+/// A master has this long to respond to a probe before calls avoid it. Otherwise one timeout would divert the client's
+/// retry of a half message to another broker, which cannot deduplicate it.
 const GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// Holds each address, with the time of its failure, until it responds to a probe or is no longer that of a master.
@@ -54,7 +54,7 @@ async fn probe(server: &ServerState, address: &str, origin: Origin) {
     while server.view().masters.values().any(|master| master == address) {
         let Err(error) = upstream.connection(&server.node.config().security, address, origin).await else { return };
         if !is_logged {
-            warn!(master = address, %error, "cannot route gRPC calls to the master of another broker name");
+            warn!(master = address, %error, "cannot route gRPC calls to the master of another broker");
             is_logged = true;
         }
         sleep(PROBE_INTERVAL).await;

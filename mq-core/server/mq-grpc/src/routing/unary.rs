@@ -1,4 +1,4 @@
-//! The calls that have one response and can be routed: how each is served here, and how it is sent to another name.
+//! The calls that have one response and can be routed: how each is served here, and how it is sent to another broker.
 
 use futures_util::future::BoxFuture;
 use mq_grpc_api::v2;

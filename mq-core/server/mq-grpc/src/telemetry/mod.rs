@@ -65,7 +65,7 @@ struct TelemetryStream {
     caller: Caller,
     /// The signature with which the client has opened the stream.
     signature: Signature,
-    /// True if the master of another name has opened the stream for its client.
+    /// True if the master of another broker has opened the stream for its client.
     is_routed: bool,
     /// True once a broker has accepted that signature.
     is_verified: bool,

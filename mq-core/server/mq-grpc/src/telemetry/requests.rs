@@ -66,8 +66,8 @@ pub(super) fn on_response(call: &Call, status: Option<v2::Status>, command: Comm
     }
 }
 
-/// Returns the broker name to whose request a client's command replies.
-pub(super) fn requesting_name(reply: &v2::TelemetryCommand) -> Option<&str> {
+/// Returns the broker that sent the request to which the client replies.
+pub(super) fn requesting_broker(reply: &v2::TelemetryCommand) -> Option<&str> {
     let nonce = match reply.command.as_ref()? {
         Command::ThreadStackTrace(trace) => &trace.nonce,
         Command::VerifyMessageResult(result) => &result.nonce,
@@ -76,7 +76,7 @@ pub(super) fn requesting_name(reply: &v2::TelemetryCommand) -> Option<&str> {
     Some(nonce.split_once('@')?.1)
 }
 
-/// `None`: the nonce is from another name, or from an earlier session of the stream.
+/// Reads the request id from a nonce. `None`: the nonce is from another broker, or from an earlier session.
 fn request_id(call: &Call, nonce: &str) -> Option<i32> {
     let (request, name) = nonce.split_once('@')?;
     let (session, id) = request.split_once('-')?;

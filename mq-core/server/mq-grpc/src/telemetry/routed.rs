@@ -1,5 +1,5 @@
-//! The streams that a master opens to the other broker names for one client, so that their checks and commands reach
-//! it. No failure of these streams ends the client's own.
+//! The telemetry streams that a master opens to the other brokers on behalf of a client, so that their checks and
+//! commands reach the client. No failure of these streams ends the client's own stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,25 +15,26 @@ use tonic::Status;
 use tracing::debug;
 
 use super::forwarded::{FINAL_CODES, MasterStream};
-use super::requests::requesting_name;
+use super::requests::requesting_broker;
 use crate::authentication::Signature;
 use crate::call::Caller;
-use crate::forwarding::connect_to_name;
+use crate::forwarding::connect_to_broker;
 use crate::server::ServerState;
 use crate::session::ClientSettings;
 use crate::transport::Peer;
 
 /// The pause after a stream has failed. A new master gets its stream at once.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a name has rejected the client, which counts toward its limit of failed authentications.
+/// The pause after a broker has rejected the client. It is long, because brokers limit failed authentications.
 const REJECTED_INTERVAL: Duration = Duration::from_secs(10);
-/// Limit of the client's replies that wait for one name. The operator's request for a further one times out.
+/// Limit of the client's replies that are queued for one broker. A further reply is dropped, so the operator's request,
+/// for example for a stack trace, times out.
 const MAX_QUEUED_REPLIES: usize = 2;
 
 /// Boxed, because a channel allocates room for 32 items at once.
 type BoxedCommand = Box<v2::TelemetryCommand>;
 
-/// Dropping it closes the streams.
+/// One client's streams to the other brokers. Dropping this value closes them.
 pub(super) struct RoutedStreams {
     client: RoutedClient,
     view: watch::Receiver<Arc<ClusterView>>,
@@ -75,7 +76,7 @@ impl RoutedStreams {
         Self { client, view, commands, by_name: BTreeMap::new() }
     }
 
-    /// Passes the client's settings on, unless the other names have them.
+    /// Passes the client's settings on, unless the other brokers have them.
     pub(super) fn set_settings(&self, settings: Option<&Arc<ClientSettings>>) {
         let is_new = self.client.settings.borrow().as_ref().map(Arc::as_ptr) != settings.map(Arc::as_ptr);
         if is_new {
@@ -83,9 +84,9 @@ impl RoutedStreams {
         }
     }
 
-    /// Passes a command of the client on if it replies to another name.
+    /// Forwards a client's reply if the request came from another broker.
     pub(super) fn pass_reply(&self, command: &v2::TelemetryCommand) {
-        if let Some(stream) = requesting_name(command).and_then(|name| self.by_name.get(name)) {
+        if let Some(stream) = requesting_broker(command).and_then(|name| self.by_name.get(name)) {
             let _ = stream.replies.try_send(Box::new(command.clone()));
         }
     }
@@ -129,7 +130,7 @@ impl RoutedClient {
     }
 
     async fn relay(&self, name: &str, address: &str, replies: &mut mpsc::Receiver<BoxedCommand>) -> Result<(), Status> {
-        let Some(channel) = connect_to_name(&self.server, &self.peer, name, address).await else { return Ok(()) };
+        let Some(channel) = connect_to_broker(&self.server, &self.peer, name, address).await else { return Ok(()) };
         let signature = self.peer.users.latest(&self.signature);
         let mut master = Box::pin(MasterStream::open(channel, &self.id, signature, true)).await?;
         let mut settings = self.settings.subscribe();
@@ -143,7 +144,7 @@ impl RoutedClient {
                 Some(reply) = replies.recv() => Box::pin(master.send(*reply)).await,
                 read = master.incoming.message() => {
                     let Some(command) = read? else { return Ok(()) };
-                    // The client gets its settings from the name that it has dialled.
+                    // The client gets its settings from the broker that it has dialled.
                     if !matches!(command.command, Some(Command::Settings(_))) {
                         let _ = self.commands.send(Box::new(command)).await;
                     }

@@ -74,8 +74,8 @@ pub(crate) struct Peer {
     pub(crate) origin: OnceCell<Origin>,
     /// Used while this replica forwards the peer's calls.
     pub(crate) upstream: Upstream,
-    /// The connections to the masters of other broker names, by name.
-    pub(crate) name_upstreams: Mutex<BTreeMap<String, Arc<Upstream>>>,
+    /// The connections to the masters of other brokers, by broker name.
+    pub(crate) broker_upstreams: Mutex<BTreeMap<String, Arc<Upstream>>>,
     session_slots: Arc<Semaphore>,
     settings_bytes: Arc<Semaphore>,
 }
@@ -89,7 +89,7 @@ impl Peer {
             users: KnownUsers::default(),
             origin: OnceCell::new(),
             upstream: Upstream::default(),
-            name_upstreams: Mutex::default(),
+            broker_upstreams: Mutex::default(),
             session_slots: Arc::new(Semaphore::new(MAX_SESSIONS_PER_CONNECTION)),
             settings_bytes: Arc::new(Semaphore::new(MAX_SETTINGS_BYTES_PER_CONNECTION)),
         }

@@ -1,4 +1,4 @@
-//! Two broker names, of which a client calls either, as it does behind a proxy.
+//! Two brokers, of which a client calls either, as it does behind a proxy.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use mq_grpc_api::time::{from_unix_millis, to_proto_duration};
 use mq_grpc_api::v2::telemetry_command::Command;
 use mq_grpc_api::v2::{self, Code, LiteSubscriptionAction, MessageType, TransactionResolution};
 use mq_protocol::body::to_json;
-use mq_protocol::cluster::{KeyPlacement, NameRecord, NameState, PlacementRequest};
+use mq_protocol::cluster::{BrokerRecord, BrokerState, KeyPlacement, PlacementRequest};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command as RemotingCommand;
 use mq_protocol::header::BrokerIdentity;
@@ -67,7 +67,7 @@ fn owner(received: &ReceivedMessage) -> String {
     received.handle.parse::<ReceiptHandle>().unwrap().broker_name
 }
 
-/// Returns the messages of both names, those of `broker-a` first.
+/// Returns the messages of both brokers, those of `broker-a` first.
 async fn receive_twice(consumer: &mut Consumer) -> Vec<ReceivedMessage> {
     let mut received = consumer.try_receive().await.unwrap();
     received.extend(consumer.try_receive().await.unwrap());
@@ -338,7 +338,7 @@ async fn drain_report_lists_the_connected_grpc_clients() {
 async fn client_of_a_drained_name_creates_its_topic_at_an_active_one() {
     let (a, b) = start("MIXED").await;
     let successor = Some("broker-b".into());
-    let moved = NameRecord { name: "broker-a".into(), version: 2, state: NameState::Moved, successor };
+    let moved = BrokerRecord { name: "broker-a".into(), version: 2, state: BrokerState::Moved, successor };
     call_ok(&a.address, RemotingCommand::request(request::PUT_NAME_RECORD).with_body(to_json(&moved))).await;
     for (topic, key) in [("plain", None), ("keyed", Some(KEY_OF_A.to_owned()))] {
         routed_names(&a, topic).await;
@@ -354,11 +354,11 @@ async fn send_of_a_moving_key_waits_until_its_owner_takes_it() {
         let put = PlacementRequest { topic: TOPIC.into(), put: KeyPlacement::parse(version, list), pin: false };
         RemotingCommand::request(request::TOPIC_PLACEMENT).with_body(to_json(&put))
     };
-    // Each name takes the other for the owner, as during a move.
+    // Each broker takes the other for the owner, as during a move.
     call_ok(&b.address, place(2, "broker-a:1")).await;
     let mut client = a.client("p").await;
     let mut sending = pin!(send_one(&mut client, keyed("A", KEY_OF_B)));
-    assert!(timeout(Duration::from_millis(200), &mut sending).await.is_err(), "no name takes the key");
+    assert!(timeout(Duration::from_millis(200), &mut sending).await.is_err(), "no broker takes the key");
     call_ok(&b.address, place(3, "broker-a:1;broker-b:1")).await;
     sending.await;
     assert_eq!(summary(&a.consumer("c", GROUP, TOPIC).await.receive().await), "A#1");

@@ -387,7 +387,7 @@ async fn receive_moves_exhausted_messages_whatever_the_quota() {
 async fn routed_call_has_the_rights_of_its_user_and_not_those_of_the_node() {
     let certificate = Certificate::new();
     let (a, clock) = certificate.start_broker(&users()).await;
-    // A new name copies the users.
+    // A new broker copies the users.
     let b = Box::pin(Cluster::start_on(clock, certificate.security.clone(), |config| {
         config.broker_name = "broker-b".into();
         config.name_servers = vec![a.name_server.clone()];

@@ -121,7 +121,8 @@ impl Member {
         self.options.name_servers.iter().cloned().chain(self.hints.borrow().unlisted()).collect()
     }
 
-    /// Has the controller decide a command. An error has what each name server said; the command may still take effect.
+    /// Proposes a command to the controller. An error lists each name server's failure. The command may take effect
+    /// despite an error.
     pub async fn propose(&self, command: GroupCommand) -> Result<ProposalResult, String> {
         let proposal = GroupProposal { group: self.group(), command };
         self.call_leader(Command::request(request::GROUP_COMMAND).with_body(to_json(&proposal))).await

@@ -32,7 +32,7 @@ pub struct MemberOptions {
     pub name_servers: Vec<String>,
     /// The settings that all replicas of the group have to share, as `key=value`.
     pub shared_settings: Vec<String>,
-    /// Further settings, which may differ. A slave reports them to its master.
+    /// The settings that may differ between replicas. A slave reports them to its master.
     pub reported_settings: Vec<String>,
     /// A slave leaves the in-sync set once an acknowledgement has been outstanding for this long.
     pub max_lag: Duration,
@@ -106,7 +106,7 @@ impl Member {
         self.own.lock().is_full
     }
 
-    /// Says whether the controller must not elect this replica, which still copies the log. Returns the former value.
+    /// Sets whether this replica is barred from elections. It replicates the log either way. Returns the former value.
     pub fn set_ineligible(&self, is_ineligible: bool) -> bool {
         std::mem::replace(&mut self.own.lock().is_ineligible, is_ineligible)
     }
@@ -182,7 +182,7 @@ impl Member {
     #[must_use]
     pub fn candidates(&self) -> BTreeSet<ReplicaId> {
         let is_valid = self.has_seen_leader_within(CANDIDATES_TTL);
-        self.own.lock().candidates.clone().filter(|_| is_valid).unwrap_or_default()
+        if is_valid { self.own.lock().candidates.clone().unwrap_or_default() } else { BTreeSet::new() }
     }
 
     /// Returns true if another replica of the in-sync set can lead, and has room.
@@ -248,7 +248,8 @@ impl Member {
     }
 
     pub(super) fn on_heartbeat_response(&self, response: HeartbeatResponse) {
-        // Any name server may report an election, and the elected replica has to know of the catalog by then.
+        // The first catalog version is accepted from any name server, later ones only from the leader. Any name server
+        // may tell this replica that it is elected, and by then it must know that a catalog exists.
         if let Some(version) = response.catalog_version {
             self.catalog_version.send_if_modified(|known| {
                 if known.is_some() && !response.is_leader {

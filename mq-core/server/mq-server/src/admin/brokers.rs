@@ -72,7 +72,7 @@ pub(super) enum BrokerSubcommand {
         /// Give up all messages of a broker that has no running replica.
         #[arg(long, requires = "to")]
         accept_loss: bool,
-        /// The name that inherits the keys of the lost broker.
+        /// The broker that inherits the keys of the lost broker.
         #[arg(long, value_name = "NAME", requires = "accept_loss")]
         to: Option<String>,
     },

@@ -5,14 +5,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mq_admin::Admin;
-use mq_protocol::cluster::{NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState};
 use mq_protocol::drain::{DrainOptions, DrainReport, Remainder, RemainderKind};
 use tokio::time::{Instant, sleep};
 
 use super::OutputTable;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The wait for a drain outlasts a failover or restart of its master.
+/// How long the command tolerates a broker that does not report its drain. It outlasts a failover or a restart.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 const SELECTOR_WARNING: &str =
     "Producers that select queues themselves keep their order only in topics with `mq admin topic order`.";
@@ -21,7 +21,7 @@ const SELECTOR_WARNING: &str =
 pub(super) struct DrainArguments {
     /// The broker's name.
     broker: String,
-    /// The name that inherits keys and timers [default: the one that has inherited the fewest names].
+    /// The broker that inherits keys and timers [default: the one that has inherited from the fewest brokers].
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
     /// Give up the unread messages and dead letters of this group. May be repeated.
@@ -89,13 +89,13 @@ async fn wait_until_drained(admin: &Admin, name: &str) -> Result<()> {
         let line = match admin.drain_report(name).await {
             Ok(report) if report.is_drained() => return Ok(()),
             Ok(report) => {
-                ensure!(report.record.state != NameState::Active, "the drain of {name} was cancelled");
+                ensure!(report.record.state != BrokerState::Active, "the drain of {name} was cancelled");
                 reported_at = Instant::now();
                 progress(&report)
             }
             Err(error) if error.is_denied() || reported_at.elapsed() >= OUTAGE_TIMEOUT => {
                 return Err(error)
-                    .context(format!("{name} does not report; run the command again once it has a master"));
+                    .context(format!("{name} reports no drain status; run the command again once it has a master"));
             }
             Err(error) => format!("waiting for the master of {name}: {error}"),
         };
@@ -107,14 +107,14 @@ async fn wait_until_drained(admin: &Admin, name: &str) -> Result<()> {
     }
 }
 
-pub(super) fn describe_state(record: &NameRecord) -> String {
-    let NameRecord { name, state, successor, .. } = record;
+pub(super) fn describe_state(record: &BrokerRecord) -> String {
+    let BrokerRecord { name, state, successor, .. } = record;
     let successor = successor.as_deref().unwrap_or_default();
     let state = match state {
-        NameState::Active => "is active".to_owned(),
-        NameState::Draining => format!("is draining to {successor}"),
-        NameState::Moved => format!("has moved its keys to {successor}"),
-        NameState::Removed => "is removed".to_owned(),
+        BrokerState::Active => "is active".to_owned(),
+        BrokerState::Draining => format!("is draining to {successor}"),
+        BrokerState::Moved => format!("has moved its keys to {successor}"),
+        BrokerState::Removed => "is removed".to_owned(),
     };
     format!("{name} {state}")
 }
@@ -136,7 +136,8 @@ fn table(report: &DrainReport) -> Result<OutputTable> {
     Ok(table.remark(progress(report)).document(serde_json::to_value(report)?))
 }
 
-/// A broker cannot see which other addresses a client knows, so this only warns. A removed broker may be stopped already.
+/// Warns of the gRPC clients that are still connected to the broker. They are no error, because they may know other
+/// addresses too. A failed query is ignored, because a removed broker may be stopped already.
 async fn list_grpc_clients(admin: &Admin, name: &str) {
     if let Ok(report) = Box::pin(admin.drain_report(name)).await
         && !report.grpc_clients.is_empty()
@@ -161,6 +162,6 @@ pub(super) async fn remove(admin: &Admin, name: &str, successor: Option<&str>) -
     }
     Ok(OutputTable::done(format!(
         "{name} is removed. Stop its processes. If it is a replica group, then run `mq admin cluster delete {name}`.\n\
-         Under `mq up --brokers`, skip both steps: the name keeps running and stores no more messages."
+         Under `mq up --brokers`, skip both steps: the broker keeps running and stores no more messages."
     )))
 }

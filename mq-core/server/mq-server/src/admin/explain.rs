@@ -43,7 +43,7 @@ struct MessageKeyArgument {
 }
 
 /// Succeeds even if steps are missing, because reporting them is the command's purpose. Fails like `grep` if no message has the key, after it has
-/// printed the empty document. It also fails if a broker name or the archive could not be searched.
+/// printed the empty document. It also fails if a broker or the archive could not be searched.
 pub(crate) async fn explain(options: &ExplainOptions) -> Result<()> {
     let admin = options.common.connect().await?;
     if let Some(topic) = &options.topic {
@@ -67,7 +67,7 @@ pub(crate) async fn explain(options: &ExplainOptions) -> Result<()> {
     let is_complete = explanation.missing.iter().all(|step| step.stage != Stage::Search);
     ensure!(
         is_complete,
-        "the explanation of {key} is incomplete, because a broker name or the archive could not be searched"
+        "the explanation of {key} is incomplete, because a broker or the archive could not be searched"
     );
     ensure!(!explanation.timeline.is_empty(), "nothing is known of {key}");
     Ok(())

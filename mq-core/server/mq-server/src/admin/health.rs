@@ -86,7 +86,7 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
     Ok(if warnings.is_empty() { table } else { table.remark(warnings.join("\n")) })
 }
 
-/// Returns a warning if a broker name is left out because it has no master.
+/// Returns a warning if a broker is left out because it has no master.
 pub(super) async fn missing_masters_warning(admin: &Admin) -> Result<Option<String>> {
     let names = admin.brokers_without_master().await?.join(", ");
     Ok((!names.is_empty()).then(|| format!("incomplete: no master reports the stats of {names}")))

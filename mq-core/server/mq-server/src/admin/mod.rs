@@ -186,7 +186,7 @@ impl AdminSubcommand {
         }
     }
 
-    /// True if the command is complete only when every broker name has its change.
+    /// True if the command is complete only when every broker has its change.
     fn changes_every_broker(&self) -> bool {
         use brokers::BrokerSubcommand::{Clean, Set};
         match self {
@@ -198,7 +198,8 @@ impl AdminSubcommand {
     }
 }
 
-/// Fails if a change has missed broker names. A master that only the name servers have lost still serves its clients.
+/// Fails if a change has missed brokers that have no registered master. Such a master may only be cut off from the name
+/// servers, and still serve its clients without the change.
 fn ensure_none_absent(brokers: &[String]) -> Result<()> {
     ensure!(
         brokers.is_empty(),
@@ -225,7 +226,7 @@ pub(crate) async fn run(options: &AdminOptions) -> Result<()> {
         let table = result.map_err(|error| options.common.with_hint(error))?;
         table.print(options.common.output)?;
         if options.command.changes_every_broker() {
-            // The change has been made, so a failure to read the names is no failure of the command.
+            // The change has been made, so the command succeeds even if the brokers cannot be listed.
             ensure_none_absent(&admin.brokers_without_master().await.unwrap_or_default())?;
         }
         let Some(seconds) = options.watch else { return table.outcome() };

@@ -37,7 +37,7 @@ pub(super) enum OffsetSubcommand {
     SkipOne {
         group: String,
         topic: String,
-        /// The broker name.
+        /// The broker's name.
         #[arg(long)]
         broker: String,
         #[arg(long)]

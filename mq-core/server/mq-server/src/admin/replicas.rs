@@ -1,4 +1,4 @@
-//! `mq admin cluster status`: the master and the slaves of each broker name. `group_status` has the rows of replica groups.
+//! `mq admin cluster status`: the master and the slaves of each broker. `group_status` has the rows of replica groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use anyhow::Result;
 use mq_admin::{Admin, RuntimeStats};
 use mq_client::{CallError, ClientError};
 use mq_protocol::body::{BrokerData, MASTER_ID, ReplicationStatus};
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::codes::response;
 use serde_json::Value;
 
@@ -58,8 +58,8 @@ pub(super) async fn status(admin: &Admin, extra_addresses: &[String]) -> Result<
     }
     for (name, record) in view.unwrap_or_default().names {
         let has_rows = groups.contains_key(&name) || brokers.contains_key(&name);
-        let is_gone = record.state == NameState::Removed && !has_rows;
-        if record.state != NameState::Active && !is_gone {
+        let is_gone = record.state == BrokerState::Removed && !has_rows;
+        if record.state != BrokerState::Active && !is_gone {
             remarks.push(drain::describe_state(&record));
         }
     }
@@ -94,7 +94,7 @@ fn table(rows: Vec<Vec<Value>>, has_groups: bool) -> OutputTable {
     table.optional(&["version", "durable"])
 }
 
-/// Returns the rows of a broker name without a controller, and adds what is wrong with it to `remarks`.
+/// Returns the rows of a broker without a controller, and adds what is wrong with it to `remarks`.
 async fn master_and_slaves(admin: &Admin, broker: &BrokerData, remarks: &mut Vec<String>) -> Vec<Vec<Value>> {
     let name = &broker.broker_name;
     let mut replicas = BTreeMap::new();
@@ -140,7 +140,7 @@ impl ReplicaReport {
     /// Returns the cells from the role on. Apache's broker does not report all of them.
     fn cells(&self, master: Option<&Self>, is_only_slave: bool) -> [Value; 8] {
         let (status, following) = (&self.status, &self.status.ha_client_runtime_info);
-        let master = master.filter(|_| !status.master).map(|master| &master.status);
+        let master = if status.master { None } else { master.map(|master| &master.status) };
         let connection = master.and_then(|master| master.connection_of(following, is_only_slave));
         let state = match connection {
             _ if status.master => format!("{} in sync", slaves(status.in_sync_slave_nums)),

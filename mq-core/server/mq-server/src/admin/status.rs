@@ -27,7 +27,9 @@ pub(super) async fn table(admin: &Admin, group: &str, wanted: Option<&str>) -> R
     }
     let is_wanted = |client: &str| wanted.is_none_or(|wanted| client == wanted);
     let members: Vec<_> = members.into_iter().filter(|(client, _)| is_wanted(client)).collect();
-    if let Some(wanted) = wanted.filter(|_| members.is_empty()) {
+    if let Some(wanted) = wanted
+        && members.is_empty()
+    {
         bail!("{wanted} is not connected: see `mq admin group clients {group}`");
     }
     let mut remark = String::new();

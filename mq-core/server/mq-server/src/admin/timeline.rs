@@ -41,7 +41,7 @@ impl TimelineFormatter {
     fn steps(&self, timeline: &[TimelineStep]) -> OutputTable {
         let dates: BTreeSet<String> = timeline.iter().map(|step| timestamp::date(step.at)).collect();
         // If all steps are of one day, its date is the column's title.
-        let date = dates.first().filter(|_| dates.len() == 1).cloned();
+        let date = if dates.len() == 1 { dates.first().cloned() } else { None };
         let near = date.as_ref().map(|_| timeline[0].at);
         let mut table = OutputTable::new(&["at", "step", "what", "source"]).title("at", date).prose(&["what"]);
         // With few messages, steps that differ in a number, such as that of a retry, stay separate.

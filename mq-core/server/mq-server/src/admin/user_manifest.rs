@@ -137,8 +137,8 @@ impl DeclaredEntry {
     }
 }
 
-/// Returns the changes that make each broker name's copy of a user equal to `wanted`, except for the secret. Entries are added
-/// before others are removed, so that a right which both lists give is never missing.
+/// Returns the changes that make each broker's copy of a user equal to `wanted`, except for the secret. Entries are
+/// added before others are removed, so that a right which both lists give is never missing.
 fn edits(wanted: &UserDetails, copies: &[&UserDetails]) -> Vec<UserEdit> {
     let username = &wanted.username;
     let subject = format!("User:{username}");

@@ -28,7 +28,7 @@ pub(super) struct UserTargetOptions {
     /// Act on the cluster of these name servers, separated by `;` [default: NAMESRV_ADDR, unless --store or --config is given].
     #[arg(short, long, value_name = "ADDRESSES", global = true)]
     namesrv: Option<String>,
-    /// Act on only this broker of the cluster, by name or address [default: the master of every broker name].
+    /// Act on only this broker of the cluster, by name or address [default: the master of every broker].
     #[arg(long, global = true)]
     broker: Option<String>,
     /// Act on this store, whether its server runs or not [default: ~/store, unless a cluster is named].
@@ -65,17 +65,17 @@ enum UserBackend {
         users: UserAdmin,
         /// Says what the brokers are, before their names.
         description: String,
-        /// The broker names whose authentication is disabled.
+        /// The brokers whose authentication is disabled.
         open_brokers: Vec<String>,
         /// `None`: the command is for one broker.
         cluster: Option<ClusterMasters>,
     },
 }
 
-/// The masters of several broker names, all of which a change has to reach.
+/// The masters of several brokers, all of which a change has to reach.
 struct ClusterMasters {
     admin: Admin,
-    /// The broker names that had no registered master before the change.
+    /// The brokers that had no registered master before the change.
     absent: Vec<String>,
 }
 
@@ -142,7 +142,7 @@ impl UserTargetOptions {
         let users = admin.users(self.broker.as_deref()).await.map_err(|error| with_credentials_hint(error.into()));
         let users = users.with_context(|| format!("cannot find the brokers at {addresses}, so nothing was done"))?;
         let description = format!("in the cluster at {addresses}");
-        let cluster = if users.changes_all_names().await { ClusterMasters::read(admin).await? } else { None };
+        let cluster = if users.changes_all_brokers().await { ClusterMasters::read(admin).await? } else { None };
         let backend = UserBackend::Brokers { open_brokers: users.open_brokers().await, cluster, users, description };
         Ok(UserTarget { backend, credentials_store })
     }
@@ -192,7 +192,7 @@ impl UserTarget {
         Ok(brokers)
     }
 
-    /// Returns what each broker name has added and skipped.
+    /// Returns what each broker has added and skipped.
     pub(super) async fn import(&self, table: &UserTable) -> Result<Vec<(String, ImportedUsers)>> {
         let brokers = match &self.backend {
             UserBackend::File(store) => in_store(store, edit_user_table(store, |own| own.import(table))?),
@@ -204,7 +204,7 @@ impl UserTarget {
         Ok(brokers)
     }
 
-    /// Returns each user with the broker name that has it, or only the user with this name.
+    /// Returns each user with the broker that has it, or only the user with this name.
     pub(super) async fn users(&self, name: Option<&str>) -> Result<Vec<(String, UserDetails)>> {
         let brokers: Vec<(String, Vec<UserDetails>)> = match &self.backend {
             UserBackend::File(store) => in_store(store, read(store)?.users().map(|user| user.details(now())).collect()),
@@ -222,11 +222,12 @@ impl UserTarget {
         }
     }
 
-    /// Fails if a broker name has missed the changes. A command calls this last, so that a new secret is not lost.
+    /// Fails if a broker has missed the changes. A command calls this last, so that a new secret is not lost.
     pub(super) async fn ensure_complete(&self) -> Result<()> {
         let UserBackend::Brokers { cluster: Some(cluster), .. } = &self.backend else { return Ok(()) };
         ensure_none_absent(&cluster.absent)?;
-        // A master may have left meanwhile. A caller that has changed its own secret can no longer ask.
+        // Check again, because a master may have left during the change. A failed query is ignored: a caller that has
+        // just changed its own secret can no longer authenticate.
         ensure_none_absent(&cluster.admin.brokers_without_master().await.unwrap_or_default())
     }
 

@@ -248,8 +248,8 @@ fn mixed_group(warning: &str) -> CheckResult {
 }
 
 fn difference(found: &str) -> CheckResult {
-    let fix = "start all names; if an unintended difference remains, repeat the change with `mq admin` or `mq user`";
-    CheckResult::warn("broker names", found, fix)
+    let fix = "start all brokers; if an unintended difference remains, repeat the change with `mq admin` or `mq user`";
+    CheckResult::warn("brokers", found, fix)
 }
 
 fn no_checker(group: &str, half_messages: u64) -> CheckResult {

@@ -75,7 +75,7 @@ pub(super) struct ClusterHealthFacts {
     pub(super) groups_without_checker: BTreeMap<String, u64>,
     /// The consumer groups that have a rate or are paused.
     pub(super) throttles: BTreeMap<String, GroupRateStatus>,
-    /// What differs between the broker names.
+    /// What differs between the brokers.
     pub(super) differences: Vec<String>,
 }
 
@@ -265,7 +265,7 @@ async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
         differences: admin
             .differences()
             .await
-            .unwrap_or_else(|error| vec![format!("the broker names cannot be compared: {error}")]),
+            .unwrap_or_else(|error| vec![format!("the brokers cannot be compared: {error}")]),
     })
 }
 

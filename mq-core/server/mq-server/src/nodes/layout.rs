@@ -35,7 +35,8 @@ pub(super) const PORTS_FILE: &str = "nodes.json";
 pub(super) const MAX_NODES: usize = 5;
 /// The largest value of `--brokers`.
 pub(crate) const MAX_BROKERS: usize = BROKER_NAMES.len();
-/// The groups' names. The user may rename the first. A broker's default is the host's name, which may differ at the next start.
+/// The broker names of the groups. The user may override the first. They are fixed because the default, the host name,
+/// may differ at the next start.
 const BROKER_NAMES: [&str; 8] =
     ["broker-a", "broker-b", "broker-c", "broker-d", "broker-e", "broker-f", "broker-g", "broker-h"];
 /// The distance between the ports of two replicas. Each also takes the ports two below and one above its own.
@@ -101,7 +102,7 @@ impl NodeLayout {
         let saved_brokers = saved.replicas.len() / options.nodes;
         ensure!(
             options.brokers >= saved_brokers,
-            "{} holds {saved_brokers} broker names: pass --brokers {saved_brokers} or more",
+            "{} holds {saved_brokers} brokers: pass --brokers {saved_brokers} or more",
             root.display()
         );
         let ports = NodePorts { name_servers, replicas };
@@ -193,7 +194,7 @@ impl NodeLayout {
         let shared = shared.join("\n");
         for (node, port) in (0_u16..).zip(&self.ports.replicas) {
             let metrics = if self.metrics_port == 0 { 0 } else { self.metrics_port.saturating_add(node) };
-            let grpc = self.grpc_port.filter(|_| node == 0).unwrap_or(0);
+            let grpc = if node == 0 { self.grpc_port.unwrap_or(0) } else { 0 };
             let name = &names[usize::from(node) / self.group_size()];
             let text = format!(
                 "# `mq up` writes this file at each start.\n{user_config}\n\nbrokerName={name}\n\

@@ -52,7 +52,7 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
         bootstrap_group(&layout, node, &config.store_root)?;
     }
     layout.save()?;
-    // The groups have the users now, and a copy would keep old keys.
+    // The users have been copied into the replicas' stores. The original would keep their keys after a rotation.
     let _ = std::fs::remove_dir_all(config.config_directory().join("auth"));
     StoreEndpoint::save(&config, EndpointAddress::NameServers(layout.name_servers()));
     banner::print_line(format_args!("name servers {}", layout.name_servers()));

@@ -102,7 +102,7 @@ impl Backend for FileBackend {
 
 struct RealFile {
     file: fs::File,
-    /// The latest map. The kernel evicts no page on advice while it is mapped.
+    /// The file's latest memory map. Eviction has to release its pages first, because `fadvise` skips mapped pages.
     map: Mutex<Option<mmap::FileMap>>,
 }
 

@@ -88,9 +88,9 @@ impl KeyIndex {
         let mut trusted = true;
         for file in files_of(&*backend, shape)? {
             // A file that follows a rebuilt one would be out of order.
-            match usable(&*backend, &file, found)?.filter(|_| trusted) {
-                Some(header) => files.push((file, header)),
-                None => {
+            match usable(&*backend, &file, found)? {
+                Some(header) if trusted => files.push((file, header)),
+                _ => {
                     trusted = false;
                     let path = &file.path;
                     tracing::warn!(%path, "an index file cannot be trusted and is derived from the log again");

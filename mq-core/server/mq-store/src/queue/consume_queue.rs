@@ -141,8 +141,8 @@ impl ConsumeQueue {
         (QueueOffset(state.min), QueueOffset(state.max()))
     }
 
-    /// Returns true if no message has expired since [`Self::begin_at`] or offset 0. A queue that begins with a file has
-    /// no filler to show that, so it gets the benefit of the doubt.
+    /// Returns true if no message has expired since [`Self::begin_at`] or offset 0. A filler before the first entry
+    /// proves that. If the first entry is at the start of a file, there is no way to tell, and the result is true.
     pub(crate) fn has_first_message(&self) -> Result<bool, DiskError> {
         let min = self.state.lock().min;
         if min == self.files.first_of(min) {

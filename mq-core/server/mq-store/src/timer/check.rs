@@ -87,7 +87,7 @@ pub(crate) fn check(
         let before = expected.get(&entry.slot);
         let cut = before.map_or(linked.previous.is_some_and(|previous| previous < start), |before| before.cut);
         // A slot that was fired may be used again if the clock went back.
-        let before = before.filter(|_| linked.previous.is_some());
+        let before = if linked.previous.is_some() { before } else { None };
         let slot = slot_with_entry(before.map(|before| before.slot), entry, at);
         if at >= log_end {
             // The crash came before the checkpoint was saved, and before or after the wheel was.

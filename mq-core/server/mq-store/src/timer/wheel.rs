@@ -161,7 +161,7 @@ impl TimerWheel {
     pub(super) fn for_each(&self, mut each: impl FnMut(WheelSlot)) -> Result<(), DiskError> {
         for first in (0..self.slots).step_by(CHUNK_SLOTS as usize) {
             let chunk = first..self.slots.min(first + CHUNK_SLOTS);
-            // Each pass of retention comes here, and the wheel has over a million slots.
+            // Skip empty chunks without reading them: each retention pass scans the wheel's million or more slots.
             let words = &self.occupied[(chunk.start / 64) as usize..chunk.end.div_ceil(64) as usize];
             if words.iter().all(|word| *word == 0) {
                 continue;
@@ -227,7 +227,9 @@ impl TimerWheel {
 
     /// Syncs the written slots, and only then drops them from memory.
     pub(super) fn sync(&mut self) -> Result<(), DiskError> {
-        if let Some(file) = self.file.as_ref().filter(|_| !self.dirty.is_empty()) {
+        if let Some(file) = &self.file
+            && !self.dirty.is_empty()
+        {
             file.sync().at_path(&*self.backend, PATH)?;
             if self.new {
                 self.backend.sync_directory("").at_path(&*self.backend, PATH)?;

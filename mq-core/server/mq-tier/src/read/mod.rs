@@ -55,7 +55,7 @@ impl ArchiveView {
         let Some(part) = self.catalog.part_from(at, at.plus(1)).await? else {
             let from = self.catalog.part_before(at).await?.map_or(self.catalog.start(), |before| before.log.end);
             let is_gap = self.catalog.manifest.skip_gap(at) > at;
-            return self.catalog.missing(from..at.plus(1)).filter(|_| !is_gap).map_or(Ok(None), Err);
+            return if is_gap { Ok(None) } else { self.catalog.missing(from..at.plus(1)).map_or(Ok(None), Err) };
         };
         let directory = cache.directory(part).await?;
         let block = block_at(&cache.positions(part, &directory).await?, part.log.start, at);

@@ -18,7 +18,7 @@ use crate::options::ArchiveRole;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Access {
     Writable,
-    /// A newer history may still turn out to be this log's, or a restored log waits for its fork.
+    /// Either a newer history may still prove to match the local log, or the log was restored and is not forked yet.
     ReadOnly,
     /// An object contradicts the log.
     Conflict(TierError),
@@ -50,9 +50,10 @@ impl HistorySearch {
     pub(super) fn on_compared(&mut self, survey: &Survey, comparison: &Comparison) -> HistoryAction {
         let own = survey.manifest.own;
         let (end, _) = survey.end();
-        // A follower, or a leader whose log is not committed yet, may still find an equal object.
+        // Only a leader that has committed up to the history's end can rule it out. Any other node may still find a
+        // matching object as its log grows.
         let is_final = self.role == ArchiveRole::Leader && end <= survey.committed;
-        // The former master may have uploaded only log that is older than this node's files.
+        // Trust the former master's history without a matching object: all its uploads may predate the local log.
         let is_inherited = is_final && self.expected == Some(own.history);
         let has_equal = comparison.last_equal.is_some_and(|equal| equal.history == own.history);
         let has_no_own_log = end <= own.start && (survey.floor..=survey.committed).contains(&own.start);
@@ -62,7 +63,8 @@ impl HistorySearch {
         }
         if let Some(pin) = self.pin.filter(|pin| pin.history == own.history) {
             let Some(restored_end) = pin.restored_end else { return HistoryAction::Follow };
-            // A restored slave may copy a master that continues the history. Then no fork will come.
+            // A restored log normally forks. But a restored slave may replicate from a master that continues the old
+            // history, which a matching object beyond the restored end proves.
             if is_proven && comparison.last_equal.is_some_and(|equal| equal.log.start > restored_end) {
                 return HistoryAction::PinAndFollow;
             }
@@ -89,7 +91,7 @@ impl HistorySearch {
         }
     }
 
-    /// The first conflict stays, so that the operator sees the one of the newest history.
+    /// Sets the access, unless a conflict is already recorded. So the operator sees the conflict of the newest history.
     fn restrict(&mut self, access: Access) {
         if matches!(self.access, Access::Writable | Access::ReadOnly) {
             self.access = access;
@@ -123,7 +125,7 @@ pub(super) fn next_step(
         }
         return Ok(if state.has_unverified { Step::Verify } else { Step::Wait });
     }
-    // A fork inherits only verified parts.
+    // Do not fork before all parts are verified, because a fork inherits only verified parts.
     if state.has_unverified {
         return Ok(Step::Upload);
     }
@@ -137,8 +139,9 @@ pub(super) fn next_step(
     Ok(Step::Upload)
 }
 
-/// Returns what the verified parts of a writable history replace: the local log below an offset, and these tails.
-/// `recent` is the range of the surveyed parts that readers get. It ends before a part that was found damaged.
+/// Returns what may be deleted because verified parts hold the same bytes: the local log below the returned offset, and
+/// the returned tail objects. `recent` is the range of the surveyed parts that are served to readers. It ends before a
+/// part that was found damaged.
 pub(super) fn redundant_copies(
     survey: &Survey,
     comparison: &Comparison,

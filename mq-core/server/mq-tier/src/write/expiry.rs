@@ -16,7 +16,8 @@ const MAX_PLANNED_PARTS: usize = 1024;
 
 type Retention<'r> = &'r (dyn Fn(&str) -> Duration + Sync);
 
-/// Returns the end of the oldest expired parts, or the marker if an earlier expiry has not deleted everything.
+/// Returns the log offset below which parts have expired, or `None` if there is nothing to delete. If an earlier expiry
+/// has left parts behind, its offset is returned again.
 pub(crate) async fn plan_expiry(
     context: &ArchiveContext,
     view: &ArchiveView,

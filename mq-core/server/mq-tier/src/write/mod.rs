@@ -255,7 +255,11 @@ impl Writer {
     async fn writable_view(&mut self) -> Result<Option<Arc<ArchiveView>>, TierError> {
         self.refresh(ArchiveRole::Leader, false).await?;
         let is_writable = self.draft.is_none() && self.state.cursor.is_some();
-        self.state.conflict.clone().map_or_else(|| Ok(self.state.view.clone().filter(|_| is_writable)), Err)
+        match &self.state.conflict {
+            Some(conflict) => Err(conflict.clone()),
+            None if is_writable => Ok(self.state.view.clone()),
+            None => Ok(None),
+        }
     }
 }
 

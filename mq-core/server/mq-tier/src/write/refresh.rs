@@ -28,7 +28,7 @@ pub(super) struct BucketState {
     pub(super) newest: Option<HistoryId>,
     /// The history that matches a prefix of the local log.
     pub(super) view: Option<Arc<ArchiveView>>,
-    /// How far that history has any log.
+    /// The log offset up to which that history is in the bucket.
     pub(super) bucket_end: LogOffset,
     /// The end of its last part. A leader that is below it repairs the history.
     pub(super) listed_parts_end: LogOffset,
@@ -54,7 +54,7 @@ impl Writer {
             at: Instant::now(),
             uptime: context.clock.uptime(),
         };
-        // It is read first, because its manifest may be newer than the listing otherwise.
+        // Read `expected` before listing. Otherwise a history that was created in between would seem to be missing.
         let expected = context.progress.lock().expected;
         let histories = context.bucket().histories().await?;
         let mut search = HistorySearch { role, pin: context.pin.get(), expected, access: Access::Writable };

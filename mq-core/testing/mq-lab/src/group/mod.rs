@@ -1,6 +1,6 @@
-//! A replica group as real processes: name servers with a controller, and the replicas of one broker name. This file
-//! starts them and causes faults. `observation` queries their state, `senders` are clients that time an outage, and
-//! `soak` plays random faults.
+//! A replica group as real processes: name servers with a controller, and the replicas of one broker. This file starts
+//! them and causes faults. `observation` queries their state, `senders` are clients that time an outage, and `soak`
+//! plays random faults.
 //!
 //! ```no_run
 //! # use mq_lab::group::{ReplicaGroup, GroupOptions, GroupNodeId};

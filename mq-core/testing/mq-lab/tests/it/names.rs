@@ -1,4 +1,4 @@
-//! An operator's commands on several broker names. `grpc_clients::names` has the tests with official clients.
+//! An operator's commands on several brokers. `grpc_clients::names` has the tests with official clients.
 
 mod grpc;
 mod transfers;
@@ -18,7 +18,7 @@ use mq_test_support::{TIMEOUT, equal, eventually_blocking};
 use mq_testkit::names::{NamesCluster, NamesOptions};
 use serde_json::Value;
 
-/// Starts two secured names. The user may send to the topic `orders`, but not to `payments`.
+/// Starts two secured brokers. The user may send to the topic `orders`, but not to `payments`.
 fn start(replicas: usize) -> NamesCluster {
     let settings = vec!["autoCreateTopicEnable=false".into()];
     let options = NamesOptions { replicas, secure: true, settings, ..NamesOptions::default() };

@@ -27,7 +27,7 @@ pub(super) fn agrees_with_orders(snapshot: &ShopSnapshot) -> InvariantResult {
     })
 }
 
-/// Counts the carrier's parcels, so it does not depend on the product's own counter.
+/// No product ships more units than were stocked. This counts the carrier's parcels, not the product's own counter.
 pub(super) fn covers_all_parcels(snapshot: &ShopSnapshot) -> InvariantResult {
     let invariant = "no more units are shipped, and not returned, than exist";
     let parcels = snapshot.parcels.iter().filter(|parcel| parcel.taken_ms.is_some() && parcel.recalled_ms.is_none());

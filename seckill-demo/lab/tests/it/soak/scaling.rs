@@ -9,7 +9,7 @@ use mq_testkit::scaling::{self, BROKER_A, BROKER_B, BROKER_C};
 use mq_testkit::security::TestSecurity;
 use shop_platform::events::ORDER_EVENTS;
 
-/// A name has to store this many events between two steps.
+/// A broker has to store this many events between two steps.
 const EVENTS: u64 = 20;
 /// The drain waits for the half messages and the retries that killed services leave.
 const SHORT_TIMES: [&str; 3] = [

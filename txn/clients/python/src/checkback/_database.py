@@ -45,7 +45,7 @@ class OpenTransaction:
         watch.limit(timeout_s, CheckbackError(f"the handler ran for longer than timeout_s ({timeout_s} s)"))
         watch.is_waiting = self.sql.is_waiting
         watch.label = self.label
-        # The connections that the handler opens are not the inbox's.
+        # The watchdog must not attach to other connections that the handler opens.
         token = current_watch.set(None)
         try:
             with self.sql.forbid_commit():
@@ -116,7 +116,8 @@ class Database:
         """The server may not have noticed the end of a connection, and then its session still locks the inbox row."""
         for label in list(self._abandoned_labels):
             async with self.transaction() as current:
-                # This fails in an outage. After it, an error means that the session is gone or may not be ended.
+                # This probe raises during an outage, so the label is kept. Once it has passed, a failure to end the
+                # session means that the session is gone or that a privilege is missing.
                 await current.sql.write(_sql.RAISE_INBOX_BORN, _NO_ROW)
                 with suppress(Exception):
                     await _end_session(current, label)
@@ -124,7 +125,8 @@ class Database:
                 self._abandoned_labels.remove(label)
 
     async def _prepare(self, current: OpenTransaction) -> None:
-        # PostgreSQL takes the isolation before any query. MySQL takes it just before the transaction's first table.
+        # SET TRANSACTION must precede every query on PostgreSQL. On MySQL it must come directly before the first
+        # statement that uses a table. So the label is read after it on PostgreSQL, and before it on MySQL.
         if current.dialect == "mysql":
             with suppress(Exception):  # Galera may reject GET_LOCK.
                 current.label = await current.read_label()

@@ -57,7 +57,7 @@ class DjangoTransaction(Transaction):
 
 
 def aliases_in_transaction() -> list[str]:
-    """Leaves out the blocks that `TestCase` opens on all its databases."""
+    """Returns the databases with an open transaction, ignoring the `atomic()` blocks that `TestCase` opens."""
     return [connection.alias for connection in connections.all(initialized_only=True) if _is_in_transaction(connection)]
 
 
@@ -73,7 +73,10 @@ def require_psycopg(connection: Any) -> None:
 
 
 def reject_driver_connection(candidate: Any) -> None:
-    """The caller may be in psycopg's `transaction()` block, which commits by itself at the start of `atomic()`."""
+    """Rejects a raw psycopg connection that Django owns.
+
+    At the start of `atomic()`, psycopg's `transaction()` block would commit by itself, before Django's block ends.
+    """
     if not settings.configured:
         return
     for connection in connections.all(initialized_only=True):

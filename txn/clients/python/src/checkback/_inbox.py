@@ -23,7 +23,7 @@ BusinessKey = Callable[[Message], str]
 
 # The widths of the columns on MySQL. A value that was cut could make two messages equal.
 _MAX_BYTES = {"group": 255, "topic": 255, "tag": 1024, "key": 1024, "id": 1024}
-# A message that was born this close to the present is after every horizon, so its delivery needs no query.
+# Cleanup cannot have deleted the inbox row of a message that is younger than this, so the horizon is not queried.
 _RECENT_MS = 3_600_000
 # A deadlock or a serialization failure is no fault of the message. Random pauses separate the rivals.
 _CONFLICT_PAUSES_S = [min(0.005 * 2**retry, 0.5) for retry in range(20)]
@@ -116,7 +116,7 @@ class BaseInbox(Generic[BlockT]):
         return is_new
 
     async def _finish_handler(self, result: Any, timeout_s: float | None) -> None:
-        # In both mismatches, nothing has awaited the handler's statements.
+        # If only one of inbox and handler is asynchronous, the inbox row could commit without the handler's writes.
         if isawaitable(result) != self._is_async:
             raise TypeError("use an `async def` handler with AsyncInbox, and a plain function otherwise")
         if self._is_async:
@@ -176,7 +176,10 @@ def _fingerprint(message: Message) -> int:
 
 
 async def _require_remembered(transaction: _sql.Transaction, row: _sql.Parameters, message: Message) -> None:
-    """Runs after the insert: a cleaner that made room for it has raised the horizon before."""
+    """Rejects a message that is older than the horizon, because cleanup may have deleted its inbox row.
+
+    Call it after the insert. Cleanup raises the horizon before it deletes, so the check then misses no deletion.
+    """
     if abs(int(row["created_ms"]) - int(row["born_ms"])) < _RECENT_MS:
         return
     horizon = await transaction.select(_sql.SELECT_HORIZON, row)
@@ -203,7 +206,7 @@ async def _read_back(database: Database, row: _sql.Parameters, message: Message,
         cause = "the transaction did not commit" if is_new else "the database is not durable (set fsync = on)"
         row_born_ms = await _require_row(current.sql, row, message, cause)
     if row_born_ms < message.born_ms:
-        # The row must stay until the horizon has passed this younger copy, too.
+        # A resent message has a later born time. Raising born_ms keeps the row until that duplicate has expired, too.
         async with database.transaction() as current:
             await current.sql.write(_sql.RAISE_INBOX_BORN, row)
             await _require_row(current.sql, row, message, "its row has just been deleted")

@@ -20,7 +20,7 @@ class PsycopgTransaction(Transaction):
         self.is_async = isinstance(connection, psycopg.AsyncConnection)
         self._connection = connection
         if not hasattr(connection, "_checkback_guard"):
-            # Tracing libraries hand out proxies.
+            # Tracing libraries wrap the connection in a proxy. The guard must patch the real connection.
             connection._checkback_guard = _Guard(getattr(connection, "__wrapped__", connection))
         self._guard: _Guard = connection._checkback_guard
 
@@ -103,7 +103,8 @@ class _Guard:
         self._before(command.as_bytes(self._connection()) if hasattr(command, "as_bytes") else command)
         return (yield from self._call("_exec_command", command, *arguments, **options))
 
-    # These two send no command on an idle connection, whose next user would inherit the unfinished publish.
+    # On an idle connection, psycopg's commit and rollback send no command. They are wrapped too, or the connection's
+    # next user would inherit the unfinished publish.
     def _commit_gen(self) -> _Steps:
         self._before(b"COMMIT")
         yield from self._call("_commit_gen")

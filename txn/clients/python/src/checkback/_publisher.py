@@ -25,7 +25,7 @@ from ._transport import Transport, require_native_threads
 _MAX_MARKER_KEY_BYTES = 255
 # Beyond this number, a publish in a further database costs one more query.
 _MAX_KNOWN_DATABASES = 4096
-# The broker holds an ordered send while its queue moves to another broker name.
+# An ordered send waits in the broker while a drain moves its queue to another broker.
 _ORDERED_SEND_TIMEOUT_S = 15
 _ROUTE_LIFETIME_S = 30
 _WRITE_PERMISSIONS = (3, 4)  # WRITE and READ_WRITE
@@ -45,7 +45,7 @@ class BasePublisher:
         self._registered_databases = frozenset[bytes]()
         self._homes_by_topic: dict[str, list[str]] = {}
         self._homes_expire_at = 0.0
-        # A child could inherit a lock that is held.
+        # Each process has its own lock, because a forked child could inherit the parent's while it is held.
         self._locks_by_pid: dict[int, threading.Lock] = {}
 
     async def _publish(
@@ -290,7 +290,7 @@ class AsyncPublisher(BasePublisher):
         """
         build = partial(new_message, topic, body, tag, keys, properties, delay, order_key, **misspelled)
         transaction = current_transaction(connection, is_async=True)
-        # This happens in the call, because a coroutine that is dropped or cancelled early runs none of its code.
+        # Block the commit now, outside the coroutine, which never runs if it is not awaited or is cancelled early.
         unfinished = transaction.unfinished_publishes()
         unfinished.add(transaction)
         # Under `gather`, two messages of one key would both follow the same predecessor.

@@ -110,15 +110,16 @@ _INBOX_KEY = "consumer_group = :group AND topic = :topic AND tag = :tag AND mess
 SELECT_INBOX = f"{_SELECT} born_ms FROM checkback_inbox WHERE {_INBOX_KEY}"
 RAISE_INBOX_BORN = f"UPDATE checkback_inbox SET born_ms = :born_ms WHERE {_INBOX_KEY} AND born_ms < :born_ms"
 
-# It finds a row only if the message must be rejected.
+# Returns a row if the message is older than the inbox's horizon, and no operator has allowed such messages.
 SELECT_HORIZON = f"""{_SELECT} horizon_ms FROM checkback_inbox_horizon
     WHERE consumer_group = :group AND topic = :topic AND horizon_ms > :born_ms AND allow_until_ms <= :created_ms"""
 
-# A label finds a session from another connection. It means no other session after a restart or a failover.
+# A label identifies a server session, so that another connection can inspect or kill it. Unlike a bare session id, it
+# does not match an unrelated session after a restart or a failover.
 _LOCK_NAME = "CONCAT(:prefix, CONNECTION_ID())"
 LABEL_SESSION: Mapping[Dialect, str] = {
     "postgres": f"{_SELECT} concat(pg_backend_pid(), ' ', extract(epoch FROM now()))",
-    # The server counts each repeated GET_LOCK.
+    # MySQL stacks repeated GET_LOCK calls, so the lock is taken only if the session does not hold it yet.
     "mysql": f"SELECT {_LOCK_NAME}, COALESCE(IS_USED_LOCK({_LOCK_NAME}), GET_LOCK({_LOCK_NAME}, 0))",
 }
 # A session between two quick statements counts as running, and so does one whose state is hidden.

@@ -64,7 +64,7 @@ class SqlAlchemyTransaction(Transaction):
 
     async def flush(self) -> None:
         session = self._sync_owner
-        # A listener of a flush may publish, too.
+        # A flush event's listener may publish, and SQLAlchemy rejects a flush inside a flush.
         if isinstance(session, Session) and (session.dirty or session.deleted) and not session._flushing:
             await self._with_sync_owner(lambda _: session.flush())
 

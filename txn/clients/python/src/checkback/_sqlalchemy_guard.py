@@ -55,7 +55,8 @@ class Guard:
             self._fail_unfinished()
 
     def _fail_unfinished(self, *_: object) -> None:
-        # The publish would write its marker after the rollback of its savepoint.
+        # A publish that is still running could write its marker after its savepoint has been rolled back. The extra
+        # entry outlasts that publish, and so blocks the commit.
         if self.unfinished_publishes:
             self.unfinished_publishes.add("failed")
 
@@ -76,7 +77,8 @@ class Guard:
             raise CheckbackError("a handler must not commit, because the inbox commits after it: use `flush()`")
 
     def _log_at_close(self, connection: Any) -> None:
-        # A connection has the same event for `close` and `rollback`.
+        # SQLAlchemy fires the same event for `close` and `rollback`. Only `close` discards messages by accident, so
+        # that method is wrapped to log them.
         def close() -> None:
             self.uncommitted_messages.log()
             type(connection).close(connection)
@@ -130,7 +132,7 @@ def _choose_bind(session: Session) -> Connection | Engine:
 
 
 def _connections_of_pending_objects(session: Session) -> set[Connection]:
-    # A flush would tell the same, but it fails for an object that the caller completes after the publish.
+    # A flush would also reveal these connections, but it fails if the caller fills in an object after the publish.
     pending = [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
     if session.connection_callable:
         return {session.connection_callable(object_mapper(instance), instance) for instance in pending}

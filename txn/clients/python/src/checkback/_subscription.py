@@ -21,14 +21,14 @@ _log = logging.getLogger("checkback")
 
 # `close` waits for open receives, because a cancelled one may lose a message, which then uses an attempt.
 _LONG_POLL_S = 2
-# A shorter outage does not change the readiness.
+# The consumer still reports that it is ready during a database outage that is shorter than this.
 _READINESS_DELAY_S = 3
 # An outage interrupts at most one message for each running handler.
 _MAX_INTERRUPTED_MESSAGES = 1024
 _HEARTBEAT_INTERVAL_S = 10
 # The pause after a failure of the broker, the database or an ordered message.
 _BACKOFF_S = 1
-# The broker rejects a longer time.
+# The longest invisible duration that the broker accepts.
 _MAX_INVISIBLE_S = 12 * 3600
 # The broker passes these as user properties, because the checkers of official clients read them.
 _BROKER_PROPERTIES = ("__transactionId__", "TRANSACTION_CHECK_TIMES")
@@ -167,7 +167,7 @@ class Subscription:
             case "failed" if not self.ordered:
                 await self._hide(topic, system, self.invisible_s, suspend=False)
             case "outage":
-                # Another member may reach the database.
+                # Return the message, because another consumer of the group may still reach the database.
                 await self._hide(topic, system, _BACKOFF_S, suspend=True)
                 recovery = asyncio.create_task(self._wait_for_database(message))
                 await asyncio.wait([recovery, self._closed], return_when=asyncio.FIRST_COMPLETED)
@@ -175,7 +175,10 @@ class Subscription:
                 await self._hide(topic, system, _BACKOFF_S, suspend=True)
 
     async def _handle_in_slot(self, message: Message, system: Any, name: str) -> Outcome:
-        """Renews the message meanwhile. If the process dies, only a message whose handler ran uses an attempt."""
+        """Waits for a free handler slot and runs the handler, and keeps the message invisible during both.
+
+        If the process dies, the redelivery counts as a retry only if the handler had started.
+        """
         renew = partial(self._hide, message.topic, system, self.invisible_s)
         slot = asyncio.create_task(self._handler_slots.acquire())
         is_suspended = False
@@ -242,7 +245,7 @@ class Subscription:
             return error
 
     async def _hide(self, topic: str, system: Any, duration_s: float, *, suspend: bool) -> None:
-        """Makes the message invisible from now. With `suspend`, the end of that time uses up no attempt."""
+        """Makes the message invisible for `duration_s`. With `suspend`, the redelivery does not count as a retry."""
         try:
             responses = await self._call(
                 "ChangeInvisibleDuration",

@@ -39,7 +39,7 @@ _FIRST_SERVER_ERROR = 50000
 _MAX_CONNECTION_CALLS = 900
 _MAX_CONNECTION_AGE_S = 600
 _DESCRIPTORS = FileDescriptorSet.FromString((files("checkback") / "_rocketmq.binpb").read_bytes())
-# The official client registers the same names in the default pool.
+# A private pool avoids a conflict with the official client, which registers the same types in the default pool.
 _MESSAGE_TYPES = GetMessages(_DESCRIPTORS.file, DescriptorPool())
 
 

@@ -20,7 +20,8 @@ from ._errors import CheckbackError, DatabaseUnavailableError
 # The inbox's own statements are quick. A handler's statement may be slow, so the server is asked about it instead.
 _OWN_STATEMENTS_TIMEOUT_S = 10
 _LOOKUP_INTERVAL_S = 5
-# One miss can be a response that is on its way.
+# A miss is a lookup that finds no running statement while the driver waits. One miss proves nothing, because the
+# response may be in transit.
 _MAX_MISSES = 2
 _TICK_S = 0.25
 _SILENT = "the database does not respond, so the connection was closed"
@@ -43,7 +44,7 @@ class Watch:
         with self._lock:
             self.detach()
             self.abort_cause = None
-            # A duplicate cannot come to mean another connection after the driver has closed this one.
+            # Duplicate the file descriptor: once the driver closes its own, another connection may reuse that number.
             with suppress(AttributeError):  # The driver is unknown, so only its own timeouts apply.
                 self._socket = socket.dup(_file_descriptor(driver_connection))
             self.limit(_OWN_STATEMENTS_TIMEOUT_S, DatabaseUnavailableError(_SILENT))

@@ -1,4 +1,4 @@
-//! Each language on a cluster with users and TLS, while one broker name replaces another.
+//! Each language on a cluster with users and TLS, while one broker replaces another.
 
 use mq_test_support::{equal, eventually};
 use mq_testkit::database::DatabaseKind;
@@ -69,7 +69,7 @@ async fn home_may_be_newer_than_the_cached_route(variant: Variant, kind: Databas
     cluster.start_name(BROKER_B).unwrap();
     cluster.mq(&["admin", "broker", "add", BROKER_B]).unwrap();
     cluster.wait_for_views().unwrap();
-    eventually("the route has the new name", async || {
+    eventually("the route has the new broker", async || {
         deployment.admin.readable_queues(TOPIC).await.unwrap().iter().any(|queue| queue.broker_name == BROKER_B)
     })
     .await;

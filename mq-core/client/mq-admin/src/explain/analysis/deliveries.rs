@@ -265,7 +265,9 @@ impl ExplanationBuilder<'_> {
         if is_done && *consumers > 0 && (is_in_flight || committed.is_none()) {
             return; // Its position is committed within seconds.
         }
-        if let Some(at) = handled_at(traces, group).filter(|_| *consumers == 0) {
+        if *consumers == 0
+            && let Some(at) = handled_at(traces, group)
+        {
             let what = format!(
                 "{group} has no consumer online, and left no position behind the message: its next consumer may get it again"
             );

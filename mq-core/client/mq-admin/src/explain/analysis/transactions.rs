@@ -117,7 +117,7 @@ impl ExplanationBuilder<'_> {
         events.chain(half.parked.iter().map(|(at, _)| *at)).fold(half.last().0, UnixMillis::max)
     }
 
-    /// Returns the flag that a command about this half message needs, because each broker name has its own numbers.
+    /// Returns the broker flag for a suggested command, because each broker numbers its half messages separately.
     fn broker_flag(&self, half: &TransactionFacts) -> String {
         if self.facts.has_several_brokers { format!(" --broker {}", half.broker) } else { String::new() }
     }

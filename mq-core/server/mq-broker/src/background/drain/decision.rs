@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 
 use crate::broker::drain_state::DrainPhase::{
     self, AwaitingConsumers, AwaitingVerdicts, Backoff, Emptying, FencedConsumers, FencedSends, FencedVerdicts, Idle,
     MoveCommitted, Prepared,
 };
 
-/// A fence is only tried while verdicts and consumers are less than this behind.
+/// The fence stops sends, so it is closed only if verdicts and consumers have caught up within this time.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 /// Consumers commit the offset of an idle queue every 5 s, so a shorter fence would stop sends in vain.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(8);
-/// A transaction without a verdict after this time probably waits at the fence itself.
+/// A transaction without a verdict after this time is probably retrying a send that the fence rejects.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Sends get this long to catch up after a fence that was lifted.
 const FENCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -24,16 +24,16 @@ pub(super) enum HalfState {
     Decided,
     /// Some lack a verdict, but none needs another send to this broker.
     Open,
-    /// A half message is parked, or a set may lack a part. The parts of a set must be on one broker.
+    /// A half message is parked, or a transaction may have more messages to send, which must reach the same broker.
     Blocked,
 }
 
 pub(super) struct DrainInput {
-    pub(super) state: NameState,
+    pub(super) state: BrokerState,
     pub(super) phase: DrainPhase,
     /// The time since `AwaitingVerdicts`, `FencedSends` or `Backoff` last began.
     pub(super) elapsed: Duration,
-    /// True if the operator has removed this name while it was dead, and so has given up its timers.
+    /// True if the operator has removed this broker while it was down, and so has given up its timers.
     pub(super) is_abandoned: bool,
     pub(super) has_lifted_fence: bool,
     pub(super) has_stale_routes: bool,
@@ -47,7 +47,7 @@ pub(super) struct DrainInput {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DrainAction {
-    /// Nothing happens until the name's state changes.
+    /// Nothing happens until the broker's state changes.
     Suspend,
     Wait,
     Enter(DrainPhase),
@@ -57,11 +57,11 @@ pub(super) enum DrainAction {
 
 pub(super) fn decide(input: &DrainInput) -> DrainAction {
     match (input.state, input.phase) {
-        (NameState::Active, _) => DrainAction::Suspend,
-        (NameState::Draining, phase) if phase.is_fenced() => behind_fence(input),
-        (NameState::Draining, _) => before_fence(input),
+        (BrokerState::Active, _) => DrainAction::Suspend,
+        (BrokerState::Draining, phase) if phase.is_fenced() => behind_fence(input),
+        (BrokerState::Draining, _) => before_fence(input),
         _ if input.is_abandoned => DrainAction::Suspend,
-        // A recall may arrive even after the removal.
+        // A producer may recall a timer even after the removal, and the successor must get that recall.
         (_, Emptying) => DrainAction::ExportTimers,
         (_, MoveCommitted) => DrainAction::Enter(Emptying),
         _ => DrainAction::Enter(MoveCommitted),
@@ -89,8 +89,8 @@ fn behind_fence(input: &DrainInput) -> DrainAction {
     let is_late = input.elapsed >= VERDICT_TIMEOUT;
     let halves_allow_move = match input.halves {
         HalfState::Decided => true,
-        // Transactions with several sends may span every fence, and only the move lets them finish. It delays the
-        // successor's ordered groups until their verdicts, so the first fence tries without that.
+        // Under load, every fence may catch a transaction between two sends, which can finish only after the move. But
+        // open transactions delay the successor's ordered groups, so the first attempt requires all verdicts.
         HalfState::Open => is_late && input.has_lifted_fence,
         HalfState::Blocked => false,
     };
@@ -104,7 +104,7 @@ fn behind_fence(input: &DrainInput) -> DrainAction {
     }
 }
 
-/// Returns what a draining or moved name waits for. `None`: it can be removed.
+/// Returns what a draining or moved broker waits for. `None`: it can be removed.
 pub(super) fn waiting_for(phase: DrainPhase, knows_readers: bool, has_remainder: bool) -> Option<&'static str> {
     Some(match phase {
         _ if !knows_readers => "every other broker to say which groups read its topics",
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn drain_advances_as_the_table_says() {
-        let states = [NameState::Draining, NameState::Active, NameState::Moved, NameState::Removed];
+        let states = [BrokerState::Draining, BrokerState::Active, BrokerState::Moved, BrokerState::Removed];
         let phases = [
             Idle,
             Prepared,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::cluster::{NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
 use tokio::time::{Instant, timeout};
@@ -15,14 +15,14 @@ use crate::broker::Broker;
 use crate::broker::drain_state::DrainPhase;
 use crate::error::BrokerError;
 
-/// Sends may be waiting at the fence, so these two are short.
+/// This interval and the timeout below are short, because the fence may be rejecting sends meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct DrainDriver {
     broker: Arc<Broker>,
     /// The drain state that was last registered with the name servers.
-    record: NameRecord,
+    record: BrokerRecord,
     /// The start of [`DrainInput::elapsed`].
     since: Instant,
     has_lifted_fence: bool,
@@ -33,7 +33,7 @@ pub(super) struct DrainDriver {
 }
 
 impl DrainDriver {
-    pub(super) fn new(broker: Arc<Broker>, record: NameRecord) -> Self {
+    pub(super) fn new(broker: Arc<Broker>, record: BrokerRecord) -> Self {
         Self {
             broker,
             record,
@@ -51,7 +51,7 @@ impl DrainDriver {
             if outcome.is_err() && self.phase().is_fenced() {
                 self.lift_fence();
             }
-            // The status keeps the error that has lifted a fence.
+            // During the backoff, the status keeps showing the error that ended the last attempt.
             if outcome.is_err() || self.phase() != DrainPhase::Backoff {
                 note_outcome(&self.broker, "step", &outcome);
             }
@@ -80,14 +80,14 @@ impl DrainDriver {
         Ok(action)
     }
 
-    /// Applies and registers a new state of the name.
-    async fn restart(&mut self, own: NameRecord) -> Result<(), BrokerError> {
+    /// Starts over after the broker's drain state has changed, and registers the new state with the name servers.
+    async fn restart(&mut self, own: BrokerRecord) -> Result<(), BrokerError> {
         self.set_phase(DrainPhase::Idle);
         let broker = self.broker.clone();
         broker.apply_drain_state();
         broker.run_blocking(|broker| broker.metadata.topics.register_again(broker.clock.now())).await?;
         broker.wait_for_routes().await;
-        if own.state == NameState::Draining {
+        if own.state == BrokerState::Draining {
             broker.leader_state.drain.status.lock().routes_changed_at = Some(Instant::now());
         }
         *self = Self::new(broker, own);
@@ -100,7 +100,7 @@ impl DrainDriver {
         let state = self.record.state;
         let status = broker.leader_state.drain.status.lock().clone();
         let halves = match state {
-            NameState::Draining => broker.run_blocking(move |broker| half_state(broker, half_end)).await,
+            BrokerState::Draining => broker.run_blocking(move |broker| half_state(broker, half_end)).await,
             _ => HalfState::Decided,
         };
         let is_consumed = matches!(status.phase, DrainPhase::AwaitingConsumers | DrainPhase::FencedConsumers)
@@ -109,7 +109,7 @@ impl DrainDriver {
             state,
             phase: status.phase,
             elapsed: self.since.elapsed(),
-            is_abandoned: state == NameState::Removed && broker.timer_export().is_none(),
+            is_abandoned: state == BrokerState::Removed && broker.timer_export().is_none(),
             has_lifted_fence: self.has_lifted_fence,
             has_stale_routes: !broker.stale_route_time().is_zero(),
             knows_readers: status.knows_readers,
@@ -139,7 +139,7 @@ impl DrainDriver {
             DrainPhase::MoveCommitted => {
                 self.broker.run_blocking(commit).await?;
                 // The successor has to hold its ordered groups before a static order sends messages there.
-                if self.record.state == NameState::Moved {
+                if self.record.state == BrokerState::Moved {
                     successor::announce(&self.broker, &self.record).await?;
                 }
             }
@@ -209,7 +209,7 @@ pub(super) fn half_state(broker: &Broker, end: QueueOffset) -> HalfState {
 }
 
 /// Moves the keys, unless the drain was cancelled or a group has got lag since the decision.
-fn save_move(broker: &Broker, own: NameRecord, end: LogOffset) -> Result<(), BrokerError> {
+fn save_move(broker: &Broker, own: BrokerRecord, end: LogOffset) -> Result<(), BrokerError> {
     let drain = &broker.leader_state.drain;
     // If a crash lost these offsets, consumers would get old messages again after the successor's new ones.
     broker.save_offsets()?;
@@ -217,8 +217,8 @@ fn save_move(broker: &Broker, own: NameRecord, end: LogOffset) -> Result<(), Bro
     let _transition = drain.transition.lock();
     if broker.metadata.cluster.own() == own && report::is_consumed_below(broker, end)? {
         assert!(drain.fence.is_closed(), "keys move only behind the fence");
-        broker.metadata.cluster.set_own(NameState::Moved, own.successor)?;
-        info!("the keys of this broker name have moved to its successor");
+        broker.metadata.cluster.set_own(BrokerState::Moved, own.successor)?;
+        info!("the keys of this broker have moved to its successor");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Drains this broker name: it moves the keys, and then the timers, to the successor. Every step starts from the cluster
+//! Drains this broker: it moves the keys, and then the timers, to the successor. Every step starts from the cluster
 //! table, so a new master continues it. `docs/design/drain.md` has the rules.
 
 mod decision;
@@ -11,7 +11,7 @@ pub(crate) mod timers;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::cluster::{NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState};
 use mq_protocol::ids::LogOffset;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -24,7 +24,7 @@ use crate::error::{BrokerError, ErrorKind};
 
 /// Pause after a failed step, and between searches for new timers.
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
-/// Each round reads the offsets of all other brokers.
+/// How often a drain asks which groups read its topics. Each round reads the offsets of all other brokers.
 const READERS_INTERVAL: Duration = Duration::from_secs(2);
 /// A stopping master waits for a running commit, so this is short.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,8 +33,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) fn run(broker: Arc<Broker>, stop: CancellationToken) -> impl Future<Output = ()> {
     broker.apply_drain_state();
     async move {
-        let driver = DrainDriver::new(broker.clone(), NameRecord::active(&broker.settings.config.broker_name));
-        // They run side by side, so that a broker that hangs cannot prolong a fence.
+        let driver = DrainDriver::new(broker.clone(), BrokerRecord::active(&broker.settings.config.broker_name));
+        // The tasks run concurrently, so that an unresponsive broker cannot keep the fence closed.
         let tasks = async {
             tokio::join!(
                 Box::pin(driver.run()),
@@ -46,7 +46,7 @@ pub(crate) fn run(broker: Arc<Broker>, stop: CancellationToken) -> impl Future<O
     }
 }
 
-/// A group may start at another broker at any time until the removal.
+/// Repeats [`refresh_readers`] during a drain, because a new group may start at another broker at any time.
 async fn watch_readers(broker: &Arc<Broker>) {
     loop {
         if !is_in_drain(&broker.metadata.cluster.own()) {
@@ -69,11 +69,11 @@ pub(crate) async fn refresh_readers(broker: &Arc<Broker>) -> Result<(), BrokerEr
     outcome
 }
 
-fn is_in_drain(record: &NameRecord) -> bool {
-    matches!(record.state, NameState::Draining | NameState::Moved)
+fn is_in_drain(record: &BrokerRecord) -> bool {
+    matches!(record.state, BrokerState::Draining | BrokerState::Moved)
 }
 
-async fn wait_for_record(broker: &Broker, condition: impl Fn(&NameRecord) -> bool) {
+async fn wait_for_record(broker: &Broker, condition: impl Fn(&BrokerRecord) -> bool) {
     let mut views = broker.metadata.cluster.changes();
     while !condition(&broker.metadata.cluster.own()) {
         // The broker has the sender, so the channel stays open.

@@ -1,4 +1,5 @@
-//! Replaces moved broker names with their successors in the name servers' static orders.
+//! Replaces drained brokers with their successors in the static orders. A static order is the list of queues that the
+//! name servers keep for an ordered topic, such as `a:4;b:4`.
 //!
 //! Every broker does this before it registers. A name server that was down has no routes until then, so a drain need
 //! not wait for it.
@@ -9,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mq_net::{RpcClient, RpcError};
 use mq_protocol::body::{self, KvTable};
-use mq_protocol::cluster::{NameState, ORDER_NAMESPACE};
+use mq_protocol::cluster::{BrokerState, ORDER_NAMESPACE};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::drain::with_successor;
@@ -57,7 +58,7 @@ async fn update_at(broker: &Broker, address: &str) -> Result<(), RpcError> {
     Ok(())
 }
 
-/// Updates one name server. Returns false if no name has moved, or if it has no static order.
+/// Updates one name server. Returns false if no broker has moved its keys, or if the name server has no static order.
 pub(crate) async fn update(broker: &Broker, client: &mut RpcClient) -> Result<bool, RpcError> {
     let moves = committed_moves(broker);
     if moves.is_empty() {
@@ -83,12 +84,12 @@ pub(crate) async fn update(broker: &Broker, client: &mut RpcClient) -> Result<bo
     Ok(has_orders)
 }
 
-/// Returns each moved name with the owner of its keys. No client may learn of a move that a failover could undo.
+/// Returns each moved broker with the owner of its keys. No client may learn of a move that a failover could undo.
 fn committed_moves(broker: &Broker) -> Vec<(String, String)> {
     let mut view = broker.metadata.cluster.view().as_ref().clone();
-    // Other names publish only committed records, and a removal follows a committed move.
+    // Other brokers publish only committed records, and a removal follows a committed move.
     if !broker.leader_state.drain.status.lock().phase.is_move_committed() {
-        view.names.retain(|name, own| *name != broker.settings.config.broker_name || own.state == NameState::Removed);
+        view.names.retain(|name, own| *name != broker.settings.config.broker_name || own.state == BrokerState::Removed);
     }
     let moved = view.names.values().filter(|record| record.state.has_moved());
     moved.map(|record| (record.name.clone(), view.resolve(&record.name).to_owned())).collect()

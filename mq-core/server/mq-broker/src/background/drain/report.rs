@@ -1,10 +1,10 @@
-//! Counts what the removal of this broker name would lose. Everything here may wait for the disk.
+//! Counts what the removal of this broker would lose. Everything here may wait for the disk.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 
 use mq_protocol::body::TopicConfig;
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::drain::{DrainOptions, DrainReport, Remainder, RemainderKind};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
@@ -32,8 +32,11 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
     let record = broker.metadata.cluster.own();
     let mut counter = RemainderCounter::new(broker, broker.log.store.end());
     broker.delivery.pops.catch_up(&broker.metadata.offsets)?;
-    let topics = groups_by_topic(broker, &counter.options);
+    let topics = groups_by_topic(broker, &DrainOptions::default());
     for (topic, groups) in &topics {
+        if counter.options.ignored_topics.contains(topic) {
+            continue;
+        }
         counter.add_lag(topic, groups)?;
         groups.iter().for_each(|group| counter.add_in_flight(topic, group));
     }
@@ -47,7 +50,7 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
     let halves = broker.transactions.stats();
     counter.add(RemainderKind::OpenHalves, ALL_TOPICS, NO_GROUP, halves.pending_half_messages as u64);
     counter.add(RemainderKind::ParkedHalves, ALL_TOPICS, NO_GROUP, halves.waiting_copies as u64);
-    if record.state != NameState::Removed && status.phase != DrainPhase::Emptying {
+    if record.state != BrokerState::Removed && status.phase != DrainPhase::Emptying {
         let all = user_topics(&broker.settings.config, &broker.metadata.topics);
         let queues = all.iter().map(|topic| u64::from(usable_queues(broker, topic))).sum();
         counter.add(RemainderKind::OrderKeys, ALL_TOPICS, NO_GROUP, queues);
@@ -60,7 +63,7 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
         waiting_for =
             decision::waiting_for(status.phase, status.knows_readers, !counter.rows.is_empty()).map(str::to_owned);
         if waiting_for.is_none()
-            && let Some(group) = unstarted_group(broker, &counter.options)
+            && let Some(group) = unstarted_group(broker, &topics, &counter.options)
         {
             waiting_for = Some(format!(
                 "the group {group}, which was created with --from and has read none of these topics: start it, or pass --ignore-group"
@@ -71,12 +74,12 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
     Ok(DrainReport { record, remaining: counter.rows, waiting_for, last_error, grpc_clients: grpc_clients(broker) })
 }
 
-/// Returns a group that has a configured start and no topic yet. Any stored message may be meant for it.
-fn unstarted_group(broker: &Broker, options: &DrainOptions) -> Option<String> {
-    let readers: HashSet<String> = groups_by_topic(broker, &DrainOptions::default()).into_values().flatten().collect();
+/// Returns a group that has a configured start but reads none of `topics` yet. Any stored message may be meant for it.
+fn unstarted_group(broker: &Broker, topics: &BTreeMap<String, Vec<String>>, options: &DrainOptions) -> Option<String> {
+    let readers: HashSet<&str> = topics.values().flatten().map(String::as_str).collect();
     user_groups(broker)
         .into_iter()
-        .filter(|group| !readers.contains(group) && !options.ignored_groups.contains(group))
+        .filter(|group| !readers.contains(group.as_str()) && !options.ignored_groups.contains(group))
         .filter(|group| broker.metadata.groups.start_of(group).is_some())
         .min()
 }
@@ -157,8 +160,8 @@ struct RemainderCounter<'b> {
     options: DrainOptions,
     /// Only messages below this offset count as lag.
     end: LogOffset,
-    /// True if a queue has no lag when its group wants none of the unread messages. They wake no long poll, so the
-    /// group's offset passes them too late for a fence.
+    /// If true, a queue has no lag when the group's filter matches none of its unread messages. Such messages wake no
+    /// long poll, so the fence would time out before the group's offset passes them.
     applies_filters: bool,
     rows: Vec<Remainder>,
 }

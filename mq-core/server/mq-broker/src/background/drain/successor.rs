@@ -1,11 +1,11 @@
-//! Both sides of `PREPARE_SUCCESSOR`: a draining name states what it needs, and its successor verifies that.
+//! Both sides of `PREPARE_SUCCESSOR`: a draining broker states what it needs, and its successor verifies that.
 //! After the move it reports which groups have finished, because ordered groups wait for that at the successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mq_protocol::body;
-use mq_protocol::cluster::{NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::drain::DrainOptions;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::decision::HalfState;
 use super::driver::{half_queue_end, half_state};
-use super::{STEP_INTERVAL, commit, note_outcome, rejection, report, wait_for_record};
+use super::{STEP_INTERVAL, commit, is_in_drain, note_outcome, rejection, report, wait_for_record};
 use crate::background::cluster::refresh_masters;
 use crate::broker::Broker;
 use crate::broker::drain_state::PredecessorProgress;
@@ -41,30 +41,30 @@ struct InheritedTopic {
     groups: Vec<String>,
 }
 
-/// Fails unless the successor can take this name's keys and timers.
+/// Fails unless the successor can take this broker's keys and timers.
 pub(crate) async fn prepare(broker: &Arc<Broker>, successor: &str, options: DrainOptions) -> Result<(), BrokerError> {
     // The successor may have registered a moment ago.
     Box::pin(refresh_masters(broker)).await;
     let view = broker.metadata.cluster.view();
     for other in view.names.values() {
-        if other.name != broker.settings.config.broker_name
-            && matches!(other.state, NameState::Draining | NameState::Moved)
-        {
+        if other.name != broker.settings.config.broker_name && is_in_drain(other) {
             let name = &other.name;
-            return Err(rejection(format!("one name drains at a time; remove {name} first, or cancel its drain")));
+            return Err(rejection(format!(
+                "you can drain one broker at a time; remove {name} first, or cancel its drain"
+            )));
         }
     }
     let body = broker.run_blocking(move |broker| body::to_json(&requirements(broker, &options))).await;
     call(broker, successor, Command::request(request::PREPARE_SUCCESSOR).with_body(body)).await
 }
 
-/// Tells the owner of this name's keys of their committed move.
-pub(super) async fn announce(broker: &Arc<Broker>, own: &NameRecord) -> Result<(), BrokerError> {
+/// Tells the new owner of this broker's keys that they have moved. The move must be committed.
+pub(super) async fn announce(broker: &Arc<Broker>, own: &BrokerRecord) -> Result<(), BrokerError> {
     let request = Command::request(request::PUT_NAME_RECORD).with_body(body::to_json(own));
     call(broker, broker.metadata.cluster.view().resolve(&own.name), request).await
 }
 
-/// What a moved name remembers between two reports to its successor.
+/// What a moved broker remembers between two reports to its successor.
 #[derive(Default)]
 struct ProgressReporter {
     /// The end of the log after the last verdict. Later messages, such as timers, have no order.
@@ -99,7 +99,7 @@ impl ProgressReporter {
 pub(super) async fn report_progress(broker: &Arc<Broker>) {
     let mut reporter = ProgressReporter::default();
     loop {
-        wait_for_record(broker, |own| own.state == NameState::Moved).await;
+        wait_for_record(broker, |own| own.state == BrokerState::Moved).await;
         let outcome = reporter.report(broker).await;
         note_outcome(broker, "progress", &outcome);
         sleep(STEP_INTERVAL).await;
@@ -107,7 +107,7 @@ pub(super) async fn report_progress(broker: &Arc<Broker>) {
 }
 
 pub(super) async fn call(broker: &Arc<Broker>, successor: &str, request: Command) -> Result<(), BrokerError> {
-    match Box::pin(broker.call_name(successor, request)).await {
+    match Box::pin(broker.call_broker(successor, request)).await {
         Ok(_) => Ok(()),
         Err(error) => Err(rejection(format!("the successor {successor} is not ready: {error}"))),
     }
@@ -137,8 +137,8 @@ fn timer_settings(broker: &Broker) -> BTreeMap<String, String> {
 
 /// Runs in the successor. Groups without an offset get one, because their clients would start at the end.
 pub(crate) fn accept(broker: &Broker, required: &SuccessorRequirements) -> Result<(), BrokerError> {
-    // A name asks again after it has saved its own drain, so two names cannot move their keys to each other.
-    if broker.metadata.cluster.own().state != NameState::Active {
+    // A broker repeats this request after saving its `Draining` state, so two brokers cannot drain into each other.
+    if broker.metadata.cluster.own().state != BrokerState::Active {
         return Err(rejection("it is being drained or is removed; choose another successor".to_owned()));
     }
     let settings = timer_settings(broker);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::ids::{LogOffset, QueueOffset};
@@ -20,7 +20,7 @@ use crate::delivery::scheduled_messages::scheduled_at;
 use crate::delivery::timers::{ExportedTimer, QUEUE, TimerExportProgress, imported};
 use crate::error::{BrokerError, ErrorKind};
 
-/// The header field that has the name of the source.
+/// The header field with the name of the broker that exports the timers.
 pub(crate) const SOURCE_FIELD: &str = "source";
 /// The key of the cursors in the cluster table.
 const CURSORS: &str = "timerImport";
@@ -28,15 +28,15 @@ const CURSORS: &str = "timerImport";
 const MAX_SELECTED_TIMERS: usize = 1 << 19;
 /// Limit of a request that has more than one timer.
 const MAX_BATCH_BYTES: u64 = 256 << 10;
-/// It is below the request timeout of official clients.
+/// How long a recall waits to reach the successor. This is below the request timeout of official clients.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(2);
 const RECALL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sends all timers that have not moved yet.
 pub(super) async fn export(broker: &Arc<Broker>, successor: &str) -> Result<(), BrokerError> {
     let view = broker.metadata.cluster.view();
-    // Only the direct successor has the cursor, so the target changes only if that name is gone.
-    let is_gone = view.names.get(successor).is_some_and(|record| record.state == NameState::Removed);
+    // Only the direct successor knows which timers it has imported, so it stays the target until it is removed.
+    let is_gone = view.names.get(successor).is_some_and(|record| record.state == BrokerState::Removed);
     let target = if is_gone { view.resolve(successor) } else { successor };
     while let Some((timers, progress)) = broker.run_blocking(select).await? {
         let mut unsent = VecDeque::from(timers);
@@ -52,7 +52,8 @@ pub(super) async fn export(broker: &Arc<Broker>, successor: &str) -> Result<(), 
     Ok(())
 }
 
-/// Sets the cutoff at the first call. Returns `None` if the timer topic has no new record.
+/// Returns the next timers to export, and the progress to save afterwards. The first call fixes the cutoff. `None`: the
+/// timer topic has no new record.
 fn select(broker: &Broker) -> Result<Option<(Vec<ExportedTimer>, TimerExportProgress)>, BrokerError> {
     let Ok(timers) = broker.delivery.timers() else { return Ok(None) };
     let store = &broker.log.store;
@@ -111,8 +112,8 @@ pub(crate) async fn wait_exported(broker: &Broker, end: QueueOffset) -> Result<(
 /// Runs in the successor, and blocks until the timers are committed.
 pub(crate) fn import(broker: &Broker, source: String, records: Vec<StoredMessage>) -> Result<(), BrokerError> {
     let _transition = broker.leader_state.drain.transition.lock();
-    if broker.metadata.cluster.own().state == NameState::Removed {
-        return Err(rejection("a removed name takes no timers".to_owned()));
+    if broker.metadata.cluster.own().state == BrokerState::Removed {
+        return Err(rejection("a removed broker accepts no timers".to_owned()));
     }
     let mut cursor = committed_cursors(broker)?.get(&source).copied().unwrap_or_default();
     let mut timers = Vec::new();

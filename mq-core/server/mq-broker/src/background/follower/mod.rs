@@ -113,7 +113,7 @@ async fn follow(
     slave.synced_to(broker.log.store.end()).await;
     log_comparison::compare_logs(&broker.log.store, &mut master).await?;
     queues::copy_starts(&broker.log, &broker.replication, &mut master).await?;
-    // Old files of the log must not arrive before the master's retention.
+    // The settings come first, or this slave could expire old log files that the master's retention still keeps.
     tables::copy_settings(broker, &mut master).await?;
     let tables = async {
         let ended = copy_tables(broker, slave, &mut master).await;

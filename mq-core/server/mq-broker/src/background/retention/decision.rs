@@ -10,7 +10,8 @@ use crate::background::pins::{LogPin, PinKind};
 use crate::broker::retention_state::MAX_DRIFT;
 use crate::config::DeleteHours;
 
-/// Parked half messages get new numbers when they move. A retention of 0 must not do that while an operator uses them.
+/// A parked half message gets a new number when it is appended again. This minimum age keeps the numbers stable while
+/// an operator uses them, even with a retention of 0.
 const MIN_PARKED_AGE: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]

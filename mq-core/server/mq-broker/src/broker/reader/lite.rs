@@ -1,4 +1,4 @@
-//! Reads for lite topics: the queues of a parent for its index, the place of a time, and the messages of a pop.
+//! Reads the log for lite topics: scans a parent's queues for its index, finds offsets by time, and loads messages.
 
 use std::collections::HashMap;
 use std::ops::Range;

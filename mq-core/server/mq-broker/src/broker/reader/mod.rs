@@ -42,7 +42,9 @@ impl Log {
     fn merge_bounds(&self, topic: &str, queue: QueueId, local: QueueBounds) -> Result<QueueBounds, BrokerError> {
         let mut floor = expired_below(&self.topic_expiry, topic, queue);
         let mut min = local.min;
-        if let Some(archive) = self.archive_of(topic).filter(|_| floor < local.min) {
+        if floor < local.min
+            && let Some(archive) = self.archive_of(topic)
+        {
             floor = floor.max(self.deletions.deleted_below(topic, queue));
             if floor < local.min
                 && let Some(archived) = archive.queue_bounds(topic, queue)?
@@ -56,7 +58,7 @@ impl Log {
 
     /// The control topic has signing keys, and is never read from the archive.
     fn archive_of(&self, topic: &str) -> Option<&Archive> {
-        self.archive.as_ref().filter(|_| topic != topic::CONTROL)
+        if topic == topic::CONTROL { None } else { self.archive.as_ref() }
     }
 
     /// Returns true if a reader at this offset needs the bucket. It is a hint, and reads nothing.

@@ -44,7 +44,7 @@ impl QueueRead<'_> {
 pub(crate) struct QueueReader {
     /// The result of the last wait.
     fetched: Option<FetchedQueue>,
-    /// What the first pending read needs.
+    /// The archive request that the first pending read waits for.
     pending: Option<ArchiveRead<FetchedQueue>>,
     /// True if `pending` comes from [`QueueReader::seek`].
     is_seeking: bool,
@@ -132,7 +132,7 @@ impl QueueReader {
         }
     }
 
-    /// Lets a search run to its end although the request does not wait for it.
+    /// Finishes the search of [`QueueReader::seek`] in the background, after the request has stopped waiting for it.
     pub(crate) fn detach_seek(&mut self) {
         if std::mem::take(&mut self.is_seeking)
             && let Some(seek) = self.pending.take()

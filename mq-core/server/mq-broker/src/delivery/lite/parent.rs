@@ -197,7 +197,8 @@ impl LiteParent {
             }
         }
         let mut group = self.open_group(&index, &request.group, settings);
-        if let Some(id) = request.attempt_id.as_ref().filter(|_| !messages.is_empty())
+        if !messages.is_empty()
+            && let Some(id) = request.attempt_id.as_ref()
             && let Some(subscriber) = group.subscriptions.get_mut(from.id())
         {
             let deliveries = messages.iter().map(|(name, message)| (name.clone(), message.id));

@@ -95,7 +95,7 @@ impl OrderInfo {
     }
 
     fn redeliveries(&self, offset: QueueOffset) -> Option<Redeliveries> {
-        self.redeliveries.filter(|_| self.offsets.first() == Some(&offset.0))
+        if self.offsets.first() == Some(&offset.0) { self.redeliveries } else { None }
     }
 
     fn next_offset(&self) -> Option<QueueOffset> {

@@ -1,4 +1,4 @@
-//! Selects the timers that move to the successor of a drained name. It knows nothing of their transport.
+//! Selects the timers that move to the successor of a drained broker. It knows nothing of their transport.
 //!
 //! The log offset of a timer's first record identifies it through all rolls. Timers move in that order, so one offset
 //! says which have moved.
@@ -57,7 +57,7 @@ impl SharedTimerIndex {
         let oldest = self.needed_from(store)?.map_or(visible, |needed| needed.min(visible));
         let first = store.queue_bounds(topic::TIMER, QUEUE).min;
         let next_record = first.plus(store.count_below(topic::TIMER, QUEUE, first, oldest)?);
-        // The read time is ahead of a clock that was set back.
+        // If the clock was set back, the timers have already been read beyond `now`.
         let cutoff = now.max(self.progress.lock().read_time).plus(horizon);
         Ok(TimerExportProgress { cutoff, local_until: cutoff, next_record, cursor: LogOffset::ZERO })
     }

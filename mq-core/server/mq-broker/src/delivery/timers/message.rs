@@ -146,7 +146,7 @@ fn has_room_to_roll(message: &Message) -> bool {
     message.properties.len() + ROLL_PROPERTIES_BYTES <= MAX_PROPERTIES_BYTES
 }
 
-/// Returns a timer of another broker as a new one of this broker, without all that refers to the other log.
+/// Converts a drained broker's timer to a new local timer, and drops everything that refers to the other broker's log.
 pub(crate) fn imported(message: Message, store_host: SocketAddr, window: &RollWindow) -> Message {
     let mut properties = message.parsed_properties();
     for key in [name::TIMER_ROLL_TIMES, name::TIMER_FIRST_OFFSET, name::DELAYED_SINCE_MS] {

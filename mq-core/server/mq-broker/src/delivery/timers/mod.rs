@@ -66,7 +66,7 @@ pub(crate) struct SharedTimerIndex {
     uncounted_from: AtomicU64,
     /// See [`Self::request_roll`]. Zero: there is no request.
     roll_below: AtomicU64,
-    /// See [`TimerExportProgress::cutoff`]. It is `i64::MAX` unless this name is drained.
+    /// See [`TimerExportProgress::cutoff`]. It is `i64::MAX` unless this broker is drained.
     cutoff: AtomicI64,
 }
 
@@ -193,7 +193,9 @@ impl SharedTimerIndex {
         let index = self.index.lock();
         let mut slots: Vec<UpcomingTimerSlot> = Vec::new();
         let mut listed = 0;
-        while let Some(slot) = index.next_slot(from).filter(|_| listed < limit) {
+        while listed < limit
+            && let Some(slot) = index.next_slot(from)
+        {
             let messages = index.messages_in(slot)?;
             let mut entries = Vec::new();
             // Behind its last slot the wheel begins again, with slots of other times.

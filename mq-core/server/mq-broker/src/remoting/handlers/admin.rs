@@ -17,7 +17,7 @@ use crate::service::{Completion, ManualLogCleanupReport, Operation, Service};
 /// Names the body of a request about transactions in an error.
 pub(super) const TXN_BODY: &str = "transaction request";
 
-/// A change applies to this broker name unless the request says otherwise, because mqadmin addresses single brokers.
+/// A change applies to this broker only, unless the request says otherwise, because mqadmin addresses single brokers.
 fn scoped(service: &Service, request: &Command) -> Service {
     if request.ext.get(CLUSTER_WIDE).is_some_and(|value| &**value == "true") {
         service.cluster_wide()

@@ -1,4 +1,4 @@
-//! The requests about the broker names of the cluster, and about the placement of a topic's keys.
+//! The requests about the brokers of the cluster, and about the placement of a topic's keys.
 
 use mq_protocol::body::from_json;
 use mq_protocol::command::Command;
@@ -16,7 +16,7 @@ pub(crate) fn table(service: &Service, from: &Connection, _: &Command) -> Handle
 }
 
 pub(crate) fn put_record(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.put_name_record(from, from_json("name record", &request.body)?).and_then(empty)
+    service.put_broker_record(from, from_json("broker record", &request.body)?).and_then(empty)
 }
 
 pub(crate) fn rate_claims(service: &Service, from: &Connection, request: &Command) -> HandlerResult {

@@ -18,7 +18,7 @@ use crate::service::{
     AppendBatch, Completion, NextAttempt, PopReceipt, SendBackRequest, Service, Settlement, VisibilityChange,
 };
 
-/// Limit of the messages of a batch, which is what so many pops return at most. A record names each.
+/// Limit of the messages that one batch acknowledges: as many as `MAX_RECEIPTS` full pops return.
 const MAX_BATCH_OFFSETS: usize = MAX_RECEIPTS * MAX_MESSAGES;
 
 /// Adds an acknowledgement to the records of the same read, or returns its completion if it has none.

@@ -181,7 +181,9 @@ impl Session<'_> {
     /// Sends the result of a request, at once or when the log is committed up to `at`.
     fn respond(&mut self, request: InFlightRequest, result: ResponseResult, at: Option<LogOffset>) {
         let InFlightRequest { head, since, stage, .. } = request;
-        if let Some(handover) = self.handover.as_mut().filter(|_| stage != RequestStage::New) {
+        if stage != RequestStage::New
+            && let Some(handover) = self.handover.as_mut()
+        {
             handover.held.remove(&head.opaque);
         }
         let response = result.unwrap_or_else(|error| {
@@ -194,7 +196,9 @@ impl Session<'_> {
             ..RpcMetricKey::new(head.code, response.head.code)
         };
         let call = (stage != RequestStage::Counted).then_some(call);
-        if let Some(at) = at.filter(|_| !head.oneway) {
+        if !head.oneway
+            && let Some(at) = at
+        {
             // The turn may have begun long ago, unless the request is new.
             let now = if stage == RequestStage::New { self.turn } else { Instant::now() };
             return self.responses.put_after_commit(at, now, call, Some(&head.address(response.into_command())), None);

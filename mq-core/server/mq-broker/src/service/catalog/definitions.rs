@@ -38,7 +38,7 @@ impl GroupDefinition {
     }
 }
 
-/// Returns everything that this name has, without what every broker creates for itself.
+/// Returns this broker's users, topics and groups, except the system ones that every broker creates for itself.
 pub(super) fn all(broker: &Broker) -> Vec<Definition> {
     let metadata = &broker.metadata;
     let mut all = changed_users(&UserTable::default(), &metadata.users.snapshot(), None);
@@ -110,12 +110,12 @@ pub(super) fn apply_groups(broker: &Broker, changes: &CatalogChanges) -> Result<
     Ok(broker.metadata.groups.replace(configs, broker.clock.now())?)
 }
 
-/// Returns once clients can find the topics, because tools conclude that from the cursor.
+/// Applies the topics and waits for their routes, because tools take an advanced cursor to mean that clients find them.
 pub(super) fn apply_topics(broker: &Broker, changes: &CatalogChanges) -> Result<(), BrokerError> {
     let mut topics = decode::<TopicConfig>(changes, DefinitionKind::Topic)?;
     topics.retain(|name, config| {
         let Some(config) = config else { return false };
-        // The writer has checked only the keys that are placed on its own name.
+        // The broker that wrote the entry has checked the number of queues only against its own order keys.
         let queues = config.read_queue_nums.min(config.write_queue_nums);
         let checked = broker.metadata.cluster.check_queues(name, queues.into());
         checked.inspect_err(|error| error!(%error, "a topic of the catalog is not applied")).is_ok()

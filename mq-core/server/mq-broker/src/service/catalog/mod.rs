@@ -35,26 +35,27 @@ const PROGRESS: &str = "catalog";
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Requests must not fill the blocking pool while the controller is down.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// A write is computed again whenever that of another broker name has come first.
+/// Limit of the attempts of a write, which is computed again whenever another broker has changed the catalog first.
 const MAX_WRITE_ATTEMPTS: usize = 8;
-/// A name that joins waits this long for the seeds of the others. It gets the seed of a dead name later.
+/// A joining broker waits this long for the others to seed the catalog, that is, to upload their existing definitions.
+/// It gets those of a broker that is down later.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);
-/// Leaves room for the rest of a command.
+/// Limit of the definitions in one `Seed` command. The other half is room for the rest of the command.
 const MAX_SEED_BYTES: usize = MAX_CATALOG_COMMAND_BYTES / 2;
 
-/// What a broker name remembers besides its cursor.
+/// What a broker saves about the catalog besides its cursor.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct CatalogProgress {
     catalog_id: u64,
-    /// True if the name had no topics when it joined, so that it takes adopted entries.
+    /// True if the broker had no topics when it joined. Only then does it apply entries adopted from other brokers.
     is_new: bool,
     /// Deletions up to this version are done. A repeated one would delete a re-created topic.
     deleted_up_to: u64,
 }
 
 impl Service {
-    /// Returns a service whose changes of topics and groups apply to all broker names, if the cluster has a catalog.
+    /// Returns a service whose changes of topics and groups apply to all brokers, if the cluster has a catalog.
     pub(crate) fn cluster_wide(&self) -> Self {
         Self { broker: self.broker.clone(), writes_catalog: self.broker.uses_catalog() }
     }
@@ -72,7 +73,7 @@ pub(crate) async fn catch_up_before_serving(broker: &Arc<Broker>) {
         }
         expansion::copy_groups_once(broker).await;
     }
-    // A missing seed may have a Super user that has replaced the initial one.
+    // A broker that has not seeded the catalog yet may have a Super user that has replaced the initial one.
     if changes.unseeded.is_empty()
         && let Err(error) = broker.run_blocking(create_initial_user).await
     {
@@ -105,7 +106,7 @@ async fn catch_up_with_retries(broker: &Arc<Broker>) -> CatalogChanges {
         match broker.run_blocking(|broker| LockedCatalog::lock(broker)?.catch_up()).await {
             Ok(changes) => return changes,
             Err(error) if log.count().is_some() => {
-                warn!(%error, "the master may lack changes of the catalog, and keeps trying")
+                warn!(%error, "cannot update users, topics and groups from the controller's catalog; retrying")
             }
             Err(_) => {}
         }
@@ -121,9 +122,9 @@ pub(super) fn write(
     LockedCatalog::lock(broker)?.write(|| Ok((plan()?, ())))
 }
 
-/// Changes the users of the cluster, or those of this broker name if there is no catalog. It blocks.
+/// Changes the users of the cluster, or those of this broker if there is no catalog. It blocks.
 ///
-/// The user `subject` is written even if it does not change here, because another name may have it in another state.
+/// The user `subject` is written even if it does not change here, because it may differ on another broker.
 pub(super) fn change_users<T>(
     broker: &Broker,
     by: &str,
@@ -159,7 +160,7 @@ impl<'b> LockedCatalog<'b> {
         let Some(_lock) = broker.replication.as_replica().catalog_lock.try_lock_for(LOCK_TIMEOUT) else {
             return Err(BrokerError::new(
                 ErrorKind::Busy,
-                "earlier changes of users, topics or groups have not ended; try again",
+                "earlier changes of users, topics or groups are still in progress; try again",
             ));
         };
         Ok(Self { broker, _lock })
@@ -187,13 +188,14 @@ impl<'b> LockedCatalog<'b> {
         Err(BrokerError::new(ErrorKind::Busy, "other brokers keep changing the catalog; try again"))
     }
 
-    /// Applies what this name lacks, and returns it. The cursor is saved last, so the next master repeats unfinished work.
+    /// Applies and returns the changes that this broker lacks. The cursor is saved last, so that the next master
+    /// repeats unfinished work.
     fn catch_up(&self) -> Result<CatalogChanges, BrokerError> {
         let broker = self.broker;
         let cluster = &broker.metadata.cluster;
         let mut changes = self.read()?;
         if changes.unseeded.contains(&broker.settings.config.broker_name) {
-            // A restored name has seeded this catalog before. It would bring back users whose tombstones are gone.
+            // A restored broker seeds nothing, or it would bring back deleted users whose tombstones are gone.
             let is_restored = cluster.view().catalog.is_some_and(|cursor| cursor.id == changes.cursor.id);
             self.seed(if is_restored { Vec::new() } else { definitions::all(broker) })?;
             changes = self.read()?;
@@ -208,7 +210,7 @@ impl<'b> LockedCatalog<'b> {
         // Users come first, so that trouble with a topic cannot keep revoked rights valid.
         definitions::apply_users(broker, &changes)?;
         changes.entries.sort_by_key(|entry| entry.deleted_at);
-        // Joining deletes no messages, so a restore can undo a deletion.
+        // Deletions from before this broker joined are skipped, so that a restore can bring back a deleted topic.
         let joined_at =
             changes.seeded.get(&broker.settings.config.broker_name).copied().unwrap_or(changes.cursor.version);
         for entry in &changes.entries {
@@ -226,7 +228,7 @@ impl<'b> LockedCatalog<'b> {
         Ok(changes)
     }
 
-    /// Returns the progress in this catalog, which begins at the first contact.
+    /// Returns the saved progress, or starts a new one if this broker has not seen this catalog before.
     fn progress(&self, changes: &CatalogChanges) -> Result<CatalogProgress, BrokerError> {
         let Broker { settings, metadata, .. } = self.broker;
         let is_new = match metadata.cluster.progress::<CatalogProgress>(PROGRESS) {
@@ -251,7 +253,7 @@ impl<'b> LockedCatalog<'b> {
         for definition in all {
             let bytes = to_json(&definition).len();
             if bytes > MAX_SEED_BYTES {
-                warn!(?definition, bytes, "a definition is too large for the catalog, so new broker names lack it");
+                warn!(?definition, bytes, "a definition is too large for the catalog, so new brokers lack it");
                 continue;
             }
             if batch_bytes + bytes > MAX_SEED_BYTES {

@@ -1,6 +1,6 @@
 //! The requests that start, cancel and end a drain, and those that its successor gets. `background/drain/` does the work.
 
-use mq_protocol::cluster::{NameRecord, NameState};
+use mq_protocol::cluster::{BrokerRecord, BrokerState};
 use mq_protocol::drain::{DrainCommand, DrainOptions, DrainReport};
 use mq_protocol::record::StoredMessage;
 use mq_protocol::topic;
@@ -19,7 +19,7 @@ use crate::tables::audit::AuditEntry;
 const MAX_IGNORED_NAMES: usize = 1024;
 
 impl Service {
-    /// Starts or cancels the drain of this broker name, or removes the name.
+    /// Starts or cancels the drain of this broker, or removes the broker from its cluster.
     ///
     /// # Errors
     /// `FailedPrecondition` if the state forbids it, the successor is not ready, or a removal would lose something.
@@ -30,13 +30,13 @@ impl Service {
             next_state(&own, &command).map_err(rejection)?;
             let broker = broker.clone();
             Ok(Completion::from_future(async move {
-                if own.state == NameState::Active
+                if own.state == BrokerState::Active
                     && let DrainCommand::Start(options) = &command
                     && let Some(name) = &options.successor
                 {
                     successor::prepare(&broker, name, options.clone()).await?;
                 }
-                if own.state == NameState::Moved && matches!(command, DrainCommand::Remove) {
+                if own.state == BrokerState::Moved && matches!(command, DrainCommand::Remove) {
                     refresh_readers(&broker).await?;
                 }
                 Ok(Completion::blocking(&broker, move |broker| apply(broker, &by, command).and_then(ready)))
@@ -44,7 +44,7 @@ impl Service {
         })
     }
 
-    /// Returns what the removal of this broker name would lose.
+    /// Returns what the removal of this broker would lose.
     pub fn drain_report(&self, from: &Connection) -> PendingResult<'_, DrainReport> {
         self.run_blocking(from, Operation::DescribeDrain, |broker| ready(report::build(broker)?))
     }
@@ -72,14 +72,14 @@ impl Service {
 }
 
 /// Returns the state after a command, or the reason for its rejection.
-fn next_state(own: &NameRecord, command: &DrainCommand) -> Result<NameState, String> {
-    use NameState::{Active, Draining, Moved, Removed};
+fn next_state(own: &BrokerRecord, command: &DrainCommand) -> Result<BrokerState, String> {
+    use BrokerState::{Active, Draining, Moved, Removed};
     let name = &own.name;
     let successor = own.successor.as_deref().unwrap_or_default();
     match (command, own.state) {
         (DrainCommand::Start(options), state) => {
             if options.successor.as_ref().is_none_or(|successor| successor == name) {
-                return Err(format!("{name} needs another broker name as its successor"));
+                return Err(format!("{name} needs another broker as its successor"));
             }
             if state != Active && options.successor != own.successor {
                 return Err(format!("{name} has the successor {successor}; cancel the drain to choose another"));
@@ -92,9 +92,9 @@ fn next_state(own: &NameRecord, command: &DrainCommand) -> Result<NameState, Str
             Ok(state.max(Draining))
         }
         (DrainCommand::Cancel, Active | Draining) => Ok(Active),
-        (DrainCommand::Cancel, Moved | Removed) => {
-            Err(format!("the keys of {name} have moved to {successor} for good; finish the drain, and add a new name"))
-        }
+        (DrainCommand::Cancel, Moved | Removed) => Err(format!(
+            "the keys of {name} have moved to {successor} for good; finish the drain, and add a new broker"
+        )),
         (DrainCommand::Remove, Active | Draining) => Err(format!(
             "{name} still owns its keys; run `mq admin broker drain {name}`, or add --status to see what remains"
         )),
@@ -113,7 +113,7 @@ fn apply(broker: &Broker, by: &str, command: DrainCommand) -> Result<(), BrokerE
 fn change_state(broker: &Broker, by: &str, command: DrainCommand) -> Result<(), BrokerError> {
     let own = broker.metadata.cluster.own();
     let state = next_state(&own, &command).map_err(rejection)?;
-    if (own.state, state) == (NameState::Moved, NameState::Removed) {
+    if (own.state, state) == (BrokerState::Moved, BrokerState::Removed) {
         check_drained(broker)?;
     }
     let (action, options) = match command {
@@ -131,7 +131,8 @@ fn change_state(broker: &Broker, by: &str, command: DrainCommand) -> Result<(), 
     Ok(())
 }
 
-/// A report misses a message that changes its place meanwhile, as a retry does. Every such change is an append.
+/// Fails if a removal would lose something. The report can miss a message that changes queues while it is built, such
+/// as a retry that becomes due. Every such change is an append, so any append during the check fails it too.
 fn check_drained(broker: &Broker) -> Result<(), BrokerError> {
     let name = &broker.settings.config.broker_name;
     let appended = appended_messages(&broker.log.store);
@@ -161,7 +162,7 @@ mod tests {
 
     #[test]
     fn commands_never_undo_a_move() {
-        use NameState::{Active, Draining, Moved, Removed};
+        use BrokerState::{Active, Draining, Moved, Removed};
         let start = |to: &str| DrainCommand::Start(DrainOptions { successor: Some(to.into()), ..Default::default() });
         for (command, expected) in [
             (start("b"), [Some(Draining), Some(Draining), Some(Moved), Some(Removed)]),
@@ -172,7 +173,7 @@ mod tests {
         ] {
             let states = [Active, Draining, Moved, Removed].map(|state| {
                 let successor = (state != Active).then(|| "b".to_owned());
-                next_state(&NameRecord { name: "a".into(), version: 1, state, successor }, &command).ok()
+                next_state(&BrokerRecord { name: "a".into(), version: 1, state, successor }, &command).ok()
             });
             assert_eq!(states, expected, "{command:?}");
         }

@@ -19,7 +19,7 @@ use crate::service::{Completion, Operation, PendingResult, Service};
 
 /// A page of ranges ends with the topic that reaches this number of queues, so that it fits into a frame.
 const MAX_RANGES_PER_PAGE: usize = 10_000;
-/// A control record has a signing key as so many hexadecimal digits between quotes.
+/// The length of a signing key in a control record, where it is a quoted string of hexadecimal digits.
 const SIGNING_KEY_DIGITS: u64 = 80;
 
 impl Service {

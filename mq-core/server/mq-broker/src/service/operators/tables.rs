@@ -397,7 +397,7 @@ impl PageRange {
         let seen = seen.and_then(|text| body::from_json::<DataVersion>("data version", text.as_bytes()).ok());
         let changed = seen.is_some_and(|seen| seen != version);
         Self {
-            from: from.filter(|_| !changed).map_or(0, size),
+            from: if changed { 0 } else { from.map_or(0, size) },
             limit: limit.map(size).filter(|limit| *limit > 0).unwrap_or(usize::MAX),
         }
     }

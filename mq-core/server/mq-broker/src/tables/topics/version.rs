@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mq_protocol::body::{DataVersion, TopicConfig, TopicConfigTable, perm};
-use mq_protocol::cluster::NameState;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::topic::is_retry_or_dead_letter;
 use serde_json::json;
 
@@ -14,7 +14,7 @@ pub(crate) struct TopicTableVersion {
     pub(super) contents: Arc<TopicTableContents>,
     /// The permissions that the broker lacks.
     pub(super) denied: u32,
-    pub(super) name_state: NameState,
+    pub(super) broker_state: BrokerState,
 }
 
 impl TopicTableVersion {
@@ -30,9 +30,9 @@ impl TopicTableVersion {
     }
 
     fn denied_for(&self, topic: &str) -> u32 {
-        match self.name_state {
-            NameState::Removed => perm::READ_WRITE,
-            NameState::Draining | NameState::Moved if !is_retry_or_dead_letter(topic) => self.denied | perm::WRITE,
+        match self.broker_state {
+            BrokerState::Removed => perm::READ_WRITE,
+            BrokerState::Draining | BrokerState::Moved if !is_retry_or_dead_letter(topic) => self.denied | perm::WRITE,
             _ => self.denied,
         }
     }
@@ -40,8 +40,9 @@ impl TopicTableVersion {
     /// Returns the topics for a name server that has the version `known`. Their permissions are limited to the
     /// broker's.
     pub(crate) fn registration(&self, known: Option<&Self>) -> TopicConfigTable {
-        let changed = self
-            .changed_since(known.filter(|known| known.denied == self.denied && known.name_state == self.name_state));
+        let changed = self.changed_since(
+            known.filter(|known| known.denied == self.denied && known.broker_state == self.broker_state),
+        );
         let limited = |topic: &TopicConfig| {
             (
                 topic.topic_name.clone(),

@@ -1,4 +1,4 @@
-//! A group follows the catalog, which the test writes as the master of another broker name would.
+//! A group follows the catalog, which the test writes as the master of another broker would.
 
 use mq_auth::{AuthenticationMode, Credentials, UserTable, UserType};
 use mq_net::TlsMode;

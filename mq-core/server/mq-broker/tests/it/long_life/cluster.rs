@@ -36,7 +36,7 @@ const FILLER_BYTES: usize = SEGMENT_BYTES as usize / 3;
 /// The time that passes at each poll while the test waits for work that the broker does at an interval.
 const TICK: Duration = Duration::from_secs(5);
 
-/// One broker name with its model, and the connection of its producer and consumers.
+/// One broker with its model, and the connection of its producer and consumers.
 pub(super) struct ShardUnderTest {
     pub(super) shard: Shard,
     pub(super) model: ShardModel,

@@ -1,4 +1,4 @@
-//! Says what the queues of one broker name have to hold, what each group has to receive, and when. It does no IO.
+//! Says what the queues of one broker have to hold, what each group has to receive, and when. It does no IO.
 //!
 //! All times are true times since the start of the test. A time that a broker measures may be wrong by the difference between
 //! the clocks that its machines had meanwhile, and by no more.

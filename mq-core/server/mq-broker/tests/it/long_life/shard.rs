@@ -1,4 +1,4 @@
-//! The machines of one broker name, and what an operator or a fault does to them. It knows no model.
+//! The machines of one broker, and what an operator or a fault does to them. It knows no model.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

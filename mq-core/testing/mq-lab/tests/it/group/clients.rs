@@ -1,4 +1,5 @@
-//! What our client and the official Java client see of a group with one broker name while its processes are killed or restarted.
+//! What our client and the official Java client see of a single replica group while its processes are killed or
+//! restarted.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -96,8 +97,7 @@ fn clients_lose_nothing_when_master_is_killed() {
     java.end().unwrap();
     let outcomes = [ours.end().unwrap(), senders[1].outcomes()];
 
-    let mut text =
-        format!("HA5. The master is killed and started again {KILLS} times; one broker name, debug builds.\n");
+    let mut text = format!("HA5. The master is killed and started again {KILLS} times; one broker, debug builds.\n");
     let bodies = bodies(&group, MESSAGES);
     for ((client, outcomes), seconds) in ["our client", "Java client"].iter().zip(&outcomes).zip(seconds) {
         let row = assert_nothing_lost(client, outcomes, &bodies);

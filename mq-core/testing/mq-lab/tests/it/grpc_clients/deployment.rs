@@ -1,4 +1,4 @@
-//! The servers of a scenario: `mq up`, or two broker names with or without nginx in front.
+//! The servers of a scenario: `mq up`, or two brokers with or without nginx in front.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -118,7 +118,7 @@ impl Deployment {
 
     pub(super) fn cluster(&mut self) -> Result<&mut NamesCluster> {
         match &mut self.brokers {
-            Brokers::One(_) => bail!("this request needs two broker names"),
+            Brokers::One(_) => bail!("this request needs two brokers"),
             Brokers::Names(cluster) => Ok(cluster),
         }
     }

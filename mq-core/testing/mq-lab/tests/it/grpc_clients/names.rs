@@ -1,4 +1,4 @@
-//! The official clients on two broker names.
+//! The official clients on two brokers.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 pub(super) struct Entry {
     pub(super) id: i64,
     pub(super) account: i64,
-    /// It was raised under the account's row lock, so it is the order of the commits.
+    /// The account's version. It is incremented under the account's row lock, so it gives the order of the commits.
     pub(super) version: i64,
 }
 

@@ -11,10 +11,10 @@ use super::service::{ACCOUNTS, HOT_ACCOUNTS, POISONED_ENTRY, PublishMethod};
 
 const NAME: &str = "ledger";
 
-/// Its calls block the thread.
+/// A database server of the ledger. Its methods block the calling thread.
 pub(super) struct LedgerDatabase {
     connection: DatabaseConnection,
-    /// The drivers need TCP. Nothing is cut.
+    /// Gives the Java, Go and Python writers a TCP port to the server's Unix socket. It cuts no connections here.
     pub(super) proxy: CuttingProxy,
     runtime: Runtime,
     pub(super) server: DatabaseServer,

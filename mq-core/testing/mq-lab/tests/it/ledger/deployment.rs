@@ -30,7 +30,7 @@ pub(super) const FIRST_QUEUES: u32 = 4;
 const MORE_QUEUES: u32 = 7;
 const WRITERS: usize = 3;
 const SDK_CONSUMERS: usize = 2;
-/// Kills can repeat the one expected dead letter, but not this often.
+/// The limit of dead letters that the test reads. It expects one, which kills can duplicate a few times.
 const MAX_DEAD_LETTERS: u32 = 1_000;
 const JAR: &str = "target/java-clients/java-clients.jar";
 
@@ -47,7 +47,7 @@ pub(super) enum Fault {
     KillMaster(&'static str),
     AddQueues,
     AddBroker(&'static str),
-    /// Drains and removes a name, while its master and its successor's are killed.
+    /// Drains and removes a broker. Its master and the successor's master are killed during the drain.
     RemoveBroker {
         name: &'static str,
         successor: &'static str,
@@ -70,10 +70,10 @@ pub(super) struct Deployment {
     sdk_consumers: Vec<ServiceProcess>,
     java_consumer: ServiceProcess,
     pub(super) cluster: NamesCluster,
-    /// The broker names that are not removed.
+    /// The brokers that are not removed.
     pub(super) names: Vec<&'static str>,
     pub(super) database: LedgerDatabase,
-    /// It has its own server, so that the writers continue during its outage.
+    /// The consumers have their own database server, so that the writers continue during its outage.
     pub(super) consumer_database: LedgerDatabase,
 }
 

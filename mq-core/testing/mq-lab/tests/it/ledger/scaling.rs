@@ -27,13 +27,13 @@ fn effects_match_rows_while_a_group_is_replaced() {
         KillSdkConsumer,
         KillWriter,
         RemoveBroker { name: BROKER_A, successor: BROKER_C },
-        // The new writers find the homes of their keys on a name that they have never seen.
+        // The restarted writers must find the order keys that the drain has moved to another broker.
         KillWriter,
         KillDriver,
         KillDriver,
         KillDriver,
         KillMaster(BROKER_C),
-        // Its dead letter would have prevented the removal.
+        // The outage comes last, because it produces a dead letter, which would block the broker's removal.
         DatabaseOutage,
     ];
     let transactions = if CaseSampling::from_env() == CaseSampling::Full { 4_000 } else { 2_000 };

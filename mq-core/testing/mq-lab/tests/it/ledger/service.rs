@@ -28,7 +28,7 @@ const DEADLINE: Duration = Duration::from_secs(2);
 pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 /// The consumers' database rejects the effect of the entry with this id.
 pub(super) const POISONED_ENTRY: i64 = 0;
-/// No handler of the SDK's default concurrency waits for a connection while the database is up.
+/// The consumers' pool has a connection for each handler at the SDK's default concurrency.
 const CONSUMER_CONNECTIONS: u32 = 20;
 const POOL_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RETRIES: u32 = 1;
@@ -37,7 +37,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// An outage of this length outlasts all attempts of a message, even if each one waits for the pool's timeout.
 pub(super) const OUTAGE: Duration = POOL_TIMEOUT.saturating_add(RETRY_DELAY).saturating_mul(MAX_RETRIES + 1);
 const OPTIONS_VARIABLE: &str = "LEDGER_SERVICE";
-/// It begins with a line break, because the test harness may have begun a line.
+/// What a service prints once it is ready. The line break ends any line that the test harness has begun.
 const READY: &str = "\nready";
 
 type Producer = TxnProducer<DatabaseConnection>;

@@ -22,7 +22,7 @@ use crate::group::clients::QUICK_CHECKS;
 const SHARDS: u32 = 4;
 /// With few accounts, each has a long order of commits.
 const ACCOUNTS_PER_SHARD: u32 = 8;
-/// It is in shard 0, and no random booking waits for its lock.
+/// An account in shard 0 that random bookings never use, so holding its lock blocks none of them.
 const SPARE_ACCOUNT: u32 = SHARDS * ACCOUNTS_PER_SHARD;
 const CONCURRENT_BOOKINGS: u32 = 2 * SHARDS;
 /// Each shard commits this many transactions before the kill, and again after the restart.

@@ -12,7 +12,7 @@ use mq_testkit::scaling::drain_report;
 use super::TOPIC;
 
 const TIMERS: u64 = 200;
-/// No test lasts this long.
+/// The delay is longer than any test, so the timers never fire.
 const DELAY: Duration = Duration::from_secs(2 * 3_600);
 
 pub(super) fn send(cluster: &NamesCluster) -> Result<()> {
@@ -27,7 +27,7 @@ pub(super) fn send(cluster: &NamesCluster) -> Result<()> {
     })
 }
 
-/// Waits until each of these names has timers, and together they have as many as [`send`] has sent.
+/// Waits until each of these brokers has timers, and together they have as many as [`send`] has sent.
 pub(super) fn wait_for_all(cluster: &NamesCluster, names: &[&str]) -> Result<()> {
     let count = |name: &&str| anyhow::Ok(drain_report(cluster, name)?.count(RemainderKind::Timers));
     Ok(try_eventually_blocking(format!("{names:?} share {TIMERS} timers"), || -> Result<()> {

@@ -1,4 +1,4 @@
-// One broker name: its store and replicas, its settings, and its raw statistics.
+// One broker: its store and replicas, its settings, and its raw statistics.
 import { Loaded, Page, useText } from "@checkback/ui";
 import { type Api, api, type Table, useResponse } from "../../api/client";
 import { useQuery } from "../../ui/address";

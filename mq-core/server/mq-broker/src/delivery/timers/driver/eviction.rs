@@ -52,7 +52,7 @@ impl TimerDriver {
     pub(super) fn evict_marked(&mut self, slots: &[UnixMillis]) -> Result<(), TimerDriverError> {
         self.is_rolling = true;
         let evicted = slots.iter().try_for_each(|slot| -> Result<(), TimerDriverError> {
-            // The place of a slot that this node lacks may belong to another time.
+            // The wheel is circular, so if this node lacks the slot, its position may hold the timers of another time.
             let chain = self.timers.index.lock().walk(*slot, |_| ())?;
             if chain.is_some() { self.evict(*slot) } else { Ok(()) }
         });

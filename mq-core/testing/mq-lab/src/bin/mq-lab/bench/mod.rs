@@ -50,7 +50,7 @@ enum BenchSubcommand {
     RateConsumer { name_server: String },
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
-    /// Measures several broker names: their CPU time, forwarding, an add, a drain and a dead name, with their goals.
+    /// Measures several brokers: their CPU time, forwarding, an add, a drain and a dead broker, with their goals.
     Names(names::NamesBenchOptions),
 }
 

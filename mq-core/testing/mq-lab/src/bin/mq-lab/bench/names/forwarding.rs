@@ -35,7 +35,7 @@ impl ForwardingPath {
 
 pub(super) fn compare(options: &NamesBenchOptions) -> Result<Vec<Measurement>> {
     let cluster = start_cluster(NamesOptions { replicas: 0, ..replica_groups(2) })?;
-    // A name that is not writable has to forward every send.
+    // A broker that is not writable has to forward every send.
     cluster.mq(&["admin", "broker", "stop-writes", BROKER_A])?;
     let ours = ForwardingPath {
         entry: cluster.master(BROKER_A)?,

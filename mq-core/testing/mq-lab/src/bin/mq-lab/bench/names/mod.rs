@@ -1,4 +1,4 @@
-//! `names`: what several broker names cost, and what producers see while one is added, drained or dead. The servers use
+//! `names`: what several brokers cost, and what producers see while one is added, drained or dead. The servers use
 //! SYNC_FLUSH, and keep their files in `$TMPDIR`.
 
 mod capacity;
@@ -23,7 +23,7 @@ const TOPIC: &str = "bench-names";
 const QUEUES: u32 = 4;
 const FIVE_NAMES: [&str; 5] = [BROKER_A, BROKER_B, BROKER_C, "broker-d", "broker-e"];
 const WARMUP: Duration = Duration::from_secs(1);
-/// Producers have this long to avoid a dead name.
+/// Producers have this long to avoid a dead broker.
 const RECOVERY_TIME: Duration = Duration::from_secs(2);
 /// Transactions a second during the add and the drain. The consumer has to keep up with them.
 const SCALING_RATE: u64 = 200;
@@ -47,7 +47,7 @@ pub(crate) struct NamesBenchOptions {
     /// Seconds of load before Apache's first run, in which its JVMs compile.
     #[arg(long, default_value_t = 40.0)]
     warmup: f64,
-    /// Transactions a second for each name, when five names are compared with one.
+    /// Transactions a second for each broker, when five brokers are compared with one.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     rate: u64,
     /// Measures one part [default: all].
@@ -96,7 +96,7 @@ fn process_ids(cluster: &NamesCluster, names: &[&str]) -> Vec<u32> {
     names.iter().flat_map(|name| cluster.process_ids(name)).collect()
 }
 
-/// Name servers are not counted, because sharing their idle time would favour the five names.
+/// Name servers are not counted, because sharing their idle time would favour the five brokers.
 fn five_names(options: &NamesBenchOptions) -> Result<Vec<Measurement>> {
     let clusters = [
         (&FIVE_NAMES[..], start_cluster(replica_groups(FIVE_NAMES.len()))?),
@@ -117,10 +117,10 @@ fn five_names(options: &NamesBenchOptions) -> Result<Vec<Measurement>> {
         rates[index].push(rate / names.len() as f64);
     }
     Ok(vec![
-        Measurement::paired("µs of all replicas' CPU per transaction, five names beside one", &cpu_us[0], &cpu_us[1])
+        Measurement::paired("µs of all replicas' CPU per transaction, five brokers beside one", &cpu_us[0], &cpu_us[1])
             .with_goal(Goal::RatioAtMost(1.15)),
-        // The comparison is valid only if the machine sustains the load of five names.
-        Measurement::paired("transactions/s for each name, five names beside one", &rates[0], &rates[1])
+        // The comparison is valid only if the machine sustains the load of five brokers.
+        Measurement::paired("transactions/s for each broker, five brokers beside one", &rates[0], &rates[1])
             .with_goal(Goal::RatioAtLeast(0.95)),
     ])
 }
@@ -155,9 +155,9 @@ fn dead_name(options: &NamesBenchOptions) -> Result<Vec<Measurement>> {
     sleep(RECOVERY_TIME);
     let after = load.measure_rate(options.seconds);
     Ok(vec![
-        Measurement::new("one of three names is dead: transactions/s after 2 s, beside before", after)
+        Measurement::new("one of three brokers is dead: transactions/s after 2 s, beside before", after)
             .with_reference(before)
             .with_goal(Goal::RatioAtLeast(0.9)),
-        Measurement::new("one of three names is dead: failed transactions", load.finish()?.failed as f64),
+        Measurement::new("one of three brokers is dead: failed transactions", load.finish()?.failed as f64),
     ])
 }

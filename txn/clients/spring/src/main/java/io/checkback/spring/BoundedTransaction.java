@@ -31,11 +31,11 @@ final class BoundedTransaction {
 
     private final Database database;
     private final Thread owner = Thread.currentThread();
-    /** Null until it is known, and once it may be back in the pool. */
+    /** The transaction's connection. Null before it is taken, and once it may be back in the pool. */
     private volatile Connection connection;
-    /** Null unless the connection has the inbox's network timeout. */
+    /** The network timeout to restore. Null unless the inbox has replaced it with its own. */
     private Integer originalTimeoutMs;
-    /** Spring replaces this exception if the rollback fails, too. */
+    /** What the transaction's body threw. It is kept because Spring throws another exception if the rollback fails. */
     private RuntimeException workFailure;
     private Runnable stopWatchdog = () -> {};
     private Runnable onLoss = () -> {};
@@ -59,13 +59,13 @@ final class BoundedTransaction {
         onLoss = action;
     }
 
-    /** Aborts the connection if the owner waits for a response on which the server is not working. */
+    /** Starts a watchdog that aborts the connection if its thread waits for a response while the server is idle or gone. */
     void watch(BooleanSupplier isServerWorking) {
         stopWatchdog = Background.repeat(WATCH_INTERVAL_MS, () -> {
             if (!isOwnerInDriver() || isServerWorking.getAsBoolean()) {
                 return;
             }
-            // The owner may be waiting for another connection. A ping waits only behind a statement on this one.
+            // The thread may be blocked on a different connection. The ping hangs only if this one is blocked.
             if (!Background.succeedsWithin(WATCH_INTERVAL_MS, this::ping) && !isServerWorking.getAsBoolean()) {
                 wasSilent = true;
                 abort();
@@ -112,7 +112,10 @@ final class BoundedTransaction {
         }
     }
 
-    /** A lazy proxy connects here, and its router may choose a replica unless it sees a transaction. */
+    /**
+     * Sets the network timeout, which makes a lazy proxy connect. The transaction is marked active meanwhile, because a
+     * routing DataSource may otherwise choose a replica.
+     */
     private void limitBeforeBegin(Connection taken) {
         TransactionSynchronizationManager.setActualTransactionActive(true);
         try {
@@ -148,7 +151,10 @@ final class BoundedTransaction {
         }
     }
 
-    /** The pool's other connections lead to the same silent or read-only server, and new ones may reach its successor. */
+    /**
+     * Evicts Hikari's connections if the server is unreachable or read-only. They all lead to that server, whereas new
+     * connections may reach the new primary.
+     */
     private void discardIfUnusable(RuntimeException failure) throws SQLException {
         if (wasSilent || (SqlErrors.isUnreachable(failure) && connection != null && connection.isClosed())) {
             onLoss.run();
@@ -189,7 +195,7 @@ final class BoundedTransaction {
         void run() throws SQLException;
     }
 
-    /** These calls fail on a closed connection, and on a wrapper that lacks them. Neither changes the outcome. */
+    /** Runs an optional JDBC call, and only logs its failure. The connection may be closed, or may not support the call. */
     private static void attempt(JdbcCall call) {
         try {
             call.run();

@@ -10,7 +10,7 @@ import org.apache.rocketmq.common.MixAll;
 /** Keeps a consumer in its group while it reaches its database. Otherwise the other members take over its queues. */
 final class GroupMembership {
     private static final Log LOG = LogFactory.getLog(GroupMembership.class);
-    /** A shorter outage is not worth a rebalance. */
+    /** The consumer leaves its group after a database outage of this length. A shorter one is not worth a rebalance. */
     private static final long LEAVE_AFTER_MS = 10_000;
     private static final long UNHEALTHY_AFTER_MS = 3_000;
     private static final long PROBE_TIMEOUT_MS = 3_000;
@@ -50,7 +50,7 @@ final class GroupMembership {
         isClosed = true;
     }
 
-    /** One thread calls this every second. */
+    /** Leaves the group during a long database outage, and rejoins after it. One thread calls this every second. */
     void update() {
         try {
             var current = outage.get();
@@ -90,7 +90,7 @@ final class GroupMembership {
         }
         var client = consumer.getmQClientFactory();
         if (hasLeft) {
-            // A queue that a late rebalance has added would never be pulled.
+            // A rebalance may have assigned queues after the consumer left. They would never be pulled, so drop them.
             consumer.getRebalanceImpl().destroy();
             client.registerConsumer(consumer.groupName(), consumer);
             hasLeft = false;

@@ -42,9 +42,12 @@ final class HalfSender implements CheckForbiddenHook {
 
     private final DefaultMQProducer producer;
     private final DefaultMQProducerImpl client;
-    /** The broker names that are known to run Checkback's broker. */
-    private final Set<String> verifiedNames = ConcurrentHashMap.newKeySet();
-    /** Maps the broker name of a home to the name that last accepted its messages. They differ after a drain. */
+    /** The brokers that are known to run Checkback rather than Apache RocketMQ. */
+    private final Set<String> verifiedBrokers = ConcurrentHashMap.newKeySet();
+    /**
+     * Maps the broker in an order key's home (its original queue) to the broker that last accepted its messages. For
+     * example, broker-a maps to broker-b after broker-a was drained into it.
+     */
     private final Map<String, String> owners = new ConcurrentHashMap<>();
 
     @SuppressWarnings("deprecation") // The producer has no other access to its hooks and routes.
@@ -66,10 +69,10 @@ final class HalfSender implements CheckForbiddenHook {
             requireStored(producer.send(message));
             return;
         }
-        var homeName = home.substring(0, home.lastIndexOf(':'));
+        var homeBroker = home.substring(0, home.lastIndexOf(':'));
         long start = System.nanoTime();
         var rejections = new ArrayList<String>();
-        while (!sendToOwner(message, homeName, rejections)) {
+        while (!sendToOwner(message, homeBroker, rejections)) {
             var reasons = String.join("; ", rejections);
             if (!reasons.contains(MOVING) || System.nanoTime() - start > MOVING_TIMEOUT.toNanos()) {
                 throw new CheckbackException("no broker accepts the order key's home " + home + ": " + reasons);
@@ -79,19 +82,19 @@ final class HalfSender implements CheckForbiddenHook {
         }
     }
 
-    /** Only the owner of a home accepts its messages, so it is safe to try every name. */
-    private boolean sendToOwner(Message message, String homeName, List<String> rejections)
+    /** Tries the expected broker, and then all others. That is safe, because only the queue's owner accepts the message. */
+    private boolean sendToOwner(Message message, String homeBroker, List<String> rejections)
             throws RemotingException, InterruptedException {
-        var expected = owners.getOrDefault(homeName, homeName);
+        var expected = owners.getOrDefault(homeBroker, homeBroker);
         var triedAddress = masterAddress(expected);
-        if (sendToName(message, expected, rejections)) {
+        if (sendToBroker(message, expected, rejections)) {
             return true;
         }
-        for (var name : refreshReadableNames(message.getTopic())) {
-            // The old route may have lacked the expected name, or its new master.
+        for (var name : refreshReadableBrokers(message.getTopic())) {
+            // The expected broker is tried again if the refreshed route has a new address for its master.
             boolean wasTried = name.equals(expected) && Objects.equals(masterAddress(name), triedAddress);
-            if (!wasTried && sendToName(message, name, rejections)) {
-                owners.put(homeName, name);
+            if (!wasTried && sendToBroker(message, name, rejections)) {
+                owners.put(homeBroker, name);
                 return true;
             }
         }
@@ -102,10 +105,10 @@ final class HalfSender implements CheckForbiddenHook {
         return client.getMqClientFactory().findBrokerAddressInPublish(name);
     }
 
-    private boolean sendToName(Message message, String name, List<String> rejections)
+    private boolean sendToBroker(Message message, String name, List<String> rejections)
             throws RemotingException, InterruptedException {
         try {
-            // The broker takes the queue from the home.
+            // Queue 0 is a placeholder: the broker reads the real queue from the property CHECKBACK_HOME.
             requireStored(producer.send(message, new MessageQueue(message.getTopic(), name, 0)));
             return true;
         } catch (MQBrokerException | MQClientException | RemotingConnectException rejection) {
@@ -114,12 +117,12 @@ final class HalfSender implements CheckForbiddenHook {
             return false;
         } catch (RemotingException unanswered) {
             // The message may be stored, so it is not sent again. The next one must find a new master.
-            refreshReadableNames(message.getTopic());
+            refreshReadableBrokers(message.getTopic());
             throw unanswered;
         }
     }
 
-    private List<String> refreshReadableNames(String topic) {
+    private List<String> refreshReadableBrokers(String topic) {
         var instance = client.getMqClientFactory();
         try {
             instance.updateTopicRouteInfoFromNameServer(topic);
@@ -153,7 +156,7 @@ final class HalfSender implements CheckForbiddenHook {
         var properties = attempt.getMessage().getProperties();
         var name = attempt.getMq().getBrokerName();
         boolean needsCheckback = properties.containsKey(Messages.DELAY_MS) || properties.containsKey(Messages.HOME);
-        if (!needsCheckback || verifiedNames.contains(name)) {
+        if (!needsCheckback || verifiedBrokers.contains(name)) {
             return;
         }
         var response = requestClusterView(attempt.getBrokerAddr());
@@ -164,7 +167,7 @@ final class HalfSender implements CheckForbiddenHook {
         if (response.getCode() != ResponseCode.SUCCESS) {
             throw new MQClientException(response.getCode(), response.getRemark());
         }
-        verifiedNames.add(name);
+        verifiedBrokers.add(name);
     }
 
     private RemotingCommand requestClusterView(String address) throws MQClientException {

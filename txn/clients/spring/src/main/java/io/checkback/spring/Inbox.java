@@ -32,7 +32,7 @@ public class Inbox {
     /** Finds a row only if the message must be rejected. */
     private static final String SELECT_HORIZON = ON_PRIMARY + "SELECT horizon_ms FROM checkback_inbox_horizon"
             + " WHERE consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?";
-    /** A message that was born this close to the present is after every horizon, so its delivery needs no query. */
+    /** Cleanup cannot have deleted the row of a message that is younger than this, so the horizon is not queried. */
     private static final long RECENT_MS = 3_600_000;
     /** Changes nothing, but fails on a read-only server. */
     private static final String PROBE = "UPDATE checkback_inbox SET born_ms = 0 WHERE consumer_group = ''";
@@ -46,7 +46,7 @@ public class Inbox {
     private final TransactionTemplate transaction;
     /** Null if the database has no shards. */
     private final ShardRouter router;
-    /** Null if the DataSource chooses. */
+    /** The shard that was passed to {@link #onShard}, or null if the DataSource chooses the database. */
     private final String shard;
 
     /** Creates an inbox in the database of a JDBC or JPA transaction manager. */
@@ -219,7 +219,7 @@ public class Inbox {
         var cause = isNew ? "its transaction did not commit" : "the database is not durable; set fsync = on";
         try {
             if (inOwnTransaction(() -> requireRow(row, cause)) < row.bornMs()) {
-                // The row must stay until the horizon has passed this younger copy, too.
+                // A resent message has a later born time. Keep the row until that duplicate has expired, too.
                 inOwnTransaction(() -> {
                     database.jdbc().update(RAISE_BORN, row.bornAndPrimaryKey());
                     return requireRow(row, "its row has just been deleted");
@@ -251,7 +251,10 @@ public class Inbox {
         return transaction.getTransactionManager();
     }
 
-    /** Runs after the insert: a cleaner that made room for it has raised the horizon before. */
+    /**
+     * Rejects a message that is older than the horizon, because cleanup may have deleted its row. Call it after the insert:
+     * cleanup raises the horizon before it deletes, so the check then misses no deletion.
+     */
     private void requireRemembered(InboxRow row) {
         long nowMs = System.currentTimeMillis();
         if (Math.abs(nowMs - row.bornMsOr(nowMs)) < RECENT_MS) {

@@ -32,7 +32,7 @@ class InboxPushConsumer extends DefaultMQPushConsumer {
     private final CountDownLatch stopping = new CountDownLatch(1);
     final GroupMembership membership = new GroupMembership(defaultMQPushConsumerImpl);
     final StuckMessages stuckMessages = new StuckMessages(defaultMQPushConsumerImpl);
-    /** Null except during a start without a name server. */
+    /** The subscriptions that are hidden from the client while it starts without a name server. Otherwise null. */
     private Map<String, SubscriptionData> withheldSubscriptions;
     private volatile Runnable stopMembershipUpdates = () -> {};
 

@@ -76,7 +76,10 @@ final class JpaSessions {
         }
     }
 
-    /** JPA bypasses the handler's connection, and defers a write until its routing key is gone. */
+    /**
+     * Rejects persist, merge and remove if the routing key selects another database. HandlerConnection cannot detect these
+     * writes: JPA bypasses it, and sends the SQL only after the key has been reset.
+     */
     private EntityManager guard(EntityManager entities) {
         if (!(TransactionSynchronizationManager.getResource(transactions.getDataSource()) instanceof HandlerConnection handler)) {
             return entities;

@@ -13,7 +13,7 @@ final class OrderRow {
             "INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES (?, ?, ?, ?)";
     private static final String LOCK_POSTGRESQL = INSERT + " ON CONFLICT (producer_group, topic, order_key)"
             + " DO UPDATE SET home = checkback_order.home RETURNING last_tx_id, home";
-    /** MariaDB would reject a row that has changed since the transaction's snapshot. Others see a comment. */
+    /** Keeps MariaDB from rejecting a row that changed after the transaction's snapshot. Other databases ignore it. */
     private static final String LATEST_ROW = "/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ ";
     private static final String LOCK_MYSQL = LATEST_ROW + INSERT + " ON DUPLICATE KEY UPDATE home = home";
     private static final String SELECT_MYSQL =

@@ -61,7 +61,7 @@ final class ShardWrites implements TransactionSynchronization {
         add(shard);
     }
 
-    /** The application may have caught the rejection of a write. */
+    /** Checks the shards again, because the application may have caught the exception that rejected a write. */
     @Override
     public void beforeCommit(boolean readOnly) {
         requireOneShardIfPinned();

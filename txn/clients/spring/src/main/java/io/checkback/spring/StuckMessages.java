@@ -20,7 +20,7 @@ import org.springframework.core.NestedExceptionUtils;
 
 /** The failing message of each queue of an ordered consumer, for {@code mq admin group stuck}. */
 final class StuckMessages {
-    /** These two keep the report small when all queues fail. */
+    /** The limits on messages and error length keep the report small when all queues fail. */
     private static final int MAX_REPORTED = 100;
     private static final int MAX_ERROR_CHARS = 1_000;
 
@@ -77,7 +77,7 @@ final class StuckMessages {
         remoting.registerProcessor(RequestCode.GET_CONSUMER_RUNNING_INFO, processor, null);
     }
 
-    /** A rebalance or a skip drops the queue's assignment. */
+    /** Returns the failures, after removing those whose queue was dropped by a rebalance or an operator's skip. */
     private Map<MessageQueue, Failure> current() {
         failures.values().removeIf(failure -> failure.assignment() == null || failure.assignment().isDropped());
         return failures;
