@@ -62,7 +62,13 @@ impl PushConsumerInner {
     }
 
     async fn rebalance_topic(self: &Arc<Self>, topic: &str) -> bool {
-        match self.assignment(topic).await {
+        let assignment = tokio::select! {
+            biased;
+            // A late assignment would lock queues after the shutdown has released them.
+            () = self.stop.cancelled() => return false,
+            assignment = self.assignment(topic) => assignment,
+        };
+        match assignment {
             Ok(Some(assignment)) => self.apply_assignment(topic, assignment).await,
             Ok(None) => false,
             Err(error) => {
