@@ -109,7 +109,7 @@ pub(crate) struct NamesrvOptions {
     /// The address to listen on.
     #[arg(long, default_value = "127.0.0.1")]
     pub(crate) bind: Host,
-    /// The file that keeps the key-value configuration [default: kept in memory only].
+    /// The file that keeps the key-value configuration [default: in the directory of --controller, or else in memory only].
     #[arg(long, value_name = "FILE")]
     pub(crate) kv_config: Option<PathBuf>,
     /// Also run a node of the controller, which elects the masters of replica groups. It keeps its file in this directory.

@@ -56,8 +56,9 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
     let tls_mode = security.tls_mode();
     let Security { authentication, tls } = security;
     let http2 = Some(name_server_handler(tls.clone()));
+    let default_kv_config = options.controller.as_ref().map(|directory| directory.join("kvConfig.json"));
     let config = NamesrvConfig {
-        kv_config_path: options.kv_config.clone(),
+        kv_config_path: options.kv_config.clone().or(default_kv_config),
         controller,
         http2,
         authentication,

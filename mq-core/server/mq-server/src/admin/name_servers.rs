@@ -14,7 +14,7 @@ pub(super) enum NamesrvSubcommand {
         /// Only keys that contain this.
         filter: Option<String>,
     },
-    /// Changes settings of every name server. They are kept for the next start.
+    /// Changes settings of every name server. A name server with --controller or --kv-config keeps them for its next start.
     Set {
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = parse_key_value)]
         settings: Vec<(String, String)>,

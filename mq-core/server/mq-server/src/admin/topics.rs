@@ -177,6 +177,9 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
         }
         TopicSubcommand::Order { topic, set, spread, .. } if set.is_some() || *spread => {
             let order = Box::pin(admin.place_keys(topic, set.as_deref())).await?;
+            if set.is_some() {
+                warn_of_ineffective_order(admin).await;
+            }
             Ok(OutputTable::done(format!("topic {topic} is ordered: {order}")))
         }
         TopicSubcommand::Order { topic, delete: true, .. } => {
@@ -279,6 +282,21 @@ async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
         ]);
     }
     Ok(table.remark(health::missing_masters_warning(admin).await?.unwrap_or_default()))
+}
+
+/// Warns of name servers that hide a static order from clients, or would forget it. That is no error, because gRPC
+/// clients do not need it. The order is already set, so a failed query is ignored.
+async fn warn_of_ineffective_order(admin: &Admin) {
+    for (address, settings) in admin.name_server_settings().await.unwrap_or_default() {
+        if settings.get("orderMessageEnable").is_some_and(|value| value == "false") {
+            eprintln!(
+                "warning: remoting clients of {address} ignore this order; run `mq admin namesrv set orderMessageEnable=true`"
+            );
+        }
+        if !settings.contains_key("configStorePath") {
+            eprintln!("warning: name server {address} forgets this order when it restarts; start it with --kv-config");
+        }
+    }
 }
 
 async fn status(admin: &Admin, topic: &str) -> Result<OutputTable> {
