@@ -123,6 +123,13 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     print_rows("lost", &lost)?;
     print_rows("phantom", &phantoms)?;
     ensure_complete(born.start, horizon, &found.expired, &removed)?;
+    if !lost.is_empty() && !ignore_removed.is_empty() {
+        writeln!(
+            std::io::stderr(),
+            "Check that the drain of {} ended before --since. Otherwise messages that it delivered are listed as lost.",
+            ignore_removed.join(", ")
+        )?;
+    }
     let brokers: Vec<&str> = masters.iter().map(|master| master.name.as_str()).collect();
     writeln!(
         std::io::stderr(),

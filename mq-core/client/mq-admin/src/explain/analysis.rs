@@ -189,7 +189,8 @@ impl ExplanationBuilder<'_> {
         let why = format!(
             "no half message and no message of {} has the key. Only a whole key is found, not a shortened one. If the \
              key is whole, its message was never sent, waits in an outbox, lacks this key (KEYS), or has expired. \
-             It may also be on a removed broker, or in a topic on which your user lacks the permission Get",
+             It may also have been lost in a restore, or be on a removed broker, or in a topic on which your \
+             user lacks the permission Get",
             if topics.is_empty() { "any topic" } else { topics.as_str() }
         );
         self.add_missing(

@@ -43,7 +43,8 @@ pub struct ReplicaRepairContribution {
 impl fmt::Display for ReplicaRepairContribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, address, ranges, within: Range { start, end } } = self;
-        write!(f, "{ranges} ranges were fetched from replica {replica} at {address}, within log offsets {start}..{end}")
+        let noun = if *ranges == 1 { "range was" } else { "ranges were" };
+        write!(f, "{ranges} {noun} fetched from replica {replica} at {address}, within log offsets {start}..{end}")
     }
 }
 

@@ -88,9 +88,13 @@ async fn wait_until_drained(admin: &Admin, name: &str) -> Result<()> {
     loop {
         let line = match admin.drain_report(name).await {
             Ok(report) if report.is_drained() => return Ok(()),
-            Ok(report) => {
+            Ok(mut report) => {
                 ensure!(report.record.state != BrokerState::Active, "the drain of {name} was cancelled");
                 reported_at = Instant::now();
+                for row in report.remaining.iter_mut().filter(|row| row.kind == RemainderKind::StaleRoutes) {
+                    // An exact countdown would print a line every second.
+                    row.count = row.count.next_multiple_of(10);
+                }
                 progress(&report)
             }
             Err(error) if error.is_denied() || reported_at.elapsed() >= OUTAGE_TIMEOUT => {
@@ -143,7 +147,7 @@ async fn list_grpc_clients(admin: &Admin, name: &str) {
         && !report.grpc_clients.is_empty()
     {
         eprintln!(
-            "These gRPC clients are connected to {name}. Add another broker to their endpoints, or they stop working:"
+            "These gRPC clients are connected to {name}. Any whose configured endpoints lead only to it will stop working:"
         );
         for client in &report.grpc_clients {
             eprintln!("  {}", client.escape_debug());

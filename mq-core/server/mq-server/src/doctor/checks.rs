@@ -301,7 +301,7 @@ fn lag(lags: &[ConsumerLag], throttles: &BTreeMap<String, GroupRateStatus>) -> V
         })
         .collect();
     if far.is_empty() {
-        let found = format!("no group of {} is more than {LAG_WARNING_THRESHOLD} messages behind", lags.len());
+        let found = format!("no group is more than {LAG_WARNING_THRESHOLD} messages behind");
         return vec![CheckResult::ok("consumers", found)];
     }
     far

@@ -25,7 +25,7 @@ fn running_broker_is_detected_by_its_lock_and_ports() {
     };
     assert_eq!(verdict("store", "is open in another process"), Some("WARN".into()), "{output}");
     assert_eq!(verdict("port", &format!("{port} for the broker is in use")), Some("WARN".into()), "{output}");
-    assert_eq!(verdict("consumers", "no group of 0 is more than"), Some("OK".into()), "{output}");
+    assert_eq!(verdict("consumers", "no group is more than"), Some("OK".into()), "{output}");
     assert!(verdict("fdatasync", "4 KiB in").is_some(), "{output}");
     let narrow = render_at_width(100, &arguments[..7]);
     assert!(narrow.contains("fdatasync") && narrow.lines().all(|line| line.chars().count() <= 100), "{narrow}");
@@ -84,9 +84,6 @@ fn doctor_asks_named_name_servers_and_checks_no_port_for_them() {
     let names = running.address("name server").to_string();
     let store = directory.path().join("store");
     let (_, output, error) = run_mq(&["doctor", "--store", store.to_str().unwrap(), "--port", "0", "-n", &names]);
-    assert!(
-        output.contains("no group of 0 is more than") && !output.contains("for the name server"),
-        "{output}{error}"
-    );
+    assert!(output.contains("no group is more than") && !output.contains("for the name server"), "{output}{error}");
     assert!(running.stop().success());
 }

@@ -77,7 +77,8 @@ impl ExplanationBuilder<'_> {
                 RetryState::Ready if retry.number < 2 => (format!("an operator has sent it to {group} again"), None),
                 RetryState::Ready => (format!("{group} failed it; try {} is on its way", retry.number), None),
             };
-            return self.undelivered(message, facts, due, why, format!("`mq admin group status {group}`"));
+            let fix = format!("read the consumer's log, or `mq admin group status {group}`");
+            return self.undelivered(message, facts, due, why, fix);
         }
         if let Some(filter) = &facts.excluded_by {
             let what = format!("not for {group}, which subscribes to {filter}");

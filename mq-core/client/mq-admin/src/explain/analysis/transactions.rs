@@ -100,7 +100,7 @@ impl ExplanationBuilder<'_> {
             history.iter().filter(|event| event.what != TxnEvent::SENT && !event.what.starts_with(TxnEvent::PARKED));
         let events: Vec<&TxnEvent> = events.filter(|event| !is_by_successor(event)).collect();
         for alike in events.chunk_by(|one, next| (&one.what, &one.by) == (&next.what, &next.by)) {
-            let times = if alike.len() > 1 { format!(", {} times since", alike.len()) } else { String::new() };
+            let times = if alike.len() > 1 { format!(", {} times in a row", alike.len()) } else { String::new() };
             let actor = actor(alike[0], group).map(|actor| format!("{actor} ")).unwrap_or_default();
             let what = format!("{actor}{}{times}", alike[0].what);
             let stage = if is_by_operator(alike[0]) { Stage::Operator } else { Stage::Check };
@@ -147,7 +147,7 @@ impl ExplanationBuilder<'_> {
                 Some(_) => format!("no client of producer group {group} responded"),
                 None => format!("no client of producer group {group} responded with a verdict"),
             };
-            (why, "once the group knows")
+            (why, "once the producer can give a verdict")
         };
         let after = checks.filter(|checks| *checks > 0).map(|checks| format!(" after {}", checked(checks, None)));
         let why = format!("parked{}: {why}", after.unwrap_or_default());

@@ -134,7 +134,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             Some((
                 Stage::Verdict,
                 "parked after 3 checks: no client of producer group shop responded",
-                "once the group knows: `mq admin txn resume p3`",
+                "once the producer can give a verdict: `mq admin txn resume p3`",
             )),
         ),
         (

@@ -82,7 +82,7 @@ fn repeated_events_are_one_step() {
     history.splice(0..0, (1..=19).map(|n| nobody(10_000 + n)));
     let checks = analyze(&facts).timeline.into_iter().filter(|step| step.stage == Stage::Check);
     let checks: Vec<String> = checks.map(|step| step.what).collect();
-    assert_eq!(checks, ["no producer connected, 19 times since", "shop was sent check 1"]);
+    assert_eq!(checks, ["no producer connected, 19 times in a row", "shop was sent check 1"]);
 }
 
 #[test]
