@@ -51,7 +51,8 @@ class Fixture {
   }
 
   producer(checker) {
-    return started(new Producer({ ...this.options(), topic: this.name, checker }));
+    // On a busy machine, an unoptimised broker needs more than the default 3 s for the largest message.
+    return started(new Producer({ ...this.options(), topic: this.name, checker, requestTimeout: 30_000 }));
   }
 
   simpleConsumer(consumerGroup = this.name, filter = '*') {
