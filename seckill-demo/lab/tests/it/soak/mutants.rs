@@ -60,10 +60,15 @@ const MUTANTS: [Mutant; 9] = [
         }],
         found: "ms, and closed as unpaid",
     },
-    // The shop retries a refund until it has a response. The gateway pays for each request.
+    // The shop retries a refund until it has a response. The gateway pays for each request. A kill seldom loses both
+    // the response and the callback, so this gateway loses all refund callbacks and a quarter of its first responses.
     Mutant {
         name: "RefundSentTwice",
         edits: &[SourceEdit {
+            file: CHARGES,
+            code: "let unacknowledged: Option<i64> = None;",
+            change: "let unacknowledged = if MUTANT { Some(now_ms) } else { None };",
+        }, SourceEdit {
             file: CHARGES,
             code: "self.for_payment(pay_id).await
     }
@@ -74,6 +79,8 @@ const MUTANTS: [Mutant; 9] = [
             let [id, pay_id] = [(); 2].map(|()| Uuid::now_v7().to_string());
             let again = Model { id, pay_id, acknowledged_ms: Some(now_ms), ..charge };
             database::insert_all::<ActiveModel>(&self.db, vec![again]).await?;
+        } else if MUTANT && pay_id.ends_with(['0', '1', '2', '3']) {
+            return Err(DbErr::Custom(\"the response is lost\".into()).into());
         }
         CODE",
         }],
