@@ -37,6 +37,7 @@ pub(crate) const NO_CALLBACKS: GatewayFaultPlan = GatewayFaultPlan {
     hang_charges: 0,
     reject_refunds: 0,
     hang_refunds: 0,
+    hide_refunds: 0,
     reject_cancellations: 0,
     lose_callbacks: u32::MAX,
     repeat_callbacks: 0,

@@ -174,12 +174,20 @@ impl ChargeStore {
 
     /// Refunds the charge, once. The merchant gets a callback about the refund.
     pub async fn refund(&self, pay_id: &str) -> Result<Charge, ChargeError> {
+        self.record_refund(pay_id, None).await
+    }
+
+    /// Refunds the charge, once, and marks the callback as acknowledged so that it is never sent.
+    pub(super) async fn refund_without_callback(&self, pay_id: &str) -> Result<Charge, ChargeError> {
+        self.record_refund(pay_id, Some(self.clock.now_ms())).await
+    }
+
+    async fn record_refund(&self, pay_id: &str, acknowledged_ms: Option<i64>) -> Result<Charge, ChargeError> {
         let now_ms = self.clock.now_ms();
-        let unacknowledged: Option<i64> = None;
         Entity::update_many()
             .col_expr(Column::RefundedMs, Expr::value(now_ms))
             .col_expr(Column::ChangedMs, Expr::value(now_ms))
-            .col_expr(Column::AcknowledgedMs, Expr::value(unacknowledged))
+            .col_expr(Column::AcknowledgedMs, Expr::value(acknowledged_ms))
             .col_expr(Column::Attempts, Expr::value(0))
             .col_expr(Column::NextAttemptMs, Expr::value(now_ms))
             .filter(Column::PayId.eq(pay_id))

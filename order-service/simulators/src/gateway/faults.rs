@@ -17,6 +17,8 @@ pub struct GatewayFaultPlan {
     pub reject_refunds: u32,
     /// Refunds that succeed, but get no response in time.
     pub hang_refunds: u32,
+    /// Refunds that succeed, but get a 503 and no callback.
+    pub hide_refunds: u32,
     /// Cancellations that are rejected with 503.
     pub reject_cancellations: u32,
     /// Callbacks that are never sent. Only the statement has their charges.
@@ -33,6 +35,7 @@ pub(super) enum GatewayFault {
     HangCharge,
     RejectRefund,
     HangRefund,
+    HideRefund,
     RejectCancellation,
     LoseCallback,
     RepeatCallback,
@@ -60,6 +63,7 @@ impl FaultInjector {
             GatewayFault::HangCharge => &mut plan.hang_charges,
             GatewayFault::RejectRefund => &mut plan.reject_refunds,
             GatewayFault::HangRefund => &mut plan.hang_refunds,
+            GatewayFault::HideRefund => &mut plan.hide_refunds,
             GatewayFault::RejectCancellation => &mut plan.reject_cancellations,
             GatewayFault::LoseCallback => &mut plan.lose_callbacks,
             GatewayFault::RepeatCallback => &mut plan.repeat_callbacks,

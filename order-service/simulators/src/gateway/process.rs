@@ -110,6 +110,10 @@ async fn charge(State(app): State<AppState>, SignedJson(request): SignedJson<Cha
 }
 
 async fn refund(State(app): State<AppState>, SignedJson(refund): SignedJson<PaymentReference>) -> Reply<Charge> {
+    if app.faults.hits(GatewayFault::HideRefund) {
+        app.charges.refund_without_callback(&refund.pay_id).await?;
+        return Err(overloaded());
+    }
     with_faults(&app.faults, [GatewayFault::RejectRefund, GatewayFault::HangRefund], app.charges.refund(&refund.pay_id))
         .await
 }

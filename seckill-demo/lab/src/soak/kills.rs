@@ -44,6 +44,8 @@ pub(super) async fn kill(
             reject_refunds: some(),
             reject_cancellations: some(),
             hang_refunds: some().min(1),
+            // The shop repeats a successful refund only if it misses both the response and the callback.
+            hide_refunds: 1,
             lose_callbacks: some(),
             repeat_callbacks: some(),
             drop_callbacks: some(),

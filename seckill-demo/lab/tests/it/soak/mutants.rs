@@ -60,15 +60,10 @@ const MUTANTS: [Mutant; 9] = [
         }],
         found: "ms, and closed as unpaid",
     },
-    // The shop retries a refund until it has a response. The gateway pays for each request. A kill seldom loses both
-    // the response and the callback, so this gateway loses all refund callbacks and a quarter of its first responses.
+    // The shop retries a refund until it has a response. The gateway pays for each request.
     Mutant {
         name: "RefundSentTwice",
         edits: &[SourceEdit {
-            file: CHARGES,
-            code: "let unacknowledged: Option<i64> = None;",
-            change: "let unacknowledged = if MUTANT { Some(now_ms) } else { None };",
-        }, SourceEdit {
             file: CHARGES,
             code: "self.for_payment(pay_id).await
     }
@@ -79,8 +74,6 @@ const MUTANTS: [Mutant; 9] = [
             let [id, pay_id] = [(); 2].map(|()| Uuid::now_v7().to_string());
             let again = Model { id, pay_id, acknowledged_ms: Some(now_ms), ..charge };
             database::insert_all::<ActiveModel>(&self.db, vec![again]).await?;
-        } else if MUTANT && pay_id.ends_with(['0', '1', '2', '3']) {
-            return Err(DbErr::Custom(\"the response is lost\".into()).into());
         }
         CODE",
         }],
@@ -307,11 +300,16 @@ mod proof {
     /// Soaks until the checker names the harm of this mutant. Returns the seed and the checker's line.
     fn first_violation(program: &Path, mutant: &Mutant) -> Result<String> {
         let mut texts = String::new();
+        // A failed soak keeps its tables and its log. They are needed only if the mutant is not caught.
+        let mut directory = tempfile::Builder::new().prefix("soak-").disable_cleanup(true).tempdir()?;
         for seed in 1..=SEEDS {
-            let arguments = ["--minutes", "0.5", "--seed", &seed.to_string(), "--settle-minutes", "1"];
+            let data = format!("{}/{seed}", directory.path().display());
+            fs::create_dir(&data)?;
+            let arguments = ["--minutes", "0.5", "--seed", &seed.to_string(), "--settle-minutes", "1", "--data", &data];
             let (output, text) = soak(program, &arguments, &[(MUTANT_VARIABLE, mutant.name)]);
             if let Some(violation) = text.lines().find(|line| line.contains(mutant.found)) {
                 ensure!(output.status.code() == Some(1), "the soak has ended with {}:\n{text}", output.status);
+                directory.disable_cleanup(false);
                 return Ok(format!("seed {seed}: {}", violation.trim()));
             }
             texts += &text;
