@@ -99,7 +99,8 @@ impl Admin {
     /// active brokers that have the topic.
     ///
     /// If keys move, the topic is read-only until it is consumed, and for 35 s more if it had a static order. This fails
-    /// if consuming takes more than 60 s. After an interruption the topic may be read-only, and another call reopens it.
+    /// if consuming takes more than 60 s. A topic that was read-only on any broker is not reopened, even if an
+    /// interrupted call closed it.
     pub async fn place_keys(&self, topic: &str, list: Option<&str>) -> Result<KeyPlacement, ClientError> {
         let masters = self.require_all_masters().await?;
         let view = self.cluster_view().await?;
@@ -117,9 +118,11 @@ impl Admin {
         let was_open = configs.iter().all(|(_, config)| perm::writable(config.perm));
         let keys_move = current.values().any(|it| it.segments != wanted.segments)
             || static_order.as_ref().is_some_and(|former| *former != order);
-        let closes = keys_move || !was_open;
-        if closes {
+        if keys_move {
             self.set_topic_perm(topic, perm::READ).await?;
+        }
+        let is_closed = keys_move || !was_open;
+        if is_closed {
             let consumed = self.await_consumed(topic).await;
             if consumed.is_err() && was_open {
                 self.set_topic_perm(topic, perm::READ_WRITE).await?;
@@ -136,10 +139,11 @@ impl Admin {
         if list.is_some() || static_order.is_some() {
             self.put_kv(ORDER_NAMESPACE, topic, &order).await?;
         }
-        if closes {
-            if static_order.is_some() {
-                sleep(ROUTE_REFRESH_TIME).await;
-            }
+        // If the topic was read-only, an interrupted call may have changed the static order just now.
+        if static_order.is_some() && is_closed {
+            sleep(ROUTE_REFRESH_TIME).await;
+        }
+        if keys_move && was_open {
             self.set_topic_perm(topic, perm::READ_WRITE).await?;
         }
         Ok(wanted)

@@ -43,3 +43,14 @@ async fn topic_of_a_lone_broker_shrinks_only_after_its_keys_have_moved() {
     Box::pin(admin.place_keys("T", Some("broker-a:3"))).await.unwrap();
     resize(3).await.unwrap();
 }
+
+#[tokio::test]
+async fn read_only_topic_stays_read_only_when_its_keys_move() {
+    let cluster = Cluster::start(ClusterOptions::default()).await.unwrap();
+    let admin = Admin::new(ClientOptions::new(cluster.name_servers())).unwrap();
+    Box::pin(admin.create_topic("T", TopicSettings::with_queues(4))).await.unwrap();
+    admin.pin_topic("T").await.unwrap();
+    Box::pin(admin.set_topic_perm("T", perm::READ)).await.unwrap();
+    Box::pin(admin.place_keys("T", Some("broker-a:3"))).await.unwrap();
+    assert_eq!(admin.topic_configs("T").await.unwrap()[0].1.perm, perm::READ);
+}

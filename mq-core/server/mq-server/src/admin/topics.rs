@@ -65,8 +65,8 @@ pub(super) enum TopicSubcommand {
     Import { file: PathBuf },
     /// Shows, sets or deletes a fixed list of queues, which keeps messages in order while brokers come and go.
     ///
-    /// If keys move, the topic is read-only until it is consumed. After an interruption, run the command again: it
-    /// always leaves the topic writable.
+    /// If keys move, the topic is read-only until it is consumed. After an interruption, run the command again, and
+    /// then `mq admin topic perm TOPIC rw`: a topic that was read-only stays so.
     Order {
         topic: String,
         /// The list, such as `broker-a:4;broker-b:4`. Name servers use it with orderMessageEnable=true.
@@ -179,6 +179,9 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             let order = Box::pin(admin.place_keys(topic, set.as_deref())).await?;
             if set.is_some() {
                 warn_of_ineffective_order(admin).await;
+            }
+            if admin.topic_configs(topic).await?.iter().any(|(_, config)| !perm::writable(config.perm)) {
+                eprintln!("warning: topic {topic} is still read-only; open it with `mq admin topic perm {topic} rw`");
             }
             Ok(OutputTable::done(format!("topic {topic} is ordered: {order}")))
         }
