@@ -4,6 +4,7 @@
 //! replicates such an offset, also Apache's.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use mq_client::{ClientError, Filter, QueueOffset, ReceivedMessage};
@@ -14,7 +15,11 @@ use mq_protocol::header::{ConsumeTimeSpan, TopicName};
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::topic;
 
-use crate::{Admin, Master};
+use crate::{Admin, DeadLetterIdentity, DeadLetterSummary, Master};
+
+/// A batch ends once it has this many dead letters, or once their bodies have `MAX_BATCH_BYTES`.
+const MAX_BATCH_LETTERS: u32 = 200;
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// The dead letters of one group on one broker's disk. It includes those that were sent again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +71,64 @@ impl Admin {
     /// Closes the dead letters of a queue below `until`. They stay on disk, and can still be resent.
     pub async fn close_dead_letters(&self, queue: &MessageQueue, until: QueueOffset) -> Result<(), ClientError> {
         self.0.commit(topic::TOOLS_GROUP, queue, until).await
+    }
+
+    /// Closes the dead letters of each queue up to the first one that was not resent. `just_resent` counts as resent,
+    /// because the broker's index may not have those copies yet.
+    ///
+    /// Read `queues` before the resend, so that a message that fails again lies behind their ends and stays open.
+    pub async fn close_resent(
+        &self,
+        group: &str,
+        queues: &[DeadLetterQueue],
+        just_resent: &BTreeSet<DeadLetterIdentity>,
+    ) -> Result<(), ClientError> {
+        for queue in queues {
+            let mut until = queue.open;
+            'batches: while until < queue.end {
+                let (dead_letters, after) = self.dead_letter_batch(queue, until).await?;
+                for dead_letter in dead_letters {
+                    until = dead_letter.queue_offset;
+                    let summary = DeadLetterSummary::from(&dead_letter);
+                    if !just_resent.contains(&summary.identity) && !self.was_resent(group, &summary).await? {
+                        break 'batches;
+                    }
+                }
+                until = after;
+            }
+            if until > queue.open {
+                self.close_dead_letters(&queue.queue, until).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the next dead letters below `queue.end`, and returns the offset behind them.
+    pub async fn dead_letter_batch(
+        &self,
+        queue: &DeadLetterQueue,
+        from: QueueOffset,
+    ) -> Result<(Vec<ReceivedMessage>, QueueOffset), ClientError> {
+        let mut dead_letters = Vec::new();
+        let mut bytes = 0;
+        let mut after = queue.end;
+        let keep = |dead_letter: ReceivedMessage| {
+            if dead_letter.queue_offset >= queue.end {
+                return ControlFlow::Break(());
+            }
+            let next = dead_letter.queue_offset.plus(1);
+            bytes += dead_letter.body.len();
+            dead_letters.push(dead_letter);
+            if next < queue.end && dead_letters.len() < MAX_BATCH_LETTERS as usize && bytes < MAX_BATCH_BYTES {
+                return ControlFlow::Continue(());
+            }
+            after = next;
+            ControlFlow::Break(())
+        };
+        if from < queue.end {
+            self.scan(&queue.queue, from, &Filter::all(), MAX_BATCH_LETTERS, keep).await?;
+        }
+        Ok((dead_letters, after))
     }
 
     /// Returns every group that has dead letters on this broker, by name.

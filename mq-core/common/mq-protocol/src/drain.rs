@@ -103,6 +103,21 @@ impl DrainReport {
         self.remaining.iter().filter(|row| row.kind == kind).map(|row| row.count).sum()
     }
 
+    /// Returns what an operator must do about the first remainder that does not shrink by waiting.
+    #[must_use]
+    pub fn advice(&self) -> Option<String> {
+        self.remaining.iter().find_map(|Remainder { kind, topic, group, .. }| match (kind, group) {
+            (RemainderKind::Lag, None) => {
+                Some(format!("no group reads {topic}: start one, or drain with --ignore-topic"))
+            }
+            (RemainderKind::DeadLetters, Some(group)) => Some(format!(
+                "dead letters stay until you act: run `mq admin message resend {group} --key KEY` for each, dismiss \
+                 them in the console, or drain with `--ignore-topic {topic}`"
+            )),
+            _ => None,
+        })
+    }
+
     /// Returns the total of each kind, such as `lag 3, timers 2`.
     #[must_use]
     pub fn summary(&self) -> String {

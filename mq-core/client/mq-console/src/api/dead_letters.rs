@@ -5,12 +5,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
 use axum::Json;
 use axum::extract::{Extension, Path, Query};
 use mq_admin::{Admin, DeadLetterIdentity, DeadLetterQueue, DeadLetterSummary};
-use mq_client::{ClientError, QueueOffset, ReceivedMessage, property};
+use mq_client::{QueueOffset, ReceivedMessage, property};
 use mq_protocol::body::{GroupSummary, MessageQueue, name_matches};
 use mq_protocol::topic;
 use schemars::JsonSchema;
@@ -23,9 +22,6 @@ use crate::console::Console;
 use crate::json_body::JsonBody;
 use crate::problem::{ApiError, ApiResult, confirmed};
 use crate::tables::{ActionResponse, MAX_ROWS, Page, PageQuery};
-
-/// A request reads no further dead letters once their bodies have this size.
-const MAX_BATCH_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct DeadLetterGroup {
@@ -182,33 +178,8 @@ async fn resend_keys(
             Err(error) => failed.push(ResendFailure { key, reason: error.to_string() }),
         }
     }
-    for queue in queues {
-        close_resent(admin, group, queue, &resent).await?;
-    }
+    admin.close_resent(group, queues, &resent).await?;
     Ok(ResendResponse { resent: resent.len(), failed, more: false, command })
-}
-
-/// Closes the dead letters up to the first one that waits. The broker's index may not have the copies of `just_resent`
-/// yet.
-async fn close_resent(
-    admin: &Admin,
-    group: &str,
-    queue: &DeadLetterQueue,
-    just_resent: &BTreeSet<DeadLetterIdentity>,
-) -> Result<(), ClientError> {
-    let mut until = queue.open;
-    'batches: while until < queue.end {
-        let (dead_letters, after) = batch(admin, queue, until).await?;
-        for dead_letter in dead_letters {
-            until = dead_letter.queue_offset;
-            let summary = DeadLetterSummary::from(&dead_letter);
-            if !just_resent.contains(&summary.identity) && !admin.was_resent(group, &summary).await? {
-                break 'batches;
-            }
-        }
-        until = after;
-    }
-    if until > queue.open { admin.close_dead_letters(&queue.queue, until).await } else { Ok(()) }
 }
 
 /// Resends and closes the next open dead letters of each queue. After a failure, the next request skips those that were
@@ -216,7 +187,7 @@ async fn close_resent(
 async fn resend_open(admin: &Admin, group: &str, queues: &[DeadLetterQueue]) -> Result<ResendResponse, ApiError> {
     let mut outcome = ResendResponse::default();
     for queue in queues {
-        let (dead_letters, after) = batch(admin, queue, queue.open).await?;
+        let (dead_letters, after) = admin.dead_letter_batch(queue, queue.open).await?;
         let mut waiting = Vec::new();
         for dead_letter in dead_letters {
             if !admin.was_resent(group, &DeadLetterSummary::from(&dead_letter)).await? {
@@ -230,30 +201,6 @@ async fn resend_open(admin: &Admin, group: &str, queues: &[DeadLetterQueue]) -> 
         outcome.more |= after < queue.end;
     }
     Ok(outcome)
-}
-
-/// Reads the next dead letters of a queue, and returns the offset behind them.
-async fn batch(
-    admin: &Admin,
-    of: &DeadLetterQueue,
-    from: QueueOffset,
-) -> Result<(Vec<ReceivedMessage>, QueueOffset), ClientError> {
-    let mut dead_letters = Vec::new();
-    let mut bytes = 0;
-    let mut after = of.end;
-    let keep = |dead_letter: ReceivedMessage| {
-        let next = dead_letter.queue_offset.plus(1);
-        bytes += dead_letter.body.len();
-        dead_letters.push(dead_letter);
-        if dead_letters.len() < MAX_ROWS as usize && bytes < MAX_BATCH_BYTES {
-            return ControlFlow::Continue(());
-        }
-        after = next;
-        ControlFlow::Break(())
-    };
-    message_list::scan(admin, QueueRange { queue: of.queue.clone(), offsets: from.0..of.end.0 }, MAX_ROWS, keep)
-        .await?;
-    Ok((dead_letters, after))
 }
 
 /// Closes all dead letters of a group without resending them.

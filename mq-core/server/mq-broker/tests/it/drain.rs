@@ -238,7 +238,7 @@ async fn removal_is_rejected_until_a_dead_letter_is_given_up() {
     a.wait_for(DrainReport::is_drained).await;
     call_ok(&mut a.client, back(failed, "g", -1, None)).await;
     let remark = a.client.call(change(&DrainCommand::Remove)).await.remark.unwrap();
-    assert!(remark.contains("dead letters 1"), "{remark}");
+    assert!(remark.contains("dead letters 1") && remark.contains("--ignore-topic %DLQ%g"), "{remark}");
     let options = DrainOptions { successor: Some("b".into()), ignored_groups: vec!["g".into()], ..Default::default() };
     call_ok(&mut a.client, change(&DrainCommand::Start(options))).await;
     call_ok(&mut a.client, change(&DrainCommand::Remove)).await;
@@ -280,8 +280,14 @@ async fn removal_is_rejected_for_a_group_with_a_start_that_has_never_run() {
     assert_eq!(start_at(&mut a.client, "new", "+consume.from", "first").await, response::SUCCESS);
     let remark = a.client.call(change(&DrainCommand::Remove)).await.remark.unwrap_or_default();
     assert!(remark.contains("waiting for the group new"), "{remark}");
-    let options =
-        DrainOptions { successor: Some("b".into()), ignored_groups: vec!["new".into()], ..Default::default() };
+    // A group that has run does not block the removal, even if its only topic is ignored.
+    assert_eq!(start_at(&mut a.client, "old", "+consume.from", "first").await, response::SUCCESS);
+    call_ok(&mut a.client, commit_offset("old", "T", 0, 0)).await;
+    let options = DrainOptions {
+        successor: Some("b".into()),
+        ignored_groups: vec!["new".into()],
+        ignored_topics: vec!["T".into()],
+    };
     call_ok(&mut a.client, change(&DrainCommand::Start(options))).await;
     call_ok(&mut a.client, change(&DrainCommand::Remove)).await;
 }
@@ -492,7 +498,7 @@ async fn successor_finds_the_cursor_of_an_import_in_its_log() {
     drop(b.client);
     b.broker.abandon().await;
     b.env.wait_unlocked().await;
-    // The table lacks the cursor, as it does after a crash right behind the append.
+    // Erase the import cursor, as if the broker had crashed between appending the timers and saving it.
     std::fs::write(b.env.directory.path().join("config/cluster.json"), "{}").unwrap();
     let mut b = Box::pin(TestMaster::start("b", b.env, &name_server)).await;
     call_ok(&mut b.client, import([2, 3])).await;
@@ -548,7 +554,7 @@ async fn name_server_that_missed_a_drain_serves_no_stale_order() {
     let put = PutKvConfig { namespace: ORDER_NAMESPACE.into(), key: "T".into(), value: "a:1;b:1".into() };
     call_ok(&mut Client::connect(down.address).await, Command::request_with(request::PUT_KV_CONFIG, &put)).await;
     down.stop().await.unwrap();
-    // The name server hangs, and no other test can take its port.
+    // A listener that never accepts simulates a hung name server, and keeps other tests off its port.
     let listener = eventually("the port is free", async || Listener::bind(addresses[0]).await).await;
 
     call_ok(&mut a.client, drain_to("b")).await;
@@ -698,7 +704,7 @@ async fn keys_move_in_order_although_a_transaction_spans_every_fence() {
     let (_name_server, mut a, mut b) = cluster().await;
     let mut debit = a.client.send(SendBuilder::to("T").half("first").body("1")).await;
     call_ok(&mut a.client, drain_to("b")).await;
-    // As with many threads, some verdict always waits for another send.
+    // Each half message is decided only after the next is stored, so one is always open, as in a busy service.
     eventually("the keys move", async || {
         let reply = a.client.call(SendBuilder::to("T").half(&debit.msg_id).body("1").command()).await;
         if reply.code == response::SUCCESS {

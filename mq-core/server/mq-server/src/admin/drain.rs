@@ -88,14 +88,10 @@ async fn wait_until_drained(admin: &Admin, name: &str) -> Result<()> {
     loop {
         let line = match admin.drain_report(name).await {
             Ok(report) if report.is_drained() => return Ok(()),
-            Ok(mut report) => {
+            Ok(report) => {
                 ensure!(report.record.state != BrokerState::Active, "the drain of {name} was cancelled");
                 reported_at = Instant::now();
-                for row in report.remaining.iter_mut().filter(|row| row.kind == RemainderKind::StaleRoutes) {
-                    // An exact countdown would print a line every second.
-                    row.count = row.count.next_multiple_of(10);
-                }
-                progress(&report)
+                rounded_progress(report)
             }
             Err(error) if error.is_denied() || reported_at.elapsed() >= OUTAGE_TIMEOUT => {
                 return Err(error)
@@ -126,10 +122,17 @@ pub(super) fn describe_state(record: &BrokerRecord) -> String {
 fn progress(report: &DrainReport) -> String {
     let state = describe_state(&report.record);
     let error = report.last_error.as_ref().map(|error| format!("; {error}")).unwrap_or_default();
-    let unread = report.remaining.iter().find(|row| row.kind == RemainderKind::Lag && row.group.is_none());
-    let advice = unread.map(|row| format!("; no group reads {}: start one, or pass --ignore-topic", row.topic));
+    let advice = report.advice().map(|advice| format!("; {advice}"));
     let wait = report.waiting_for.as_ref().map(|what| format!("; waiting for {what}")).unwrap_or_default();
     format!("{state}: {}{wait}{}{error}", report.summary(), advice.unwrap_or_default())
+}
+
+/// Describes the progress with the countdown rounded up to 10 s. An exact one would print a new line every second.
+fn rounded_progress(mut report: DrainReport) -> String {
+    for row in report.remaining.iter_mut().filter(|row| row.kind == RemainderKind::StaleRoutes) {
+        row.count = row.count.next_multiple_of(10);
+    }
+    progress(&report)
 }
 
 fn table(report: &DrainReport) -> Result<OutputTable> {
@@ -168,4 +171,24 @@ pub(super) async fn remove(admin: &Admin, name: &str, successor: Option<&str>) -
         "{name} is removed. Stop its processes. If it is a replica group, then run `mq admin cluster delete {name}`.\n\
          Under `mq up --brokers`, skip both steps: the broker keeps running and stores no more messages."
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_rounds_up_only_the_countdown() {
+        for (count, rounded) in [(1, 10), (30, 30), (31, 40)] {
+            let row = |kind| Remainder { kind, topic: String::new(), group: None, count };
+            let line = rounded_progress(DrainReport {
+                record: BrokerRecord::active("a"),
+                remaining: vec![row(RemainderKind::Timers), row(RemainderKind::StaleRoutes)],
+                waiting_for: None,
+                last_error: None,
+                grpc_clients: Vec::new(),
+            });
+            assert!(line.ends_with(&format!("timers {count}, seconds of stale routes {rounded}")), "{line}");
+        }
+    }
 }

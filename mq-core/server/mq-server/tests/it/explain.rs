@@ -195,10 +195,13 @@ fn resent_dead_letter_reaches_only_its_group() {
         "{dead_letters}"
     );
     assert_eq!(admin_json(&["broker", "health"])[0]["dead_letters"], 1);
+    let blocks_drain = || admin_json(&["broker", "drain", "broker-a", "--status"]).to_string().contains("deadLetters");
+    assert!(blocks_drain());
     succeeds.store(true, Ordering::Relaxed);
     let words: Vec<&str> = command.chain(["--namesrv", &names]).collect();
     let (success, output, error) = run_mq(&words);
     assert!(success && output.contains("PAID") && output.contains("order-9"), "{output}{error}");
+    eventually_blocking("the dead letter is closed", || !blocks_drain());
     eventually_blocking("the message is delivered again", || tried.load(Ordering::Relaxed) >= 2);
     assert_eq!(others.load(Ordering::Relaxed), 1, "another group does not see it again");
     let explanation = wait_until_complete(&mq, "order-9");

@@ -32,11 +32,9 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
     let record = broker.metadata.cluster.own();
     let mut counter = RemainderCounter::new(broker, broker.log.store.end());
     broker.delivery.pops.catch_up(&broker.metadata.offsets)?;
-    let topics = groups_by_topic(broker, &DrainOptions::default());
-    for (topic, groups) in &topics {
-        if counter.options.ignored_topics.contains(topic) {
-            continue;
-        }
+    // This precedes the count of the lag. Otherwise both would miss a group that starts between them.
+    let unstarted = unstarted_group(broker, &counter.options);
+    for (topic, groups) in &groups_by_topic(broker, &counter.options) {
         counter.add_lag(topic, groups)?;
         groups.iter().for_each(|group| counter.add_in_flight(topic, group));
     }
@@ -63,7 +61,7 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
         waiting_for =
             decision::waiting_for(status.phase, status.knows_readers, !counter.rows.is_empty()).map(str::to_owned);
         if waiting_for.is_none()
-            && let Some(group) = unstarted_group(broker, &topics, &counter.options)
+            && let Some(group) = unstarted
         {
             waiting_for = Some(format!(
                 "the group {group}, which was created with --from and has read none of these topics: start it, or pass --ignore-group"
@@ -74,8 +72,10 @@ pub(crate) fn build(broker: &Broker) -> Result<DrainReport, BrokerError> {
     Ok(DrainReport { record, remaining: counter.rows, waiting_for, last_error, grpc_clients: grpc_clients(broker) })
 }
 
-/// Returns a group that has a configured start but reads none of `topics` yet. Any stored message may be meant for it.
-fn unstarted_group(broker: &Broker, topics: &BTreeMap<String, Vec<String>>, options: &DrainOptions) -> Option<String> {
+/// Returns a group that has a configured start but reads no topic yet. Any stored message may be meant for it.
+fn unstarted_group(broker: &Broker, options: &DrainOptions) -> Option<String> {
+    // A group that reads only ignored topics has started too.
+    let topics = groups_by_topic(broker, &DrainOptions::default());
     let readers: HashSet<&str> = topics.values().flatten().map(String::as_str).collect();
     user_groups(broker)
         .into_iter()

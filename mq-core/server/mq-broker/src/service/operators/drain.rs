@@ -139,8 +139,9 @@ fn check_drained(broker: &Broker) -> Result<(), BrokerError> {
     commit(broker)?;
     let report = report::build(broker)?;
     if !report.is_drained() {
+        let advice = report.advice().unwrap_or_else(|| format!("wait with `mq admin broker drain {name}`"));
         let summary = format!("{}; waiting for {}", report.summary(), report.waiting_for.unwrap_or_default());
-        return Err(rejection(format!("{name} is not drained ({summary}); wait with `mq admin broker drain {name}`")));
+        return Err(rejection(format!("{name} is not drained ({summary}); {advice}")));
     }
     let fence = &broker.leader_state.drain.fence;
     fence.set_removing(true);
