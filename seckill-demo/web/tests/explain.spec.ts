@@ -18,7 +18,7 @@ test("an order without a red packet shows its missing step, and a button repairs
   await expect(page.getByText(/^red packet: /)).toBeVisible();
   await page.getByLabel("Show technical details").check();
   await expect(page.getByText("the inbox of red-packet has its row").first()).toBeVisible();
-  await expect(page.getByText("Nothing is missing")).toBeVisible();
+  await expect(page.getByText("No missing step found")).toBeVisible();
 });
 
 test("a dead letter gets another try, and its parcel leaves", async ({ page }) => {
@@ -38,5 +38,5 @@ test("a dead letter gets another try, and its parcel leaves", async ({ page }) =
   await page.getByLabel("Order id").press("Enter");
   await expect(page).toHaveURL(timeline);
   await expect(page.getByText("Order shipped", { exact: true })).toBeVisible();
-  await expect(page.getByText("Nothing is missing")).toBeVisible();
+  await expect(page.getByText("No missing step found")).toBeVisible();
 });

@@ -23,7 +23,7 @@ test("a buyer in a flash sale gets one red packet although order-service dies du
   await page.reload();
   await expect(panel(page, "Red packet").getByRole("button", { name: "Opened" })).toBeDisabled();
   await expectState(page, "Shipped");
-  await expect(page.getByText("Nothing is missing")).toBeVisible();
+  await expect(page.getByText("No missing step found")).toBeVisible();
   const steps = panel(page, "Timeline").getByRole("listitem");
   await expect(steps.filter({ hasText: /died|restarted|asked the shop/ })).toContainText([
     "order-service died",

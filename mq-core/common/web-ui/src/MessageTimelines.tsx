@@ -67,7 +67,7 @@ export function Verdict({ missing }: { missing?: number }) {
   const verdict = missing ? (
     <Pill tone="bad">{t(`Missing steps: ${missing}`, `缺失 ${missing} 步`)}</Pill>
   ) : (
-    <Pill tone="good">{t("Nothing is missing", "没有缺失的步骤")}</Pill>
+    <Pill tone="good">{t("No missing step found", "未发现缺失的步骤")}</Pill>
   );
   return <span role="status">{missing !== undefined && verdict}</span>;
 }

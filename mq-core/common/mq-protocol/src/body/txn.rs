@@ -182,6 +182,20 @@ impl TxnEvent {
     /// The prefix of `what` if the commit of a later message with the same order key has published this one. The rest
     /// of `what` identifies the later message.
     pub const BY_SUCCESSOR: &str = "published by the commit of a successor, ";
+
+    /// Folds consecutive events with the same `what` and `by`. Returns the first event of each run with a text for the
+    /// whole run, such as `check not sent: no producer connected, 19 times in a row`.
+    #[must_use]
+    pub fn fold_repeats<'e>(events: impl IntoIterator<Item = &'e Self>) -> Vec<(&'e Self, String)> {
+        let events: Vec<&Self> = events.into_iter().collect();
+        events
+            .chunk_by(|one, next| one.what == next.what && one.by == next.by)
+            .map(|run| match run.len() {
+                1 => (run[0], run[0].what.clone()),
+                times => (run[0], format!("{}, {times} times in a row", run[0].what)),
+            })
+            .collect()
+    }
 }
 
 /// TXN_CHECK (7003), TXN_RESOLVE (7004) and TXN_RESUME (7005): an operator's action on one half message.

@@ -217,7 +217,7 @@ impl OutputTable {
             Some((0, table)) => table,
             Some((count, table)) => {
                 let names = optional[..count].join(", ");
-                let note = format!("(too narrow for {names}: --output json has all)");
+                let note = format!("(Hidden columns: {names}. Widen the terminal, or use --output json.)");
                 format!("{table}\n{}", layout::paragraph(&note, width, 1))
             }
         }
@@ -284,7 +284,7 @@ mod tests {
         let wide = table.render(120);
         assert!(wide.contains(&id) && wide.ends_with(&format!("{}…", "b".repeat(60))), "{wide}");
         let narrow = table.render(50);
-        assert!(!narrow.contains(&id) && narrow.ends_with("(too narrow for id: --output json has all)"), "{narrow}");
+        assert!(!narrow.contains(&id) && narrow.contains("(Hidden columns: id. Widen the terminal"), "{narrow}");
         assert_eq!(table.json(), json!([{"key": "order-7", "id": id, "body": body}]));
     }
 }

@@ -20,7 +20,10 @@ pub(super) fn table(explanation: &Explanation) -> OutputTable {
     let mut lines: Vec<String> =
         group_by(waiting, |one| (one.stage, shape(&one.what))).map(|same| formatter.waiting(&same)).collect();
     if waiting.is_empty() && missing.is_empty() {
-        lines.push("nothing is missing".to_owned());
+        let may_be_skipped = timeline.iter().any(|step| step.what.ends_with(TimelineStep::MAYBE_SKIPPED));
+        let caveat =
+            if may_be_skipped { ", unless a group skipped it: only the group's position is known" } else { "" };
+        lines.push(format!("nothing is missing{caveat}"));
     }
     let groups: Vec<Vec<&MissingStep>> = group_by(missing, |one| (one.stage, &one.fix, shape(&one.why))).collect();
     // Neighbouring reasons with the same fix share the line with that fix.
@@ -249,6 +252,13 @@ mod tests {
             table(&explanation).remark_lines().collect::<Vec<_>>(),
             ["waiting: delivery: packets is processing it"]
         );
+    }
+
+    #[test]
+    fn a_position_alone_does_not_prove_that_nothing_is_missing() {
+        let timeline = vec![step("id-1", TimelineStep::MAYBE_SKIPPED.to_owned())];
+        let table = table(&Explanation { timeline, ..Explanation::default() });
+        assert!(table.remark_lines().any(|line| line.contains("unless a group skipped it")));
     }
 
     #[test]

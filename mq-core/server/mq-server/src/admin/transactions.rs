@@ -376,10 +376,23 @@ fn details(TxnDetails { half, members, history }: &TxnDetails) -> Result<OutputT
     }
     let members: Vec<String> = members.iter().map(ToString::to_string).collect();
     table.row(["members".into(), members.join(" ").into()]);
-    for event in history {
+    for (event, what) in TxnEvent::fold_repeats(history) {
         let by = event.by.as_ref().filter(|by| *by != TxnEvent::THE_BROKER);
         let by = by.map(|by| format!("{by}: ")).unwrap_or_default();
-        table.row([timestamp::format(UnixMillis(event.at)), format!("{by}{}", event.what).into()]);
+        table.row([timestamp::format(UnixMillis(event.at)), format!("{by}{what}").into()]);
     }
     Ok(table)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_fold_repeated_events() {
+        let check = TxnEvent { what: TxnEvent::NO_PRODUCER.into(), ..TxnEvent::default() };
+        let output = details(&TxnDetails { history: vec![check; 3], ..TxnDetails::default() }).unwrap().render(120);
+        assert_eq!(output.matches(TxnEvent::NO_PRODUCER).count(), 1, "{output}");
+        assert!(output.contains("3 times in a row"), "{output}");
+    }
 }

@@ -8,7 +8,7 @@ use mq_protocol::ids::UnixMillis;
 use mq_protocol::throttle::Pause;
 
 use super::super::facts::{GroupFacts, MessageFacts, RetryState};
-use super::super::{PendingStep, Remedy, Stage, StepSource};
+use super::super::{PendingStep, Remedy, Stage, StepSource, TimelineStep};
 use super::{ExplanationBuilder, SuggestedFix, clients, format_duration};
 
 impl ExplanationBuilder<'_> {
@@ -94,7 +94,7 @@ impl ExplanationBuilder<'_> {
             let left = comes_again.map(|until| format_duration(until.since(self.now)));
             let until = left.map_or_else(|| "soon".to_owned(), |left| format!("in {left}"));
             let why = format!("{group} popped it and has not acknowledged it; unless it does, it comes again {until}");
-            let fix = format!("`mq admin group clients {group}` shows who pops");
+            let fix = "read the consumer's log: its handler is still running, or has failed".to_owned();
             return self.undelivered(message, facts, comes_again, why, fix);
         }
         match facts.committed {
@@ -161,10 +161,7 @@ impl ExplanationBuilder<'_> {
         if is_settled || handled_at(traces, group).is_some() {
             return self.handled(message, facts, traces, "at the first try");
         }
-        let what = format!(
-            "the position of {group} is past it: acknowledged at the first try, or skipped by a start after it, a reset \
-             or a skip (a trace would show which)"
-        );
+        let what = format!("the position of {group} is past it: {}", TimelineStep::MAYBE_SKIPPED);
         self.step(&message.id, message.stored_at, Stage::Delivery, StepSource::Broker, what);
         self.no_effect(message, facts);
     }

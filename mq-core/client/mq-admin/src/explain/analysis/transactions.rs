@@ -98,14 +98,11 @@ impl ExplanationBuilder<'_> {
         }
         let events =
             history.iter().filter(|event| event.what != TxnEvent::SENT && !event.what.starts_with(TxnEvent::PARKED));
-        let events: Vec<&TxnEvent> = events.filter(|event| !is_by_successor(event)).collect();
-        for alike in events.chunk_by(|one, next| (&one.what, &one.by) == (&next.what, &next.by)) {
-            let times = if alike.len() > 1 { format!(", {} times in a row", alike.len()) } else { String::new() };
-            let actor = actor(alike[0], group).map(|actor| format!("{actor} ")).unwrap_or_default();
-            let what = format!("{actor}{}{times}", alike[0].what);
-            let stage = if is_by_operator(alike[0]) { Stage::Operator } else { Stage::Check };
-            self.step(id, UnixMillis(alike[0].at), stage, StepSource::Broker, what);
-            self.by_client(client(alike[0]));
+        for (event, what) in TxnEvent::fold_repeats(events.filter(|event| !is_by_successor(event))) {
+            let actor = actor(event, group).map(|actor| format!("{actor} ")).unwrap_or_default();
+            let stage = if is_by_operator(event) { Stage::Operator } else { Stage::Check };
+            self.step(id, UnixMillis(event.at), stage, StepSource::Broker, format!("{actor}{what}"));
+            self.by_client(client(event));
         }
         for (at, copy) in &half.parked {
             let by_then = history.iter().rev().filter(|event| event.at <= at.0);
@@ -174,9 +171,10 @@ impl ExplanationBuilder<'_> {
             self.add_missing(id, Stage::Verdict, why, read_log);
         } else if half.events(|event| has_verdict(event, UNKNOWN)).next().is_some() {
             let why = format!(
-                "{so_far}: the checker of {group} responds that the transaction is still open, or that its database is unavailable"
+                "{so_far}: the checker of {group} responds without a verdict: the transaction is still open, the \
+                 database is unavailable, or the checker uses a different database than the service"
             );
-            self.add_missing(id, Stage::Verdict, why, format!("wait for the end of the transaction, or {read_log}"));
+            self.add_missing(id, Stage::Verdict, why, format!("if the transaction has ended, {read_log}"));
         } else if age <= MAX_DELIVERY_DELAY {
             let what = format!("the checker of {group} waits for the end of the transaction");
             self.waiting.push(PendingStep { stage: Stage::Verdict, message: id.clone(), what, due: None });

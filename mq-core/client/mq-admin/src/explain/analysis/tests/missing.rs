@@ -296,7 +296,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             Some((
                 Stage::Delivery,
                 "packets popped it and has not acknowledged it; unless it does, it comes again in 20 s",
-                "",
+                "read the consumer's log",
             )),
         ),
         (
@@ -483,6 +483,7 @@ fn half_message_for_a_checker_is_explained_by_what_the_checker_did() {
         (0, None, "the checker of shop has not responded"),
         (0, Some(TxnEvent::NO_PRODUCER), "shop has no checker online"),
         (0, Some("sent verdict unknown"), "the transaction is still open"),
+        (0, Some("sent verdict unknown"), "the checker uses a different database"),
         (1, Some("sent verdict unknown"), "it cannot decide"),
     ] {
         let mut facts = consumed_transaction();
