@@ -20,7 +20,7 @@ use mq_protocol::cluster::BrokerState;
 use mq_protocol::topic;
 use txn_sdk::{CheckedDatabaseOptions, CommittedMarker, MarkerList, TransactionId};
 
-use crate::config::{ConfiguredDatabase, DatabaseArguments};
+use crate::config::{ConfiguredDatabase, DatabaseArguments, NameServerArguments};
 use crate::database::AnyPool;
 
 /// The transactions of one comparison. All of them are in memory, with about 200 bytes each.
@@ -29,6 +29,9 @@ const MAX_TRANSACTIONS: usize = 5_000_000;
 const CLOCK_MARGIN: Duration = Duration::from_secs(600);
 /// The exit status of a complete comparison that found differences. A wrong command line has 2.
 const DIFFERENT: u8 = 3;
+/// A drain moves a timer without its half message, so the comparison misses it, and no consumer has it yet.
+const MOVED_TIMER_WARNING: &str = "A delayed message that a drain has moved is also listed as lost, but will still be \
+                                   delivered: run `mq explain KEY` first, and do not publish a message that it finds";
 
 #[derive(Args)]
 pub(crate) struct CompareArguments {
@@ -37,22 +40,15 @@ pub(crate) struct CompareArguments {
     group: String,
     #[command(flatten)]
     databases: DatabaseArguments,
-    /// The name servers, as host:port;host:port.
-    #[arg(
-        long,
-        alias = "namesrv",
-        env = "CHECKBACK_NAMESERVER",
-        value_name = "ADDRESSES",
-        default_value = "127.0.0.1:9876"
-    )]
-    nameserver: String,
+    #[command(flatten)]
+    nameserver: NameServerArguments,
     /// Compare the transactions that began at this time or later, such as 2026-11-21T12:00:00Z.
     #[arg(long, value_name = "TIME")]
     since: Timestamp,
     /// Compare the transactions that began before this time [default: now].
     #[arg(long, value_name = "TIME")]
     until: Option<Timestamp>,
-    /// A removed broker that was drained before --since, so that it had none of these transactions. Can be repeated.
+    /// Compare without this removed broker. Messages that it delivered after --since count as lost. Can be repeated.
     #[arg(long, value_name = "NAME")]
     ignore_removed: Vec<String>,
 }
@@ -99,7 +95,10 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     let committed = read_markers(&databases, group, &born).await?;
     let markers = &committed.markers;
     let mut horizon = committed.horizon;
-    let admin = Admin::new(ClientOptions::new(nameserver.as_str()))?;
+    let admin = Admin::new(ClientOptions::new(nameserver.addresses().as_str()))?;
+    let clusters = Box::pin(admin.clusters()).await;
+    clusters
+        .context("nothing was compared, because no name server can be asked: check --nameserver or NAMESRV_ADDR")?;
     let masters = Box::pin(admin.require_all_masters()).await;
     let masters = masters.context("nothing was compared, because a broker cannot be asked")?;
     let mut removed = Box::pin(admin.cluster_view()).await?.names;
@@ -123,10 +122,12 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     print_rows("lost", &lost)?;
     print_rows("phantom", &phantoms)?;
     ensure_complete(born.start, horizon, &found.expired, &removed)?;
-    if !lost.is_empty() && !ignore_removed.is_empty() {
+    if !ignore_removed.is_empty() {
         writeln!(
             std::io::stderr(),
-            "Check that the drain of {} ended before --since. Otherwise messages that it delivered are listed as lost.",
+            "Removed brokers ({}) were not compared. If they were still in use after --since, their phantoms are \
+             missing and messages that they delivered are listed as lost. If in doubt, publish again only what the \
+             consumers' tables lack. {MOVED_TIMER_WARNING}.",
             ignore_removed.join(", ")
         )?;
     }
@@ -312,13 +313,15 @@ fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String], r
     ensure!(
         expired.is_empty(),
         "THE LIST IS NOT RELIABLE: {} may have deleted half messages of the time span. A message that is listed as lost may \
-         have been published and have expired since, and phantoms may be missing. Try a later --since",
+         have been published and have expired since, and phantoms may be missing. Publish again only what the \
+         consumers' tables lack",
         expired.join(", ")
     );
     ensure!(
         removed.is_empty(),
         "THE LIST IS NOT RELIABLE: the transactions of removed brokers ({}) are listed as lost, and their phantoms are \
-         missing. Choose a --since after their drain, and pass --ignore-removed for each",
+         missing. Pass --ignore-removed for each, and publish again only what the consumers' tables lack. Keep \
+         --since, because a later time could hide a lost message. {MOVED_TIMER_WARNING}",
         removed.join(", ")
     );
     Ok(())

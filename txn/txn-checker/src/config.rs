@@ -1,4 +1,4 @@
-//! Reads the databases of a checker from its file, or one database from its flags.
+//! Reads the databases of a checker from its file, or one database from its flags, and finds its name servers.
 
 use std::path::{Path, PathBuf};
 
@@ -8,6 +8,20 @@ use serde::Deserialize;
 use txn_sdk::{CheckedDatabase, CheckedDatabaseOptions};
 
 use crate::database::AnyPool;
+
+#[derive(Args)]
+pub(crate) struct NameServerArguments {
+    /// The name servers, as host:port;host:port [default: NAMESRV_ADDR, or else 127.0.0.1:9876].
+    #[arg(long, alias = "namesrv", env = "CHECKBACK_NAMESERVER", value_name = "ADDRESSES")]
+    nameserver: Option<String>,
+}
+
+impl NameServerArguments {
+    pub(crate) fn addresses(&self) -> String {
+        let shared = std::env::var("NAMESRV_ADDR").ok().filter(|addresses| !addresses.is_empty());
+        self.nameserver.clone().or(shared).unwrap_or_else(|| "127.0.0.1:9876".to_owned())
+    }
+}
 
 #[derive(Args)]
 pub(crate) struct DatabaseArguments {

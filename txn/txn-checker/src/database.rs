@@ -34,10 +34,9 @@ impl AnyPool {
     pub(crate) fn new(url: &str, schema: Option<&str>) -> Result<Self> {
         let is_jdbc = url.starts_with("jdbc:");
         let url = url.trim_start_matches("jdbc:");
-        let parse = || Url::parse(url).map_err(|_| anyhow!(MALFORMED));
         Ok(match engine(url)? {
             Engine::Postgres => {
-                let mut url = if is_jdbc { from_postgres_jdbc(parse()?)? } else { parse()? };
+                let mut url = if is_jdbc { from_postgres_jdbc(parse(url)?)? } else { parse(url)? };
                 if let Some(schema) = schema {
                     let quoted = format!("\"{}\"", schema.replace('"', "\"\""));
                     url.query_pairs_mut().append_pair("options[search_path]", &quoted);
@@ -45,7 +44,7 @@ impl AnyPool {
                 Self::Postgres(pool(url.as_str())?)
             }
             Engine::MySql => {
-                let mut url = if is_jdbc { from_mysql_jdbc(parse()?)? } else { parse()? };
+                let mut url = if is_jdbc { from_mysql_jdbc(parse(url)?)? } else { parse(url)? };
                 if let Some(schema) = schema {
                     url.set_path(&format!("/{}", escape_percent(schema)));
                 }
@@ -57,6 +56,17 @@ impl AnyPool {
             }
         })
     }
+}
+
+/// Parses a native or JDBC URL, and rejects the security options that sqlx would ignore.
+fn parse(url: &str) -> Result<Url> {
+    let url = Url::parse(url).map_err(|_| anyhow!(MALFORMED))?;
+    for (name, value) in url.query_pairs() {
+        if let Some(alternative) = unsupported_security_option(&name, &value) {
+            bail!("the checker does not support the security option {name}: remove it, and use {alternative}");
+        }
+    }
+    Ok(url)
 }
 
 fn engine(url: &str) -> Result<Engine> {
@@ -75,11 +85,6 @@ fn engine(url: &str) -> Result<Engine> {
 fn take_options(url: &mut Url) -> Result<BTreeMap<String, String>> {
     ensure!(url.host_str().is_some_and(|host| !host.contains(',')), MALFORMED);
     let options: BTreeMap<String, String> = url.query_pairs().into_owned().collect();
-    for (name, value) in &options {
-        if let Some(alternative) = unsupported_security_option(name, value) {
-            bail!("the checker does not support the JDBC security option {name}: remove it, and use {alternative}");
-        }
-    }
     url.set_query(None);
     Ok(options)
 }
@@ -87,7 +92,8 @@ fn take_options(url: &mut Url) -> Result<BTreeMap<String, String>> {
 /// Returns what to use instead of a security option that sqlx cannot honour. Ignoring the option would make the
 /// connection less secure than its URL says.
 fn unsupported_security_option(name: &str, value: &str) -> Option<&'static str> {
-    match (name.to_ascii_lowercase().as_str(), value.to_ascii_lowercase().as_str()) {
+    // libpq writes `channel_binding` where JDBC writes `channelBinding`.
+    match (name.replace('_', "").to_ascii_lowercase().as_str(), value.to_ascii_lowercase().as_str()) {
         // These two factories verify no more than `sslmode` does. Others may read a Java trust store.
         ("sslfactory", "org.postgresql.ssl.libpqfactory" | "org.postgresql.ssl.nonvalidatingfactory") => None,
         ("channelbinding" | "gssencmode", "require") | ("sslfactory" | "sslhostnameverifier" | "requireauth", _) => {

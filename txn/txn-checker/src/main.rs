@@ -19,7 +19,7 @@ use prometheus::Registry;
 use txn_sdk::{CheckedDatabaseOptions, TxnChecker, assign_new_identity, migrations};
 
 use crate::compare::CompareArguments;
-use crate::config::{ConfiguredDatabase, DatabaseArguments};
+use crate::config::{ConfiguredDatabase, DatabaseArguments, NameServerArguments};
 use crate::database::{AnyPool, Engine};
 
 /// Responds to the checkbacks of producer groups from their databases, and deletes old marker and inbox rows.
@@ -45,15 +45,8 @@ struct Arguments {
     create_tables: bool,
     #[command(flatten)]
     databases: DatabaseArguments,
-    /// The name servers, as host:port;host:port.
-    #[arg(
-        long,
-        alias = "namesrv",
-        env = "CHECKBACK_NAMESERVER",
-        value_name = "ADDRESSES",
-        default_value = "127.0.0.1:9876"
-    )]
-    nameserver: String,
+    #[command(flatten)]
+    nameserver: NameServerArguments,
     /// Serve /livez, /readyz and /metrics at this address, in plain HTTP and to everybody.
     #[arg(long, env = "CHECKBACK_LISTEN", value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
@@ -157,7 +150,7 @@ async fn check(arguments: Arguments) -> Result<()> {
     }
     let groups = group.into_iter().collect();
     let flags = CheckedDatabaseOptions { groups, topics, consumer_groups, create_tables, ..Default::default() };
-    Box::pin(serve(databases.load(flags)?, &nameserver, listen)).await
+    Box::pin(serve(databases.load(flags)?, &nameserver.addresses(), listen)).await
 }
 
 async fn serve(databases: Vec<ConfiguredDatabase>, name_servers: &str, listen: Option<SocketAddr>) -> Result<()> {

@@ -45,11 +45,15 @@ impl ServiceDatabase {
     }
 
     async fn compare(&self, cluster: &Cluster, group: &str) -> Comparison {
+        self.compare_with(cluster, group, &[]).await
+    }
+
+    async fn compare_with(&self, cluster: &Cluster, group: &str, flags: &[&str]) -> Comparison {
         let since = Timestamp::now() - SignedDuration::from_hours(1);
         let mut command = Command::new(env!("CARGO_BIN_EXE_txn-checker"));
         command.args(["compare", "--group", group, "--database", &self.url, "--since", &since.to_string()]);
         let Output { status, stdout, stderr } =
-            command.args(["--nameserver", &cluster.name_servers()]).output().await.unwrap();
+            command.env("NAMESRV_ADDR", cluster.name_servers()).args(flags).output().await.unwrap();
         let row = |line: &str| {
             let cells: Vec<&str> = line.split('\t').collect();
             format!("{} {} {}", cells[0], cells[3], cells[4])
@@ -165,4 +169,12 @@ async fn transactions_of_a_stopped_broker_name_are_not_called_lost() {
     second.stop_broker().await.unwrap();
     eventually("the broker is missed", async || admin.brokers_without_master().await.unwrap() == ["second"]).await;
     database.compare(&first, GROUP).await.expect(1, &[], "second has no master");
+
+    Box::pin(admin.remove_lost_broker("second", &master.name)).await.unwrap();
+    database.compare(&first, GROUP).await.expect(1, &[], "Keep --since");
+    let comparison = database.compare_with(&first, GROUP, &["--ignore-removed", "second"]).await;
+    comparison.expect(0, &[], "Removed brokers (second) were not compared");
+    comparison.expect(0, &[], "run `mq explain KEY` first");
+    let comparison = database.compare_with(&first, GROUP, &["--nameserver", "127.0.0.1:1"]).await;
+    comparison.expect(1, &[], "check --nameserver or NAMESRV_ADDR");
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use txn_sdk::{MarkerOptions, MarkerStore, TransactionId};
 
 const TOPIC: &str = "ORDER_PAID";
-/// No check is repeated because time has passed.
+/// Sets the check interval to an hour, so that no periodic check runs during a test.
 const NO_INTERVAL: &str = "transactionCheckInterval=3600000\n";
 const UNREACHABLE: &str = "jdbc:postgresql://127.0.0.1:1/shop?user=shop";
 
@@ -156,6 +156,7 @@ fn wrong_file_is_rejected_without_its_password() {
         ("[[database]]\ngroups = ['orders']", "database-1: give it either url or url_env"),
         ("[[database]]\nurl_env = 'mysql://shop:hunter2@host'", "is not set"),
         ("[[database]]\nurl = 'jdbc:postgresql://a/shop?channelBinding=require'", "use sslmode=verify-full"),
+        ("[[database]]\nurl = 'postgres://shop:hunter2@a/shop?channel_binding=require'", "use sslmode=verify-full"),
         ("[[database]]\nurl = 'jdbc:postgresql://a/shop?sslfactory=shop.Factory&password=hunter2'", "sslrootcert="),
         ("[[database]]\nurl = 'jdbc:mysql://a/shop?trustCertificateKeyStoreUrl=file:hunter2'", "serverSslCert="),
         ("[[database]]\nurl = 'jdbc:mariadb://a/shop?trustStore=ca&trustStorePassword=hunter2'", "serverSslCert="),
